@@ -87,12 +87,12 @@ pub struct Run {
     pub memory: Vec<u64>,
 }
 
-/// Loads a server once. It delivers to `sink`, whose CPU time does not count. With `None`, accepted
+/// Loads a server once. It delivers to one of `sinks`, whose CPU time does not count. With `None`, accepted
 /// messages stay in the queue.
-pub fn run(server: &mut dyn Server, load: &Load, syncs: &Syncs, sink: Option<&Guard>) -> Run {
-    server.begin(sink.is_none());
+pub fn run(server: &mut dyn Server, load: &Load, syncs: &Syncs, sinks: Option<&[Guard]>) -> Run {
+    server.begin(sinks.is_none());
     let logged = lengths(&server.logs());
-    let meter = Meter::begin(sink.map(Guard::pid), syncs);
+    let meter = Meter::begin(sinks.unwrap_or_default(), syncs);
     let begun = Instant::now() + load.start();
     let (addresses, processes) = (server.addresses(), server.processes());
     let (latencies, memory) = std::thread::scope(|scope| {
@@ -111,7 +111,7 @@ pub fn run(server: &mut dyn Server, load: &Load, syncs: &Syncs, sink: Option<&Gu
         (latencies, watch.join().unwrap())
     });
     let taken = begun.elapsed();
-    if sink.is_some() {
+    if sinks.is_some() {
         let loaded = Instant::now();
         while !server.is_empty() {
             assert!(

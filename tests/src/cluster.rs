@@ -129,8 +129,19 @@ impl Cluster {
 
     /// Starts another cluster while this one runs. Its ports must be others.
     pub fn start_beside(&self, base_port: u16, arguments: &[&str]) -> Self {
+        self.start_program_beside(&program("ppswd"), base_port, arguments, &[])
+    }
+
+    /// Like [`Self::start_beside`], with any build of `ppswd` and more environment variables.
+    pub fn start_program_beside(
+        &self,
+        ppswd: &Path,
+        base_port: u16,
+        arguments: &[&str],
+        environment: &[(&'static str, String)],
+    ) -> Self {
         let lock = self.lock.try_clone().unwrap();
-        Self::start_locked(lock, &program("ppswd"), base_port, arguments, &[])
+        Self::start_locked(lock, ppswd, base_port, arguments, environment)
     }
 
     fn start_locked(

@@ -18,6 +18,8 @@ use crate::{
 /// Domain of the messages that fill the queue.
 const FULL: &str = "full.example.org";
 const BASE_PORT: u16 = 5_500;
+/// Distance between the base ports of clusters that run at the same time.
+const PORTS: u16 = 100;
 /// Bytes that a node has written when its log, which has 1 GiB of files (`log_floor`), has used all
 /// of them.
 const AGED_BYTES: f64 = 1.5 * (1 << 30) as f64;
@@ -32,6 +34,8 @@ const SETTLED: Duration = Duration::from_secs(5);
 /// of a core.
 pub struct Nodes {
     cluster: Cluster,
+    name: String,
+    base_port: u16,
     count: usize,
     delivers: bool,
     /// Delivered recipients and accepted messages when the run began.
@@ -43,10 +47,27 @@ impl Nodes {
     pub fn start(count: usize, syncs: &Syncs) -> Self {
         let environment = syncs.environment();
         let nodes = count.to_string();
-        let mut cluster = Cluster::start_under(BASE_PORT, &["--nodes", &nodes], &environment);
+        let cluster = Cluster::start_under(BASE_PORT, &["--nodes", &nodes], &environment);
+        let name = match count {
+            1 => "ppswitch, one node alone".to_owned(),
+            count => format!("ppswitch, {count} nodes"),
+        };
+        Self::new(cluster, name, BASE_PORT)
+    }
+
+    /// Starts as many nodes of another build, on the ports after those of this cluster.
+    pub fn start_beside(&self, ppswd: &Path, syncs: &Syncs) -> Self {
+        let (base_port, environment) = (self.base_port + PORTS, syncs.environment());
+        let arguments = ["--nodes", &self.count.to_string()];
+        let cluster = self.cluster.start_program_beside(ppswd, base_port, &arguments, &environment);
+        Self::new(cluster, ppswd.display().to_string(), base_port)
+    }
+
+    fn new(mut cluster: Cluster, name: String, base_port: u16) -> Self {
         cluster.kill_sink();
         offer_tls(&cluster);
-        Self { cluster, count, delivers: true, before: (0.0, 0.0) }
+        let count = cluster.file.nodes.len();
+        Self { cluster, name, base_port, count, delivers: true, before: (0.0, 0.0) }
     }
 
     /// Puts `messages` of `bytes` each into the queue, for a suspended destination.
@@ -100,13 +121,12 @@ impl Nodes {
         }
     }
 
-    /// Lets the nodes sign what they send, and verify what they accept. Returns a file with a message that
-    /// its author has signed.
-    pub fn protect(&self, dir: &Path, bytes: usize) -> &'static str {
+    /// Publishes the key of the author and one of the nodes, and lets the policy check senders.
+    fn sign_and_verify(&self, author_record: &str) {
         let ours = self.cluster.ctl_json(&["dkim", "add", DOMAIN, "--selector", "bench"]);
         let zone = [
             "protected MX 10 sink\n@ TXT \"v=spf1 ip4:127.0.0.0/8 -all\"\n_dmarc TXT \"v=DMARC1; p=reject\"\n",
-            &dkim::new_key(dir),
+            author_record,
             &format!("bench._domainkey TXT {}\n", dkim::txt(ours[0]["value"].as_str().unwrap())),
         ]
         .concat();
@@ -117,7 +137,13 @@ impl Nodes {
         let place = "// The machines of our people can be infected, too.";
         let verify = "warn control=\"authentication-results\"\n        deny dmarc=\"reject\"";
         hops::change_policy(&self.cluster, &[(place, verify)]);
+    }
 
+    /// Lets clusters sign what they send, and verify what they accept. Returns a file with a message that
+    /// its author has signed.
+    pub fn protect(clusters: &[Self], dir: &Path, bytes: usize) -> &'static str {
+        let record = dkim::new_key(dir);
+        clusters.iter().for_each(|nodes| nodes.sign_and_verify(&record));
         let line = format!("{}\r\n", "x".repeat(76));
         let header = "From: from@example.org\r\nTo: to@example.org\r\nSubject: t\r\n\r\n";
         let message = [header, &line.repeat(bytes / line.len())].concat();
@@ -178,10 +204,7 @@ fn offer_tls(cluster: &Cluster) {
 
 impl Server for Nodes {
     fn name(&self) -> String {
-        match self.count {
-            1 => "ppswitch, one node alone".to_owned(),
-            count => format!("ppswitch, {count} nodes"),
-        }
+        self.name.clone()
     }
 
     fn begin(&mut self, hold: bool) {

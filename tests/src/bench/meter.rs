@@ -3,7 +3,7 @@
 use std::{fs, time::Duration};
 
 use super::Syncs;
-use crate::process::cpu_time;
+use crate::process::{Guard, cpu_time};
 
 /// Unit in which the kernel counts CPU time.
 const TICK_MS: u64 = 10;
@@ -13,7 +13,7 @@ const SECTOR_BYTES: u64 = 512;
 /// A running measurement.
 pub struct Meter<'a> {
     syncs: &'a Syncs,
-    sink: Option<u32>,
+    sinks: &'a [Guard],
     before: Reading,
 }
 
@@ -40,17 +40,17 @@ struct Reading {
 
 impl<'a> Meter<'a> {
     /// Starts a measurement, after the kernel has written the buffers of other programs.
-    pub fn begin(sink: Option<u32>, syncs: &'a Syncs) -> Self {
+    pub fn begin(sinks: &'a [Guard], syncs: &'a Syncs) -> Self {
         rustix::fs::sync();
-        Self { syncs, sink, before: Reading::take(sink, syncs) }
+        Self { syncs, sinks, before: Reading::take(sinks, syncs) }
     }
 
     /// Ends the measurement. `processes` are those whose memory counts.
     pub fn end(self, processes: &[u32]) -> Cost {
         // Read the CPU time first, because the rest costs some.
-        let busy = Reading::take(self.sink, self.syncs);
+        let busy = Reading::take(self.sinks, self.syncs);
         rustix::fs::sync();
-        let after = Reading::take(self.sink, self.syncs);
+        let after = Reading::take(self.sinks, self.syncs);
         let of = |reading: Reading| reading.busy.saturating_sub(reading.load + reading.sink);
         Cost {
             cpu: of(busy).saturating_sub(of(self.before)),
@@ -62,11 +62,11 @@ impl<'a> Meter<'a> {
 }
 
 impl Reading {
-    fn take(sink: Option<u32>, syncs: &Syncs) -> Self {
+    fn take(sinks: &[Guard], syncs: &Syncs) -> Self {
         Self {
             busy: busy(),
             load: own_time(),
-            sink: sink.map(cpu_time).unwrap_or_default(),
+            sink: sinks.iter().map(|sink| cpu_time(sink.pid())).sum(),
             written_bytes: written_bytes(),
             syncs: syncs.count(),
         }

@@ -13,7 +13,7 @@
     reason = "a measurement fails by panicking"
 )]
 
-use std::{net::SocketAddr, os::unix::fs::PermissionsExt, time::Duration};
+use std::{net::SocketAddr, os::unix::fs::PermissionsExt, path::PathBuf, time::Duration};
 
 use clap::{Parser, ValueEnum};
 use ppsw_tests::{
@@ -51,6 +51,9 @@ struct Arguments {
     /// Other servers
     #[arg(long, value_delimiter = ',', default_value = "postfix")]
     peers: Vec<Peer>,
+    /// Other builds of ppswd to compare with, such as that of the last release
+    #[arg(long, value_name = "PPSWD", value_delimiter = ',', conflicts_with = "full")]
+    against: Vec<PathBuf>,
     /// Nodes of the cluster, instead of what the case has
     #[arg(long)]
     nodes: Option<usize>,
@@ -191,9 +194,9 @@ fn full(cases: &[Case], messages: usize, arguments: &Arguments) {
     let dir = tempfile::Builder::new().prefix("ppswitch-bench-").tempdir().unwrap();
     let syncs = Syncs::new(dir.path(), cases[0].slower_us);
     let mut nodes = Nodes::start(cases[0].nodes, &syncs);
-    let sink = smtp_sink(nodes.sink(), dir.path());
+    let sinks = [smtp_sink(nodes.sink(), dir.path())];
     let measured = |nodes: &mut Nodes| -> Vec<Vec<Run>> {
-        let runs = |case| alternate(&mut [&mut *nodes], case, arguments, &syncs, &sink).remove(0);
+        let runs = |case| alternate(&mut [&mut *nodes], case, arguments, &syncs, &sinks).remove(0);
         cases.iter().map(runs).collect()
     };
     let empty = measured(&mut nodes);
@@ -220,15 +223,20 @@ fn group(cases: &[Case], arguments: &Arguments) {
     // Peers run as other users.
     std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
     let syncs = Syncs::new(dir.path(), cases[0].slower_us);
-    let mut nodes = Nodes::start(cases[0].nodes, &syncs);
-    if arguments.aged {
-        nodes.age();
+    let mut clusters = vec![Nodes::start(cases[0].nodes, &syncs)];
+    for ppswd in &arguments.against {
+        clusters.push(clusters.last().unwrap().start_beside(ppswd, &syncs));
     }
-    let signed = cases[0].protects.then(|| nodes.protect(dir.path(), cases[0].bytes));
-    let sink_address = nodes.sink();
-    let sink = smtp_sink(sink_address, dir.path());
+    if arguments.aged {
+        clusters.iter_mut().for_each(Nodes::age);
+    }
+    let signed = cases[0].protects.then(|| Nodes::protect(&clusters, dir.path(), cases[0].bytes));
+    let sinks: Vec<Guard> =
+        clusters.iter().map(|nodes| smtp_sink(nodes.sink(), dir.path())).collect();
+    let sink_address = clusters[0].sink();
     let address = |number: u8| SocketAddr::from(([127, 12, 0, number], 2_525));
-    let mut servers: Vec<Box<dyn Server>> = vec![Box::new(nodes)];
+    let mut servers: Vec<Box<dyn Server>> =
+        clusters.into_iter().map(|nodes| Box::new(nodes) as _).collect();
     for peer in &arguments.peers {
         servers.push(match peer {
             Peer::None => continue,
@@ -254,7 +262,7 @@ fn group(cases: &[Case], arguments: &Arguments) {
             all.push(&mut **server);
         }
         let names: Vec<String> = all.iter().map(|server| server.name()).collect();
-        let runs = alternate(&mut all, case, arguments, &syncs, &sink);
+        let runs = alternate(&mut all, case, arguments, &syncs, &sinks);
         report(case, &names, &runs);
     }
 }
@@ -266,13 +274,13 @@ fn alternate(
     case: &Case,
     arguments: &Arguments,
     syncs: &Syncs,
-    sink: &Guard,
+    sinks: &[Guard],
 ) -> Vec<Vec<Run>> {
     let mut runs: Vec<Vec<Run>> = vec![Vec::new(); servers.len()];
     let mut loads: Vec<Load> = servers.iter().map(|_| first(case, arguments)).collect();
     for number in 0..=arguments.runs {
         for ((server, load), runs) in servers.iter_mut().zip(&mut loads).zip(&mut runs) {
-            let run = run(&mut **server, load, syncs, case.delivers.then_some(sink));
+            let run = run(&mut **server, load, syncs, case.delivers.then_some(sinks));
             if number == 0 {
                 load.messages = enough(case, run.relayed * arguments.seconds);
                 load.sender = sender(case, arguments.seconds);
