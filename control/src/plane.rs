@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::{Stream, future::join_all};
 use ppsw_proto::control::{self as pb, command::Change};
 use ppsw_spool::{
-    NodeId, PartitionId,
+    NodeId, Opaque, PartitionId,
     env::{Clock, Disk},
     group::Groups,
     log::{Log, LogError, Options, SpaceLimits},
@@ -65,7 +65,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 /// The control plane of a node. Clones share it.
 #[derive(Clone)]
 pub struct Plane {
-    context: Arc<Context>,
+    context: Opaque<Arc<Context>>,
     /// The last view of the cluster.
     views: Views,
     tasks: Arc<Mutex<Vec<JoinHandle<()>>>>,
@@ -181,6 +181,7 @@ impl Plane {
         let gauges = tokio::spawn(metrics::gauges::run(Arc::clone(&context)));
         let certificates = tokio::spawn(certificates::run(Arc::clone(&context), strangers));
         let tasks = vec![agent, health, tables, events, gauges, certificates, served];
+        let context = Opaque::new(context);
         Ok(Self { context, views: Views::default(), tasks: Arc::new(Mutex::new(tasks)) })
     }
 

@@ -27,8 +27,11 @@ pub mod fuzzing {
 pub mod group;
 pub mod limits;
 pub mod log;
+mod opaque;
 pub mod queue;
 mod rate;
+
+pub use opaque::Opaque;
 
 /// A node's number. The control group assigns it, and never reuses it.
 pub type NodeId = u64;

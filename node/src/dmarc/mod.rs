@@ -29,6 +29,7 @@ use mail_auth::{
     spf::verify::SpfParameters,
 };
 use ppsw_policy::{Check, Finding};
+use ppsw_spool::Opaque;
 use tokio::{sync::OnceCell, time::timeout};
 
 pub(crate) use arc::Trust;
@@ -47,7 +48,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 const ANSWERS_MAX: u64 = 8_192;
 
 /// Asks the DNS about senders. All sessions of a node share it.
-pub struct SenderChecker(MessageAuthenticator);
+pub struct SenderChecker(Opaque<MessageAuthenticator>);
 
 impl std::fmt::Debug for SenderChecker {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -80,7 +81,7 @@ impl SenderChecker {
         let config = ResolverConfig::from_parts(None, Vec::new(), servers.collect());
         let builder = TokioResolver::builder_with_config(config, TokioRuntimeProvider::default());
         let resolver = builder.with_options(options).with_tls_config(dns::no_tls()?).build()?;
-        Ok(Self(MessageAuthenticator(resolver)))
+        Ok(Self(Opaque::new(MessageAuthenticator(resolver))))
     }
 }
 

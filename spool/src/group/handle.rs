@@ -9,6 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures::FutureExt;
 use openraft::{
     Instant, RaftMetrics,
     alias::WatchReceiverOf,
@@ -28,12 +29,12 @@ use super::{
     store::Store,
     types::{Proposal, TypeConfig, proposal_of},
 };
-use crate::{NodeId, env::Clock, limits, log::LogError};
+use crate::{NodeId, Opaque, env::Clock, limits, log::LogError};
 
 /// One replica of one group. Clones share it.
 #[derive(Clone)]
 pub struct Group {
-    inner: Arc<Inner>,
+    inner: Opaque<Inner>,
 }
 
 /// The parts of a replica.
@@ -94,7 +95,7 @@ impl Group {
             watcher: Mutex::default(),
             trim_wanted: watch::Sender::default(),
         };
-        Self { inner: Arc::new(inner) }
+        Self { inner: Opaque::new(inner) }
     }
 
     #[must_use]
@@ -108,7 +109,8 @@ impl Group {
     /// # Errors
     /// See [`ProposeError`]. Only `NotLeader` guarantees that nothing was written.
     pub async fn propose(&self, payload: Bytes, deadline: Duration) -> Result<Reply, ProposeError> {
-        self.propose_within(payload, Duration::ZERO, deadline).await
+        // Boxed for the same reason as `Opaque`: the future contains openraft's.
+        self.propose_within(payload, Duration::ZERO, deadline).boxed().await
     }
 
     /// Like `propose`, for an entry that no client waits for. `max_delay`: how long it may wait to

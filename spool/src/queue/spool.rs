@@ -22,7 +22,7 @@ use super::{
     retention,
 };
 use crate::{
-    NodeId, PartitionId,
+    NodeId, Opaque, PartitionId,
     env::Clock,
     group::{Group, Groups, Machine},
     limits::{LEASE_POLL, LOG_FLOOR_BYTES, OUTAGE_MAX, TAKEOVER_GRACE},
@@ -48,7 +48,7 @@ impl Default for SpoolOptions {
 /// The spool of this node: the partitions that have a replica here.
 #[derive(Clone)]
 pub struct Spool {
-    inner: Arc<Inner>,
+    inner: Opaque<Arc<Inner>>,
 }
 
 pub(super) struct Inner {
@@ -92,23 +92,21 @@ impl Spool {
         describe_metrics();
         crate::metrics::describe();
         let SpoolOptions { takeover_grace, checkpoints, observer } = options;
-        Self {
-            inner: Arc::new(Inner {
-                node,
-                groups,
-                last_usable: LastUsable::new(clock.instant()),
-                clock,
-                takeover_grace,
-                ids: Arc::new(Ids::new(node)),
-                elections: watch::Sender::new(0),
-                checkpoints,
-                observer,
-                partitions: Mutex::default(),
-                changing: tokio::sync::Mutex::new(()),
-                log_floor: AtomicU64::new(LOG_FLOOR_BYTES),
-                tasks: OnceLock::new(),
-            }),
-        }
+        Self::from_inner(Arc::new(Inner {
+            node,
+            groups,
+            last_usable: LastUsable::new(clock.instant()),
+            clock,
+            takeover_grace,
+            ids: Arc::new(Ids::new(node)),
+            elections: watch::Sender::new(0),
+            checkpoints,
+            observer,
+            partitions: Mutex::default(),
+            changing: tokio::sync::Mutex::new(()),
+            log_floor: AtomicU64::new(LOG_FLOOR_BYTES),
+            tasks: OnceLock::new(),
+        }))
     }
 
     /// Sets how long the log may get, in bytes of its files, before old messages in it are
@@ -311,7 +309,7 @@ impl Spool {
     }
 
     pub(super) fn from_inner(inner: Arc<Inner>) -> Self {
-        Self { inner }
+        Self { inner: Opaque::new(inner) }
     }
 
     pub(super) fn groups(&self) -> &Groups {
