@@ -211,7 +211,6 @@ impl Session {
         self.say(reply, next).await
     }
 
-    /// Asks the rules and the spool before content arrives. A refusal ends the transaction.
     /// Refuses a bounce about mail that its recipient has not sent: that would have had a tag.
     fn forged_bounce(&self, mail: &Mail) -> Option<Reply> {
         let is_bounce = mail.transaction.sender.is_empty();
@@ -228,6 +227,7 @@ impl Session {
         Some(Reply::new(550, reply::POLICY, text))
     }
 
+    /// Asks the rules and the spool before content arrives. A refusal ends the transaction.
     async fn begin_content(
         &mut self,
         mail: Box<Mail>,
