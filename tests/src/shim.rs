@@ -61,18 +61,12 @@ impl Shim {
 fn library() -> &'static Path {
     static LIBRARY: OnceLock<PathBuf> = OnceLock::new();
     LIBRARY.get_or_init(|| {
-        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("shim/disk.c");
         let test = std::env::current_exe().unwrap();
         let dir = test.parent().and_then(Path::parent).unwrap();
         // Use the name of this process until the file is complete, because other tests may compile
         // it at the same time.
         let made = dir.join(format!("ppsw-disk-shim.{}.so", std::process::id()));
-        let mut compiler = Command::new("cc");
-        compiler.args(["-std=gnu11", "-O1", "-Wall", "-Werror", "-shared", "-fPIC", "-o"]);
-        let output = compiler.arg(&made).arg(&source).args(["-ldl", "-lpthread"]).output();
-        let output = output.unwrap_or_else(|e| panic!("cc is needed to make the fault shim: {e}"));
-        let errors = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{} does not compile:\n{errors}", source.display());
+        crate::preload::compile("disk.c", &made);
         let library = dir.join("ppsw-disk-shim.so");
         fs::rename(&made, &library).unwrap();
         library

@@ -5,7 +5,6 @@ use std::{
     fs,
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
-    process::Command,
 };
 
 /// A counter for any number of processes.
@@ -21,14 +20,8 @@ impl Syncs {
     /// Compiles the library into `dir`, which other users must be able to enter. Each sync takes
     /// `delay_us` longer.
     pub fn new(dir: &Path, delay_us: u64) -> Self {
-        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("shim/syncs.c");
         let (library, count) = (dir.join("syncs.so"), dir.join("syncs.count"));
-        let mut compiler = Command::new("cc");
-        compiler.args(["-std=gnu11", "-O2", "-Wall", "-Werror", "-shared", "-fPIC", "-o"]);
-        let output = compiler.arg(&library).arg(&source).arg("-ldl").output();
-        let output = output.unwrap_or_else(|e| panic!("cc is needed: {e}"));
-        let errors = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{} does not compile:\n{errors}", source.display());
+        crate::preload::compile("syncs.c", &library);
         fs::write(&count, [0; 8]).unwrap();
         // Postfix runs as several users.
         fs::set_permissions(&count, fs::Permissions::from_mode(0o666)).unwrap();
@@ -52,7 +45,10 @@ impl Syncs {
 
 #[cfg(test)]
 mod tests {
-    use std::time::{Duration, Instant};
+    use std::{
+        process::Command,
+        time::{Duration, Instant},
+    };
 
     use super::*;
 

@@ -2,7 +2,8 @@
 //! `cargo build --release`: `cargo run --release -p ppsw-tests --bin large -- [NODES...]`. Its results are in
 //! docs/internals/testing.md.
 //!
-//! Each node is a process of its own. All share one machine, so only few of them can be busy at once.
+//! Each node is a process of its own. All share one machine, so only few of them can be busy at once. With
+//! `--slower`, the machine has time for more, and the durations are those that the nodes see.
 
 #![allow(clippy::disallowed_methods, reason = "a measurement uses the machine as it is")]
 #![allow(
@@ -13,31 +14,63 @@
 )]
 
 use std::{
+    env,
+    process::Command,
     thread::sleep,
-    time::{Duration, Instant},
+    time::{Duration, Instant, UNIX_EPOCH},
 };
 
+use clap::Parser;
 use ppsw_tests::{
     client::send_message,
     cluster::Cluster,
+    preload,
     process::{cpu_time, resident_bytes},
     wait_for,
 };
 
-const SIZES: &[u64] = &[10, 50];
 /// Time until the new cluster has finished its first work.
-const SETTLE: Duration = Duration::from_secs(20);
+const SETTLE: Duration = Duration::from_secs(10);
 /// Duration of the measurement of idle nodes.
-const IDLE: Duration = Duration::from_secs(20);
+const IDLE: Duration = Duration::from_secs(15);
 /// Maximum time for each step.
 const PATIENCE: Duration = Duration::from_secs(120);
 
+/// Variable that tells `tests/shim/slow_time.c` its factor.
+const SLOWER: &str = "PPSW_TIME_SLOWER";
+
+#[derive(Parser)]
+#[command(about = "Measures the control plane of large clusters")]
+struct Arguments {
+    /// Number of nodes of each cluster
+    #[arg(default_values_t = [10, 50])]
+    nodes: Vec<u64>,
+    /// Real seconds that a second takes, as if the machine were so many times as fast
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..))]
+    slower: u8,
+}
+
 fn main() {
-    let named: Vec<u64> =
-        std::env::args().skip(1).map(|n| n.parse().expect("a number of nodes")).collect();
-    for nodes in if named.is_empty() { SIZES.to_vec() } else { named } {
-        measure(nodes);
+    let Arguments { nodes, slower } = Arguments::parse();
+    if slower > 1 && env::var_os(SLOWER).is_none() {
+        return run_slowly(slower);
     }
+    nodes.into_iter().for_each(measure);
+}
+
+/// Runs this program again with slow clocks, which all its children inherit.
+fn run_slowly(slower: u8) {
+    let dir = tempfile::tempdir().unwrap();
+    let library = dir.path().join("slow_time.so");
+    preload::compile("slow_time.c", &library);
+    let status = Command::new(env::current_exe().unwrap())
+        .args(env::args_os().skip(1))
+        .env("LD_PRELOAD", library)
+        .env(SLOWER, slower.to_string())
+        .env("PPSW_TIME_SINCE", UNIX_EPOCH.elapsed().unwrap().as_secs().to_string())
+        .status()
+        .unwrap();
+    assert!(status.success(), "the measurement has failed: {status}");
 }
 
 fn measure(nodes: u64) {
