@@ -28,7 +28,7 @@ use toml::Table;
 const WARM_UP: usize = 20;
 const COUNTED: usize = 40;
 
-/// How often a node is counted. The median counts: a message that arrives in more pieces costs more.
+/// How often a node is counted. The cheapest round counts: a message that arrives in more pieces costs more.
 const ROUNDS: usize = 3;
 
 /// Content of each message.
@@ -40,6 +40,11 @@ const PARTS: [&str; 2] = [
     "ppsw_node::smtp::session::serve::{{closure}}",
     "ppsw_node::deliver::attempt::work::{{closure}}",
 ];
+
+/// Each of these is a single jump, so its instructions are its calls. callgrind's own count of calls includes
+/// those from outside of `PARTS`.
+const ALLOCATORS: [&str; 3] =
+    ["__rustc::__rust_alloc", "__rustc::__rust_alloc_zeroed", "__rustc::__rust_realloc"];
 
 /// A node under valgrind is some fifty times slower.
 const PATIENCE: Duration = Duration::from_secs(300);
@@ -59,20 +64,20 @@ impl Cost {
     fn read(file: &Path) -> Self {
         let text = std::fs::read_to_string(file).unwrap();
         let mut names: HashMap<&str, &str> = HashMap::new();
-        let (mut called, mut cost) = ("", Self { instructions: 0.0, allocations: 0.0 });
-        for line in text.lines() {
+        let mut cost = Self { instructions: 0.0, allocations: 0.0 };
+        let mut lines = text.lines();
+        while let Some(line) = lines.next() {
             let Some((key, value)) = line.split_once(['=', ':']) else { continue };
             match key {
-                // A name follows its number only once.
                 "fn" | "cfn" => {
+                    // A name follows its number only once.
                     let (number, name) = value.split_once(' ').unwrap_or((value, ""));
-                    if !name.is_empty() {
-                        names.insert(number, name);
+                    let name = *names.entry(number).or_insert(name);
+                    if key == "fn" && ALLOCATORS.contains(&name) {
+                        // The next line has a position and the function's own instructions.
+                        let (_, count) = lines.next().unwrap().split_once(' ').unwrap();
+                        cost.allocations += count.parse::<f64>().unwrap();
                     }
-                    called = if key == "cfn" { names[number] } else { "" };
-                }
-                "calls" if ["malloc", "calloc", "realloc", "posix_memalign"].contains(&called) => {
-                    cost.allocations += value.split(' ').next().unwrap().parse::<f64>().unwrap();
                 }
                 "totals" => cost.instructions = value.trim().parse().unwrap(),
                 _ => {}
@@ -103,6 +108,7 @@ impl Watched {
         let mut cluster = Cluster::start_with(6_300, &["--nodes", "1"]);
         let out = cluster.dir().join("callgrind");
         cluster.kill(1);
+        lengthen_ttls(&cluster);
         let file = format!("--callgrind-out-file={}", out.display());
         let parts = PARTS.map(|part| format!("--toggle-collect={part}"));
         let mut tool = vec!["valgrind", "--tool=callgrind", "--instr-atstart=no", &file];
@@ -121,15 +127,31 @@ impl Watched {
         assert!(done.status.success(), "{done:?}");
     }
 
-    /// Counts the instructions of each message meanwhile.
-    fn count(&mut self, work: impl FnOnce(&Cluster)) -> f64 {
+    /// Counts what each message costs meanwhile.
+    fn count(&mut self, work: impl FnOnce(&Cluster)) -> Cost {
         self.control(&["--instr=on"]);
         work(&self.cluster);
         self.control(&["--dump"]);
         self.control(&["--instr=off"]);
         self.files += 1;
         let file = PathBuf::from(format!("{}.{}", self.out.display(), self.files));
-        Cost::read(&file).instructions / COUNTED as f64
+        Cost::read(&file).of_each(COUNTED as f64)
+    }
+}
+
+/// Lets the node cache its DNS answers for the whole test. With the 5 seconds of `ppswd dev`,
+/// a slower machine would ask more often for each message.
+fn lengthen_ttls(cluster: &Cluster) {
+    let head = "$TTL 3600\n@ SOA ns.example.org. postmaster.example.org. 1 60 60 60 3600\n";
+    let sink = cluster.file.sink.smtp.ip();
+    for (zone, records) in [
+        ("example.org", format!("@ MX 10 sink\nsink A {sink}\n")),
+        ("bl.example", String::new()),
+        ("127.in-addr.arpa", "1.0.0 PTR 127-0-0-1.host.example.\n".to_owned()),
+        ("host.example", "127-0-0-1 A 127.0.0.1\n".to_owned()),
+    ] {
+        let file = cluster.dir().join(format!("dns/{zone}.zone"));
+        std::fs::write(file, format!("{head}{records}")).unwrap();
     }
 }
 
@@ -155,14 +177,12 @@ fn suspend(cluster: &Cluster) {
     });
 }
 
-fn median(counts: impl Iterator<Item = f64>) -> f64 {
-    let mut counts: Vec<f64> = counts.collect();
-    counts.sort_by(f64::total_cmp);
-    counts[counts.len() / 2]
+fn cheapest(costs: impl Iterator<Item = Cost>) -> Cost {
+    costs.min_by(|a, b| a.instructions.total_cmp(&b.instructions)).unwrap()
 }
 
-/// Instructions of an accepted and of a relayed message, in the sessions and attempts of a node.
-fn alone() -> (f64, f64) {
+/// Cost of an accepted and of a relayed message, in the sessions and attempts of a node.
+fn alone() -> (Cost, Cost) {
     let mut node = Watched::start();
     send(&node.cluster, WARM_UP);
     wait_arrived(&node.cluster, WARM_UP);
@@ -172,10 +192,10 @@ fn alone() -> (f64, f64) {
             wait_arrived(cluster, WARM_UP + round * COUNTED);
         })
     });
-    let relayed = median(relayed);
+    let relayed = cheapest(relayed);
     suspend(&node.cluster);
     let accepted = (0..ROUNDS).map(|_| node.count(|cluster| send(cluster, COUNTED)));
-    (median(accepted), relayed)
+    (cheapest(accepted), relayed)
 }
 
 /// Cost of a message for three nodes together. They are simulated, so that each run executes the same: a
@@ -209,8 +229,10 @@ fn messages_cost_no_more_than_the_budget() {
     });
     let mut over = Vec::new();
     for (name, unit, found) in [
-        ("accepted", "instructions", accepted),
-        ("relayed", "instructions", relayed),
+        ("accepted", "instructions", accepted.instructions),
+        ("accepted", "allocations", accepted.allocations),
+        ("relayed", "instructions", relayed.instructions),
+        ("relayed", "allocations", relayed.allocations),
         ("replicated", "instructions", replicated.instructions),
         ("replicated", "allocations", replicated.allocations),
     ] {
