@@ -70,6 +70,10 @@ fn operators_can_change_queued_messages() {
     for id in &ids {
         assert_eq!(states(&cluster)[id], "held");
     }
+    let age = |state| cluster.figure(1, "ppsw_queue_oldest_age_seconds", state);
+    wait_for("the age of the held message", PATIENCE, || {
+        (age("held")? > 0.0 && age("queued")? == 0.0).then_some(())
+    });
     cluster.kill(2);
     wait_for("another to lead what node 2 led", PATIENCE, || {
         (cluster.ctl(&["queue", "list"]).0 == 0).then_some(())
