@@ -15,6 +15,7 @@ mod pages;
 pub(crate) mod queue;
 pub(crate) mod rates;
 mod reasons;
+mod scan;
 mod search;
 mod standing;
 mod tables;

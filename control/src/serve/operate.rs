@@ -1,6 +1,6 @@
 //! Operators' verbs for queued messages, such as hold and bounce. The leader of each partition applies them.
 
-use std::{sync::Arc, time::Duration};
+use std::{future::ready, sync::Arc, time::Duration};
 
 use futures::{Stream, StreamExt, stream, stream::BoxStream};
 use ppsw_proto::control as pb;
@@ -10,7 +10,7 @@ use ppsw_spool::{
     queue::{Partition, QueuedMessage},
 };
 
-use super::pages;
+use super::{pages, scan::scan};
 use crate::{
     context::Context,
     state::{
@@ -71,19 +71,17 @@ pub(super) fn here(
     if matches!(verb, Verb::Retry | Verb::Release) {
         context.hooks.forget_hosts();
     }
-    let matching = context
-        .led()
-        .into_iter()
+    let matching = stream::iter(context.led())
         .flat_map(|partition| {
-            let messages = partition.messages();
+            let messages = scan(partition.messages());
             messages.map(move |message| (partition.clone(), message))
         })
         .filter_map(move |(partition, message)| {
-            let recipients = filter.open_recipients(&message)?;
-            Some((partition, message, recipients))
+            let recipients = filter.open_recipients(&message);
+            ready(recipients.map(|recipients| (partition, message, recipients)))
         });
     let wanted = Arc::new(wanted);
-    stream::iter(matching)
+    matching
         .map(move |(partition, message, recipients)| {
             let (context, wanted) = (Arc::clone(&context), Arc::clone(&wanted));
             // A task, so that each change is completed and logged even if the operator disconnects.

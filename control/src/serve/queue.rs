@@ -1,9 +1,9 @@
 //! Listings and summaries of the queue. Each node reports the partitions that it leads. For a partition without a leader,
 //! one node reports what its replica has.
 
-use std::{cmp::Reverse, collections::BTreeMap, sync::Arc, time::Duration};
+use std::{cmp::Reverse, collections::BTreeMap, future::ready, sync::Arc, time::Duration};
 
-use futures::{Stream, future::join_all, stream};
+use futures::{Stream, StreamExt, future::join_all, stream};
 use ppsw_proto::control as pb;
 use ppsw_spool::{
     NodeId, PartitionId,
@@ -14,7 +14,10 @@ use prost::Message;
 use tokio::time::timeout;
 use tonic::Status;
 
-use super::reasons::{Errors, public_error};
+use super::{
+    reasons::{Errors, public_error},
+    scan::scan,
+};
 use crate::{
     context::Context,
     limits,
@@ -103,29 +106,27 @@ pub(crate) async fn pages_here(
     let filter = context.filter(request.filter)?;
     let (node, now, locks) = (context.node, context.now(), context.state().locks.clone());
     let hooks = Arc::clone(&context.hooks);
-    let mut items = sources(context, &request.replicas)
-        .await
-        .into_iter()
+    let items = stream::iter(sources(context, &request.replicas).await)
         .flat_map(|Source { partition, unconfirmed, messages }| {
-            messages.map(move |message| (partition, unconfirmed, message))
+            scan(messages).map(move |message| (partition, unconfirmed, message))
         })
-        .filter(move |(.., message)| filter.matches(message))
+        .filter(move |(.., message)| ready(filter.matches(message)))
         .map(move |(partition, unconfirmed, message)| {
             let lock = locks.of(&message.envelope.origin.authenticated, now);
             let given_up_ms = hooks.expiry(&message).map_or(0, |expiry| expiry.0);
             pb::QueueItem { given_up_ms, unconfirmed, ..item(&message, partition, node, lock) }
         });
-    Ok(stream::iter(std::iter::from_fn(move || {
+    Ok(stream::unfold(items.fuse().boxed(), |mut items| async move {
         let mut page = pb::QueuePage::default();
         let mut bytes = 0;
         while bytes < PAGE_BYTES
-            && let Some(item) = items.next()
+            && let Some(item) = items.next().await
         {
             bytes += item.encoded_len();
             page.items.push(item);
         }
-        (!page.items.is_empty()).then_some(page)
-    })))
+        (!page.items.is_empty()).then_some((page, items))
+    }))
 }
 
 /// Summarises the matching messages that this node reports.
@@ -136,7 +137,8 @@ pub(crate) async fn summary_here(
     let filter = context.filter(request.filter)?;
     let mut sum = Summary::new(context.now(), context.state().locks.clone());
     for Source { unconfirmed, messages, .. } in sources(context, &request.replicas).await {
-        for message in messages.filter(|message| filter.matches(message)) {
+        let mut matching = scan(messages).filter(|message| ready(filter.matches(message))).boxed();
+        while let Some(message) = matching.next().await {
             sum.add(&message);
             sum.total.unconfirmed += u64::from(unconfirmed);
         }
