@@ -264,7 +264,7 @@ impl Plane {
         Some(timeout(limits::REPORT_TIMEOUT, answer).await.ok()?.ok()?.into_inner().lent)
     }
 
-    /// Records an outcome with the leader of its partition, after `Partition::record` returned `NotLeader`.
+    /// Records an outcome with the leader of its partition, after `Replica::record` returned `NotLeader`.
     ///
     /// # Errors
     /// If no node confirmed it within `deadline`. It may still be recorded, so forward the same outcome again.

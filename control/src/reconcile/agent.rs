@@ -196,7 +196,7 @@ impl Agent {
         } else if !drained && let Some(task) = self.drain.take() {
             task.abort();
             self.context.drain_progress.send_replace(pb::DrainProgress::default());
-            self.context.spool.partitions().iter().for_each(Partition::resume);
+            self.context.spool.partitions().iter().for_each(|partition| partition.resume());
         }
         metrics::gauge!("ppsw_drained").set(u8::from(drained));
         metrics::gauge!("ppsw_led_partitions").set(self.context.led().len() as f64);

@@ -6,7 +6,7 @@ use metrics::counter;
 use ppsw_policy::limits::ROUTE_DEPTH_MAX;
 use ppsw_spool::{
     group::{ProposeError, Reply},
-    queue::QueuedMessage,
+    queue::{QueuedMessage, Replica},
 };
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
@@ -19,7 +19,7 @@ use super::{
     progress::{Known, transmit},
     record::record,
     standing::{obey, suspend, wait_for_unlock},
-    traits::{QueueSource, Routing},
+    traits::Routing,
     verbs::created,
 };
 use crate::{client::traits::Fence, limits::RECORD_DEADLINE};
@@ -27,19 +27,19 @@ use crate::{client::traits::Fence, limits::RECORD_DEADLINE};
 /// Makes one attempt. The caller ensures that a message has only one at a time.
 pub(super) async fn attempt(
     context: &DeliveryContext,
-    source: &dyn QueueSource,
+    replica: &Arc<Replica>,
     message: &Arc<QueuedMessage>,
 ) -> Ended {
-    if let Some(ended) = obey(context, source, message).await {
+    if let Some(ended) = obey(context, replica, message).await {
         return ended;
     }
-    if let Some(ended) = wait_for_unlock(context, source, message).await {
+    if let Some(ended) = wait_for_unlock(context, replica, message).await {
         return ended;
     }
     let routing = context.parts.router.current();
     let (begun, ended) = (OnceCell::new(), CancellationToken::new());
     let fence = Lease {
-        source,
+        replica,
         context,
         message: message.id,
         user: &message.envelope.origin.authenticated,
@@ -48,7 +48,7 @@ pub(super) async fn attempt(
         addresses: &[],
     };
     tokio::select! {
-        ended = work(context, source, message, &*routing, fence) => ended,
+        ended = work(context, replica, message, &*routing, fence) => ended,
         () = fence.watch() => Ended::Done,
     }
 }
@@ -56,13 +56,13 @@ pub(super) async fn attempt(
 /// Plans, transmits and records.
 async fn work(
     context: &DeliveryContext,
-    source: &dyn QueueSource,
+    replica: &Arc<Replica>,
     message: &Arc<QueuedMessage>,
     routing: &dyn Routing,
     fence: Lease<'_>,
 ) -> Ended {
     let planned = tokio::select! {
-        planned = planned(context, source, message, routing) => planned,
+        planned = planned(context, replica, message, routing) => planned,
         () = fence.broken() => return Ended::Done,
     };
     let (message, planned) = match planned {
@@ -73,11 +73,11 @@ async fn work(
     if !fence.holds() {
         return Ended::Done;
     }
-    let known = transmit(context, source, message, routing, &planned, fence).await;
+    let known = transmit(context, replica, message, routing, &planned, fence).await;
     if known.nothing_was_tried() {
         return Ended::Postponed;
     }
-    conclude(context, source, message, routing, &planned, known).await;
+    conclude(context, replica, message, routing, &planned, known).await;
     context.told.forget(message.id);
     Ended::Done
 }
@@ -86,7 +86,7 @@ async fn work(
 /// is then.
 async fn planned(
     context: &DeliveryContext,
-    source: &dyn QueueSource,
+    replica: &Arc<Replica>,
     message: &Arc<QueuedMessage>,
     routing: &dyn Routing,
 ) -> Result<(Arc<QueuedMessage>, Plan), Ended> {
@@ -101,7 +101,7 @@ async fn planned(
         }
         for expand in planned.expansions {
             let (address, into) = (expand.from.address.clone(), expand.into.len());
-            match source.expand(expand, RECORD_DEADLINE).await {
+            match replica.expand(expand, RECORD_DEADLINE).await {
                 Ok(Reply::Refused(why)) => {
                     warn!(id = %message.id, address, "address expansion refused: {why}");
                     return Err(Ended::Postponed);
@@ -115,7 +115,7 @@ async fn planned(
                 }
             }
         }
-        message = source.get(message.id).ok_or(Ended::Done)?;
+        message = replica.get(message.id).ok_or(Ended::Done)?;
     }
     warn!(id = %message.id, "address expansions are nested too deeply");
     Err(Ended::Postponed)
@@ -124,7 +124,7 @@ async fn planned(
 /// Judges the answers, logs them and records the outcome.
 async fn conclude(
     context: &DeliveryContext,
-    source: &dyn QueueSource,
+    replica: &Arc<Replica>,
     message: &Arc<QueuedMessage>,
     routing: &dyn Routing,
     plan: &Plan,
@@ -139,11 +139,11 @@ async fn conclude(
     }
     let wanted = attempted.reports(&results);
     if !wanted.is_empty() {
-        let excerpt = context.excerpt(source, message, routing).await;
+        let excerpt = context.excerpt(replica, message, routing).await;
         attempted.attach(&mut outcome, wanted, &excerpt, &|| context.parts.queues.new_id());
     }
     let (completes, created) = (attempted.completes(&outcome, &early), created(&outcome));
-    if let Err(why) = record(source, &*context.parts.forward, outcome).await {
+    if let Err(why) = record(replica, &*context.parts.forward, outcome).await {
         counter!("ppsw_outcomes_lost_total").increment(1);
         warn!(id = %message.id, "cannot record the result of a delivery: {}", why.0);
         context.parts.log.outcome_lost(message.id, &why.0);

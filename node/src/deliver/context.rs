@@ -11,7 +11,7 @@ use ppsw_control::{Orders, lock_text};
 use ppsw_mail::message::bounce::{BOUNCE_RETURN_BYTES_MAX, Excerpt};
 use ppsw_spool::{
     env::{Clock, UnixMs},
-    queue::{Envelope, MessageId, QueuedMessage, TlsDemand, Verdict},
+    queue::{BodyReader, Envelope, MessageId, QueuedMessage, Replica, TlsDemand, Verdict},
 };
 use tracing::warn;
 
@@ -19,7 +19,7 @@ use super::{
     destinations::DestinationQueues,
     plan::Address,
     result::{Attempted, Result},
-    traits::{self, QueueSource, Routing},
+    traits::{self, Routing},
     transmit::{Sources, Transmitter},
 };
 use crate::{
@@ -187,7 +187,7 @@ impl DeliveryContext {
     /// goes without the rest, which is better than no report.
     pub(super) async fn excerpt(
         &self,
-        source: &dyn QueueSource,
+        replica: &Arc<Replica>,
         message: &QueuedMessage,
         routing: &dyn Routing,
     ) -> Excerpt {
@@ -198,7 +198,7 @@ impl DeliveryContext {
         // RFC 8689 §5.
         let headers_only = envelope.return_headers_only || envelope.tls == TlsDemand::Required;
         let mut excerpt = Excerpt { headers_only, ..Excerpt::default() };
-        let mut body = source.body(message);
+        let mut body = BodyReader::new(Arc::clone(replica), message);
         while excerpt.bytes.len() <= limit {
             match body.next().await {
                 Ok(Some(chunk)) => {

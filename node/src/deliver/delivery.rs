@@ -1,10 +1,13 @@
 //! One transaction of an attempt, from the wait for its destination to the answers.
 
-use std::{pin::pin, sync::Mutex};
+use std::{
+    pin::pin,
+    sync::{Arc, Mutex},
+};
 
 use bytes::Bytes;
 use ppsw_policy::route::{Destination, Program, Protocol};
-use ppsw_spool::queue::{MessageId, QueuedMessage, TlsDemand, Turn};
+use ppsw_spool::queue::{MessageId, QueuedMessage, Replica, TlsDemand, Turn};
 
 use super::{
     context::DeliveryContext,
@@ -15,7 +18,7 @@ use super::{
     pipe::pipe,
     plan::Delivery,
     signed::{Signatures, Signed},
-    traits::{QueueSource, Routing},
+    traits::Routing,
     transmit::{Hosts, Transmission, is_unanswered},
 };
 use crate::client::{
@@ -39,7 +42,7 @@ enum Way<'a> {
 /// Runs one transaction, as soon as its destination has a permit for it.
 pub(super) async fn run(
     context: &DeliveryContext,
-    source: &dyn QueueSource,
+    replica: &Arc<Replica>,
     message: &QueuedMessage,
     routing: &dyn Routing,
     delivery: &Delivery,
@@ -55,7 +58,7 @@ pub(super) async fn run(
     };
     let Ok((permit, way)) = entered else { return DeliveryResult::Full };
     let fields = tokio::select! {
-        fields = signatures.of(context, source, message, routing, delivery) => fields,
+        fields = signatures.of(context, replica, message, routing, delivery) => fields,
         () = fence.broken() => return fenced(delivery),
     };
     if !fence.holds() {
@@ -67,15 +70,15 @@ pub(super) async fn run(
     };
     let sent = match way {
         Way::Program(program, _permit) => {
-            let body = Signed::new(&fields, source.body(message));
+            let body = Signed::new(&fields, replica, message);
             pipe(context, body, message, delivery, program, &fence).await
         }
-        Way::List(_permit) => list(context, source, message, delivery, &fence).await,
+        Way::List(_permit) => list(context, replica, message, delivery, &fence).await,
         Way::Hosts(hosts) => {
             let recorded = Mutex::default();
             let lease = fence;
             let fence =
-                PartialOutcomes { lease, context, source, message, routing, delivery, recorded };
+                PartialOutcomes { lease, context, replica, message, routing, delivery, recorded };
             transmission(context, &fence, (hosts, permits), &fields).await
         }
     };
@@ -110,7 +113,7 @@ async fn transmission(
     (hosts, permits): (Hosts, Permits<'_>),
     fields: &Bytes,
 ) -> Vec<Sent> {
-    let PartialOutcomes { source, message, routing, delivery, .. } = *fence;
+    let PartialOutcomes { replica, message, routing, delivery, .. } = *fence;
     let envelope = &message.envelope;
     // Notification options apply only to the sender who chose them (RFC 3461 §5.2.7.3).
     let keeps = delivery.addresses.iter().all(|address| address.return_path == envelope.sender);
@@ -135,7 +138,7 @@ async fn transmission(
         retry: &retry,
         mail: &mail,
         recipients: &recipients,
-        body: &|| Box::new(Signed::new(fields, source.body(message))),
+        body: &|| Box::new(Signed::new(fields, replica, message)),
         fence,
     };
     let mut transmit = pin!(context.transmitter.transmit(&transmission, hosts));

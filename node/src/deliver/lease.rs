@@ -1,20 +1,23 @@
 //! Whether this node may still deliver a message.
 
-use std::{future::pending, sync::atomic::Ordering};
+use std::{
+    future::pending,
+    sync::{Arc, atomic::Ordering},
+};
 
 use async_trait::async_trait;
-use ppsw_spool::queue::MessageId;
+use ppsw_spool::queue::{MessageId, Replica};
 use tokio::{sync::OnceCell, time::sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::{context::DeliveryContext, plan::Address, traits::QueueSource};
+use super::{context::DeliveryContext, plan::Address};
 use crate::{client::traits::Fence, limits::FENCE_POLL};
 
 /// Holds while this node has the partition's lease and is not stopping, and the user who sent the
 /// message is not locked. Also writes the attempt mark.
 #[derive(Clone, Copy)]
 pub(super) struct Lease<'a> {
-    pub(super) source: &'a dyn QueueSource,
+    pub(super) replica: &'a Arc<Replica>,
     pub(super) context: &'a DeliveryContext,
     pub(super) message: MessageId,
     /// Authenticated user, empty if none.
@@ -46,7 +49,7 @@ impl Lease<'_> {
         for (_, address) in wanted {
             addresses.extend(address.recipients.iter().map(|number| (*number, &*address.key)));
         }
-        self.source.are_open(self.message, &addresses)
+        self.replica.are_open(self.message, &addresses)
     }
 }
 
@@ -54,12 +57,12 @@ impl Lease<'_> {
 impl Fence for Lease<'_> {
     fn holds(&self) -> bool {
         !self.context.stopped.load(Ordering::Acquire)
-            && self.source.may_deliver()
+            && self.replica.may_deliver()
             && self.context.lock_of(self.user).is_none()
     }
 
     async fn begun(&self) -> bool {
-        *self.begun.get_or_init(|| self.source.begin(self.message)).await
+        *self.begun.get_or_init(|| self.replica.begin(self.message)).await
     }
 
     fn is_open(&self) -> bool {

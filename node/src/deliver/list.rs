@@ -1,15 +1,10 @@
 //! Delivery to the addresses of mailing lists, which this node handles itself, one address at a time.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use ppsw_spool::queue::QueuedMessage;
+use ppsw_spool::queue::{BodyReader, QueuedMessage, Replica};
 
-use super::{
-    context::DeliveryContext,
-    lease::Lease,
-    plan::Delivery,
-    traits::{Processed, QueueSource},
-};
+use super::{context::DeliveryContext, lease::Lease, plan::Delivery, traits::Processed};
 use crate::{
     client::{
         envelope::{Answer, Sent},
@@ -25,21 +20,21 @@ const LIST_BYTES_MAX: usize = (50 << 20) + HEADER_BYTES_MAX;
 /// Gives a message to the list program for the only address of a delivery.
 pub(super) async fn list(
     context: &DeliveryContext,
-    source: &dyn QueueSource,
+    replica: &Arc<Replica>,
     message: &QueuedMessage,
     delivery: &Delivery,
     fence: &Lease<'_>,
 ) -> Vec<Sent> {
     let clock = &context.parts.clock;
     let begin = clock.instant();
-    let Processed { answer, made } = run(context, source, message, delivery, fence).await;
+    let Processed { answer, made } = run(context, replica, message, delivery, fence).await;
     let time = clock.instant().saturating_duration_since(begin);
     vec![Sent { made, time, ..Sent::new(answer) }]
 }
 
 async fn run(
     context: &DeliveryContext,
-    source: &dyn QueueSource,
+    replica: &Arc<Replica>,
     message: &QueuedMessage,
     delivery: &Delivery,
     fence: &Lease<'_>,
@@ -49,7 +44,7 @@ async fn run(
         return Processed::from(Answer::Failed(text));
     }
     let mut content = Vec::new();
-    let mut body = source.body(message);
+    let mut body = BodyReader::new(Arc::clone(replica), message);
     loop {
         match body.next().await {
             Ok(Some(bytes)) => content.extend_from_slice(&bytes),

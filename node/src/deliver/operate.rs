@@ -3,16 +3,17 @@
 //! A recipient is given up or redirected only while no attempt for its message runs here. Otherwise
 //! somebody could get a message although its sender is told that it was returned.
 
+use std::sync::Arc;
+
 use ppsw_control::{Verb, Wanted};
 use ppsw_spool::{
     env::UnixMs,
-    queue::{MessageId, MessageState, QueuedMessage, Turn},
+    queue::{MessageId, MessageState, QueuedMessage, Replica, Turn},
 };
 use tokio::time::sleep;
 
 use super::{
     schedule::{Deliverer, Token},
-    traits::QueueSource,
     verbs::{done, give_up, log_operator, redirect},
 };
 use crate::limits::{FENCE_POLL, OPERATE_PATIENCE};
@@ -24,7 +25,7 @@ impl Deliverer {
     /// A text for the operator: why nothing was done, or that the result is unknown.
     pub async fn operate(
         &self,
-        source: &dyn QueueSource,
+        replica: &Arc<Replica>,
         id: MessageId,
         recipients: &[u32],
         wanted: &Wanted,
@@ -33,10 +34,10 @@ impl Deliverer {
         // shows an attempt. Verbs that only change a date do not wait for an attempt that is
         // running.
         let _alone = match wanted.verb.is_about_recipients() {
-            true => Some(self.alone(source, id).await?),
-            false => Token::take(&self.shared, source.id(), Turn::First, id),
+            true => Some(self.alone(replica, id).await?),
+            false => Token::take(&self.shared, replica.id(), Turn::First, id),
         };
-        let message = source.get(id).ok_or("it is no longer in the queue")?;
+        let message = replica.get(id).ok_or("it is no longer in the queue")?;
         let context = self.shared.context();
         let now = context.parts.clock.now();
         let held = message.state == MessageState::Held;
@@ -50,15 +51,15 @@ impl Deliverer {
             Verb::Hold if held => return Err("it is already held".to_owned()),
             Verb::Release if !held => return Err("it is not held".to_owned()),
             Verb::Retry if held => return Err("it is held; use `release`".to_owned()),
-            Verb::Hold => done(source.hold(id, OPERATE_PATIENCE).await)?,
+            Verb::Hold => done(replica.hold(id, OPERATE_PATIENCE).await)?,
             Verb::Retry | Verb::Release => {
-                done(source.release(id, now, OPERATE_PATIENCE).await)?;
+                done(replica.release(id, Some(now), OPERATE_PATIENCE).await)?;
             }
             Verb::Redirect { to } => {
-                return redirect(context, source, &message, recipients, to, wanted).await;
+                return redirect(context, replica, &message, recipients, to, wanted).await;
             }
             Verb::Bounce | Verb::Drop => {
-                return give_up(context, source, &message, recipients, wanted).await;
+                return give_up(context, replica, &message, recipients, wanted).await;
             }
         }
         log_operator(context, &message, recipients, wanted);
@@ -78,12 +79,12 @@ impl Deliverer {
     }
 
     /// Waits until no attempt for the message runs, and prevents new ones while the token is held.
-    async fn alone(&self, source: &dyn QueueSource, id: MessageId) -> Result<Token, String> {
+    async fn alone(&self, replica: &Arc<Replica>, id: MessageId) -> Result<Token, String> {
         let clock = &self.shared.context().parts.clock;
         let until = clock.instant() + OPERATE_PATIENCE;
         loop {
-            if let Some(token) = Token::take(&self.shared, source.id(), Turn::First, id) {
-                return may_be_elsewhere(self, source, id).map(|()| token);
+            if let Some(token) = Token::take(&self.shared, replica.id(), Turn::First, id) {
+                return may_be_elsewhere(self, replica, id).map(|()| token);
             }
             if clock.instant() >= until {
                 return Err("a delivery attempt is running; hold the message, and try again later"
@@ -97,11 +98,11 @@ impl Deliverer {
 /// Returns an error while the former leader may still be delivering the message after a takeover.
 fn may_be_elsewhere(
     deliverer: &Deliverer,
-    source: &dyn QueueSource,
+    replica: &Arc<Replica>,
     id: MessageId,
 ) -> Result<(), String> {
     let now = deliverer.shared.context().parts.clock.now();
-    match source.get(id) {
+    match replica.get(id) {
         Some(message) if message.not_before > now => Err(format!(
             "the previous leader may still be delivering it; try again in {} s",
             message.not_before.since(now).as_secs() + 1

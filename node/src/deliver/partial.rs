@@ -4,11 +4,11 @@
 
 use std::{
     collections::BTreeSet,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use async_trait::async_trait;
-use ppsw_spool::queue::{Outcome, QueuedMessage, Verdict};
+use ppsw_spool::queue::{Outcome, QueuedMessage, Replica, Verdict};
 use tracing::warn;
 
 use super::{
@@ -17,7 +17,7 @@ use super::{
     plan::{Delivery, Plan},
     record::record,
     result::{Attempted, Early, Judgement, Result, success_of},
-    traits::{QueueSource, Routing},
+    traits::Routing,
 };
 use crate::client::{envelope::Sent, traits::Fence};
 
@@ -25,7 +25,7 @@ use crate::client::{envelope::Sent, traits::Fence};
 pub(super) struct PartialOutcomes<'a> {
     pub(super) lease: Lease<'a>,
     pub(super) context: &'a DeliveryContext,
-    pub(super) source: &'a dyn QueueSource,
+    pub(super) replica: &'a Arc<Replica>,
     pub(super) message: &'a QueuedMessage,
     pub(super) routing: &'a dyn Routing,
     pub(super) delivery: &'a Delivery,
@@ -102,7 +102,7 @@ impl Fence for PartialOutcomes<'_> {
         let outcome = attempted.outcome(&Plan::default(), &results, &Early::default());
         let outcome = Outcome { partial: true, ..outcome };
         let recorded = tokio::select! {
-            recorded = record(self.source, &*self.context.parts.forward, outcome) => recorded,
+            recorded = record(self.replica, &*self.context.parts.forward, outcome) => recorded,
             () = self.broken() => return,
         };
         if let Err(why) = recorded {

@@ -19,7 +19,7 @@ use ppsw_policy::{retry::Cause, route::Protocol};
 use ppsw_proto::control as pb;
 use ppsw_spool::{
     env::UnixMs,
-    queue::{Outcome, QueuedMessage, Verdict},
+    queue::{Outcome, QueuedMessage, Replica, Verdict},
 };
 use tokio::time::{Sleep, sleep};
 use tracing::warn;
@@ -32,7 +32,7 @@ use super::{
     record::record,
     result::{Attempted, Early, Judgement, Result, label, success_of},
     signed::Signatures,
-    traits::{QueueSource, Routing},
+    traits::Routing,
     turns::Turns,
 };
 use crate::client::envelope::{Answer, Sent};
@@ -136,7 +136,7 @@ fn is_early(attempted: &Attempted<'_>, result: &Result) -> bool {
 /// Runs all deliveries of an attempt in parallel.
 pub(super) async fn transmit(
     context: &DeliveryContext,
-    source: &dyn QueueSource,
+    replica: &Arc<Replica>,
     message: &Arc<QueuedMessage>,
     routing: &dyn Routing,
     plan: &Plan,
@@ -149,7 +149,7 @@ pub(super) async fn transmit(
     let start = |number: usize| {
         let delivery = &plan.deliveries[number];
         let delivery =
-            delivery::run(context, source, message, routing, delivery, fence, &signatures);
+            delivery::run(context, replica, message, routing, delivery, fence, &signatures);
         delivery.map(move |result| Step::Ended(number, result)).boxed()
     };
     let mut turns = Turns::new(&plan.deliveries);
@@ -175,7 +175,7 @@ pub(super) async fn transmit(
                     recording = Some(context.parts.clock.instant());
                     let results = known.take_early(&attempted);
                     let outcome = attempted.outcome(plan, &results, &known.early);
-                    steps.push(record_early(context, source, results, outcome).boxed());
+                    steps.push(record_early(context, replica, results, outcome).boxed());
                 }
                 continue;
             }
@@ -215,12 +215,12 @@ pub(super) async fn transmit(
 
 async fn record_early(
     context: &DeliveryContext,
-    source: &dyn QueueSource,
+    replica: &Arc<Replica>,
     results: Vec<Result>,
     outcome: Outcome,
 ) -> Step {
     let outcome = Outcome { partial: true, ..outcome };
-    let recorded = record(source, &*context.parts.forward, outcome.clone()).await;
+    let recorded = record(replica, &*context.parts.forward, outcome.clone()).await;
     if let Err(why) = &recorded {
         warn!(id = %outcome.message, "cannot record an early result: {}", why.0);
     }

@@ -1,12 +1,15 @@
 //! Records the outcome of an attempt in the log, whichever node leads the partition by then.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use metrics::counter;
-use ppsw_spool::{group::ProposeError, queue::Outcome};
+use ppsw_spool::{
+    group::ProposeError,
+    queue::{Outcome, Replica},
+};
 use tracing::warn;
 
-use super::traits::{Forward, QueueSource};
+use super::traits::Forward;
 use crate::limits::RECORD_DEADLINE;
 
 /// Pause between attempts to record or forward an outcome.
@@ -26,19 +29,19 @@ pub(crate) struct Unrecorded(pub(crate) String);
 /// meanwhile. If another node leads, this one forwards the outcome for a limited time, because the
 /// new leader starts its own delivery after the takeover grace.
 pub(crate) async fn record(
-    source: &dyn QueueSource,
+    replica: &Arc<Replica>,
     forward: &dyn Forward,
     outcome: Outcome,
 ) -> Result<(), Unrecorded> {
     let mut forwards = 0;
     loop {
-        match source.record(outcome.clone(), RECORD_DEADLINE).await {
+        match replica.record(outcome.clone(), RECORD_DEADLINE).await {
             Ok(()) => return Ok(()),
             Err(ProposeError::Timeout(after)) => {
                 warn!(id = %outcome.message, "no majority has recorded a delivery result within {after:?}; still trying");
             }
             Err(ProposeError::NotLeader { .. }) => {
-                let result = forward.forward(source.id(), outcome.clone(), RECORD_DEADLINE).await;
+                let result = forward.forward(replica.id(), outcome.clone(), RECORD_DEADLINE).await;
                 let Err(why) = result else {
                     counter!("ppsw_outcomes_forwarded_total").increment(1);
                     return Ok(());

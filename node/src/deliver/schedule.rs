@@ -12,7 +12,7 @@ use std::{
 use metrics::{Unit, describe_counter, describe_gauge, describe_histogram};
 use ppsw_spool::{
     PartitionId,
-    queue::{MessageId, MessageState, QueueChange, Turn},
+    queue::{MessageId, MessageState, QueueChange, Replica, Turn},
 };
 use tokio::sync::{Notify, watch};
 use tokio_util::task::TaskTracker;
@@ -22,7 +22,6 @@ use super::{
     context::{DeliveryContext, Ended, Parts, Told},
     destinations::DestinationQueues,
     standing,
-    traits::QueueSource,
     transmit::Transmitter,
 };
 use crate::{
@@ -143,17 +142,17 @@ impl Deliverer {
         let shared = &self.shared;
         let mut changes: BTreeMap<PartitionId, watch::Receiver<QueueChange>> = BTreeMap::new();
         while !shared.context.stopped.load(Ordering::Acquire) {
-            let sources = shared.context.parts.queues.partitions();
-            changes.retain(|id, _| sources.iter().any(|source| source.id() == *id));
-            for source in &sources {
+            let replicas = shared.context.parts.queues.partitions();
+            changes.retain(|id, _| replicas.iter().any(|replica| replica.id() == *id));
+            for replica in &replicas {
                 // Before the queue is read, so that no change is missed.
-                changes.entry(source.id()).or_insert_with(|| source.watch()).mark_unchanged();
+                changes.entry(replica.id()).or_insert_with(|| replica.watch()).mark_unchanged();
             }
             let begin = shared.context.parts.clock.instant();
             shared.forget_postponed(begin);
-            shared.take(&sources);
+            shared.take(&replicas);
             let took = shared.context.parts.clock.instant().saturating_duration_since(begin);
-            shared.wait(&sources, &mut changes).await;
+            shared.wait(&replicas, &mut changes).await;
             tokio::time::sleep(SCAN_COALESCE.max(took * SCAN_PAUSE_FACTOR)).await;
             shared.tidy();
         }
@@ -202,23 +201,23 @@ impl Shared {
     }
 
     /// Starts attempts for due messages. Those that were not tried yet come first.
-    fn take(self: &Arc<Self>, sources: &[Arc<dyn QueueSource>]) {
+    fn take(self: &Arc<Self>, replicas: &[Arc<Replica>]) {
         let turns = self.turns();
         for turn in turns {
-            for source in sources.iter().filter(|source| source.may_deliver()) {
+            for replica in replicas.iter().filter(|replica| replica.may_deliver()) {
                 let room = self.lock().room(turn);
                 if room == 0 {
                     continue;
                 }
-                let id = source.id();
+                let id = replica.id();
                 let skip = |message| self.lock().holds(id, message);
-                let due = source.due(self.context.parts.clock.now(), turn, room, &skip);
+                let due = replica.due(self.context.parts.clock.now(), turn, room, &skip);
                 if due.len() == room {
                     // There may be more.
                     self.changed.notify_one();
                 }
                 for message in due {
-                    self.start(source, turn, message.id);
+                    self.start(replica, turn, message.id);
                 }
             }
         }
@@ -238,18 +237,18 @@ impl Shared {
         limits.into_iter().filter(|(_, most)| below(*most)).map(|(turn, _)| turn).collect()
     }
 
-    fn start(self: &Arc<Self>, source: &Arc<dyn QueueSource>, turn: Turn, id: MessageId) {
-        let Some(mut taken) = Token::take(self, source.id(), turn, id) else { return };
+    fn start(self: &Arc<Self>, replica: &Arc<Replica>, turn: Turn, id: MessageId) {
+        let Some(mut taken) = Token::take(self, replica.id(), turn, id) else { return };
         // Read again while the token is held: an attempt that ended during the scan has changed it.
-        let Some(message) = source.get(id) else { return };
+        let Some(message) = replica.get(id) else { return };
         let now = self.context.parts.clock.now();
         if message.state != MessageState::Queued || message.not_before > now {
             return;
         }
-        let source = Arc::clone(source);
+        let replica = Arc::clone(replica);
         self.attempts.spawn(async move {
             // The token is released when the outcome is recorded, not before.
-            taken.ended = attempt::attempt(&taken.shared.context, &*source, &message).await;
+            taken.ended = attempt::attempt(&taken.shared.context, &replica, &message).await;
             drop(taken);
         });
     }
@@ -280,13 +279,13 @@ impl Shared {
     /// Waits until there may be something to take.
     async fn wait(
         &self,
-        sources: &[Arc<dyn QueueSource>],
+        replicas: &[Arc<Replica>],
         changes: &mut BTreeMap<PartitionId, watch::Receiver<QueueChange>>,
     ) {
         let now = self.context.parts.clock.now();
-        let due = sources.iter().filter(|source| source.may_deliver());
+        let due = replicas.iter().filter(|replica| replica.may_deliver());
         // Messages that are already due are in flight: the end of their attempt wakes us.
-        let due = due.filter_map(|source| source.next_due()).filter(|due| *due > now).min();
+        let due = due.filter_map(|replica| replica.next_due()).filter(|due| *due > now).min();
         let pause = due.map_or(SCAN_INTERVAL, |due| due.since(now)).min(SCAN_INTERVAL);
         let change = async {
             if changes.is_empty() {

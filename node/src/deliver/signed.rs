@@ -1,16 +1,21 @@
 //! The signatures of a message (DKIM). They come before its other fields, so it is read once before
 //! it is sent.
 
+use std::sync::Arc;
+
 use async_trait::async_trait;
 use bytes::Bytes;
 use ppsw_policy::route::Protocol;
-use ppsw_spool::{log::LogError, queue::QueuedMessage};
+use ppsw_spool::{
+    log::LogError,
+    queue::{BodyReader, QueuedMessage, Replica},
+};
 use tokio::sync::OnceCell;
 
 use super::{
     context::DeliveryContext,
     plan::{Address, Delivery},
-    traits::{QueueSource, Routing},
+    traits::Routing,
 };
 use crate::{
     client::traits::BodySource,
@@ -26,13 +31,13 @@ impl Signatures {
     pub(super) async fn of(
         &self,
         context: &DeliveryContext,
-        source: &dyn QueueSource,
+        replica: &Arc<Replica>,
         message: &QueuedMessage,
         routing: &dyn Routing,
         delivery: &Delivery,
     ) -> Result<Bytes, LogError> {
         if message.envelope.origin.protocol == ppsw_lists::PROTOCOL {
-            return for_member(context, source, message, delivery).await;
+            return for_member(context, replica, message, delivery).await;
         }
         let (personality, options) = (&message.envelope.origin.personality, routing.options());
         let wanted = |domain: &str| routing.signs_for(domain);
@@ -64,8 +69,8 @@ impl Signatures {
         };
         let cell = &self.0[usize::from(form.strip_nul) * 2 + usize::from(form.fold_long_lines)];
         let make = async || {
-            let mut body = source.body(message);
-            sign(&ring, signer, body.as_mut(), form, context.parts.clock.now()).await
+            let mut body = BodyReader::new(Arc::clone(replica), message);
+            sign(&ring, signer, &mut body, form, context.parts.clock.now()).await
         };
         cell.get_or_try_init(make).await.cloned()
     }
@@ -74,7 +79,7 @@ impl Signatures {
 /// Returns the fields before a message of a list: how this member leaves, and a signature of the list's domain for both.
 async fn for_member(
     context: &DeliveryContext,
-    source: &dyn QueueSource,
+    replica: &Arc<Replica>,
     message: &QueuedMessage,
     delivery: &Delivery,
 ) -> Result<Bytes, LogError> {
@@ -94,7 +99,7 @@ async fn for_member(
         strip_nul: to.strip_nul && message.envelope.nul_count > 0,
         fold_long_lines: to.client.fold_long_lines,
     };
-    let mut body = Signed::new(&fields, source.body(message));
+    let mut body = Signed::new(&fields, replica, message);
     let now = context.parts.clock.now();
     let signature = sign(&ring, Signer::Domain(domain), &mut body, form, now).await?;
     Ok([signature, fields].concat().into())
@@ -103,11 +108,12 @@ async fn for_member(
 /// A message after its signature fields.
 pub(super) struct Signed {
     pub(super) fields: Option<Bytes>,
-    pub(super) body: Box<dyn BodySource>,
+    pub(super) body: BodyReader,
 }
 
 impl Signed {
-    pub(super) fn new(fields: &Bytes, body: Box<dyn BodySource>) -> Self {
+    pub(super) fn new(fields: &Bytes, replica: &Arc<Replica>, message: &QueuedMessage) -> Self {
+        let body = BodyReader::new(Arc::clone(replica), message);
         Self { fields: Some(fields.clone()).filter(|fields| !fields.is_empty()), body }
     }
 }

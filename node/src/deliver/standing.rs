@@ -7,7 +7,7 @@ use futures::{StreamExt as _, stream};
 use ppsw_control::{Order, Suspension, Verb, state::canonical_user};
 use ppsw_spool::{
     env::UnixMs,
-    queue::{Delivered, MessageId, MessageState, Outcome, QueuedMessage, Verdict},
+    queue::{Delivered, MessageId, MessageState, Outcome, QueuedMessage, Replica, Verdict},
 };
 use tokio::time::sleep;
 use tracing::{info, warn};
@@ -17,7 +17,6 @@ use super::{
     plan::{Decided, Decision, Plan},
     record::record,
     result::SUSPENDED_RETRY,
-    traits::QueueSource,
     verbs::{done, give_up, log_operator, redirect},
 };
 use crate::limits::OPERATE_PATIENCE;
@@ -33,7 +32,7 @@ const RESUMED_AT_ONCE: usize = 100;
 /// `None` if there is no rule.
 pub(super) async fn obey(
     context: &DeliveryContext,
-    source: &dyn QueueSource,
+    replica: &Arc<Replica>,
     message: &Arc<QueuedMessage>,
 ) -> Option<Ended> {
     let order = (context.parts.orders)().about(message, context.parts.clock.now())?;
@@ -43,10 +42,12 @@ pub(super) async fn obey(
         wanted.verb = Verb::Drop;
     }
     let result = match &wanted.verb {
-        Verb::Redirect { to } => redirect(context, source, message, &recipients, to, &wanted).await,
-        Verb::Bounce | Verb::Drop => give_up(context, source, message, &recipients, &wanted).await,
+        Verb::Redirect { to } => {
+            redirect(context, replica, message, &recipients, to, &wanted).await
+        }
+        Verb::Bounce | Verb::Drop => give_up(context, replica, message, &recipients, &wanted).await,
         Verb::Hold => {
-            let held = done(source.hold(message.id, OPERATE_PATIENCE).await);
+            let held = done(replica.hold(message.id, OPERATE_PATIENCE).await);
             if held.is_ok() {
                 log_operator(context, message, &recipients, &wanted);
             }
@@ -68,7 +69,7 @@ pub(super) async fn obey(
 /// because the sender of spam is often forged. Returns `None` if the user is not locked.
 pub(super) async fn wait_for_unlock(
     context: &DeliveryContext,
-    source: &dyn QueueSource,
+    replica: &Arc<Replica>,
     message: &QueuedMessage,
 ) -> Option<Ended> {
     let user = &message.envelope.origin.authenticated;
@@ -93,7 +94,7 @@ pub(super) async fn wait_for_unlock(
         warned: false,
         partial: false,
     };
-    Some(match record(source, &*context.parts.forward, outcome).await {
+    Some(match record(replica, &*context.parts.forward, outcome).await {
         Ok(()) => Ended::Done,
         Err(why) => {
             warn!(id = %message.id, "cannot defer a message of a locked user: {}", why.0);
@@ -172,20 +173,25 @@ async fn resume(
     waited: impl Fn(&QueuedMessage) -> bool + Clone + Send + 'static,
 ) -> usize {
     let mut count = 0;
-    for source in context.parts.queues.partitions() {
-        if !source.may_deliver() {
+    for replica in context.parts.queues.partitions() {
+        if !replica.may_deliver() {
             continue;
         }
-        let (looked, waited) = (Arc::clone(&source), waited.clone());
+        let (looked, waited) = (Arc::clone(&replica), waited.clone());
         // A search through a long queue takes a while.
         let kept = tokio::task::spawn_blocking(move || {
-            looked.find(&|message| message.state == MessageState::Queued && waited(message))
+            let queued = looked.messages().filter(|message| message.state == MessageState::Queued);
+            queued.filter(|message| waited(message)).map(|message| message.id).collect()
         });
         let kept: Vec<MessageId> = kept.await.unwrap_or_default();
         count += kept.len();
         // Each message needs its own log entry. In parallel, the entries share syncs.
         let release = async |id| {
-            if let Err(why) = done(source.release_queued(id, now, OPERATE_PATIENCE).await) {
+            // A release would also end a hold that has begun since the search.
+            if replica.get(id).is_none_or(|message| message.state != MessageState::Queued) {
+                return;
+            }
+            if let Err(why) = done(replica.release(id, Some(now), OPERATE_PATIENCE).await) {
                 info!(%id, "cannot schedule an immediate retry: {why}");
             }
         };

@@ -14,13 +14,9 @@ use ppsw_policy::{
 use ppsw_proto::control as pb;
 use ppsw_spool::{
     PartitionId,
-    env::{Clock as _, SystemClock, UnixMs},
-    group::{ProposeError, Reply},
+    env::{Clock as _, SystemClock},
     log::LogError,
-    queue::{
-        BodyReader, Expand, MessageId, MessageState, Outcome, Partition, QueueChange,
-        QueuedMessage, Spool, TlsDemand, Turn,
-    },
+    queue::{BodyReader, MessageId, Outcome, QueuedMessage, Replica, Spool, TlsDemand},
 };
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
@@ -35,73 +31,10 @@ use crate::{
     tagged::Tagged,
 };
 
-/// One partition's queue, as the deliverer sees it.
-#[async_trait]
-pub trait QueueSource: Send + Sync + 'static {
-    fn id(&self) -> PartitionId;
-    fn watch(&self) -> watch::Receiver<QueueChange>;
-    /// The message as it is now.
-    fn get(&self, id: MessageId) -> Option<Arc<QueuedMessage>>;
-    /// See [`Partition::due`].
-    fn due(
-        &self,
-        now: UnixMs,
-        turn: Turn,
-        limit: usize,
-        skip: &dyn Fn(MessageId) -> bool,
-    ) -> Vec<Arc<QueuedMessage>>;
-    fn next_due(&self) -> Option<UnixMs>;
-    /// See [`Partition::may_deliver`].
-    fn may_deliver(&self) -> bool;
-    /// See [`Partition::are_open`].
-    fn are_open(&self, id: MessageId, addresses: &[(u32, &str)]) -> bool;
-    /// See [`Partition::begin`].
-    async fn begin(&self, id: MessageId) -> bool;
-    /// See [`Partition::expand`].
-    async fn expand(&self, expand: Expand, deadline: Duration) -> Result<Reply, ProposeError>;
-    /// See [`Partition::record`].
-    async fn record(&self, outcome: Outcome, deadline: Duration) -> Result<(), ProposeError>;
-    /// See [`Partition::hold`].
-    async fn hold(&self, id: MessageId, deadline: Duration) -> Result<Reply, ProposeError>;
-    /// See [`Partition::release`].
-    async fn release(
-        &self,
-        id: MessageId,
-        due: UnixMs,
-        deadline: Duration,
-    ) -> Result<Reply, ProposeError>;
-    /// Like [`Self::release`], for messages that are not held.
-    async fn release_queued(
-        &self,
-        id: MessageId,
-        due: UnixMs,
-        deadline: Duration,
-    ) -> Result<Reply, ProposeError> {
-        match self.get(id) {
-            Some(message) if message.state == MessageState::Queued => {
-                self.release(id, due, deadline).await
-            }
-            _ => Ok(Reply::Refused("it is held, or no longer in the queue".to_owned())),
-        }
-    }
-    /// Finds the messages for which `wanted` is true. Reads the whole queue.
-    fn find(&self, wanted: &dyn Fn(&QueuedMessage) -> bool) -> Vec<MessageId>;
-    /// See [`Partition::redirect`].
-    async fn redirect(
-        &self,
-        id: MessageId,
-        recipient: u32,
-        address: &str,
-        due: UnixMs,
-        deadline: Duration,
-    ) -> Result<Reply, ProposeError>;
-    fn body(&self, message: &QueuedMessage) -> Box<dyn BodySource>;
-}
-
 /// The partitions of this node.
 pub trait Queues: Send + Sync + 'static {
     /// All partitions with a replica here.
-    fn partitions(&self) -> Vec<Arc<dyn QueueSource>>;
+    fn partitions(&self) -> Vec<Arc<Replica>>;
     /// Returns a new id, unique in the cluster, for a message that is created here; `None` if this
     /// node cannot create any.
     fn new_id(&self) -> Option<MessageId>;
@@ -201,79 +134,9 @@ impl BodySource for BodyReader {
     }
 }
 
-#[async_trait]
-impl QueueSource for Partition {
-    fn id(&self) -> PartitionId {
-        Self::id(self)
-    }
-    fn watch(&self) -> watch::Receiver<QueueChange> {
-        Self::watch(self)
-    }
-    fn get(&self, id: MessageId) -> Option<Arc<QueuedMessage>> {
-        Self::get(self, id)
-    }
-    fn due(
-        &self,
-        now: UnixMs,
-        turn: Turn,
-        limit: usize,
-        skip: &dyn Fn(MessageId) -> bool,
-    ) -> Vec<Arc<QueuedMessage>> {
-        Self::due(self, now, turn, limit, skip)
-    }
-    fn next_due(&self) -> Option<UnixMs> {
-        Self::next_due(self)
-    }
-    fn may_deliver(&self) -> bool {
-        Self::may_deliver(self)
-    }
-    fn are_open(&self, id: MessageId, addresses: &[(u32, &str)]) -> bool {
-        Self::are_open(self, id, addresses)
-    }
-    async fn begin(&self, id: MessageId) -> bool {
-        Self::begin(self, id).await
-    }
-    async fn expand(&self, expand: Expand, deadline: Duration) -> Result<Reply, ProposeError> {
-        Self::expand(self, expand, deadline).await
-    }
-    async fn record(&self, outcome: Outcome, deadline: Duration) -> Result<(), ProposeError> {
-        Self::record(self, outcome, deadline).await
-    }
-    async fn hold(&self, id: MessageId, deadline: Duration) -> Result<Reply, ProposeError> {
-        Self::hold(self, id, deadline).await
-    }
-    async fn release(
-        &self,
-        id: MessageId,
-        due: UnixMs,
-        deadline: Duration,
-    ) -> Result<Reply, ProposeError> {
-        Self::release(self, id, Some(due), deadline).await
-    }
-    async fn redirect(
-        &self,
-        id: MessageId,
-        recipient: u32,
-        address: &str,
-        due: UnixMs,
-        deadline: Duration,
-    ) -> Result<Reply, ProposeError> {
-        Self::redirect(self, id, recipient, address, due, deadline).await
-    }
-    fn find(&self, wanted: &dyn Fn(&QueuedMessage) -> bool) -> Vec<MessageId> {
-        self.messages().filter(|message| wanted(message)).map(|message| message.id).collect()
-    }
-    fn body(&self, message: &QueuedMessage) -> Box<dyn BodySource> {
-        Box::new(Self::body(self, message))
-    }
-}
-
 impl Queues for Spool {
-    fn partitions(&self) -> Vec<Arc<dyn QueueSource>> {
-        Self::partitions(self)
-            .into_iter()
-            .map(|partition| Arc::new(partition) as Arc<dyn QueueSource>)
-            .collect()
+    fn partitions(&self) -> Vec<Arc<Replica>> {
+        Self::partitions(self).iter().map(|partition| Arc::clone(partition)).collect()
     }
     fn new_id(&self) -> Option<MessageId> {
         Self::new_id(self)

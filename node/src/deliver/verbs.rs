@@ -6,14 +6,13 @@ use std::sync::Arc;
 use ppsw_control::{Verb, Wanted};
 use ppsw_spool::{
     group::{ProposeError, Reply},
-    queue::{Delivered, Envelope, MessageId, Outcome, QueuedMessage, Verdict},
+    queue::{Delivered, Envelope, MessageId, Outcome, QueuedMessage, Replica, Verdict},
 };
 
 use super::{
     context::DeliveryContext,
     plan::{Address, sender_for},
     result::{Early, Result as Judged},
-    traits::QueueSource,
 };
 use crate::{
     client::{commands::is_sendable, envelope::Rcpt},
@@ -31,7 +30,7 @@ const CANCELLED: &str = "delivery cancelled by an administrator";
 /// Gives recipients another address. Logs what was done, even if it fails in the middle.
 pub(super) async fn redirect(
     context: &DeliveryContext,
-    source: &dyn QueueSource,
+    replica: &Arc<Replica>,
     message: &QueuedMessage,
     recipients: &[u32],
     to: &str,
@@ -50,7 +49,7 @@ pub(super) async fn redirect(
     for (number, attempt) in chosen(message, recipients) {
         // The due time stays: a redirection is no reason to hurry.
         let due = attempt.next_due;
-        result = done(source.redirect(message.id, number, to, due, OPERATE_PATIENCE).await);
+        result = done(replica.redirect(message.id, number, to, due, OPERATE_PATIENCE).await);
         if result.is_err() {
             break;
         }
@@ -65,7 +64,7 @@ pub(super) async fn redirect(
 /// Ends recipients. The same log entry contains the report for the sender.
 pub(super) async fn give_up(
     context: &DeliveryContext,
-    source: &dyn QueueSource,
+    replica: &Arc<Replica>,
     message: &Arc<QueuedMessage>,
     recipients: &[u32],
     wanted: &Wanted,
@@ -96,12 +95,12 @@ pub(super) async fn give_up(
     let attempted = context.attempted(message, &*routing);
     if tells {
         let reports = attempted.reports(&results);
-        let excerpt = context.excerpt(source, message, &*routing).await;
+        let excerpt = context.excerpt(replica, message, &*routing).await;
         attempted.attach(&mut outcome, reports, &excerpt, &|| context.parts.queues.new_id());
     }
     let (completes, created) =
         (attempted.completes(&outcome, &Early::default()), created(&outcome));
-    source.record(outcome, OPERATE_PATIENCE).await.map_err(|error| unsure(&error))?;
+    replica.record(outcome, OPERATE_PATIENCE).await.map_err(|error| unsure(&error))?;
     // Before `Completed`, because readers of the log expect nothing after it.
     log_operator(context, message, recipients, wanted);
     if tells {

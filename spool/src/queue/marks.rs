@@ -41,8 +41,11 @@ impl Marks {
 }
 
 impl Replica {
-    /// See [`super::Partition::begin`].
-    pub(super) async fn begin(self: Arc<Self>, id: MessageId) -> bool {
+    /// Writes the attempt mark of a message. Await this before the final dot, possibly while the
+    /// SMTP dialogue runs. Afterwards a new leader knows that the message may have been delivered,
+    /// and an abort is refused. If it returns false, nothing may be sent: the message has left the
+    /// queue or was aborted, or no majority answers.
+    pub async fn begin(self: &Arc<Self>, id: MessageId) -> bool {
         if self.has_pending_abort(id) {
             return false;
         }
@@ -59,7 +62,7 @@ impl Replica {
         if first {
             // Runs as a task, so that marks are written even if the attempt that came first gives
             // up.
-            tokio::spawn(write(Arc::clone(&self)));
+            tokio::spawn(write(Arc::clone(self)));
         }
         // The task sends nothing; it drops the sender.
         let _ = told.await;

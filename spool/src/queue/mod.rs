@@ -14,11 +14,14 @@ mod imports;
 mod index;
 mod machine;
 mod marks;
+#[cfg(any(test, feature = "simulation"))]
+pub mod memory;
 mod message;
 mod observer;
 mod outage;
 mod partition;
 mod permits;
+mod proposals;
 mod reader;
 mod replica;
 mod retention;
@@ -41,6 +44,7 @@ pub use message::{
 pub use observer::{MessageChange, Observer};
 pub use partition::Partition;
 pub use reader::BodyReader;
+pub use replica::Replica;
 pub use retention::{Kept, KeptFor, LogReport};
 pub use salvage::{Damage, Salvage, Salvaged};
 pub use so_far::SoFar;
@@ -75,7 +79,7 @@ pub enum AcceptError {
     Stopped(String),
 }
 
-/// Queue change, as sent by `Partition::watch`: a number that rises with every change of the queue,
+/// Queue change, as sent by `Replica::watch`: a number that rises with every change of the queue,
 /// and whether this node leads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct QueueChange {

@@ -32,7 +32,8 @@ pub struct BodyReader {
 }
 
 impl BodyReader {
-    pub(super) fn new(replica: Arc<Replica>, message: &QueuedMessage) -> Self {
+    /// Reads the bytes of a message: first the added headers, then the body as received.
+    pub fn new(replica: Arc<Replica>, message: &QueuedMessage) -> Self {
         Self::open(replica, None, message)
     }
 

@@ -1,5 +1,4 @@
-//! One replica of a partition: its state machine, its Raft group, and the messages that are being
-//! written here.
+//! One replica of a partition: its queue, and the messages that are being written here.
 
 use std::{
     collections::{BTreeSet, HashSet},
@@ -7,109 +6,29 @@ use std::{
     time::Duration,
 };
 
-use async_trait::async_trait;
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use tokio::sync::watch;
-use tracing::warn;
+use tracing::{info, warn};
 
 use super::{
-    machine::QueueMachine, marks::Marks, message::MessageId, permits::ChunkPermits,
+    QueueChange, Summary, entry, index,
+    machine::QueueMachine,
+    marks::Marks,
+    message::{Expand, MessageId, Outcome, Quarantine, QueuedMessage, Turn},
+    permits::ChunkPermits,
+    proposals::Proposals,
     unconfirmed::LastCopy,
 };
 use crate::{
-    NodeId,
-    env::Clock,
+    NodeId, PartitionId,
+    env::{Clock, UnixMs},
     faults::{self, Fault},
-    group::{ChangeError, Group, ProposeError, Reply},
-    limits::{ENTRY_BYTES_MAX, PENDING_ABORTS_MAX},
-    log::LogError,
+    group::{ChangeError, ProposeError, Reply},
+    limits::{ENTRY_BYTES_MAX, LIST_PAGE_MESSAGES, OUTCOMES_PATIENCE, PENDING_ABORTS_MAX},
 };
 
-/// The operations that a partition needs from its Raft group. [`Group`] implements them; tests have
-/// a fake that can fail.
-#[async_trait]
-pub(super) trait Proposals: Send + Sync + 'static {
-    fn propose<'a>(
-        &'a self,
-        payload: Bytes,
-        deadline: Duration,
-    ) -> BoxFuture<'a, Result<Reply, ProposeError>> {
-        self.propose_within(payload, Duration::ZERO, deadline)
-    }
-    /// As `propose`, but the proposal may wait up to `max_delay` to be batched.
-    async fn propose_within(
-        &self,
-        payload: Bytes,
-        max_delay: Duration,
-        deadline: Duration,
-    ) -> Result<Reply, ProposeError>;
-    /// Proposes through the leader that this replica knows.
-    async fn forward(&self, payload: Bytes, deadline: Duration) -> Result<Reply, ProposeError>;
-    async fn read(&self, index: u64) -> Result<Bytes, LogError>;
-    async fn transfer(&self, to: NodeId, deadline: Duration) -> Result<(), ChangeError>;
-    async fn checkpoint(&self) -> Result<(), ChangeError>;
-    fn has_lease(&self) -> bool;
-    /// Size of new mail for which a majority of the voters has space.
-    fn headroom(&self) -> u64;
-    /// Whether the disk of this node is low.
-    fn is_low(&self) -> bool;
-    /// The last index that was purged from the log.
-    fn purged(&self) -> Option<u64>;
-    /// The index up to which a node of the group wants to free the log.
-    fn trim_wanted(&self) -> watch::Receiver<Option<u64>>;
-}
-
-#[async_trait]
-impl Proposals for Group {
-    async fn propose_within(
-        &self,
-        payload: Bytes,
-        max_delay: Duration,
-        deadline: Duration,
-    ) -> Result<Reply, ProposeError> {
-        Self::propose_within(self, payload, max_delay, deadline).await
-    }
-
-    async fn forward(&self, payload: Bytes, deadline: Duration) -> Result<Reply, ProposeError> {
-        Self::forward(self, payload, deadline).await
-    }
-
-    async fn read(&self, index: u64) -> Result<Bytes, LogError> {
-        Self::read(self, index).await
-    }
-
-    async fn transfer(&self, to: NodeId, deadline: Duration) -> Result<(), ChangeError> {
-        Self::transfer(self, to, deadline).await
-    }
-
-    async fn checkpoint(&self) -> Result<(), ChangeError> {
-        Self::checkpoint(self).await
-    }
-
-    fn has_lease(&self) -> bool {
-        Self::has_lease(self)
-    }
-
-    fn headroom(&self) -> u64 {
-        Self::headroom(self)
-    }
-
-    fn is_low(&self) -> bool {
-        Self::is_low(self)
-    }
-
-    fn purged(&self) -> Option<u64> {
-        self.status().purged_index
-    }
-
-    fn trim_wanted(&self) -> watch::Receiver<Option<u64>> {
-        Self::trim_wanted(self)
-    }
-}
-
-/// State that clones of a [`super::Partition`] share.
-pub(super) struct Replica {
+/// The queue of a partition on this node, as the deliverer and operators use it.
+pub struct Replica {
     pub(super) machine: Arc<QueueMachine>,
     pub(super) raft: Arc<dyn Proposals>,
     pub(super) clock: Arc<dyn Clock>,
@@ -141,6 +60,216 @@ impl Replica {
         let (marks, sessions) = (Marks::default(), Mutex::default());
         let permits = ChunkPermits::new(Arc::clone(&clock));
         Self { machine, raft, clock, marks, permits, copy: LastCopy::default(), sessions }
+    }
+
+    /// Number of the partition.
+    pub fn id(&self) -> PartitionId {
+        self.machine.partition()
+    }
+
+    /// Notifies of changes of the queue and of leadership.
+    pub fn watch(&self) -> watch::Receiver<QueueChange> {
+        self.machine.watch()
+    }
+
+    /// Number of messages in all states.
+    pub fn len(&self) -> usize {
+        self.machine.lock().index.len()
+    }
+
+    /// Whether the queue has no messages.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Totals of the queue.
+    pub fn summary(&self) -> Summary {
+        self.machine.lock().index.summary()
+    }
+
+    /// Returns a message if it is in the queue.
+    pub fn get(&self, id: MessageId) -> Option<Arc<QueuedMessage>> {
+        self.machine.lock().index.get(id)
+    }
+
+    /// Whether the message still has to be delivered to all of these addresses. Each comes with the
+    /// number of the recipient that led to it. Cheap even for messages with very many recipients.
+    pub fn are_open(&self, id: MessageId, addresses: &[(u32, &str)]) -> bool {
+        self.machine.lock().index.are_open(id, addresses)
+    }
+
+    /// Iterates over all messages, oldest first. Messages that arrive or leave meanwhile may be
+    /// missing. Reads a page at a time, so that a long queue neither fills the memory nor delays
+    /// deliveries.
+    pub fn messages(self: &Arc<Self>) -> impl Iterator<Item = Arc<QueuedMessage>> + Send + use<> {
+        let replica = Arc::clone(self);
+        index::all(move |after| replica.machine.lock().index.page(after, LIST_PAGE_MESSAGES))
+    }
+
+    /// Like [`Self::messages`], for messages on hold.
+    pub fn held(self: &Arc<Self>) -> impl Iterator<Item = Arc<QueuedMessage>> + Send + use<> {
+        let replica = Arc::clone(self);
+        index::all(move |after| replica.machine.lock().index.held(after, LIST_PAGE_MESSAGES))
+    }
+
+    /// Collects [`Self::messages`].
+    pub fn list(self: &Arc<Self>) -> Vec<Arc<QueuedMessage>> {
+        self.messages().collect()
+    }
+
+    /// Returns up to `limit` messages of a turn that are due at `now`, earliest first. Leaves out
+    /// those for which `skip` is true, such as messages in flight.
+    pub fn due(
+        &self,
+        now: UnixMs,
+        turn: Turn,
+        limit: usize,
+        skip: &dyn Fn(MessageId) -> bool,
+    ) -> Vec<Arc<QueuedMessage>> {
+        let (mut found, mut after) = (Vec::new(), None);
+        while found.len() < limit {
+            // Call `skip` without the lock, because it is the caller's code.
+            let batch = self.machine.lock().index.due(now, turn, limit, after);
+            let full = batch.len() == limit;
+            after = batch.last().copied();
+            let ids = batch.into_iter().map(|(_, id)| id);
+            // The client got `451`. Deliver the message only if the abort is refused.
+            let ids: Vec<_> = ids.filter(|id| !self.has_pending_abort(*id) && !skip(*id)).collect();
+            let state = self.machine.lock();
+            let room = limit - found.len();
+            found.extend(ids.into_iter().take(room).filter_map(|id| state.index.get(id)));
+            if !full {
+                break;
+            }
+        }
+        found
+    }
+
+    /// When the next message becomes due.
+    pub fn next_due(&self) -> Option<UnixMs> {
+        self.machine.lock().index.next_due()
+    }
+
+    /// Records the outcome of an attempt. If this node no longer leads, `NotLeader` names the
+    /// leader, to which the caller should forward the outcome.
+    ///
+    /// Returns `Ok` even if the queue refuses the outcome, because the message has left the queue
+    /// or the outcome is recorded already: nothing is left to do. After a `Timeout`, record the
+    /// same outcome again.
+    ///
+    /// # Errors
+    /// An error of the proposal.
+    pub async fn record(&self, outcome: Outcome, deadline: Duration) -> Result<(), ProposeError> {
+        let id = outcome.message;
+        // Only one in eight, because anyone would notice a relay that records no outcome at all.
+        if faults::active(Fault::DropOutcome) && id.counter.is_multiple_of(8) {
+            return Ok(());
+        }
+        let whole = entry::outcome(&outcome);
+        let payloads = if whole.len() > ENTRY_BYTES_MAX {
+            outcome.split().iter().map(entry::outcome).collect()
+        } else {
+            vec![whole]
+        };
+        for payload in payloads {
+            match self.propose_within(payload, OUTCOMES_PATIENCE, deadline).await? {
+                Reply::Refused(why) => info!(%id, "outcome not recorded: {why}"),
+                Reply::Done | Reply::Value(_) => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Holds a message: no attempts until it is released.
+    ///
+    /// # Errors
+    /// An error of the proposal. `Ok` contains the answer of the queue: `Refused` if there is no
+    /// such message.
+    pub async fn hold(&self, id: MessageId, deadline: Duration) -> Result<Reply, ProposeError> {
+        self.propose(entry::hold(id), deadline).await
+    }
+
+    /// Holds a message for a reason that filters have found later. All nodes must support held
+    /// messages.
+    ///
+    /// # Errors
+    /// As for `hold`.
+    pub async fn judge(
+        &self,
+        id: MessageId,
+        quarantine: &Quarantine,
+        deadline: Duration,
+    ) -> Result<Reply, ProposeError> {
+        self.propose(entry::judge(id, quarantine), deadline).await
+    }
+
+    /// Ends a hold. With `due`, also makes all open recipients due at that time, even if the
+    /// message was not held.
+    ///
+    /// # Errors
+    /// As for `hold`.
+    pub async fn release(
+        &self,
+        id: MessageId,
+        due: Option<UnixMs>,
+        deadline: Duration,
+    ) -> Result<Reply, ProposeError> {
+        self.propose(entry::release(id, due), deadline).await
+    }
+
+    /// Redirects the open recipient number `recipient` to `address`, due at `due`.
+    ///
+    /// # Errors
+    /// As for `hold`.
+    pub async fn redirect(
+        &self,
+        id: MessageId,
+        recipient: u32,
+        address: &str,
+        due: UnixMs,
+        deadline: Duration,
+    ) -> Result<Reply, ProposeError> {
+        let entry = entry::edit(id, recipient, address, due);
+        self.propose(entry, deadline).await
+    }
+
+    /// Records an expansion, for good. Uses several entries if one is not enough.
+    ///
+    /// # Errors
+    /// As for `hold`. The parts that were recorded before an error or refusal remain, so read the
+    /// message again.
+    pub async fn expand(&self, expand: Expand, deadline: Duration) -> Result<Reply, ProposeError> {
+        let mut reply = Reply::Done;
+        for part in expand.split() {
+            reply = self.propose(entry::expand(&part), deadline).await?;
+            if let Reply::Refused(_) = reply {
+                break;
+            }
+        }
+        Ok(reply)
+    }
+
+    /// Records the handover in the log, so that the successor need not wait for the takeover grace,
+    /// and transfers the leadership. If that fails, attempts are allowed again once the handover is
+    /// revoked in the log.
+    ///
+    /// # Errors
+    /// Reason why the leadership was not transferred.
+    pub async fn hand_over(&self, to: NodeId, deadline: Duration) -> Result<(), ChangeError> {
+        // Also runs if the caller drops this future.
+        let undo = Undo { replica: self, armed: true };
+        self.quiesce();
+        let begun = self.clock.instant();
+        if let Reply::Refused(why) = self.propose(entry::handover(to), deadline).await? {
+            return Err(ChangeError::NotNow(why));
+        }
+        let waited = self.clock.instant().saturating_duration_since(begun);
+        self.raft.transfer(to, deadline.saturating_sub(waited)).await?;
+        // After a transfer to itself, this node still leads and may deliver.
+        if to != self.machine.node() {
+            undo.disarm();
+        }
+        Ok(())
     }
 
     /// Proposes an entry. Refuses it if it is too long for the log.
@@ -225,12 +354,15 @@ impl Replica {
         self.sessions().pending_aborts.remove(&id);
     }
 
-    pub(super) fn quiesce(&self) {
+    /// Stops new attempts: `may_deliver` is false from now on. The deliverer waits for those in
+    /// flight, then calls `hand_over`. Both `resume` and the end of this leadership undo it.
+    pub fn quiesce(&self) {
         let term = self.machine.leading();
         self.sessions().quiesced = term;
     }
 
-    pub(super) fn resume(&self) {
+    /// Allows attempts again.
+    pub fn resume(&self) {
         self.sessions().quiesced = None;
         // If the log contains a handover, the upkeep revokes it before anything is delivered.
         self.machine.wake_upkeep();
@@ -241,7 +373,8 @@ impl Replica {
         quiesced.is_some() && quiesced == self.machine.leading()
     }
 
-    pub(super) fn may_deliver(&self) -> bool {
+    /// Whether this node may deliver from this partition: it has the lease and is not handing over.
+    pub fn may_deliver(&self) -> bool {
         self.machine.leading().is_some()
             && !self.is_quiesced()
             && !self.machine.handed_over()
@@ -250,5 +383,25 @@ impl Replica {
 
     fn sessions(&self) -> MutexGuard<'_, Sessions> {
         self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Resumes deliveries unless the handover succeeded.
+struct Undo<'a> {
+    replica: &'a Replica,
+    armed: bool,
+}
+
+impl Undo<'_> {
+    fn disarm(mut self) {
+        self.armed = false;
+    }
+}
+
+impl Drop for Undo<'_> {
+    fn drop(&mut self) {
+        if self.armed {
+            self.replica.resume();
+        }
     }
 }

@@ -128,7 +128,7 @@ async fn connections_carry_only_as_many_messages_as_allowed() {
         let setting = setting(&server, Tls::May, client);
         for number in 1..=3 {
             setting.put(number, "s@x", &["a@y"]);
-            setting.until("delivered", || setting.queue.len() == 0).await;
+            setting.until("delivered", || setting.queue.is_empty()).await;
         }
         assert_eq!((server.complete().len(), server.connections()), (3, connections));
         setting.finish().await;
@@ -154,7 +154,7 @@ async fn messages_leave_from_the_address_of_their_personality() {
         envelope.received = ppsw_spool::env::Clock::now(&*setting.clock);
         envelope.origin.personality = personality.to_owned();
         setting.put_envelope(number, envelope);
-        setting.until("delivered", || setting.queue.len() == 0).await;
+        setting.until("delivered", || setting.queue.is_empty()).await;
     }
     let peers: Vec<IpAddr> = server.seen.peers.lock().unwrap().clone();
     // The third message reuses the first connection: a connection has one source address.
@@ -282,7 +282,7 @@ async fn legs_follow_remote_sort_domains() {
     let setting = Setting::new(Table::default());
     let recipients = [order[3], order[1], order[2], order[0]];
     let id = setting.put(1, "s@x", &recipients);
-    let message = setting.queue.message(id).unwrap();
+    let message = setting.queue.get(id).unwrap();
     let planned = plan(&message, &table, setting.clock_now()).await;
     let deliveries: Vec<&str> = planned
         .deliveries

@@ -1,7 +1,7 @@
-//! A partition's queue in memory, and a deliverer for it.
+//! A deliverer for a queue whose log is in memory, with routes from a table.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
+    collections::BTreeMap,
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -21,23 +21,16 @@ use ppsw_proto::otlp::Span;
 use ppsw_spool::{
     PartitionId,
     env::{Clock, UnixMs},
-    group::{ProposeError, Reply},
-    log::LogError,
-    queue::{
-        Attempt, Body, Envelope, Expand, Expansion, MessageId, MessageState, Outcome, QueueChange,
-        QueuedMessage, Recipient, RecipientState, Turn, Verdict,
-    },
+    group::Reply,
+    queue::{Envelope, MessageId, Outcome, QueuedMessage, Recipient, Replica, memory::MemoryGroup},
 };
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::mpsc;
 
 use crate::{
-    client::{
-        connect::TcpConnector,
-        traits::{BodySource, SendForm},
-    },
+    client::{connect::TcpConnector, traits::SendForm},
     deliver::{
         Deliverer, Parts, Programs, Sources,
-        traits::{Forward, QueueSource, Queues, Router, Routing},
+        traits::{Forward, Queues, Router, Routing},
     },
     dkim::Keys,
     load::{Load, LoadAverage},
@@ -59,262 +52,14 @@ impl Clock for TestClock {
     }
 }
 
-pub(super) struct Queue {
-    messages: Mutex<BTreeMap<MessageId, Arc<QueuedMessage>>>,
-    bodies: Mutex<HashMap<MessageId, Bytes>>,
-    pub(super) leading: AtomicBool,
-    /// Whether reading a body fails.
-    pub(super) unreadable: AtomicBool,
-    pub(super) outcomes: Mutex<Vec<Outcome>>,
-    /// Errors for the next calls of `record` and `expand`, which then change nothing.
-    pub(super) troubles: Mutex<VecDeque<ProposeError>>,
-    /// Permits for attempt marks: each call of `begin` waits for one.
-    pub(super) marks: Semaphore,
-    pub(super) begun: Mutex<Vec<MessageId>>,
-    pub(super) expanded: Mutex<Vec<Expand>>,
-    change: watch::Sender<QueueChange>,
-}
-
-impl Queue {
-    fn new() -> Self {
-        Self {
-            messages: Mutex::default(),
-            bodies: Mutex::default(),
-            leading: AtomicBool::new(true),
-            unreadable: AtomicBool::new(false),
-            outcomes: Mutex::default(),
-            troubles: Mutex::default(),
-            marks: Semaphore::new(100_000),
-            begun: Mutex::default(),
-            expanded: Mutex::default(),
-            change: watch::Sender::new(QueueChange::default()),
-        }
-    }
-
-    pub(super) fn put(&self, id: MessageId, envelope: Envelope, body: Bytes) {
-        let recipients = envelope.recipients.iter().map(|recipient| Attempt {
-            recipient: recipient.clone(),
-            state: RecipientState::New,
-            attempts: 0,
-            last_error: String::new(),
-            next_due: envelope.received,
-            done: BTreeSet::new(),
-            expansion: None,
-        });
-        let message = QueuedMessage {
-            id,
-            recipients: recipients.collect(),
-            expansions: vec![],
-            state: MessageState::Queued,
-            body: Body::Inline { index: 0 },
-            size: body.len() as u64,
-            warned: false,
-            not_before: UnixMs(0),
-            envelope,
-        };
-        self.bodies.lock().unwrap().insert(id, body);
-        self.messages.lock().unwrap().insert(id, Arc::new(message));
-        self.change.send_modify(|change| change.changes += 1);
-    }
-
-    pub(super) fn message(&self, id: MessageId) -> Option<Arc<QueuedMessage>> {
-        self.messages.lock().unwrap().get(&id).cloned()
-    }
-
-    pub(super) fn len(&self) -> usize {
-        self.messages.lock().unwrap().len()
-    }
-
-    pub(super) fn apply(&self, outcome: &Outcome) {
-        for (id, envelope, bytes) in &outcome.creates {
-            self.put(*id, envelope.clone(), bytes.clone());
-        }
-        let mut messages = self.messages.lock().unwrap();
-        let Some(message) = messages.get_mut(&outcome.message) else { return };
-        let message = Arc::make_mut(message);
-        for result in &outcome.results {
-            let attempt = &mut message.recipients[result.recipient as usize];
-            attempt.attempts += 1;
-            attempt.last_error.clone_from(&result.text);
-            attempt.state = RecipientState::Deferred;
-            match result.verdict {
-                Verdict::Deferred { next_due } => attempt.next_due = next_due,
-                _ => _ = attempt.done.insert(result.address.clone()),
-            }
-        }
-        for number in &outcome.finished {
-            message.recipients[*number as usize].state = RecipientState::Delivered;
-        }
-        message.warned |= outcome.warned;
-        if !message.recipients.iter().any(Attempt::is_open) {
-            messages.remove(&outcome.message);
-        }
-        drop(messages);
-        self.outcomes.lock().unwrap().push(outcome.clone());
-        self.change.send_modify(|change| change.changes += 1);
-    }
-
-    /// Applies an operator's change.
-    fn revise(&self, id: MessageId, change: impl FnOnce(&mut QueuedMessage)) -> Reply {
-        let mut messages = self.messages.lock().unwrap();
-        let Some(message) = messages.get_mut(&id) else { return Reply::Refused("gone".into()) };
-        change(Arc::make_mut(message));
-        drop(messages);
-        self.change.send_modify(|change| change.changes += 1);
-        Reply::Done
-    }
-
-    fn due_times(&self) -> Vec<(UnixMs, Arc<QueuedMessage>)> {
-        let due = |message: &QueuedMessage| {
-            message.recipients.iter().filter(|r| r.is_open()).map(|r| r.next_due).min().unwrap()
-        };
-        let messages = self.messages.lock().unwrap();
-        let queued = messages.values().filter(|m| m.state == MessageState::Queued);
-        let mut out: Vec<_> = queued.map(|m| (due(m), Arc::clone(m))).collect();
-        out.sort_by_key(|(due, message)| (*due, message.id));
-        out
-    }
-}
-
-/// `None`: the body cannot be read.
-struct OneChunk(Option<Option<Bytes>>);
-
-#[async_trait]
-impl BodySource for OneChunk {
-    async fn next(&mut self) -> Result<Option<Bytes>, LogError> {
-        match &mut self.0 {
-            Some(chunk) => Ok(chunk.take()),
-            None => Err(LogError::Misuse("another entry stands there".to_owned())),
-        }
-    }
-}
-
-#[async_trait]
-impl QueueSource for Queue {
-    fn id(&self) -> PartitionId {
-        1
-    }
-    fn watch(&self) -> watch::Receiver<QueueChange> {
-        self.change.subscribe()
-    }
-    fn get(&self, id: MessageId) -> Option<Arc<QueuedMessage>> {
-        self.message(id)
-    }
-    fn due(
-        &self,
-        now: UnixMs,
-        turn: Turn,
-        limit: usize,
-        skip: &dyn Fn(MessageId) -> bool,
-    ) -> Vec<Arc<QueuedMessage>> {
-        let due = self.due_times().into_iter().filter(|(due, _)| *due <= now);
-        let of = |message: &Arc<QueuedMessage>| {
-            let tried = message.recipients.iter().any(|r| r.attempts > 0);
-            (if tried { Turn::Again } else { Turn::First }) == turn
-        };
-        let due = due.map(|(_, message)| message).filter(of);
-        due.filter(|m| !skip(m.id)).take(limit).collect()
-    }
-    fn next_due(&self) -> Option<UnixMs> {
-        self.due_times().first().map(|(due, _)| *due)
-    }
-    fn may_deliver(&self) -> bool {
-        self.leading.load(Ordering::SeqCst)
-    }
-    fn are_open(&self, id: MessageId, addresses: &[(u32, &str)]) -> bool {
-        let Some(message) = self.message(id) else { return false };
-        addresses.iter().all(|(number, address)| {
-            let attempt = &message.recipients[*number as usize];
-            attempt.is_open() && !attempt.done.contains(*address)
-        })
-    }
-    async fn expand(&self, expand: Expand, _: Duration) -> Result<Reply, ProposeError> {
-        if let Some(trouble) = self.troubles.lock().unwrap().pop_front() {
-            return Err(trouble);
-        }
-        let mut messages = self.messages.lock().unwrap();
-        let message = Arc::make_mut(messages.get_mut(&expand.message).unwrap());
-        assert_eq!(message.recipients.len(), expand.first as usize);
-        let number = message.expansions.len() as u32;
-        let from = &mut message.recipients[expand.from.recipient as usize];
-        assert!(from.done.insert(Expansion::key(&expand.from.address)));
-        message.expansions.push(expand.from.clone());
-        message.recipients.extend(expand.into.iter().map(|recipient| Attempt {
-            recipient: recipient.clone(),
-            state: RecipientState::New,
-            attempts: 0,
-            last_error: String::new(),
-            next_due: expand.due,
-            done: BTreeSet::new(),
-            expansion: Some(number),
-        }));
-        self.expanded.lock().unwrap().push(expand);
-        Ok(Reply::Done)
-    }
-    async fn begin(&self, id: MessageId) -> bool {
-        // Tests may add permits at any later time.
-        let Ok(permit) = self.marks.acquire().await else { return false };
-        permit.forget();
-        self.begun.lock().unwrap().push(id);
-        true
-    }
-    async fn record(&self, outcome: Outcome, _: Duration) -> Result<(), ProposeError> {
-        let trouble = self.troubles.lock().unwrap().pop_front();
-        match trouble {
-            Some(trouble) => Err(trouble),
-            None => {
-                self.apply(&outcome);
-                Ok(())
-            }
-        }
-    }
-    async fn hold(&self, id: MessageId, _: Duration) -> Result<Reply, ProposeError> {
-        Ok(self.revise(id, |message| message.state = MessageState::Held))
-    }
-    async fn release(
-        &self,
-        id: MessageId,
-        due: UnixMs,
-        _: Duration,
-    ) -> Result<Reply, ProposeError> {
-        Ok(self.revise(id, |message| {
-            message.state = MessageState::Queued;
-            message.recipients.iter_mut().for_each(|attempt| attempt.next_due = due);
-        }))
-    }
-    async fn redirect(
-        &self,
-        id: MessageId,
-        recipient: u32,
-        address: &str,
-        due: UnixMs,
-        _: Duration,
-    ) -> Result<Reply, ProposeError> {
-        Ok(self.revise(id, |message| {
-            let attempt = &mut message.recipients[recipient as usize];
-            address.clone_into(&mut attempt.recipient.address);
-            (attempt.state, attempt.next_due) = (RecipientState::New, due);
-        }))
-    }
-    fn find(&self, wanted: &dyn Fn(&QueuedMessage) -> bool) -> Vec<MessageId> {
-        let messages = self.messages.lock().unwrap();
-        messages.values().filter(|message| wanted(message)).map(|message| message.id).collect()
-    }
-    fn body(&self, message: &QueuedMessage) -> Box<dyn BodySource> {
-        let readable = !self.unreadable.load(Ordering::SeqCst);
-        let body = || self.bodies.lock().unwrap().get(&message.id).cloned();
-        Box::new(OneChunk(readable.then(body)))
-    }
-}
-
 struct Node {
-    queue: Arc<Queue>,
+    queue: Arc<Replica>,
     next: AtomicU64,
 }
 
 impl Queues for Node {
-    fn partitions(&self) -> Vec<Arc<dyn QueueSource>> {
-        vec![Arc::clone(&self.queue) as Arc<dyn QueueSource>]
+    fn partitions(&self) -> Vec<Arc<Replica>> {
+        vec![Arc::clone(&self.queue)]
     }
     fn new_id(&self) -> Option<MessageId> {
         Some(id(self.next.fetch_add(1, Ordering::SeqCst)))
@@ -382,7 +127,8 @@ impl Forward for Forwarded {
 
 /// A deliverer with everything that it needs.
 pub(super) struct Setting {
-    pub(super) queue: Arc<Queue>,
+    pub(super) queue: Arc<Replica>,
+    pub(super) group: Arc<MemoryGroup>,
     pub(super) clock: Arc<TestClock>,
     pub(super) forwarded: Arc<Forwarded>,
     pub(super) deliverer: Deliverer,
@@ -403,7 +149,9 @@ impl Setting {
 
     pub(super) fn with(table: Table, load: LoadAverage, sources: Sources) -> Self {
         let clock = Arc::new(TestClock(AtomicU64::new(START)));
-        let (queue, forwarded) = (Arc::new(Queue::new()), Arc::new(Forwarded::default()));
+        let (group, queue) = MemoryGroup::with_replica(Arc::clone(&clock) as _);
+        group.elect();
+        let forwarded = Arc::new(Forwarded::default());
         let dir = tempfile::tempdir().unwrap();
         let time: Arc<dyn Clock> = Arc::clone(&clock) as _;
         let (log, thread) = MailLog::open(dir.path(), 1, Arc::clone(&time)).unwrap();
@@ -435,7 +183,7 @@ impl Setting {
         });
         let running = deliverer.clone();
         tokio::spawn(async move { running.run_all().await });
-        Self { queue, clock, forwarded, deliverer, orders, spans, dir, _thread: thread }
+        Self { queue, group, clock, forwarded, deliverer, orders, spans, dir, _thread: thread }
     }
 
     /// Stops delivery, which must end soon.
@@ -457,7 +205,7 @@ impl Setting {
 
     pub(super) fn put_envelope(&self, number: u64, envelope: Envelope) -> MessageId {
         let body = Bytes::from_static(b"Subject: hello\r\n\r\nbody\r\n");
-        self.queue.put(id(number), envelope, body);
+        assert_eq!(self.group.accept(id(number), envelope, body), Reply::Done);
         id(number)
     }
 
@@ -479,11 +227,11 @@ impl Setting {
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        panic!("not so after 15 s: {what}; outcomes: {:#?}", self.queue.outcomes.lock().unwrap());
+        panic!("not so after 15 s: {what}; outcomes: {:#?}", self.outcomes());
     }
 
     pub(super) fn outcomes(&self) -> Vec<Outcome> {
-        self.queue.outcomes.lock().unwrap().clone()
+        self.group.outcomes()
     }
 
     pub(super) fn outcomes_of(&self, id: MessageId) -> usize {

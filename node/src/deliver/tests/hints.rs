@@ -108,7 +108,7 @@ async fn down_host_is_asked_by_its_rule_and_not_by_each_message() {
     setting.put(4, "s@x", &["b@y"]);
     setting.until("a new one delivered", || count(&setting, "=> b@y") == 1).await;
     setting.later(30 * MINUTE);
-    setting.until("all delivered", || setting.queue.len() == 0).await;
+    setting.until("all delivered", || setting.queue.is_empty()).await;
     assert_eq!(server.complete().len(), 4);
     setting.finish().await;
 }
@@ -123,7 +123,7 @@ async fn another_host_replaces_one_that_is_down() {
     let setting = Setting::new(table(&[("a@y", &there)]));
     for number in 1..=5 {
         setting.put(number, "s@x", &["a@y"]);
-        setting.until("delivered", || setting.queue.len() == 0).await;
+        setting.until("delivered", || setting.queue.is_empty()).await;
     }
     assert_eq!(server.complete().len(), 5);
     setting.finish().await;
@@ -138,11 +138,11 @@ async fn message_is_tried_by_its_rule_until_it_is_given_up() {
     let mut ages = Vec::new();
     let (mut age, mut tries) = (Duration::ZERO, 0);
     // The rule of the tests: F,2h,15m; G,16h,30m,1.5; F,5d,8h.
-    while setting.queue.message(id).is_some() {
+    while setting.queue.get(id).is_some() {
         setting.until("tried", || setting.outcomes_of(id) > tries).await;
         tries = setting.outcomes_of(id);
         ages.push(age.as_secs() / 60);
-        let Some(message) = setting.queue.message(id) else { break };
+        let Some(message) = setting.queue.get(id) else { break };
         let due = message.recipients[0].next_due;
         let wait = due.since(ppsw_spool::env::Clock::now(&*setting.clock));
         setting.later(wait);

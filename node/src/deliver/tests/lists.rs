@@ -41,8 +41,8 @@ async fn expansion_is_recorded_first_and_its_members_have_their_own_retries() {
     ]));
     let id = setting.put(1, "s@x", &["l@ours", "alias@ours", "both@y"]);
     setting.until("first attempt", || setting.outcomes().len() == 1).await;
-    assert_eq!(setting.queue.expanded.lock().unwrap().len(), 1, "by whichever way");
-    let message = setting.queue.message(id).unwrap();
+    assert_eq!(setting.group.expansions().len(), 1, "by whichever way");
+    let message = setting.queue.get(id).unwrap();
     let states: Vec<_> =
         message.recipients.iter().map(|a| (a.recipient.address.as_str(), a.state)).collect();
     use RecipientState::{Deferred, Delivered};
@@ -59,7 +59,7 @@ async fn expansion_is_recorded_first_and_its_members_have_their_own_retries() {
     assert!(message.recipients[0].done.contains(&Expansion::key("l@ours")));
     setting.later(Duration::from_secs(16 * 60));
     setting.until("second attempt", || setting.outcomes().len() == 2).await;
-    assert_eq!(setting.queue.expanded.lock().unwrap().len(), 1, "once and for all");
+    assert_eq!(setting.group.expansions().len(), 1, "once and for all");
     let commands = server.commands();
     let to = |address: &str| commands.iter().filter(|c| c.contains(address)).count();
     assert_eq!(
@@ -81,10 +81,10 @@ async fn nothing_is_sent_before_an_expansion_is_in_the_log() {
         ("b@y", vec![deliver_to("b@y", &there)]),
     ]));
     let moved = ProposeError::NotLeader { leader: Some(2) };
-    setting.queue.troubles.lock().unwrap().extend([moved.clone(), moved]);
+    setting.group.errors.lock().unwrap().extend([moved.clone(), moved]);
     let id = setting.put(1, "s@x", &["l@ours", "b@y"]);
-    setting.until("delivered at last", || setting.queue.len() == 0).await;
-    assert_eq!(setting.queue.expanded.lock().unwrap().len(), 1);
+    setting.until("delivered at last", || setting.queue.is_empty()).await;
+    assert_eq!(setting.group.expansions().len(), 1);
     assert_eq!(server.complete().len(), 2);
     assert!(setting.outcomes().iter().all(|outcome| outcome.message == id));
 }
@@ -100,7 +100,7 @@ async fn large_list_is_one_message_with_few_outcomes() {
     routes.push(("l@ours", vec![expands("l@ours", &names)]));
     let setting = Setting::new(table(&routes));
     setting.put(1, "s@x", &["l@ours"]);
-    setting.until("delivered", || setting.queue.len() == 0).await;
+    setting.until("delivered", || setting.queue.is_empty()).await;
     let taken = server.complete();
     let recipients: usize = taken.iter().map(|message| message.rcpts.len()).sum();
     assert_eq!((taken.len(), recipients), (30, 3_000));
@@ -118,7 +118,7 @@ async fn empty_errors_to_suppresses_reports() {
     let there = destination(&[&server], Protocol::Smtp);
     let setting = Setting::new(table(&[("a@y", vec![failing, deliver_to("a@y", &there)])]));
     setting.put(1, "s@x", &["a@y"]);
-    setting.until("done", || setting.queue.len() == 0).await;
+    setting.until("done", || setting.queue.is_empty()).await;
     assert_eq!(server.complete().len(), 1, "the copy failed, the message did not");
     let outcomes = setting.outcomes();
     assert!(outcomes.len() == 1 && outcomes[0].creates.is_empty(), "{outcomes:?}");
@@ -286,20 +286,20 @@ async fn lost_lease_prevents_the_start_of_a_program() {
         ("a@y", vec![deliver_to("a@y", &to)]),
         ("b@y", vec![deliver_to("b@y", &to)]),
     ]));
-    setting.queue.marks.forget_permits(100_000);
+    setting.group.marks.forget_permits(usize::MAX);
     setting.put(1, "s@x", &["a@y"]);
     setting.until("in flight", || setting.deliverer.attempts_in_flight(1) == 1).await;
     tokio::time::sleep(Duration::from_millis(200)).await;
     assert!(!out.exists(), "not before it is in the log");
-    setting.queue.leading.store(false, Ordering::SeqCst);
-    setting.queue.marks.add_permits(1);
+    setting.group.lease.store(false, Ordering::SeqCst);
+    setting.group.marks.add_permits(1);
     setting.until("ended", || setting.deliverer.attempts_in_flight(1) == 0).await;
     assert!(!out.exists() && setting.outcomes().is_empty());
-    setting.queue.marks.add_permits(10);
-    setting.queue.leading.store(true, Ordering::SeqCst);
+    setting.group.marks.add_permits(10);
+    setting.group.lease.store(true, Ordering::SeqCst);
     // One process for each address.
     setting.put(2, "s@x", &["a@y", "b@y"]);
-    setting.until("delivered", || setting.queue.len() == 0).await;
+    setting.until("delivered", || setting.queue.is_empty()).await;
     assert_eq!(std::fs::read_to_string(&out).unwrap(), "x\nx\nx\n");
     drop(Arc::new(setting));
 }

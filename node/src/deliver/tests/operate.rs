@@ -33,7 +33,7 @@ async fn recipients_are_given_up_and_the_sender_is_told_if_wanted() {
     let id = setting.put(1, "s@x", &["a@y", "b@y"]);
     setting.until("tried", || setting.outcomes().len() == 1).await;
     let operate = async |verb, recipients: &'static [u32]| {
-        setting.deliverer.operate(&*setting.queue, id, recipients, &wanted(verb)).await
+        setting.deliverer.operate(&setting.queue, id, recipients, &wanted(verb)).await
     };
     assert_eq!(operate(Verb::Bounce, &[0]).await, Ok(()));
     let outcome = setting.outcomes().remove(1);
@@ -49,11 +49,11 @@ async fn recipients_are_given_up_and_the_sender_is_told_if_wanted() {
 
     // The other recipient is dropped without a report. So is a bounce, because it has no sender.
     assert_eq!(operate(Verb::Drop, &[0, 1]).await, Ok(()));
-    assert!(setting.queue.message(id).is_none());
+    assert!(setting.queue.get(id).is_none());
     assert_eq!(operate(Verb::Drop, &[1]).await, Err("it is no longer in the queue".to_owned()));
     setting.until("the bounce is tried", || setting.outcomes().len() == 4).await;
     let of_bounce =
-        async |verb| setting.deliverer.operate(&*setting.queue, bounce, &[0], &wanted(verb)).await;
+        async |verb| setting.deliverer.operate(&setting.queue, bounce, &[0], &wanted(verb)).await;
     assert!(of_bounce(Verb::Bounce).await.unwrap_err().contains("use `drop`"));
     assert_eq!(of_bounce(Verb::Drop).await, Ok(()));
     assert_eq!(setting.queue.len(), 0);
@@ -81,8 +81,8 @@ async fn message_is_held_released_and_redirected() {
     let id = setting.put(1, "s@x", &["a@y"]);
     setting.until("tried", || setting.outcomes().len() == 1).await;
     let operate =
-        async |verb| setting.deliverer.operate(&*setting.queue, id, &[0], &wanted(verb)).await;
-    let message = || setting.queue.message(id).unwrap();
+        async |verb| setting.deliverer.operate(&setting.queue, id, &[0], &wanted(verb)).await;
+    let message = || setting.queue.get(id).unwrap();
     let due = message().recipients[0].next_due;
     assert_eq!(operate(Verb::Hold).await, Ok(()));
     assert_eq!(message().state, MessageState::Held);
@@ -91,7 +91,7 @@ async fn message_is_held_released_and_redirected() {
     let redirect = |to: &str| Verb::Redirect { to: to.to_owned() };
     assert!(operate(redirect("b\r\nDATA@z")).await.unwrap_err().contains("SMTP"));
     let many =
-        setting.deliverer.operate(&*setting.queue, id, &[0; 101], &wanted(redirect("b@z"))).await;
+        setting.deliverer.operate(&setting.queue, id, &[0; 101], &wanted(redirect("b@z"))).await;
     assert!(many.unwrap_err().contains("100 can be redirected at once"));
     assert_eq!(operate(redirect("b@z")).await, Ok(()));
     let recipient = message().recipients[0].clone();
@@ -99,7 +99,7 @@ async fn message_is_held_released_and_redirected() {
     assert_eq!(recipient.state, RecipientState::New);
     assert!(server.complete().is_empty());
     assert_eq!(operate(Verb::Release).await, Ok(()));
-    setting.until("delivered", || setting.queue.len() == 0).await;
+    setting.until("delivered", || setting.queue.is_empty()).await;
     assert_eq!(server.complete()[0].rcpts, ["RCPT TO:<b@z>"]);
     let released = format!("{id} released by anna: why\\nnot");
     setting.until("logged", || setting.mainlog().contains(&released)).await;
@@ -119,10 +119,10 @@ async fn recipients_are_not_given_up_during_an_attempt() {
     let id = setting.put(1, "s@x", &["a@y"]);
     setting.until("in flight", || setting.deliverer.attempts_in_flight(1) == 1).await;
     let operate =
-        async |verb| setting.deliverer.operate(&*setting.queue, id, &[0], &wanted(verb)).await;
+        async |verb| setting.deliverer.operate(&setting.queue, id, &[0], &wanted(verb)).await;
     assert!(operate(Verb::Drop).await.unwrap_err().contains("delivery attempt is running"));
     assert_eq!(operate(Verb::Retry).await, Ok(()), "who changes a date does not wait");
     greets.notify_one();
-    setting.until("delivered", || setting.queue.len() == 0).await;
+    setting.until("delivered", || setting.queue.is_empty()).await;
     assert_eq!(server.complete().len(), 1);
 }

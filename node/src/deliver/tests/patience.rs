@@ -6,10 +6,11 @@ use std::sync::{
 };
 
 use ppsw_policy::route::Protocol;
+use ppsw_spool::queue::memory::MemoryGroup;
 
 use super::{
     dialogue::{BODY, Switch, destination, transmit, transmitter},
-    fake::{Queue, Setting, Table, deliver_to},
+    fake::{Setting, Table, deliver_to},
     server::{Script, Server},
 };
 use crate::client::envelope::{Answer, Mail};
@@ -147,13 +148,13 @@ async fn full_mailbox_is_not_surplus_and_a_further_transaction_needs_progress() 
 #[tokio::test]
 async fn deliveries_are_recorded_before_the_next_transaction() {
     let (begun, recorded) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
-    let queue: Arc<OnceLock<Arc<Queue>>> = Arc::default();
+    let group: Arc<OnceLock<Arc<MemoryGroup>>> = Arc::default();
     let hook: Arc<dyn Fn() + Send + Sync> = {
         let (begun, recorded) = (Arc::clone(&begun), Arc::clone(&recorded));
-        let queue = Arc::clone(&queue);
+        let group = Arc::clone(&group);
         Arc::new(move || {
             if begun.fetch_add(1, Ordering::SeqCst) == 1 {
-                let outcomes = queue.get().unwrap().outcomes.lock().unwrap();
+                let outcomes = group.get().unwrap().outcomes();
                 let results = outcomes.iter().flat_map(|outcome| &outcome.results);
                 recorded.store(results.count(), Ordering::SeqCst);
             }
@@ -172,9 +173,9 @@ async fn deliveries_are_recorded_before_the_next_transaction() {
         table.routes.insert(address.to_owned(), vec![deliver_to(address, &there)]);
     }
     let setting = Setting::new(table);
-    assert!(queue.set(Arc::clone(&setting.queue)).is_ok());
+    assert!(group.set(Arc::clone(&setting.group)).is_ok());
     setting.put(1, "s@x", &to);
-    setting.until("delivered", || setting.queue.len() == 0).await;
+    setting.until("delivered", || setting.queue.is_empty()).await;
     setting.finish().await;
     assert_eq!(begun.load(Ordering::SeqCst), 2);
     assert_eq!(recorded.load(Ordering::SeqCst), 2, "of the first transaction");

@@ -43,7 +43,7 @@ async fn message_is_delivered_to_all_its_destinations_in_one_outcome() {
         ("c@two", vec![deliver_to("c@two", &to_two)]),
     ]));
     let id = setting.put(1, "s@x", &["a@one", "b@one", "c@two"]);
-    setting.until("delivered", || setting.queue.len() == 0).await;
+    setting.until("delivered", || setting.queue.is_empty()).await;
     let outcomes = setting.outcomes();
     assert_eq!(outcomes.len(), 1);
     assert_eq!(outcomes[0].finished, [0, 1, 2]);
@@ -75,7 +75,7 @@ async fn deliveries_are_recorded_while_another_destination_stalls() {
     assert!(early.partial && early.finished == [0], "{early:?}");
     assert_eq!(early.results.len(), 2);
     greets.notify_one();
-    setting.until("delivered", || setting.queue.len() == 0).await;
+    setting.until("delivered", || setting.queue.is_empty()).await;
     let last = setting.outcomes().remove(1);
     assert!(!last.partial && last.finished == [1, 2] && last.results.len() == 2, "{last:?}");
     assert_eq!((one.complete().len(), two.complete().len()), (1, 1));
@@ -97,7 +97,7 @@ async fn failure_is_bounced_and_the_bounce_delivered() {
     ]));
     setting.put(1, "s@x", &["gone@y", "nowhere@z"]);
     setting
-        .until("bounce delivered", || setting.queue.len() == 0 && !server.complete().is_empty())
+        .until("bounce delivered", || setting.queue.is_empty() && !server.complete().is_empty())
         .await;
     let taken = server.complete();
     assert_eq!(taken.len(), 1, "one bounce for both recipients");
@@ -131,7 +131,7 @@ async fn notify_suppresses_unwanted_reports() {
         };
         setting.put_envelope(number, envelope);
     }
-    setting.until("failed", || setting.queue.len() == 0).await;
+    setting.until("failed", || setting.queue.is_empty()).await;
     assert!(setting.outcomes().iter().all(|outcome| outcome.creates.is_empty()));
 }
 
@@ -141,14 +141,14 @@ async fn failed_bounce_is_tried_for_a_day_and_then_dropped() {
     let id = setting.put(1, "", &["nowhere@z"]);
     for round in 1..=3 {
         setting.until("put off", || setting.outcomes().len() == round).await;
-        let bounce = &setting.queue.message(id).unwrap().recipients[0];
+        let bounce = &setting.queue.get(id).unwrap().recipients[0];
         assert_eq!(bounce.state, RecipientState::Deferred);
         // Tried again after `auto_thaw`, and kept for a day at most.
         let wait = bounce.next_due.since(setting.clock_now());
         assert_eq!(wait, 8 * HOUR);
         setting.later(wait);
     }
-    setting.until("dropped", || setting.queue.len() == 0).await;
+    setting.until("dropped", || setting.queue.is_empty()).await;
     assert!(setting.outcomes().iter().all(|outcome| outcome.creates.is_empty()));
     setting.until("logged", || setting.mainlog().contains("error message ignored")).await;
 }
@@ -166,7 +166,7 @@ async fn late_message_causes_one_warning_and_is_given_up_in_time() {
     ]));
     let id = setting.put(1, "s@x", &["late@y"]);
     setting.until("first attempt", || setting.outcomes().len() == 1).await;
-    let due = setting.queue.message(id).unwrap().recipients[0].next_due;
+    let due = setting.queue.get(id).unwrap().recipients[0].next_due;
     assert_eq!(due, UnixMs(START).plus(15 * MINUTE));
     for (after, reports) in [(25 * HOUR, 1), (9 * HOUR, 1), (100 * HOUR, 2)] {
         let before = setting.outcomes().len();
@@ -174,7 +174,7 @@ async fn late_message_causes_one_warning_and_is_given_up_in_time() {
         setting.until("next attempt", || setting.outcomes().len() > before).await;
         setting.until("reported", || server.complete().len() == reports).await;
     }
-    setting.until("given up", || setting.queue.len() == 0).await;
+    setting.until("given up", || setting.queue.is_empty()).await;
     let texts: Vec<String> = server
         .complete()
         .iter()
@@ -189,15 +189,15 @@ async fn unreadable_message_is_not_given_up() {
     let server = good().await;
     let there = destination(&[&server], Protocol::Smtp);
     let setting = Setting::new(table(&[("a@y", vec![deliver_to("a@y", &there)])]));
-    setting.queue.unreadable.store(true, Ordering::SeqCst);
+    setting.group.unreadable.store(true, Ordering::SeqCst);
     let id = setting.put(1, "", &["a@y"]);
     setting.until("tried", || setting.outcomes().len() == 1).await;
     setting.later(1000 * HOUR);
     setting.until("tried again", || setting.outcomes().len() == 2).await;
-    let attempt = setting.queue.message(id).unwrap().recipients[0].clone();
+    let attempt = setting.queue.get(id).unwrap().recipients[0].clone();
     assert_eq!(attempt.state, RecipientState::Deferred);
     assert!(server.complete().is_empty());
-    setting.queue.unreadable.store(false, Ordering::SeqCst);
+    setting.group.unreadable.store(false, Ordering::SeqCst);
     setting.later(16 * MINUTE);
     setting.until("delivered", || server.complete().len() == 1).await;
 }
@@ -223,7 +223,7 @@ async fn alias_keeps_finished_children_while_another_waits() {
     ]));
     let id = setting.put(1, "s@x", &["all@ours"]);
     setting.until("first attempt", || server.complete().len() == 2).await;
-    let message = setting.queue.message(id).unwrap();
+    let message = setting.queue.get(id).unwrap();
     let done: Vec<_> = message.recipients[0].done.iter().map(String::as_str).collect();
     assert_eq!(done, ["bad@y", "quick@y"]);
     let first = setting.outcomes().into_iter().find(|outcome| outcome.message == id).unwrap();
@@ -248,12 +248,12 @@ async fn lost_lease_leaves_the_message_alone() {
     let setting = Setting::new(table(&[("a@y", vec![deliver_to("a@y", &there)])]));
     let id = setting.put(1, "s@x", &["a@y"]);
     setting.until("in flight", || setting.deliverer.attempts_in_flight(1) == 1).await;
-    setting.queue.leading.store(false, Ordering::SeqCst);
+    setting.group.lease.store(false, Ordering::SeqCst);
     setting.until("ended", || setting.deliverer.attempts_in_flight(1) == 0).await;
     assert!(setting.outcomes().is_empty() && server.complete().is_empty());
-    assert_eq!(setting.queue.message(id).unwrap().recipients[0].attempts, 0);
-    setting.queue.leading.store(true, Ordering::SeqCst);
-    setting.until("delivered", || setting.queue.len() == 0).await;
+    assert_eq!(setting.queue.get(id).unwrap().recipients[0].attempts, 0);
+    setting.group.lease.store(true, Ordering::SeqCst);
+    setting.until("delivered", || setting.queue.is_empty()).await;
     assert_eq!(server.complete().len(), 1);
 }
 
@@ -262,22 +262,22 @@ async fn final_dot_waits_for_the_attempt_mark() {
     let server = good().await;
     let there = destination(&[&server], Protocol::Smtp);
     let setting = Setting::new(table(&[("a@y", vec![deliver_to("a@y", &there)])]));
-    setting.queue.marks.forget_permits(100_000);
+    setting.group.marks.forget_permits(usize::MAX);
     let one = setting.put(1, "s@x", &["a@y"]);
     // Meanwhile the dialogue runs up to this point.
     setting.until("data", || server.commands().iter().any(|c| c == "DATA")).await;
     tokio::time::sleep(Duration::from_millis(200)).await;
     assert!(server.complete().is_empty());
-    setting.queue.marks.add_permits(1);
-    setting.until("delivered", || setting.queue.len() == 0).await;
-    assert_eq!(*setting.queue.begun.lock().unwrap(), [one], "once");
+    setting.group.marks.add_permits(1);
+    setting.until("delivered", || setting.queue.is_empty()).await;
+    assert_eq!(setting.group.marked(), [one], "once");
     assert_eq!(server.complete().len(), 1);
 
     // If the mark is refused, nothing is sent and nothing recorded.
-    setting.queue.marks.close();
+    setting.group.marks.close();
     setting.put(2, "s@x", &["a@y"]);
     tokio::time::sleep(Duration::from_millis(300)).await;
-    setting.queue.leading.store(false, Ordering::SeqCst);
+    setting.group.lease.store(false, Ordering::SeqCst);
     setting.until("ended", || setting.deliverer.attempts_in_flight(1) == 0).await;
     assert_eq!((server.complete().len(), setting.outcomes().len()), (1, 1));
 }
@@ -290,7 +290,7 @@ async fn deliveries_recorded_by_a_former_leader_are_not_repeated() {
         ("a@y", vec![deliver_to("a@y", &there)]),
         ("b@y", vec![deliver_to("b@y", &there)]),
     ]));
-    setting.queue.marks.forget_permits(100_000);
+    setting.group.marks.forget_permits(usize::MAX);
     let id = setting.put(1, "s@x", &["a@y", "b@y"]);
     let in_data = |n| server.commands().iter().filter(|c| *c == "DATA").count() == n;
     setting.until("data", || in_data(1)).await;
@@ -301,7 +301,7 @@ async fn deliveries_recorded_by_a_former_leader_are_not_repeated() {
         text: String::new(),
         host: String::new(),
     };
-    setting.queue.apply(&Outcome {
+    setting.group.record(&Outcome {
         message: id,
         results: vec![delivered],
         finished: vec![0],
@@ -309,8 +309,8 @@ async fn deliveries_recorded_by_a_former_leader_are_not_repeated() {
         warned: false,
         partial: false,
     });
-    setting.queue.marks.add_permits(2);
-    setting.until("delivered", || setting.queue.len() == 0).await;
+    setting.group.marks.add_permits(2);
+    setting.until("delivered", || setting.queue.is_empty()).await;
     let complete = server.complete();
     assert!(in_data(2) && complete.len() == 1, "{complete:?}");
     assert_eq!(complete[0].rcpts, ["RCPT TO:<b@y>"]);
@@ -322,18 +322,18 @@ async fn outcome_is_recorded_before_anything_else_happens() {
     let there = destination(&[&server], Protocol::Smtp);
     let setting = Setting::new(table(&[("a@y", vec![deliver_to("a@y", &there)])]));
     setting
-        .queue
-        .troubles
+        .group
+        .errors
         .lock()
         .unwrap()
         .extend([1, 2, 3].map(|s| ProposeError::Timeout(Duration::from_secs(s))));
     setting.put(1, "s@x", &["a@y"]);
-    setting.until("delivered", || setting.queue.len() == 0).await;
+    setting.until("delivered", || setting.queue.is_empty()).await;
     assert_eq!((server.complete().len(), setting.outcomes().len()), (1, 1));
 
     *setting.forwarded.refusals.lock().unwrap() = 1;
     let moved = || ProposeError::NotLeader { leader: Some(2) };
-    setting.queue.troubles.lock().unwrap().extend([moved(), moved()]);
+    setting.group.errors.lock().unwrap().extend([moved(), moved()]);
     setting.put(2, "s@x", &["a@y"]);
     let forwarded = || setting.forwarded.outcomes.lock().unwrap().len() == 1;
     setting.until("forwarded", forwarded).await;
@@ -383,7 +383,7 @@ async fn burst_to_one_destination_is_delivered_once_each() {
     for number in 0..600 {
         setting.put(number, "s@x", &["a@y"]);
     }
-    setting.until("delivered", || setting.queue.len() == 0).await;
+    setting.until("delivered", || setting.queue.is_empty()).await;
     assert_eq!(server.complete().len(), 600);
     assert!(server.connections() <= 25, "{} connections", server.connections());
 }

@@ -67,14 +67,14 @@ async fn suspended_destination_waits_without_expiring() {
         setting.later(Duration::from_secs(3 * 86_400));
         setting.until("looked at", || setting.outcomes_of(id) == round).await;
     }
-    let waiting = setting.queue.message(id).unwrap();
+    let waiting = setting.queue.get(id).unwrap();
     let open = &waiting.recipients[0];
     assert_eq!(open.state, RecipientState::Deferred);
     assert_eq!(open.next_due.since(setting.clock_now()), SUSPENDED_RETRY);
     // After the suspension it goes out soon, not only when it would be due.
     stand(&setting, &[]);
     // Meanwhile its sender has got a delay warning.
-    setting.until("delivered", || setting.queue.len() == 0).await;
+    setting.until("delivered", || setting.queue.is_empty()).await;
     let to: Vec<String> = server.complete()[1..].iter().flat_map(|m| m.rcpts.clone()).collect();
     assert_eq!(to, ["RCPT TO:<s@x>", "RCPT TO:<a@y>"]);
     setting.finish().await;
@@ -89,7 +89,7 @@ async fn suspended_host_gets_nothing_for_any_domain() {
     setting.until("looked at", || ids.iter().all(|id| setting.outcomes_of(*id) == 1)).await;
     assert_eq!(server.connections(), 0);
     stand(&setting, &[]);
-    setting.until("delivered", || setting.queue.len() == 0).await;
+    setting.until("delivered", || setting.queue.is_empty()).await;
     setting.finish().await;
 }
 
@@ -122,18 +122,18 @@ async fn mail_of_a_locked_user_waits() {
     let (second, held) = (put(2, "anna"), put(3, "anna"));
     let ids = [first, second, held];
     setting.until("deferred", || ids.iter().all(|id| setting.outcomes_of(*id) == 1)).await;
-    let waiting = setting.queue.message(first).unwrap();
+    let waiting = setting.queue.get(first).unwrap();
     assert_eq!(waiting.recipients[0].last_error, "user anna is locked by bo: spam");
     let operate = async |id, verb| {
         let wanted = Wanted { verb, by: "bo".to_owned(), reason: String::new() };
-        setting.deliverer.operate(&*setting.queue, id, &[0], &wanted).await
+        setting.deliverer.operate(&setting.queue, id, &[0], &wanted).await
     };
     assert!(operate(second, Verb::Retry).await.unwrap_err().contains("ppswctl user unlock"));
     assert_eq!(operate(held, Verb::Hold).await, Ok(()));
     greets.notify_one();
     // Others are not concerned.
     let other = put(4, "cy");
-    let gone = |id| setting.queue.message(id).is_none();
+    let gone = |id| setting.queue.get(id).is_none();
     let greeted = |done: bool| {
         greets.notify_one();
         done
@@ -143,7 +143,7 @@ async fn mail_of_a_locked_user_waits() {
 
     *setting.orders.lock().unwrap() = Arc::default();
     setting.until("delivered", || greeted(gone(first) && gone(second))).await;
-    assert_eq!(setting.queue.message(held).unwrap().state, MessageState::Held);
+    assert_eq!(setting.queue.get(held).unwrap().state, MessageState::Held);
     assert_eq!(server.complete().len(), 3);
     setting.finish().await;
 }
@@ -155,9 +155,7 @@ async fn standing_rules_hold_redirect_bounce_and_drop() {
     stand(&setting, &[order(1, QueueVerb::Hold, "y")]);
     let held = setting.put(1, "s@x", &["a@y", "b@z"]);
     setting
-        .until("held", || {
-            setting.queue.message(held).is_some_and(|m| m.state == MessageState::Held)
-        })
+        .until("held", || setting.queue.get(held).is_some_and(|m| m.state == MessageState::Held))
         .await;
     setting.until("logged", || setting.mainlog().contains("held by anna")).await;
     assert_eq!(server.connections(), 0);
@@ -174,11 +172,11 @@ async fn standing_rules_hold_redirect_bounce_and_drop() {
     assert!(to.contains(&"RCPT TO:<s@x>".into()) && to.contains(&"RCPT TO:<b@z>".into()), "{to:?}");
     // A bounce is dropped, because it has no sender.
     let bounce = setting.put(4, "", &["a@y"]);
-    setting.until("gone", || setting.queue.message(bounce).is_none()).await;
+    setting.until("gone", || setting.queue.get(bounce).is_none()).await;
 
     stand(&setting, &[order(4, QueueVerb::Drop, "y")]);
     let dropped = setting.put(5, "s@x", &["a@y"]);
-    setting.until("gone", || setting.queue.message(dropped).is_none()).await;
+    setting.until("gone", || setting.queue.get(dropped).is_none()).await;
     assert_eq!(server.complete().len(), 3);
     assert_eq!(setting.queue.len(), 1, "the held one");
     setting.finish().await;

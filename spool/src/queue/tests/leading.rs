@@ -1,9 +1,6 @@
 //! Changes of leadership: which messages wait after them, and what a handover changes in the log.
 
-use std::{
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{sync::atomic::Ordering, time::Duration};
 
 use super::{
     fake::{Mode, NODE, World, world},
@@ -157,7 +154,7 @@ async fn simultaneous_attempts_share_one_mark_entry() {
     world.fake.elect();
     let all: Vec<_> = (0..100).map(|n| accept(&world, n, 1_000_000 + n)).collect();
     let before = world.fake.log.lock().unwrap().len();
-    let begin = |id: &MessageId| Arc::clone(&world.replica).begin(*id);
+    let begin = |id: &MessageId| world.replica.begin(*id);
     let begun = futures::future::join_all(all.iter().map(begin)).await;
     assert!(begun.iter().all(|begun| *begun));
     let entries = world.fake.log.lock().unwrap().len() - before;
@@ -177,12 +174,12 @@ async fn attempt_without_a_mark_in_the_log_is_refused() {
     world.fake.elect();
     let (one, two) = (accept(&world, 1, 1_000_000), accept(&world, 2, 1_000_000));
     world.fake.set(Mode::Elsewhere);
-    assert!(!Arc::clone(&world.replica).begin(one).await);
+    assert!(!world.replica.begin(one).await);
     world.fake.set(Mode::Commits);
-    assert!(Arc::clone(&world.replica).begin(one).await);
+    assert!(world.replica.begin(one).await);
     // The order in the log decides: either the abort comes first, or it is refused.
     assert!(abort(&world, two));
-    assert!(!Arc::clone(&world.replica).begin(two).await);
+    assert!(!world.replica.begin(two).await);
     assert!(!abort(&world, one));
     assert_eq!(world.due(), [one]);
 }
@@ -194,7 +191,7 @@ async fn pending_abort_is_forwarded_to_the_new_leader() {
     world.fake.elect();
     world.replica.enter(one);
     world.replica.leave(one, true);
-    assert!(!Arc::clone(&world.replica).begin(one).await, "its client has got 451");
+    assert!(!world.replica.begin(one).await, "its client has got 451");
     world.replica.machine.leadership(Leadership::Following { leader: None });
     *world.fake.leader_known.lock().unwrap() = false;
     upkeep::settle(&world.replica).await.unwrap_err();

@@ -1,0 +1,255 @@
+//! A Raft group in memory, for tests of the queue and of code that uses it. The queue above it is the
+//! real one, and a test decides which proposals wait or fail.
+
+use std::{
+    collections::VecDeque,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use tokio::sync::{Semaphore, watch};
+
+use super::{
+    entry::{self, BodyBytes, Change},
+    ids::Ids,
+    machine::QueueMachine,
+    message::{Envelope, Expand, MessageId, Outcome},
+    proposals::Proposals,
+    replica::Replica,
+};
+use crate::{
+    NodeId,
+    env::Clock,
+    group::{ChangeError, Leadership, Machine, Position, ProposeError, Reply},
+    log::LogError,
+};
+
+/// Number of the group's node.
+pub const NODE: NodeId = 1;
+
+/// Permits of a new group: more than a test uses.
+const PERMITS: usize = 10_000;
+
+/// Fate of a proposal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    /// It is applied and answered. Each proposal needs a permit of the gate.
+    Commits,
+    /// It is applied, but the proposer gets no answer.
+    Mute,
+    /// It is refused, because another node leads.
+    Elsewhere,
+}
+
+/// A Raft group of one node, with its log in memory.
+pub struct MemoryGroup {
+    machine: Arc<QueueMachine>,
+    #[cfg(test)]
+    pub(super) ids: Arc<Ids>,
+    pub(super) log: Mutex<Vec<Bytes>>,
+    pub(super) mode: Mutex<Mode>,
+    /// One permit for each proposal that may be committed.
+    pub(super) gate: Semaphore,
+    pub(super) term: AtomicU64,
+    /// Number of proposals that are waiting now, and its maximum.
+    waiting: AtomicU64,
+    pub(super) waiting_most: AtomicU64,
+    trimmed: AtomicU64,
+    pub(super) trim_wanted: watch::Sender<Option<u64>>,
+    /// Whether `forward` finds a leader.
+    pub(super) leader_known: Mutex<bool>,
+    /// Free space that the group reports.
+    pub(super) headroom: AtomicU64,
+    /// Whether the leader has its lease.
+    pub lease: AtomicBool,
+    /// Whether reading the log fails.
+    pub unreadable: AtomicBool,
+    /// One permit for each entry with attempt marks that may be committed.
+    pub marks: Semaphore,
+    /// Errors for the next proposals of other entries, which then change nothing.
+    pub errors: Mutex<VecDeque<ProposeError>>,
+}
+
+#[async_trait]
+impl Proposals for MemoryGroup {
+    async fn propose_within(
+        &self,
+        payload: Bytes,
+        _: Duration,
+        deadline: Duration,
+    ) -> Result<Reply, ProposeError> {
+        if let Ok(Change::Begin { .. }) = entry::decode(&payload) {
+            take_permit(&self.marks, deadline).await?;
+        } else if let Some(error) = lock(&self.errors).pop_front() {
+            return Err(error);
+        }
+        let waiting = self.waiting.fetch_add(1, Ordering::SeqCst) + 1;
+        self.waiting_most.fetch_max(waiting, Ordering::SeqCst);
+        let permit = take_permit(&self.gate, deadline).await;
+        self.waiting.fetch_sub(1, Ordering::SeqCst);
+        permit?;
+        let mode = *lock(&self.mode);
+        if mode == Mode::Elsewhere {
+            return Err(ProposeError::NotLeader { leader: Some(2) });
+        }
+        let reply = self.append(payload);
+        if mode == Mode::Mute {
+            tokio::time::sleep(deadline).await;
+            return Err(ProposeError::Timeout(deadline));
+        }
+        Ok(reply)
+    }
+
+    async fn forward(&self, payload: Bytes, _: Duration) -> Result<Reply, ProposeError> {
+        if !*lock(&self.leader_known) {
+            return Err(ProposeError::NotLeader { leader: None });
+        }
+        Ok(self.append(payload))
+    }
+
+    async fn read(&self, index: u64) -> Result<Bytes, LogError> {
+        if self.unreadable.load(Ordering::SeqCst) {
+            return Err(LogError::Misuse("another entry stands there".to_owned()));
+        }
+        let log = lock(&self.log);
+        let trimmed = self.trimmed.load(Ordering::SeqCst);
+        let entry = log.get(index as usize).filter(|_| trimmed == 0 || index > trimmed).cloned();
+        entry.ok_or(LogError::Missing { group: 1, index })
+    }
+
+    async fn transfer(&self, to: NodeId, _deadline: Duration) -> Result<(), ChangeError> {
+        if to == 9 {
+            return Err(ChangeError::Unfit { node: to, why: "far behind".into() });
+        }
+        if to != NODE {
+            self.machine.leadership(Leadership::Following { leader: Some(to) });
+        }
+        Ok(())
+    }
+
+    async fn checkpoint(&self) -> Result<(), ChangeError> {
+        Ok(())
+    }
+
+    fn has_lease(&self) -> bool {
+        self.lease.load(Ordering::SeqCst) && *lock(&self.mode) != Mode::Elsewhere
+    }
+
+    fn headroom(&self) -> u64 {
+        self.headroom.load(Ordering::SeqCst)
+    }
+
+    fn is_low(&self) -> bool {
+        self.headroom() == 0
+    }
+
+    fn purged(&self) -> Option<u64> {
+        None
+    }
+
+    fn trim_wanted(&self) -> watch::Receiver<Option<u64>> {
+        self.trim_wanted.subscribe()
+    }
+}
+
+impl MemoryGroup {
+    /// Creates a group, and its replica of partition 1. The replica follows until [`Self::elect`].
+    pub fn with_replica(clock: Arc<dyn Clock>) -> (Arc<Self>, Arc<Replica>) {
+        let ids = Arc::new(Ids::new(NODE));
+        let elections = watch::Sender::new(0);
+        let machine = QueueMachine::new(1, NODE, Arc::clone(&clock), Arc::clone(&ids), elections);
+        let machine = Arc::new(machine);
+        let group = Arc::new(Self {
+            machine: Arc::clone(&machine),
+            #[cfg(test)]
+            ids,
+            log: Mutex::default(),
+            mode: Mutex::new(Mode::Commits),
+            gate: Semaphore::new(PERMITS),
+            term: AtomicU64::new(0),
+            waiting: AtomicU64::new(0),
+            waiting_most: AtomicU64::new(0),
+            trimmed: AtomicU64::new(0),
+            trim_wanted: watch::Sender::new(None),
+            leader_known: Mutex::new(true),
+            headroom: AtomicU64::new(u64::MAX),
+            lease: AtomicBool::new(true),
+            unreadable: AtomicBool::new(false),
+            marks: Semaphore::new(PERMITS),
+            errors: Mutex::default(),
+        });
+        let replica = Replica::new(machine, Arc::clone(&group) as _, clock);
+        (group, Arc::new(replica))
+    }
+
+    /// Commits a new message.
+    pub fn accept(&self, id: MessageId, envelope: Envelope, body: Bytes) -> Reply {
+        self.append(entry::accept(id, envelope, BodyBytes::Inline(body)))
+    }
+
+    /// Commits an outcome as if another node had recorded it.
+    pub fn record(&self, outcome: &Outcome) -> Reply {
+        self.append(entry::outcome(outcome))
+    }
+
+    /// Returns the outcomes in the log.
+    pub fn outcomes(&self) -> Vec<Outcome> {
+        self.find(|change| if let Change::Outcome(outcome) = change { Some(outcome) } else { None })
+    }
+
+    /// Returns the expansions in the log.
+    pub fn expansions(&self) -> Vec<Expand> {
+        self.find(|change| if let Change::Expand(expand) = change { Some(expand) } else { None })
+    }
+
+    /// Returns the message of each attempt mark in the log.
+    pub fn marked(&self) -> Vec<MessageId> {
+        self.find(|change| if let Change::Begin { ids } = change { Some(ids) } else { None })
+            .concat()
+    }
+
+    fn find<T>(&self, wanted: impl Fn(Change) -> Option<T>) -> Vec<T> {
+        lock(&self.log).iter().filter_map(|payload| wanted(entry::decode(payload).ok()?)).collect()
+    }
+
+    /// Commits an entry as if another node had proposed it.
+    pub fn append(&self, payload: Bytes) -> Reply {
+        let mut log = lock(&self.log);
+        let at = Position { term: self.term.load(Ordering::SeqCst), index: log.len() as u64 };
+        log.push(payload.clone());
+        self.machine.apply(at, &payload)
+    }
+
+    /// Chooses the fate of later proposals.
+    pub fn set(&self, mode: Mode) {
+        *lock(&self.mode) = mode;
+    }
+
+    /// Purges the entries up to `upto`.
+    pub fn trim(&self, upto: u64) {
+        self.trimmed.store(upto, Ordering::SeqCst);
+    }
+
+    /// Makes the replica the leader of a new term.
+    pub fn elect(&self) -> u64 {
+        let term = self.term.fetch_add(1, Ordering::SeqCst) + 1;
+        self.machine.leadership(Leadership::Leading { term });
+        term
+    }
+}
+
+/// Uses up a permit. Without one in time, no majority has answered.
+async fn take_permit(permits: &Semaphore, deadline: Duration) -> Result<(), ProposeError> {
+    let permit = tokio::time::timeout(deadline, permits.acquire()).await;
+    permit.ok().and_then(Result::ok).ok_or(ProposeError::Timeout(deadline))?.forget();
+    Ok(())
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,96 @@
+//! The interface through which a replica uses its Raft group.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use tokio::sync::watch;
+
+use crate::{
+    NodeId,
+    group::{ChangeError, Group, ProposeError, Reply},
+    log::LogError,
+};
+
+/// The operations that a partition needs from its Raft group. [`Group`] implements them, and so
+/// does the group in `memory.rs`, for tests.
+#[async_trait]
+pub(super) trait Proposals: Send + Sync + 'static {
+    fn propose<'a>(
+        &'a self,
+        payload: Bytes,
+        deadline: Duration,
+    ) -> BoxFuture<'a, Result<Reply, ProposeError>> {
+        self.propose_within(payload, Duration::ZERO, deadline)
+    }
+    /// As `propose`, but the proposal may wait up to `max_delay` to be batched.
+    async fn propose_within(
+        &self,
+        payload: Bytes,
+        max_delay: Duration,
+        deadline: Duration,
+    ) -> Result<Reply, ProposeError>;
+    /// Proposes through the leader that this replica knows.
+    async fn forward(&self, payload: Bytes, deadline: Duration) -> Result<Reply, ProposeError>;
+    async fn read(&self, index: u64) -> Result<Bytes, LogError>;
+    async fn transfer(&self, to: NodeId, deadline: Duration) -> Result<(), ChangeError>;
+    async fn checkpoint(&self) -> Result<(), ChangeError>;
+    fn has_lease(&self) -> bool;
+    /// Size of new mail for which a majority of the voters has space.
+    fn headroom(&self) -> u64;
+    /// Whether the disk of this node is low.
+    fn is_low(&self) -> bool;
+    /// The last index that was purged from the log.
+    fn purged(&self) -> Option<u64>;
+    /// The index up to which a node of the group wants to free the log.
+    fn trim_wanted(&self) -> watch::Receiver<Option<u64>>;
+}
+
+#[async_trait]
+impl Proposals for Group {
+    async fn propose_within(
+        &self,
+        payload: Bytes,
+        max_delay: Duration,
+        deadline: Duration,
+    ) -> Result<Reply, ProposeError> {
+        Self::propose_within(self, payload, max_delay, deadline).await
+    }
+
+    async fn forward(&self, payload: Bytes, deadline: Duration) -> Result<Reply, ProposeError> {
+        Self::forward(self, payload, deadline).await
+    }
+
+    async fn read(&self, index: u64) -> Result<Bytes, LogError> {
+        Self::read(self, index).await
+    }
+
+    async fn transfer(&self, to: NodeId, deadline: Duration) -> Result<(), ChangeError> {
+        Self::transfer(self, to, deadline).await
+    }
+
+    async fn checkpoint(&self) -> Result<(), ChangeError> {
+        Self::checkpoint(self).await
+    }
+
+    fn has_lease(&self) -> bool {
+        Self::has_lease(self)
+    }
+
+    fn headroom(&self) -> u64 {
+        Self::headroom(self)
+    }
+
+    fn is_low(&self) -> bool {
+        Self::is_low(self)
+    }
+
+    fn purged(&self) -> Option<u64> {
+        self.status().purged_index
+    }
+
+    fn trim_wanted(&self) -> watch::Receiver<Option<u64>> {
+        Self::trim_wanted(self)
+    }
+}
