@@ -30,6 +30,9 @@ const FILE_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 /// Lines that wait for the disk: those of several seconds under full load.
 const WAITING_BYTES_MAX: usize = 32 << 20;
 
+/// Size of a buffer that is kept for the next lines: those of a second under full load.
+const BUFFER_BYTES_MAX: usize = 4 << 20;
+
 /// How often waiting lines are written, unless [`History::write`] is called before.
 const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -61,6 +64,9 @@ struct Writer {
     open: Option<Open>,
     /// Whether the last lines were lost. This is reported only once.
     failing: bool,
+    /// Takes turns with the buffer of waiting lines. A new one would grow and cause page faults
+    /// while the queue waits.
+    spare: Vec<u8>,
 }
 
 struct Open {
@@ -124,7 +130,8 @@ impl History {
     /// failure, other replicas have what is missing here.
     pub fn write(&self) {
         let mut writer = lock(&self.writer);
-        let lines = std::mem::take(&mut *lock(&self.waiting));
+        let mut lines = std::mem::take(&mut writer.spare);
+        std::mem::swap(&mut lines, &mut *lock(&self.waiting));
         if lines.is_empty() {
             return;
         }
@@ -139,6 +146,9 @@ impl History {
                 }
             }
         }
+        lines.clear();
+        lines.shrink_to(BUFFER_BYTES_MAX);
+        writer.spare = lines;
     }
 
     fn has_space(&self) -> io::Result<()> {
