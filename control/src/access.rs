@@ -61,7 +61,7 @@ const OPERATORS: [&str; 8] = [
     "ForgetClients",
 ];
 
-/// What the check needs to know about the cluster.
+/// The facts about the cluster that the check needs.
 pub(crate) struct Guard {
     pub(crate) cluster: String,
     pub(crate) state: watch::Receiver<Arc<State>>,

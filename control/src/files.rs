@@ -12,7 +12,7 @@ use std::{
 
 use ppsw_spool::env::UnixMs;
 
-/// Who may read a file.
+/// The users that may read a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Access {
     /// Only the owner.

@@ -13,7 +13,7 @@ use ppsw_spool::{
 
 use crate::{state::operate::Wanted, versions::Files};
 
-/// What the control plane needs from the node.
+/// The functions of the node that the control plane calls.
 #[async_trait]
 pub trait NodeHooks: Send + Sync + 'static {
     /// Starts or ends a drain. A draining node is not ready, refuses new sessions, and finishes running transactions.

@@ -37,7 +37,7 @@ use crate::{
 /// Time for another node to answer. A busy one may need seconds, and this is the last chance to notice it.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What became of a cluster.
+/// The result of a recovery.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovered {
     pub node: NodeId,
@@ -56,7 +56,7 @@ pub struct Recovered {
     pub can_admit: bool,
 }
 
-/// What the log says about each group.
+/// The state of each group, as the log describes it.
 type Dormants = BTreeMap<GroupId, Dormant>;
 
 /// Makes the node in `data` a cluster of its own. It must not run. `cluster` is the name that confirms this.

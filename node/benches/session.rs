@@ -1,4 +1,4 @@
-//! What a message costs between its session's lines: the content on the wire, the rules of a session, a table, a route.
+//! Measures the parts of a session: reading content, the rules, a table and a route.
 //! `cargo bench -p ppsw-node`.
 
 #![allow(clippy::unwrap_used, reason = "what fails ends the measurement")]

@@ -24,7 +24,7 @@ const PERIOD: Duration = Duration::from_secs(15);
 /// Messages that are checked at once, so that filters have time for new mail.
 const CHECKED_AT_ONCE: usize = 4;
 
-/// Who has released or judged a message, for the mail log.
+/// The name under which the mail log shows releases and verdicts.
 const BY: &str = "ppswd";
 
 pub(crate) struct Rechecker {
@@ -36,7 +36,7 @@ pub(crate) struct Rechecker {
     pub(crate) log: MailLog,
 }
 
-/// What the filters say now.
+/// The result of a new check by the filters.
 enum Result {
     /// All accept the message.
     Clean(String),

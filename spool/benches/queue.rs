@@ -1,4 +1,4 @@
-//! What the queue costs without a network: an append to the log, a message through a group of one voter into the index, a look at the
+//! Measures the queue without a network: an append to the log, a message through a group of one voter into the index, a look at the
 //! index. `cargo bench -p ppsw-spool`.
 
 #![allow(clippy::unwrap_used, reason = "what fails ends the measurement")]

@@ -122,11 +122,11 @@ fn viruses_are_refused_and_spam_is_refused_or_marked() {
     assert!(text.contains("< 550 5.7.1 Message contains a virus"), "{text}");
 }
 
-/// What the clients of a test have seen.
+/// The observations of a test's clients.
 #[derive(Default)]
 struct Seen {
     accepted: Mutex<Vec<String>>,
-    /// What messages took that no filter checks.
+    /// The durations of messages that no filter checks.
     times: Mutex<Vec<Duration>>,
 }
 

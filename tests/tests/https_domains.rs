@@ -183,7 +183,7 @@ fn kind(value: &Value) -> &str {
 fn domains_are_fetched_and_managers_learn_about_errors() {
     let mut world = World::start();
     good_files_become_live(&world);
-    what_is_wrong_is_told_and_changes_nothing(&world);
+    mistakes_are_reported_and_change_nothing(&world);
     nobody_else_changes_it(&world);
     the_next_leader_goes_on(&mut world);
     secrets_are_nowhere(&world);
@@ -236,7 +236,7 @@ fn good_files_become_live(world: &World) {
     );
 }
 
-fn what_is_wrong_is_told_and_changes_nothing(world: &World) {
+fn mistakes_are_reported_and_change_nothing(world: &World) {
     let password = world.file("password");
     world.write("wrong", "something else");
     world.write("shrunk", &aliases(74));

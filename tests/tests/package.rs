@@ -110,7 +110,7 @@ fn package_installs_serves_and_purges_all_but_the_queue() {
     assert_eq!(fs::read(root.path("etc/ppswd/ppswd.toml")).unwrap(), settings);
     service.stop(&root, &unit);
     lap("stopped");
-    what_is_left(&root, &before);
+    check_remaining_files(&root, &before);
     lap("purged");
 }
 
@@ -298,7 +298,7 @@ fn programs_can_send(root: &Root, package: &Path) {
 
 /// Removes and purges the package. The queue must stay, because it may contain the only copy of a
 /// message. Files that an administrator has created stay, too.
-fn what_is_left(root: &Root, before: &std::collections::BTreeMap<String, String>) {
+fn check_remaining_files(root: &Root, before: &std::collections::BTreeMap<String, String>) {
     root.run("dpkg --remove ppswitch");
     for (path, there) in [
         ("usr/bin/ppswd", false),

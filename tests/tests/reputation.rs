@@ -1,4 +1,4 @@
-//! What nodes learn about clients: greylisting, reputations, and what remains after a restart.
+//! Tests the knowledge of nodes about clients: greylisting, reputations, and their state after a restart.
 
 #![allow(clippy::disallowed_methods, reason = "tests use the machine as it is")]
 #![allow(

@@ -44,7 +44,7 @@ const READY_MAX: Duration = Duration::from_secs(60);
 /// Time between two checks of the queue.
 const POLL: Duration = Duration::from_millis(250);
 
-/// What to run.
+/// Options of a run with real processes.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct RealArgs {
     /// How many rounds, each with faults of its own.

@@ -28,7 +28,7 @@ use crate::{
 /// Number of seeds unless the command line says otherwise: a short run.
 const SEEDS_DEFAULT: u64 = 20;
 
-/// What to simulate.
+/// Options of a simulation.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct SimArgs {
     /// How many seeds to run, each a simulation of its own [default: 20, or 1 with --seed]

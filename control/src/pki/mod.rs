@@ -56,7 +56,7 @@ const TIME_MAX: UnixMs = UnixMs(221_845_392_000_000);
 /// Certificates are valid from this long before they are made, because clocks of new machines may be behind.
 const CERTIFICATE_BACKDATE: Duration = Duration::from_secs(2 * 24 * 3600);
 
-/// What the holder of a certificate may do.
+/// The rights of a certificate's holder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// A member of the cluster.

@@ -12,7 +12,7 @@ use crate::limits;
 /// that have them must be refused.
 const NUMBERS_SKIPPED: NodeId = 100;
 
-/// What a node that goes on alone has besides its state.
+/// The facts that a recovery needs besides the node's state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Rest {
     /// Its partitions, with the first known entry of each term.

@@ -210,7 +210,7 @@ pub(crate) fn read(filter: Option<pb::QueueFilter>) -> Result<pb::QueueFilter, S
 /// something to more messages than are meant.
 ///
 /// # Errors
-/// What to do first, for the operator.
+/// The step that the operator must take first.
 pub fn understood(filter: &pb::QueueFilter, settings: &pb::Settings) -> Result<(), String> {
     let newer = filter.user.is_some() || filter.client.is_some();
     if newer { require_level(settings, 1) } else { Ok(()) }

@@ -96,7 +96,7 @@ pub struct State {
     /// Standing rules by number. Shared between states.
     pub standing: Arc<BTreeMap<u64, pb::StandingRule>>,
     last_standing: u64,
-    /// What this cluster had when one node went on alone. `None`: it never lost a majority for good.
+    /// The entries that this cluster had when one node went on alone. `None`: it never lost a majority for good.
     recovery: Option<Arc<pb::Recovery>>,
     /// Credentials of operators by name and time of creation. Shared between states.
     pub credentials: Arc<BTreeMap<(String, u64), pb::Credential>>,
@@ -140,7 +140,7 @@ pub const fn command(change: Change) -> pb::Command {
 /// what it does not know.
 ///
 /// # Errors
-/// What to do first, for the operator.
+/// The step that the operator must take first.
 pub fn require_level(settings: &pb::Settings, level: u32) -> Result<(), String> {
     if settings.feature_level >= level {
         return Ok(());
@@ -166,7 +166,7 @@ impl State {
     /// Checks that every member supports the features of a level.
     ///
     /// # Errors
-    /// What to do first, for the operator.
+    /// The step that the operator must take first.
     pub(crate) fn require_level(&self, level: u32) -> Result<(), String> {
         require_level(&self.settings, level)
     }

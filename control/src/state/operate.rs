@@ -39,7 +39,7 @@ impl Wanted {
     /// Checks the request of an operator.
     ///
     /// # Errors
-    /// What was expected.
+    /// The request is invalid. The status names the expected form.
     pub fn new(request: &pb::OperateRequest) -> Result<Self, Status> {
         let pb::OperateRequest { filter, reason, to, by, all, .. } = request;
         let verb = match request.verb() {

@@ -15,7 +15,7 @@ use super::{
     operate::{Verb, Wanted},
 };
 
-/// What operators want to happen to mail.
+/// The standing orders of operators about mail.
 #[derive(Debug, Default)]
 pub struct Orders {
     /// The standing rules, oldest first.
@@ -37,7 +37,7 @@ enum RuleKind {
     Shed { personality: String, percent: u8 },
 }
 
-/// What a rule wants to happen to a message.
+/// The action that a rule demands for a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Order {
     /// Number of the rule.
@@ -52,7 +52,7 @@ pub struct Order {
 pub struct Suspension {
     /// Number of the rule.
     pub rule: u64,
-    /// Who suspended the destination and why, with the number of the rule, by which [`Suspension::is_by`] recognises
+    /// The operator and the reason, with the number of the rule, by which [`Suspension::is_by`] recognises
     /// it.
     pub text: String,
     pub until: UnixMs,

@@ -91,7 +91,7 @@ pub struct NewContent {
     pub expected: Expected,
 }
 
-/// What a file must contain. Otherwise, the change is refused.
+/// The content that a file must have. Otherwise, the change is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expected {
     /// Any content that is there when the change starts.

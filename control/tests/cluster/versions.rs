@@ -37,7 +37,7 @@ fn refused(done: Result<Done, tonic::Status>) -> String {
     }
 }
 
-/// What a node runs.
+/// Returns the files that a node runs.
 fn runs(cluster: &Cluster, node: usize) -> BTreeMap<String, String> {
     let tables = cluster.nodes[node - 1].hooks.tables.lock().unwrap();
     tables.as_ref().map(|tables| tables.files.clone()).unwrap_or_default()

@@ -100,7 +100,7 @@ impl Settings {
     /// Changes one setting.
     ///
     /// # Errors
-    /// What was expected.
+    /// A text that names the expected form.
     pub fn set(&mut self, key: &str, value: &str) -> Result<(), String> {
         let value = value.trim();
         if value.len() > TEXT_BYTES_MAX {

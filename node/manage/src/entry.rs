@@ -57,7 +57,7 @@ impl Entry {
     /// Checks what a manager of `domain` typed.
     ///
     /// # Errors
-    /// What is wrong with each field.
+    /// The mistake in each field.
     pub(crate) fn check(
         domain: &str,
         alias: &str,

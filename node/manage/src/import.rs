@@ -76,7 +76,7 @@ pub(crate) fn apply(document: &mut Document, new: Document, replaces: bool) {
 /// Reads addresses from a text or a spreadsheet.
 ///
 /// # Errors
-/// What is wrong, with line numbers.
+/// The mistakes, with line numbers.
 pub(crate) fn read(text: &str, domain: &str) -> Result<Document, Vec<String>> {
     if !is_sheet(text) {
         let errors = Aliases::parse(text.as_bytes()).err().unwrap_or_default();

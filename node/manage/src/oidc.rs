@@ -43,7 +43,7 @@ pub struct Provider {
     description: RwLock<Option<(Description, u64)>>,
 }
 
-/// What a provider says about itself (OpenID Connect Discovery 1.0).
+/// The metadata of a provider (OpenID Connect Discovery 1.0).
 #[derive(Clone, Debug, Deserialize)]
 struct Description {
     issuer: String,

@@ -118,7 +118,7 @@ pub(crate) async fn change(
 /// Reads people from a text or a spreadsheet. The first mail address of a row counts.
 ///
 /// # Errors
-/// What is wrong, with row numbers.
+/// The mistakes, with row numbers.
 pub(crate) fn read(text: &str) -> Result<Document, Vec<String>> {
     let (mut lines, mut errors) = (String::new(), Vec::new());
     for (number, row) in sheet::read(text).map_err(|error| vec![error])?.iter().enumerate() {

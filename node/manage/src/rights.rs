@@ -1,4 +1,4 @@
-//! Who may change what. Pure.
+//! Decides which domains and lists a user may change. Pure.
 
 use ppsw_policy::{
     Configuration,

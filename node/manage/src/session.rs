@@ -1,4 +1,4 @@
-//! Who sends a request. A signed cookie names the user, so every node knows them, and none has to remember anything.
+//! Identifies the user of a request. A signed cookie names the user, so every node knows them, and none has to remember anything.
 
 use axum::{
     extract::FromRequestParts,

@@ -213,7 +213,7 @@ pub fn shown(text: &str) -> String {
 /// Checks an alias, which is the part of an address before the `@`, and converts it to lower case.
 ///
 /// # Errors
-/// What is wrong with it.
+/// The reason why it is invalid.
 pub fn local_part(text: &str) -> Result<String, String> {
     let odd = |why: &str| Err(format!("{} cannot be an alias: {why}", shown(text)));
     if text.is_empty() {
@@ -237,7 +237,7 @@ pub fn local_part(text: &str) -> Result<String, String> {
 /// Checks an address that a manager wrote, and returns it with the canonical form of its domain.
 ///
 /// # Errors
-/// What is wrong with it.
+/// The reason why it is invalid.
 pub fn address(text: &str) -> Result<String, String> {
     let odd = |why: &str| Err(format!("{} cannot be an address: {why}", shown(text)));
     if text.is_empty() {

@@ -94,7 +94,7 @@ impl ManageConfig {
     /// Returns the host name in `url`, which is also the name of the certificate.
     ///
     /// # Errors
-    /// What was expected.
+    /// A text that names the expected form.
     pub fn host(&self) -> Result<String, String> {
         let text = self.url.as_deref().unwrap_or_default();
         let expected = || {

@@ -105,7 +105,7 @@ impl Programs {
     /// Builds the command, with an environment that inherits nothing from ours.
     ///
     /// # Errors
-    /// What an administrator must change.
+    /// The change that an administrator must make.
     pub(crate) fn command(&self, order: &Order) -> Result<Command, String> {
         let user = User::of(order.user.as_deref())?;
         let Some((name, arguments)) = order.words.split_first() else {

@@ -48,7 +48,7 @@ const SOON_MAX: Duration = Duration::from_secs(24 * 3_600);
 /// Purpose of the keys by which moderators answer.
 const MODERATE: &str = "moderate";
 
-/// What the program needs from its node.
+/// The parts of the node that the program uses.
 pub(crate) struct Parts {
     pub(crate) plane: Plane,
     pub(crate) site: Site,

@@ -41,7 +41,7 @@ const REQUEST_SPANS_MAX: usize = 2_048;
 /// Returns the text of `/metrics`.
 pub type ReadMetrics = Box<dyn Fn() -> String + Send>;
 
-/// What the collector learns about this node.
+/// The identity of this node, as the collector sees it.
 #[derive(Clone, Copy, Debug)]
 pub struct Node<'a> {
     pub number: u64,

@@ -57,7 +57,7 @@ pub struct Delivery<'a> {
 /// The ids that all nodes derive from the id of a message.
 struct Ids {
     trace: Bytes,
-    /// Of the reception, to which all other spans belong.
+    /// The span of the reception, to which all other spans belong.
     root: Bytes,
 }
 

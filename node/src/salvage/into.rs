@@ -34,7 +34,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 
 type Admin = AdminClient<Channel>;
 
-/// What became of a message.
+/// The result of importing a message.
 enum Fate {
     Added,
     /// It was imported before.

@@ -58,7 +58,7 @@ struct Source {
     _lock: Option<File>,
 }
 
-/// What was read.
+/// The data that was read.
 struct Found {
     salvage: Arc<Salvage>,
     cluster: String,

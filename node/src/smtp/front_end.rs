@@ -102,7 +102,7 @@ pub struct Activity {
     pub(super) hashing: Semaphore,
     pub(super) guessing: Arc<Guessing>,
     pub(super) logins: Logins,
-    /// Who has sent to how many recipients.
+    /// The number of recipients of each sender.
     pub(crate) senders: Senders,
     /// Limits the connections of balancers that have not sent their PROXY header yet.
     pub(super) unnamed: Arc<Semaphore>,

@@ -1,4 +1,4 @@
-//! What the server's certificates say about their use: when they are valid, and for which names.
+//! Reads from the server's certificates when they are valid, and for which names.
 
 use ppsw_proto::control::CertificateInfo;
 use ppsw_spool::env::UnixMs;
@@ -9,7 +9,7 @@ use rustls::{
 };
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-/// What a certificate says about its use.
+/// The period and the names for which a certificate is valid.
 #[derive(Clone, Debug)]
 pub(super) struct Validity {
     from: UnixMs,

@@ -6,7 +6,7 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 /// because servers give entries in any order.
 ///
 /// # Errors
-/// What cannot be written in a table, and in which entry.
+/// The value that a table cannot contain, and its entry.
 pub(super) fn table(text: &str, key: &str, value: Option<&str>) -> Result<String, String> {
     let text = text.replace("\r\n", "\n");
     // A line that begins with a space continues the one before it.
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_table_can_contain_is_an_error() {
+    fn values_that_no_table_can_contain_are_errors() {
         for entry in ["uid: a b", "uid: a:b", "uid:: //4=", "uid:: YQpi", "uid:: ?"] {
             let found = table(&format!("dn: x=1\n{entry}\n"), "uid", None);
             assert!(found.as_ref().is_err_and(|why| why.contains("x=1")), "{entry}: {found:?}");

@@ -34,7 +34,7 @@ const SECRET_BYTES_MAX: u64 = 4 << 10;
 /// Largest file of CAs.
 const CA_BYTES_MAX: u64 = 4 << 20;
 
-/// What the pages need from their node.
+/// The parts of the node that the pages use.
 pub(crate) struct Parts {
     pub(crate) plane: Plane,
     pub(crate) front: Arc<FrontEnd>,

@@ -110,7 +110,7 @@ pub struct CertificateInfo {
     /// 0: not known, or there is none.
     #[prost(uint64, tag = "3")]
     pub expires_ms: u64,
-    /// What is wrong with it, for people.
+    /// Its problem, as a text for people.
     #[prost(string, tag = "4")]
     pub problem: ::prost::alloc::string::String,
 }
@@ -199,7 +199,7 @@ pub struct UnsetHttpsDomain {
     #[prost(string, tag = "1")]
     pub domain: ::prost::alloc::string::String,
 }
-/// What a fetch has given. Ignored if the domain was set anew, or fetched again, since it began.
+/// The result of a fetch. Ignored if the domain was set anew, or fetched again, since it began.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RecordFetch {
     #[prost(string, tag = "1")]
@@ -242,7 +242,7 @@ pub struct LiveFile {
     pub aliases: u64,
     #[prost(uint64, tag = "5")]
     pub addresses: u64,
-    /// What the table does not show any more.
+    /// Facts about the file that the table does not show.
     #[prost(string, repeated, tag = "6")]
     pub remarks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// It differs from the one before.
@@ -257,7 +257,7 @@ pub struct Problem {
     /// For people; several lines.
     #[prost(string, tag = "2")]
     pub text: ::prost::alloc::string::String,
-    /// Of two problems with the same one, nobody needs to be told the second.
+    /// If two problems have the same fingerprint, only the first one is reported.
     #[prost(bytes = "bytes", tag = "3")]
     pub fingerprint: ::prost::bytes::Bytes,
     /// When it was seen first.
@@ -288,7 +288,7 @@ pub mod record_letter {
         Report(bool),
     }
 }
-/// What is set for a domain, and what came of it.
+/// The settings of a domain, and the result of its fetches.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HttpsDomain {
     #[prost(string, tag = "1")]
@@ -323,7 +323,7 @@ pub struct HttpsDomain {
     /// The live file, if one was ever fetched.
     #[prost(message, optional, tag = "13")]
     pub live: ::core::option::Option<LiveFile>,
-    /// What was wrong at the last fetch.
+    /// The problem of the last fetch.
     #[prost(message, optional, tag = "14")]
     pub problem: ::core::option::Option<Problem>,
     /// The last letter about a problem.
@@ -435,10 +435,10 @@ pub struct CheckDomainReply {
     pub aliases: u64,
     #[prost(string, repeated, tag = "3")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// What was not looked at, and why.
+    /// The checks that were left out, with the reason.
     #[prost(string, repeated, tag = "4")]
     pub incomplete: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Of a fetched domain.
+    /// Only for a fetched domain.
     #[prost(message, optional, tag = "5")]
     pub problem: ::core::option::Option<Problem>,
     /// The id of the letter, if one was asked for.
@@ -767,13 +767,13 @@ pub struct UnlockUser {
     #[prost(string, tag = "1")]
     pub user: ::prost::alloc::string::String,
 }
-/// What is done with every message that comes to delivery, until the rule ends.
+/// An action for every message that becomes due, until the rule ends.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StandingRule {
     /// Numbers only grow: none is used twice.
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    /// What is done with the messages that it is about; without it, deliveries are suspended.
+    /// The action for the matching messages. Without it, deliveries are suspended.
     #[prost(message, optional, tag = "2")]
     pub order: ::core::option::Option<OperateRequest>,
     /// Deliveries to this domain, or to hosts of this name or address, wait. `*` is any characters.
@@ -800,7 +800,7 @@ pub struct Shed {
     /// Name of a personality, as in policies: `mx`.
     #[prost(string, tag = "1")]
     pub personality: ::prost::alloc::string::String,
-    /// Of the sessions that would be taken; 1 to 100.
+    /// The share of new sessions to refuse, from 1 to 100.
     #[prost(uint32, tag = "2")]
     pub percent: u32,
 }
@@ -955,7 +955,7 @@ pub struct Readmit {
     pub old: u64,
     #[prost(uint64, tag = "2")]
     pub now_ms: u64,
-    /// Of the new key; asking again with it gives the same node id.
+    /// Hash of the new key. Asking again with it gives the same node id.
     #[prost(bytes = "bytes", tag = "3")]
     pub key_hash: ::prost::bytes::Bytes,
     #[prost(string, tag = "4")]
@@ -1026,7 +1026,7 @@ pub struct ControlState {
     #[prost(message, optional, tag = "120")]
     pub recovery: ::core::option::Option<Recovery>,
 }
-/// What the node had that went on alone (`ppswd recover`). Other mail of the lost nodes may still be added.
+/// The entries of the node that went on alone (`ppswd recover`). Other mail of the lost nodes may still be added.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Recovery {
     /// Nodes from this number on came later.
@@ -1200,7 +1200,7 @@ pub struct Activated {
     #[prost(uint64, tag = "2")]
     pub version: u64,
 }
-/// Who did it, and why.
+/// The author of a change, and the reason.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Credit {
     /// Name of the credential.
@@ -1214,7 +1214,7 @@ pub struct Credit {
     #[prost(uint64, tag = "4")]
     pub at_ms: u64,
 }
-/// What the control group knows of versions.
+/// The versions that the control group knows.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Versions {
     /// Counts changes of what is active; 0: nothing was pushed yet.
@@ -1272,7 +1272,7 @@ pub struct Activation {
     /// Active with it.
     #[prost(uint64, tag = "3")]
     pub version: u64,
-    /// Of a change: some of its paths, and how many there were.
+    /// For a change: some of its paths, and how many there were.
     #[prost(string, repeated, tag = "4")]
     pub paths: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(uint32, tag = "5")]
@@ -1281,7 +1281,7 @@ pub struct Activation {
     pub source: i32,
     #[prost(message, optional, tag = "7")]
     pub credit: ::core::option::Option<Credit>,
-    /// Of the command.
+    /// Id of the command.
     #[prost(bytes = "bytes", tag = "8")]
     pub id: ::prost::bytes::Bytes,
 }
@@ -1404,7 +1404,7 @@ pub struct FetchRequest {
     #[prost(bytes = "bytes", repeated, tag = "1")]
     pub sha256: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
-/// What a node runs.
+/// The version that a node runs.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TablesReport {
     /// 0: the directory of its configuration file.
@@ -1566,7 +1566,7 @@ pub struct StsPolicy {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClientNewsReply {}
-/// What a client network did, in the name of one domain or of all.
+/// The actions of a client network, in the name of one domain or of all.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClientActs {
     #[prost(string, tag = "1")]
@@ -1607,7 +1607,7 @@ pub struct BorrowRequest {
     #[prost(message, repeated, tag = "1")]
     pub shares: ::prost::alloc::vec::Vec<RateShare>,
 }
-/// What one node can do with the share of another in the limit for one key.
+/// A request to borrow from another node's share, or to return events to it, in the limit for one key.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RateShare {
     /// The rate: so many events in so many seconds.
@@ -1882,14 +1882,14 @@ pub struct NodeReport {
 /// The disk with the log.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DiskSpace {
-    /// What the log can still take.
+    /// Free space for the log.
     #[prost(uint64, tag = "1")]
     pub free_bytes: u64,
     /// Less is free than the node should have: it takes no mail.
     #[prost(bool, tag = "2")]
     pub low: bool,
 }
-/// Who has sent to most recipients in the last hour, the busiest first.
+/// The senders with most recipients in the last hour, the busiest first.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BusySenders {
     /// Authenticated users.
@@ -1909,7 +1909,7 @@ pub struct BusySender {
     #[prost(uint64, tag = "2")]
     pub recipients: u64,
 }
-/// What a process has done since it was started.
+/// The counters of a process since its start.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Totals {
     /// Messages, and reports that it made itself.
@@ -1923,13 +1923,13 @@ pub struct Totals {
     #[prost(uint64, tag = "4")]
     pub failed: u64,
 }
-/// What a node turns away by itself.
+/// The sessions that a node refuses by itself.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Shedding {
     /// The signal that is furthest beyond what the policy allows; empty: none is.
     #[prost(string, tag = "1")]
     pub signal: ::prost::alloc::string::String,
-    /// Of a hundred sessions of strangers, so many.
+    /// The share of strangers' sessions that it refuses.
     #[prost(uint32, tag = "2")]
     pub percent: u32,
 }
@@ -1976,7 +1976,7 @@ pub struct VoterSet {
     #[prost(uint64, repeated, tag = "1")]
     pub nodes: ::prost::alloc::vec::Vec<u64>,
 }
-/// What a replica lacks of its leader's log.
+/// The part of its leader's log that a replica lacks.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Lag {
     #[prost(uint64, tag = "1")]
@@ -1992,7 +1992,7 @@ pub struct DrainProgress {
     pub open_transactions: u64,
     #[prost(message, repeated, tag = "3")]
     pub partitions: ::prost::alloc::vec::Vec<Handover>,
-    /// What went wrong last, if it is still to be done.
+    /// The last error, if the work is not done yet.
     #[prost(string, tag = "4")]
     pub trouble: ::prost::alloc::string::String,
 }
@@ -2204,7 +2204,7 @@ pub struct QueueSummary {
     pub ages: ::prost::alloc::vec::Vec<AgeSummary>,
     #[prost(uint64, tag = "8")]
     pub held: u64,
-    /// So many of the messages are unconfirmed.
+    /// Number of the messages that are unconfirmed.
     #[prost(uint64, tag = "50")]
     pub unconfirmed: u64,
     /// Messages of locked users.
@@ -2242,7 +2242,7 @@ pub struct DomainSummary {
     pub deferred: u64,
     #[prost(uint64, tag = "4")]
     pub oldest_ms: u64,
-    /// So many of those that are deferred are recipients of bounces.
+    /// Number of the deferred ones that are recipients of bounces.
     #[prost(uint64, tag = "90")]
     pub bounces: u64,
     /// The next attempt for one that is deferred; 0: none is due.
@@ -2267,7 +2267,7 @@ pub struct OperateRequest {
     /// New address, for a redirect.
     #[prost(string, tag = "4")]
     pub to: ::prost::alloc::string::String,
-    /// Who wants it. Between nodes; an operator's is that of the certificate.
+    /// The operator's name, between nodes. In an operator's own request, the certificate gives it.
     #[prost(string, tag = "5")]
     pub by: ::prost::alloc::string::String,
     /// The empty filter is meant: every message.
@@ -2282,7 +2282,7 @@ pub struct OperatePage {
     #[prost(uint64, repeated, tag = "2")]
     pub silent: ::prost::alloc::vec::Vec<u64>,
 }
-/// What became of one message.
+/// The result for one message.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Operated {
     #[prost(string, tag = "1")]
@@ -2328,7 +2328,7 @@ pub struct CancelStandingRequest {
     #[prost(string, tag = "3")]
     pub personality: ::prost::alloc::string::String,
 }
-/// What was cancelled.
+/// The rules that were cancelled.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CancelStandingReply {
     #[prost(message, repeated, tag = "1")]
@@ -2571,7 +2571,7 @@ pub mod activate_reply {
         /// Lines for people: nothing has changed.
         #[prost(message, tag = "2")]
         Refused(super::Refusal),
-        /// What was asked for is active already.
+        /// The requested content is active already.
         #[prost(message, tag = "3")]
         Unchanged(super::Activated),
     }
@@ -2646,7 +2646,7 @@ pub struct FileDiff {
     pub path: ::prost::alloc::string::String,
     #[prost(enumeration = "file_diff::Kind", tag = "2")]
     pub kind: i32,
-    /// Of a table: entries; of another file: lines.
+    /// Counts entries for a table, and lines for another file.
     #[prost(uint64, tag = "3")]
     pub added: u64,
     #[prost(uint64, tag = "4")]
@@ -2772,7 +2772,7 @@ pub struct RouteRequest {
     /// As a verification asks the routers.
     #[prost(bool, tag = "2")]
     pub verify: bool,
-    /// What routers may ask about the message: its sender, the personality by which it came, its id.
+    /// The facts that routers may ask about: the message's sender, the personality by which it came, its id.
     #[prost(string, tag = "3")]
     pub sender: ::prost::alloc::string::String,
     #[prost(string, tag = "4")]
@@ -2812,7 +2812,7 @@ pub struct TriedRouter {
     pub outcome: ::prost::alloc::string::String,
     #[prost(bool, tag = "4")]
     pub decides: bool,
-    /// What it looked up in tables and in the DNS, and what it found.
+    /// Its lookups in tables and in the DNS, with their results.
     #[prost(string, repeated, tag = "5")]
     pub lookups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -2933,7 +2933,7 @@ pub struct SessionOpen {
     #[prost(string, tag = "7")]
     pub certificate: ::prost::alloc::string::String,
 }
-/// What follows a line of the client; the first one has the banner.
+/// The reaction to a line of the client. The first one has the banner.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SessionStep {
     #[prost(string, tag = "1")]
@@ -2968,7 +2968,7 @@ pub struct TriedRule {
     pub text: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "3")]
     pub conditions: ::prost::alloc::vec::Vec<AskedCondition>,
-    /// What its modifiers did.
+    /// The effects of its modifiers.
     #[prost(string, repeated, tag = "4")]
     pub effects: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Empty: the next rule is tried.
@@ -2984,10 +2984,10 @@ pub struct AskedCondition {
     pub answer: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub why: ::prost::alloc::string::String,
-    /// Of a group.
+    /// The conditions of a group.
     #[prost(message, repeated, tag = "4")]
     pub conditions: ::prost::alloc::vec::Vec<AskedCondition>,
-    /// Of an auxiliary ACL.
+    /// The rules of an auxiliary ACL.
     #[prost(message, repeated, tag = "5")]
     pub rules: ::prost::alloc::vec::Vec<TriedRule>,
 }
@@ -3162,10 +3162,10 @@ pub struct NodeLog {
     pub segments: u64,
     #[prost(uint64, tag = "3")]
     pub bytes: u64,
-    /// What the log can still take.
+    /// Free space for the log.
     #[prost(uint64, tag = "4")]
     pub free_bytes: u64,
-    /// What messages need of it, about.
+    /// Approximate size of the part that messages need.
     #[prost(uint64, tag = "5")]
     pub live_bytes: u64,
     /// From this length on, what is old is carried.
@@ -3175,7 +3175,7 @@ pub struct NodeLog {
     #[prost(message, repeated, tag = "7")]
     pub kept: ::prost::alloc::vec::Vec<KeptLog>,
 }
-/// What one group keeps in a node's log.
+/// The part of a node's log that one group keeps.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KeptLog {
     /// 0: the control group.
@@ -3189,13 +3189,13 @@ pub struct KeptLog {
     pub segments: u64,
     #[prost(uint64, tag = "4")]
     pub bytes: u64,
-    /// What the first entry is kept for; absent: the state of the control group, or a group that does not run there.
+    /// The reason why the first entry is kept. Absent: the state of the control group, or a group that does not run there.
     #[prost(oneof = "kept_log::Reason", tags = "5, 6, 7, 8, 9")]
     pub reason: ::core::option::Option<kept_log::Reason>,
 }
 /// Nested message and enum types in `KeptLog`.
 pub mod kept_log {
-    /// What the first entry is kept for; absent: the state of the control group, or a group that does not run there.
+    /// The reason why the first entry is kept. Absent: the state of the control group, or a group that does not run there.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Reason {
         #[prost(message, tag = "5")]
@@ -3309,7 +3309,7 @@ pub mod trace_line {
     )]
     #[repr(i32)]
     pub enum Way {
-        /// What happened: a connection, TLS, an end.
+        /// An event: a connection, TLS, an end.
         Note = 0,
         /// The other end said it.
         Heard = 1,
@@ -3416,7 +3416,7 @@ pub struct Event {
     #[prost(string, tag = "30")]
     pub host_name: ::prost::alloc::string::String,
 }
-/// What changes a users' table.
+/// The origin of a change to a users' table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Source {
@@ -3448,7 +3448,7 @@ impl Source {
         }
     }
 }
-/// What an operator wants done with messages that wait.
+/// An operator's action on queued messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum QueueVerb {
@@ -3952,7 +3952,7 @@ pub mod node_client {
                 .insert(GrpcMethod::new("ppsw.control.v1.Node", "Record"));
             self.inner.unary(req, path, codec).await
         }
-        /// What this node knows of itself and its replicas.
+        /// Returns the state of this node and its replicas.
         pub async fn report(
             &mut self,
             request: impl tonic::IntoRequest<super::ReportRequest>,
@@ -4223,7 +4223,7 @@ pub mod node_client {
                 .insert(GrpcMethod::new("ppsw.control.v1.Node", "Trace"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// What happens on this node. The first page is what has happened.
+        /// Streams the events of this node. The first page has past events.
         pub async fn events(
             &mut self,
             request: impl tonic::IntoRequest<super::EventsRequest>,
@@ -4342,7 +4342,7 @@ pub mod node_client {
                 .insert(GrpcMethod::new("ppsw.control.v1.Node", "Borrow"));
             self.inner.unary(req, path, codec).await
         }
-        /// What clients have done at another node since it last told. From feature level 3 on.
+        /// Passes on the actions of clients at another node since its last call. From feature level 3 on.
         pub async fn learn_clients(
             &mut self,
             request: impl tonic::IntoRequest<super::ClientNews>,
@@ -4464,7 +4464,7 @@ pub mod node_server {
             &self,
             request: tonic::Request<super::RecordRequest>,
         ) -> std::result::Result<tonic::Response<super::RecordReply>, tonic::Status>;
-        /// What this node knows of itself and its replicas.
+        /// Returns the state of this node and its replicas.
         async fn report(
             &self,
             request: tonic::Request<super::ReportRequest>,
@@ -4559,7 +4559,7 @@ pub mod node_server {
             >
             + std::marker::Send
             + 'static;
-        /// What happens on this node. The first page is what has happened.
+        /// Streams the events of this node. The first page has past events.
         async fn events(
             &self,
             request: tonic::Request<super::EventsRequest>,
@@ -4596,7 +4596,7 @@ pub mod node_server {
             &self,
             request: tonic::Request<super::BorrowRequest>,
         ) -> std::result::Result<tonic::Response<super::BorrowReply>, tonic::Status>;
-        /// What clients have done at another node since it last told. From feature level 3 on.
+        /// Passes on the actions of clients at another node since its last call. From feature level 3 on.
         async fn learn_clients(
             &self,
             request: tonic::Request<super::ClientNews>,
@@ -6869,7 +6869,7 @@ pub mod admin_client {
             req.extensions_mut().insert(GrpcMethod::new("ppsw.control.v1.Admin", "Get"));
             self.inner.unary(req, path, codec).await
         }
-        /// What each node runs.
+        /// Returns the version that each node runs.
         pub async fn tables_status(
             &mut self,
             request: impl tonic::IntoRequest<super::TablesStatusRequest>,
@@ -6919,7 +6919,7 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("ppsw.control.v1.Admin", "Trace"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// What happens in the cluster. The first page is what has happened.
+        /// Streams the events of the cluster. The first page has past events.
         pub async fn events(
             &mut self,
             request: impl tonic::IntoRequest<super::EventsRequest>,
@@ -6991,7 +6991,7 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("ppsw.control.v1.Admin", "Import"));
             self.inner.client_streaming(req, path, codec).await
         }
-        /// What the mail logs of all nodes say about messages.
+        /// Searches the mail logs of all nodes for messages.
         pub async fn search_mail_log(
             &mut self,
             request: impl tonic::IntoRequest<super::MailLogQuery>,
@@ -7291,7 +7291,7 @@ pub mod admin_server {
             &self,
             request: tonic::Request<super::GetRequest>,
         ) -> std::result::Result<tonic::Response<super::GetReply>, tonic::Status>;
-        /// What each node runs.
+        /// Returns the version that each node runs.
         async fn tables_status(
             &self,
             request: tonic::Request<super::TablesStatusRequest>,
@@ -7316,7 +7316,7 @@ pub mod admin_server {
             >
             + std::marker::Send
             + 'static;
-        /// What happens in the cluster. The first page is what has happened.
+        /// Streams the events of the cluster. The first page has past events.
         async fn events(
             &self,
             request: tonic::Request<super::EventsRequest>,
@@ -7340,7 +7340,7 @@ pub mod admin_server {
             >
             + std::marker::Send
             + 'static;
-        /// What the mail logs of all nodes say about messages.
+        /// Searches the mail logs of all nodes for messages.
         async fn search_mail_log(
             &self,
             request: tonic::Request<super::MailLogQuery>,

@@ -101,7 +101,7 @@ pub struct Abort {
     #[prost(bool, tag = "2")]
     pub upload_only: bool,
 }
-/// What one attempt did.
+/// The result of one attempt.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Outcome {
     #[prost(message, optional, tag = "1")]
@@ -245,7 +245,7 @@ pub struct Handover {
     #[prost(uint64, tag = "1")]
     pub to: u64,
 }
-/// What lies up to an index is judged by no more: all that was on its way when it was written has arrived. A Carry whose
+/// The low-water mark: no later entry depends on those up to an index, because all entries in transit have arrived. A Carry whose
 /// record is older is refused from now on.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Settle {
@@ -489,7 +489,7 @@ pub struct IndexState {
     pub marks: ::prost::alloc::vec::Vec<VolumeMark>,
     #[prost(uint64, tag = "11")]
     pub volume: u64,
-    /// What the group noted as of the same entry.
+    /// The state of the group at the same entry.
     #[prost(bytes = "bytes", tag = "12")]
     pub group: ::prost::bytes::Bytes,
     #[prost(message, repeated, tag = "30")]

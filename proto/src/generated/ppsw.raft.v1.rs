@@ -62,7 +62,7 @@ pub struct LogEnd {
 /// Comes with calls and answers, so that a node whose data is an old copy learns of it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LogEnds {
-    /// Who says this.
+    /// The node that sends this.
     #[prost(uint64, tag = "1")]
     pub node: u64,
     /// The sender's log. Absent until the sender has heard what the receiver knows of it.
@@ -418,7 +418,7 @@ pub struct StoredCheckpoint {
     #[prost(bytes = "bytes", tag = "4")]
     pub state: ::prost::bytes::Bytes,
 }
-/// What a group must know beside a state that its machine has kept on this node only, as of one applied entry. On disk.
+/// The state of a group that belongs to a local checkpoint of its machine, as of one applied entry. On disk.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LocalState {
     /// 1.

@@ -1,4 +1,4 @@
-//! What a node does beside its groups: after a start it greets the other nodes. Then it repairs the
+//! Background work of a node: after a start it greets the other nodes. Then it repairs the
 //! damaged entries that were found, and stores how far the logs of others have got.
 
 use futures::future::join_all;

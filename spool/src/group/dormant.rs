@@ -50,7 +50,7 @@ pub fn replay(log: &Log, group: GroupId, machine: &dyn Machine) -> Result<(), Lo
     })
 }
 
-/// What a log says about a group.
+/// The state of a group, as a log describes it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Dormant {
     /// The last voters. During a change these are two sets, each of which needs a majority of its

@@ -43,7 +43,7 @@ impl LogEnds {
         Self { node, own, state: Mutex::new(state) }
     }
 
-    /// What to tell a node.
+    /// Returns the log positions to send to a node.
     pub(super) fn tell(&self, to: NodeId) -> Option<wire::LogEnds> {
         let state = self.state();
         // What this process tells must not come back as something that an earlier one has told.

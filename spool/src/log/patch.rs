@@ -1,4 +1,4 @@
-//! What is known of damaged records, and what repairs them.
+//! Damaged records, and the bytes that repair them.
 
 use std::collections::BTreeMap;
 

@@ -29,7 +29,7 @@ const PIECE_BYTES: usize = 1024 * 1024;
 /// … and a piece that cannot be read, in blocks of this size.
 const BLOCK_BYTES: usize = 4096;
 
-/// What is left of a log.
+/// The readable part of a log.
 pub(crate) struct Remains {
     dir: PathBuf,
     segments: BTreeMap<u64, Segment>,
@@ -47,7 +47,7 @@ struct Segment {
     sealed: bool,
 }
 
-/// What is left of a group.
+/// The readable part of a group.
 #[derive(Default)]
 struct Group {
     checkpoint: Option<Bytes>,

@@ -22,7 +22,7 @@ impl Import {
     /// Reads the record of a message, as [`super::Salvage::record`] returns it.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// The reason why the record is invalid.
     pub fn read(cluster: &str, id: MessageId, record: Bytes) -> Result<Self, String> {
         let named = !cluster.is_empty() && cluster.bytes().all(|byte| byte.is_ascii_alphanumeric());
         if !named || cluster.len() > CLUSTER_NAME_BYTES_MAX {

@@ -53,7 +53,7 @@ const RETRY: Duration = Duration::from_millis(20);
 #[derive(Parser)]
 #[command(about = "Has mail on the disks of a majority, and does nothing else with it")]
 struct Arguments {
-    /// Of this node, from 0
+    /// Number of this node, from 0
     #[arg(long)]
     number: usize,
     /// Where its log is

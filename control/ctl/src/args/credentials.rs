@@ -13,7 +13,7 @@ pub(crate) enum CredentialsCommand {
         /// Name of the person or program; shown in logs. Several credentials may have the same name.
         #[arg(value_parser = NonEmpty::new())]
         name: String,
-        /// What the credential may be used for.
+        /// Role of the credential.
         #[arg(long, value_parser = ["admin", "operator", "viewer"])]
         role: String,
         /// Lifetime, at most ten years [default: 365d].

@@ -18,7 +18,7 @@ impl Pattern {
     /// Parses a condition for the sender.
     ///
     /// # Errors
-    /// What is wrong, and what was expected.
+    /// A text that names the mistake and the expected form.
     pub fn sender(text: &str) -> Result<Self, String> {
         if text.trim() == "<>" {
             return Ok(Self::new("<>"));
@@ -34,7 +34,7 @@ impl Pattern {
     /// Parses a condition for a recipient.
     ///
     /// # Errors
-    /// What is wrong, and what was expected.
+    /// A text that names the mistake and the expected form.
     pub fn recipient(text: &str) -> Result<Self, String> {
         address(text).map_err(|why| {
             format!(
@@ -47,7 +47,7 @@ impl Pattern {
     /// Parses a condition for the domain of a recipient.
     ///
     /// # Errors
-    /// What is wrong, and what was expected.
+    /// A text that names the mistake and the expected form.
     pub fn domain(text: &str) -> Result<Self, String> {
         let text = text.trim();
         let name = domain(text.strip_prefix('@').unwrap_or(text));
@@ -59,7 +59,7 @@ impl Pattern {
     /// Parses a condition for the authenticated user.
     ///
     /// # Errors
-    /// What is wrong, and what was expected.
+    /// A text that names the mistake and the expected form.
     pub fn user(text: &str) -> Result<Self, String> {
         let wrong = if text.trim().is_empty() {
             Some(EMPTY)
@@ -83,7 +83,7 @@ impl Pattern {
     /// Parses a condition for the client: its address or network, or its verified name.
     ///
     /// # Errors
-    /// What is wrong, and what was expected.
+    /// A text that names the mistake and the expected form.
     pub fn client(text: &str) -> Result<Self, String> {
         let text = text.trim();
         let wrong = match text.contains('/') {
@@ -107,7 +107,7 @@ impl Pattern {
     /// Parses a destination to suspend: a domain, or the name or address of hosts.
     ///
     /// # Errors
-    /// What is wrong, and what was expected.
+    /// A text that names the mistake and the expected form.
     pub fn destination(text: &str) -> Result<Self, String> {
         let text = text.trim();
         // Characters of IPv6 addresses and of patterns for them.

@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn what_hides_parts_is_a_fault() {
+    fn hidden_parts_are_a_fault() {
         let multipart =
             |boundary: &str| format!("Content-Type: multipart/mixed; boundary={boundary}\n");
         let deep: String =

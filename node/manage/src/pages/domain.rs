@@ -13,7 +13,7 @@ use crate::{
 /// Addresses that the page lists. People search for the others.
 pub(crate) const SHOWN: usize = 200;
 
-/// What the page shows.
+/// The content of the page.
 pub(crate) struct Domain<'a> {
     pub(crate) subject: &'a Subject,
     /// The addresses that fit the search, up to [`SHOWN`].
@@ -28,7 +28,7 @@ pub(crate) struct Domain<'a> {
     pub(crate) form: Typed<'a>,
 }
 
-/// What the user has typed so far, and what is wrong with it.
+/// The user's input so far, and its mistakes.
 #[derive(Default)]
 pub(crate) struct Typed<'a> {
     /// The address that is changed. Empty: a new one.

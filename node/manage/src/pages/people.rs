@@ -9,7 +9,7 @@ use crate::{entry::Problem, history::Record, rights::Subject};
 /// People that the page lists. Users search for the others.
 pub(crate) const SHOWN: usize = 200;
 
-/// What the page shows.
+/// The content of the page.
 pub(crate) struct People<'a> {
     pub(crate) subject: &'a Subject,
     /// Name of the table, such as `members`.
@@ -20,7 +20,7 @@ pub(crate) struct People<'a> {
     pub(crate) found: usize,
     pub(crate) search: &'a str,
     pub(crate) saved: Option<&'a Record>,
-    /// What the user has typed, and what is wrong with it.
+    /// The user's input, and its mistakes.
     pub(crate) text: &'a str,
     pub(crate) problems: &'a [Problem],
 }

@@ -1,4 +1,4 @@
-//! What a change would do, before it is saved.
+//! Shows the effect of a change before it is saved.
 
 use axum::response::Response;
 use maud::{Markup, html};

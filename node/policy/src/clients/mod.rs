@@ -71,7 +71,7 @@ pub struct ClientRecord {
 pub struct Wanted {
     /// Networks that contain this one, or lie in it.
     pub network: Option<IpNet>,
-    /// What was sent in the name of this domain.
+    /// Counts only mail that was sent in the name of this domain.
     pub domain: Option<String>,
 }
 

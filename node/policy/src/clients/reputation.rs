@@ -25,7 +25,7 @@ pub struct Subject {
     pub domain: Option<String>,
 }
 
-/// What may be expected from a client.
+/// The behaviour to expect from a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reputation {
     Good,

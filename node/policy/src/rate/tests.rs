@@ -17,7 +17,7 @@ struct Cluster {
     down: BTreeSet<usize>,
     now: Instant,
     latency: Duration,
-    /// What is on its way: time, receiver, and what happens there.
+    /// Packets in transit, each with its time of arrival and its receiver.
     wire: Vec<(Instant, usize, Packet)>,
 }
 

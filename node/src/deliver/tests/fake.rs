@@ -134,7 +134,7 @@ pub(super) struct Setting {
     pub(super) deliverer: Deliverer,
     /// Standing rules.
     pub(super) orders: Arc<Mutex<Arc<Orders>>>,
-    /// Of the traces of messages.
+    /// The spans of the messages' traces.
     pub(super) spans: Mutex<mpsc::Receiver<Span>>,
     dir: tempfile::TempDir,
     _thread: LogThread,

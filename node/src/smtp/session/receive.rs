@@ -43,7 +43,7 @@ pub(super) struct Receiving {
     pub(super) rewritten: Vec<Rewriting>,
     pub(super) id: MessageId,
     pub(super) since: Instant,
-    /// What filters have found.
+    /// The finding of the filters.
     pub(super) bad_mail: Option<Act>,
 }
 

@@ -39,7 +39,7 @@ const CONTROL_GROUP: GroupId = 0;
 /// Room for the other fields of the entry with which a message enters another cluster.
 const IMPORT_OVERHEAD_BYTES: usize = 1024;
 
-/// What can be saved from the logs of one cluster.
+/// The messages that can be saved from the logs of one cluster.
 pub struct Salvage {
     logs: Arc<[Remains]>,
     queues: BTreeMap<PartitionId, Queue>,
@@ -110,7 +110,7 @@ impl Salvage {
         Ok(salvage)
     }
 
-    /// What is lost.
+    /// Returns the losses.
     #[must_use]
     pub fn damage(&self) -> &[Damage] {
         &self.damage
@@ -255,7 +255,7 @@ impl Salvage {
     }
 }
 
-/// What is found to be lost during the replay.
+/// The losses that the replay finds.
 #[derive(Default)]
 struct Found {
     /// Messages that lack a chunk.

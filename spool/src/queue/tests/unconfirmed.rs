@@ -1,4 +1,4 @@
-//! What a replica tells about its queue, and about new messages, while it has no leader.
+//! Tests the answers of a replica about its queue, and to new messages, while it has no leader.
 
 use std::sync::Arc;
 
