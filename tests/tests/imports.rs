@@ -16,17 +16,21 @@ use std::{
 };
 
 /// Folders of the crates that follow the rules.
-const CRATES: [&str; 10] = [
+const CRATES: [&str; 14] = [
     "proto",
     "spool",
     "control",
     "node/mail",
     "node/policy",
     "node/filter",
+    "node/lists",
+    "node/manage",
     "node/search",
     "tests/kit",
     "control/ctl",
     "node",
+    "tests",
+    "chaos",
 ];
 
 /// Maximum number of files in an import cycle. They must also belong to one module.

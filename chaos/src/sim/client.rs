@@ -11,7 +11,7 @@ use rand::Rng as _;
 
 use super::{
     ledger::Ledger,
-    node::{Process, now, pause},
+    world::{Process, now, pause},
 };
 use crate::checker::{Answer, Item, body_hash};
 

@@ -20,15 +20,13 @@ use super::{
     invariants::Invariants,
     ledger::Ledger,
     nemesis::Nemesis,
-    network::host,
-    node::{self, EPOCH_MS, Life, Machine, World},
+    network::{LATENCY_MAX, host},
+    node,
+    world::{EPOCH_MS, Life, Machine, World},
 };
 
 /// Simulated time advances in steps of this length.
 const TICK: Duration = Duration::from_millis(2);
-
-/// The longest latency of a healthy network.
-pub(crate) const LATENCY_MAX: Duration = Duration::from_millis(8);
 
 /// Time before the first fault, in which leaders are elected.
 const QUIET: Duration = Duration::from_secs(3);

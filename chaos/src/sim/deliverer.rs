@@ -24,7 +24,7 @@ use turmoil::net::TcpStream;
 use super::{
     client::PREPEND,
     network::{host, listen},
-    node::{Process, now, pause},
+    world::{Process, now, pause},
 };
 use crate::checker::{Delivery, Item, body_hash};
 

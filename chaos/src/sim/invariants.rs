@@ -14,7 +14,7 @@ use ppsw_spool::{
     log::{Entry, Log, LogError, Position},
 };
 
-use super::{ledger::Ledger, node::Life};
+use super::{ledger::Ledger, world::Life};
 
 /// Number of the last committed entries that a new leader is checked for. Only these can be in
 /// doubt.

@@ -13,6 +13,7 @@ mod node;
 mod process;
 mod salvage;
 mod voters;
+mod world;
 
 use std::time::Duration;
 

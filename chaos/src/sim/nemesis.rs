@@ -8,8 +8,8 @@ use turmoil::Sim;
 
 use super::{
     invariants::Invariants,
-    network::host,
-    node::{Command, Failure, World},
+    network::{LATENCY_MAX, host},
+    world::{Command, Failure, World},
 };
 use crate::checker::Fault;
 
@@ -346,7 +346,7 @@ impl Nemesis {
                 self.links.remove(&(from.min(to), from.max(to)));
             }
             Undo::Latency(a, b) => {
-                sim.set_link_max_message_latency(host(a), host(b), super::cluster::LATENCY_MAX);
+                sim.set_link_max_message_latency(host(a), host(b), LATENCY_MAX);
             }
             Undo::Disk(node) => {
                 world.machine(node, |machine| machine.disk_latency.store(0, Ordering::Relaxed));

@@ -22,6 +22,9 @@ use tonic::transport::{
 };
 use turmoil::net::{TcpListener, TcpStream};
 
+/// The longest latency of a healthy network.
+pub(crate) const LATENCY_MAX: Duration = Duration::from_millis(8);
+
 /// The same as in ppswd: a connection is given up when it is silent for this long.
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
 const CONNECT_PATIENCE: Duration = Duration::from_secs(2);

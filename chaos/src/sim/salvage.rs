@@ -25,7 +25,7 @@ use super::{
     Outcome, client, cluster,
     deliverer::Content,
     ledger::Ledger,
-    node::{Command, Process, World, now},
+    world::{Command, Process, World, now},
 };
 use crate::checker::{Answer, Item, body_hash};
 

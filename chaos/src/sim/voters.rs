@@ -16,7 +16,7 @@ use ppsw_spool::{
 use rand::{Rng as _, seq::IndexedRandom as _};
 use tokio::time::sleep;
 
-use super::node::{Process, now};
+use super::world::{Process, now};
 
 /// Longest time that one change may take.
 const CHANGE_MAX: Duration = Duration::from_secs(5);

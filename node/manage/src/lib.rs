@@ -22,6 +22,7 @@ mod members;
 mod oidc;
 mod pages;
 mod people;
+mod random;
 mod review;
 mod rights;
 mod scripts;

@@ -10,7 +10,7 @@ use sha2::{Digest as _, Sha256};
 use url::{Url, form_urlencoded::Serializer};
 use zeroize::Zeroizing;
 
-use crate::session::random;
+use crate::random::random;
 
 /// How long the description of a provider is used.
 const DESCRIPTION_MS: u64 = 3_600 * 1_000;

@@ -16,8 +16,9 @@ use crate::{
     error::PageError,
     form::Posted,
     pages::{self, Visitor},
+    random::random,
     rights::Subject,
-    session::{self, SignedIn, User},
+    session::{SignedIn, User},
     site::Site,
     subjects::{kind, managed},
 };
@@ -67,7 +68,7 @@ pub(crate) async fn change(
                 "There are too many tokens. Revoke some first.".to_owned(),
             ));
         }
-        let token = format!("{PREFIX}{}", session::random());
+        let token = format!("{PREFIX}{}", random());
         let now = i64::try_from(site.cluster.now_ms()).unwrap_or_default();
         let date = Timestamp::from_millisecond(now).unwrap_or_default().strftime("%Y-%m-%d");
         let line = format!("{}: {about} ({}, {date})", id(&token), posted.user.name);

@@ -5,12 +5,10 @@ use axum::{
     http::{HeaderMap, Method, header, request::Parts},
     response::{IntoResponse as _, Redirect, Response},
 };
-use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD as BASE64};
-use ring::rand::{SecureRandom as _, SystemRandom};
 use sha2::{Digest as _, Sha256};
 use url::form_urlencoded::byte_serialize;
 
-use crate::{rights, site::Site};
+use crate::{random::random, rights, site::Site};
 
 /// How long users stay signed in: a working day.
 const SESSION_MS: u64 = 12 * 3_600 * 1_000;
@@ -96,15 +94,6 @@ pub(crate) fn signed_in(site: &Site, name: &str) -> Option<String> {
 /// Returns the cookie that signs a user out.
 pub(crate) fn signed_out(site: &Site) -> String {
     set_cookie(site, cookie_name(site), "", 0)
-}
-
-/// Returns a text that nobody can guess.
-pub(crate) fn random() -> String {
-    let mut bytes = [0; 24];
-    // The system always has random bytes once it runs.
-    let filled = SystemRandom::new().fill(&mut bytes);
-    debug_assert!(filled.is_ok(), "the system has random bytes");
-    BASE64.encode(bytes)
 }
 
 /// Browsers accept a name that begins with `__Host-` only over TLS, and only from this server itself.

@@ -1,0 +1,13 @@
+//! Random texts for sessions, sign-ins and tokens.
+
+use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD as BASE64};
+use ring::rand::{SecureRandom as _, SystemRandom};
+
+/// Returns a text that nobody can guess.
+pub(crate) fn random() -> String {
+    let mut bytes = [0; 24];
+    // The system always has random bytes once it runs.
+    let filled = SystemRandom::new().fill(&mut bytes);
+    debug_assert!(filled.is_ok(), "the system has random bytes");
+    BASE64.encode(bytes)
+}
