@@ -1,0 +1,117 @@
+//! Chooses the policy and tables that a node runs, and warns of their problems.
+
+use std::{sync::Arc, time::Duration};
+
+use ppsw_control::{Plane, expiry};
+use ppsw_policy::{Configuration, submission_names, tables::Tables};
+use ppsw_spool::env::{Clock as _, SystemClock};
+use tokio::sync::watch;
+
+use super::{Failure, Stop, live::Live};
+use crate::{
+    config::NodeConfig,
+    smtp::{Certificates, Policy, Rules},
+};
+
+/// How long a start waits to learn which version of policy and tables the cluster runs, before the
+/// node uses its own directory. Long enough for several elections.
+const VERSION_PATIENCE: Duration = Duration::from_secs(10);
+
+/// Returns the configuration to run: the active version of the cluster, or else the node's own
+/// directory.
+pub(super) async fn configured(
+    config: &NodeConfig,
+    plane: &Plane,
+    live: &Live,
+) -> Result<watch::Receiver<Arc<Configuration>>, Failure> {
+    loop {
+        let runs_version = tokio::select! {
+            runs_version = plane.settled() => runs_version,
+            why = plane.removed() => return Err(Stop::Removed(why).into()),
+            why = plane.failed() => return Err(Stop::of_plane(config, plane, &why)),
+            // A node that has never run a version and cannot reach the others uses its own
+            // directory until it learns of a version. This is safe: without a majority, it is not
+            // ready and accepts no mail.
+            () = tokio::time::sleep(VERSION_PATIENCE) => {
+                if plane.has_version() {
+                    tracing::warn!("waiting for the active version of policy and tables: {}", plane.not_ready().join("; "));
+                    continue;
+                }
+                false
+            }
+        };
+        match live.watch() {
+            Some(current) if runs_version => return Ok(current),
+            _ => break,
+        }
+    }
+    let configuration = load(config)?;
+    warn_of_open_relays(&configuration).await;
+    live.run_own(configuration);
+    live.watch().ok_or_else(|| "no policy is loaded".into())
+}
+
+/// Reloads the node's own directory, unless the cluster has an active version.
+pub(super) async fn reload(config: &NodeConfig, plane: &Plane, live: &Live) {
+    if plane.runs_version() {
+        tracing::info!(
+            "this node runs the pushed version of policy and tables, not its own directory; use `ppswctl tables push`"
+        );
+        return;
+    }
+    match load(config) {
+        Ok(configuration) => {
+            warn_of_open_relays(&configuration).await;
+            live.run_own(configuration);
+            tracing::info!("configuration reloaded");
+        }
+        Err(error) => {
+            tracing::error!(%error, "cannot reload the configuration; keeping the old one")
+        }
+    }
+}
+
+fn load(config: &NodeConfig) -> Result<Arc<Configuration>, Failure> {
+    Configuration::load(&config.config).map_err(|reports| {
+        let all: Vec<String> = reports.iter().map(|report| format!("{report:?}")).collect();
+        format!("{} errors in {}:\n{}", all.len(), config.config.display(), all.join("\n")).into()
+    })
+}
+
+/// Logs an error for each personality that relays for everybody. The policy is still used, because
+/// that may be intended where strangers cannot connect.
+async fn warn_of_open_relays(configuration: &Configuration) {
+    for relay in configuration.open_relays().await {
+        tracing::error!("{relay}");
+    }
+}
+
+/// Returns warnings about the certificates that mail clients see.
+#[must_use]
+pub fn certificate_warnings(certificates: &Certificates, tables: &Tables) -> Vec<String> {
+    let now = SystemClock.now();
+    let all = certificates.report(&submission_names(tables), now);
+    all.iter().filter_map(|info| expiry::warning(info, now)).collect()
+}
+
+/// Logs these warnings, and one if the policy asks for client certificates, but there is no CA that
+/// could have signed them.
+pub(super) fn warn_of_certificates(configuration: &Configuration, certificates: &Certificates) {
+    for warning in certificate_warnings(certificates, configuration.tables()) {
+        tracing::warn!("{warning}");
+    }
+    if configuration.asks_certificates() && !certificates.know_clients() {
+        tracing::warn!(
+            "tls_try_verify_hosts has no effect: the certificate directory has no clients.pem with CA certificates"
+        );
+    }
+}
+
+/// The configuration that is active now.
+pub(super) struct CurrentRules(pub(super) watch::Receiver<Arc<Configuration>>);
+
+impl Rules for CurrentRules {
+    fn current(&self) -> Arc<dyn Policy> {
+        self.0.borrow().clone()
+    }
+}

@@ -1,0 +1,42 @@
+//! Tells the policy how busy the node is.
+
+use std::{sync::Arc, time::Duration};
+
+use ppsw_control::Plane;
+use ppsw_policy::LoadMetrics;
+use ppsw_spool::{
+    env::{Clock as _, SystemClock},
+    queue::Spool,
+};
+
+use crate::load::Load;
+
+pub(super) struct NodeLoad {
+    pub(super) spool: Spool,
+    pub(super) plane: Plane,
+    pub(super) load: Arc<Load>,
+}
+
+impl LoadMetrics for NodeLoad {
+    fn queue_length(&self) -> u64 {
+        let led = self.spool.partitions().into_iter().filter(|p| p.group().leads());
+        led.map(|partition| partition.len() as u64).sum()
+    }
+
+    fn load(&self) -> Option<u32> {
+        self.load.hundredths(SystemClock.instant())
+    }
+
+    fn commit_time(&self) -> Duration {
+        let led = self.spool.partitions().into_iter().map(|partition| partition.group());
+        led.filter(|group| group.leads()).map(|group| group.commit_time()).max().unwrap_or_default()
+    }
+
+    fn room_bytes(&self) -> Option<u64> {
+        Some(self.plane.free_bytes())
+    }
+
+    fn shed_percent(&self, personality: &str) -> u8 {
+        self.plane.orders().shed_percent(personality, SystemClock.now())
+    }
+}

@@ -1,0 +1,77 @@
+//! Starts the control plane, and rejoins the cluster if the log is damaged.
+
+use std::sync::Arc;
+
+use ppsw_control::{Plane, PlaneError, PlaneOptions};
+use ppsw_spool::{
+    NodeId,
+    env::{SystemClock, SystemDisk},
+    group::Timing,
+};
+
+use super::{Failure, Stop, hooks::Hooks};
+use crate::config::{NodeConfig, OnDamage};
+
+/// Starts the control plane. If the log is damaged or missing, rejoins under a new node number
+/// first, if `on_damage` allows it.
+pub(super) async fn start_or_rejoin(
+    config: &NodeConfig,
+    hooks: &Arc<Hooks>,
+) -> Result<Plane, Failure> {
+    // An interrupted rejoin has already given up the old number, so finish it.
+    ppsw_control::finish_rejoin(&config.data)?;
+    let start = || start_plane(config, hooks.clone());
+    let started = match start().await {
+        Err(error) if error.is_damage() => {
+            let node = come_back(config, error.to_string()).await?;
+            tracing::warn!(node, "rejoined the cluster; the old log is set aside");
+            start().await
+        }
+        other => other,
+    };
+    started.map_err(|error| Stop::of_start(config, error))
+}
+
+/// Rejoins under a new node number after damage to the log, if `on_damage` allows it. Does so only
+/// once, because a disk that damages logs repeatedly needs an administrator.
+pub(super) async fn come_back(config: &NodeConfig, why: String) -> Result<NodeId, Failure> {
+    if config.on_damage == OnDamage::Stop {
+        return Err(Stop::Damaged { why }.into());
+    }
+    if let Some(before) = ppsw_control::set_aside(&config.data)?.0.first() {
+        let why = format!(
+            "{why}\nA damaged log was already set aside in {}. Check the disk for errors, and delete that directory when \
+             you no longer need it",
+            before.display()
+        );
+        return Err(Stop::Damaged { why }.into());
+    }
+    tracing::error!(why, "the log cannot be used; rejoining the cluster under a new node number");
+    let back = ppsw_control::rejoin(&config.data, config.control).await;
+    Ok(back.map_err(|error| Stop::Damaged {
+        why: format!("{why}\nThe cluster refused the rejoin: {error}"),
+    })?)
+}
+
+async fn start_plane(config: &NodeConfig, hooks: Arc<Hooks>) -> Result<Plane, PlaneError> {
+    let options = PlaneOptions {
+        name: config.name.clone(),
+        data: config.data.clone(),
+        listen: config.control,
+        http: Some(config.http),
+        timing: Timing::default(),
+        takeover_grace: config.takeover_grace,
+        drain_notice: config.drain_notice,
+        segment_bytes: config.segment_bytes,
+        cache_bytes: config.cache_bytes,
+    };
+    let plane = Plane::start(options, Arc::new(SystemDisk), Arc::new(SystemClock), hooks).await?;
+    match config.scrub_period() {
+        Some(period) => plane.start_scrub(period)?,
+        None => tracing::warn!(
+            "scrub_period = \"0s\": background checks of the log are disabled, so damage may be found only when no other \
+             node has an intact copy"
+        ),
+    }
+    Ok(plane)
+}
