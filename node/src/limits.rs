@@ -9,7 +9,7 @@ use std::time::Duration;
 pub const COMMIT_DEADLINE: Duration = Duration::from_secs(60);
 
 /// How long a new message may wait for a partition with a leader (a failover takes 2 s).
-pub const BEGIN_PATIENCE: Duration = Duration::from_secs(10);
+pub const BEGIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Longest accepted header, which is buffered so that it can be changed. Same as Exim's
 /// `header_maxsize`.
@@ -51,7 +51,7 @@ pub const FENCE_POLL: Duration = Duration::from_millis(200);
 
 /// How long an operator's command waits for a running attempt, and then for a majority. Both
 /// together take less than the control plane waits for an answer.
-pub const OPERATE_PATIENCE: Duration = Duration::from_secs(4);
+pub const OPERATE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Time for a majority to record an outcome, after which it is proposed again.
 pub const RECORD_DEADLINE: Duration = Duration::from_secs(10);
@@ -83,6 +83,6 @@ const _: () = assert!(IDLE_CONNECTION_TIME.as_secs() < REMOTE_REPLY_TIMEOUT.as_s
 // Ending a session that nobody needs does not delay others.
 const _: () = assert!(QUIT_TIMEOUT.as_secs() < CONNECT_TIMEOUT.as_secs());
 // The choice of a partition ends before the client hears that the message was not committed.
-const _: () = assert!(BEGIN_PATIENCE.as_secs() < COMMIT_DEADLINE.as_secs());
+const _: () = assert!(BEGIN_TIMEOUT.as_secs() < COMMIT_DEADLINE.as_secs());
 // An operator's command sees the end of an attempt that has lost its lease.
-const _: () = assert!(FENCE_POLL.as_millis() < OPERATE_PATIENCE.as_millis());
+const _: () = assert!(FENCE_POLL.as_millis() < OPERATE_TIMEOUT.as_millis());

@@ -33,7 +33,7 @@ impl OwnMail {
     ) -> Result<MessageId, String> {
         let begun = self.clock.instant();
         let failed = |error: AcceptError| error.to_string();
-        let mut incoming = self.spool.begin(limits::BEGIN_PATIENCE).await.map_err(failed)?;
+        let mut incoming = self.spool.begin(limits::BEGIN_TIMEOUT).await.map_err(failed)?;
         let (envelope, bytes) = write(incoming.id(), self.clock.now());
         incoming.write(&bytes).await.map_err(failed)?;
         let accepted = incoming.accept(envelope.clone(), limits::COMMIT_DEADLINE).await;

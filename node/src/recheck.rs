@@ -14,7 +14,7 @@ use tokio::{sync::watch, time::sleep};
 
 use crate::{
     deliver::Deliverer,
-    limits::OPERATE_PATIENCE,
+    limits::OPERATE_TIMEOUT,
     maillog::{MailLog, OperatorEvent},
 };
 
@@ -78,7 +78,7 @@ impl Rechecker {
             }
             Result::Suspicious(quarantine) => {
                 let reason = quarantine.reason.clone();
-                let judged = partition.judge(message.id, &quarantine, OPERATE_PATIENCE).await;
+                let judged = partition.judge(message.id, &quarantine, OPERATE_TIMEOUT).await;
                 judged.map_err(|error| error.to_string()).map(|_| {
                     self.log.operated(&OperatorEvent {
                         id: message.id,

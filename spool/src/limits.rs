@@ -154,7 +154,7 @@ pub const BATCH_HOLD_MAX: Duration = Duration::from_millis(10);
 
 /// How long a commit notification waits for entries to travel with. Nobody waits for a follower to
 /// apply an entry.
-pub const COMMIT_NEWS_MAX: Duration = Duration::from_millis(5);
+pub const NOTIFICATION_MAX_DELAY: Duration = Duration::from_millis(5);
 
 /// The first wait of the log when its disk is full. Most waits end when a purge has freed a file.
 pub const LOG_FULL_RETRY_MIN: Duration = Duration::from_millis(10);
@@ -207,11 +207,11 @@ pub const MARK_COMMIT_MAX: Duration = Duration::from_secs(10);
 pub const MARKS_GATHER: Duration = Duration::from_millis(2);
 
 /// The max delay of that entry. On a busy node it shares a batch with the next message.
-pub const MARKS_PATIENCE: Duration = Duration::from_millis(3);
+pub const MARKS_MAX_DELAY: Duration = Duration::from_millis(3);
 
 /// The max delay of an outcome. A crash in this time means a duplicate, just as it does during the
 /// commit that follows.
-pub const OUTCOMES_PATIENCE: Duration = Duration::from_millis(5);
+pub const OUTCOMES_MAX_DELAY: Duration = Duration::from_millis(5);
 
 /// Messages that one entry marks, some 15 bytes each.
 pub const MARKS_PER_ENTRY_MAX: usize = 2_000;

@@ -17,7 +17,7 @@ use crate::checker::{Answer, Item, body_hash};
 
 /// How long a client waits for its `250`, and for a leader.
 const COMMIT_DEADLINE: Duration = Duration::from_secs(20);
-const LEADER_PATIENCE: Duration = Duration::from_secs(1);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The header line that a node adds in front of each message.
 pub(crate) const PREPEND: &str = "Received: by a simulated node\r\n";
@@ -58,7 +58,7 @@ pub(crate) async fn run(process: Process) {
 }
 
 async fn send(process: &Process) {
-    let Ok(mut writer) = process.spool.begin(LEADER_PATIENCE).await else { return };
+    let Ok(mut writer) = process.spool.begin(LEADER_TIMEOUT).await else { return };
     let ledger = process.world.ledger.clone();
     let (message, recipients, bytes) = {
         let mut rng = rand::rng();

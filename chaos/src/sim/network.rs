@@ -27,7 +27,7 @@ pub(crate) const LATENCY_MAX: Duration = Duration::from_millis(8);
 
 /// The same as in ppswd: a connection is given up when it is silent for this long.
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
-const CONNECT_PATIENCE: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The same as in ppswd, so that the simulated requests have the sizes of real ones.
 const WINDOW_BYTES: u32 = 8 << 20;
 const FRAME_BYTES: u32 = 1 << 20;
@@ -54,7 +54,7 @@ impl Dial for Dialer {
                 Endpoint::from_shared(format!("http://{}:{RAFT_PORT}", host(node))).ok()?;
             Some(
                 endpoint
-                    .connect_timeout(CONNECT_PATIENCE)
+                    .connect_timeout(CONNECT_TIMEOUT)
                     .http2_keep_alive_interval(KEEP_ALIVE)
                     .keep_alive_timeout(KEEP_ALIVE)
                     .keep_alive_while_idle(true)

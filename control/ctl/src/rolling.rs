@@ -20,7 +20,7 @@ use crate::{
 use health::first_problem;
 
 /// After a restart, a problem that ends within this time is normal.
-const PATIENCE: Duration = Duration::from_secs(5);
+const REPORT_AFTER: Duration = Duration::from_secs(5);
 
 /// Placeholder for the configured name of a node.
 const HOST_NAME: &str = "{host_name}";
@@ -168,7 +168,7 @@ async fn wait_until_healthy(
                 }
                 _ => {}
             }
-            if !told && since.elapsed() >= PATIENCE {
+            if !told && since.elapsed() >= REPORT_AFTER {
                 told = true;
                 if !as_json {
                     say!("waiting: {last}");

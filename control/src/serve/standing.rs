@@ -283,9 +283,9 @@ fn chunks(
 fn with_timeout(
     chunks: tonic::Streaming<pb::CatChunk>,
 ) -> impl Stream<Item = Result<pb::CatChunk, Status>> + Send {
-    const PATIENCE: Duration = limits::QUEUE_TIMEOUT;
+    const TIMEOUT: Duration = limits::QUEUE_TIMEOUT;
     stream::try_unfold(chunks, |mut chunks| async move {
-        match timeout(PATIENCE, chunks.message()).await {
+        match timeout(TIMEOUT, chunks.message()).await {
             Ok(Ok(Some(chunk))) => Ok(Some((chunk, chunks))),
             Ok(Ok(None)) => Ok(None),
             Ok(Err(status)) => Err(status),

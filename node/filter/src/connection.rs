@@ -17,7 +17,7 @@ pub(crate) trait Socket: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Sync + Unpin> Socket for S {}
 
 /// Connects to `HOST:PORT` or to the path of a socket.
-pub(crate) async fn connect(address: &str, patience: Duration) -> Result<Box<dyn Socket>, Failure> {
+pub(crate) async fn connect(address: &str, max_wait: Duration) -> Result<Box<dyn Socket>, Failure> {
     let connecting = async {
         if address.starts_with('/') {
             return Ok::<Box<dyn Socket>, io::Error>(Box::new(UnixStream::connect(address).await?));
@@ -26,13 +26,13 @@ pub(crate) async fn connect(address: &str, patience: Duration) -> Result<Box<dyn
         stream.set_nodelay(true)?;
         Ok(Box::new(stream))
     };
-    timeout(patience, connecting).await?.map_err(Failure::Connect)
+    timeout(max_wait, connecting).await?.map_err(Failure::Connect)
 }
 
 /// A connection with a plain protocol.
 pub(crate) struct Connection {
     socket: BufReader<Box<dyn Socket>>,
-    patience: Duration,
+    max_wait: Duration,
     /// When the current answer must be complete.
     deadline: Instant,
 }
@@ -44,17 +44,17 @@ impl std::fmt::Debug for Connection {
 }
 
 impl Connection {
-    pub(crate) async fn open(address: &str, patience: Duration) -> Result<Self, Failure> {
-        Ok(Self::over(connect(address, patience).await?, patience))
+    pub(crate) async fn open(address: &str, max_wait: Duration) -> Result<Self, Failure> {
+        Ok(Self::over(connect(address, max_wait).await?, max_wait))
     }
 
-    pub(crate) fn over(socket: Box<dyn Socket>, patience: Duration) -> Self {
-        Self { socket: BufReader::new(socket), patience, deadline: Instant::now() + patience }
+    pub(crate) fn over(socket: Box<dyn Socket>, max_wait: Duration) -> Self {
+        Self { socket: BufReader::new(socket), max_wait, deadline: Instant::now() + max_wait }
     }
 
     /// Gives the server the whole time again.
     pub(crate) fn renew_deadline(&mut self) {
-        self.deadline = Instant::now() + self.patience;
+        self.deadline = Instant::now() + self.max_wait;
     }
 
     /// Writes bytes. The time for the answer begins now.

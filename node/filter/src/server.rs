@@ -43,8 +43,8 @@ impl<C> Server<C> {
     }
 
     /// Waits until one more connection is allowed.
-    pub(crate) async fn place(&self, patience: Duration) -> Result<SemaphorePermit<'_>, Failure> {
-        match timeout(patience, self.places.acquire()).await {
+    pub(crate) async fn place(&self, max_wait: Duration) -> Result<SemaphorePermit<'_>, Failure> {
+        match timeout(max_wait, self.places.acquire()).await {
             Ok(Ok(permit)) => Ok(permit),
             Ok(Err(_)) | Err(_) => Err(Failure::Busy),
         }

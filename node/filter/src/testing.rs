@@ -56,7 +56,7 @@ pub(crate) async fn half(mut stream: TcpStream) {
     let _ = stream.read(&mut [0; 1024]).await;
 }
 
-/// A filter with little patience.
+/// A filter with a short timeout.
 pub(crate) fn filter(protocol: Protocol, servers: &[&str]) -> Filter {
     let servers = servers.iter().map(|&server| server.to_owned()).collect();
     Filter { timeout: Duration::from_millis(300), ..Filter::new("test", protocol, servers) }

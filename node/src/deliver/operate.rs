@@ -16,7 +16,7 @@ use super::{
     schedule::{Deliverer, Token},
     verbs::{done, give_up, log_operator, redirect},
 };
-use crate::limits::{FENCE_POLL, OPERATE_PATIENCE};
+use crate::limits::{FENCE_POLL, OPERATE_TIMEOUT};
 
 impl Deliverer {
     /// Applies an operator's verb to one message, or to these of its recipients.
@@ -51,9 +51,9 @@ impl Deliverer {
             Verb::Hold if held => return Err("it is already held".to_owned()),
             Verb::Release if !held => return Err("it is not held".to_owned()),
             Verb::Retry if held => return Err("it is held; use `release`".to_owned()),
-            Verb::Hold => done(replica.hold(id, OPERATE_PATIENCE).await)?,
+            Verb::Hold => done(replica.hold(id, OPERATE_TIMEOUT).await)?,
             Verb::Retry | Verb::Release => {
-                done(replica.release(id, Some(now), OPERATE_PATIENCE).await)?;
+                done(replica.release(id, Some(now), OPERATE_TIMEOUT).await)?;
             }
             Verb::Redirect { to } => {
                 return redirect(context, replica, &message, recipients, to, wanted).await;
@@ -81,7 +81,7 @@ impl Deliverer {
     /// Waits until no attempt for the message runs, and prevents new ones while the token is held.
     async fn alone(&self, replica: &Arc<Replica>, id: MessageId) -> Result<Token, String> {
         let clock = &self.shared.context().parts.clock;
-        let until = clock.instant() + OPERATE_PATIENCE;
+        let until = clock.instant() + OPERATE_TIMEOUT;
         loop {
             if let Some(token) = Token::take(&self.shared, replica.id(), Turn::First, id) {
                 return may_be_elsewhere(self, replica, id).map(|()| token);

@@ -23,10 +23,10 @@ use crate::files;
 
 /// How long to wait for the output of a program that has ended: a process that it has started may
 /// keep the pipe open for ever.
-const PIPE_OUTPUT_PATIENCE: Duration = Duration::from_secs(1);
+const PIPE_OUTPUT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Longest pause between two pieces of a message from another node, which may wait for its log.
-const PIECE_PATIENCE: Duration = Duration::from_secs(120);
+const PIECE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Search path for the programs (Exim's default).
 const PATH: &str = "/bin:/usr/bin";
@@ -173,7 +173,7 @@ impl Programs {
         let mut file = tokio::fs::File::from_std(file);
         let mut order = None;
         loop {
-            let next = timeout(PIECE_PATIENCE, pieces.next()).await;
+            let next = timeout(PIECE_TIMEOUT, pieces.next()).await;
             let Ok(Some(piece)) = next else {
                 return Err("the message has not arrived".to_owned());
             };
@@ -216,7 +216,7 @@ async fn wait(mut child: Child, output: Receiver, order: &Order) -> io::Result<R
         }
     };
     // A process that it has started may keep the pipe open: do not wait for that.
-    if timeout(PIPE_OUTPUT_PATIENCE, &mut reading).await.is_err() {
+    if timeout(PIPE_OUTPUT_TIMEOUT, &mut reading).await.is_err() {
         reading.abort();
     }
     let output = std::mem::take(&mut *kept.lock().unwrap_or_else(PoisonError::into_inner));

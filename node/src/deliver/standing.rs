@@ -19,7 +19,7 @@ use super::{
     result::SUSPENDED_RETRY,
     verbs::{done, give_up, log_operator, redirect},
 };
-use crate::limits::OPERATE_PATIENCE;
+use crate::limits::OPERATE_TIMEOUT;
 
 /// How often a node checks whether a suspension has ended. For people, mail then goes out at once.
 const STANDING_POLL: Duration = Duration::from_secs(1);
@@ -47,7 +47,7 @@ pub(super) async fn obey(
         }
         Verb::Bounce | Verb::Drop => give_up(context, replica, message, &recipients, &wanted).await,
         Verb::Hold => {
-            let held = done(replica.hold(message.id, OPERATE_PATIENCE).await);
+            let held = done(replica.hold(message.id, OPERATE_TIMEOUT).await);
             if held.is_ok() {
                 log_operator(context, message, &recipients, &wanted);
             }
@@ -191,7 +191,7 @@ async fn resume(
             if replica.get(id).is_none_or(|message| message.state != MessageState::Queued) {
                 return;
             }
-            if let Err(why) = done(replica.release(id, Some(now), OPERATE_PATIENCE).await) {
+            if let Err(why) = done(replica.release(id, Some(now), OPERATE_TIMEOUT).await) {
                 info!(%id, "cannot schedule an immediate retry: {why}");
             }
         };

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     client::{commands::is_sendable, envelope::Rcpt},
-    limits::OPERATE_PATIENCE,
+    limits::OPERATE_TIMEOUT,
     maillog::OperatorEvent,
 };
 
@@ -49,7 +49,7 @@ pub(super) async fn redirect(
     for (number, attempt) in chosen(message, recipients) {
         // The due time stays: a redirection is no reason to hurry.
         let due = attempt.next_due;
-        result = done(replica.redirect(message.id, number, to, due, OPERATE_PATIENCE).await);
+        result = done(replica.redirect(message.id, number, to, due, OPERATE_TIMEOUT).await);
         if result.is_err() {
             break;
         }
@@ -100,7 +100,7 @@ pub(super) async fn give_up(
     }
     let (completes, created) =
         (attempted.completes(&outcome, &Early::default()), created(&outcome));
-    replica.record(outcome, OPERATE_PATIENCE).await.map_err(|error| unsure(&error))?;
+    replica.record(outcome, OPERATE_TIMEOUT).await.map_err(|error| unsure(&error))?;
     // Before `Completed`, because readers of the log expect nothing after it.
     log_operator(context, message, recipients, wanted);
     if tells {

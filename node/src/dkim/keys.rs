@@ -17,7 +17,7 @@ const KEYS_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Keys {
     ring: watch::Receiver<Option<Arc<KeyRing>>>,
     /// End of [`KEYS_TIMEOUT`].
-    patience: Instant,
+    deadline: Instant,
 }
 
 /// Keys by domain. A domain may have one of each algorithm.
@@ -27,7 +27,7 @@ pub(crate) struct KeyRing(HashMap<String, Vec<SigningKey>>);
 impl Default for Keys {
     /// Without any key.
     fn default() -> Self {
-        Self { ring: watch::channel(Some(Arc::default())).1, patience: Instant::now() }
+        Self { ring: watch::channel(Some(Arc::default())).1, deadline: Instant::now() }
     }
 }
 
@@ -35,7 +35,7 @@ impl Keys {
     /// Returns the handle, and where the keys are put. Until then they are not known.
     pub(crate) fn new() -> (Self, watch::Sender<Option<Arc<KeyRing>>>) {
         let (sender, ring) = watch::channel(None);
-        (Self { ring, patience: Instant::now() + KEYS_TIMEOUT }, sender)
+        (Self { ring, deadline: Instant::now() + KEYS_TIMEOUT }, sender)
     }
 
     /// Returns the present keys. Waits for them after the start.
@@ -44,7 +44,7 @@ impl Keys {
             return Arc::clone(ring);
         }
         let mut keys = self.ring.clone();
-        let known = timeout_at(self.patience, keys.wait_for(Option::is_some)).await;
+        let known = timeout_at(self.deadline, keys.wait_for(Option::is_some)).await;
         known.ok().and_then(Result::ok).and_then(|ring| ring.clone()).unwrap_or_default()
     }
 }

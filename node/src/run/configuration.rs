@@ -15,7 +15,7 @@ use crate::{
 
 /// How long a start waits to learn which version of policy and tables the cluster runs, before the
 /// node uses its own directory. Long enough for several elections.
-const VERSION_PATIENCE: Duration = Duration::from_secs(10);
+const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the configuration to run: the active version of the cluster, or else the node's own
 /// directory.
@@ -32,7 +32,7 @@ pub(super) async fn configured(
             // A node that has never run a version and cannot reach the others uses its own
             // directory until it learns of a version. This is safe: without a majority, it is not
             // ready and accepts no mail.
-            () = tokio::time::sleep(VERSION_PATIENCE) => {
+            () = tokio::time::sleep(VERSION_TIMEOUT) => {
                 if plane.has_version() {
                     tracing::warn!("waiting for the active version of policy and tables: {}", plane.not_ready().join("; "));
                     continue;

@@ -9,7 +9,7 @@ use crate::files;
 
 /// Maximum wait for the lock. A killed process keeps it until the kernel has finished its last
 /// writes and freed its memory.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Pause between two tries.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -19,7 +19,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// # Errors
 /// `WouldBlock` if the other process continues.
 pub(super) async fn lock(dir: &Path) -> io::Result<File> {
-    lock_within(dir, PATIENCE).await
+    lock_within(dir, TIMEOUT).await
 }
 
 async fn lock_within(dir: &Path, max_wait: Duration) -> io::Result<File> {

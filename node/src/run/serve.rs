@@ -60,9 +60,9 @@ use crate::{
 
 /// Time that sessions and delivery attempts have to finish when the node stops. systemd waits
 /// longer.
-const STOP_PATIENCE: Duration = Duration::from_secs(20);
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
-const _: () = assert!(STOP_PATIENCE.as_secs() < Duration::from_secs(60).as_secs());
+const _: () = assert!(STOP_TIMEOUT.as_secs() < Duration::from_secs(60).as_secs());
 
 /// Directory for what the node has learned, below `data`.
 const LEARNED_DIR: &str = "learned";
@@ -328,9 +328,9 @@ pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
     stop(&front, &deliverer, &plane).await;
     log.close().await;
     // Write what remains, but do not let a hanging disk keep the process alive.
-    let _ = tokio::time::timeout(STOP_PATIENCE, knowledge.save()).await;
+    let _ = tokio::time::timeout(STOP_TIMEOUT, knowledge.save()).await;
     let written = tokio::task::spawn_blocking(|| log_thread.join());
-    let _ = tokio::time::timeout(STOP_PATIENCE, written).await;
+    let _ = tokio::time::timeout(STOP_TIMEOUT, written).await;
     drop(plane);
     match ended {
         Err(failure) if matches!(failure.downcast_ref(), Some(Stop::Damaged { .. })) => {
@@ -458,7 +458,7 @@ async fn follow_logins(
 async fn stop(front: &FrontEnd, deliverer: &Deliverer, plane: &Plane) {
     front.activity.drain(true);
     let (sessions, attempts) =
-        tokio::join!(front.activity.finish(STOP_PATIENCE), deliverer.finish(STOP_PATIENCE));
+        tokio::join!(front.activity.finish(STOP_TIMEOUT), deliverer.finish(STOP_TIMEOUT));
     if !(sessions && attempts) {
         tracing::info!("stopping with open sessions or delivery attempts");
     }

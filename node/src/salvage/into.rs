@@ -29,7 +29,7 @@ const CONCURRENT_MAX: usize = 16;
 const ASKED_MAX: usize = 1_000;
 
 /// How long to wait for a partition without a leader, or a cluster that has just started.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(500);
 
 type Admin = AdminClient<Channel>;
@@ -153,7 +153,7 @@ where
             Err(status) => status,
         };
         let waited = SystemClock.instant().saturating_duration_since(begun);
-        if status.code() != Code::Unavailable || waited > PATIENCE {
+        if status.code() != Code::Unavailable || waited > TIMEOUT {
             return Err(status);
         }
         sleep(PAUSE).await;

@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use ppsw_spool::queue::{AcceptError, Envelope, MessageId, MessageWriter, SoFar, Spool};
 
-use crate::limits::BEGIN_PATIENCE;
+use crate::limits::BEGIN_TIMEOUT;
 
 /// Accepts messages.
 #[async_trait]
@@ -68,7 +68,7 @@ impl Intake for Spool {
     }
 
     async fn begin(&self) -> Result<Box<dyn Incoming>, AcceptError> {
-        Ok(Box::new(Self::begin(self, BEGIN_PATIENCE).await?))
+        Ok(Box::new(Self::begin(self, BEGIN_TIMEOUT).await?))
     }
 }
 

@@ -27,7 +27,7 @@ const LOG_SHARE: u64 = 4;
 
 /// How long the log waits for a descriptor if its reserve is used up, or the whole machine has
 /// none. After that its disk counts as failed, so that another node takes over.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// The limit of this process, once [`reserve`] has set it.
@@ -66,12 +66,12 @@ pub fn reserve() -> io::Result<Descriptors> {
 }
 
 /// Opens a file of the log. Uses a reserved descriptor if no other is left, and waits up to
-/// `PATIENCE` if there is none at all.
+/// `TIMEOUT` if there is none at all.
 pub(super) fn open<T>(open: impl Fn() -> io::Result<T>) -> io::Result<T> {
     let mut waited = Duration::ZERO;
     loop {
         let error = match open().or_else(|error| again(error, &open)) {
-            Err(error) if is_used_up(&error) && waited < PATIENCE => error,
+            Err(error) if is_used_up(&error) && waited < TIMEOUT => error,
             done => return done,
         };
         if waited.is_zero() {

@@ -124,7 +124,7 @@ impl Groups {
             peers: inner.peers.clone(),
             catch_up: inner.catch_up.clone(),
             ends: inner.ends.clone(),
-            keeps_news: machine.can_wait_for_news(),
+            delays_notifications: machine.may_delay_notifications(),
         };
         let peers = factory.clone();
         let raft = Raft::build(inner.node, config, factory, store.clone(), adapter.clone())

@@ -42,7 +42,7 @@ pub(super) fn holds(metrics: &RaftMetrics<TypeConfig>, claim: Claim, timing: Tim
         return true;
     }
     // openraft may take an older answer as one to a commit notification that was held back
-    // (`news.rs`). So the promise may be as old as the follower's last heartbeat, which comes up to
+    // (`notifications.rs`). So the promise may be as old as the follower's last heartbeat, which comes up to
     // one interval late.
     let lease = timing.election_max.saturating_sub(2 * timing.heartbeat + limits::LEASE_MARGIN);
     // `None`: no answer yet in this term, for instance after a restart. openraft's own clock

@@ -16,7 +16,7 @@ mod local;
 mod machine;
 mod membership;
 mod network;
-mod news;
+mod notifications;
 mod peers;
 mod repair;
 mod service;
@@ -64,9 +64,9 @@ pub trait Machine: Send + Sync + 'static {
         None
     }
     /// Whether followers may learn of commits a little later than possible
-    /// ([`crate::limits::COMMIT_NEWS_MAX`]). False if somebody may ask another node about what this
+    /// ([`crate::limits::NOTIFICATION_MAX_DELAY`]). False if somebody may ask another node about what this
     /// one has just confirmed.
-    fn can_wait_for_news(&self) -> bool {
+    fn may_delay_notifications(&self) -> bool {
         false
     }
     /// Reports a change of leadership, as this replica sees it. `Leading` is reported only after an

@@ -33,7 +33,7 @@ use super::{
     Dial, GroupId, PeerChannel, ProposeError, Reply,
     catch_up::{self, Piece},
     ends::LogEnds,
-    news,
+    notifications,
     peers::Peers,
     space::Neighbours,
     types::{
@@ -63,7 +63,7 @@ pub(crate) struct Factory {
     pub(super) catch_up: Arc<RateLimit>,
     pub(super) ends: Arc<LogEnds>,
     /// Whether commit notifications may wait for entries.
-    pub(super) keeps_news: bool,
+    pub(super) delays_notifications: bool,
 }
 
 impl Factory {
@@ -238,7 +238,7 @@ impl Peer {
         let (sending, target) = (sent.clone(), self.target());
         let (limit, follower) = (self.of.catch_up.clone(), Arc::new(Mutex::default()));
         let (ends, node) = (self.of.ends.clone(), self.node);
-        let input = news::gathered(input, self.of.keeps_news);
+        let input = notifications::delayed(input, self.of.delays_notifications);
         let requests = stream::iter([first]).chain(input).then(move |request| {
             let (limit, follower, sending) =
                 (limit.clone(), Arc::clone(&follower), sending.clone());

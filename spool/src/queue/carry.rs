@@ -58,7 +58,7 @@ pub(super) async fn run(replica: Weak<Replica>) {
         if let Some(upto) = upto
             && let Err(error) = give_up(&replica, upto, &ages, &rate).await
         {
-            info!(partition = replica.machine.partition(), upto, "carrying stops: {error}");
+            info!(partition = replica.machine.partition(), upto, "rewriting stops: {error}");
         }
         drop(replica);
         if let Ok(Err(_)) = tokio::time::timeout(CARRY_RETRY, wanted.changed()).await {
@@ -94,7 +94,7 @@ async fn give_up(
     if let (Some(oldest), Some(settled)) = (remembered, settled)
         && oldest <= upto.min(settled)
     {
-        debug!(partition = replica.machine.partition(), settled, "settling");
+        debug!(partition = replica.machine.partition(), settled, "writing a low-water mark");
         replica.raft.propose(entry::settle(settled), CARRY_COMMIT_MAX).await?;
     }
     Ok(())
@@ -122,7 +122,7 @@ async fn carry_upto(replica: &Arc<Replica>, upto: u64, rate: &RateLimit) -> Resu
     }
     pinning.sort_unstable();
     let partition = replica.machine.partition();
-    info!(partition, upto, messages = pinning.len(), "carrying messages to the head of the log");
+    info!(partition, upto, messages = pinning.len(), "rewriting messages at the head of the log");
     stream::iter(pinning)
         .map(|(_, id)| carry_one(replica, id, upto, rate))
         .buffer_unordered(CARRY_IN_FLIGHT)

@@ -325,7 +325,7 @@ impl Machine for QueueMachine {
         taken
     }
 
-    fn can_wait_for_news(&self) -> bool {
+    fn may_delay_notifications(&self) -> bool {
         // Only the leader uses the queue, so followers may apply entries later.
         true
     }

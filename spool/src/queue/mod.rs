@@ -68,7 +68,7 @@ pub enum AcceptError {
     #[error("the partition has moved to another node")]
     Moved,
     /// Fewer than a majority of the partition's voters have space on their disks for new mail.
-    #[error("the disks of the partition's voters are low")]
+    #[error("a majority of the partition's voters is low on disk space")]
     NoSpace,
     /// The envelope or the message is larger than the spool can store. The caller's own limits
     /// should prevent this.

@@ -24,7 +24,7 @@ use crate::{
     env::{Clock, UnixMs},
     faults::{self, Fault},
     group::{ChangeError, ProposeError, Reply},
-    limits::{ENTRY_BYTES_MAX, LIST_PAGE_MESSAGES, OUTCOMES_PATIENCE, PENDING_ABORTS_MAX},
+    limits::{ENTRY_BYTES_MAX, LIST_PAGE_MESSAGES, OUTCOMES_MAX_DELAY, PENDING_ABORTS_MAX},
 };
 
 /// The queue of a partition on this node, as the deliverer and operators use it.
@@ -172,7 +172,7 @@ impl Replica {
             vec![whole]
         };
         for payload in payloads {
-            match self.propose_within(payload, OUTCOMES_PATIENCE, deadline).await? {
+            match self.propose_within(payload, OUTCOMES_MAX_DELAY, deadline).await? {
                 Reply::Refused(why) => info!(%id, "outcome not recorded: {why}"),
                 Reply::Done | Reply::Value(_) => {}
             }

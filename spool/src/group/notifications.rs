@@ -8,18 +8,18 @@ use openraft::raft::AppendEntriesRequest;
 use tokio::time::{Instant, timeout_at};
 
 use super::types::TypeConfig;
-use crate::limits::COMMIT_NEWS_MAX;
+use crate::limits::NOTIFICATION_MAX_DELAY;
 
 type Request = AppendEntriesRequest<TypeConfig>;
 
-/// Passes on the requests of one stream after its first, in order. If `keeps` is set, a request
-/// without entries is held back for up to [`COMMIT_NEWS_MAX`]. If another request arrives
+/// Passes on the requests of one stream after its first, in order. If `delays` is set, a request
+/// without entries is held back for up to [`NOTIFICATION_MAX_DELAY`]. If another request arrives
 /// meanwhile, it replaces the first, because it contains the same information or more.
 ///
 /// openraft takes an answer as one to all requests up to the entry that it names, so it does not
 /// miss the dropped ones. But it also assumes that all of them were sent when they were made, and
 /// the lease is shorter for this reason (`lease.rs`).
-pub(super) fn gathered<S>(requests: S, keeps: bool) -> impl Stream<Item = Request>
+pub(super) fn delayed<S>(requests: S, delays: bool) -> impl Stream<Item = Request>
 where
     S: Stream<Item = Request> + Unpin,
 {
@@ -30,13 +30,14 @@ where
                 Some((_, until)) => timeout_at(*until, requests.next()).await.unwrap_or_default(),
             };
             match next {
-                Some(news) if keeps && news.entries.is_empty() => {
-                    let until = kept.map_or_else(|| Instant::now() + COMMIT_NEWS_MAX, |(_, at)| at);
-                    kept = Some((news, until));
+                Some(notification) if delays && notification.entries.is_empty() => {
+                    let until =
+                        kept.map_or_else(|| Instant::now() + NOTIFICATION_MAX_DELAY, |(_, at)| at);
+                    kept = Some((notification, until));
                 }
                 Some(entries) => return Some((entries, (requests, None))),
                 // The time has passed, or the stream has ended.
-                None => return kept.map(|(news, _)| (news, (requests, None))),
+                None => return kept.map(|(notification, _)| (notification, (requests, None))),
             }
         }
     })
@@ -75,40 +76,44 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn notification_travels_with_entries_or_after_a_delay() {
         let (send, requests) = mpsc::unbounded();
-        let mut gathered = Box::pin(gathered(requests, true));
+        let mut delayed = Box::pin(delayed(requests, true));
         let begin = Instant::now();
         let say = |request| send.unbounded_send(request).unwrap();
         say(request(10..11, 8));
         say(request(11..11, 9));
         say(request(11..11, 10));
         say(request(11..13, 10));
-        assert_eq!(seen(gathered.next().await), Some((1, 8)));
-        assert_eq!(seen(gathered.next().await), Some((2, 10)), "the news before it says no more");
+        assert_eq!(seen(delayed.next().await), Some((1, 8)));
+        assert_eq!(
+            seen(delayed.next().await),
+            Some((2, 10)),
+            "the notification before it says no more"
+        );
         assert_eq!(begin.elapsed(), Duration::ZERO);
         say(request(13..13, 11));
-        let (later, news) = tokio::join!(
+        let (later, notification) = tokio::join!(
             async {
-                tokio::time::sleep(COMMIT_NEWS_MAX / 2).await;
+                tokio::time::sleep(NOTIFICATION_MAX_DELAY / 2).await;
                 say(request(13..13, 12));
             },
-            gathered.next()
+            delayed.next()
         );
         let () = later;
-        assert_eq!(seen(news), Some((0, 12)), "the newest");
-        assert_eq!(begin.elapsed(), COMMIT_NEWS_MAX, "counted from the first");
+        assert_eq!(seen(notification), Some((0, 12)), "the newest");
+        assert_eq!(begin.elapsed(), NOTIFICATION_MAX_DELAY, "counted from the first");
         say(request(13..13, 13));
         drop(send);
-        assert_eq!(seen(gathered.next().await), Some((0, 13)));
-        assert_eq!(seen(gathered.next().await), None);
+        assert_eq!(seen(delayed.next().await), Some((0, 13)));
+        assert_eq!(seen(delayed.next().await), None);
     }
 
     #[tokio::test(start_paused = true)]
     async fn notification_is_not_delayed_where_somebody_may_wait_for_it() {
         let requests = stream::iter([request(10..11, 8), request(11..11, 9)]);
-        let mut gathered = Box::pin(gathered(requests, false));
+        let mut delayed = Box::pin(delayed(requests, false));
         let begin = Instant::now();
-        assert_eq!(seen(gathered.next().await), Some((1, 8)));
-        assert_eq!(seen(gathered.next().await), Some((0, 9)));
-        assert_eq!((begin.elapsed(), seen(gathered.next().await)), (Duration::ZERO, None));
+        assert_eq!(seen(delayed.next().await), Some((1, 8)));
+        assert_eq!(seen(delayed.next().await), Some((0, 9)));
+        assert_eq!((begin.elapsed(), seen(delayed.next().await)), (Duration::ZERO, None));
     }
 }
