@@ -212,6 +212,11 @@ impl Cluster {
         self.run_again(id, command);
     }
 
+    /// Like [`Self::restart`], with the programs of a released version.
+    pub fn restart_released(&mut self, id: u64, programs: &Path) {
+        self.run_again(id, Command::new(programs.join("ppswd")));
+    }
+
     /// Like [`Self::restart`], as the child of another program, which gets the command line after its
     /// own arguments.
     pub fn restart_under(&mut self, id: u64, tool: &[&str]) {

@@ -25,17 +25,17 @@ mod stage;
 mod tables;
 #[path = "verbs/trials.rs"]
 mod trials;
+#[path = "verbs/upgrade.rs"]
+mod upgrade;
 #[path = "verbs/watching.rs"]
 mod watching;
 
 use std::{
     collections::BTreeSet,
-    net::SocketAddr,
     time::{Duration, Instant},
 };
 
 use ppsw_tests::{
-    client::{Client, send_message},
     cluster::{Cluster, PATIENCE, UNKNOWN},
     wait_for,
 };
@@ -68,53 +68,6 @@ fn verbs_have_output_for_people_and_scripts() {
         assert!(!json || stage.was_called(verb, Form::Json), "{verb}: no call with --json");
     }
     released::nothing_has_disappeared(&stage);
-}
-
-/// Nodes of both versions lead groups, and read each other's log entries. The verbs and the messages
-/// here write most kinds of entries; tests of their formats cover the others.
-#[test]
-#[ignore = "needs the programs of a released version: tests/run upgrade"]
-fn verbs_work_while_a_released_version_is_upgraded() {
-    let released = std::env::var("PPSW_RELEASED").expect("the directory of the released programs");
-    let cluster = Cluster::start_released(4_800, released.as_ref());
-    let mut stage = Stage::mixed(cluster);
-    upgrade(&mut stage, 2);
-    for node in 1..=3 {
-        large_message_and_half_of_one(stage.cluster.node(node).smart);
-    }
-    for (verb, case) in cases::CASES {
-        println!("{verb}");
-        case(&mut stage);
-    }
-    // The last case has removed node 3.
-    upgrade(&mut stage, 1);
-    let status = stage.cluster.ctl_json(&["status"]);
-    let running: Vec<_> =
-        status["nodes"].as_array().unwrap().iter().map(|n| &n["version"]).collect();
-    assert!(running.len() == 2 && running[0] == running[1], "{status}");
-    let (smart, to) = (stage.cluster.node(1).smart, "last@example.org");
-    send_message(smart, "a@example.org", &[to], b"Subject: last\r\n\r\nx\r\n").unwrap();
-    wait_for("an empty queue", PATIENCE, || {
-        (stage.cluster.ctl_json(&["queue", "list"]) == serde_json::json!([])).then_some(())
-    });
-}
-
-/// Sends a message that is too large for one entry. Then begins another, and disappears.
-fn large_message_and_half_of_one(smart: SocketAddr) {
-    let (sender, to) = ("a@example.org", ["large@example.org"]);
-    let content = [&b"Subject: large\r\n\r\n"[..], &b"some text\r\n".repeat(200_000)].concat();
-    send_message(smart, sender, &to, &content).unwrap();
-    let mut client = Client::connect(smart).unwrap();
-    client.ehlo().unwrap();
-    assert_eq!(client.envelope(sender, &to).unwrap().code, 354);
-    client.send_raw(&content).unwrap();
-}
-
-/// Starts a node again, with the current program.
-fn upgrade(stage: &mut Stage, id: u64) {
-    stage.cluster.kill(id);
-    stage.cluster.restart(id);
-    stage.cluster.wait_ready(id);
 }
 
 #[test]
