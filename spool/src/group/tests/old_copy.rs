@@ -62,7 +62,9 @@ async fn old_copy_is_detected_after_a_restart_of_all_nodes() {
     let mut cluster = Cluster::of_three().await;
     let (dir, old) = (cluster.dir.path().join("2"), cluster.dir.path().join("old"));
     for text in ["one", "two"] {
-        cluster.say(cluster.leader().await, text).await.unwrap();
+        // Followers do not talk to each other, and only node 1 will be there to warn.
+        cluster.lead(1).await;
+        cluster.say(1, text).await.unwrap();
         cluster.until_all_have(text).await;
         cluster.stop_all().await;
         if text == "one" {
