@@ -93,6 +93,9 @@ pub(crate) fn set(stage: &mut Stage) {
     let file =
         stage.file("nocallout", "fourth.example.org\nfifth.example.org\nsixth.example.org\n");
     let set = ["tables", "set", "nocallout", &file, "--force"];
+    if stage.is_mixed() {
+        return stage.failure(1, &set, "");
+    }
     let less = stage.file("less", "fourth.example.org\n");
     stage.human(0, &set, &["runs on nodes 1, 2, 3"]);
     assert_eq!(stage.json(0, &set, &["changed", "version", "generation"])["changed"], false);
@@ -106,6 +109,9 @@ pub(crate) fn set(stage: &mut Stage) {
 }
 
 pub(crate) fn reset(stage: &mut Stage) {
+    if stage.is_mixed() {
+        return stage.failure(1, &["tables", "reset", "nocallout"], "");
+    }
     stage.human(0, &["tables", "reset", "nocallout"], &["runs on nodes 1, 2, 3"]);
     assert_eq!(stage.json(0, &["tables", "reset", "nocallout"], &["changed"])["changed"], false);
     stage.human(1, &["tables", "get", "nocallout", "fifth.example.org"], &["not found"]);
