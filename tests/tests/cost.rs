@@ -73,6 +73,8 @@ impl Cost {
                     // A name follows its number only once.
                     let (number, name) = value.split_once(' ').unwrap_or((value, ""));
                     let name = *names.entry(number).or_insert(name);
+                    // callgrind adds `'2` to a function that it believes to be running already.
+                    let name = name.split_once('\'').map_or(name, |(name, _)| name);
                     if key == "fn" && ALLOCATORS.contains(&name) {
                         // The next line has a position and the function's own instructions.
                         let (_, count) = lines.next().unwrap().split_once(' ').unwrap();
