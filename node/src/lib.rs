@@ -15,6 +15,7 @@
 //! * [`run`] starts all of them, and [`salvage`] saves the mail of nodes that never start again.
 
 pub mod agent_check;
+mod blocking;
 pub mod callout;
 pub mod client;
 mod clients;

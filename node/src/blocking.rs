@@ -1,0 +1,30 @@
+//! Runs long computations off the async threads, which also keep the Raft leases.
+
+use std::{future::pending, num::NonZero, panic::resume_unwind, sync::LazyLock, thread};
+
+use tokio::{sync::Semaphore, task::spawn_blocking};
+
+/// Even on a small machine, a few slow computations must not make all others wait.
+const AT_ONCE_MIN: usize = 8;
+
+/// Limits the computations that run at once. More would only need more memory, and take the CPU from the async threads.
+static TURNS: LazyLock<Semaphore> = LazyLock::new(|| {
+    let cores = thread::available_parallelism().map_or(1, NonZero::get);
+    Semaphore::new(cores.max(AT_ONCE_MIN))
+});
+
+/// Runs `work` on a blocking thread. If it panics, the calling task panics.
+pub(crate) async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    // The work keeps its turn, because it goes on if the caller is cancelled.
+    let turn = TURNS.acquire().await;
+    let done = spawn_blocking(move || {
+        let _turn = turn;
+        work()
+    });
+    match done.await.map_err(tokio::task::JoinError::try_into_panic) {
+        Ok(result) => result,
+        Err(Ok(panic)) => resume_unwind(panic),
+        // The runtime is shutting down, and drops the calling task too.
+        Err(Err(_)) => pending().await,
+    }
+}
