@@ -8,7 +8,10 @@ use ppsw_spool::{
     NodeId, PartitionId,
     env::UnixMs,
     group::ProposeError,
-    queue::{Delivered, Envelope, MessageId, Origin, Outcome, Recipient, TlsDemand, Verdict},
+    queue::{
+        Created, Delivered, Envelope, MessageId, Origin, Outcome, Recipient, RecordError,
+        TlsDemand, Verdict,
+    },
 };
 use tokio::time::{sleep, timeout};
 
@@ -22,15 +25,23 @@ const TRY: Duration = Duration::from_secs(5);
 
 /// Records an outcome with the leader of its partition, however often that changes. The caller sets the deadline.
 /// Recording an outcome twice is harmless.
-pub(crate) async fn forward(context: &Context, partition: PartitionId, outcome: &Outcome) {
+///
+/// # Errors
+/// If the outcome has something that cannot be forwarded.
+pub(crate) async fn forward(
+    context: &Context,
+    partition: PartitionId,
+    outcome: &Outcome,
+) -> Result<(), String> {
+    let wire = to_proto(outcome)?;
     let mut hint = None;
     loop {
         let leader = hint.take().or_else(|| context.spool.get(partition)?.group().leader());
         let candidates =
             leader.map_or_else(|| wanted_voters(context, partition), |leader| vec![leader]);
         for node in candidates {
-            match record_at(context, node, partition, outcome).await {
-                Ok(()) => return,
+            match record_at(context, node, partition, (outcome, &wire)).await {
+                Ok(()) => return Ok(()),
                 Err(leader) => hint = leader,
             }
             if hint.is_some() {
@@ -56,7 +67,9 @@ pub(crate) async fn record(
         None => Wire::NotLeader(0),
         Some(partition) => match partition.record(outcome, deadline).await {
             Ok(()) => Wire::Done(true),
-            Err(ProposeError::NotLeader { leader }) => Wire::NotLeader(leader.unwrap_or(0)),
+            Err(RecordError::Propose(ProposeError::NotLeader { leader })) => {
+                Wire::NotLeader(leader.unwrap_or(0))
+            }
             Err(error) => Wire::Unknown(error.to_string()),
         },
     };
@@ -74,20 +87,22 @@ async fn record_at(
     context: &Context,
     node: NodeId,
     partition: PartitionId,
-    outcome: &Outcome,
+    (outcome, wire): (&Outcome, &pb::Outcome),
 ) -> Result<(), Option<NodeId>> {
     if node == context.node {
         let here = context.spool.get(partition).ok_or(None)?;
         return match here.record(outcome.clone(), TRY).await {
             Ok(()) => Ok(()),
-            Err(ProposeError::NotLeader { leader }) => Err(leader.filter(|n| *n != context.node)),
+            Err(RecordError::Propose(ProposeError::NotLeader { leader })) => {
+                Err(leader.filter(|n| *n != context.node))
+            }
             Err(_) => Err(None),
         };
     }
     let mut client = context.dialer.node(node).ok_or(None)?;
     let request = pb::RecordRequest {
         partition,
-        outcome: Some(to_proto(outcome)),
+        outcome: Some(wire.clone()),
         deadline_ms: u32::try_from(TRY.as_millis()).unwrap_or(u32::MAX),
     };
     match timeout(TRY, client.record(request)).await {
@@ -113,7 +128,7 @@ fn from_proto(outcome: pb::Outcome) -> Result<Outcome, String> {
         .into_iter()
         .map(|created| {
             let envelope = created.envelope.ok_or("a message without an envelope")?;
-            Ok((read_id(&created.id)?, read_envelope(envelope), created.content))
+            Ok(Created::new(read_id(&created.id)?, read_envelope(envelope), created.content))
         })
         .collect::<Result<_, String>>()?;
     Ok(Outcome {
@@ -126,23 +141,27 @@ fn from_proto(outcome: pb::Outcome) -> Result<Outcome, String> {
     })
 }
 
-fn to_proto(outcome: &Outcome) -> pb::Outcome {
-    pb::Outcome {
+/// Encodes an outcome. Fails rather than leave out what this format cannot say.
+fn to_proto(outcome: &Outcome) -> Result<pb::Outcome, String> {
+    Ok(pb::Outcome {
         message: outcome.message.to_string(),
         results: outcome.results.iter().map(write_result).collect(),
         finished: outcome.finished.clone(),
-        creates: outcome
-            .creates
-            .iter()
-            .map(|(id, envelope, content)| pb::CreatedMessage {
-                id: id.to_string(),
-                envelope: Some(write_envelope(envelope)),
-                content: content.clone(),
-            })
-            .collect(),
+        creates: outcome.creates.iter().map(write_created).collect::<Result<_, _>>()?,
         warned: outcome.warned,
         goes_on: outcome.partial,
-    }
+    })
+}
+
+fn write_created(created: &Created) -> Result<pb::CreatedMessage, String> {
+    let content = created.content().filter(|_| created.envelope.quarantine.is_none());
+    let content =
+        content.ok_or("an outcome that creates a long or held message cannot be forwarded")?;
+    Ok(pb::CreatedMessage {
+        id: created.id.to_string(),
+        envelope: Some(write_envelope(&created.envelope)),
+        content: content.clone(),
+    })
 }
 
 fn read_id(text: &str) -> Result<MessageId, String> {
@@ -197,7 +216,7 @@ fn write_envelope(envelope: &Envelope) -> pb::Envelope {
         envelope_id,
         message_id_field,
         received_count,
-        // An outcome creates reports and answers. The policy holds none of them.
+        // `write_created` refuses a held message.
         quarantine: _,
         tls,
     } = envelope.clone();
@@ -315,11 +334,16 @@ mod tests {
                 result(Verdict::Deferred { next_due: UnixMs(99) }),
             ],
             finished: vec![0, 2],
-            creates: vec![(id, envelope, Bytes::from_static(b"body"))],
+            creates: vec![Created::new(id, envelope, Bytes::from_static(b"body"))],
             warned: true,
             partial: true,
         };
-        assert_eq!(from_proto(to_proto(&outcome)), Ok(outcome));
+        assert_eq!(from_proto(to_proto(&outcome).unwrap()), Ok(outcome.clone()));
+
+        // Without its hold, a post that waits for a moderator would go to the members.
+        let mut held = outcome;
+        held.creates[0].envelope.quarantine = Some(ppsw_spool::queue::Quarantine::default());
+        assert!(to_proto(&held).is_err());
     }
 
     #[test]

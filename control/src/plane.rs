@@ -16,7 +16,7 @@ use ppsw_spool::{
     env::{Clock, Disk},
     group::Groups,
     log::{Log, LogError, Options, SpaceLimits},
-    queue::{self, Checkpoints, Spool, SpoolOptions},
+    queue::{self, Checkpoints, DERIVE_VERSION, EntryVersion, Spool, SpoolOptions},
 };
 use tokio::{
     io::DuplexStream,
@@ -45,7 +45,8 @@ use crate::{
         view::{ClusterView, Views},
     },
     state::{
-        BlobHash, CONTROL_GROUP, ControlMachine, State, Versions,
+        BlobHash, CONTROL_GROUP, ControlMachine, DERIVE_LEVEL, State, Versions,
+        operate::Wanted,
         rules::{Orders, RuleCache},
     },
     versions::{
@@ -125,6 +126,7 @@ impl Plane {
                 takeover_grace: options.takeover_grace,
                 checkpoints,
                 observer: hooks.observer(),
+                entry_version: entry_version(machine.watch()),
             },
         );
         // Partitions start at once, so that they have a majority before the control group answers.
@@ -275,11 +277,12 @@ impl Plane {
         deadline: Duration,
     ) -> Result<(), PlaneError> {
         let work = outcome::forward(&self.context, partition, &outcome);
-        timeout(deadline, work).await.map_err(|_| {
+        let forwarded = timeout(deadline, work).await.map_err(|_| {
             PlaneError::Peer(format!(
                 "no leader of partition {partition} recorded the outcome within {deadline:?}"
             ))
-        })
+        })?;
+        forwarded.map_err(PlaneError::Refused)
     }
 
     /// Waits until this node is removed from the cluster, and returns who did it and why. The process should end
@@ -445,11 +448,9 @@ impl Plane {
         &self,
         id: String,
         recipient: String,
-        verb: pb::QueueVerb,
-        by: String,
-        reason: String,
+        wanted: &Wanted,
     ) -> Result<bool, String> {
-        held::decide(&self.context, (id, recipient), verb, by, reason).await
+        held::decide(&self.context, (id, recipient), wanted).await
     }
 
     /// Reads at most `most` bytes of a queued message, whichever node has it.
@@ -562,4 +563,12 @@ async fn open_log(options: &PlaneOptions, disk: Arc<dyn Disk>) -> Result<Log, Pl
     opened
         .map_err(|error| PlaneError::Refused(format!("the log could not be opened: {error}")))?
         .map_err(Into::into)
+}
+
+/// Tells the spool which entries every member can read. Its callers check the levels of earlier versions themselves.
+fn entry_version(states: watch::Receiver<Arc<State>>) -> EntryVersion {
+    Arc::new(move || match states.borrow().settings.feature_level >= DERIVE_LEVEL {
+        true => DERIVE_VERSION,
+        false => DERIVE_VERSION - 1,
+    })
 }

@@ -18,6 +18,9 @@ pub(crate) enum Fault {
     /// `truncate-early`: a checkpoint ends one entry too late, so that the log loses an entry that
     /// is still needed.
     TruncateEarly,
+    /// `ignore-refusal`: a created message stays inside its outcome however long it is, and an
+    /// outcome that is refused counts as recorded.
+    IgnoreRefusal,
 }
 
 /// Whether the environment variable `PPSW_FAULT` names this bug.
@@ -34,6 +37,7 @@ pub(crate) fn active(fault: Fault) -> bool {
             ("deliver-without-lease", Fault::DeliverWithoutLease),
             ("drop-outcome", Fault::DropOutcome),
             ("truncate-early", Fault::TruncateEarly),
+            ("ignore-refusal", Fault::IgnoreRefusal),
         ];
         let found = known.into_iter().find(|(known, _)| *known == name).map(|(_, fault)| fault);
         match found {

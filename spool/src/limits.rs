@@ -332,20 +332,20 @@ pub const KEPT_SYNC_BYTES: u64 = 4 * 1024 * 1024;
 /// The highest node number that fits the two base 62 digits of a message id.
 pub const NODE_IN_ID_MAX: u64 = 62 * 62 - 1;
 
-/// Results in one part of an outcome that is too long for one entry (thousands of recipients in one
-/// attempt). Each has some 1.3 KiB with its address and text.
-pub const OUTCOME_PART_RESULTS: usize = 1000;
+/// Bytes of results and new messages in one part of an outcome that is too long for one entry. With
+/// the numbers of the finished recipients, this stays below [`ENTRY_BYTES_MAX`].
+pub const OUTCOME_PART_BYTES: usize = 2 * 1024 * 1024;
 
-/// New messages (bounces) in one part of such an outcome: 64 KiB each, and their envelopes.
-pub const OUTCOME_PART_CREATES: usize = 16;
+/// The longest message that travels inside the outcome that creates it, while some node is too old
+/// for outcomes that refer to chunks.
+pub const OLD_INLINE_BODY_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// Bytes of new recipients in one part of an expansion. With the other fields this stays below
 /// [`ENTRY_BYTES_MAX`].
 pub const EXPAND_PART_BYTES: usize = 2 * 1024 * 1024;
 
-/// Bytes of recipients that expansions may add to a message. With the other fields of each
-/// ([`RECIPIENT_OVERHEAD`]), one `Carry` must hold them all, and perhaps the body. 50,000 addresses
-/// of 30 bytes fit.
+/// Bytes of recipients that expansions may add to a message, with the other fields of each
+/// ([`RECIPIENT_OVERHEAD`]). 50,000 addresses of 30 bytes fit. One entry normally holds them all.
 pub const EXPANDED_BYTES_MAX: usize = ENTRY_BYTES_MAX - 384 * 1024;
 
 /// Bytes of a recipient in a record besides its address: tags, state, attempts, due time,
@@ -416,7 +416,8 @@ pub const CHECKPOINT_BYTES_MAX: usize = 6 * 1024 * 1024;
 /// Room for the other fields of a message: ids, and a membership of thousands.
 const RPC_OVERHEAD_BYTES: usize = 1024 * 1024;
 
-const _: () = assert!(ENTRY_BYTES_MAX <= PROPOSAL_BYTES_MAX);
+// A `Carry` must hold any envelope and body that another entry held, and the reason for a hold.
+const _: () = assert!(ENTRY_BYTES_MAX + 512 * 1024 <= PROPOSAL_BYTES_MAX);
 const _: () = assert!(PROPOSAL_BYTES_MAX < LOG_RECORD_BYTES_MAX);
 const _: () = assert!(CHECKPOINT_BYTES_MAX + RPC_OVERHEAD_BYTES <= LOG_RECORD_BYTES_MAX);
 const _: () = assert!(IMPORTS_MAX * 13 < CHECKPOINT_BYTES_MAX);

@@ -82,7 +82,11 @@ impl Account {
             let sender =
                 Recipient { address: "sender@client.example".to_owned(), ..Recipient::default() };
             let envelope = Envelope { recipients: vec![sender], ..Envelope::default() };
-            Some((id.parse().ok()?, envelope, Bytes::from(text.clone())))
+            Some(ppsw_spool::queue::Created::new(
+                id.parse().ok()?,
+                envelope,
+                Bytes::from(text.clone()),
+            ))
         };
         Some(Outcome {
             message: self.message.parse().ok()?,
@@ -275,8 +279,8 @@ async fn record(process: &Process, partition: &Partition, account: &Account) {
     loop {
         match partition.record(outcome.clone(), RECORD_DEADLINE).await {
             Ok(()) => return ledger.recorded(now(), outcome.message, &account.finished()),
-            Err(ProposeError::Timeout(_)) => {}
-            Err(ProposeError::NotLeader { leader }) => {
+            Err(ppsw_spool::queue::RecordError::Propose(ProposeError::Timeout(_))) => {}
+            Err(ppsw_spool::queue::RecordError::Propose(ProposeError::NotLeader { leader })) => {
                 let leader = leader.filter(|leader| *leader != process.node);
                 if let Some(leader) = leader
                     && matches!(timeout(RECORD_DEADLINE, tell(leader, account)).await, Ok(Ok(true)))

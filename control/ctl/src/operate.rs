@@ -62,6 +62,7 @@ pub(crate) async fn operate(
         to,
         by: String::new(),
         all: selection.all,
+        rejection: None,
     };
     // These commands cannot be undone.
     let needs_confirmation =

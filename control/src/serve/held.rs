@@ -7,7 +7,10 @@ use ppsw_proto::control as pb;
 use ppsw_spool::NodeId;
 
 use super::{admin::queue_of, operate, standing::cat_anywhere};
-use crate::{context::Context, state::operate::Wanted};
+use crate::{
+    context::Context,
+    state::operate::{Verb, Wanted},
+};
 
 /// Lists the held messages for a recipient, on all nodes that answer. Oldest first on each.
 pub(crate) async fn list(
@@ -42,9 +45,7 @@ pub(crate) async fn list(
 pub(crate) async fn decide(
     context: &Arc<Context>,
     (id, recipient): (String, String),
-    verb: pb::QueueVerb,
-    by: String,
-    reason: String,
+    wanted: &Wanted,
 ) -> Result<bool, String> {
     let filter = pb::QueueFilter {
         ids: vec![id],
@@ -52,11 +53,16 @@ pub(crate) async fn decide(
         state: Some("held".to_owned()),
         ..pb::QueueFilter::default()
     };
+    let rejection = match &wanted.verb {
+        Verb::Reject { explanation } => Some(explanation.clone()),
+        _ => None,
+    };
     let request = pb::OperateRequest {
         filter: Some(filter),
-        verb: verb.into(),
-        by,
-        reason,
+        verb: wanted.verb.to_proto().0.into(),
+        by: wanted.by.clone(),
+        reason: wanted.reason.clone(),
+        rejection,
         ..pb::OperateRequest::default()
     };
     Wanted::new(&request).map_err(|status| status.message().to_owned())?;

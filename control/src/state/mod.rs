@@ -58,7 +58,7 @@ const VERSION: u32 = 1;
 
 /// The highest feature level that this program supports. Older nodes do not know the commands, fields and requests of a
 /// level, so they are used only once every member supports it ([`State::require_level`]).
-pub(crate) const FEATURE_LEVEL: u32 = 5;
+pub(crate) const FEATURE_LEVEL: u32 = 6;
 
 /// Level of messages that the policy holds from their acceptance on.
 pub const HOLD_LEVEL: u32 = 2;
@@ -68,6 +68,9 @@ pub const TLS_DEMAND_LEVEL: u32 = 4;
 
 /// Level of the user tables that the pages for managers write.
 pub const PAGES_LEVEL: u32 = 5;
+
+/// Level of the queue entries that create a message of any size from another one, exactly once.
+pub(crate) const DERIVE_LEVEL: u32 = 6;
 
 /// The state of the control group.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -8,6 +8,9 @@ use crate::limits;
 /// Longest address of a redirection: a local part of 64 bytes, `@`, and a domain of 255 (RFC 5321 section 4.5.3.1).
 const ADDRESS_BYTES_MAX: usize = 320;
 
+/// Longest explanation that the author of a rejected post sees.
+const EXPLANATION_CHARS_MAX: usize = 2_000;
+
 /// A verb of `ppswctl queue`, and who wants it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wanted {
@@ -33,6 +36,10 @@ pub enum Verb {
     Drop,
     /// Replaces recipients by another address, which is due at the same time.
     Redirect { to: String },
+    /// Returns a post that waits for a moderator, who may explain why.
+    Reject { explanation: String },
+    /// Returns a message that has been held for too long.
+    Expire,
 }
 
 impl Wanted {
@@ -46,7 +53,12 @@ impl Wanted {
             pb::QueueVerb::Retry => Verb::Retry,
             pb::QueueVerb::Hold => Verb::Hold,
             pb::QueueVerb::Release => Verb::Release,
-            pb::QueueVerb::Bounce => Verb::Bounce,
+            pb::QueueVerb::Bounce => match &request.rejection {
+                Some(text) => {
+                    Verb::Reject { explanation: text.chars().take(EXPLANATION_CHARS_MAX).collect() }
+                }
+                None => Verb::Bounce,
+            },
             pb::QueueVerb::Drop => Verb::Drop,
             pb::QueueVerb::Redirect => Verb::Redirect { to: address(to)? },
             pb::QueueVerb::Unspecified => {
@@ -76,7 +88,7 @@ impl Verb {
             Self::Retry => "retried",
             Self::Hold => "held",
             Self::Release => "released",
-            Self::Bounce => "bounced",
+            Self::Bounce | Self::Reject { .. } | Self::Expire => "bounced",
             Self::Drop => "dropped",
             Self::Redirect { .. } => "redirected",
         }
@@ -89,7 +101,7 @@ impl Verb {
             Self::Retry => pb::QueueVerb::Retry,
             Self::Hold => pb::QueueVerb::Hold,
             Self::Release => pb::QueueVerb::Release,
-            Self::Bounce => pb::QueueVerb::Bounce,
+            Self::Bounce | Self::Reject { .. } | Self::Expire => pb::QueueVerb::Bounce,
             Self::Drop => pb::QueueVerb::Drop,
             Self::Redirect { to } => return (pb::QueueVerb::Redirect, to.clone()),
         };
@@ -99,7 +111,7 @@ impl Verb {
     /// Whether the verb applies to single recipients instead of whole messages.
     #[must_use]
     pub const fn is_about_recipients(&self) -> bool {
-        matches!(self, Self::Bounce | Self::Drop | Self::Redirect { .. })
+        !matches!(self, Self::Retry | Self::Hold | Self::Release)
     }
 }
 
@@ -148,7 +160,7 @@ mod tests {
             reason: " spam ".to_owned(),
             to: "x@y.example".to_owned(),
             by: "anna".to_owned(),
-            all: false,
+            ..pb::OperateRequest::default()
         }
     }
 

@@ -203,7 +203,7 @@ mod tests {
             reason: "a test".to_owned(),
             to: "anna@there.example".to_owned(),
             by: "root".to_owned(),
-            all: false,
+            ..pb::OperateRequest::default()
         };
         pb::StandingRule { id, until_ms, order: Some(order), ..Default::default() }
     }

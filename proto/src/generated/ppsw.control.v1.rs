@@ -2273,6 +2273,10 @@ pub struct OperateRequest {
     /// The empty filter is meant: every message.
     #[prost(bool, tag = "6")]
     pub all: bool,
+    /// With QUEUE_VERB_BOUNCE: a moderator rejects a post, and gives its author this explanation, which may be empty. An
+    /// older node ignores it and sends an ordinary bounce.
+    #[prost(string, optional, tag = "7")]
+    pub rejection: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct OperatePage {

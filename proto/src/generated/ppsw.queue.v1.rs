@@ -2,7 +2,7 @@
 /// One entry of a partition's log. A replica that does not know the version or the kind refuses the entry.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SpoolEntry {
-    /// 1; 2 for what tells where recipients of an Expand come from.
+    /// The lowest version that has all fields of this entry.
     #[prost(uint32, tag = "1")]
     pub version: u32,
     #[prost(
@@ -66,6 +66,9 @@ pub struct Chunk {
     pub number: u32,
     #[prost(bytes = "bytes", tag = "3")]
     pub data: ::prost::bytes::Bytes,
+    /// A piece of the record of a Carry, not of the body. The two kinds are numbered separately. From version 5 on.
+    #[prost(bool, tag = "4")]
+    pub of_record: bool,
 }
 /// The cluster takes responsibility for a message.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -111,7 +114,7 @@ pub struct Outcome {
     /// Recipients (numbers) of which nothing is left to do.
     #[prost(uint32, repeated, tag = "3")]
     pub finished: ::prost::alloc::vec::Vec<u32>,
-    /// Messages made by this attempt (bounces, warnings).
+    /// Messages made by this attempt: bounces, warnings, list copies.
     #[prost(message, repeated, tag = "4")]
     pub creates: ::prost::alloc::vec::Vec<Created>,
     /// A delay warning is among them.
@@ -146,8 +149,17 @@ pub struct Created {
     pub message: ::core::option::Option<MessageId>,
     #[prost(message, optional, tag = "2")]
     pub envelope: ::core::option::Option<Envelope>,
+    /// The whole body, unless it is in chunks.
     #[prost(bytes = "bytes", tag = "3")]
     pub body: ::prost::bytes::Bytes,
+    /// If not 0, the body is in the chunks 0 to n - 1, and has `chunked_bytes` bytes. From version 5 on.
+    #[prost(uint32, tag = "4")]
+    pub chunks: u32,
+    #[prost(uint64, tag = "5")]
+    pub chunked_bytes: u64,
+    /// The message is not created if the outcome only repeats what is recorded already. From version 5 on.
+    #[prost(bool, tag = "6")]
+    pub once: bool,
 }
 /// A recipient, or one of the addresses that it leads to, becomes others, once and for all.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -218,6 +230,12 @@ pub struct Carry {
     pub made_at: u64,
     #[prost(message, optional, tag = "3")]
     pub record: ::core::option::Option<Record>,
+    /// If not 0, the recipients and expansions are too long for this entry. They form a Record of their own, which is in
+    /// the record chunks 0 to n - 1 and has this CRC-32C. From version 5 on.
+    #[prost(uint32, tag = "6")]
+    pub record_chunks: u32,
+    #[prost(fixed32, tag = "7")]
+    pub record_checksum: u32,
     #[prost(oneof = "carry::Body", tags = "4, 5")]
     pub body: ::core::option::Option<carry::Body>,
 }
@@ -508,8 +526,10 @@ pub struct Upload {
     pub term: u64,
     #[prost(message, repeated, tag = "4")]
     pub chunks: ::prost::alloc::vec::Vec<UploadedChunk>,
+    #[prost(message, repeated, tag = "5")]
+    pub record_chunks: ::prost::alloc::vec::Vec<UploadedChunk>,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UploadedChunk {
     #[prost(uint32, tag = "1")]
     pub number: u32,
@@ -517,6 +537,9 @@ pub struct UploadedChunk {
     pub index: u64,
     #[prost(uint64, tag = "3")]
     pub bytes: u64,
+    /// Only of a record chunk.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub data: ::prost::bytes::Bytes,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LastHandover {

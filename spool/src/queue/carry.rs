@@ -14,7 +14,7 @@ use tracing::{debug, info, warn};
 
 use super::{
     BodyReader,
-    entry::{self, BodyBytes, Tried},
+    entry::{self, BodyBytes, DERIVE_VERSION, Rest, Tried},
     message::{Body, MessageId, QueuedMessage},
     replica::Replica,
 };
@@ -22,7 +22,8 @@ use crate::{
     group::{ProposeError, Reply},
     limits::{
         AGE_MARK_PERIOD, CARRY_BYTES_PER_SECOND, CARRY_COMMIT_MAX, CARRY_IN_FLIGHT, CARRY_LOOK,
-        CARRY_RETRY, CARRY_ROUND, ENTRY_BYTES_MAX, SETTLE_AGE, UPLOAD_PINS_MAX,
+        CARRY_RETRY, CARRY_ROUND, CHUNK_BYTES_MAX, ENTRY_BYTES_MAX, PROPOSAL_BYTES_MAX, SETTLE_AGE,
+        UPLOAD_PINS_MAX,
     },
     log::LogError,
     rate::RateLimit,
@@ -206,35 +207,74 @@ impl Replica {
             let why = format!("{bytes} bytes of body where {} belong to {id}", message.size);
             return Err(LogError::Misuse(why).into());
         }
-        let record = {
-            let state = self.machine.lock();
-            // The record must match the index `made_at`, so read both under one lock.
-            match (state.index.get(id), state.index.applied()) {
-                (Some(message), Some(made_at)) => {
-                    let mut message = QueuedMessage::clone(&message);
-                    message.envelope.prepend = prepend;
-                    record(message, state.index.tried(id), made_at, &body)
-                }
-                _ => return Ok(Reply::Refused(format!("{id} has left the queue"))),
-            }
+        let payload = match self.record_to_carry(id, &prepend, &body, deadline).await? {
+            Ok(payload) => payload,
+            Err(why) => return Ok(Reply::Refused(why)),
         };
-        let reply = self.propose(record, deadline).await?;
+        // Not `Replica::propose`: this entry must be able to hold whatever another one has held.
+        let reply = self.raft.propose(payload, deadline).await?;
         if reply == Reply::Done {
             counter!("ppsw_messages_carried_total").increment(1);
         }
         Ok(reply)
     }
+
+    /// Encodes the `Carry` entry, or says why there is none now. If the entry would be too long
+    /// (thousands of recipients), leaves out the error texts. If that is not enough, the recipients
+    /// go to the log in chunks first.
+    async fn record_to_carry(
+        &self,
+        id: MessageId,
+        prepend: &Bytes,
+        body: &BodyBytes,
+        deadline: Duration,
+    ) -> Result<Result<Bytes, String>, ProposeError> {
+        let gone = || Ok(Err(format!("{id} has left the queue")));
+        let Some((mut message, tried, made_at)) = self.snapshot(id, prepend) else { return gone() };
+        let whole = entry::carry(&message, tried, made_at, body.clone());
+        if whole.len() <= ENTRY_BYTES_MAX {
+            return Ok(Ok(whole));
+        }
+        forget_errors(&mut message);
+        let whole = entry::carry(&message, tried, made_at, body.clone());
+        if whole.len() <= PROPOSAL_BYTES_MAX {
+            return Ok(Ok(whole));
+        }
+        if !self.may_write(DERIVE_VERSION) {
+            warn!(%id, "not carried, so its part of the log stays until all nodes are upgraded");
+            return Ok(Err(format!("the record of {id} is too long for older nodes")));
+        }
+        let rest = entry::carried_rest(&message);
+        let mut count = 0;
+        for piece in rest.chunks(CHUNK_BYTES_MAX) {
+            let chunk = entry::record_chunk(id, count, rest.slice_ref(piece));
+            if let Reply::Refused(why) = self.propose(chunk, deadline).await? {
+                return Ok(Err(why));
+            }
+            count += 1;
+        }
+        // The chunks are entries about the message too, so the record must be as of a later index.
+        let Some((mut message, tried, made_at)) = self.snapshot(id, prepend) else { return gone() };
+        forget_errors(&mut message);
+        if entry::carried_rest(&message) != rest {
+            return Ok(Err(format!("{id} has changed while its record was written")));
+        }
+        let rest = Rest { count, checksum: crc32c::crc32c(&rest) };
+        Ok(Ok(entry::carry_with_rest(&message, tried, made_at, body.clone(), rest)))
+    }
+
+    /// Returns a message with its added header fields, and the index after which it had this state.
+    fn snapshot(&self, id: MessageId, prepend: &Bytes) -> Option<(QueuedMessage, Tried, u64)> {
+        // The record must match the index, so read both under one lock.
+        let state = self.machine.lock();
+        let mut message = Arc::unwrap_or_clone(state.index.get(id)?);
+        message.envelope.prepend = prepend.clone();
+        Some((message, state.index.tried(id), state.index.applied()?))
+    }
 }
 
-/// Encodes the `Carry` entry. If it would be too long (thousands of recipients), leaves out the
-/// error texts.
-fn record(mut message: QueuedMessage, tried: Tried, made_at: u64, body: &BodyBytes) -> Bytes {
-    let whole = entry::carry(&message, tried, made_at, body.clone());
-    if whole.len() <= ENTRY_BYTES_MAX {
-        return whole;
-    }
+fn forget_errors(message: &mut QueuedMessage) {
     message.recipients.iter_mut().for_each(|attempt| attempt.last_error.clear());
-    entry::carry(&message, tried, made_at, body.clone())
 }
 
 /// Registers the chunks of a rewrite as an upload in progress.

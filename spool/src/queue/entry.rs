@@ -8,19 +8,24 @@ pub(super) use convert::{
     write_envelope, write_expansion, write_id, write_progress, write_recipient,
 };
 use convert::{
-    read_expand, read_outcome, read_quarantine, write_delivered, write_expand, write_quarantine,
+    read_expand, read_outcome, read_quarantine, write_created, write_delivered, write_expand,
+    write_quarantine,
 };
 use ppsw_proto::queue as pb;
 use prost::Message as _;
 
 use super::message::{
-    Attempt, Envelope, Expand, Expansion, Former, MessageId, MessageState, Outcome, Quarantine,
-    QueuedMessage,
+    Attempt, Created, CreatedBody, Envelope, Expand, Expansion, Former, MessageId, MessageState,
+    Outcome, Quarantine, QueuedMessage,
 };
 use crate::{NodeId, env::UnixMs, limits::OUTCOME_TEXT_BYTES_MAX};
 
 /// Highest version of the entry format that this program reads and writes.
-pub(super) const VERSION: u32 = 4;
+pub(super) const VERSION: u32 = 5;
+
+/// Version of outcomes that create a message from chunks or only once, and of rewrites whose record
+/// is in chunks. Older programs would lose the content, or decide differently.
+pub const DERIVE_VERSION: u32 = 5;
 
 /// Version of messages that require TLS. Older programs would send them without it.
 const TLS_VERSION: u32 = 4;
@@ -42,6 +47,7 @@ const CHECKPOINT_VERSION: u32 = 2;
 #[derive(Clone, Debug)]
 pub(super) enum Change {
     Chunk { id: MessageId, number: u32, bytes: u64 },
+    RecordChunk { id: MessageId, number: u32, data: Bytes },
     Accept { id: MessageId, envelope: Envelope, body: NewBody },
     Abort { id: MessageId, upload_only: bool },
     Outcome(Outcome),
@@ -49,7 +55,7 @@ pub(super) enum Change {
     Hold { id: MessageId, quarantine: Option<Quarantine> },
     Release { id: MessageId, due: Option<UnixMs> },
     Edit { id: MessageId, recipient: u32, address: String, due: UnixMs },
-    Carry { id: MessageId, made_at: u64, record: Record, body: NewBody },
+    Carry { id: MessageId, made_at: u64, record: Record, rest: Option<Rest>, body: NewBody },
     Handover { to: NodeId },
     Settle { upto: u64 },
     Begin { ids: Vec<MessageId> },
@@ -63,6 +69,23 @@ pub(super) enum NewBody {
     Inline { bytes: u64 },
     /// In the chunks 0 to `count` - 1, with `bytes` bytes in total.
     Chunks { count: u32, bytes: u64 },
+}
+
+impl From<&Created> for NewBody {
+    fn from(created: &Created) -> Self {
+        match created.body {
+            CreatedBody::Chunks { count, bytes } => Self::Chunks { count, bytes },
+            _ => Self::Inline { bytes: created.size() },
+        }
+    }
+}
+
+/// The recipients and expansions of a `Carry`, if they are in the record chunks 0 to `count` - 1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Rest {
+    pub(super) count: u32,
+    /// Tells these chunks from those of an earlier rewrite that was given up.
+    pub(super) checksum: u32,
 }
 
 /// State of a message in a `Carry` or `Import`.
@@ -123,6 +146,9 @@ pub(super) fn decode(payload: &Bytes) -> Result<Change, Unread> {
 fn read_kind(kind: pb::spool_entry::Kind) -> Result<Change, String> {
     use pb::spool_entry::Kind;
     Ok(match kind {
+        Kind::Chunk(e) if e.of_record => {
+            Change::RecordChunk { id: read_id(e.message)?, number: e.number, data: e.data }
+        }
         Kind::Chunk(e) => {
             Change::Chunk { id: read_id(e.message)?, number: e.number, bytes: e.data.len() as u64 }
         }
@@ -155,7 +181,9 @@ fn read_kind(kind: pb::spool_entry::Kind) -> Result<Change, String> {
                 }
             };
             let (id, made_at) = (read_id(e.message)?, e.made_at);
-            Change::Carry { id, made_at, record: read_record(record)?, body }
+            let rest = Rest { count: e.record_chunks, checksum: e.record_checksum };
+            let rest = (rest.count > 0).then_some(rest);
+            Change::Carry { id, made_at, record: read_record(record)?, rest, body }
         }
         Kind::Import(e) => {
             let record = e.record.ok_or("Import without a record")?;
@@ -185,7 +213,9 @@ pub(super) fn body_of(payload: Bytes, id: MessageId, part: Part) -> Result<Bytes
     let entry = pb::SpoolEntry::decode(payload).map_err(|error| error.to_string())?;
     let ours = |message: Option<pb::MessageId>| read_id(message).is_ok_and(|found| found == id);
     let found = match (part, entry.kind) {
-        (Part::Chunk(number), Some(Kind::Chunk(e))) if e.number == number && ours(e.message) => {
+        (Part::Chunk(number), Some(Kind::Chunk(e)))
+            if e.number == number && !e.of_record && ours(e.message) =>
+        {
             Some(e.data)
         }
         (Part::Whole, Some(Kind::Accept(e))) if ours(e.message) => match e.body {
@@ -201,7 +231,8 @@ pub(super) fn body_of(payload: Bytes, id: MessageId, part: Part) -> Result<Bytes
             _ => None,
         },
         (Part::Whole, Some(Kind::Outcome(e))) => {
-            e.creates.into_iter().find(|made| ours(made.message)).map(|made| made.body)
+            let made = e.creates.into_iter().find(|made| ours(made.message));
+            made.filter(|made| made.chunks == 0).map(|made| made.body)
         }
         _ => None,
     };
@@ -239,7 +270,13 @@ pub(super) enum Part {
 
 pub(super) fn chunk(id: MessageId, number: u32, data: Bytes) -> Bytes {
     let message = Some(write_id(id));
-    encode(pb::spool_entry::Kind::Chunk(pb::Chunk { message, number, data }))
+    encode(pb::spool_entry::Kind::Chunk(pb::Chunk { message, number, data, of_record: false }))
+}
+
+/// A piece of what [`carried_rest`] returns.
+pub(super) fn record_chunk(id: MessageId, number: u32, data: Bytes) -> Bytes {
+    let message = Some(write_id(id));
+    encode(pb::spool_entry::Kind::Chunk(pb::Chunk { message, number, data, of_record: true }))
 }
 
 pub(super) fn accept(id: MessageId, envelope: Envelope, body: BodyBytes) -> Bytes {
@@ -261,11 +298,7 @@ pub(super) fn abort(id: MessageId, upload_only: bool) -> Bytes {
 
 pub(super) fn outcome(outcome: &Outcome) -> Bytes {
     let results = outcome.results.iter().map(write_delivered).collect();
-    let creates = outcome.creates.iter().map(|(id, envelope, body)| pb::Created {
-        message: Some(write_id(*id)),
-        envelope: Some(write_envelope(envelope.clone())),
-        body: body.clone(),
-    });
+    let creates = outcome.creates.iter().filter_map(write_created);
     encode(pb::spool_entry::Kind::Outcome(pb::Outcome {
         message: Some(write_id(outcome.message)),
         results,
@@ -307,16 +340,54 @@ pub(super) fn edit(id: MessageId, recipient: u32, address: &str, due: UnixMs) ->
 
 /// Rewrites a message with its state after index `made_at`.
 pub(super) fn carry(message: &QueuedMessage, tried: Tried, made_at: u64, body: BodyBytes) -> Bytes {
+    encode(pb::spool_entry::Kind::Carry(write_carry(message, tried, made_at, body)))
+}
+
+/// Like [`carry`], but the recipients and expansions are in record chunks.
+pub(super) fn carry_with_rest(
+    message: &QueuedMessage,
+    tried: Tried,
+    made_at: u64,
+    body: BodyBytes,
+    rest: Rest,
+) -> Bytes {
+    let mut carry = write_carry(message, tried, made_at, body);
+    if let Some(record) = &mut carry.record {
+        (record.recipients, record.expansions) = Default::default();
+    }
+    (carry.record_chunks, carry.record_checksum) = (rest.count, rest.checksum);
+    encode(pb::spool_entry::Kind::Carry(carry))
+}
+
+fn write_carry(message: &QueuedMessage, tried: Tried, made_at: u64, body: BodyBytes) -> pb::Carry {
     let (body_bytes, body) = match body {
         BodyBytes::Inline(data) => (data.len() as u64, pb::carry::Body::Inline(data)),
         BodyBytes::Chunks { count, bytes } => (bytes, pb::carry::Body::Chunks(count)),
     };
-    encode(pb::spool_entry::Kind::Carry(pb::Carry {
+    pb::Carry {
         message: Some(write_id(message.id)),
         made_at,
         record: Some(record(message, tried, body_bytes)),
         body: Some(body),
-    }))
+        ..pb::Carry::default()
+    }
+}
+
+/// Encodes the part of a record that grows after the message is accepted.
+pub(super) fn carried_rest(message: &QueuedMessage) -> Bytes {
+    let recipients = message.recipients.iter().map(write_attempt).collect();
+    let expansions = message.expansions.iter().map(write_expansion).collect();
+    pb::Record { recipients, expansions, ..pb::Record::default() }.encode_to_vec().into()
+}
+
+impl Record {
+    /// Adds what [`carried_rest`] has encoded.
+    pub(super) fn complete(&mut self, rest: &[u8]) -> Result<(), String> {
+        let rest = pb::Record::decode(rest).map_err(|error| error.to_string())?;
+        self.recipients = read_attempts(rest.recipients, &[])?;
+        self.expansions = rest.expansions.into_iter().map(read_expansion).collect();
+        Ok(())
+    }
 }
 
 /// The state of a message. Its envelope must have the added header fields, which the index lacks.
@@ -420,6 +491,11 @@ fn encode(kind: pb::spool_entry::Kind) -> Bytes {
     let envelope = envelope.or_else(|| record.and_then(|record| record.envelope.as_ref()));
     let requires_tls = envelope.is_some_and(|envelope| envelope.tls() == pb::TlsDemand::Required);
     let version = match &kind {
+        Kind::Outcome(e) if e.creates.iter().any(|made| made.once || made.chunks > 0) => {
+            DERIVE_VERSION
+        }
+        Kind::Chunk(e) if e.of_record => DERIVE_VERSION,
+        Kind::Carry(e) if e.record_chunks > 0 => DERIVE_VERSION,
         _ if requires_tls => TLS_VERSION,
         _ if envelope.is_some_and(|envelope| envelope.quarantine.is_some()) => HOLD_VERSION,
         Kind::Hold(e) if e.quarantine.is_some() => HOLD_VERSION,

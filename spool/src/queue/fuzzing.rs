@@ -114,7 +114,11 @@ mod tests {
                     message: id(number),
                     results: vec![result],
                     finished: finished.then_some(recipient).into_iter().collect(),
-                    creates: vec![(id(number + 10), Envelope::default(), Bytes::new())],
+                    creates: vec![crate::queue::Created::new(
+                        id(number + 10),
+                        Envelope::default(),
+                        Bytes::new(),
+                    )],
                     warned: false,
                     partial: false,
                 })

@@ -70,9 +70,11 @@ pub(super) struct Index {
 }
 
 /// Chunks of a message that is not yet accepted, with the index and length of each.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Partial {
     chunks: BTreeMap<u32, (u64, u64)>,
+    /// Index and content of the chunks with the record of a rewrite.
+    record_chunks: BTreeMap<u32, (u64, bytes::Bytes)>,
     pin: u64,
     /// Term of the first chunk.
     term: u64,

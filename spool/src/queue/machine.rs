@@ -384,5 +384,5 @@ fn ids_of(change: &Change) -> impl Iterator<Item = MessageId> {
         Change::Outcome(outcome) => (None, &outcome.creates[..]),
         _ => (None, &[][..]),
     };
-    subject.into_iter().chain(creates.iter().map(|(id, ..)| *id))
+    subject.into_iter().chain(creates.iter().map(|created| created.id))
 }

@@ -5,7 +5,7 @@ use std::{
     collections::VecDeque,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -73,6 +73,8 @@ pub struct MemoryGroup {
     pub marks: Semaphore,
     /// Errors for the next proposals of other entries, which then change nothing.
     pub errors: Mutex<VecDeque<ProposeError>>,
+    /// The highest version of entries that the other nodes can read.
+    pub entry_version: AtomicU32,
 }
 
 #[async_trait]
@@ -182,8 +184,11 @@ impl MemoryGroup {
             unreadable: AtomicBool::new(false),
             marks: Semaphore::new(PERMITS),
             errors: Mutex::default(),
+            entry_version: AtomicU32::new(entry::VERSION),
         });
-        let replica = Replica::new(machine, Arc::clone(&group) as _, clock);
+        let others = Arc::clone(&group);
+        let version = Arc::new(move || others.entry_version.load(Ordering::SeqCst));
+        let replica = Replica::new(machine, Arc::clone(&group) as _, clock, version);
         (group, Arc::new(replica))
     }
 

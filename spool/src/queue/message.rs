@@ -1,12 +1,12 @@
 //! A queued message as plain data, shared by the SMTP server, the deliverer and operators.
 
-use std::{collections::BTreeSet, fmt, str::FromStr};
+use std::{any::Any, collections::BTreeSet, fmt, str::FromStr, sync::Arc};
 
 use bytes::Bytes;
 
 use crate::{
     env::UnixMs,
-    limits::{EXPAND_PART_BYTES, NODE_IN_ID_MAX, OUTCOME_PART_CREATES, OUTCOME_PART_RESULTS},
+    limits::{EXPAND_PART_BYTES, NODE_IN_ID_MAX},
 };
 
 /// Id of a message: `tttttt-nnnnnn-pp` for second, counter and node, in base 62. Unique in the
@@ -282,14 +282,107 @@ pub struct Outcome {
     pub results: Vec<Delivered>,
     /// Recipients (by number) whose addresses are all finished now. They leave the queue.
     pub finished: Vec<u32>,
-    /// Messages that this outcome creates (bounces and delay warnings), with their whole content of
-    /// at most 64 KiB each. They are queued by the same entry, so that no failure is recorded
-    /// without its bounce.
-    pub creates: Vec<(MessageId, Envelope, Bytes)>,
+    /// Messages that this outcome creates: bounces, delay warnings and list copies. They are queued
+    /// by the same entry, so that no address is finished without the message that replaces it.
+    pub creates: Vec<Created>,
     /// A delay warning is among `creates`.
     pub warned: bool,
     /// Partial outcome: the attempt continues, so its mark in the log stays.
     pub partial: bool,
+}
+
+/// A message that is made from another one. It enters the queue with the [`Outcome`] that lists it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Created {
+    pub id: MessageId,
+    pub envelope: Envelope,
+    /// The results that this message reports, each as the number of a recipient and an address. If
+    /// an outcome needs several entries, these results share an entry with the message. Not stored.
+    pub about: Vec<(u32, String)>,
+    pub(super) body: CreatedBody,
+    /// Whether the message is left out if the outcome only repeats what is recorded already.
+    pub(super) once: bool,
+    pub(super) upload: Upload,
+}
+
+/// Place of the body of a [`Created`] message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum CreatedBody {
+    /// In the outcome itself.
+    Inline(Bytes),
+    /// In the chunks 0 to `count` - 1, with `bytes` bytes in total.
+    Chunks { count: u32, bytes: u64 },
+    /// The message is in the queue already, because some node is too old for `Chunks`.
+    Accepted { bytes: u64 },
+}
+
+/// Keeps the chunks of a created message from being aborted as abandoned. It is not part of the
+/// message's value.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Upload {
+    pub(super) _writer: Option<Arc<dyn Any + Send + Sync>>,
+}
+
+impl PartialEq for Upload {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for Upload {}
+
+impl Created {
+    /// Creates a short message, such as a report. Use [`super::Replica::derive`] for content that
+    /// may be longer than [`crate::limits::INLINE_BODY_BYTES_MAX`].
+    #[must_use]
+    pub fn new(id: MessageId, envelope: Envelope, content: Bytes) -> Self {
+        Self::with_body(id, envelope, CreatedBody::Inline(content))
+    }
+
+    pub(super) fn with_body(id: MessageId, envelope: Envelope, body: CreatedBody) -> Self {
+        Self { id, envelope, about: Vec::new(), body, once: false, upload: Upload::default() }
+    }
+
+    /// Returns the content, unless it is in the log.
+    #[must_use]
+    pub fn content(&self) -> Option<&Bytes> {
+        match &self.body {
+            CreatedBody::Inline(content) => Some(content),
+            CreatedBody::Chunks { .. } | CreatedBody::Accepted { .. } => None,
+        }
+    }
+
+    /// Returns the size of the content.
+    #[must_use]
+    pub fn size(&self) -> u64 {
+        match &self.body {
+            CreatedBody::Inline(content) => content.len() as u64,
+            CreatedBody::Chunks { bytes, .. } | CreatedBody::Accepted { bytes } => *bytes,
+        }
+    }
+}
+
+impl Outcome {
+    /// Whether this outcome ends something that is still open in `message`: a recipient, an address,
+    /// or the wait for the delay warning. If not, recording it again must create no messages.
+    pub(super) fn is_news_for(&self, message: &QueuedMessage) -> bool {
+        let open = |number: u32| message.recipients.get(number as usize).filter(|a| a.is_open());
+        let settles = |result: &Delivered| {
+            result.is_final()
+                && open(result.recipient).is_some_and(|a| !a.done.contains(&result.address))
+        };
+        (self.warned && !message.warned)
+            || self.finished.iter().any(|number| open(*number).is_some())
+            || self.results.iter().any(settles)
+    }
+}
+
+impl Delivered {
+    /// Whether the address will not be tried again.
+    #[must_use]
+    pub const fn is_final(&self) -> bool {
+        !matches!(self.verdict, Verdict::Deferred { .. })
+    }
 }
 
 impl QueuedMessage {
@@ -349,53 +442,6 @@ impl Expand {
         }
         if let Some(last) = parts.last_mut() {
             last.partial = self.partial;
-        }
-        parts
-    }
-}
-
-impl Outcome {
-    /// Splits an outcome that is too long for one entry. New messages come first, so that still no
-    /// failure is recorded without its bounce. A crash between two parts may create a message
-    /// twice.
-    pub(super) fn split(self) -> Vec<Self> {
-        let Self { message, results, finished, creates, warned, partial } = self;
-        let empty = || Self {
-            message,
-            results: Vec::new(),
-            finished: Vec::new(),
-            creates: Vec::new(),
-            warned: false,
-            partial: true,
-        };
-        let mut parts = Vec::new();
-        for some in creates.chunks(OUTCOME_PART_CREATES) {
-            parts.push(Self { creates: some.to_vec(), warned, ..empty() });
-        }
-        // A finished recipient accepts no more results, so it is finished with its last result.
-        let mut finished: BTreeSet<u32> = finished.into_iter().collect();
-        let mut rest = &results[..];
-        while !rest.is_empty() {
-            let (some, later) = rest.split_at(rest.len().min(OUTCOME_PART_RESULTS));
-            let open: BTreeSet<u32> = later.iter().map(|result| result.recipient).collect();
-            let ends: BTreeSet<u32> = some
-                .iter()
-                .map(|result| result.recipient)
-                .filter(|number| finished.contains(number) && !open.contains(number))
-                .collect();
-            finished.retain(|number| !ends.contains(number));
-            parts.push(Self {
-                results: some.to_vec(),
-                finished: ends.into_iter().collect(),
-                ..empty()
-            });
-            rest = later;
-        }
-        if !finished.is_empty() || warned {
-            parts.push(Self { finished: finished.into_iter().collect(), warned, ..empty() });
-        }
-        if let Some(last) = parts.last_mut() {
-            last.partial = partial;
         }
         parts
     }

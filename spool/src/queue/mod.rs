@@ -4,6 +4,7 @@
 
 mod carry;
 mod checkpoint;
+mod derive;
 mod entry;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzzing;
@@ -19,6 +20,7 @@ pub mod memory;
 mod message;
 mod observer;
 mod outage;
+mod outcomes;
 mod partition;
 mod permits;
 mod proposals;
@@ -34,14 +36,18 @@ mod writer;
 
 pub use carry::CarryError;
 pub use checkpoint::Checkpoints;
+pub use derive::Draft;
+pub use entry::DERIVE_VERSION;
 pub use import::Import;
 pub use index::Summary;
 pub use machine::accepted_total;
 pub use message::{
-    Attempt, Body, Delivered, Envelope, Expand, Expansion, Former, MessageId, MessageState, Origin,
-    Outcome, Quarantine, QueuedMessage, Recipient, RecipientState, TlsDemand, Turn, Verdict,
+    Attempt, Body, Created, Delivered, Envelope, Expand, Expansion, Former, MessageId,
+    MessageState, Origin, Outcome, Quarantine, QueuedMessage, Recipient, RecipientState, TlsDemand,
+    Turn, Verdict,
 };
 pub use observer::{MessageChange, Observer};
+pub use outcomes::RecordError;
 pub use partition::Partition;
 pub use reader::BodyReader;
 pub use replica::Replica;
@@ -51,6 +57,9 @@ pub use so_far::SoFar;
 pub use spool::{Spool, SpoolOptions};
 pub use unconfirmed::Unconfirmed;
 pub use writer::MessageWriter;
+
+/// Returns the highest version of entries that every node of the cluster can read.
+pub type EntryVersion = std::sync::Arc<dyn Fn() -> u32 + Send + Sync>;
 
 /// Reason why a message was not accepted. The SMTP server answers `NoSpace` with `452 4.3.1`,
 /// `TooLarge` with `552 5.3.4`, and all others with `451 4.3.0`.

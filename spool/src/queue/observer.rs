@@ -62,6 +62,7 @@ impl<'a> MessageChange<'a> {
                 Self::Redirected { id: *id, recipient: *recipient, address }
             }
             Change::Chunk { .. }
+            | Change::RecordChunk { .. }
             | Change::Abort { .. }
             | Change::Carry { .. }
             | Change::Handover { .. }

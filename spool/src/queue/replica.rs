@@ -8,13 +8,13 @@ use std::{
 
 use bytes::Bytes;
 use tokio::sync::watch;
-use tracing::{info, warn};
+use tracing::warn;
 
 use super::{
-    QueueChange, Summary, entry, index,
+    EntryVersion, QueueChange, Summary, entry, index,
     machine::QueueMachine,
     marks::Marks,
-    message::{Expand, MessageId, Outcome, Quarantine, QueuedMessage, Turn},
+    message::{Expand, MessageId, Quarantine, QueuedMessage, Turn},
     permits::ChunkPermits,
     proposals::Proposals,
     unconfirmed::LastCopy,
@@ -24,7 +24,7 @@ use crate::{
     env::{Clock, UnixMs},
     faults::{self, Fault},
     group::{ChangeError, ProposeError, Reply},
-    limits::{ENTRY_BYTES_MAX, LIST_PAGE_MESSAGES, OUTCOMES_MAX_DELAY, PENDING_ABORTS_MAX},
+    limits::{ENTRY_BYTES_MAX, LIST_PAGE_MESSAGES, PENDING_ABORTS_MAX},
 };
 
 /// The queue of a partition on this node, as the deliverer and operators use it.
@@ -36,6 +36,7 @@ pub struct Replica {
     /// Permits for chunks that are not yet committed.
     pub(super) permits: ChunkPermits,
     pub(super) copy: LastCopy,
+    entry_version: EntryVersion,
     sessions: Mutex<Sessions>,
 }
 
@@ -56,10 +57,17 @@ impl Replica {
         machine: Arc<QueueMachine>,
         raft: Arc<dyn Proposals>,
         clock: Arc<dyn Clock>,
+        entry_version: EntryVersion,
     ) -> Self {
         let (marks, sessions) = (Marks::default(), Mutex::default());
         let permits = ChunkPermits::new(Arc::clone(&clock));
-        Self { machine, raft, clock, marks, permits, copy: LastCopy::default(), sessions }
+        let copy = LastCopy::default();
+        Self { machine, raft, clock, marks, permits, copy, entry_version, sessions }
+    }
+
+    /// Whether every node can read entries of this version.
+    pub(super) fn may_write(&self, version: u32) -> bool {
+        (self.entry_version)() >= version
     }
 
     /// Number of the partition.
@@ -148,36 +156,6 @@ impl Replica {
     /// When the next message becomes due.
     pub fn next_due(&self) -> Option<UnixMs> {
         self.machine.lock().index.next_due()
-    }
-
-    /// Records the outcome of an attempt. If this node no longer leads, `NotLeader` names the
-    /// leader, to which the caller should forward the outcome.
-    ///
-    /// Returns `Ok` even if the queue refuses the outcome, because the message has left the queue
-    /// or the outcome is recorded already: nothing is left to do. After a `Timeout`, record the
-    /// same outcome again.
-    ///
-    /// # Errors
-    /// An error of the proposal.
-    pub async fn record(&self, outcome: Outcome, deadline: Duration) -> Result<(), ProposeError> {
-        let id = outcome.message;
-        // Only one in eight, because anyone would notice a relay that records no outcome at all.
-        if faults::active(Fault::DropOutcome) && id.counter.is_multiple_of(8) {
-            return Ok(());
-        }
-        let whole = entry::outcome(&outcome);
-        let payloads = if whole.len() > ENTRY_BYTES_MAX {
-            outcome.split().iter().map(entry::outcome).collect()
-        } else {
-            vec![whole]
-        };
-        for payload in payloads {
-            match self.propose_within(payload, OUTCOMES_MAX_DELAY, deadline).await? {
-                Reply::Refused(why) => info!(%id, "outcome not recorded: {why}"),
-                Reply::Done | Reply::Value(_) => {}
-            }
-        }
-        Ok(())
     }
 
     /// Holds a message: no attempts until it is released.

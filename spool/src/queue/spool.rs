@@ -13,8 +13,9 @@ use metrics::{describe_counter, describe_gauge};
 use tokio::{sync::watch, task::AbortHandle};
 
 use super::{
-    AcceptError, Checkpoints, MessageWriter, Observer, Partition,
+    AcceptError, Checkpoints, EntryVersion, MessageWriter, Observer, Partition,
     checkpoint::{Continued, Loaded},
+    entry,
     ids::Ids,
     machine::QueueMachine,
     outage::{self, LastUsable},
@@ -37,11 +38,14 @@ pub struct SpoolOptions {
     pub checkpoints: Option<Checkpoints>,
     /// Records what happens to messages.
     pub observer: Option<Arc<dyn Observer>>,
+    /// By default, all nodes are taken to run this program.
+    pub entry_version: EntryVersion,
 }
 
 impl Default for SpoolOptions {
     fn default() -> Self {
-        Self { takeover_grace: TAKEOVER_GRACE, checkpoints: None, observer: None }
+        let entry_version = Arc::new(|| entry::VERSION);
+        Self { takeover_grace: TAKEOVER_GRACE, checkpoints: None, observer: None, entry_version }
     }
 }
 
@@ -60,6 +64,7 @@ pub(super) struct Inner {
     elections: watch::Sender<u64>,
     checkpoints: Option<Checkpoints>,
     observer: Option<Arc<dyn Observer>>,
+    entry_version: EntryVersion,
     partitions: Mutex<BTreeMap<PartitionId, Partition>>,
     /// Locked while a partition is opened or closed.
     changing: tokio::sync::Mutex<()>,
@@ -91,7 +96,7 @@ impl Spool {
     ) -> Self {
         describe_metrics();
         crate::metrics::describe();
-        let SpoolOptions { takeover_grace, checkpoints, observer } = options;
+        let SpoolOptions { takeover_grace, checkpoints, observer, entry_version } = options;
         Self::from_inner(Arc::new(Inner {
             node,
             groups,
@@ -102,6 +107,7 @@ impl Spool {
             elections: watch::Sender::new(0),
             checkpoints,
             observer,
+            entry_version,
             partitions: Mutex::default(),
             changing: tokio::sync::Mutex::new(()),
             log_floor: AtomicU64::new(LOG_FLOOR_BYTES),
@@ -137,7 +143,8 @@ impl Spool {
             let note = Box::new(move |at| noting.note(at));
             checkpoints.keep(Arc::clone(&machine), continued, note);
         }
-        let replica = Replica::new(machine, Arc::new(group.clone()), Arc::clone(&inner.clock));
+        let (clock, version) = (Arc::clone(&inner.clock), Arc::clone(&inner.entry_version));
+        let replica = Replica::new(machine, Arc::new(group.clone()), clock, version);
         let partition = Partition::start(Arc::new(replica), group);
         self.partitions_mut().insert(id, partition.clone());
         self.inner.tasks.get_or_init(|| {

@@ -1,6 +1,7 @@
 //! Tests of the whole queue. Tests of its parts are in their files.
 
 mod cluster;
+mod derive;
 mod fake;
 mod golden;
 mod kept;

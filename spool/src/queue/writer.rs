@@ -177,12 +177,7 @@ impl MessageWriter {
             self.replica.permits.note_short();
             BodyBytes::Inline(self.buffer.split().freeze())
         } else {
-            if !self.buffer.is_empty() {
-                self.flush().await?;
-            }
-            while !self.in_flight.is_empty() {
-                self.reap().await?;
-            }
+            self.flush_all().await?;
             BodyBytes::Chunks { count: self.chunks, bytes: self.chunked }
         };
         let payload = entry(self.id, body);
@@ -202,6 +197,28 @@ impl MessageWriter {
             Ok(reply) => Ok(reply),
             failed => self.committed(failed).map(|()| Reply::Done),
         }
+    }
+
+    /// Commits everything as chunks, for an outcome that creates the message, and returns their
+    /// number. From now on the writer must not abort the message, which the outcome may have created.
+    /// If none does, the sweep of uploads removes the chunks after the writer is dropped.
+    pub(super) async fn commit_chunks(&mut self, deadline: Duration) -> Result<u32, AcceptError> {
+        self.check()?;
+        let flushed = tokio::time::timeout(deadline, self.flush_all()).await;
+        flushed.unwrap_or(Err(AcceptError::NoMajority))?;
+        self.proposed = false;
+        Ok(self.chunks)
+    }
+
+    /// Proposes the rest as a chunk, and waits until all chunks are committed.
+    async fn flush_all(&mut self) -> Result<(), AcceptError> {
+        if !self.buffer.is_empty() {
+            self.flush().await?;
+        }
+        while !self.in_flight.is_empty() {
+            self.reap().await?;
+        }
+        Ok(())
     }
 
     /// Proposes the buffer as a chunk.

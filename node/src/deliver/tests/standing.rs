@@ -46,6 +46,7 @@ fn order(id: u64, verb: QueueVerb, domain: &str) -> StandingRule {
         to: "c@new".to_owned(),
         by: "anna".to_owned(),
         all: false,
+        rejection: None,
     };
     StandingRule { order: Some(order), ..rule(id) }
 }

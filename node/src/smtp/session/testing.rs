@@ -77,6 +77,8 @@ pub(in crate::smtp) fn options() -> Options {
         delay_warning: Duration::from_secs(86_400),
         ignore_bounce_errors_after: Duration::from_secs(86_400),
         auto_thaw: Duration::from_secs(28_800),
+        hold_expiry: None,
+        lists_hold_expiry: None,
         check_spool_space: 0,
         check_spool_inodes: 0,
         dkim_personalities: Vec::new(),

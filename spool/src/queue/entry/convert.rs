@@ -7,8 +7,8 @@ use super::{Record, Tried, cut};
 use crate::{
     env::UnixMs,
     queue::message::{
-        Attempt, Delivered, Envelope, Expand, Expansion, MessageId, MessageState, Origin, Outcome,
-        Quarantine, Recipient, RecipientState, TlsDemand, Verdict,
+        Attempt, Created, CreatedBody, Delivered, Envelope, Expand, Expansion, MessageId,
+        MessageState, Origin, Outcome, Quarantine, Recipient, RecipientState, TlsDemand, Verdict,
     },
 };
 
@@ -123,6 +123,23 @@ pub(super) fn write_delivered(result: &Delivered) -> pb::Delivered {
     }
 }
 
+/// Returns `None` for a message that is in the queue already.
+pub(super) fn write_created(created: &Created) -> Option<pb::Created> {
+    let (body, chunks, chunked_bytes) = match &created.body {
+        CreatedBody::Inline(content) => (content.clone(), 0, 0),
+        CreatedBody::Chunks { count, bytes } => (Bytes::new(), *count, *bytes),
+        CreatedBody::Accepted { .. } => return None,
+    };
+    Some(pb::Created {
+        message: Some(write_id(created.id)),
+        envelope: Some(write_envelope(created.envelope.clone())),
+        body,
+        chunks,
+        chunked_bytes,
+        once: created.once,
+    })
+}
+
 pub(super) fn read_outcome(outcome: pb::Outcome) -> Result<Outcome, String> {
     let mut results = Vec::with_capacity(outcome.results.len());
     for result in outcome.results {
@@ -139,7 +156,12 @@ pub(super) fn read_outcome(outcome: pb::Outcome) -> Result<Outcome, String> {
     }
     let mut creates = Vec::with_capacity(outcome.creates.len());
     for made in outcome.creates {
-        creates.push((read_id(made.message)?, read_envelope(made.envelope)?, made.body));
+        let body = match made.chunks {
+            0 => CreatedBody::Inline(made.body),
+            count => CreatedBody::Chunks { count, bytes: made.chunked_bytes },
+        };
+        let (id, envelope) = (read_id(made.message)?, read_envelope(made.envelope)?);
+        creates.push(Created { once: made.once, ..Created::with_body(id, envelope, body) });
     }
     Ok(Outcome {
         message: read_id(outcome.message)?,

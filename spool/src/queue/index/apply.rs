@@ -2,16 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
+
 use super::{Effects, Handover, Index, Partial, Refusal};
 use crate::{
     env::UnixMs,
     group::Position,
     limits::CHUNKS_PER_MESSAGE_MAX,
     queue::{
-        entry::{Change, NewBody, Record, Tried, cut},
+        entry::{Change, NewBody, Record, Rest, Tried, cut},
         message::{
-            Attempt, Body, Envelope, Expand, Expansion, Former, MessageId, MessageState, Outcome,
-            QueuedMessage, Recipient, RecipientState, Verdict,
+            Attempt, Body, Created, Envelope, Expand, Expansion, Former, MessageId, MessageState,
+            Outcome, QueuedMessage, Recipient, RecipientState, Verdict,
         },
     },
 };
@@ -29,9 +31,17 @@ impl Index {
         self.pass(at.index, bytes);
         match change {
             Change::Chunk { id, number, bytes } => {
-                let result = self.chunk(at, id, number, bytes);
+                let upload = self.upload(at, id, number);
+                let result = upload.map(|upload| upload.chunks.insert(number, (at.index, bytes)));
                 self.touch(at.index, id, false);
-                result.map(|()| Effects::default())
+                result.map(|_| Effects::default())
+            }
+            Change::RecordChunk { id, number, data } => {
+                let upload = self.upload(at, id, number);
+                let result =
+                    upload.map(|upload| upload.record_chunks.insert(number, (at.index, data)));
+                self.touch(at.index, id, false);
+                result.map(|_| Effects::default())
             }
             Change::Accept { id, envelope, body } => {
                 let result = self.accept(at.index, id, envelope, body);
@@ -52,8 +62,8 @@ impl Index {
                 self.touch(at.index, id, false);
                 result
             }
-            Change::Carry { id, made_at, record, body } => {
-                let result = self.carry(at.index, id, made_at, record, body);
+            Change::Carry { id, made_at, record, rest, body } => {
+                let result = self.carry(at.index, id, made_at, (record, rest), body);
                 self.touch(at.index, id, false);
                 result.map(|()| Effects::default())
             }
@@ -88,13 +98,13 @@ impl Index {
         }
     }
 
-    fn chunk(
+    /// Returns the upload to which a chunk belongs. The first chunk begins it.
+    fn upload(
         &mut self,
         at: Position,
         id: MessageId,
         number: u32,
-        bytes: u64,
-    ) -> Result<(), Refusal> {
+    ) -> Result<&mut Partial, Refusal> {
         if number >= CHUNKS_PER_MESSAGE_MAX {
             return Err(format!("chunk {number} of {id} is one too many"));
         }
@@ -102,15 +112,10 @@ impl Index {
             self.history.refused(at.index, ended);
             return Err(format!("{id} was aborted before its chunk {number}"));
         }
-        if !self.partials.contains_key(&id) {
+        Ok(self.partials.entry(id).or_insert_with(|| {
             self.pins.add(at.index);
-            let (chunks, term) = (BTreeMap::new(), at.term);
-            self.partials.insert(id, Partial { chunks, pin: at.index, term });
-        }
-        if let Some(partial) = self.partials.get_mut(&id) {
-            partial.chunks.insert(number, (at.index, bytes));
-        }
-        Ok(())
+            Partial { pin: at.index, term: at.term, ..Partial::default() }
+        }))
     }
 
     fn accept(
@@ -183,23 +188,24 @@ impl Index {
 
     fn outcome(&mut self, index: u64, outcome: Outcome) -> Result<Effects, Refusal> {
         let id = outcome.message;
+        // Whatever becomes of the outcome, it ends the uploads of its messages.
+        let mut upload_of = |created: &Created| match NewBody::from(created) {
+            NewBody::Chunks { .. } => self.take_partial(created.id),
+            NewBody::Inline { .. } => None,
+        };
+        let uploads: Vec<_> = outcome.creates.iter().map(&mut upload_of).collect();
         let (head, mut message) = self.open(id).ok_or_else(|| unknown(id))?;
-        let pin = head.pin.min(index);
         check_outcome(&message, &outcome)?;
+        let new = self.new_messages(index, &message, &outcome, uploads)?;
         let mut effects = Effects::default();
-        for (made, envelope, body) in &outcome.creates {
-            // If the proposer timed out and records the same outcome again, that must not create a
-            // second bounce.
-            let present = self.head(*made).map(|head| head.pin);
-            if let Some(because) = present.or_else(|| self.history.created(*made)) {
-                self.history.refused(index, because);
-            } else if !envelope.recipients.is_empty() {
-                let body_bytes = body.len() as u64;
-                let message = fresh(*made, envelope.clone(), Body::Inline { index }, body_bytes);
-                self.insert(message, pin, index, Tried::default());
-                self.history.made(index, *made);
-                effects.accepted += 1;
+        for (created, first) in new {
+            if first < index {
+                // A replay that began among the chunks would refuse this outcome.
+                self.history.refused(index, first);
             }
+            self.history.made(index, created.id);
+            self.insert(created, head.pin.min(first), index, Tried::default());
+            effects.accepted += 1;
         }
         record(&mut message, &outcome);
         let begun = head.tried.begun && outcome.partial;
@@ -211,6 +217,36 @@ impl Index {
             self.wait(id);
         }
         Ok(effects)
+    }
+
+    /// Returns the messages that an outcome adds to the queue, each with the first index that its body
+    /// needs. If one of them is incomplete, the whole outcome is refused, so its addresses stay open.
+    fn new_messages(
+        &mut self,
+        index: u64,
+        parent: &QueuedMessage,
+        outcome: &Outcome,
+        uploads: Vec<Option<Partial>>,
+    ) -> Result<Vec<(QueuedMessage, u64)>, Refusal> {
+        let mut new: Vec<(QueuedMessage, u64)> = Vec::new();
+        let is_repeated = !outcome.creates.is_empty() && !outcome.is_news_for(parent);
+        let mut ids = BTreeSet::new();
+        for (created, upload) in outcome.creates.iter().zip(uploads) {
+            let id = created.id;
+            if created.once && is_repeated {
+                continue;
+            }
+            // If the proposer timed out and records the same outcome again, that must not create a
+            // second bounce.
+            let present = self.head(id).map(|head| head.pin);
+            if let Some(because) = present.or_else(|| self.history.created(id)) {
+                self.history.refused(index, because);
+            } else if !created.envelope.recipients.is_empty() && ids.insert(id) {
+                let (body, bytes, first) = place(index, id, created.into(), upload)?;
+                new.push((fresh(id, created.envelope.clone(), body, bytes), first));
+            }
+        }
+        Ok(new)
     }
 
     /// Applies an expansion or an operator's change. The message must exist, and the recipient must
@@ -260,7 +296,7 @@ impl Index {
         index: u64,
         id: MessageId,
         made_at: u64,
-        record: Record,
+        (mut record, rest): (Record, Option<Rest>),
         body: NewBody,
     ) -> Result<(), Refusal> {
         let partial = self.take_partial(id);
@@ -282,10 +318,19 @@ impl Index {
             self.history.refused(index, last);
             return Err(format!("{id} has changed at {last}, its record is as of {made_at}"));
         }
+        let mut first = index;
+        if let Some(rest) = rest {
+            let found = partial.as_ref().and_then(|upload| joined(&upload.record_chunks, rest));
+            let (bytes, at) =
+                found.ok_or_else(|| format!("a chunk of the record of {id} is missing"))?;
+            record.complete(&bytes)?;
+            first = at;
+        }
         if !record.recipients.iter().any(Attempt::is_open) {
             return Err(format!("the record of {id} has no unfinished recipient"));
         }
         let (body, bytes, pin) = place(index, id, body, partial)?;
+        let pin = pin.min(first);
         let waits = self.waits(id);
         self.remove(id);
         let (message, tried) = recorded(id, record, body, bytes);
@@ -305,6 +350,17 @@ impl Index {
         self.history.settle(index, upto);
         Ok(Effects::default())
     }
+}
+
+/// Joins the record chunks of a rewrite. `None` if one is missing, or belongs to another rewrite.
+fn joined(chunks: &BTreeMap<u32, (u64, Bytes)>, rest: Rest) -> Option<(Vec<u8>, u64)> {
+    let (mut all, mut first) = (Vec::new(), u64::MAX);
+    for number in 0..rest.count {
+        let (index, data) = chunks.get(&number)?;
+        all.extend_from_slice(data);
+        first = first.min(*index);
+    }
+    (crc32c::crc32c(&all) == rest.checksum).then_some((all, first))
 }
 
 /// Returns the place of a new body, its length, and the first index that it needs.
@@ -476,7 +532,7 @@ fn record(message: &mut QueuedMessage, outcome: &Outcome) {
 }
 
 fn created_ids(outcome: &Outcome) -> Vec<MessageId> {
-    outcome.creates.iter().map(|(id, ..)| *id).collect()
+    outcome.creates.iter().map(|created| created.id).collect()
 }
 
 fn unknown(id: MessageId) -> Refusal {

@@ -168,7 +168,22 @@ impl Index {
             chunks: partial
                 .chunks
                 .iter()
-                .map(|(&number, &(index, bytes))| pb::UploadedChunk { number, index, bytes })
+                .map(|(&number, &(index, bytes))| pb::UploadedChunk {
+                    number,
+                    index,
+                    bytes,
+                    ..Default::default()
+                })
+                .collect(),
+            record_chunks: partial
+                .record_chunks
+                .iter()
+                .map(|(&number, (index, data))| pb::UploadedChunk {
+                    number,
+                    index: *index,
+                    bytes: 0,
+                    data: data.clone(),
+                })
                 .collect(),
         });
         let (marks, volume) = self.volume.write();
@@ -222,7 +237,9 @@ impl Index {
         }
         for upload in rest.uploads {
             let chunks = upload.chunks.iter().map(|c| (c.number, (c.index, c.bytes))).collect();
-            let partial = Partial { chunks, pin: upload.pin, term: upload.term };
+            let record_chunks = upload.record_chunks.into_iter();
+            let record_chunks = record_chunks.map(|c| (c.number, (c.index, c.data))).collect();
+            let partial = Partial { chunks, record_chunks, pin: upload.pin, term: upload.term };
             index.pins.add(partial.pin);
             index.partials.insert(read_id(upload.message)?, partial);
         }

@@ -322,26 +322,31 @@ fn apply_after_gap(index: &mut Index, at: Position, change: Change, found: &mut 
         {
             found.broken.insert(*id);
         }
-        // If the message of an outcome is lost, its bounces are still whole.
         Change::Outcome(outcome) if index.get(outcome.message).is_none() => {
-            for (id, envelope, body) in &outcome.creates {
-                let body = NewBody::Inline { bytes: body.len() as u64 };
-                let _ = index.apply(
-                    at,
-                    0,
-                    Change::Accept { id: *id, envelope: envelope.clone(), body },
-                );
+            // The message of the outcome is lost, but those that it created may be whole.
+            for created in &outcome.creates {
+                let (id, envelope) = (created.id, created.envelope.clone());
+                let accept = Change::Accept { id, envelope, body: created.into() };
+                apply_after_gap(index, at, accept, found);
             }
         }
         _ => {}
     }
-    let _ = index.apply(at, 0, change);
+    let rewritten = match &change {
+        Change::Carry { id, rest: Some(_), .. } => Some(*id),
+        _ => None,
+    };
+    // Other refusals are those that every replica has made, too.
+    if index.apply(at, 0, change).is_err() {
+        found.broken.extend(rewritten);
+    }
 }
 
 /// The message that an entry is about.
 fn subject(change: &Change) -> Option<MessageId> {
     match change {
         Change::Chunk { id, .. }
+        | Change::RecordChunk { id, .. }
         | Change::Accept { id, .. }
         | Change::Abort { id, .. }
         | Change::Hold { id, .. }

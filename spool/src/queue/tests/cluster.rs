@@ -236,8 +236,8 @@ async fn planned_change_of_leader_has_no_delay_but_an_unplanned_one_has() {
     assert_eq!(due.len(), 1, "a planned takeover has no delay");
     assert_eq!(nodes[1].body(id).await[16..], large[..]);
     let moved = nodes[0].partition.record(outcome(id, 0, Verdict::Delivered, true), PATIENCE).await;
-    let expected = Err(crate::group::ProposeError::NotLeader { leader: Some(2) });
-    assert_eq!(format!("{moved:?}"), format!("{expected:?}", expected = expected as Result<(), _>));
+    use crate::group::ProposeError::NotLeader;
+    assert!(matches!(moved, Err(RecordError::Propose(NotLeader { leader: Some(2) }))), "{moved:?}");
     assert!(nodes[0].spool.begin(Duration::ZERO).await.is_err());
     let untouched = nodes[1].accept(1, b"never tried").await;
     assert!(nodes[1].partition.begin(id).await);

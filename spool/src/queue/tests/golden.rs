@@ -9,7 +9,10 @@ use ppsw_proto::queue as pb;
 use prost::Message as _;
 
 use super::*;
-use crate::queue::entry::{self, BodyBytes, Change, Tried};
+use crate::queue::{
+    entry::{self, BodyBytes, Change, Rest, Tried},
+    message::CreatedBody,
+};
 
 fn golden(version: u32) -> PathBuf {
     let name = format!("tests/golden/entries-v{version}.txt");
@@ -86,7 +89,7 @@ fn entries() -> Vec<Bytes> {
     full.results.extend(outcome(id(9), 1, Verdict::Failed, true).results);
     full.results.extend(outcome(id(9), 2, Verdict::Delivered, true).results);
     full.finished = vec![1, 2];
-    full.creates = vec![(id(10), full_envelope(), Bytes::from_static(b"sorry"))];
+    full.creates = vec![Created::new(id(10), full_envelope(), Bytes::from_static(b"sorry"))];
     (full.warned, full.partial) = (true, true);
     let tried = Tried { recorded: true, begun: true };
     let chunks = BodyBytes::Chunks { count: 2, bytes: 20 };
@@ -192,9 +195,27 @@ fn entries_of_version_4() -> Vec<Bytes> {
     ]
 }
 
-fn entries_of_versions() -> [(u32, Vec<Bytes>); 4] {
+/// Outcomes that create a message from chunks or only once, and a rewrite with its record in chunks.
+fn entries_of_version_5() -> Vec<Bytes> {
+    let creating = |created: Created| {
+        let creates = vec![Created { once: true, ..created }];
+        entry::outcome(&Outcome { creates, ..outcome(id(9), 0, Verdict::Delivered, false) })
+    };
+    let chunks = CreatedBody::Chunks { count: 2, bytes: 20 };
+    let small = BodyBytes::Inline(Bytes::from_static(b"small"));
+    let rest = entry::carried_rest(&message());
+    let place = Rest { count: 1, checksum: crc32c::crc32c(&rest) };
+    vec![
+        creating(Created::new(id(10), full_envelope(), Bytes::from_static(b"sorry"))),
+        creating(Created::with_body(id(10), full_envelope(), chunks)),
+        entry::record_chunk(id(9), 0, rest),
+        entry::carry_with_rest(&message(), Tried::default(), 77, small, place),
+    ]
+}
+
+fn entries_of_versions() -> [(u32, Vec<Bytes>); 5] {
     let (two, three) = (entries_of_version_2(), entries_of_version_3());
-    [(1, entries()), (2, two), (3, three), (4, entries_of_version_4())]
+    [(1, entries()), (2, two), (3, three), (4, entries_of_version_4()), (5, entries_of_version_5())]
 }
 
 /// A line of the file: the bytes of an entry, and the decoded entry.
@@ -219,7 +240,7 @@ fn write() {
 
 #[test]
 fn reads_the_entries_of_all_versions() {
-    let text = [1, 2, 3, 4].map(|version| fs::read_to_string(golden(version)).unwrap()).concat();
+    let text = [1, 2, 3, 4, 5].map(|version| fs::read_to_string(golden(version)).unwrap()).concat();
     let mut kinds = BTreeSet::new();
     for expected in text.lines() {
         let (hex, _) = expected.split_once(' ').unwrap();
@@ -240,9 +261,10 @@ fn reads_the_entries_of_all_versions() {
             Change::Settle { .. } => 10,
             Change::Begin { .. } => 11,
             Change::Import { .. } => 12,
+            Change::RecordChunk { .. } => 13,
         });
     }
-    assert_eq!(kinds.len(), 13, "one entry of each kind");
+    assert_eq!(kinds.len(), 14, "one entry of each kind");
 }
 
 /// If the written bytes changed without a new version, nodes that are not yet upgraded would

@@ -9,9 +9,10 @@ use super::*;
 use crate::{
     group::Position,
     queue::{
-        entry::{self, BodyBytes},
+        entry::{self, BodyBytes, Rest},
         imports::Imports,
         index::{Index, View},
+        message::CreatedBody,
     },
 };
 
@@ -39,6 +40,15 @@ pub(super) enum Step {
         finish: bool,
         creates: Option<u64>,
     },
+    /// Both chunks of a message.
+    Upload(u64),
+    /// An outcome that creates the message `copy` from `count` chunks.
+    Derive {
+        id: u64,
+        recipient: u32,
+        copy: u64,
+        count: u32,
+    },
     Hold(u64),
     Release(u64),
     Begin(u64, u64),
@@ -49,6 +59,8 @@ pub(super) enum Step {
     Expand(u64, u32, Option<bool>),
     /// The leader reads a message's record, after writing its chunks again …
     TakeRecord(u64),
+    /// The same for a record that goes to the log in chunks.
+    TakeLongRecord(u64),
     /// … and the `Carry` with that record arrives now, in time or too late.
     Carry(usize),
     /// All recipients are finished.
@@ -72,6 +84,10 @@ pub(super) fn step() -> impl Strategy<Value = Step> {
             .prop_map(|(id, recipient, verdict, finish, creates)| {
                 Step::Outcome { id, recipient, verdict, finish, creates }
             }),
+        3 => (4..8_u64).prop_map(Step::Upload),
+        5 => (id.clone(), 0..2_u32, 4..8_u64, 1..3_u32)
+            .prop_map(|(id, recipient, copy, count)| Step::Derive { id, recipient, copy, count }),
+        2 => id.clone().prop_map(Step::TakeLongRecord),
         1 => id.clone().prop_map(Step::Hold),
         1 => id.clone().prop_map(Step::Release),
         3 => (id.clone(), id.clone()).prop_map(|(a, b)| Step::Begin(a, b)),
@@ -151,9 +167,20 @@ impl Full {
                 };
                 let mut made = outcome(id(n), recipient, verdict, finish);
                 made.partial = verdict_number == 0 && !finish;
-                made.creates
-                    .extend(creates.map(|n| (id(n), envelope(1), Bytes::from_static(b"sorry"))));
+                let bounce = |n| Created::new(id(n), envelope(1), Bytes::from_static(b"sorry"));
+                made.creates.extend(creates.map(bounce));
                 Some(entry::outcome(&made))
+            }
+            Step::Upload(n) => {
+                self.step(Step::Chunk(n, 0));
+                return self.step(Step::Chunk(n, 1));
+            }
+            Step::Derive { id: n, recipient, copy, count } => {
+                let body = CreatedBody::Chunks { count, bytes: u64::from(count) * 10 };
+                let copy =
+                    Created { once: true, ..Created::with_body(id(copy), envelope(1), body) };
+                let done = outcome(id(n), recipient, Verdict::Delivered, false);
+                Some(entry::outcome(&Outcome { creates: vec![copy], partial: true, ..done }))
             }
             Step::Hold(n) => Some(entry::hold(id(n))),
             Step::Release(n) => Some(entry::release(id(n), Some(due))),
@@ -168,7 +195,8 @@ impl Full {
                 let (message, into) = (id(n), envelope(1).recipients);
                 Some(entry::expand(&Expand { message, from, into, due, first, partial }))
             }
-            Step::TakeRecord(n) => return self.take_record(id(n)),
+            Step::TakeRecord(n) => return self.take_record(id(n), false),
+            Step::TakeLongRecord(n) => return self.take_record(id(n), true),
             Step::Carry(_) if self.records.is_empty() => return,
             Step::Carry(n) => {
                 let before = self.index.view().but_places();
@@ -197,7 +225,7 @@ impl Full {
         self.push(payload);
     }
 
-    fn take_record(&mut self, id: MessageId) {
+    fn take_record(&mut self, id: MessageId, is_long: bool) {
         let Some(message) = self.index.get(id) else { return };
         let body = match &message.body {
             Body::Inline { .. } => BodyBytes::Inline(Bytes::from_static(b"small")),
@@ -209,11 +237,21 @@ impl Full {
                 BodyBytes::Chunks { count, bytes: u64::from(count) * 10 }
             }
         };
+        let rest = entry::carried_rest(&message);
+        if is_long {
+            self.push(Some(entry::record_chunk(id, 0, rest.slice(..5))));
+            self.push(Some(entry::record_chunk(id, 1, rest.slice(5..))));
+        }
         let made_at = self.log.len() as u64 - 1;
         // The index does not contain the added header fields.
         let mut message = QueuedMessage::clone(&message);
         message.envelope.prepend = envelope(1).prepend;
-        self.records.push(entry::carry(&message, self.index.tried(id), made_at, body));
+        let (tried, rest) =
+            (self.index.tried(id), Rest { count: 2, checksum: crc32c::crc32c(&rest) });
+        self.records.push(match is_long {
+            true => entry::carry_with_rest(&message, tried, made_at, body, rest),
+            false => entry::carry(&message, tried, made_at, body),
+        });
     }
 }
 

@@ -214,7 +214,7 @@ async fn old_messages_do_not_pin_the_log_and_stay_unchanged() {
     let mut failed = outcome(bounced, 0, Verdict::Failed, true);
     failed.finished.push(1);
     let bounce = at.spool.new_id().unwrap();
-    failed.creates.push((
+    failed.creates.push(Created::new(
         bounce,
         envelope(1),
         bytes::Bytes::from_static(b"could not be delivered"),

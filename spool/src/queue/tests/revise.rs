@@ -79,7 +79,7 @@ async fn aliased_recipient_is_finished_address_by_address() {
 async fn bounce_is_queued_with_the_failure_and_only_once() {
     let world = world();
     let (failed, bounce) = (accept(&world, 1, 2), id(2));
-    let created = (bounce, envelope(1), Bytes::from_static(b"sorry"));
+    let created = Created::new(bounce, envelope(1), Bytes::from_static(b"sorry"));
     let made = Outcome { creates: vec![created], ..outcome(failed, 0, Verdict::Failed, true) };
     world.fake.append(entry::outcome(&made));
     assert_eq!(world.body(bounce).await, b"Received: here\r\nsorry");
@@ -196,7 +196,8 @@ async fn long_outcome_is_recorded_in_parts() {
         text: "y".repeat(1024),
         host: "h".repeat(255),
     };
-    let bounces = (2..42).map(|n| (super::id(n), envelope(1), Bytes::from(vec![b'z'; 60_000])));
+    let bounces =
+        (2..42).map(|n| Created::new(super::id(n), envelope(1), Bytes::from(vec![b'z'; 60_000])));
     let long = Outcome {
         message: id,
         results: (0..4000).map(result).collect(),

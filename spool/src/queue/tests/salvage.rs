@@ -56,7 +56,11 @@ async fn stopped(dir: &Path) -> Stopped {
     let delivered = outcome(gone, 0, Verdict::Delivered, true);
     node.partition.record(delivered, PATIENCE).await.unwrap();
     let mut bounced = outcome(failed, 0, Verdict::Failed, true);
-    let bounce = (node.spool.new_id().unwrap(), envelope(1), bytes::Bytes::from_static(b"sorry"));
+    let bounce = Created::new(
+        node.spool.new_id().unwrap(),
+        envelope(1),
+        bytes::Bytes::from_static(b"sorry"),
+    );
     bounced.creates.push(bounce);
     node.partition.record(bounced, PATIENCE).await.unwrap();
     node.partition.hold(held, PATIENCE).await.unwrap();

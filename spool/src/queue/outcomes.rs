@@ -1,0 +1,164 @@
+//! Records the outcome of an attempt, in several entries if one is not enough.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    time::Duration,
+};
+
+use tracing::debug;
+
+use super::{
+    entry::{self, DERIVE_VERSION},
+    message::{Created, Delivered, Outcome},
+    replica::Replica,
+};
+use crate::{
+    faults::{self, Fault},
+    group::{ProposeError, Reply},
+    limits::{ENTRY_BYTES_MAX, OUTCOME_PART_BYTES, OUTCOMES_MAX_DELAY},
+};
+
+/// Reason why an outcome is not recorded, or is not known to be.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum RecordError {
+    /// After `Timeout`, record the same outcome again. `NotLeader` names the node to which it should
+    /// be forwarded.
+    #[error(transparent)]
+    Propose(#[from] ProposeError),
+    /// The queue will never take this outcome. Its addresses are still open, and the messages that
+    /// it was to create do not exist.
+    #[error("the queue has refused the outcome: {0}")]
+    Refused(String),
+}
+
+impl Replica {
+    /// Records the outcome of an attempt. `Ok` means that nothing is left to do: the outcome is
+    /// recorded now or was before, or the message has left the queue.
+    ///
+    /// # Errors
+    /// See [`RecordError`]. If the outcome needs several entries, those before the error remain, and
+    /// none is proposed after it.
+    pub async fn record(&self, outcome: Outcome, deadline: Duration) -> Result<(), RecordError> {
+        // Only one in eight, because anyone would notice a relay that records no outcome at all.
+        if faults::active(Fault::DropOutcome) && outcome.message.counter.is_multiple_of(8) {
+            return Ok(());
+        }
+        let whole = self.guarded(outcome);
+        let payload = entry::outcome(&whole);
+        if payload.len() <= ENTRY_BYTES_MAX {
+            let reply = self.propose_within(payload, OUTCOMES_MAX_DELAY, deadline).await?;
+            return self.check(&whole, reply);
+        }
+        for part in split(whole) {
+            let part = self.guarded(part);
+            let reply = self.propose(entry::outcome(&part), deadline).await?;
+            self.check(&part, reply)?;
+        }
+        Ok(())
+    }
+
+    /// Makes sure that a repetition of the outcome creates no messages, whatever their ids.
+    fn guarded(&self, mut outcome: Outcome) -> Outcome {
+        if outcome.creates.is_empty() {
+            return outcome;
+        }
+        // A repetition is recognised by what the outcome ends, so it has to end something.
+        let ends = outcome.warned
+            || !outcome.finished.is_empty()
+            || outcome.results.iter().any(Delivered::is_final);
+        let once = ends && self.may_write(DERIVE_VERSION);
+        outcome.creates.iter_mut().for_each(|created| created.once = once);
+        outcome
+    }
+
+    /// A refusal is harmless only if the queue itself shows that the outcome is not needed.
+    fn check(&self, outcome: &Outcome, reply: Reply) -> Result<(), RecordError> {
+        let Reply::Refused(why) = reply else { return Ok(()) };
+        let is_needed = self.get(outcome.message).is_some_and(|message| {
+            let is_closed = |number: &u32| {
+                message.recipients.get(*number as usize).is_some_and(|a| !a.is_open())
+            };
+            let results = outcome.results.iter().map(|result| &result.recipient);
+            let mut named = results.chain(&outcome.finished).peekable();
+            named.peek().is_none() || !named.all(is_closed)
+        });
+        if is_needed && !faults::active(Fault::IgnoreRefusal) {
+            return Err(RecordError::Refused(why));
+        }
+        debug!(id = %outcome.message, "an outcome was not needed: {why}");
+        Ok(())
+    }
+}
+
+/// Splits an outcome that is too long for one entry. Each new message is followed by the results
+/// that it reports, so a result is never recorded before its message, and normally in the same
+/// entry.
+fn split(outcome: Outcome) -> Vec<Outcome> {
+    let Outcome { message, results, finished, creates, warned, partial } = outcome;
+    let mut reporter = HashMap::new();
+    for (number, created) in creates.iter().enumerate() {
+        let about = created.about.iter();
+        reporter.extend(about.map(|(recipient, address)| ((*recipient, address.as_str()), number)));
+    }
+    // Results that no message names come after all messages.
+    let mut groups: Vec<Vec<Delivered>> = vec![Vec::new(); creates.len() + 1];
+    for result in results {
+        let group = reporter.get(&(result.recipient, result.address.as_str()));
+        groups[group.copied().unwrap_or(creates.len())].push(result);
+    }
+    let (results, finished_now, new) = (Vec::new(), Vec::new(), Vec::new());
+    let empty = Outcome {
+        message,
+        results,
+        finished: finished_now,
+        creates: new,
+        warned: false,
+        partial: true,
+    };
+    let mut parts = Parts { done: Vec::new(), last: empty.clone(), empty, bytes: 0 };
+    let mut creates = creates.into_iter();
+    for group in groups {
+        match creates.next() {
+            Some(created) => parts.add(Some(created), group),
+            None => group.into_iter().for_each(|result| parts.add(None, vec![result])),
+        }
+    }
+    let Parts { done: mut parts, last, .. } = parts;
+    parts.push(Outcome { warned, partial, ..last });
+
+    // A finished recipient accepts no more results, so it is finished with its last result.
+    let mut last_part = BTreeMap::new();
+    for (number, part) in parts.iter().enumerate() {
+        last_part.extend(part.results.iter().map(|result| (result.recipient, number)));
+    }
+    for recipient in finished.into_iter().collect::<BTreeSet<u32>>() {
+        let number = last_part.get(&recipient).copied().unwrap_or(parts.len() - 1);
+        parts[number].finished.push(recipient);
+    }
+    parts
+}
+
+/// The parts of an outcome while it is being split.
+struct Parts {
+    done: Vec<Outcome>,
+    last: Outcome,
+    empty: Outcome,
+    /// Size of what `last` contains.
+    bytes: usize,
+}
+
+impl Parts {
+    /// Adds what belongs into one entry.
+    fn add(&mut self, created: Option<Created>, results: Vec<Delivered>) {
+        let creates = created.into_iter().collect();
+        let mut more = Outcome { results, creates, ..self.empty.clone() };
+        let bytes = entry::outcome(&more).len();
+        if self.bytes > 0 && self.bytes + bytes > OUTCOME_PART_BYTES {
+            self.done.push(std::mem::replace(&mut self.last, self.empty.clone()));
+            self.bytes = 0;
+        }
+        self.bytes += bytes;
+        self.last.creates.append(&mut more.creates);
+        self.last.results.append(&mut more.results);
+    }
+}
