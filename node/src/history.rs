@@ -83,8 +83,8 @@ impl Historian {
             Line::begin(lines, now, Kind::Finish, &id, entry)
                 .numbers("numbers", outcome.finished.iter().copied());
         }
-        for (report, envelope, _) in &outcome.creates {
-            self.arrival(lines, entry, *report, envelope, Some(outcome.message));
+        for created in &outcome.creates {
+            self.arrival(lines, entry, created.id, &created.envelope, Some(outcome.message));
         }
     }
 }

@@ -10,6 +10,7 @@
 //! * [`otlp`] sends metrics and traces to a collector of OpenTelemetry.
 //! * `rates` shares rate limits with the other nodes, and `clients` what clients have done.
 //! * `recheck` asks filters again that were not available when a message arrived.
+//! * `expiry` returns mail that has been held for too long.
 //! * `learned` keeps what the node has learned over a restart.
 //! * [`domains`] fetches and checks the aliases of managed domains.
 //! * [`run`] starts all of them, and [`salvage`] saves the mail of nodes that never start again.
@@ -26,6 +27,7 @@ pub mod dkim;
 pub mod dmarc;
 pub mod dns;
 pub mod domains;
+mod expiry;
 pub mod explain;
 pub mod explode;
 pub mod files;

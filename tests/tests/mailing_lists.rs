@@ -8,6 +8,9 @@
     reason = "a test fails by panicking"
 )]
 
+#[path = "mailing_lists/copies.rs"]
+mod copies;
+
 use std::{collections::BTreeMap, fs, time::Duration};
 
 use ppsw_tests::{

@@ -45,17 +45,38 @@ impl Settings {
     }
 }
 
-/// Returns the message for the members. `id` is unique.
+/// The message for the members. Its body is that of the post, with something before and after it, so
+/// the post need not be in memory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Composed {
+    /// The new header, and what precedes the body of the post.
+    pub before: Vec<u8>,
+    /// The offset at which the body begins in the post.
+    pub body_start: usize,
+    pub after: Vec<u8>,
+}
+
+/// A post, as far as it is needed to write what surrounds its body.
+#[derive(Clone, Copy, Debug)]
+pub struct Post<'a> {
+    /// Its beginning, with the whole header.
+    pub head: &'a [u8],
+    /// Whether its body may contain 8-bit characters.
+    pub eight_bit: bool,
+    /// A text that is unique to it.
+    pub id: &'a str,
+}
+
+/// Returns the message for the members.
 #[must_use]
 pub fn compose(
-    content: &[u8],
+    post: Post<'_>,
     received: &Received,
     list: &List<'_>,
     settings: &Settings,
     author: Author,
-    id: &str,
-) -> Vec<u8> {
-    let (old, body) = footer::split(content);
+) -> Composed {
+    let (old, body) = footer::split(post.head);
     let from = raw(old, "From").first().map(|from| from.to_vec()).unwrap_or_default();
     let mut header = Header::new(old.to_vec());
     REMOVED.iter().for_each(|name| header.remove(name, |_| true));
@@ -91,11 +112,11 @@ pub fn compose(
         header.add(&format!("Reply-To: {replies}\r\n"));
     }
     header.add(&own_fields(list, settings));
-    let (header, body) = match settings.footer.as_str() {
-        "" => (header.into_bytes(), body.to_vec()),
-        text => footer::add(header.into_bytes(), body, text, &format!("=_{id}")),
+    let (before, after) = match settings.footer.as_str() {
+        "" => footer::unchanged(header.into_bytes()),
+        text => footer::add(header.into_bytes(), post.eight_bit, text, &format!("=_{}", post.id)),
     };
-    [header.as_slice(), b"\r\n", &body].concat()
+    Composed { before, body_start: post.head.len() - body.len(), after }
 }
 
 /// The fields of a list that are the same for all members (RFC 2369, RFC 2919).
@@ -175,8 +196,10 @@ mod tests {
 
     fn composed(settings: &Settings, author: Author) -> String {
         let received = Received::read(MESSAGE.as_bytes());
-        let made = compose(MESSAGE.as_bytes(), &received, &LIST, settings, author, "1");
-        String::from_utf8(made).unwrap()
+        let post = Post { head: MESSAGE.as_bytes(), eight_bit: false, id: "1" };
+        let Composed { before, body_start, after } =
+            compose(post, &received, &LIST, settings, author);
+        String::from_utf8([&before, &post.head[body_start..], &after].concat()).unwrap()
     }
 
     #[test]

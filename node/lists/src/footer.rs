@@ -5,10 +5,17 @@ use ppsw_mail::message::{fields, name_and_value};
 
 use crate::received::{header_end, raw};
 
-/// Returns the message with a footer. Signed and encrypted messages stay as they are.
+/// Returns what comes before and after the body of a message without a footer.
+pub(crate) fn unchanged(mut header: Vec<u8>) -> (Vec<u8>, Vec<u8>) {
+    header.extend_from_slice(b"\r\n");
+    (header, Vec::new())
+}
+
+/// Returns what comes before and after the body of a message with a footer. Signed and encrypted
+/// messages stay as they are. `eight_bit`: the body may contain such characters.
 pub(crate) fn add(
-    mut header: Vec<u8>,
-    body: &[u8],
+    header: Vec<u8>,
+    eight_bit: bool,
     footer: &str,
     boundary: &str,
 ) -> (Vec<u8>, Vec<u8>) {
@@ -26,7 +33,7 @@ pub(crate) fn add(
         test(&kind, &sub)
     };
     if kind_of(&|kind, sub| kind == "multipart" && matches!(sub, "signed" | "encrypted")) {
-        return (header, body.to_vec());
+        return unchanged(header);
     }
     let footer: String = footer.lines().flat_map(|line| [line, "\r\n"]).collect();
     let charset = parsed
@@ -35,9 +42,7 @@ pub(crate) fn add(
     let fits = footer.is_ascii() || charset.as_deref() == Some("utf-8");
     let is_open = matches!(encoding.as_str(), "" | "7bit" | "8bit" | "binary");
     if kind_of(&|kind, sub| kind == "text" && sub == "plain") && is_open && fits {
-        let end: &[u8] =
-            if body.is_empty() || body.ends_with(b"\n") { b"\r\n" } else { b"\r\n\r\n" };
-        return (header, [body, end, footer.as_bytes()].concat());
+        return (unchanged(header).0, format!("\r\n{footer}").into_bytes());
     }
     // The message becomes the first part of a new one.
     let moved = |name: &[u8]| name.len() > 8 && name[..8].eq_ignore_ascii_case(b"Content-");
@@ -51,12 +56,11 @@ pub(crate) fn add(
         };
         to.extend_from_slice(field);
     }
-    let eight_bit = if footer.is_ascii() && body.is_ascii() { "7bit" } else { "8bit" };
+    let eight_bit = if footer.is_ascii() && !eight_bit { "7bit" } else { "8bit" };
     let fields = format!(
         "MIME-Version: 1.0\r\nContent-Type: multipart/mixed; boundary=\"{boundary}\"\r\nContent-Transfer-Encoding: {eight_bit}\r\n"
     );
     outer.extend_from_slice(fields.as_bytes());
-    header = outer;
     if kind.is_empty() {
         inner.extend_from_slice(b"Content-Type: text/plain; charset=us-ascii\r\n");
     }
@@ -65,7 +69,7 @@ pub(crate) fn add(
          Content-Disposition: inline\r\n\r\n{footer}--{boundary}--\r\n"
     );
     let begin = format!("--{boundary}\r\n");
-    (header, [begin.as_bytes(), &inner, b"\r\n", body, end.as_bytes()].concat())
+    ([&outer[..], b"\r\n", begin.as_bytes(), &inner, b"\r\n"].concat(), end.into_bytes())
 }
 
 /// Splits a message into its header and its body.
@@ -80,8 +84,8 @@ mod tests {
 
     fn with_footer(content: &str, footer: &str) -> String {
         let (header, body) = split(content.as_bytes());
-        let (header, body) = add(header.to_vec(), body, footer, "=_b");
-        String::from_utf8([header.as_slice(), b"\r\n", &body].concat()).unwrap()
+        let (before, after) = add(header.to_vec(), false, footer, "=_b");
+        String::from_utf8([&before, body, &after].concat()).unwrap()
     }
 
     /// The texts that a reader sees.

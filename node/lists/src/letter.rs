@@ -104,6 +104,19 @@ impl Letter {
         Self { to: to.to_owned(), answer_to: list.other("owner"), subject, body }
     }
 
+    /// Tells the author that a message has waited too long. `why` is the reason for which it was held.
+    #[must_use]
+    pub fn expired(list: &List<'_>, to: &str, subject: &str, why: &str) -> Self {
+        let address = list.address();
+        let body = paragraph(&format!(
+            "Your message \"{subject}\" to {address} was held because {why}. It was not approved in time, so it has expired and \
+             will not be sent to the list. You can send it again, or write to {}.",
+            list.other("owner")
+        ));
+        let subject = format!("{address}: your message has expired");
+        Self { to: to.to_owned(), answer_to: list.other("owner"), subject, body }
+    }
+
     /// Asks whether somebody really wants to join or leave. `url` does the same in a browser.
     #[must_use]
     pub fn confirm(

@@ -15,7 +15,7 @@ mod received;
 mod settings;
 mod verdict;
 
-pub use compose::{Author, compose, personal_fields};
+pub use compose::{Author, Composed, Post, compose, personal_fields};
 pub use join::Join;
 pub use keys::Keys;
 pub use letter::{Letter, Writer};
@@ -23,7 +23,7 @@ pub use member::{Score, failed_members, return_path};
 pub use purpose::{Purpose, purpose};
 pub use received::Received;
 pub use settings::{Posting, Settings, Subscription};
-pub use verdict::{Verdict, judge};
+pub use verdict::{Verdict, judge, judge_envelope};
 
 /// Protocol of the messages that lists make, in logs and envelopes.
 pub const PROTOCOL: &str = "list";

@@ -50,7 +50,7 @@ impl Subscription {
 /// Largest message in KiB, if the managers set no other limit.
 const SIZE_KIB: u64 = 10 << 10;
 
-/// Largest limit that managers can set: a message is in memory while it is changed.
+/// Largest limit that managers can set.
 pub(crate) const SIZE_KIB_MAX: u64 = 50 << 10;
 
 /// Longest text of a setting.

@@ -21,6 +21,26 @@ pub enum Verdict {
     Discard,
 }
 
+/// Decides about a message by its envelope sender and its size, before any of it is parsed. `None`:
+/// its content decides.
+#[must_use]
+pub fn judge_envelope(
+    list: &List<'_>,
+    settings: &Settings,
+    sender: &str,
+    size: u64,
+) -> Option<Verdict> {
+    if sender.is_empty() {
+        return Some(Verdict::Discard);
+    }
+    (size > settings.size_kib << 10).then(|| {
+        let (list, size) = (list.address(), settings.size_kib);
+        Verdict::Refuse(format!(
+            "5.3.4 {list} takes messages of at most {size} KiB: put large files elsewhere, and send a link"
+        ))
+    })
+}
+
 /// Decides about a message. `sender` is the envelope sender, and empty for a bounce.
 #[must_use]
 pub fn judge(
@@ -36,14 +56,11 @@ pub fn judge(
             "5.4.6 this message has been through the list {list} already"
         ));
     }
-    if sender.is_empty() || message.is_automatic_reply {
+    if message.is_automatic_reply {
         return Verdict::Discard;
     }
-    if message.size as u64 > settings.size_kib << 10 {
-        let (list, size) = (list.address(), settings.size_kib);
-        return Verdict::Refuse(format!(
-            "5.3.4 {list} takes messages of at most {size} KiB: put large files elsewhere, and send a link"
-        ));
+    if let Some(verdict) = judge_envelope(list, settings, sender, message.size as u64) {
+        return verdict;
     }
     let tables = configuration.tables();
     let is_in = |table: &str| {

@@ -2,17 +2,10 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use ppsw_policy::retry::Cause;
-use ppsw_spool::{
-    env::UnixMs,
-    queue::{Envelope, MessageId},
-};
+use ppsw_spool::env::UnixMs;
 
 use super::{hosts::Candidate, tls::Encryption};
-
-/// A message that enters the queue together with the outcome of another one.
-pub(crate) type NewMessage = (MessageId, Envelope, Bytes);
 
 /// Everything about a message except its content.
 #[derive(Clone, Debug, Default)]
@@ -74,14 +67,13 @@ pub(crate) struct Sent {
     pub(crate) mx: Option<bool>,
     /// Time from the first connection to the answer.
     pub(crate) time: Duration,
-    /// The host got the recipient's `NOTIFY`, and reports a success itself.
+    /// A success needs no report from the end of the attempt, normally because the host got the
+    /// recipient's `NOTIFY`.
     pub(crate) notifies: bool,
     /// How the connection was encrypted.
     pub(crate) encryption: Encryption,
     /// Output of a program that goes into the bounce.
     pub(crate) output: String,
-    /// Messages that a list has made of this one.
-    pub(crate) made: Vec<NewMessage>,
 }
 
 impl Sent {

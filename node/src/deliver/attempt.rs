@@ -10,17 +10,17 @@ use ppsw_spool::{
 };
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
-use tracing::{info, warn};
+use tracing::{error, info, warn};
 
 use super::{
     context::{DeliveryContext, Ended},
     lease::Lease,
     plan::{Plan, plan},
     progress::{Known, transmit},
-    record::record,
+    record::{Unrecorded, record},
     standing::{obey, suspend, wait_for_unlock},
     traits::Routing,
-    verbs::created,
+    verbs::done,
 };
 use crate::{client::traits::Fence, limits::RECORD_DEADLINE};
 
@@ -77,9 +77,9 @@ async fn work(
     if known.nothing_was_tried() {
         return Ended::Postponed;
     }
-    conclude(context, replica, message, routing, &planned, known).await;
+    let ended = conclude(context, replica, message, routing, &planned, known).await;
     context.told.forget(message.id);
-    Ended::Done
+    ended
 }
 
 /// Plans the attempt, after recording all expansions that it needs. Also returns the message as it
@@ -129,29 +129,50 @@ async fn conclude(
     routing: &dyn Routing,
     plan: &Plan,
     known: Known,
-) {
+) -> Ended {
     let (results, early) = known.end(plan, context.parts.clock.now());
     let attempted = context.attempted(message, routing);
     context.log(&attempted, &results);
     let mut outcome = attempted.outcome(plan, &results, &early);
     if outcome.results.is_empty() && outcome.finished.is_empty() {
-        return;
+        return Ended::Done;
     }
-    let wanted = attempted.reports(&results);
-    if !wanted.is_empty() {
-        let excerpt = context.excerpt(replica, message, routing).await;
-        attempted.attach(&mut outcome, wanted, &excerpt, &|| context.parts.queues.new_id());
+    if let Err(why) = context.add_reports(replica, &attempted, &results, &mut outcome).await {
+        return unrecorded(context, replica, message, &Unrecorded::Refused(why.to_string())).await;
     }
-    let (completes, created) = (attempted.completes(&outcome, &early), created(&outcome));
+    let (completes, created) = (attempted.completes(&outcome, &early), outcome.creates.clone());
     if let Err(why) = record(replica, &*context.parts.forward, outcome).await {
-        counter!("ppsw_outcomes_lost_total").increment(1);
-        warn!(id = %message.id, "cannot record the result of a delivery: {}", why.0);
-        context.parts.log.outcome_lost(message.id, &why.0);
-        return;
+        return unrecorded(context, replica, message, &why).await;
     }
-    context.log_created(message.id, created);
+    context.log_created(message.id, &created);
     if completes {
         let now = context.parts.clock.now();
         context.parts.log.completed(message.id, now.since(message.envelope.received));
+    }
+    Ended::Done
+}
+
+/// Reports an outcome that is not in the log. If no repetition can help, holds the message, because
+/// every further attempt would deliver it again.
+async fn unrecorded(
+    context: &DeliveryContext,
+    replica: &Replica,
+    message: &QueuedMessage,
+    why: &Unrecorded,
+) -> Ended {
+    let id = message.id;
+    counter!("ppsw_outcomes_lost_total").increment(1);
+    context.parts.log.outcome_lost(id, &why.to_string());
+    if let Unrecorded::Unknown(_) = why {
+        warn!(%id, "cannot record the result of a delivery: {why}");
+        return Ended::Done;
+    }
+    error!(%id, "cannot record the result of a delivery, so the message is held: {why}");
+    match done(replica.hold(id, RECORD_DEADLINE).await) {
+        Ok(()) => Ended::Done,
+        Err(why) => {
+            error!(%id, "cannot hold the message either: {why}");
+            Ended::Postponed
+        }
     }
 }

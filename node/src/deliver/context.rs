@@ -11,14 +11,14 @@ use ppsw_control::{Orders, lock_text};
 use ppsw_mail::message::bounce::{BOUNCE_RETURN_BYTES_MAX, Excerpt};
 use ppsw_spool::{
     env::{Clock, UnixMs},
-    queue::{BodyReader, Envelope, MessageId, QueuedMessage, Replica, TlsDemand, Verdict},
+    queue::{BodyReader, Created, MessageId, Outcome, QueuedMessage, Replica, TlsDemand, Verdict},
 };
 use tracing::warn;
 
 use super::{
     destinations::DestinationQueues,
     plan::Address,
-    result::{Attempted, Result},
+    result::{Attempted, NoId, Result},
     traits::{self, Routing},
     transmit::{Sources, Transmitter},
 };
@@ -163,15 +163,32 @@ impl DeliveryContext {
         });
     }
 
-    /// Logs the arrival of each report about a message.
-    pub(super) fn log_created(&self, about: MessageId, created: Vec<(MessageId, Envelope, u64)>) {
-        for (id, envelope, size) in created {
+    /// Adds the reports that the results require to their outcome.
+    pub(super) async fn add_reports(
+        &self,
+        replica: &Arc<Replica>,
+        attempted: &Attempted<'_>,
+        results: &[Result],
+        outcome: &mut Outcome,
+    ) -> std::result::Result<(), NoId> {
+        let wanted = attempted.reports(results);
+        if wanted.is_empty() {
+            return Ok(());
+        }
+        let excerpt = self.excerpt(replica, attempted.message, attempted.routing).await;
+        attempted.attach(outcome, wanted, &excerpt, &|| self.parts.queues.new_id())
+    }
+
+    /// Logs the arrival of each message that was made from another one.
+    pub(super) fn log_created(&self, about: MessageId, created: &[Created]) {
+        for created in created {
+            let (id, envelope, size) = (created.id, &created.envelope, created.size());
             if envelope.origin.protocol != ppsw_lists::PROTOCOL {
                 counter!("ppsw_bounces_total").increment(1);
             }
             self.parts.log.arrival(&ArrivalEvent {
                 id,
-                envelope: &envelope,
+                envelope,
                 size,
                 mechanism: None,
                 certificate: None,
@@ -185,7 +202,7 @@ impl DeliveryContext {
 
     /// Reads the beginning of a message, for a report. If it cannot be read to the end, the report
     /// goes without the rest, which is better than no report.
-    pub(super) async fn excerpt(
+    async fn excerpt(
         &self,
         replica: &Arc<Replica>,
         message: &QueuedMessage,

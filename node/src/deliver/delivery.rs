@@ -73,7 +73,7 @@ pub(super) async fn run(
             let body = Signed::new(&fields, replica, message);
             pipe(context, body, message, delivery, program, &fence).await
         }
-        Way::List(_permit) => list(context, replica, message, delivery, &fence).await,
+        Way::List(_permit) => list(context, replica, message, routing, delivery, &fence).await,
         Way::Hosts(hosts) => {
             let recorded = Mutex::default();
             let lease = fence;

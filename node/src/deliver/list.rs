@@ -2,65 +2,100 @@
 
 use std::{sync::Arc, time::Duration};
 
-use ppsw_spool::queue::{BodyReader, QueuedMessage, Replica};
+use ppsw_mail::message::Status;
+use ppsw_spool::queue::{Created, Outcome, QueuedMessage, RecordError, Replica, Verdict};
+use tracing::error;
 
-use super::{context::DeliveryContext, lease::Lease, plan::Delivery, traits::Processed};
-use crate::{
-    client::{
-        envelope::{Answer, Sent},
-        tls::Encryption,
-        traits::Fence,
-    },
-    limits::HEADER_BYTES_MAX,
+use super::{
+    context::DeliveryContext,
+    lease::Lease,
+    plan::{Delivery, Plan},
+    record::record_here,
+    result::{Attempted, Early, Result, success_of},
+    traits::{Processed, Routing},
+};
+use crate::client::{
+    envelope::{Answer, Sent},
+    tls::Encryption,
+    traits::Fence,
 };
 
-/// Largest message for a list. The whole message is in memory while it is changed.
-const LIST_BYTES_MAX: usize = (50 << 20) + HEADER_BYTES_MAX;
-
-/// Gives a message to the list program for the only address of a delivery.
+/// Gives a message to the list program for the only address of a delivery, and queues what it makes.
 pub(super) async fn list(
     context: &DeliveryContext,
     replica: &Arc<Replica>,
     message: &QueuedMessage,
+    routing: &dyn Routing,
     delivery: &Delivery,
     fence: &Lease<'_>,
 ) -> Vec<Sent> {
+    let Some(address) = delivery.addresses.first() else { return Vec::new() };
     let clock = &context.parts.clock;
     let begin = clock.instant();
-    let Processed { answer, made } = run(context, replica, message, delivery, fence).await;
-    let time = clock.instant().saturating_duration_since(begin);
-    vec![Sent { made, time, ..Sent::new(answer) }]
-}
-
-async fn run(
-    context: &DeliveryContext,
-    replica: &Arc<Replica>,
-    message: &QueuedMessage,
-    delivery: &Delivery,
-    fence: &Lease<'_>,
-) -> Processed {
-    if message.size > LIST_BYTES_MAX as u64 {
-        let text = format!("5.3.4 lists take at most {} MiB", LIST_BYTES_MAX >> 20);
-        return Processed::from(Answer::Failed(text));
-    }
-    let mut content = Vec::new();
-    let mut body = BodyReader::new(Arc::clone(replica), message);
-    loop {
-        match body.next().await {
-            Ok(Some(bytes)) => content.extend_from_slice(&bytes),
-            Ok(None) => break,
-            Err(error) => return Processed::from(Answer::Unread(error.to_string())),
-        }
-    }
     let begun = tokio::select! {
         begun = fence.begun() => begun,
         () = fence.broken() => false,
     };
     if !begun || !fence.is_open() || !fence.holds() {
-        return Processed::from(Answer::Fenced);
+        return vec![Sent::new(Answer::Fenced)];
     }
-    let address = delivery.addresses.first().map_or("", |address| address.rcpt.address.as_str());
-    context.parts.lists.process(message, address, content).await
+    let Processed { answer, made } =
+        context.parts.lists.process(replica, message, &address.rcpt.address).await;
+    let time = clock.instant().saturating_duration_since(begin);
+    let text = match answer {
+        Answer::Delivered(text) if !made.is_empty() => text,
+        // A failure to read or write may only mean that another node leads by now.
+        _ if !fence.holds() => return vec![Sent::new(Answer::Fenced)],
+        answer => return vec![Sent { time, ..Sent::new(answer) }],
+    };
+    let result = Result {
+        router: delivery.destination.router.clone(),
+        transport: delivery.destination.transport.clone(),
+        time,
+        status: Status::SUCCESS,
+        success: Some(success_of(delivery.destination.protocol)),
+        ..Result::without_host(address.clone(), Verdict::Delivered, text)
+    };
+    let attempted = context.attempted(message, routing);
+    let answer = tokio::select! {
+        answer = queue(context, replica, &attempted, result, made) => answer,
+        () = fence.broken() => Answer::Fenced,
+    };
+    vec![Sent { time, notifies: true, ..Sent::new(answer) }]
+}
+
+/// Queues the messages that a list has made, in the same log entry that marks its address as done.
+/// They do not wait for the other recipients, and the end of the attempt only finishes the recipient.
+///
+/// The outcome is never forwarded to a new leader: nothing has left the cluster yet, so that node can
+/// simply start again.
+async fn queue(
+    context: &DeliveryContext,
+    replica: &Arc<Replica>,
+    attempted: &Attempted<'_>,
+    result: Result,
+    made: Vec<Created>,
+) -> Answer {
+    let (id, results) = (attempted.message.id, [result]);
+    let outcome = attempted.outcome(&Plan::default(), &results, &Early::default());
+    let mut outcome = Outcome { creates: made, partial: true, ..outcome };
+    let refused = |why: String| {
+        error!(%id, "cannot queue what a list has made of a message: {why}");
+        Answer::Unread(why)
+    };
+    if let Err(why) = context.add_reports(replica, attempted, &results, &mut outcome).await {
+        return refused(why.to_string());
+    }
+    match record_here(replica, &outcome).await {
+        Ok(()) => {}
+        Err(RecordError::Propose(_)) => return Answer::Fenced,
+        Err(why @ RecordError::Refused(_)) => return refused(why.to_string()),
+    }
+    context.log(attempted, &results);
+    context.log_created(id, &outcome.creates);
+    let [Result { address, text, .. }] = results;
+    context.told.lock().insert((id, address.key));
+    Answer::Delivered(text)
 }
 
 impl Sent {
@@ -74,7 +109,6 @@ impl Sent {
             notifies: false,
             encryption: Encryption::default(),
             output: String::new(),
-            made: Vec::new(),
         }
     }
 }

@@ -49,7 +49,9 @@ impl Deliverer {
         }
         match &wanted.verb {
             Verb::Hold if held => return Err("it is already held".to_owned()),
-            Verb::Release if !held => return Err("it is not held".to_owned()),
+            Verb::Release | Verb::Reject { .. } | Verb::Expire if !held => {
+                return Err("it is not held".to_owned());
+            }
             Verb::Retry if held => return Err("it is held; use `release`".to_owned()),
             Verb::Hold => done(replica.hold(id, OPERATE_TIMEOUT).await)?,
             Verb::Retry | Verb::Release => {
@@ -58,7 +60,7 @@ impl Deliverer {
             Verb::Redirect { to } => {
                 return redirect(context, replica, &message, recipients, to, wanted).await;
             }
-            Verb::Bounce | Verb::Drop => {
+            Verb::Bounce | Verb::Drop | Verb::Reject { .. } | Verb::Expire => {
                 return give_up(context, replica, &message, recipients, wanted).await;
             }
         }

@@ -106,7 +106,7 @@ impl Fence for PartialOutcomes<'_> {
             () = self.broken() => return,
         };
         if let Err(why) = recorded {
-            warn!(id = %self.message.id, "cannot record partial results yet: {}", why.0);
+            warn!(id = %self.message.id, "cannot record partial results yet: {why}");
             return;
         }
         self.context.log(&attempted, &results);

@@ -128,8 +128,6 @@ impl Early {
 
 fn is_early(attempted: &Attempted<'_>, result: &Result) -> bool {
     result.verdict == Verdict::Delivered
-        // What it has made enters the queue with the last outcome.
-        && result.made.is_empty()
         && attempted.reports(std::slice::from_ref(result)).is_empty()
 }
 
@@ -222,7 +220,7 @@ async fn record_early(
     let outcome = Outcome { partial: true, ..outcome };
     let recorded = record(replica, &*context.parts.forward, outcome.clone()).await;
     if let Err(why) = &recorded {
-        warn!(id = %outcome.message, "cannot record an early result: {}", why.0);
+        warn!(id = %outcome.message, "cannot record an early result: {why}");
     }
     Step::Recorded(results, recorded.is_ok().then_some(outcome))
 }
@@ -293,7 +291,6 @@ fn sent_results(
             success: (!sent.notifies).then(|| success_of(delivery.destination.protocol)),
             encryption: sent.encryption,
             output: sent.output,
-            made: sent.made,
         });
         further |= delivered;
     }

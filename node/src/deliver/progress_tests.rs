@@ -103,9 +103,9 @@ async fn reported(result: RouteResult, answer: Option<Answer>, age: Duration) ->
     assert_eq!(results.len(), 1);
     let mut outcome = attempted.outcome(&plan, &results, &Early::default());
     let wanted = attempted.reports(&results);
-    attempted.attach(&mut outcome, wanted, &Excerpt::default(), &|| Some(message.id));
-    let Some((_, _, bytes)) = outcome.creates.pop() else { return Default::default() };
-    let text = String::from_utf8(bytes.to_vec()).unwrap();
+    attempted.attach(&mut outcome, wanted, &Excerpt::default(), &|| Some(message.id)).unwrap();
+    let Some(report) = outcome.creates.pop() else { return Default::default() };
+    let text = String::from_utf8(report.content().unwrap().to_vec()).unwrap();
     let field = |name: &str| {
         let line = text.lines().find_map(|line| line.strip_prefix(name));
         line.unwrap_or_else(|| panic!("no {name} in {text}")).trim().to_owned()

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use metrics::counter;
 use ppsw_spool::{
     group::ProposeError,
-    queue::{Outcome, Replica},
+    queue::{Outcome, RecordError, Replica},
 };
 use tracing::warn;
 
@@ -21,13 +21,18 @@ pub(crate) const RECORD_PAUSE: Duration = Duration::from_millis(200);
 pub(crate) const FORWARD_TRIES_MAX: u32 = 100;
 
 /// Why no node is known to have recorded an outcome.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Unrecorded(pub(crate) String);
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Unrecorded {
+    /// This node leads the partition no more, or is stopping. The next leader continues.
+    #[error("{0}")]
+    Unknown(String),
+    /// The queue will never take this outcome.
+    #[error("{0}")]
+    Refused(String),
+}
 
-/// Records an outcome. While this node leads the partition, it tries until it succeeds, however
-/// long that takes: the queue recognises a repetition, and nothing else may happen to the message
-/// meanwhile. If another node leads, this one forwards the outcome for a limited time, because the
-/// new leader starts its own delivery after the takeover grace.
+/// Records an outcome, whichever node leads. If another one does, this node forwards the outcome for
+/// a limited time, because the new leader starts its own delivery after the takeover grace.
 pub(crate) async fn record(
     replica: &Arc<Replica>,
     forward: &dyn Forward,
@@ -35,12 +40,9 @@ pub(crate) async fn record(
 ) -> Result<(), Unrecorded> {
     let mut forwards = 0;
     loop {
-        match replica.record(outcome.clone(), RECORD_DEADLINE).await {
+        match record_here(replica, &outcome).await {
             Ok(()) => return Ok(()),
-            Err(ProposeError::Timeout(after)) => {
-                warn!(id = %outcome.message, "no majority has recorded a delivery result within {after:?}; still trying");
-            }
-            Err(ProposeError::NotLeader { .. }) => {
+            Err(RecordError::Propose(ProposeError::NotLeader { .. })) => {
                 let result = forward.forward(replica.id(), outcome.clone(), RECORD_DEADLINE).await;
                 let Err(why) = result else {
                     counter!("ppsw_outcomes_forwarded_total").increment(1);
@@ -48,10 +50,29 @@ pub(crate) async fn record(
                 };
                 forwards += 1;
                 if forwards == FORWARD_TRIES_MAX {
-                    return Err(Unrecorded(why));
+                    return Err(Unrecorded::Unknown(why));
                 }
             }
-            Err(error) => return Err(Unrecorded(error.to_string())),
+            Err(error @ RecordError::Propose(_)) => {
+                return Err(Unrecorded::Unknown(error.to_string()));
+            }
+            Err(error @ RecordError::Refused(_)) => {
+                return Err(Unrecorded::Refused(error.to_string()));
+            }
+        }
+        tokio::time::sleep(RECORD_PAUSE).await;
+    }
+}
+
+/// Records an outcome while this node leads the partition. Tries until it succeeds, however long that
+/// takes: the queue recognises a repetition, and nothing else may happen to the message meanwhile.
+pub(super) async fn record_here(replica: &Replica, outcome: &Outcome) -> Result<(), RecordError> {
+    loop {
+        match replica.record(outcome.clone(), RECORD_DEADLINE).await {
+            Err(RecordError::Propose(ProposeError::Timeout(after))) => {
+                warn!(id = %outcome.message, "no majority has recorded a delivery result within {after:?}; still trying");
+            }
+            result => return result,
         }
         tokio::time::sleep(RECORD_PAUSE).await;
     }

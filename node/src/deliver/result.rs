@@ -5,7 +5,6 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
 use ppsw_mail::message::{
     Status,
     bounce::{Excerpt, Kind, Report, Reported, divide, wants_warning},
@@ -16,19 +15,14 @@ use ppsw_policy::{
 };
 use ppsw_spool::{
     env::UnixMs,
-    queue::{Delivered, Envelope, MessageId, Outcome, QueuedMessage, Verdict},
+    queue::{Created, Delivered, MessageId, Outcome, QueuedMessage, Verdict},
 };
 
 use super::{
     plan::{Address, Plan},
     traits::Routing,
 };
-use crate::client::{
-    envelope::{Answer, NewMessage},
-    hosts::Candidate,
-    reply::printable,
-    tls::Encryption,
-};
+use crate::client::{envelope::Answer, hosts::Candidate, reply::printable, tls::Encryption};
 
 /// Longest wait before suspended recipients are looked at again: a node that was away when the
 /// suspension ended does not know of its end.
@@ -57,8 +51,6 @@ pub(crate) struct Result {
     pub(crate) encryption: Encryption,
     /// Output of a program that goes into the bounce.
     pub(crate) output: String,
-    /// Messages that a list has made of this one.
-    pub(crate) made: Vec<NewMessage>,
 }
 
 impl Result {
@@ -78,7 +70,6 @@ impl Result {
             success: None,
             encryption: Encryption::default(),
             output: String::new(),
-            made: Vec::new(),
         }
     }
 }
@@ -113,8 +104,16 @@ pub(crate) struct Early {
 pub(crate) struct Wanted {
     kind: Kind,
     to: String,
-    recipients: Vec<Reported>,
+    recipients: Vec<Subject>,
 }
+
+/// An address in a report, with the number of its recipient and its key in the outcome.
+type Subject = (Reported, (u32, String));
+
+/// A report cannot be created, so the result that needs it must not be recorded.
+#[derive(Debug, thiserror::Error)]
+#[error("this node cannot create a report, because its number does not fit into message ids")]
+pub(crate) struct NoId;
 
 impl Attempted<'_> {
     /// How old the message is.
@@ -227,7 +226,7 @@ impl Attempted<'_> {
             message: self.message.id,
             results: out,
             finished,
-            creates: results.iter().flat_map(|result| result.made.clone()).collect(),
+            creates: Vec::new(),
             warned: false,
             partial: false,
         }
@@ -249,7 +248,7 @@ impl Attempted<'_> {
         }
         let warn = !self.message.warned && self.age() >= self.routing.options().delay_warning;
         let (mut failed, mut late) = (BTreeMap::new(), BTreeMap::new());
-        let mut successes: BTreeMap<Kind, BTreeMap<String, Vec<Reported>>> = BTreeMap::new();
+        let mut successes: BTreeMap<Kind, BTreeMap<String, Vec<Subject>>> = BTreeMap::new();
         for result in results {
             if result.address.return_path.is_empty() {
                 // `errors-to=""`: nobody wants reports.
@@ -260,7 +259,7 @@ impl Attempted<'_> {
                     continue;
                 };
                 let asked = |what| asks(&attempt.recipient.notify, what);
-                let list: &mut BTreeMap<String, Vec<Reported>> =
+                let list: &mut BTreeMap<String, Vec<Subject>> =
                     match (&result.verdict, result.success) {
                         (Verdict::Failed, _) if asked("FAILURE") => &mut failed,
                         (Verdict::Deferred { .. }, _) if warn && asked("DELAY") => &mut late,
@@ -269,7 +268,7 @@ impl Attempted<'_> {
                         }
                         _ => continue,
                     };
-                list.entry(result.address.return_path.clone()).or_default().push(Reported {
+                let reported = Reported {
                     recipient: attempt.recipient.address.clone(),
                     original: attempt.recipient.original.clone(),
                     address: result.address.rcpt.address.clone(),
@@ -277,11 +276,13 @@ impl Attempted<'_> {
                     status: result.status,
                     remote: result.host.as_ref().map(|host| host.name.clone()),
                     output: result.output.clone(),
-                });
+                };
+                let subject = (reported, (*recipient, result.address.key.clone()));
+                list.entry(result.address.return_path.clone()).or_default().push(subject);
             }
         }
         let until = self.give_up_time(&late);
-        let of = |kind: Kind, lists: BTreeMap<String, Vec<Reported>>| {
+        let of = |kind: Kind, lists: BTreeMap<String, Vec<Subject>>| {
             lists.into_iter().map(move |(to, recipients)| Wanted { kind, to, recipients })
         };
         of(Kind::Failed, failed)
@@ -306,11 +307,11 @@ impl Attempted<'_> {
     }
 
     /// Returns when the last of the delayed recipients will be given up.
-    fn give_up_time(&self, late: &BTreeMap<String, Vec<Reported>>) -> UnixMs {
+    fn give_up_time(&self, late: &BTreeMap<String, Vec<Subject>>) -> UnixMs {
         let longest = late
             .values()
             .flatten()
-            .map(|reported| {
+            .map(|(reported, _)| {
                 self.routing.retry(&reported.address, &DeliveryError::default()).expires_after()
             })
             .max()
@@ -325,7 +326,7 @@ impl Attempted<'_> {
         wanted: Vec<Wanted>,
         excerpt: &Excerpt,
         new_id: &dyn Fn() -> Option<MessageId>,
-    ) {
+    ) -> std::result::Result<(), NoId> {
         let options = self.routing.options();
         for Wanted { kind, to, recipients } in wanted {
             if matches!(kind, Kind::Delayed { .. }) {
@@ -335,8 +336,10 @@ impl Attempted<'_> {
                     continue;
                 }
             }
+            let (recipients, keys): (Vec<Reported>, Vec<_>) = recipients.into_iter().unzip();
+            let mut keys = keys.into_iter();
             for recipients in divide(&recipients) {
-                let Some(id) = new_id() else { continue };
+                let id = new_id().ok_or(NoId)?;
                 let report = Report {
                     kind,
                     id,
@@ -350,10 +353,13 @@ impl Attempted<'_> {
                     excerpt,
                     now: self.now,
                 };
-                let (envelope, bytes): (Envelope, Bytes) = report.to_message();
-                outcome.creates.push((id, envelope, bytes));
+                let (envelope, content) = report.to_message();
+                let mut created = Created::new(id, envelope, content);
+                created.about = keys.by_ref().take(recipients.len()).collect();
+                outcome.creates.push(created);
             }
         }
+        Ok(())
     }
 }
 

@@ -45,7 +45,9 @@ pub(super) async fn obey(
         Verb::Redirect { to } => {
             redirect(context, replica, message, &recipients, to, &wanted).await
         }
-        Verb::Bounce | Verb::Drop => give_up(context, replica, message, &recipients, &wanted).await,
+        Verb::Bounce | Verb::Drop | Verb::Reject { .. } | Verb::Expire => {
+            give_up(context, replica, message, &recipients, &wanted).await
+        }
         Verb::Hold => {
             let held = done(replica.hold(message.id, OPERATE_TIMEOUT).await);
             if held.is_ok() {
@@ -97,7 +99,7 @@ pub(super) async fn wait_for_unlock(
     Some(match record(replica, &*context.parts.forward, outcome).await {
         Ok(()) => Ended::Done,
         Err(why) => {
-            warn!(id = %message.id, "cannot defer a message of a locked user: {}", why.0);
+            warn!(id = %message.id, "cannot defer a message of a locked user: {why}");
             Ended::Postponed
         }
     })

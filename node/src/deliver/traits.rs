@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use ppsw_control::Verb;
 use ppsw_lists::List;
 use ppsw_policy::{
     Configuration, Options,
@@ -16,17 +17,14 @@ use ppsw_spool::{
     PartitionId,
     env::{Clock as _, SystemClock},
     log::LogError,
-    queue::{BodyReader, MessageId, Outcome, QueuedMessage, Replica, Spool, TlsDemand},
+    queue::{BodyReader, Created, MessageId, Outcome, QueuedMessage, Replica, Spool, TlsDemand},
 };
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::secured::Publications;
 use crate::{
-    client::{
-        envelope::{Answer, NewMessage},
-        traits::BodySource,
-    },
+    client::{envelope::Answer, traits::BodySource},
     sts::StsPolicies,
     tagged::Tagged,
 };
@@ -73,8 +71,24 @@ pub trait Routing: Send + Sync + 'static {
 /// The program for mailing lists.
 #[async_trait]
 pub(crate) trait ListProgram: Send + Sync + 'static {
-    /// Handles a message to an address of a list. `content` is the whole message.
-    async fn process(&self, message: &QueuedMessage, address: &str, content: Vec<u8>) -> Processed;
+    /// Handles a message to an address of a list.
+    async fn process(
+        &self,
+        replica: &Arc<Replica>,
+        message: &QueuedMessage,
+        address: &str,
+    ) -> Processed;
+    /// Writes the notice for the author of a post that is rejected or has expired. `None`: this is
+    /// another verb, or no list holds the message.
+    ///
+    /// # Errors
+    /// Why there is no notice now, so that the post has to stay.
+    async fn notice(
+        &self,
+        replica: &Arc<Replica>,
+        message: &QueuedMessage,
+        verb: &Verb,
+    ) -> Result<Option<Created>, String>;
     /// Returns the fields by which a member leaves the list with this return path. Without `member`, those
     /// that are the same for all.
     fn member_fields(&self, return_path: &str, member: Option<&str>) -> String;
@@ -85,7 +99,7 @@ pub(crate) trait ListProgram: Send + Sync + 'static {
 pub(crate) struct Processed {
     pub(crate) answer: Answer,
     /// Messages that enter the queue when the result is recorded.
-    pub(crate) made: Vec<NewMessage>,
+    pub(crate) made: Vec<Created>,
 }
 
 impl From<Answer> for Processed {

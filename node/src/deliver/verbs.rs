@@ -6,7 +6,7 @@ use std::sync::Arc;
 use ppsw_control::{Verb, Wanted};
 use ppsw_spool::{
     group::{ProposeError, Reply},
-    queue::{Delivered, Envelope, MessageId, Outcome, QueuedMessage, Replica, Verdict},
+    queue::{Delivered, Outcome, QueuedMessage, RecordError, Replica, Verdict},
 };
 
 use super::{
@@ -69,11 +69,15 @@ pub(super) async fn give_up(
     recipients: &[u32],
     wanted: &Wanted,
 ) -> Result<(), String> {
-    let tells = wanted.verb == Verb::Bounce;
-    if tells && message.envelope.sender.is_empty() {
-        return Err("it has no sender to notify; use `drop`".to_owned());
-    }
-    let text = if tells { CANCELLED } else { "dropped by an administrator" };
+    let (tells, text) = match wanted.verb {
+        Verb::Bounce if message.envelope.sender.is_empty() => {
+            return Err("it has no sender to notify; use `drop`".to_owned());
+        }
+        Verb::Bounce => (true, CANCELLED),
+        Verb::Reject { .. } => (true, "a moderator has rejected the message"),
+        Verb::Expire => (true, "the message was held, and nobody released it in time"),
+        _ => (false, "dropped by an administrator"),
+    };
     let results: Vec<Judged> =
         chosen(message, recipients).map(|(number, _)| judged(message, number, text)).collect();
     let of_result = |result: &Judged| Delivered {
@@ -93,20 +97,26 @@ pub(super) async fn give_up(
     };
     let routing = context.parts.router.current();
     let attempted = context.attempted(message, &*routing);
-    if tells {
-        let reports = attempted.reports(&results);
-        let excerpt = context.excerpt(replica, message, &*routing).await;
-        attempted.attach(&mut outcome, reports, &excerpt, &|| context.parts.queues.new_id());
+    match context.parts.lists.notice(replica, message, &wanted.verb).await? {
+        Some(notice) => outcome.creates.push(notice),
+        None if tells => {
+            let added = context.add_reports(replica, &attempted, &results, &mut outcome).await;
+            added.map_err(|error| error.to_string())?;
+        }
+        None => {}
     }
     let (completes, created) =
-        (attempted.completes(&outcome, &Early::default()), created(&outcome));
-    replica.record(outcome, OPERATE_TIMEOUT).await.map_err(|error| unsure(&error))?;
+        (attempted.completes(&outcome, &Early::default()), outcome.creates.clone());
+    replica.record(outcome, OPERATE_TIMEOUT).await.map_err(|error| match error {
+        RecordError::Propose(error) => unsure(&error),
+        RecordError::Refused(_) => error.to_string(),
+    })?;
     // Before `Completed`, because readers of the log expect nothing after it.
     log_operator(context, message, recipients, wanted);
     if tells {
         context.log(&attempted, &results);
     }
-    context.log_created(message.id, created);
+    context.log_created(message.id, &created);
     if completes {
         let now = context.parts.clock.now();
         context.parts.log.completed(message.id, now.since(message.envelope.received));
@@ -182,10 +192,4 @@ fn unsure(error: &ProposeError) -> String {
         }
         error => format!("the change may or may not have been made: {error}"),
     }
-}
-
-/// Lists the messages that an outcome creates, for the log.
-pub(super) fn created(outcome: &Outcome) -> Vec<(MessageId, Envelope, u64)> {
-    let size = |bytes: &bytes::Bytes| bytes.len() as u64;
-    outcome.creates.iter().map(|(id, envelope, b)| (*id, envelope.clone(), size(b))).collect()
 }

@@ -1,12 +1,13 @@
 //! Mails to the other addresses of a list: commands, confirmations and decisions.
 
-use ppsw_lists::{Join, Letter, List, Received, Settings, Subscription};
-use ppsw_manage::{Decision, set_member};
-use ppsw_proto::control::QueueVerb;
-use ppsw_spool::queue::{Envelope, MessageId, Quarantine, Recipient};
+use std::sync::Arc;
 
-use super::{DONE, Job, MODERATE, Parts};
-use crate::client::envelope::Answer;
+use ppsw_lists::{Join, Letter, Settings, Subscription};
+use ppsw_manage::{Decision, set_member};
+use ppsw_spool::queue::{BodyReader, Envelope, Recipient};
+
+use super::{DONE, Job, content::derive, held::quarantine};
+use crate::client::{envelope::Answer, traits::Whole};
 
 /// Longest reason that the author of a rejected message sees.
 const REASON_CHARS_MAX: usize = 300;
@@ -18,7 +19,7 @@ impl Job<'_> {
     }
 
     /// Answers a command, or passes the mail on to the managers.
-    pub(super) fn request(&mut self, content: Vec<u8>) -> Result<Answer, String> {
+    pub(super) async fn request(&mut self) -> Result<Answer, String> {
         let subject = self.received.subject.trim().to_lowercase();
         let is_command = |word: &str| {
             subject == word || subject.is_empty() && self.received.first_word() == word
@@ -26,7 +27,7 @@ impl Job<'_> {
         if !self.is_automatic() {
             if is_command("help") {
                 if let Some(author) = self.received.authors.first().cloned() {
-                    self.send(&Letter::help(&self.list, &author))?;
+                    self.send(&Letter::help(&self.list, &author)).await?;
                 }
                 return DONE;
             }
@@ -34,31 +35,18 @@ impl Job<'_> {
                 [("subscribe", true), ("join", true), ("unsubscribe", false), ("leave", false)]
             {
                 if is_command(word) {
-                    return self.join_or_leave(joins);
+                    return self.join_or_leave(joins).await;
                 }
             }
         }
-        let old = &self.message.envelope;
-        let address = self.list.other("owner");
-        let envelope = Envelope {
-            sender: old.sender.clone(),
-            recipients: vec![Recipient { address, ..Recipient::default() }],
-            origin: self.parts().origin(),
-            received: self.parts().clock.now(),
-            eight_bit: old.eight_bit,
-            smtputf8: old.smtputf8,
-            nul_count: old.nul_count,
-            message_id_field: old.message_id_field.clone(),
-            received_count: old.received_count,
-            ..Envelope::default()
-        };
-        let id = self.parts().own.spool.new_id().ok_or("this node cannot create messages")?;
-        self.made.push((id, envelope, content.into()));
+        let (id, envelope) = (self.parts().new_id()?, self.envelope_to("owner"));
+        let mut content = BodyReader::new(Arc::clone(self.replica), self.message);
+        self.made.push(derive(self.replica, id, envelope, &mut content).await?);
         DONE
     }
 
     /// Asks the sender to confirm a wish to join or leave.
-    pub(super) fn join_or_leave(&mut self, joins: bool) -> Result<Answer, String> {
+    pub(super) async fn join_or_leave(&mut self, joins: bool) -> Result<Answer, String> {
         let Some(who) = self.received.authors.first().cloned().filter(|_| !self.is_automatic())
         else {
             return DONE;
@@ -87,7 +75,7 @@ impl Job<'_> {
             let answer_to = self.list.other(&format!("confirm+{key}"));
             Letter::confirm(&self.list, &who, joins, answer_to, url.as_deref())
         };
-        self.send(&letter)?;
+        self.send(&letter).await?;
         DONE
     }
 
@@ -106,18 +94,18 @@ impl Job<'_> {
         let settings = Settings::of(self.configuration.tables(), &self.list);
         let is_approved = self.message.envelope.origin.protocol == ppsw_lists::PROTOCOL;
         if joins && settings.subscription != Subscription::Open && !is_approved {
-            return self.ask_to_join(&who, key);
+            return self.ask_to_join(&who, key).await;
         }
         set_member(&self.parts().site, self.list.name, &who, joins).await?;
         let text = if joins { "is a member now" } else { "gets no more mail of this list" };
         let note = Letter::note(&self.list, &who, "done", &format!("{who} {text}."));
-        self.send(&note)?;
+        self.send(&note).await?;
         DONE
     }
 
     /// Holds the wish to join like a message. If a moderator approves it, it comes to [`Self::confirm`] again.
-    fn ask_to_join(&mut self, who: &str, key: &str) -> Result<Answer, String> {
-        let id = self.parts().own.spool.new_id().ok_or("this node cannot create messages")?;
+    async fn ask_to_join(&mut self, who: &str, key: &str) -> Result<Answer, String> {
+        let id = self.parts().new_id()?;
         let why = format!("{who} wants to join");
         let envelope = Envelope {
             sender: who.to_owned(),
@@ -127,16 +115,13 @@ impl Job<'_> {
             }],
             origin: self.parts().origin(),
             received: self.parts().clock.now(),
-            quarantine: Some(Quarantine {
-                reason: format!("{}: {why}", self.list.address()),
-                ..Quarantine::default()
-            }),
+            quarantine: Some(quarantine(&self.list, &why)),
             ..Envelope::default()
         };
         let content = format!("From: {who}\r\nSubject: I want to join\r\n\r\n");
-        self.made.push((id, envelope, content.into()));
+        self.made.push(derive(self.replica, id, envelope, &mut Whole(Some(content.into()))).await?);
         let decide = self.decision_address(id)?;
-        self.send(&Letter::held(&self.list, &self.received, &why, decide, None))?;
+        self.send(&Letter::held(&self.list, &self.received, &why, decide, None)).await?;
         DONE
     }
 
@@ -166,7 +151,7 @@ impl Job<'_> {
         let decided = self.parts().decide(&self.list, id, decision, &by, &reason).await?;
         if !decided {
             let text = "Somebody has decided about this message already.";
-            self.send(&Letter::note(&self.list, &by, "too late", text))?;
+            self.send(&Letter::note(&self.list, &by, "too late", text)).await?;
         }
         DONE
     }
@@ -183,58 +168,5 @@ impl Job<'_> {
             .collect::<String>()
             .trim()
             .to_owned()
-    }
-
-    /// Returns the message that a key is about. `None`: the key is not ours.
-    fn decided(&self, key: &str) -> Option<MessageId> {
-        let (number, short) = key.rsplit_once('.')?;
-        let number = number.to_ascii_lowercase();
-        let text = format!("{} {number}", self.list.name);
-        if !self.parts().site.keys.is_short(MODERATE, &text, short) {
-            return None;
-        }
-        let mut parts = number.split('.').map(|part| u64::from_str_radix(part, 16).ok());
-        let (second, counter, node) = (parts.next()??, parts.next()??, parts.next()??);
-        Some(MessageId { second, counter, node: node.try_into().ok()? })
-    }
-}
-
-/// Bytes of a held message that are read for a letter to its author: the header.
-const READ_BYTES_MAX: usize = 64 << 10;
-
-impl Parts {
-    /// Releases, returns or drops what a list holds. Returns false if it holds this message no more.
-    pub(super) async fn decide(
-        &self,
-        list: &List<'_>,
-        id: MessageId,
-        decision: Decision,
-        by: &str,
-        reason: &str,
-    ) -> Result<bool, String> {
-        let (verb, returned) = match decision {
-            Decision::Approve => (QueueVerb::Release, None),
-            Decision::Discard => (QueueVerb::Drop, None),
-            // A bounce would not name the reason.
-            Decision::Reject => {
-                (QueueVerb::Drop, self.plane.read_message(id.to_string(), READ_BYTES_MAX).await)
-            }
-        };
-        let why = format!("a moderator of {} has decided so", list.address());
-        let by = format!("moderator {by}");
-        for recipient in [list.other("outgoing"), list.other("confirm+*")] {
-            if !self.plane.decide(id.to_string(), recipient, verb, by.clone(), why.clone()).await? {
-                continue;
-            }
-            let returned = returned.as_deref().map(Received::read);
-            if let Some((message, author)) =
-                returned.as_ref().and_then(|m| Some((m, m.authors.first()?)))
-            {
-                let letter = Letter::rejected(list, author, &message.subject, reason);
-                self.own.send(|id, _| self.write(list, &letter, id)).await?;
-            }
-            return Ok(true);
-        }
-        Ok(false)
     }
 }

@@ -34,9 +34,10 @@ impl Bounces {
 
 impl Job<'_> {
     /// Counts a bounce. Answers when it is stored.
-    pub(super) async fn bounced(&mut self, member: &str, content: &[u8]) -> Result<Answer, String> {
+    pub(super) async fn bounced(&mut self, member: &str) -> Result<Answer, String> {
         let (program, list) = (self.program, self.list.name);
-        let failed = failed_members(member, content);
+        let member = member.to_owned();
+        let failed = self.head.parse(move |head| failed_members(&member, head)).await;
         if failed.is_empty() {
             return DONE;
         }
@@ -61,7 +62,8 @@ impl Job<'_> {
                 suspended.join(", ")
             );
             let owner = self.list.other("owner");
-            self.send(&Letter::note(&self.list, &owner, "members who cannot be reached", &text))?;
+            self.send(&Letter::note(&self.list, &owner, "members who cannot be reached", &text))
+                .await?;
         }
         DONE
     }

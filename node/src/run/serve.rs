@@ -37,6 +37,7 @@ use crate::{
     dmarc::SenderChecker,
     dns::{self, Resolver},
     domains::{self, Domains, HttpsFetcher},
+    expiry::Expiry,
     history::Historian,
     http,
     learned::{Knowledge, Learned},
@@ -270,6 +271,13 @@ pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
         let (front, states) = (front.clone(), plane.watch_state());
         async move { follow_logins(&front, states, current).await }
     });
+    let expiry = Expiry {
+        spool: plane.spool(),
+        deliverer: deliverer.clone(),
+        configuration: rechecked.clone(),
+        clock: Arc::new(SystemClock),
+    };
+    spawn(&mut tasks, expiry.run());
     let rechecker = Rechecker {
         host_name: config.name.clone(),
         spool: plane.spool(),
@@ -311,7 +319,7 @@ pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
         configuration: list_configuration,
         dns: front.around.dns.clone(),
         clock: Arc::new(SystemClock),
-        own: OwnMail { spool: plane.spool(), log: log.clone(), clock: Arc::new(SystemClock) },
+        spool: plane.spool(),
         keys,
         host_name: config.name.clone(),
     });

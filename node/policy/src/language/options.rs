@@ -2,8 +2,11 @@
 
 use std::time::Duration;
 
+use kdl::KdlEntry;
+
 use super::{
     compiler::Compiler,
+    diagnostic::Errors,
     list::{Kind, List},
     source::{Setting, duration, flag, load, number, size, text},
 };
@@ -43,6 +46,10 @@ pub struct Options {
     pub delay_warning: Duration,
     pub ignore_bounce_errors_after: Duration,
     pub auto_thaw: Duration,
+    /// Age at which a post that waits for a moderator or a confirmation is returned. `None`: never.
+    pub lists_hold_expiry: Option<Duration>,
+    /// The same for all other held mail.
+    pub hold_expiry: Option<Duration>,
     /// The server refuses mail with `452` below this number of free bytes in the spool.
     pub check_spool_space: u64,
     /// The server refuses mail with `452` below this number of free inodes in the spool.
@@ -81,7 +88,7 @@ pub(crate) struct OptionLists {
 }
 
 /// The names of all options.
-pub(crate) const NAMES: [&str; 35] = [
+pub(crate) const NAMES: [&str; 37] = [
     "qualify_domain",
     "arc_trusted_sealers",
     "dkim_domains",
@@ -113,6 +120,8 @@ pub(crate) const NAMES: [&str; 35] = [
     "delay_warning",
     "ignore_bounce_errors_after",
     "auto_thaw",
+    "hold_expiry",
+    "lists_hold_expiry",
     "check_spool_space",
     "check_spool_inodes",
     "hosts_treat_as_local",
@@ -149,6 +158,8 @@ impl Default for Options {
             delay_warning: Duration::from_secs(24 * 3_600),
             ignore_bounce_errors_after: Duration::from_secs(24 * 3_600),
             auto_thaw: Duration::from_secs(8 * 3_600),
+            lists_hold_expiry: Some(Duration::from_secs(14 * 24 * 3_600)),
+            hold_expiry: None,
             check_spool_space: 1_000 << 20,
             check_spool_inodes: 1_000,
             dkim_personalities: vec!["submit".to_owned(), "smart".to_owned()],
@@ -239,6 +250,8 @@ pub(crate) fn compile(
             set(&mut options.ignore_bounce_errors_after, duration(entry, errors));
         }
         "auto_thaw" => set(&mut options.auto_thaw, duration(entry, errors)),
+        "lists_hold_expiry" => set(&mut options.lists_hold_expiry, expiry(entry, errors)),
+        "hold_expiry" => set(&mut options.hold_expiry, expiry(entry, errors)),
         "allow_domain_literals" => options.allow_domain_literals = flag(entry, errors),
         "errors_reply_to" => {
             options.errors_reply_to = text(entry, "an address", errors).map(str::to_owned);
@@ -276,6 +289,19 @@ pub(crate) fn compile(
         }
         _ => errors.unknown(setting.span, "option", setting.name, NAMES),
     }
+}
+
+/// Parses a time or `never`. Zero is refused, because other programs take it to mean never.
+fn expiry(entry: &KdlEntry, errors: &mut Errors) -> Option<Option<Duration>> {
+    if entry.value().as_string() == Some("never") {
+        return Some(None);
+    }
+    let time = duration(entry, errors)?;
+    if time.is_zero() {
+        errors.at(entry.span(), "expected a time like \"14d\", or \"never\" to keep held mail");
+        return None;
+    }
+    Some(Some(time))
 }
 
 /// Whether a text can stand in a header field and in the name of a file.

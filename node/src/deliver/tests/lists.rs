@@ -225,7 +225,7 @@ async fn output_of_a_failure_is_returned_within_bounds() {
     let script = "echo The list is closed.; yes | head -c 1000000; exit 70";
     piped(&program(script), async |setting| {
         let outcome = setting.outcomes().remove(0);
-        let bounce = String::from_utf8_lossy(&outcome.creates[0].2).into_owned();
+        let bounce = String::from_utf8_lossy(outcome.creates[0].content().unwrap()).into_owned();
         assert!(bounce.contains("The program wrote:\r\n      The list is closed.\r\n"), "{bounce}");
         assert!(bounce.matches("      y\r\n").count() < 64, "{bounce}");
     })
@@ -234,7 +234,7 @@ async fn output_of_a_failure_is_returned_within_bounds() {
     quiet.program.as_mut().unwrap().return_fail_output = false;
     piped(&quiet, async |setting| {
         let outcome = setting.outcomes().remove(0);
-        let bounce = String::from_utf8_lossy(&outcome.creates[0].2).into_owned();
+        let bounce = String::from_utf8_lossy(outcome.creates[0].content().unwrap()).into_owned();
         assert!(!bounce.contains("The program wrote") && bounce.contains("returned 70"));
     })
     .await;

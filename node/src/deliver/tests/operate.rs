@@ -40,12 +40,13 @@ async fn recipients_are_given_up_and_the_sender_is_told_if_wanted() {
     assert_eq!((outcome.finished.as_slice(), outcome.creates.len()), (&[0][..], 1));
     assert_eq!(outcome.results.len(), 1);
     assert_eq!(outcome.results[0].verdict, Verdict::Failed);
-    let (bounce, envelope, bytes) = outcome.creates[0].clone();
+    let report = &outcome.creates[0];
+    let (bounce, envelope, bytes) = (report.id, &report.envelope, report.content().unwrap());
     assert_eq!((envelope.sender.as_str(), envelope.recipients[0].address.as_str()), ("", "s@x"));
     let message = MessageParser::default().parse(&bytes[..]).unwrap();
     let status = String::from_utf8_lossy(message.parts[2].contents()).into_owned();
     assert!(status.contains("Final-Recipient: rfc822; a@y\r\nAction: failed"), "{status}");
-    assert!(!String::from_utf8_lossy(&bytes).contains("why"), "the reason is for the records");
+    assert!(!String::from_utf8_lossy(bytes).contains("why"), "the reason is for the records");
 
     // The other recipient is dropped without a report. So is a bounce, because it has no sender.
     assert_eq!(operate(Verb::Drop, &[0, 1]).await, Ok(()));
@@ -125,4 +126,14 @@ async fn recipients_are_not_given_up_during_an_attempt() {
     greets.notify_one();
     setting.until("delivered", || setting.queue.is_empty()).await;
     assert_eq!(server.complete().len(), 1);
+}
+
+#[tokio::test]
+async fn message_whose_outcome_is_refused_is_held_instead_of_tried_again_and_again() {
+    // No log entry has room for the result of this address.
+    let address = format!("{}@y", "a".repeat(ppsw_spool::limits::ENTRY_BYTES_MAX));
+    let setting = Setting::new(waiting(&[&address]));
+    let id = setting.put(1, "s@x", &[&address]);
+    setting.until("held", || setting.queue.get(id).unwrap().state == MessageState::Held).await;
+    assert!(setting.outcomes().is_empty());
 }

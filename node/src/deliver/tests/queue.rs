@@ -228,7 +228,7 @@ async fn alias_keeps_finished_children_while_another_waits() {
     assert_eq!(done, ["bad@y", "quick@y"]);
     let first = setting.outcomes().into_iter().find(|outcome| outcome.message == id).unwrap();
     assert!(first.finished.is_empty());
-    assert_eq!(first.creates[0].1.recipients[0].address, "owner@ours");
+    assert_eq!(first.creates[0].envelope.recipients[0].address, "owner@ours");
     setting.later(16 * MINUTE);
     let twice = || setting.outcomes().iter().filter(|outcome| outcome.message == id).count() == 2;
     setting.until("second attempt", twice).await;

@@ -1,0 +1,116 @@
+//! Reads and copies messages for the list program, without holding more than their beginning in memory.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::{Buf as _, Bytes};
+use ppsw_lists::{Composed, Received};
+use ppsw_spool::{
+    log::LogError,
+    queue::{BodyReader, Created, Envelope, MessageId, QueuedMessage, Replica},
+};
+
+use crate::{
+    blocking,
+    client::traits::BodySource,
+    limits::{COMMIT_DEADLINE, HEADER_BYTES_MAX},
+};
+
+/// Bytes that are read of a message: the longest header, and as much again for the fields that were added to it and for
+/// the beginning of the text. The status part of a bounce comes early too.
+const HEAD_BYTES_MAX: usize = 2 * HEADER_BYTES_MAX;
+
+/// The beginning of a message.
+pub(super) struct Head {
+    pub(super) bytes: Bytes,
+    /// Size of the whole message.
+    size: u64,
+}
+
+impl Head {
+    pub(super) async fn read(
+        replica: &Arc<Replica>,
+        message: &QueuedMessage,
+    ) -> Result<Self, LogError> {
+        let (mut reader, mut bytes) = (BodyReader::new(Arc::clone(replica), message), Vec::new());
+        while bytes.len() < HEAD_BYTES_MAX
+            && let Some(piece) = reader.next().await?
+        {
+            bytes.extend_from_slice(&piece);
+        }
+        bytes.truncate(HEAD_BYTES_MAX);
+        Ok(Self { bytes: bytes.into(), size: message.size })
+    }
+
+    /// Whether the message ends within these bytes.
+    pub(super) fn is_whole(&self) -> bool {
+        self.bytes.len() as u64 == self.size
+    }
+
+    /// Runs a parser on these bytes, off the async threads.
+    pub(super) async fn parse<T: Send + 'static>(
+        &self,
+        parser: impl FnOnce(&[u8]) -> T + Send + 'static,
+    ) -> T {
+        let bytes = self.bytes.clone();
+        blocking::run(move || parser(&bytes)).await
+    }
+
+    pub(super) async fn received(&self) -> Received {
+        let size = usize::try_from(self.size).unwrap_or(usize::MAX);
+        Received { size, ..self.parse(Received::read).await }
+    }
+}
+
+/// The content of a list copy: the body of the post, between what the list has written.
+pub(super) struct Copy {
+    before: Option<Bytes>,
+    post: BodyReader,
+    /// Bytes of the post's header that are still to be skipped.
+    skip: usize,
+    after: Option<Bytes>,
+}
+
+impl Copy {
+    pub(super) fn new(replica: &Arc<Replica>, post: &QueuedMessage, composed: &Composed) -> Self {
+        Self {
+            before: Some(Bytes::copy_from_slice(&composed.before)),
+            post: BodyReader::new(Arc::clone(replica), post),
+            skip: composed.body_start,
+            after: Some(Bytes::copy_from_slice(&composed.after)).filter(|after| !after.is_empty()),
+        }
+    }
+}
+
+#[async_trait]
+impl BodySource for Copy {
+    async fn next(&mut self) -> Result<Option<Bytes>, LogError> {
+        if let Some(before) = self.before.take() {
+            return Ok(Some(before));
+        }
+        while let Some(mut piece) = self.post.next().await? {
+            let skipped = self.skip.min(piece.len());
+            piece.advance(skipped);
+            self.skip -= skipped;
+            if !piece.is_empty() {
+                return Ok(Some(piece));
+            }
+        }
+        Ok(self.after.take())
+    }
+}
+
+/// Writes a message that an outcome in the partition of `replica` will create.
+pub(super) async fn derive(
+    replica: &Arc<Replica>,
+    id: MessageId,
+    envelope: Envelope,
+    content: &mut dyn BodySource,
+) -> Result<Created, String> {
+    let unstored = |error| format!("cannot store a new message: {error}");
+    let mut draft = replica.derive(id);
+    while let Some(piece) = content.next().await.map_err(|error| error.to_string())? {
+        draft.write(&piece).await.map_err(unstored)?;
+    }
+    draft.finish(envelope, COMMIT_DEADLINE).await.map_err(unstored)
+}

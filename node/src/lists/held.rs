@@ -1,0 +1,102 @@
+//! Posts and requests that wait in the queue for a moderator or a confirmation, and what ends the wait.
+
+use std::sync::Arc;
+
+use ppsw_control::{Verb, Wanted};
+use ppsw_lists::{Letter, List, PROTOCOL};
+use ppsw_manage::Decision;
+use ppsw_spool::queue::{Created, MessageId, Quarantine, QueuedMessage, Replica};
+
+use super::{Job, Parts, content::Head};
+
+/// Purpose of the keys by which moderators answer.
+const MODERATE: &str = "moderate";
+
+/// Returns the reason with which a list holds a message. [`holder`] reads it again.
+pub(super) fn quarantine(list: &List<'_>, why: &str) -> Quarantine {
+    Quarantine { reason: format!("{}: {why}", list.address()), ..Quarantine::default() }
+}
+
+/// Returns the list that has made and holds a message, and its reason.
+fn holder(message: &QueuedMessage) -> Option<(List<'_>, &str)> {
+    let envelope =
+        Some(&message.envelope).filter(|envelope| envelope.origin.protocol == PROTOCOL)?;
+    let (address, why) = envelope.quarantine.as_ref()?.reason.split_once(": ")?;
+    let (name, domain) = address.rsplit_once('@')?;
+    Some((List { name, domain }, why))
+}
+
+/// Whether a message waits for a moderator or a confirmation, and not for an operator.
+pub(crate) fn is_held_by_list(message: &QueuedMessage) -> bool {
+    holder(message).is_some()
+}
+
+impl Job<'_> {
+    /// Returns the address at which somebody decides about a held message. Only those who got it know it.
+    pub(super) fn decision_address(&self, id: MessageId) -> Result<String, String> {
+        let number = format!("{:x}.{:x}.{:x}", id.second, id.counter, id.node);
+        let key = self.parts().site.keys.short(MODERATE, &format!("{} {number}", self.list.name));
+        let key = key.ok_or("this node does not know the keys of the cluster yet")?;
+        Ok(self.list.other(&format!("moderate+{number}.{key}")))
+    }
+
+    /// Returns the message that a key is about. `None`: the key is not ours.
+    pub(super) fn decided(&self, key: &str) -> Option<MessageId> {
+        let (number, short) = key.rsplit_once('.')?;
+        let number = number.to_ascii_lowercase();
+        let text = format!("{} {number}", self.list.name);
+        if !self.parts().site.keys.is_short(MODERATE, &text, short) {
+            return None;
+        }
+        let mut parts = number.split('.').map(|part| u64::from_str_radix(part, 16).ok());
+        let (second, counter, node) = (parts.next()??, parts.next()??, parts.next()??);
+        Some(MessageId { second, counter, node: node.try_into().ok()? })
+    }
+}
+
+impl Parts {
+    /// Releases, returns or drops what a list holds. Returns false if it holds this message no more.
+    pub(super) async fn decide(
+        &self,
+        list: &List<'_>,
+        id: MessageId,
+        decision: Decision,
+        by: &str,
+        explanation: &str,
+    ) -> Result<bool, String> {
+        let verb = match decision {
+            Decision::Approve => Verb::Release,
+            Decision::Discard => Verb::Drop,
+            Decision::Reject => Verb::Reject { explanation: explanation.to_owned() },
+        };
+        let reason = format!("a moderator of {} has decided so", list.address());
+        let wanted = Wanted { verb, by: format!("moderator {by}"), reason };
+        for recipient in [list.other("outgoing"), list.other("confirm+*")] {
+            if self.plane.decide(id.to_string(), recipient, &wanted).await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Writes the notice that takes the place of a rejected or expired message.
+    pub(super) async fn notice(
+        &self,
+        replica: &Arc<Replica>,
+        message: &QueuedMessage,
+        verb: &Verb,
+    ) -> Result<Option<Created>, String> {
+        let Some((list, why)) = holder(message) else { return Ok(None) };
+        let head = Head::read(replica, message).await.map_err(|error| error.to_string())?;
+        let post = head.received().await;
+        // Because of DMARC, the copy may name the list instead of its author.
+        let is_list = |author: &str| author.eq_ignore_ascii_case(&list.address());
+        let author = post.authors.first().filter(|author| !is_list(author));
+        let to = author.unwrap_or(&message.envelope.sender);
+        let letter = match verb {
+            Verb::Reject { explanation } => Letter::rejected(&list, to, &post.subject, explanation),
+            _ => Letter::expired(&list, to, &post.subject, why),
+        };
+        self.write(replica, &list, &letter).await.map(Some)
+    }
+}
