@@ -1,9 +1,10 @@
 //! The queue index: the deterministic state of a partition, and the effect of each entry on it.
 //!
-//! It does not depend on the time or on who leads. The only exception is the takeover grace, which
-//! exists only on the leader.
+//! It does not depend on the time or on who leads. The only exceptions are the takeover grace and
+//! the backlog, which matter only on the leader.
 
 mod apply;
+mod backlog;
 mod key;
 mod needed;
 mod pins;
@@ -19,6 +20,7 @@ use std::{
 };
 
 use self::{
+    backlog::Backlog,
     key::Due,
     pins::Pins,
     slot::{Head, Slot},
@@ -52,6 +54,7 @@ pub(super) struct Index {
     /// Messages that have an attempt without an outcome; the same as the flags in their slots.
     begun: BTreeSet<Key>,
     grace: Grace,
+    backlog: Backlog,
     /// Index of the oldest record of every message and upload.
     pins: Pins,
     history: History,
@@ -308,7 +311,10 @@ impl Index {
         let in_flight = self.begun.iter().filter_map(|key| Some((key, self.messages.get(key)?)));
         let waiting: BTreeSet<_> =
             in_flight.filter_map(|(key, slot)| slot.head()?.due_entry(*key)).collect();
-        waiting.iter().for_each(|due| _ = self.due.remove(due));
+        for due in &waiting {
+            self.due.remove(due);
+            self.backlog.note_tried(*due);
+        }
         self.grace = Grace { until, waiting };
         self.begun.len()
     }
@@ -360,8 +366,7 @@ impl Index {
     fn add(&mut self, key: Key, head: &Head, slot: Slot) {
         self.bytes += head.size;
         self.live += slot.weight(head);
-        self.held.extend(head.held.then_some(key));
-        self.due.extend(head.due_entry(key));
+        self.enter(key, head);
         self.pins.add(head.pin);
         self.changed.note(key);
         if head.tried.begun {
@@ -402,12 +407,22 @@ impl Index {
         }
     }
 
+    /// Adds a message to the counters and due times.
+    fn enter(&mut self, key: Key, head: &Head) {
+        self.held.extend(head.held.then_some(key));
+        if let Some(due) = head.due_entry(key) {
+            self.due.insert(due);
+            self.backlog.enter(due);
+        }
+    }
+
     /// Removes a message from the counters and due times.
     fn leave(&mut self, key: Key, head: &Head) {
         self.held.remove(&key);
         if let Some(due) = head.due_entry(key) {
             self.due.remove(&due);
             self.grace.waiting.remove(&due);
+            self.backlog.leave(due);
         }
     }
 
@@ -422,6 +437,7 @@ impl Index {
         let due = self.head(id).zip(Key::of(id)).and_then(|(head, key)| head.due_entry(key));
         if let Some(due) = due.filter(|due| self.due.remove(due)) {
             self.grace.waiting.insert(due);
+            self.backlog.note_tried(due);
         }
     }
 
@@ -433,10 +449,13 @@ impl Index {
             return true;
         }
         let Some(key) = Key::of(message.id) else { return false };
+        let was_tried = self.was_tried(message.id);
         self.leave(key, old);
         let head = Head::new(&message, old.pin, old.record, tried);
-        self.held.extend(head.held.then_some(key));
-        self.due.extend(head.due_entry(key));
+        self.enter(key, &head);
+        if let Some(due) = head.due_entry(key).filter(|_| was_tried) {
+            self.backlog.note_tried(due);
+        }
         self.changed.note(key);
         if !tried.begun {
             self.begun.remove(&key);

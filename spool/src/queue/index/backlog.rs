@@ -1,0 +1,79 @@
+//! The backlog: messages that are due, and for which the deliverer has not yet begun an attempt.
+//!
+//! Only they show that a node does not keep up. All other messages wait for something else: an
+//! operator, the time of their next attempt, or a destination that is slow or down.
+
+use std::{collections::BTreeSet, ops::Bound};
+
+use super::{
+    Index,
+    key::{Due, Key},
+};
+use crate::{
+    env::UnixMs,
+    queue::message::{MessageId, Turn},
+};
+
+/// Counts the backlog. Not replicated: a new leader has to try the messages itself.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Backlog {
+    /// The time up to which `count` includes due messages.
+    horizon: UnixMs,
+    count: usize,
+    /// Messages that were tried, but have no outcome yet. The attempt may have ended without one,
+    /// because the destination was full.
+    tried: BTreeSet<Key>,
+}
+
+impl Backlog {
+    fn reaches(&self, due: Due) -> bool {
+        due <= Due::last_at(Turn::First, self.horizon)
+    }
+
+    /// Notes a message that has got a due time.
+    pub(super) fn enter(&mut self, due: Due) {
+        self.count += usize::from(self.reaches(due));
+    }
+
+    /// Forgets a message that has lost its due time.
+    pub(super) fn leave(&mut self, due: Due) {
+        let was_tried = self.tried.remove(&due.key());
+        self.count -= usize::from(!was_tried && self.reaches(due));
+    }
+
+    /// Notes that an attempt has begun for a message that has entered.
+    pub(super) fn note_tried(&mut self, due: Due) {
+        if due < Due::first_of(Turn::Again) && self.tried.insert(due.key()) {
+            self.count -= usize::from(self.reaches(due));
+        }
+    }
+}
+
+impl Index {
+    /// Number of messages in the backlog at `now`. Looks only at those that have become due since
+    /// the last call, so each message costs one step, however long the queue is.
+    pub(in crate::queue) fn backlog(&mut self, now: UnixMs) -> usize {
+        let Backlog { horizon, count, tried } = &mut self.backlog;
+        let [from, to] = [now.min(*horizon), now.max(*horizon)];
+        let from = Bound::Excluded(Due::last_at(Turn::First, from));
+        let between = self.due.range((from, Bound::Included(Due::last_at(Turn::First, to))));
+        let crossed = between.filter(|due| !tried.contains(&due.key())).count();
+        // The clock may have been set back.
+        *count = if now >= *horizon { *count + crossed } else { *count - crossed };
+        *horizon = now;
+        *count
+    }
+
+    /// Takes a message out of the backlog, because an attempt has begun.
+    pub(in crate::queue) fn note_tried(&mut self, id: MessageId) {
+        let due = self.head(id).zip(Key::of(id)).and_then(|(head, key)| head.due_entry(key));
+        if let Some(due) = due {
+            self.backlog.note_tried(due);
+        }
+    }
+
+    /// Whether a message was tried here, and has no outcome yet.
+    pub(super) fn was_tried(&self, id: MessageId) -> bool {
+        Key::of(id).is_some_and(|key| self.backlog.tried.contains(&key))
+    }
+}
