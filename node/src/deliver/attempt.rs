@@ -30,6 +30,7 @@ pub(super) async fn attempt(
     replica: &Arc<Replica>,
     message: &Arc<QueuedMessage>,
 ) -> Ended {
+    replica.note_tried(message.id);
     if let Some(ended) = obey(context, replica, message).await {
         return ended;
     }

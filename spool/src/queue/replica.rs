@@ -153,6 +153,16 @@ impl Replica {
         found
     }
 
+    /// Number of messages that are due, and that nobody has tried yet.
+    pub fn backlog(&self) -> usize {
+        self.machine.lock().index.backlog(self.clock.now())
+    }
+
+    /// Takes a message out of the backlog, because an attempt begins.
+    pub fn note_tried(&self, id: MessageId) {
+        self.machine.lock().index.note_tried(id);
+    }
+
     /// When the next message becomes due.
     pub fn next_due(&self) -> Option<UnixMs> {
         self.machine.lock().index.next_due()

@@ -331,10 +331,13 @@ impl Index {
         }
         let (body, bytes, pin) = place(index, id, body, partial)?;
         let pin = pin.min(first);
-        let waits = self.waits(id);
+        let (waits, was_tried) = (self.waits(id), self.was_tried(id));
         self.remove(id);
         let (message, tried) = recorded(id, record, body, bytes);
         self.insert(message, pin, index, tried);
+        if was_tried {
+            self.note_tried(id);
+        }
         if let Some(due) = waits.filter(|due| self.due.remove(due)) {
             self.grace.waiting.insert(due);
         }
