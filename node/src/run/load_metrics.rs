@@ -20,7 +20,7 @@ pub(super) struct NodeLoad {
 impl LoadMetrics for NodeLoad {
     fn queue_length(&self) -> u64 {
         let led = self.spool.partitions().into_iter().filter(|p| p.group().leads());
-        led.map(|partition| partition.len() as u64).sum()
+        led.map(|partition| partition.backlog() as u64).sum()
     }
 
     fn load(&self) -> Option<u32> {

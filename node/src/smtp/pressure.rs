@@ -30,7 +30,7 @@ pub(super) struct Pressure {
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Signals {
     pub(super) sessions: usize,
-    /// Messages in the queues that this node leads.
+    /// Messages that wait for their first attempt, in the queues that this node leads.
     pub(super) queue: u64,
     /// Load average, times 100.
     pub(super) load: Option<u32>,

@@ -50,7 +50,7 @@ pub(crate) enum Condition {
     /// routed.
     Verify(Verify, Option<CalloutOptions>),
     DnsLists(Vec<DnsList>),
-    /// The queue contains more messages than this.
+    /// More messages than this wait for their first attempt.
     QueueOver(u64),
     /// The load average of this machine, times 100, is above this.
     LoadOver(u32),

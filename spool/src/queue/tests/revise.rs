@@ -337,3 +337,35 @@ fn largest_expansion_fits_into_a_carry() {
     let entry = entry::carry(&message, entry::Tried::default(), 7, body);
     assert!(entry.len() <= crate::limits::ENTRY_BYTES_MAX, "{} bytes", entry.len());
 }
+
+#[tokio::test]
+async fn backlog_is_what_is_due_and_was_not_tried() {
+    let world = world();
+    let [held, deferred, postponed, early, dropped, _waiting] =
+        [1, 2, 3, 4, 5, 6].map(|n| accept(&world, n, 1));
+    let after = |entry: Bytes| {
+        assert_eq!(world.fake.append(entry), Reply::Done);
+        world.replica.backlog()
+    };
+    assert_eq!(world.replica.backlog(), 6);
+    assert_eq!(after(entry::hold(held)), 5);
+    let overdue = Verdict::Deferred { next_due: UnixMs(1_500_000) };
+    assert_eq!(after(entry::outcome(&outcome(deferred, 0, overdue, false))), 4);
+    assert_eq!(after(entry::abort(dropped, false)), 3);
+    assert_eq!(after(entry::release(early, Some(UnixMs(3_000_000)))), 2);
+    for id in [postponed, postponed, held, deferred, dropped] {
+        world.replica.note_tried(id);
+        assert_eq!(world.replica.backlog(), 1);
+    }
+    // Neither a change nor a rewrite makes a message untried again.
+    assert_eq!(after(entry::release(postponed, Some(UnixMs(1_200_000)))), 1);
+    let (message, body) = (world.get(postponed).unwrap(), Bytes::from_static(b"hello"));
+    let applied = world.replica.machine.lock().index.applied().unwrap();
+    let tried = entry::Tried::default();
+    assert_eq!(after(entry::carry(&message, tried, applied, BodyBytes::Inline(body))), 1);
+    assert_eq!(after(entry::release(held, None)), 2);
+    for (now, backlog) in [(3_000_000, 3), (999_999, 0), (2_000_000, 2)] {
+        assert_eq!(world.replica.machine.lock().index.backlog(UnixMs(now)), backlog, "at {now}");
+    }
+    assert_eq!(after(entry::outcome(&outcome(postponed, 0, Verdict::Delivered, true))), 2);
+}

@@ -138,7 +138,8 @@ impl Evaluation<'_> {
             },
             Condition::Verify(Verify::Certificate, _) => self.certificate_shown(),
             Condition::QueueOver(_) => {
-                format!("{} waited when it was first asked", connection.queue_length.unwrap_or(0))
+                let untried = connection.queue_length.unwrap_or(0);
+                format!("{untried} waited for their first attempt when it was first asked")
             }
             Condition::LoadOver(_) => match self.context.facts.load() {
                 Some(load) => format!("the load is {}.{:02}", load / 100, load % 100),
