@@ -15,6 +15,7 @@ use std::{
     fmt::Write as _,
     io::{self, Write as _},
     net::{IpAddr, Ipv4Addr, SocketAddr},
+    path::Path,
     process::Stdio,
     sync::{Arc, Mutex},
     thread,
@@ -22,7 +23,7 @@ use std::{
 };
 
 use ppsw_tests::{
-    campus::{Campus, PASSWORD, PATIENCE, PROXY},
+    campus::{Campus, PASSWORD, PATIENCE, PROXY, Setup},
     client::{Client, Reply, tcp},
     golden::{Case, cases, clauses},
     wait_for,
@@ -40,7 +41,7 @@ const SMARTHOST: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(131, 111,
 
 #[test]
 fn golden_cases_hold_over_real_sockets() {
-    let campus = Campus::start();
+    let campus = Campus::start_with(&Setup { change: Some(&try_nothing), ..Setup::default() });
     let cases = cases();
     let mut faults = Vec::new();
     let mut coverage = Coverage::new(&campus);
@@ -219,11 +220,32 @@ fn without_enhanced_code(line: &str) -> &str {
     if digits && code.matches('.').count() == 2 { text } else { line }
 }
 
-/// Queues messages for a host that does not exist, until the queue contains `to`.
+/// Lets new mail wait at any load above 0, because `queue-over` counts only what was not tried.
+fn try_nothing(config: &Path) {
+    let path = config.join("policy.kdl");
+    let policy = std::fs::read_to_string(&path).unwrap();
+    assert!(policy.contains("queue_only_load 10"));
+    std::fs::write(path, policy.replace("queue_only_load 10", "queue_only_load 0")).unwrap();
+}
+
+/// Keeps a processor busy until the load average needs minutes to fall back to 0.
+fn raise_load() {
+    let load = || -> f64 {
+        let text = std::fs::read_to_string("/proc/loadavg").unwrap();
+        text.split(' ').next().unwrap().parse().unwrap()
+    };
+    let max_wait = Instant::now() + PATIENCE;
+    while load() < 0.2 {
+        assert!(Instant::now() < max_wait, "the load average does not rise");
+    }
+}
+
+/// Queues messages until the queue contains `to`.
 fn fill(from: u64, to: u64) {
     if from == to {
         return;
     }
+    raise_load();
     let mut client = Client::connect_from(NICE, SMARTHOST).unwrap();
     client.ehlo().unwrap();
     for number in from..to {
@@ -318,7 +340,8 @@ impl Coverage {
 
     fn note_rules(&mut self, rules: &Value) {
         for rule in rules.as_array().unwrap() {
-            let line = rule["line"].as_u64().unwrap();
+            // Built-in rules have no line.
+            let Some(line) = rule["line"].as_u64().filter(|line| *line > 0) else { continue };
             let clause = self.clauses.get_mut(&line).unwrap_or_else(|| panic!("no rule: {rule}"));
             let conditions = rule["conditions"].as_array().unwrap();
             clause.conditional |= !conditions.is_empty();

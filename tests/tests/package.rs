@@ -257,7 +257,7 @@ fn a_mail_passes(root: &Root) {
         let output = root.outside("swaks", &swaks.concat()).stdin(Stdio::null()).output().unwrap();
         let text = said(&output);
         // The new policy applies shortly after the push.
-        assert!(output.status.success() || text.contains("550"), "{text}");
+        assert!(output.status.success() || text.contains("451"), "{text}");
         text.contains("OK id=").then_some(())
     });
     wait_for("the mail at the next hop", PATIENCE, || {

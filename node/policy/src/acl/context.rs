@@ -5,7 +5,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 
 use super::callout::CalloutOptions;
-use crate::{clients::Clients, dns::Dns, rate::Rates};
+use crate::{clients::Clients, dns::Dns, language::listing::Listing, rate::Rates};
 
 /// The services that rules may use while they run.
 #[derive(Clone, Copy)]
@@ -15,11 +15,14 @@ pub(crate) struct Context<'a> {
     pub(crate) rates: &'a Rates,
     pub(crate) clients: &'a Clients,
     pub(crate) verifier: &'a dyn Verifier,
+    /// Set if the caller wants to know whether the rules find the recipient in a table or list.
+    pub(crate) listing: Option<&'a Listing>,
 }
 
 /// Load metrics of this node.
 pub trait LoadMetrics: Send + Sync + 'static {
-    /// Number of messages in the queues that this node leads (`queue-over`).
+    /// Number of messages that wait for their first attempt, in the queues that this node leads
+    /// (`queue-over`, `shed_queue_over`). Held and deferred mail is no load.
     fn queue_length(&self) -> u64;
     /// Load average of the last minute, times 100 (`load-over`). `None`: unknown.
     fn load(&self) -> Option<u32>;

@@ -554,6 +554,14 @@ impl Facts for Evaluation<'_> {
     fn tables(&self) -> &Tables {
         &self.acls.definitions.tables
     }
+
+    fn found_entry(&self, key: &str) {
+        if let Some(listing) = self.context.listing
+            && let Some((local, domain)) = self.recipient()
+        {
+            listing.note(key, local, domain, false);
+        }
+    }
 }
 
 /// Splits an address into local part and domain. The domain may be empty.

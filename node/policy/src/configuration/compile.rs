@@ -27,6 +27,8 @@ pub(super) struct Compiled {
     pub(super) option_lists: OptionLists,
     pub(super) lists: Vec<List>,
     pub(super) acls: Vec<Acl>,
+    /// Whether the ACL `local` is the policy's own.
+    pub(super) defines_local: bool,
     pub(super) routing: Routing,
     pub(super) rewrites: Rewrites,
     pub(super) retry: RetryRules,
@@ -95,8 +97,8 @@ fn statements(document: &KdlDocument, compiler: &mut Compiler<'_>) -> Compiled {
             compiler.errors.at(node.span_of_name(), format!("acl {name:?} is defined twice"));
         }
     }
-    let has_local = compiler.acl_names.contains_key("local");
-    if !has_local {
+    let defines_local = compiler.acl_names.contains_key("local");
+    if !defines_local {
         compiler.acl_names.insert("local".to_owned(), acls.len());
     }
     let lists = compiler.named_lists(&lists);
@@ -126,14 +128,14 @@ fn statements(document: &KdlDocument, compiler: &mut Compiler<'_>) -> Compiled {
     let rewrites = rewrite::compile(rewrites, compiler);
     let retry = rules::compile(retry, compiler);
     let routing = route::compile::compile(routers, transports, compiler);
-    if !has_local {
+    if !defines_local {
         // Compile this last: from here on, positions refer to the built-in text.
         compiler.errors.enter_built_in(LOCAL);
         acls.extend(local.nodes().iter().map(|node| rule::compile_acl(node, compiler)));
     }
     rule::refuse_cycles(&acls, &mut compiler.errors);
     let doubts = Vec::new();
-    Compiled { options, option_lists, lists, acls, routing, rewrites, retry, doubts }
+    Compiled { options, option_lists, lists, acls, defines_local, routing, rewrites, retry, doubts }
 }
 
 fn once<'a>(slot: &mut Option<&'a KdlNode>, node: &'a KdlNode, errors: &mut Errors) {

@@ -4,7 +4,10 @@
 pub(crate) mod callouts;
 mod compile;
 pub(crate) mod open_relay;
+mod recipient;
 pub(crate) mod review;
+mod service;
+mod simulated;
 mod verifier;
 
 use std::{
@@ -31,6 +34,7 @@ use crate::{
         definitions::Definitions,
         diagnostic::{PlainError, PolicyError, Problem},
         list::{List, Subject},
+        listing::{Listing, has_route},
         options::Options,
         personality::{Personalities, Personality},
         template::found,
@@ -55,6 +59,7 @@ const POLICY_BYTES_MAX: u64 = 4 * 1024 * 1024;
 pub struct Configuration {
     definitions: Definitions,
     pub(crate) acls: Vec<Acl>,
+    defines_local: bool,
     routing: Routing,
     rewrites: Rewrites,
     retry: RetryRules,
@@ -72,9 +77,13 @@ pub struct EvaluationContext {
 }
 
 impl EvaluationContext {
-    fn context<'a>(&'a self, verifier: &'a RouteVerifier<'a>) -> Context<'a> {
+    fn context<'a>(
+        &'a self,
+        verifier: &'a RouteVerifier<'a>,
+        listing: Option<&'a Listing>,
+    ) -> Context<'a> {
         let Self { dns, facts, callouts: _, rates, clients } = self;
-        Context { dns: &**dns, facts: &**facts, rates, clients, verifier }
+        Context { dns: &**dns, facts: &**facts, rates, clients, verifier, listing }
     }
 }
 
@@ -116,8 +125,17 @@ impl Configuration {
             .map_err(|error| plain(format!("{POLICY}:{}: {}", error.line, error.what)))?;
         let compiled = compile::compile(POLICY, &policy, &tables)
             .map_err(|errors| errors.into_iter().map(miette::Report::from).collect::<Vec<_>>())?;
-        let Compiled { options, option_lists, lists, acls, routing, rewrites, retry, doubts } =
-            compiled;
+        let Compiled {
+            options,
+            option_lists,
+            lists,
+            acls,
+            defines_local,
+            routing,
+            rewrites,
+            retry,
+            doubts,
+        } = compiled;
         let personalities =
             Personalities::compile(&tables, options.message_size_limit).map_err(table_errors)?;
         let return_paths = OnceLock::new();
@@ -130,7 +148,8 @@ impl Configuration {
             return_paths,
             takes_scram: OnceLock::new(),
         };
-        let configuration = Self { definitions, acls, routing, rewrites, retry, doubts };
+        let configuration =
+            Self { definitions, acls, defines_local, routing, rewrites, retry, doubts };
         let missing = configuration.missing_acls();
         if missing.is_empty() { Ok(Arc::new(configuration)) } else { Err(missing) }
     }
@@ -168,9 +187,18 @@ impl Configuration {
         transaction: &Transaction,
         around: &EvaluationContext,
     ) -> Decision {
-        let verifier = self.verifier(around);
-        let context = around.context(&verifier);
-        evaluate::run(self.acls(), stage, connection, transaction, context).await
+        let (verifier, listing) = (self.verifier(around), listing_for(stage, transaction));
+        let context = around.context(&verifier, listing.as_ref());
+        let mut decision =
+            evaluate::run(self.acls(), stage, connection, transaction, context).await;
+        if stage == Stage::Rcpt
+            && let Some(objection) = self
+                .objection(&decision.verdict, connection, transaction, around, listing.as_ref())
+                .await
+        {
+            objection.apply(&mut decision);
+        }
+        decision
     }
 
     /// Prepares the rates that rules may count for this client. Call it when something becomes known
@@ -182,7 +210,12 @@ impl Configuration {
         around: &EvaluationContext,
     ) {
         let verifier = self.verifier(around);
-        evaluate::expect_rates(self.acls(), connection, transaction, around.context(&verifier));
+        evaluate::expect_rates(
+            self.acls(),
+            connection,
+            transaction,
+            around.context(&verifier, None),
+        );
     }
 
     /// Returns what the rules of this ACL need to know about whole messages. `None` if they neither
@@ -206,9 +239,19 @@ impl Configuration {
         transaction: &Transaction,
         around: &EvaluationContext,
     ) -> (Decision, Explanation) {
-        let verifier = self.verifier(around);
-        let context = around.context(&verifier);
-        evaluate::explain(self.acls(), stage, connection, transaction, context).await
+        let (verifier, listing) = (self.verifier(around), listing_for(stage, transaction));
+        let context = around.context(&verifier, listing.as_ref());
+        let (mut decision, mut explanation) =
+            evaluate::explain(self.acls(), stage, connection, transaction, context).await;
+        if stage == Stage::Rcpt
+            && let Some(objection) = self
+                .objection(&decision.verdict, connection, transaction, around, listing.as_ref())
+                .await
+        {
+            objection.explain(&mut explanation);
+            objection.apply(&mut decision);
+        }
+        (decision, explanation)
     }
 
     /// The routers and transports.
@@ -407,6 +450,12 @@ impl Configuration {
     }
 }
 
+/// Begins a listing if the recipient has a route in its local part.
+fn listing_for(stage: Stage, transaction: &Transaction) -> Option<Listing> {
+    let recipient = transaction.recipient.as_deref().filter(|_| stage == Stage::Rcpt)?;
+    has_route(recipient).then(Listing::default)
+}
+
 fn table_errors(errors: Vec<TableError>) -> Vec<miette::Report> {
     errors.into_iter().map(|e| PlainError(e.to_string()).into()).collect()
 }
@@ -417,5 +466,7 @@ const LIST_BOUNCES: &str = "-bounces";
 /// Represents all addresses without an entry in `addrparams`.
 const LOOPBACK: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
 
+#[cfg(test)]
+mod recipient_tests;
 #[cfg(test)]
 mod tests;

@@ -3,25 +3,21 @@
 use std::{
     fmt,
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    sync::Arc,
 };
 
-use async_trait::async_trait;
-use ppsw_spool::env::{Clock as _, SystemClock};
-
 use super::{
-    Configuration, EvaluationContext, LOOPBACK,
-    callouts::{Answer, Callouts, Question},
+    Configuration, LOOPBACK,
+    simulated::{FOREIGN, NAME, everybody_is_good},
 };
 use crate::{
     acl::{
+        condition::Condition,
         connection::{Connection, Service, Transaction},
-        context::LoadMetrics,
         decision::{Stage, Verdict},
+        rule::{Body, Step},
     },
-    clients::{Act, Clients},
-    dns::{Dns, DnsError, Mx},
-    rate::Rates,
+    language::list::{List, Matcher},
+    route::{self, MessageContext, RouteResult, Target, router::Precondition},
 };
 
 /// Addresses of the strangers. Most are documentation addresses (RFC 5737, RFC 3849), but lists of
@@ -37,6 +33,14 @@ const FORWARD_PATHS: [&str; 3] = [
 
 const SENDERS: [&str; 2] = ["stranger@sender-test.example", ""];
 
+/// The stranger who hides a route in the local part. No list of bad networks contains it.
+const ROUTING_STRANGER: IpAddr = IpAddr::V4(Ipv4Addr::new(9, 9, 9, 9));
+
+/// Domains that are tried with a route in the local part, from one table and in all. A table may
+/// have thousands, which the policy treats alike, and a push waits for this check.
+const DOMAINS_OF_TABLE_MAX: usize = 4;
+const DOMAINS_MAX: usize = 64;
+
 /// A sender and recipient for which a personality relays mail from a stranger.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OpenRelay {
@@ -45,15 +49,23 @@ pub struct OpenRelay {
     pub client: IpAddr,
     pub sender: String,
     pub recipient: String,
+    /// The recipient is in one of our domains, and its local part leads to the foreign one.
+    pub by_local_part: bool,
 }
 
 impl fmt::Display for OpenRelay {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { personality, server, client, sender, recipient } = self;
+        let Self { personality, server, client, sender, recipient, by_local_part } = self;
+        let remedy = if *by_local_part {
+            "the local part leads to a foreign domain, so its acl needs a rule like: \
+             deny hosts=\"!+relay\" local-parts=\"*%* *!* *@*\""
+        } else {
+            "its acl needs a rule like: deny hosts=\"!+relay\" authenticated=\"!*\""
+        };
         write!(
             f,
             "OPEN RELAY: personality {personality:?} ({server}) takes mail from <{sender}> to <{recipient}> from any \
-             client, such as {client}; its acl needs a rule like: deny hosts=\"!+relay\" authenticated=\"!*\""
+             client, such as {client}; {remedy}"
         )
     }
 }
@@ -66,7 +78,10 @@ impl Configuration {
         let known = self.definitions.personalities.acls();
         let local = (!known.contains_key("local")).then_some(("local", LOOPBACK));
         for (personality, server) in known.into_iter().chain(local) {
-            found.extend(self.open_relay(personality, server).await);
+            found.extend(match self.open_relay(personality, server).await {
+                None => self.open_by_local_part(personality, server).await,
+                open => open,
+            });
         }
         found
     }
@@ -84,12 +99,100 @@ impl Configuration {
                             client,
                             sender: sender.to_owned(),
                             recipient: recipient.to_owned(),
+                            by_local_part: false,
                         });
                     }
                 }
             }
         }
         None
+    }
+
+    /// Tries recipients in our own domains whose local parts name a foreign one. Such mail gets
+    /// through if strangers count as relay hosts, or if the policy itself follows the route.
+    async fn open_by_local_part(&self, personality: &str, server: IpAddr) -> Option<OpenRelay> {
+        let (client, [sender, _]) = (ROUTING_STRANGER, SENDERS);
+        let context = MessageContext { id: None, sender, personality };
+        let dns = everybody_is_good(client).dns;
+        let leaves = |target: &Target| {
+            matches!(target.result, RouteResult::Deliver(_)) && target.address.contains(FOREIGN)
+        };
+        for domain in self.named_domains() {
+            for recipient in [
+                format!("victim%{FOREIGN}@{domain}"),
+                format!("{FOREIGN}!victim@{domain}"),
+                format!("\"victim@{FOREIGN}\"@{domain}"),
+            ] {
+                if !self.takes(client, server, Service::Smtp, sender, &recipient).await {
+                    continue;
+                }
+                let routed = route::explain(self.routes(), &*dns, &context, &recipient, false);
+                if routed.await.0.iter().any(leaves) {
+                    let (personality, sender) = (personality.to_owned(), sender.to_owned());
+                    let by_local_part = true;
+                    return Some(OpenRelay {
+                        personality,
+                        server,
+                        client,
+                        sender,
+                        recipient,
+                        by_local_part,
+                    });
+                }
+            }
+        }
+        None
+    }
+
+    /// Returns examples of the domains that rules and routers name.
+    fn named_domains(&self) -> Vec<String> {
+        let rules = self.acls.iter().flat_map(|acl| match &acl.body {
+            Body::Stages(stages) => stages.get(&Stage::Rcpt).map_or(&[][..], Vec::as_slice),
+            Body::Rules(rules) => rules,
+        });
+        let mut tests: Vec<_> = rules
+            .flat_map(|rule| &rule.steps)
+            .filter_map(|step| if let Step::Test(test) = step { Some(test) } else { None })
+            .collect();
+        let mut domains = vec![self.options().qualify_domain.clone()];
+        while let Some(test) = tests.pop() {
+            match &test.condition {
+                Condition::Domains(list) => self.add_domains(list, &mut domains),
+                Condition::Any(inner) | Condition::All(inner) => tests.extend(inner),
+                _ => {}
+            }
+        }
+        for (condition, _) in self.routing.routers.iter().flat_map(|router| &router.conditions) {
+            if let Precondition::Domains(list) = condition {
+                self.add_domains(list, &mut domains);
+            }
+        }
+        domains
+    }
+
+    fn add_domains(&self, list: &List, domains: &mut Vec<String>) {
+        for item in &list.items {
+            let examples = match &item.matcher {
+                Matcher::Glob(glob) => vec![glob.example("any")],
+                Matcher::Table { name, .. } => {
+                    let entries = self.tables().entries(name).take(DOMAINS_OF_TABLE_MAX);
+                    entries.map(|(key, ..)| key.replace('*', "any")).collect()
+                }
+                Matcher::Named(index) => {
+                    // The recursion ends: lists that contain themselves do not compile.
+                    if let Some(list) = self.definitions.lists.get(*index) {
+                        self.add_domains(list, domains);
+                    }
+                    continue;
+                }
+                _ => continue,
+            };
+            for domain in examples {
+                if domains.len() < DOMAINS_MAX && !domains.contains(&domain) {
+                    domains.push(domain);
+                }
+            }
+        }
     }
 
     /// Whether the policy accepts this recipient.
@@ -105,13 +208,13 @@ impl Configuration {
         let mut connection = Connection::new(client, server, service);
         connection.client_name = Some(NAME.to_owned());
         connection.helo = Some(NAME.to_owned());
+        let around = everybody_is_good(client.ip());
         for stage in [Stage::Connect, Stage::Helo, Stage::Mail, Stage::Rcpt] {
             let transaction = Transaction {
                 sender: if stage >= Stage::Mail { sender.to_owned() } else { String::new() },
                 recipient: (stage == Stage::Rcpt).then(|| recipient.to_owned()),
                 ..Transaction::default()
             };
-            let around = everybody_is_good();
             let decision = self.check(stage, &mut connection, &transaction, &around).await;
             // A discarded message is not relayed.
             if decision.verdict != Verdict::Accept {
@@ -119,65 +222,6 @@ impl Configuration {
             }
         }
         true
-    }
-}
-
-/// Host name of the stranger.
-const NAME: &str = "client.relay-test.example";
-
-fn everybody_is_good() -> EvaluationContext {
-    // Otherwise, greylisting would hide that a policy relays.
-    let (clients, now) = (Clients::default(), SystemClock.now());
-    for client in STRANGERS.iter().filter_map(|client| client.parse().ok()) {
-        (0..10).for_each(|_| clients.count(client, "", Act::Accepted, now));
-    }
-    EvaluationContext {
-        clients,
-        dns: Arc::new(Good),
-        facts: Arc::new(Good),
-        callouts: Arc::new(Good),
-        rates: Rates::default(),
-    }
-}
-
-/// Simulated services that give no reason to refuse: every name exists, no client is listed, every
-/// address is accepted.
-struct Good;
-
-#[async_trait]
-impl Dns for Good {
-    async fn mx(&self, _: &str) -> Result<Vec<Mx>, DnsError> {
-        Ok(vec![Mx { preference: 10, host: NAME.to_owned() }])
-    }
-
-    async fn addresses(&self, _: &str) -> Result<Vec<IpAddr>, DnsError> {
-        // Outside of 127.0.0.0/8, which would mean "listed" in a DNS list.
-        Ok(vec![IpAddr::V4(Ipv4Addr::new(9, 9, 9, 10))])
-    }
-
-    async fn names(&self, _: IpAddr) -> Result<Vec<String>, DnsError> {
-        Ok(vec![NAME.to_owned()])
-    }
-
-    async fn texts(&self, _: &str) -> Result<Vec<String>, DnsError> {
-        Err(DnsError::NoRecord)
-    }
-}
-
-#[async_trait]
-impl Callouts for Good {
-    async fn ask(&self, _: Question<'_>) -> Answer {
-        Answer::Yes
-    }
-}
-
-impl LoadMetrics for Good {
-    fn queue_length(&self) -> u64 {
-        0
-    }
-
-    fn load(&self) -> Option<u32> {
-        None
     }
 }
 
@@ -221,6 +265,22 @@ mod tests {
         ] {
             let policy = format!("acl \"mx\" {{ rcpt {{ {rules} }} }}\n{ROUTERS}");
             assert_eq!(open(&policy, ONE).await, expected, "{rules}");
+        }
+    }
+
+    #[tokio::test]
+    async fn routes_in_local_parts_are_tried() {
+        let mx = r#"domains "relay" "*.dept.example"
+            acl "mx" { rcpt { accept domains="+relay" } }"#;
+        for (more, expected) in [
+            ("", vec![]),
+            (r#"smtp_reserve_hosts "10.0.0.0/8""#, vec![]),
+            (r#"smtp_reserve_hosts "0.0.0.0/0""#, vec!["mx"]),
+            (r#"rewrite { address "*%*@*" to="{1}@{2}" }"#, vec!["mx"]),
+            (r#"rewrite { address "*!*@*" to="{2}@{1}" }"#, vec!["mx"]),
+            (r#"rewrite { address "*@*.dept.example" to="all@dept.example" }"#, vec![]),
+        ] {
+            assert_eq!(open(&format!("{mx}\n{more}\n{ROUTERS}"), ONE).await, expected, "{more}");
         }
     }
 

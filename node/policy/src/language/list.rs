@@ -84,6 +84,11 @@ impl List {
     pub(crate) fn holds(&self, subject: Subject<'_>, world: &World<'_>) -> bool {
         for item in &self.items {
             if item.matcher.matches(subject, world) {
+                if let Subject::LocalPart(key) | Subject::Address(key) = subject
+                    && item.matcher.is_entry(key, world.tables)
+                {
+                    world.facts.found_entry(key);
+                }
                 return !item.negated;
             }
         }
@@ -114,6 +119,15 @@ impl List {
 }
 
 impl Matcher {
+    /// Whether a local part or address that matches is named, and not only part of a pattern.
+    fn is_entry(&self, key: &str, tables: &Tables) -> bool {
+        match self {
+            Self::Glob(glob) | Self::Address(glob, _) => glob.parts.len() == 1,
+            Self::Table { name, .. } => tables.get(name, key).is_some(),
+            Self::Net(_) | Self::Named(_) | Self::Own | Self::Field(_) => false,
+        }
+    }
+
     fn matches(&self, subject: Subject<'_>, world: &World<'_>) -> bool {
         match self {
             Self::Glob(glob) => match subject {
@@ -214,6 +228,11 @@ impl Glob {
     /// Whether a domain matches. Either may be in Unicode or in ASCII form.
     fn matches_domain(&self, domain: &str) -> bool {
         self.of_domain.as_deref().unwrap_or(self).matches(&canonical(domain))
+    }
+
+    /// Returns a text that matches, with `word` for each star.
+    pub(crate) fn example(&self, word: &str) -> String {
+        self.parts.join(word)
     }
 
     fn is_any(&self) -> bool {

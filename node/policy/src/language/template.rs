@@ -109,6 +109,8 @@ pub(crate) trait Facts {
     fn tables(&self) -> &Tables;
     /// Receives the result of each table lookup, for explanations.
     fn looked_up(&self, _table: &str, _key: &str, _found: Option<&str>) {}
+    /// Receives each key that a table or list has an entry for, as opposed to a pattern.
+    fn found_entry(&self, _key: &str) {}
 }
 
 /// An error in a template.
@@ -151,6 +153,7 @@ impl Template {
                     let found = facts.tables().get(&table, &key);
                     facts.looked_up(&table, &key, found);
                     out.push_str(found?);
+                    facts.found_entry(&key);
                 }
             }
         }

@@ -10,6 +10,7 @@ use super::{
 use crate::{
     language::{
         definitions::Definitions,
+        listing::{Listing, unquoted},
         template::{Facts, Field},
     },
     tables::{Tables, canonical, canonical_address},
@@ -188,6 +189,8 @@ pub(super) struct View<'a> {
     pub(super) suffix: &'a str,
     /// Records lookups for a route trace, if one was requested.
     pub(super) notes: Option<&'a Notes>,
+    /// Records whether a table or list has the address, if that was requested.
+    pub(super) listing: Option<&'a Listing>,
 }
 
 impl<'a> View<'a> {
@@ -199,7 +202,7 @@ impl<'a> View<'a> {
         notes: Option<&'a Notes>,
     ) -> Self {
         let local = address.folded.as_str();
-        View { definitions, context, address, local, prefix: "", suffix: "", notes }
+        View { definitions, context, address, local, prefix: "", suffix: "", notes, listing: None }
     }
 
     /// Removes the affixes that the router defines. Returns `None` if a required one is missing.
@@ -280,24 +283,17 @@ impl Facts for View<'_> {
         &self.definitions.tables
     }
 
+    fn found_entry(&self, key: &str) {
+        if let Some(listing) = self.listing {
+            let has_affix = !(self.prefix.is_empty() && self.suffix.is_empty());
+            listing.note(key, self.local, &self.address.domain, has_affix);
+        }
+    }
+
     fn looked_up(&self, table: &str, key: &str, found: Option<&str>) {
         if let Some(notes) = self.notes {
             let found = found.map_or_else(|| "no entry".to_owned(), |value| format!("{value:?}"));
             notes.add(format!("{table}: {key}: {found}"));
         }
     }
-}
-
-/// Removes unnecessary quotes: `"postmaster"` is the same local part as `postmaster` (RFC 5321
-/// §4.1.2).
-fn unquoted(local: &str) -> Cow<'_, str> {
-    let Some(inner) = local.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) else {
-        return Cow::Borrowed(local);
-    };
-    let mut out = String::with_capacity(inner.len());
-    let mut chars = inner.chars();
-    while let Some(c) = chars.next() {
-        out.push(if c == '\\' { chars.next().unwrap_or('\\') } else { c });
-    }
-    Cow::Owned(out)
 }

@@ -8,6 +8,7 @@ pub(crate) mod compile;
 mod destination;
 mod hosts;
 mod notes;
+mod onward;
 pub mod own;
 mod reason;
 pub mod redirect;
@@ -16,6 +17,7 @@ pub(crate) mod router;
 mod target;
 
 pub use destination::{Auth, ClientOptions, Destination, Host, Program, Protocol, Tls};
+pub(crate) use onward::{Onward, onward};
 pub use router::Routes;
 pub use target::{
     MessageContext, QueuedRecipient, RouteResult, Target, TraceStep, TriedRouter, Verified,

@@ -23,7 +23,7 @@ use super::{
         MessageContext, QueuedRecipient, RouteResult, Target, TraceStep, TriedRouter, Verified,
     },
 };
-use crate::{dns::Dns, limits};
+use crate::{dns::Dns, language::listing::Listing, limits};
 
 /// Maximum number of addresses of one message that are routed in parallel. Each may wait for the
 /// DNS. With this limit, a list with 50,000 members in as many domains, each of which takes 100 ms,
@@ -32,6 +32,9 @@ pub(crate) const ROUTE_CONCURRENT: usize = 32;
 
 /// Maximum number of new addresses that a route trace shows for a redirection.
 const ROUTE_SHOWN_MAX: usize = 8;
+
+/// Reason for all addresses while a node has no policy.
+const NO_ROUTERS: &str = "the policy has no routers yet";
 
 /// The resolver, with the state that the recipients of one message share.
 pub(super) struct AddressResolver<'a> {
@@ -42,6 +45,7 @@ pub(super) struct AddressResolver<'a> {
     /// Set for deliveries: stop at an expansion that must be recorded, and begin each reason with
     /// its status code.
     pub(super) expands: bool,
+    listing: Option<&'a Listing>,
     /// Hosts that were found, by router and by domain or route.
     hosts: Shared<(usize, String), Found>,
     /// Addresses from `errors-to`, and whether they can be routed.
@@ -75,6 +79,7 @@ impl<'a> AddressResolver<'a> {
             context,
             verify: false,
             expands: false,
+            listing: None,
             hosts: Shared::default(),
             errors: Shared::default(),
             permits: Semaphore::new(ROUTE_CONCURRENT),
@@ -87,6 +92,16 @@ impl<'a> AddressResolver<'a> {
 
     pub(super) fn expanding(self) -> Self {
         Self { expands: true, ..self }
+    }
+
+    /// Records in `listing` whether routers find an address in a table or list.
+    pub(super) fn noting(self, listing: &'a Listing) -> Self {
+        Self { listing: Some(listing), ..self }
+    }
+
+    /// Returns what the routers make of one address, including copies.
+    pub(super) async fn products(&self, address: &Address) -> Vec<Product> {
+        self.step(address, None).await.into_iter().map(|part| part.product).collect()
     }
 
     pub(super) async fn route(&self, asked: &QueuedRecipient<'_>) -> Vec<Target> {
@@ -250,6 +265,12 @@ impl<'a> AddressResolver<'a> {
     /// Asks the routers about an address, in order.
     async fn step(&self, address: &Address, tried: Option<&mut Vec<TriedRouter>>) -> Vec<Part> {
         let routers = &self.routes.routing.routers;
+        if routers.is_empty() {
+            // This says nothing about the address, so its mail must wait for a policy.
+            let product = Product::Final(RouteResult::Defer(NO_ROUTERS.to_owned()));
+            let errors_to = address.errors_to.clone();
+            return vec![Part { copy: None, errors_to, product, status: Status::CONFIGURATION }];
+        }
         let notes = Notes::default();
         let notes = tried.is_some().then_some(&notes);
         let mut trace = RouteTrace { tried, notes };
@@ -326,7 +347,8 @@ impl<'a> AddressResolver<'a> {
     }
 
     fn unaltered<'b>(&'b self, address: &'b Address, notes: Option<&'b Notes>) -> View<'b> {
-        View::whole(self.routes.definitions, self.context, address, notes)
+        let view = View::whole(self.routes.definitions, self.context, address, notes);
+        View { listing: self.listing, ..view }
     }
 
     /// Returns the envelope sender for the results of a router: its `errors-to` if that can be

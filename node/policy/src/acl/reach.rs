@@ -1,0 +1,52 @@
+//! Recognises an ACL that accepts mail only from the machine itself.
+
+use super::{
+    condition::Condition,
+    decision::Stage,
+    rule::{Acl, Body, Rule, Step, Verb},
+};
+use crate::language::list::{Item, List, Matcher};
+
+/// Returns the lists of hosts that an ACL admits, if they contain nothing but this machine. `None`
+/// if the ACL may accept a recipient from another host, or from nobody. `named`: the named lists.
+pub(crate) fn machine_only<'a>(acl: &'a Acl, named: &[List]) -> Option<Vec<&'a List>> {
+    let Body::Stages(stages) = &acl.body else { return None };
+    let mut admitted = Vec::new();
+    for rule in stages.get(&Stage::Rcpt)? {
+        let is_machine = |list: &&List| list.items.iter().all(|item| is_machine(item, named));
+        match (rule.verb, hosts(rule).find(is_machine)) {
+            (Verb::Require, Some(list)) => {
+                admitted.push(list);
+                break;
+            }
+            (Verb::Accept | Verb::Discard, list) => admitted.push(list?),
+            _ => {}
+        }
+    }
+    (!admitted.is_empty()).then_some(admitted)
+}
+
+/// The lists in which a client must be for a rule to hold.
+fn hosts(rule: &Rule) -> impl Iterator<Item = &List> {
+    rule.steps.iter().filter_map(|step| match step {
+        Step::Test(test) if !test.negated => match &test.condition {
+            Condition::Hosts(list) => Some(list),
+            _ => None,
+        },
+        _ => None,
+    })
+}
+
+/// Whether an item matches no other host than this machine.
+fn is_machine(item: &Item, named: &[List]) -> bool {
+    !item.negated
+        && match &item.matcher {
+            Matcher::Own => true,
+            Matcher::Net(net) => net.network().is_loopback() && net.broadcast().is_loopback(),
+            // The recursion ends: lists that contain themselves do not compile.
+            Matcher::Named(index) => named
+                .get(*index)
+                .is_some_and(|list| list.items.iter().all(|item| is_machine(item, named))),
+            _ => false,
+        }
+}

@@ -1,0 +1,61 @@
+//! Which addresses of a node offer a service. Where the configuration lacks one, the fault is ours,
+//! so clients are told to try again.
+
+use std::net::{IpAddr, SocketAddr};
+
+use super::Configuration;
+use crate::{
+    acl::{connection::Connection, reach::machine_only},
+    language::list::{List, Subject},
+};
+
+/// Name of the ACL for addresses without a personality.
+const LOCAL: &str = "local";
+
+impl Configuration {
+    /// Whether this stands in for a policy: it has neither ACLs nor routers, like the file that a
+    /// node runs before the first push.
+    #[must_use]
+    pub fn is_placeholder(&self) -> bool {
+        !self.defines_local && self.acls.len() == 1 && self.routing.routers.is_empty()
+    }
+
+    /// Whether the policy has its own ACL for addresses without a personality.
+    #[must_use]
+    pub fn defines_local(&self) -> bool {
+        self.defines_local
+    }
+
+    /// Whether other hosts get a service at this address: it has a personality, or the ACL `local`
+    /// is meant for them too.
+    #[must_use]
+    pub fn serves_at(&self, server: IpAddr) -> bool {
+        self.definitions.personalities.is_own(server) || self.local_hosts().is_none()
+    }
+
+    /// Whether other hosts get a service at any address.
+    #[must_use]
+    pub fn serves_anywhere(&self) -> bool {
+        !self.definitions.personalities.acls().is_empty() || self.local_hosts().is_none()
+    }
+
+    /// Returns the text of a temporary refusal if there is no service for this client.
+    pub(super) fn lacks_service(&self, connection: &Connection) -> Option<&'static str> {
+        if self.is_placeholder() {
+            return Some("This server has no policy yet, please try later");
+        }
+        let [client, server] = [connection.client, connection.server].map(|a: SocketAddr| a.ip());
+        if self.definitions.personalities.is_own(server) {
+            return None;
+        }
+        let client = Subject::Host(client, None, Some(server));
+        let is_admitted =
+            self.local_hosts()?.iter().any(|list| self.definitions.holds(list, client));
+        (!is_admitted).then_some("No service is configured at this address, please try later")
+    }
+
+    /// The hosts that the ACL `local` admits, if that is only the machine itself.
+    fn local_hosts(&self) -> Option<Vec<&List>> {
+        machine_only(self.acls().get(LOCAL)?, &self.definitions.lists)
+    }
+}

@@ -1,0 +1,81 @@
+//! A simulated world, for finding out what the rules would say.
+
+use std::{
+    net::{IpAddr, Ipv4Addr},
+    sync::Arc,
+};
+
+use async_trait::async_trait;
+use ppsw_spool::env::{Clock as _, SystemClock};
+
+use super::{
+    EvaluationContext,
+    callouts::{Answer, Callouts, Question},
+};
+use crate::{
+    acl::context::LoadMetrics,
+    clients::{Act, Clients},
+    dns::{Dns, DnsError, Mx},
+    rate::Rates,
+};
+
+/// A reserved domain that belongs to nobody (RFC 2606).
+pub(super) const FOREIGN: &str = "relay-test.example";
+
+/// Host name of the stranger.
+pub(super) const NAME: &str = "client.relay-test.example";
+
+/// Returns services that have no objection to `client`, and ask no other host.
+pub(super) fn everybody_is_good(client: IpAddr) -> EvaluationContext {
+    // Otherwise, greylisting would hide that a policy relays.
+    let (clients, now) = (Clients::default(), SystemClock.now());
+    (0..10).for_each(|_| clients.count(client, "", Act::Accepted, now));
+    EvaluationContext {
+        clients,
+        dns: Arc::new(Good),
+        facts: Arc::new(Good),
+        callouts: Arc::new(Good),
+        rates: Rates::default(),
+    }
+}
+
+/// Simulated services that give no reason to refuse: every name exists, no client is listed, every
+/// address is accepted.
+struct Good;
+
+#[async_trait]
+impl Dns for Good {
+    async fn mx(&self, _: &str) -> Result<Vec<Mx>, DnsError> {
+        Ok(vec![Mx { preference: 10, host: NAME.to_owned() }])
+    }
+
+    async fn addresses(&self, _: &str) -> Result<Vec<IpAddr>, DnsError> {
+        // Outside of 127.0.0.0/8, which would mean "listed" in a DNS list.
+        Ok(vec![IpAddr::V4(Ipv4Addr::new(9, 9, 9, 10))])
+    }
+
+    async fn names(&self, _: IpAddr) -> Result<Vec<String>, DnsError> {
+        Ok(vec![NAME.to_owned()])
+    }
+
+    async fn texts(&self, _: &str) -> Result<Vec<String>, DnsError> {
+        Err(DnsError::NoRecord)
+    }
+}
+
+#[async_trait]
+impl Callouts for Good {
+    async fn ask(&self, _: Question<'_>) -> Answer {
+        Answer::Yes
+    }
+}
+
+impl LoadMetrics for Good {
+    fn queue_length(&self) -> u64 {
+        0
+    }
+
+    fn load(&self) -> Option<u32> {
+        None
+    }
+}

@@ -1,0 +1,63 @@
+//! Local parts that contain a route to another address, and whether the policy lists them.
+//!
+//! Many mail servers read `user%b@a`, `b!user@a` and `"user@b"@a` as `user@b` if `a` is their own
+//! domain. But these characters are also valid in the name of a mailbox.
+
+use std::{
+    borrow::Cow,
+    sync::atomic::{AtomicBool, Ordering},
+};
+
+use crate::tables::canonical;
+
+/// Whether another server may read the local part of an address as a route. Quotes and backslashes
+/// make no difference, because servers remove them first.
+pub(crate) fn has_route(address: &str) -> bool {
+    let local = address.rsplit_once('@').map_or(address, |(local, _)| local);
+    local.bytes().any(|byte| matches!(byte, b'%' | b'!' | b'@'))
+}
+
+/// Records whether rules or routers have found a recipient in a table or list. An entry for its
+/// domain, or a pattern, does not count.
+#[derive(Debug, Default)]
+pub(crate) struct Listing {
+    whole: AtomicBool,
+    mailbox: AtomicBool,
+}
+
+impl Listing {
+    /// Notes an entry that was found while `local@domain` was examined. `has_affix`: a router has
+    /// removed a prefix or suffix from `local`.
+    pub(crate) fn note(&self, key: &str, local: &str, domain: &str, has_affix: bool) {
+        let is_local = |text: &str| unquoted(text).eq_ignore_ascii_case(&unquoted(local));
+        let is_address = |(l, d): (&str, &str)| is_local(l) && canonical(d) == canonical(domain);
+        if is_local(key) || key.rsplit_once('@').is_some_and(is_address) {
+            let found = if has_affix { &self.mailbox } else { &self.whole };
+            found.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether the recipient is listed with its whole local part.
+    pub(crate) fn is_whole(&self) -> bool {
+        self.whole.load(Ordering::Relaxed)
+    }
+
+    /// Whether the recipient is listed without its prefix or suffix.
+    pub(crate) fn is_mailbox(&self) -> bool {
+        self.mailbox.load(Ordering::Relaxed)
+    }
+}
+
+/// Removes unnecessary quotes: `"postmaster"` is the same local part as `postmaster` (RFC 5321
+/// §4.1.2).
+pub(crate) fn unquoted(local: &str) -> Cow<'_, str> {
+    let Some(inner) = local.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) else {
+        return Cow::Borrowed(local);
+    };
+    let mut out = String::with_capacity(inner.len());
+    let mut chars = inner.chars();
+    while let Some(c) = chars.next() {
+        out.push(if c == '\\' { chars.next().unwrap_or('\\') } else { c });
+    }
+    Cow::Owned(out)
+}

@@ -1,0 +1,84 @@
+//! Finds out whether a route in a local part would reach a host that may follow it.
+
+use super::{
+    address::Address,
+    ask::Product,
+    destination::Protocol,
+    resolver::AddressResolver,
+    router::Routes,
+    target::{MessageContext, RouteResult},
+};
+use crate::{
+    dns::Dns,
+    language::listing::{Listing, has_route},
+    limits,
+};
+
+/// What becomes of the route in the local part of a recipient.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Onward {
+    /// The policy lists the address, replaces it, or delivers it to a known mailbox or list.
+    Ends,
+    /// Another host or a program would get the route, or nobody takes the address.
+    Passes,
+    /// The address cannot be routed at the moment.
+    Unknown,
+}
+
+/// Follows a rewritten recipient for as long as its local part contains a route. `listing` has
+/// what the rules have found.
+pub(crate) async fn onward(
+    routes: Routes<'_>,
+    dns: &dyn Dns,
+    context: &MessageContext<'_>,
+    address: &str,
+    listing: &Listing,
+) -> Onward {
+    let resolver = |verify| AddressResolver::new(routes, dns, context).verifying(verify);
+    // A router with `verify-only` may have the list of recipients.
+    ends(&resolver(true).noting(listing), address).await;
+    let results = ends(&resolver(false).noting(listing), address).await;
+    if listing.is_whole() {
+        return Onward::Ends;
+    }
+    let mut onward = Onward::Ends;
+    for result in results {
+        match result {
+            RouteResult::Deliver(to) => match to.protocol {
+                Protocol::List => {}
+                // This is the final delivery, so a suffix is only a note for the mailbox.
+                Protocol::Lmtp | Protocol::Pipe if listing.is_mailbox() => {}
+                Protocol::Smtp | Protocol::Lmtp | Protocol::Pipe => return Onward::Passes,
+            },
+            RouteResult::Defer(_) => onward = Onward::Unknown,
+            RouteResult::Fail(_) | RouteResult::Expand(_) => return Onward::Passes,
+        }
+    }
+    onward
+}
+
+/// Returns the results of all final addresses that still contain a route. Others are not followed,
+/// so that a stranger cannot have a long list expanded with each RCPT.
+async fn ends(resolver: &AddressResolver<'_>, address: &str) -> Vec<RouteResult> {
+    let qualify = &resolver.routes.definitions.options.qualify_domain;
+    let is_routed = |address: &Address| has_route(&address.text());
+    let mut waiting: Vec<_> =
+        Address::new(address, qualify).into_iter().filter(is_routed).collect();
+    let (mut results, mut steps) = (Vec::new(), 0);
+    while let Some(address) = waiting.pop() {
+        steps += 1;
+        if steps > limits::ROUTE_DEPTH_MAX {
+            results.push(RouteResult::Defer("redirected too often: probably a loop".to_owned()));
+            break;
+        }
+        for product in resolver.products(&address).await {
+            match product {
+                Product::Final(result) => results.push(result),
+                Product::Children(children) => {
+                    waiting.extend(children.into_iter().filter(is_routed));
+                }
+            }
+        }
+    }
+    results
+}
