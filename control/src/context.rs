@@ -32,7 +32,7 @@ use crate::{
     access,
     dial::{self, Dialer},
     events::EventLog,
-    hooks::NodeHooks,
+    hooks::{NodeHooks, Unconfigured},
     https::Vault,
     identity::Identity,
     limits,
@@ -168,6 +168,19 @@ impl Context {
     }
 
     pub(crate) fn not_ready(&self) -> Vec<String> {
+        [self.troubles(), self.unconfigured().reasons].concat()
+    }
+
+    /// Returns what the configuration lacks. A node that is about to run the active version needs no advice on its own directory.
+    fn unconfigured(&self) -> Unconfigured {
+        match self.store.behind(&self.state()) {
+            Some(_) => Unconfigured::default(),
+            None => self.hooks.unconfigured(),
+        }
+    }
+
+    /// Returns the reasons not to be ready that come from the cluster or the machine.
+    fn troubles(&self) -> Vec<String> {
         let mut reasons = Vec::new();
         if self.draining() {
             reasons.push("this node is drained".to_owned());
@@ -221,10 +234,13 @@ impl Context {
         let groups = std::iter::once(group_report(&self.control, 0))
             .chain(partitions.iter().map(partition_report))
             .collect();
+        let Unconfigured { lacks_policy, reasons: unconfigured } = self.unconfigured();
         pb::NodeReport {
             node: self.node,
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            not_ready: self.not_ready(),
+            not_ready: [self.troubles(), unconfigured.clone()].concat(),
+            unconfigured,
+            lacks_policy,
             drain: Some(self.drain_progress.borrow().clone()),
             groups,
             started_ms: self.started.0,

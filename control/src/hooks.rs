@@ -22,6 +22,10 @@ pub trait NodeHooks: Send + Sync + 'static {
     fn open_transactions(&self) -> usize;
     /// Returns what the node refuses because of its load, if anything.
     fn shedding(&self) -> Option<pb::Shedding>;
+    /// Returns what the running configuration lacks for the listeners of the node.
+    fn unconfigured(&self) -> Unconfigured {
+        Unconfigured::default()
+    }
     /// Returns the results of deliveries since the process started. The spool counts accepted messages.
     fn delivered(&self) -> pb::Totals;
     /// Returns the certificates that mail clients see, and the CAs for theirs.
@@ -155,6 +159,15 @@ pub trait NodeHooks: Send + Sync + 'static {
         after: Option<&[u8]>,
         limit: usize,
     ) -> pb::FileDiff;
+}
+
+/// What a configuration lacks for the listeners of a node, which is not ready until somebody adds it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Unconfigured {
+    /// There is no policy at all.
+    pub lacks_policy: bool,
+    /// What is missing and what to do, for operators.
+    pub reasons: Vec<String>,
 }
 
 /// Why files could not be compiled.

@@ -6,6 +6,7 @@
 #   kubectl -n mail create secret generic ppsw-admin --from-file=./admin
 #   kubectl -n mail create secret generic ppsw-token --from-literal=token="$(ppswctl … token create)"
 #                                                             the others join, a minute or two later
+#   ppswctl … tables push POLICY --reason "first version"     no pod is ready before this
 #   and delete PPSW_FOUND in 20-settings.yaml
 #
 # The address of a pod changes with each start. A node tells the others its new one, but of a cluster that starts as a whole

@@ -1,4 +1,4 @@
-//! A node reloads its policy and certificates after SIGHUP.
+//! A node reloads its policy and certificates after SIGHUP, and says if the policy is not enough.
 
 #![allow(clippy::disallowed_methods, reason = "tests use the machine as it is")]
 #![allow(
@@ -17,6 +17,7 @@ use std::{
 
 use ppsw_tests::{
     client::{Client, Own},
+    cluster::http_get,
     process::{self, Guard, program},
     wait_for,
 };
@@ -31,6 +32,8 @@ const PATIENCE: Duration = Duration::from_secs(60);
 struct Node {
     dir: TempDir,
     smtp: SocketAddr,
+    control: SocketAddr,
+    http: SocketAddr,
     process: Guard,
     /// Number of bytes of the log that were read.
     read: usize,
@@ -68,7 +71,7 @@ impl Node {
             Command::new(program("ppswd")).args(["run", "--config"]).arg(path("ppswd.toml")),
             &path("process.log"),
         );
-        let mut node = Self { dir, smtp, process, read: 0 };
+        let mut node = Self { dir, smtp, control, http, process, read: 0 };
         node.wait_log("ready to serve");
         // Tests may also look for messages from the start.
         node.read = 0;
@@ -101,6 +104,23 @@ impl Node {
         process::signal(self.process.pid(), Signal::HUP);
     }
 
+    /// Runs `ppswctl`, and returns its output if it succeeds.
+    fn ctl(&self, arguments: &[&str]) -> Option<String> {
+        let mut command = Command::new(program("ppswctl"));
+        command.args(["--address", &self.control.to_string(), "--credentials"]);
+        let output = command.arg(self.path("admin")).args(arguments).output().unwrap();
+        output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
+    }
+
+    /// Returns the warnings of `ppswd check`, which must succeed.
+    fn check(&self) -> String {
+        let mut command = Command::new(program("ppswd"));
+        command.args(["check", "--config"]).arg(self.path("ppswd.toml"));
+        let output = command.output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stderr).unwrap()
+    }
+
     fn client(&self) -> Client {
         let mut client = Client::connect_from([127, 0, 0, 1].into(), self.smtp).unwrap();
         client.ehlo().unwrap();
@@ -120,6 +140,46 @@ fn policy(text: &str) -> String {
         "tls_try_verify_hosts \"127.0.0.1\"\nacl \"local\" {{ rcpt {{\n\
          deny verify=\"certificate\" message=\"{text} to {{tls_peer}}\"\n    deny message=\"{text}\"\n}} }}\n"
     )
+}
+
+#[test]
+fn node_defers_mail_and_is_not_ready_until_its_listener_has_a_personality() {
+    let node = Node::start("// No policy yet.\n");
+    let rcpt = || {
+        let mut client = node.client();
+        client.command("MAIL FROM:<>").unwrap();
+        client.command("RCPT TO:<a@x.example>").unwrap()
+    };
+    let expect_missing = |what: &str, remedy: &str| {
+        let reason = wait_for(what, PATIENCE, || {
+            let (code, why) = http_get(node.http, "/readyz")?;
+            (code == 503 && why.starts_with(what)).then(|| why.trim().to_owned())
+        });
+        assert!(reason.contains(remedy), "{reason}");
+        let reply = rcpt();
+        assert!(reply.code == 451 && reply.text.starts_with("4.3.5 "), "{reply:?}");
+        let json = node.ctl(&["--json", "status"]).unwrap();
+        let json: serde_json::Value = serde_json::from_str(&json).unwrap();
+        assert_eq!(json["nodes"][0]["not_ready"], serde_json::json!([reason]));
+        for told in [node.ctl(&["status"]).unwrap(), node.check()] {
+            assert!(told.contains(&reason), "{told}");
+        }
+    };
+    let push = |address: &str| {
+        std::fs::create_dir_all(node.path("pushed/tables")).unwrap();
+        node.write("pushed/policy.kdl", "acl \"mx\" { rcpt { accept domains=\"x.example\" } }\n");
+        node.write("pushed/tables/addrparams", &format!("{address} name=mx.example acl=mx\n"));
+        let dir = node.path("pushed").display().to_string();
+        wait_for("a push", PATIENCE, || node.ctl(&["tables", "push", &dir, "--reason", "test"]));
+    };
+    expect_missing("there is no policy yet", "ppswctl tables push");
+    push("192.0.2.10");
+    let listener = format!("the listener {} has no personality", node.smtp);
+    expect_missing(&listener, "`127.11.7.1 name=HOST acl=ACL` to tables/addrparams");
+    push("127.11.7.1");
+    wait_for("readiness", PATIENCE, || (http_get(node.http, "/readyz")?.0 == 200).then_some(()));
+    assert_eq!(rcpt().code, 250);
+    assert_eq!(node.check(), "", "the node's own directory no longer counts");
 }
 
 #[test]

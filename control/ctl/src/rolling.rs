@@ -2,7 +2,7 @@
 
 mod health;
 
-use std::{process::Stdio, time::Duration};
+use std::{collections::BTreeSet, process::Stdio, time::Duration};
 
 use ppsw_proto::control::{NodeStatus, StatusReply};
 use serde_json::json;
@@ -17,7 +17,7 @@ use crate::{
     drain::{self, POLL, poll_status},
     names, status,
 };
-use health::first_problem;
+use health::{first_problem, unconfigured};
 
 /// After a restart, a problem that ends within this time is normal.
 const REPORT_AFTER: Duration = Duration::from_secs(5);
@@ -58,8 +58,9 @@ pub(crate) async fn restart(
             }
         }
     }
+    let excused = unconfigured(&status);
     for (done, node) in nodes.iter().enumerate() {
-        if let Err(failure) = restart_node(cluster, *node, options, as_json).await {
+        if let Err(failure) = restart_node(cluster, *node, options, &excused, as_json).await {
             let status = poll_status(cluster).await;
             let steps = steps(status.as_ref(), &nodes[done..], &options.exec);
             let all = nodes.len();
@@ -104,9 +105,10 @@ async fn restart_node(
     cluster: &Cluster,
     node: u64,
     options: &Options,
+    excused: &BTreeSet<u64>,
     as_json: bool,
 ) -> Result<(), Failure> {
-    wait_until_healthy(cluster, options.step_timeout, as_json).await?;
+    wait_until_healthy(cluster, excused, options.step_timeout, as_json).await?;
     let status = poll_status(cluster).await;
     let status = status.ok_or_else(|| Failure::Unreachable("no node answered".to_owned()))?;
     let name = names::label_of(&status, node);
@@ -146,7 +148,7 @@ async fn restart_node(
     })?;
     report("restarted");
     drain::undrain_and_wait(cluster, node, options.step_timeout).await?;
-    wait_until_healthy(cluster, options.step_timeout, as_json).await?;
+    wait_until_healthy(cluster, excused, options.step_timeout, as_json).await?;
     report("back in service");
     Ok(())
 }
@@ -154,6 +156,7 @@ async fn restart_node(
 /// Waits until the cluster can do without any one of its nodes. Says why, if it takes long.
 async fn wait_until_healthy(
     cluster: &Cluster,
+    excused: &BTreeSet<u64>,
     time_limit: Duration,
     as_json: bool,
 ) -> Result<(), Failure> {
@@ -161,7 +164,7 @@ async fn wait_until_healthy(
     let well = async {
         let (mut since, mut told) = (Instant::now(), false);
         loop {
-            match poll_status(cluster).await.map(|status| first_problem(&status)) {
+            match poll_status(cluster).await.map(|status| first_problem(&status, excused)) {
                 Some(None) => return,
                 Some(Some(problem)) if problem != last => {
                     (last, since, told) = (problem, Instant::now(), false);

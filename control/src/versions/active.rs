@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, io, path::Path};
 use ppsw_spool::env::UnixMs;
 use serde::{Deserialize, Serialize};
 
-use super::{manifest::Manifest, store::RunningVersion};
+use super::{BlobHash, manifest::Manifest, store::RunningVersion};
 use crate::{
     files::{self, Access},
     limits,
@@ -41,17 +41,29 @@ pub(crate) fn load_or_none(data: &Path) -> Option<RunningVersion> {
 /// If the data directory cannot be read, or is damaged.
 pub fn active_file(data: &Path, path: &str) -> io::Result<Option<Vec<u8>>> {
     let Some(file_set) = load(data)?.and_then(|running| running.file_set) else { return Ok(None) };
-    let blob = |hash| {
-        files::read_bytes(&data.join("blobs").join(format!("{hash}")), limits::BLOB_BYTES_MAX)
-    };
     let hash = match file_set.changes.get(path) {
         Some(hash) => Some(*hash),
         None => {
-            let manifest = Manifest::decode(&blob(file_set.manifest)?);
+            let manifest = Manifest::decode(&blob(data, file_set.manifest)?);
             manifest.map_err(io::Error::other)?.get(path)
         }
     };
-    hash.map(blob).transpose()
+    hash.map(|hash| blob(data, hash)).transpose()
+}
+
+/// Like [`active_file`], for all files by path. `None` if no version ran.
+///
+/// # Errors
+/// If the data directory cannot be read, or is damaged.
+pub fn active_files(data: &Path) -> io::Result<Option<BTreeMap<String, Vec<u8>>>> {
+    let Some(file_set) = load(data)?.and_then(|running| running.file_set) else { return Ok(None) };
+    let manifest = Manifest::decode(&blob(data, file_set.manifest)?).map_err(io::Error::other)?;
+    let hashes = manifest.with(&file_set.changes).into_iter();
+    hashes.map(|(path, hash)| Ok((path, blob(data, hash)?))).collect::<io::Result<_>>().map(Some)
+}
+
+fn blob(data: &Path, hash: BlobHash) -> io::Result<Vec<u8>> {
+    files::read_bytes(&data.join("blobs").join(format!("{hash}")), limits::BLOB_BYTES_MAX)
 }
 
 /// # Errors

@@ -21,7 +21,7 @@ use ppsw_proto::control as pb;
 
 use self::blobs::Blobs;
 
-pub use active::active_file;
+pub use active::{active_file, active_files};
 
 pub use crate::state::{
     BlobHash, FileSet, canonical, canonical_address, canonical_path, is_table_path,

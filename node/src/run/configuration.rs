@@ -2,12 +2,15 @@
 
 use std::{sync::Arc, time::Duration};
 
-use ppsw_control::{Plane, expiry};
+use ppsw_control::{Plane, expiry, versions::active_files};
 use ppsw_policy::{Configuration, submission_names, tables::Tables};
 use ppsw_spool::env::{Clock as _, SystemClock};
 use tokio::sync::watch;
 
-use super::{Failure, Stop, live::Live};
+use super::{
+    Failure, Stop,
+    live::{Listeners, Live},
+};
 use crate::{
     config::NodeConfig,
     smtp::{Certificates, Policy, Rules},
@@ -24,6 +27,7 @@ pub(super) async fn configured(
     plane: &Plane,
     live: &Live,
 ) -> Result<watch::Receiver<Arc<Configuration>>, Failure> {
+    live.serve(Listeners::of(config));
     loop {
         let runs_version = tokio::select! {
             runs_version = plane.settled() => runs_version,
@@ -84,6 +88,25 @@ async fn warn_of_open_relays(configuration: &Configuration) {
     for relay in configuration.open_relays().await {
         tracing::error!("{relay}");
     }
+}
+
+/// Returns what the policy and tables lack for the listeners of a node that need not run. It looks
+/// at the version that the node ran last, or else at its own directory.
+#[must_use]
+pub fn listener_warnings(config: &NodeConfig) -> Vec<String> {
+    let loaded = match active_files(&config.data) {
+        Ok(Some(files)) => Configuration::from_files(&files),
+        Ok(None) => Configuration::load(&config.config),
+        Err(error) => {
+            return vec![format!(
+                "cannot read the active version, so listeners without a personality are not reported: {error}"
+            )];
+        }
+    };
+    // The caller reports errors in the directory, and a version with errors never became active.
+    let Ok(configuration) = loaded else { return Vec::new() };
+    let reasons = Listeners::of(config).unconfigured(&configuration).reasons;
+    reasons.iter().map(|reason| format!("the node will not be ready: {reason}")).collect()
 }
 
 /// Returns warnings about the certificates that mail clients see.

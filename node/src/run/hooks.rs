@@ -7,7 +7,9 @@ use std::sync::{
 
 use async_trait::async_trait;
 use futures::stream::BoxStream;
-use ppsw_control::{CompileError, Compiled, DryRun, NodeHooks, Wanted, versions::Files};
+use ppsw_control::{
+    CompileError, Compiled, DryRun, NodeHooks, Unconfigured, Wanted, versions::Files,
+};
 use ppsw_policy::{Configuration, submission_names};
 use ppsw_proto::control as pb;
 use ppsw_spool::{
@@ -94,6 +96,10 @@ impl NodeHooks for Hooks {
 
     fn shedding(&self) -> Option<pb::Shedding> {
         self.parts.get().and_then(|(front, _)| front.shedding())
+    }
+
+    fn unconfigured(&self) -> Unconfigured {
+        self.live.unconfigured()
     }
 
     fn delivered(&self) -> pb::Totals {

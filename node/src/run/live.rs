@@ -1,6 +1,8 @@
 //! The configuration that this node runs: its own directory, or a version of the cluster
 //! (docs/internals/consensus.md).
 
+mod listeners;
+
 use std::{
     collections::{BTreeMap, HashMap},
     sync::{Arc, Mutex, PoisonError},
@@ -8,7 +10,7 @@ use std::{
 
 use async_trait::async_trait;
 use ppsw_control::{
-    CompileError, Compiled,
+    CompileError, Compiled, Unconfigured,
     versions::{BlobHash, Files},
 };
 use ppsw_policy::{
@@ -19,6 +21,8 @@ use ppsw_policy::{
 };
 use ppsw_proto::control as pb;
 use tokio::sync::{oneshot, watch};
+
+pub(super) use self::listeners::Listeners;
 
 /// Niceness of the thread that compiles versions, so that mail gets the CPU first (nice(2)).
 const COMPILE_NICENESS: i32 = 10;
@@ -43,6 +47,9 @@ struct Running {
     is_version: bool,
     /// Passes each new configuration to sessions and delivery attempts.
     switch: Option<watch::Sender<Arc<Configuration>>>,
+    listeners: Listeners,
+    /// What the configuration lacks for the listeners.
+    unconfigured: Unconfigured,
 }
 
 impl Running {
@@ -51,12 +58,33 @@ impl Running {
             switch.send_replace(Arc::clone(&configuration));
         }
         self.configuration = Some(configuration);
+        self.compare_with_listeners();
+    }
+
+    fn compare_with_listeners(&mut self) {
+        let Some(configuration) = &self.configuration else { return };
+        let now = self.listeners.unconfigured(configuration);
+        for reason in now.reasons.iter().filter(|new| !self.unconfigured.reasons.contains(new)) {
+            tracing::warn!("not ready: {reason}");
+        }
+        self.unconfigured = now;
     }
 }
 
 impl Live {
     pub(super) fn return_paths(&self) -> ReturnPaths {
         self.0.return_paths.clone()
+    }
+
+    /// Sets the listeners that every configuration has to serve.
+    pub(super) fn serve(&self, listeners: Listeners) {
+        let mut running = self.lock();
+        running.listeners = listeners;
+        running.compare_with_listeners();
+    }
+
+    pub(super) fn unconfigured(&self) -> Unconfigured {
+        self.lock().unconfigured.clone()
     }
 
     /// Activates the node's own directory, unless a version became active while it was read.

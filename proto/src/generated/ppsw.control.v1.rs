@@ -1878,6 +1878,12 @@ pub struct NodeReport {
     /// Absent until it was measured.
     #[prost(message, optional, tag = "90")]
     pub disk: ::core::option::Option<DiskSpace>,
+    /// Those of `not_ready` that say what the policy or the tables lack.
+    #[prost(string, repeated, tag = "91")]
+    pub unconfigured: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// There is no policy at all.
+    #[prost(bool, tag = "92")]
+    pub lacks_policy: bool,
 }
 /// The disk with the log.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

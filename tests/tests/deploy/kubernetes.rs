@@ -1,7 +1,12 @@
 //! Runs the pods of `deploy/kubernetes` as processes on this machine. Tests how they start and stop
 //! together, and how a lost pod is replaced.
 
-use std::{net::Ipv4Addr, path::PathBuf, process::Command, time::Duration};
+use std::{
+    net::Ipv4Addr,
+    path::PathBuf,
+    process::{Command, Output},
+    time::Duration,
+};
 
 use ppsw_tests::{
     cluster::{PATIENCE, http_get, http_status},
@@ -157,15 +162,20 @@ impl Kubernetes {
     }
 
     /// Runs `ppswctl` with the administrator's credentials against the node in a pod.
-    fn ctl(&self, pod: usize, arguments: &[&str]) -> Value {
+    fn run_ctl(&self, pod: usize, arguments: &[&str]) -> Output {
         let secret = self.dir.path().join("secrets/admin");
         let founded = self.volume(0).join("credentials/admin");
-        let output = Command::new(program("ppswctl"))
+        Command::new(program("ppswctl"))
             .args(["--json", "--address", &format!("{}:2590", self.address(pod)), "--credentials"])
             .arg(if secret.exists() { secret } else { founded })
             .args(arguments)
             .output()
-            .unwrap();
+            .unwrap()
+    }
+
+    /// Like [`Self::run_ctl`], for a command that must succeed.
+    fn ctl(&self, pod: usize, arguments: &[&str]) -> Value {
+        let output = self.run_ctl(pod, arguments);
         // 5: a partition has no leader yet.
         assert!(matches!(output.status.code(), Some(0 | 5)), "{arguments:?}: {}", said(&output));
         serde_json::from_slice(&output.stdout).unwrap()
@@ -184,7 +194,10 @@ fn pods_form_a_cluster_and_recover_from_a_full_stop() {
     let mut kubernetes = Kubernetes::new();
     // Start all pods at once. One creates the cluster, the others wait for a token.
     kubernetes.reconcile();
-    kubernetes.until_ready(0);
+    wait_for("the first node to lack only a policy", PATIENCE, || {
+        let (code, why) = http_get((kubernetes.address(0), 2580).into(), "/readyz")?;
+        (code == 503 && why.starts_with("there is no policy yet")).then_some(())
+    });
     for pod in [1, 2] {
         wait_for("a pod to ask for a token", PATIENCE, || {
             kubernetes.log(pod).contains("waits for a token").then_some(())
@@ -197,9 +210,16 @@ fn pods_form_a_cluster_and_recover_from_a_full_stop() {
     std::fs::rename(founded.join("admin"), secrets.join("admin")).unwrap();
     std::fs::remove_dir_all(founded).unwrap();
     std::fs::write(secrets.join("token/token"), token).unwrap();
-    (1..3).for_each(|pod| kubernetes.until_ready(pod));
     let up = |ids: &[u64]| ids.iter().map(|id| (*id, "up".to_owned())).collect::<Vec<_>>();
+    // No pod is ready before the first push, so the others must find one that is not.
+    assert_eq!(kubernetes.object("Service")["spec"]["publishNotReadyAddresses"], true);
     wait_for("three nodes", PATIENCE, || (kubernetes.states(0) == up(&[1, 2, 3])).then_some(()));
+    let starter = root().join("deploy/starter").display().to_string();
+    wait_for("the first push", PATIENCE, || {
+        let push = kubernetes.run_ctl(0, &["tables", "push", &starter, "--reason", "first"]);
+        push.status.success().then_some(())
+    });
+    (0..3).for_each(|pod| kubernetes.until_ready(pod));
 
     kubernetes.stop_all();
     // A single node is live, so that Kubernetes does not kill it, but not ready. If pods had to

@@ -7,22 +7,36 @@ use ppsw_proto::control::{GroupReport, GroupStatus, NodeStatus, StatusReply};
 use ppsw_spool::limits::LEARNER_LAG_MAX;
 
 /// Returns the first problem of a cluster, if it has any: a node that does not take part, or a group that has no leader, changes
-/// its voters, or has a voter that lacks entries.
-pub(super) fn first_problem(status: &StatusReply) -> Option<String> {
+/// its voters, or has a voter that lacks entries. `excused`: the result of [`unconfigured`] before the first restart.
+pub(super) fn first_problem(status: &StatusReply, excused: &BTreeSet<u64>) -> Option<String> {
     let groups = status.control.iter().chain(&status.partitions);
     status
         .nodes
         .iter()
-        .find_map(problem_of_node)
+        .find_map(|node| problem_of_node(node, excused))
         .or_else(|| groups.into_iter().find_map(|group| problem_of_group(group, status)))
 }
 
-fn problem_of_node(node: &NodeStatus) -> Option<String> {
+/// Returns the nodes that lack a policy or a personality. No restart and no waiting cures that.
+pub(super) fn unconfigured(status: &StatusReply) -> BTreeSet<u64> {
+    let lacks =
+        |node: &&NodeStatus| node.report.as_ref().is_some_and(|r| !r.unconfigured.is_empty());
+    status.nodes.iter().filter(lacks).filter_map(|node| Some(node.member.as_ref()?.id)).collect()
+}
+
+fn problem_of_node(node: &NodeStatus, excused: &BTreeSet<u64>) -> Option<String> {
     let id = node.member.as_ref().map_or(0, |member| member.id);
-    match &node.report {
+    // If a node loses a personality by its restart, the others would too, and balancers would have no node left. Without
+    // any policy, there is no service to lose.
+    let reasons = node.report.as_ref().map(|report| {
+        let is_excused = report.lacks_policy || excused.contains(&id);
+        let counts = |reason: &&String| !(is_excused && report.unconfigured.contains(reason));
+        report.not_ready.iter().filter(counts).map(String::as_str).collect::<Vec<_>>()
+    });
+    match reasons {
         None => Some(format!("node {id} does not answer")),
-        Some(report) if !report.not_ready.is_empty() => {
-            Some(format!("node {id} is not ready: {}", report.not_ready.join("; ")))
+        Some(reasons) if !reasons.is_empty() => {
+            Some(format!("node {id} is not ready: {}", reasons.join("; ")))
         }
         Some(_) if node.state != "up" => Some(format!("node {id} is {}", node.state)),
         Some(_) if node.away.is_some() => Some(format!("node {id} has not got its votes back")),
@@ -95,7 +109,7 @@ mod tests {
 
     #[test]
     fn problems_of_nodes_and_groups_are_found() {
-        assert_eq!(first_problem(&healthy()), None);
+        assert_eq!(first_problem(&healthy(), &BTreeSet::new()), None);
         let cases: [Case; 10] = [
             ("node 2 does not answer", |s| s.nodes[1].report = None),
             ("node 1 is not ready: disk low", |s| {
@@ -119,7 +133,26 @@ mod tests {
         for (problem, cause) in cases {
             let mut status = healthy();
             cause(&mut status);
-            assert_eq!(first_problem(&status).as_deref(), Some(problem));
+            assert_eq!(first_problem(&status, &BTreeSet::new()).as_deref(), Some(problem));
         }
+    }
+
+    #[test]
+    fn missing_configuration_stops_a_restart_only_if_it_is_new() {
+        let lacking = |lacks_policy, more: &[&str]| {
+            let mut status = healthy();
+            let report = status.nodes[1].report.as_mut().unwrap();
+            report.unconfigured = vec!["missing".to_owned()];
+            report.not_ready = more.iter().chain(&["missing"]).map(|&why| why.into()).collect();
+            report.lacks_policy = lacks_policy;
+            status
+        };
+        let (before, nobody) = (unconfigured(&lacking(false, &[])), unconfigured(&healthy()));
+        assert_eq!(first_problem(&lacking(false, &[]), &before), None);
+        assert_eq!(first_problem(&lacking(true, &[]), &nobody), None);
+        let new = first_problem(&lacking(false, &[]), &nobody);
+        assert_eq!(new.as_deref(), Some("node 2 is not ready: missing"));
+        let other = first_problem(&lacking(true, &["disk low"]), &before);
+        assert_eq!(other.as_deref(), Some("node 2 is not ready: disk low"));
     }
 }

@@ -1,0 +1,145 @@
+//! Finds what a configuration lacks for the listeners of a node. Pure.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+
+use ppsw_control::Unconfigured;
+use ppsw_policy::Configuration;
+
+use crate::config::NodeConfig;
+
+const NO_POLICY: &str =
+    "there is no policy yet, so all mail is deferred: push one with `ppswctl tables push DIR`";
+
+/// The SMTP listeners of a node.
+#[derive(Clone, Debug, Default)]
+pub(in crate::run) struct Listeners(Vec<(SocketAddr, Purpose)>);
+
+/// Who connects to a listener, as far as `ppswd.toml` tells.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Purpose {
+    /// Other hosts, at the address of the listener.
+    Service,
+    /// Other hosts, at addresses that only the connection or its PROXY header tells. With anycast,
+    /// the machine gets them only once the node is ready.
+    AnyAddress,
+    /// Programs on this machine (`local_smtp`).
+    Programs,
+    /// Only this machine can reach the listener.
+    Localhost,
+    /// The listener has the node's own address, which may be for a service or for programs.
+    Machine,
+}
+
+impl Listeners {
+    pub(in crate::run) fn of(config: &NodeConfig) -> Self {
+        let localhost = [IpAddr::from(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()];
+        let listeners = config.listener.iter().map(|listener| {
+            let address = listener.address;
+            let purpose = if address.ip().is_unspecified() || !listener.proxy_from.is_empty() {
+                Purpose::AnyAddress
+            } else if config.local_smtp == Some(address) {
+                Purpose::Programs
+            } else if localhost.contains(&address.ip()) {
+                Purpose::Localhost
+            } else if address.ip() == config.control.ip() {
+                Purpose::Machine
+            } else {
+                Purpose::Service
+            };
+            (address, purpose)
+        });
+        Self(listeners.collect())
+    }
+
+    /// Returns why clients of these listeners would be deferred with this configuration.
+    pub(in crate::run) fn unconfigured(&self, configuration: &Configuration) -> Unconfigured {
+        if !self.0.is_empty() && configuration.is_placeholder() {
+            return Unconfigured { lacks_policy: true, reasons: vec![NO_POLICY.to_owned()] };
+        }
+        let is_served = |(address, purpose): &&(SocketAddr, Purpose)| match purpose {
+            Purpose::AnyAddress => configuration.serves_anywhere(),
+            _ => configuration.serves_at(address.ip()),
+        };
+        let serves = self.0.iter().any(|listener| is_served(&listener));
+        // Beside a service, an address of the machine itself may lack a personality on purpose.
+        let needs_personality = |(_, purpose): &&(SocketAddr, Purpose)| match purpose {
+            Purpose::Service | Purpose::AnyAddress => true,
+            Purpose::Programs => false,
+            Purpose::Localhost => !serves,
+            Purpose::Machine => !(serves && configuration.defines_local()),
+        };
+        let lacking = self.0.iter().filter(|one| !is_served(one)).filter(needs_personality);
+        let reasons = lacking.map(|(address, purpose)| {
+            let remedy = match purpose {
+                Purpose::AnyAddress => "add the addresses that clients connect to".to_owned(),
+                _ => format!("add the line `{} name=HOST acl=ACL`", address.ip()),
+            };
+            format!(
+                "the listener {address} has no personality, so mail from other hosts is deferred: \
+                 {remedy} to tables/addrparams, and push it"
+            )
+        });
+        Unconfigured { lacks_policy: false, reasons: reasons.collect() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    const MX: &str = "acl \"mx\" { rcpt { deny } }\n";
+    const FOR_MACHINE: &str = "acl \"local\" { rcpt { require hosts=\"@[]\"; accept } }\n";
+    const FOR_OTHERS: &str = "acl \"local\" { rcpt { accept hosts=\"10.0.0.0/8\" } }\n";
+    const ONE: &str = "192.0.2.10 name=mx.example acl=mx\n";
+
+    /// Returns the reasons for a node at 192.0.2.1. A listener with `+` is behind a balancer.
+    fn reasons(policy: &str, addrparams: &str, listeners: &[&str]) -> Vec<String> {
+        let mut text = "name = \"n.example\"\ndata = \"d\"\nlog = \"l\"\nconfig = \"c\"\n\
+                        certificates = \"c\"\ncontrol = \"192.0.2.1:2590\"\n\
+                        http = \"192.0.2.1:2580\"\nlocal_smtp = \"192.0.2.2:26\"\n"
+            .to_owned();
+        for listener in listeners {
+            let address = listener.trim_end_matches('+');
+            text += &format!("[[listener]]\nservice = \"smtp\"\naddress = \"{address}\"\n");
+            if listener.ends_with('+') {
+                text += "proxy_from = [\"10.0.0.1/32\"]\n";
+            }
+        }
+        let files = [("policy.kdl", policy), ("tables/addrparams", addrparams)];
+        let files = BTreeMap::from(files.map(|(path, text)| (path.to_owned(), text.into())));
+        let configuration = Configuration::from_files(&files).unwrap();
+        Listeners::of(&toml::from_str(&text).unwrap()).unconfigured(&configuration).reasons
+    }
+
+    #[test]
+    fn node_without_a_policy_is_not_ready() {
+        assert_eq!(reasons("// Nothing yet.", "", &["0.0.0.0:25", "192.0.2.2:26"]), [NO_POLICY]);
+        assert_eq!(reasons("", "", &[]), [""; 0], "no client can come");
+    }
+
+    #[test]
+    fn listeners_for_other_hosts_need_a_personality() {
+        let (paper, open) = (format!("{MX}{FOR_MACHINE}"), format!("{MX}{FOR_OTHERS}"));
+        let cases: [(&str, &str, &[&str], &[&str]); 12] = [
+            (MX, ONE, &["192.0.2.10:25", "192.0.2.11:25"], &["192.0.2.11:25"]),
+            (&paper, ONE, &["192.0.2.10:25", "192.0.2.11:25"], &["192.0.2.11:25"]),
+            (&open, "", &["192.0.2.11:25", "0.0.0.0:587"], &[]),
+            (MX, ONE, &["0.0.0.0:25", "[::]:25", "192.0.2.1:3525+"], &[]),
+            (MX, "", &["0.0.0.0:25", "192.0.2.1:3525+"], &["0.0.0.0:25", "192.0.2.1:3525"]),
+            (MX, "", &["192.0.2.2:26"], &[]),
+            (MX, ONE, &["192.0.2.10:25", "192.0.2.2:25"], &["192.0.2.2:25"]),
+            (MX, ONE, &["192.0.2.10:25", "127.0.0.1:25", "[::1]:25"], &[]),
+            (MX, ONE, &["127.0.0.1:25"], &["127.0.0.1:25"]),
+            (MX, ONE, &["192.0.2.10:25", "192.0.2.1:25"], &["192.0.2.1:25"]),
+            (&paper, ONE, &["192.0.2.10:25", "192.0.2.1:25"], &[]),
+            (&paper, ONE, &["192.0.2.1:25"], &["192.0.2.1:25"]),
+        ];
+        for (policy, addrparams, listeners, expected) in cases {
+            let found = reasons(policy, addrparams, listeners);
+            let named: Vec<_> = found.iter().filter_map(|why| why.split(' ').nth(2)).collect();
+            assert_eq!(named, expected, "{policy} {addrparams} {listeners:?}");
+        }
+    }
+}
