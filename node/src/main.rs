@@ -365,6 +365,9 @@ fn check(path: &std::path::Path) -> Result<(), run::Failure> {
     for fault in faults(&config.config) {
         eprintln!("warning: {fault}");
     }
+    for warning in run::listener_warnings(&config) {
+        eprintln!("warning: {warning}");
+    }
     let starts = check_certificates(&config);
     if !problems.is_empty() {
         return Err(format!("{} errors in {}", problems.len(), config.config.display()).into());

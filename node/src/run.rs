@@ -18,7 +18,7 @@ mod plane;
 mod serve;
 mod stop;
 
-pub use configuration::certificate_warnings;
+pub use configuration::{certificate_warnings, listener_warnings};
 pub use stop::Stop;
 
 /// With fewer file descriptors, the node cannot reach its connection limits.
