@@ -3,8 +3,15 @@
 //! A `250` after the final dot is an acknowledged enqueue, and a final dot that a sink answered
 //! with `250` is a dequeue. Each recipient of each message is an item of its own. Times are
 //! relative to the start of the history.
+//!
+//! The members of a list are recipients of a post, and so is everybody who must get a letter about
+//! it. An item that is held has a [`Fate`], which says what the person who decides will do.
 
-use std::{collections::BTreeMap, fmt, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    time::Duration,
+};
 
 use sha2::{Digest as _, Sha256};
 
@@ -52,6 +59,20 @@ pub(crate) enum Answer {
     NotOffered,
 }
 
+/// What must become of an item once it is acknowledged.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Fate {
+    /// It arrives, or its sender gets a bounce.
+    #[default]
+    Delivered,
+    /// The same, but not before somebody has decided about its message.
+    Released,
+    /// It waits until somebody decides about its message, and never arrives.
+    Dropped,
+    /// It never arrives, and its sender gets a bounce.
+    Returned,
+}
+
 /// A final dot that a sink received.
 #[derive(Clone, Debug)]
 pub(crate) struct Delivery {
@@ -76,7 +97,13 @@ pub(crate) struct Fault {
 
 #[derive(Clone, Debug, Default)]
 struct Record {
-    body: BodyHash,
+    /// `None`: the relay writes the text.
+    body: Option<BodyHash>,
+    fate: Fate,
+    /// When somebody first decided about the message.
+    decided: Option<Duration>,
+    /// The queue ids of the messages that carried the item.
+    carriers: BTreeSet<String>,
     answers: Vec<Answer>,
     deliveries: Vec<Delivery>,
     /// The node that made each delivery, if it is known.
@@ -95,6 +122,7 @@ pub(crate) struct History {
     /// Messages left in the queue at the end, after there was enough time to deliver them. `None`:
     /// no node could tell.
     left: Option<u64>,
+    kinds: BTreeMap<String, u64>,
 }
 
 /// The number of items of each kind, and the violations.
@@ -107,10 +135,14 @@ pub(crate) struct Verdict {
     pub(crate) duplicated: u64,
     /// Deliveries that were in flight at a fault. Each excuses one duplicate.
     pub(crate) in_flight: u64,
+    /// Items for which the relay made more messages than clients sent. No fault excuses that.
+    pub(crate) copied: u64,
     pub(crate) unknown: u64,
     /// Items that were delivered although every answer was a refusal after the final dot.
     pub(crate) late: u64,
     pub(crate) left: Option<u64>,
+    /// Acknowledged messages other than ordinary mail, by kind.
+    pub(crate) kinds: BTreeMap<String, u64>,
     /// One line for each violation.
     pub(crate) violations: Vec<String>,
 }
@@ -118,7 +150,35 @@ pub(crate) struct Verdict {
 impl History {
     /// A client begins to send an item. If it did so before, the body is the same.
     pub(crate) fn offer(&mut self, item: Item, body: BodyHash) {
-        self.records.entry(item).or_default().body = body;
+        self.expect(item, Some(body), Fate::Delivered);
+    }
+
+    /// Like [`Self::offer`], for any fate. An item without a body is a letter of the relay.
+    pub(crate) fn expect(&mut self, item: Item, body: Option<BodyHash>, fate: Fate) {
+        let record = self.records.entry(item).or_default();
+        (record.body, record.fate) = (body, fate);
+    }
+
+    /// Counts an acknowledged message of a kind, so that a report shows what was tried.
+    pub(crate) fn count(&mut self, kind: &str) {
+        *self.kinds.entry(kind.to_owned()).or_default() += 1;
+    }
+
+    /// A moderator, an operator or a filter has seen a message, and is about to decide.
+    pub(crate) fn decide(&mut self, message: u64, at: Duration) {
+        let items = Item { message, recipient: 0 }..=Item { message, recipient: u16::MAX };
+        for (_, record) in self.records.range_mut(items) {
+            record.decided.get_or_insert(at);
+        }
+    }
+
+    /// The message with this queue id carried an item. A delivery that is repeated has the same id;
+    /// a second copy of a post has another.
+    pub(crate) fn carried(&mut self, item: Item, id: String) {
+        match self.records.get_mut(&item) {
+            Some(record) => drop(record.carriers.insert(id)),
+            None => self.stranger(format!("{id} carried {item}, which nobody sent")),
+        }
     }
 
     /// Notes the result of such an attempt.
@@ -174,7 +234,7 @@ impl History {
         self.left = messages;
     }
 
-    /// The acknowledged items without a delivery or bounce. A harness waits until there are none.
+    /// The acknowledged items that have not met their fate. A harness waits until there are none.
     pub(crate) fn missing(&self) -> impl Iterator<Item = Item> + '_ {
         let missing = |record: &Record| record.acknowledged() && !record.arrived();
         self.records.iter().filter(move |(_, record)| missing(record)).map(|(item, _)| *item)
@@ -182,7 +242,8 @@ impl History {
 
     /// Compares the promises with the deliveries.
     pub(crate) fn check(&self) -> Verdict {
-        let mut verdict = Verdict { left: self.left, ..Verdict::default() };
+        let mut verdict =
+            Verdict { left: self.left, kinds: self.kinds.clone(), ..Verdict::default() };
         let mut found = Violations::default();
         for (item, record) in &self.records {
             self.check_item(*item, record, &mut verdict, &mut found);
@@ -231,13 +292,14 @@ impl History {
                 as u64;
         if record.acknowledged() && !record.arrived() {
             verdict.lost += 1;
-            found.add(
-                "lost",
-                format!("{item} was answered 250 and came neither to a sink nor back"),
-            );
+            found.add("lost", format!("{item} was answered 250 and {}", record.loss()));
         }
         for delivery in &record.deliveries {
-            if delivery.body != record.body {
+            if let Some(why) = record.forbids(delivery) {
+                verdict.unexpected += 1;
+                found.add("held", format!("{item} came at {:.3?}, {why}", delivery.dot));
+            }
+            if record.body.is_some_and(|body| body != delivery.body) {
                 verdict.unexpected += 1;
                 found.add(
                     "unexpected",
@@ -255,6 +317,12 @@ impl History {
         }
         // A client that saw no answer may send the message again, so each attempt allows one copy.
         let copies = (acknowledged + unknown + count(Answer::Refused)).max(1);
+        if record.carriers.len() > copies {
+            verdict.copied += 1;
+            let ids = &record.carriers;
+            found
+                .add("second copy", format!("{item} was sent {copies} times, and came as {ids:?}"));
+        }
         let surplus = taken.len().saturating_sub(copies);
         verdict.duplicated += surplus as u64;
         // Every delivery but the last needs an excuse.
@@ -296,7 +364,36 @@ impl Record {
     }
 
     fn arrived(&self) -> bool {
-        self.bounces > 0 || self.deliveries.iter().any(|delivery| delivery.answered.is_some())
+        match self.fate {
+            Fate::Delivered | Fate::Released => {
+                self.bounces > 0
+                    || self.deliveries.iter().any(|delivery| delivery.answered.is_some())
+            }
+            Fate::Dropped => self.decided.is_some(),
+            Fate::Returned => self.bounces > 0,
+        }
+    }
+
+    /// Says how an item that has not arrived was lost.
+    fn loss(&self) -> &'static str {
+        match (self.fate, self.decided, self.body) {
+            (Fate::Released | Fate::Dropped | Fate::Returned, None, _) => {
+                "came to nobody who could decide about it"
+            }
+            (Fate::Returned, ..) => "was returned without a bounce",
+            (.., None) => "is a letter that never came",
+            _ => "came neither to a sink nor back",
+        }
+    }
+
+    /// The reason why a delivery must not have happened, if any.
+    fn forbids(&self, delivery: &Delivery) -> Option<&'static str> {
+        match self.fate {
+            Fate::Delivered => None,
+            Fate::Released if self.decided.is_some_and(|at| at <= delivery.dot) => None,
+            Fate::Released => Some("before anybody had decided about it"),
+            Fate::Dropped | Fate::Returned => Some("though nobody would ever release it"),
+        }
     }
 }
 
@@ -309,6 +406,10 @@ impl Verdict {
         self.unexpected += other.unexpected;
         self.duplicated += other.duplicated;
         self.in_flight += other.in_flight;
+        self.copied += other.copied;
+        for (kind, count) in &other.kinds {
+            *self.kinds.entry(kind.clone()).or_default() += count;
+        }
         self.unknown += other.unknown;
         self.late += other.late;
         self.left = self.left.zip(other.left).map(|(a, b)| a + b);
@@ -505,6 +606,75 @@ mod tests {
         assert!(kinds(&history).is_empty(), "{:?}", history.check().violations);
         taken(&mut history, 14);
         assert_eq!(kinds(&history), ["duplicated"]);
+    }
+
+    fn held(fate: Fate) -> History {
+        let mut history = history(&[Answer::Acknowledged]);
+        history.expect(A, Some(body_hash(BODY)), fate);
+        history
+    }
+
+    #[test]
+    fn fault_excuses_a_repeated_delivery_but_no_second_copy() {
+        let made = |answers: &[Answer], second: &str| {
+            let mut history = history(answers);
+            for (at, id) in [(10, "first"), (12, second)] {
+                taken(&mut history, at);
+                history.carried(A, id.to_owned());
+            }
+            kill(&mut history, 10);
+            kinds(&history)
+        };
+        assert!(made(&[Answer::Acknowledged], "first").is_empty());
+        assert_eq!(made(&[Answer::Acknowledged], "second"), ["second copy"]);
+        assert!(made(&[Answer::Unknown, Answer::Acknowledged], "second").is_empty());
+    }
+
+    #[test]
+    fn held_item_arrives_only_after_the_decision() {
+        let made = |decided: Option<u64>, arrived: Option<u64>| {
+            let mut history = held(Fate::Released);
+            decided.into_iter().for_each(|at| history.decide(A.message, seconds(at)));
+            arrived.into_iter().for_each(|at| taken(&mut history, at));
+            kinds(&history)
+        };
+        assert!(made(Some(5), Some(6)).is_empty());
+        assert_eq!(made(Some(5), Some(4)), ["held"]);
+        assert_eq!(made(None, Some(4)), ["held"]);
+        assert_eq!(made(Some(5), None), ["lost"]);
+    }
+
+    #[test]
+    fn dropped_item_must_be_seen_and_never_arrive() {
+        let mut history = held(Fate::Dropped);
+        history.decide(A.message + 1, seconds(1));
+        assert_eq!(kinds(&history), ["lost"]);
+        history.decide(A.message, seconds(1));
+        assert!(kinds(&history).is_empty());
+        taken(&mut history, 2);
+        assert_eq!(kinds(&history), ["held"]);
+    }
+
+    #[test]
+    fn returned_item_needs_a_bounce() {
+        let mut history = held(Fate::Returned);
+        history.decide(A.message, seconds(1));
+        assert_eq!(kinds(&history), ["lost"]);
+        history.bounce(A);
+        assert!(kinds(&history).is_empty());
+    }
+
+    #[test]
+    fn author_of_a_rejected_post_must_get_a_letter() {
+        let mut history = held(Fate::Dropped);
+        let letter = Item { recipient: 1, ..A };
+        history.expect(letter, None, Fate::Released);
+        history.answer(letter, Answer::Acknowledged);
+        history.decide(A.message, seconds(1));
+        assert_eq!(kinds(&history), ["lost"]);
+        let (body, dot) = (body_hash(b"any text"), seconds(2));
+        history.deliver(letter, Delivery { body, dot, answered: Some(dot) });
+        assert!(kinds(&history).is_empty());
     }
 
     #[test]

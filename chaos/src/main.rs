@@ -10,6 +10,7 @@ mod checker;
 mod real;
 mod report;
 mod sim;
+mod traffic;
 
 use std::process::ExitCode;
 

@@ -45,6 +45,11 @@ impl Report {
                 println!("round {}: VIOLATION: {violation}", row.name);
             }
         }
+        let kinds = self.total().verdict.kinds;
+        if !kinds.is_empty() {
+            let kinds: Vec<_> = kinds.iter().map(|(kind, n)| format!("{kind} {n}")).collect();
+            println!("acknowledged besides ordinary mail: {}", kinds.join(", "));
+        }
         for line in &self.measured {
             println!("{line}");
         }
@@ -65,28 +70,35 @@ impl Report {
             "unexpected",
             "duplicated",
             "in flight",
+            "second copy",
             "unknown",
             "late",
             "pause",
             "elsewhere",
             "left",
         ]);
+        for row in &self.rows {
+            table.add_row(cells(row));
+        }
+        if self.rows.len() > 1 {
+            table.add_row(cells(&self.total()));
+        }
+        table
+    }
+
+    fn total(&self) -> Row {
         let mut total = Row { name: "all".to_owned(), ..Row::default() };
         total.verdict.left = Some(0);
         for row in &self.rows {
             total.verdict.add(&row.verdict);
             total.pause = total.pause.max(row.pause);
             total.pause_elsewhere = total.pause_elsewhere.max(row.pause_elsewhere);
-            table.add_row(cells(row));
         }
-        if self.rows.len() > 1 {
-            table.add_row(cells(&total));
-        }
-        table
+        total
     }
 }
 
-fn cells(row: &Row) -> [String; 13] {
+fn cells(row: &Row) -> [String; 14] {
     let verdict = &row.verdict;
     let span = |span: Option<Duration>| {
         span.map_or_else(|| "-".to_owned(), |span| format!("{:.1} s", span.as_secs_f64()))
@@ -100,6 +112,7 @@ fn cells(row: &Row) -> [String; 13] {
         verdict.unexpected.to_string(),
         verdict.duplicated.to_string(),
         verdict.in_flight.to_string(),
+        verdict.copied.to_string(),
         verdict.unknown.to_string(),
         verdict.late.to_string(),
         span(row.pause),

@@ -18,8 +18,12 @@ use super::{
     names,
     network::{self, Network},
     process::{self, Process},
-    sink,
+    scanner, sink,
 };
+use crate::traffic::lists;
+
+/// The policy holds messages with this header field.
+pub(super) const HOLD_FIELD: &str = "X-Chaos-Hold";
 
 const SMTP: u16 = 2525;
 const CONTROL: u16 = 2590;
@@ -84,7 +88,14 @@ impl Cluster {
         };
         made(dir.join("config/tables"))?;
         made(dir.join("certs"))?;
-        write(&dir.join("config/policy.kdl"), sink::POLICY.as_bytes())?;
+        write(&dir.join("config/policy.kdl"), policy().as_bytes())?;
+        for list in lists::ALL {
+            let own = dir.join("config/lists").join(list.name);
+            made(own.clone())?;
+            for (name, text) in list.tables() {
+                write(&own.join(name), text.as_bytes())?;
+            }
+        }
         write(&dir.join("config/tables/routes"), sink::routes().as_bytes())?;
         let mut nodes = Vec::new();
         let mut addresses = String::new();
@@ -93,8 +104,9 @@ impl Cluster {
             made(own.join("log"))?;
             let disk = Disk::create(&own)?;
             write(&own.join("ppswd.toml"), configuration(number, dir).as_bytes())?;
-            addresses +=
-                &format!("{} name=node-{number} acl=relay\n", network::node(number, 0).ip());
+            for (address, acl) in [(smtp(number), "relay"), (checking(number), "checking")] {
+                addresses += &format!("{} name=node-{number} acl={acl}\n", address.ip());
+            }
             nodes.push(Node {
                 number,
                 disk,
@@ -269,19 +281,36 @@ impl Cluster {
         texts.join(" ")
     }
 
+    /// The files in which the nodes log what they do with messages.
+    pub(super) fn mail_logs(&self) -> Vec<PathBuf> {
+        self.nodes.iter().map(|node| node.dir.join("log/events.jsonl")).collect()
+    }
+
     /// Runs `ppswctl --json` and reads its answer.
     pub(super) fn ctl(&self, arguments: &[&str]) -> Result<Value, HarnessError> {
-        let text = process::run(self.ctl_command().args(arguments))?;
+        let text = process::run(self.remote().command().args(arguments))?;
         serde_json::from_str(&text).map_err(|error| HarnessError::Program {
             command: format!("ppswctl {}", arguments.join(" ")),
             reason: format!("{error}: {text}"),
         })
     }
 
+    pub(super) fn remote(&self) -> Remote {
+        Remote { ppswctl: self.programs.ppswctl.clone(), file: self.dir.join("cluster.json") }
+    }
+}
+
+/// What an operator needs to reach a cluster.
+pub(super) struct Remote {
+    ppswctl: PathBuf,
+    file: PathBuf,
+}
+
+impl Remote {
     /// Prepares the command `ppswctl --json --cluster …`.
-    pub(super) fn ctl_command(&self) -> Command {
-        let mut command = Command::new(&self.programs.ppswctl);
-        command.arg("--json").arg("--cluster").arg(self.dir.join("cluster.json"));
+    pub(super) fn command(&self) -> Command {
+        let mut command = Command::new(&self.ppswctl);
+        command.arg("--json").arg("--cluster").arg(&self.file);
         command
     }
 }
@@ -341,6 +370,45 @@ pub(super) fn smtp(number: u16) -> std::net::SocketAddr {
     network::node(number, SMTP)
 }
 
+/// The address at which a node also asks the virus scanner, and holds what is marked.
+pub(super) fn checking(number: u16) -> std::net::SocketAddr {
+    network::checking(number, SMTP)
+}
+
+/// The policy of the nodes: accepts every recipient, and routes each domain to its sink. Only one
+/// personality looks at the content, because mail that nothing inspects takes another way into the
+/// queue.
+fn policy() -> String {
+    format!(
+        r#"
+qualify_domain "chaos.example"
+lists_domain "{lists}"
+smtp_accept_max 1000
+smtp_accept_max_per_host 1000
+message_size_limit "20M"
+check_spool_space "16M"
+check_spool_inodes 100
+filters {{ clamd "virus" server="{scanner}" unavailable="hold"; }}
+acl "relay" {{ rcpt {{ accept; }} }}
+acl "checking" {{
+    rcpt {{ accept; }}
+    data {{
+        accept header="{HOLD_FIELD}" hold="it is marked"
+        require passes="virus"
+        accept
+    }}
+}}
+routers {{
+    lists "lists" domains="{lists}"
+    manualroute "sink" route="{{table:routes:{{domain}}}}" transport="smtp"
+}}
+transports {{ smtp "smtp" port=2525; }}
+"#,
+        lists = lists::DOMAIN,
+        scanner = network::harness(scanner::PORT),
+    )
+}
+
 /// Status and body of an HTTP request to a node.
 fn get(number: u16, path: &str) -> std::io::Result<(u16, String)> {
     let address = network::node(number, HTTP);
@@ -364,10 +432,12 @@ fn configuration(number: u16, dir: &Path) -> String {
          certificates = \"{dir}/certs\"\ncontrol = \"{}\"\nhttp = \"{}\"\ndns = [\"{names}\"]\n\
          segment_bytes = 8388608\nlog_floor = 134217728\n\
          check_spool_space = \"64M\"\ndrain_notice = \"0s\"\ntakeover_grace = \"3s\"\nretry = \"F,4h,2s\"\n\
+         [[listener]]\nservice = \"smtp\"\naddress = \"{}\"\n\
          [[listener]]\nservice = \"smtp\"\naddress = \"{}\"\n",
         network::node(number, CONTROL),
         network::node(number, HTTP),
-        network::node(number, SMTP),
+        smtp(number),
+        checking(number),
         dir = dir.display(),
         names = network::harness(names::PORT),
     )

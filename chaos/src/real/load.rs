@@ -1,9 +1,9 @@
 //! The load generator: clients that send mail to all nodes until they are stopped, and record the
-//! answers.
+//! answers. Each node has clients with ordinary mail, and two with the [`cases`].
 
 use std::{
     io,
-    net::TcpStream,
+    net::{SocketAddr, TcpStream},
     sync::{
         Arc, Mutex, PoisonError,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -19,10 +19,28 @@ use super::{
     cluster,
     sink::{self, Shared},
 };
-use crate::checker::{Answer, BodyHash, Item, body_hash};
+use crate::{
+    checker::{Answer, Item, body_hash},
+    traffic::{
+        self,
+        cases::{self, Case, Gate, Tag},
+        lists::AUTHOR,
+        sizes,
+    },
+};
 
-/// Number of clients of each node.
+/// Number of clients of each node that send ordinary mail.
 const CLIENTS: u16 = 3;
+/// The client that posts to lists, and the one whose mail the node checks.
+const POSTER: u16 = CLIENTS;
+const CHECKED: u16 = CLIENTS + 1;
+/// Their pause between two messages, each of which makes several others.
+const CASE_PAUSE: Duration = Duration::from_millis(200);
+/// One in so many of their messages has megabytes.
+const LARGE_ONE_IN: u32 = 40;
+/// The scanner fails only at the beginning of a round. Nodes ask it again every 15 s, which then
+/// happens during the faults, and does not prolong the round.
+const OUTAGE: Duration = Duration::from_secs(3);
 /// Pause after a refused connection or an error.
 const BACK_OFF: Duration = Duration::from_millis(50);
 /// Pause between two messages.
@@ -47,14 +65,15 @@ pub(super) struct Taken {
 pub(super) struct Load {
     shared: Arc<LoadShared>,
     threads: Vec<JoinHandle<()>>,
+    /// The clients with ordinary mail, whose pauses are measured.
     clients: Vec<(u16, u16)>,
-    begin: Duration,
 }
 
 struct LoadShared {
     sink: Arc<Shared>,
     round: u64,
     seed: u64,
+    begin: Duration,
     stop: AtomicBool,
     next: AtomicU64,
     taken: Mutex<Vec<Taken>>,
@@ -62,10 +81,11 @@ struct LoadShared {
 
 /// A message that is sent until the client sees an answer or gives up.
 struct Letter {
-    number: u64,
+    case: Option<&'static Case>,
+    sender: String,
     recipients: Vec<String>,
     content: Vec<u8>,
-    hash: BodyHash,
+    items: Vec<Item>,
 }
 
 /// The reason why a connection cannot be used any longer, as the answer to the current message.
@@ -80,17 +100,20 @@ impl Load {
             sink: Arc::clone(sink),
             round,
             seed,
+            begin: sink.now(),
             stop: AtomicBool::new(false),
             next: AtomicU64::new(1),
             taken: Mutex::default(),
         });
-        let clients: Vec<_> =
-            (1..=nodes).flat_map(|node| (0..CLIENTS).map(move |client| (node, client))).collect();
+        let mut clients: Vec<_> =
+            (1..=nodes).flat_map(|node| (0..=CHECKED).map(move |client| (node, client))).collect();
         let threads = clients.iter().map(|&(node, client)| {
             let shared = Arc::clone(&shared);
             std::thread::spawn(move || Sender::new(&shared, node, client).run())
         });
-        Self { threads: threads.collect(), clients, begin: sink.now(), shared }
+        let threads = threads.collect();
+        clients.retain(|(_, client)| *client < CLIENTS);
+        Self { threads, clients, shared }
     }
 
     /// Lets every client finish its message. Returns the pauses of all clients.
@@ -103,7 +126,7 @@ impl Load {
         }
         let taken = self.shared.taken.lock().unwrap_or_else(PoisonError::into_inner);
         let pauses = self.clients.iter().map(|&(node, client)| {
-            let mut last = self.begin;
+            let mut last = self.shared.begin;
             let mut longest = Duration::ZERO;
             let own = taken.iter().filter(|taken| (taken.node, taken.client) == (node, client));
             for at in own.map(|taken| taken.at.min(end)).chain([end]) {
@@ -149,7 +172,7 @@ impl<'a> Sender<'a> {
     fn run(mut self) {
         let mut again: Option<Letter> = None;
         while !self.stopped() {
-            let Ok(mut connection) = connect(self.node, self.max_wait()) else {
+            let Ok(mut connection) = connect(self.address(), self.max_wait()) else {
                 std::thread::sleep(BACK_OFF);
                 continue;
             };
@@ -173,13 +196,20 @@ impl<'a> Sender<'a> {
                     std::thread::sleep(BACK_OFF);
                     break;
                 }
-                std::thread::sleep(PAUSE);
+                std::thread::sleep(if self.client < CLIENTS { PAUSE } else { CASE_PAUSE });
             }
         }
     }
 
     fn stopped(&self) -> bool {
         self.shared.stop.load(Ordering::Relaxed)
+    }
+
+    fn address(&self) -> SocketAddr {
+        match self.client {
+            CHECKED => cluster::checking(self.node),
+            _ => cluster::smtp(self.node),
+        }
     }
 
     fn max_wait(&self) -> Duration {
@@ -189,7 +219,10 @@ impl<'a> Sender<'a> {
     fn note(&self, letter: &Letter, answer: Answer) {
         let shared = self.shared;
         shared.sink.with(shared.round, |history| {
-            letter.items().for_each(|item| history.answer(item, answer));
+            letter.items.iter().for_each(|item| history.answer(*item, answer));
+            if let Some(case) = letter.case.filter(|_| answer == Answer::Acknowledged) {
+                history.count(case.name);
+            }
         });
         if answer == Answer::Acknowledged {
             let taken = Taken { node: self.node, client: self.client, at: shared.sink.now() };
@@ -200,10 +233,41 @@ impl<'a> Sender<'a> {
     /// Makes a new message, and adds it to the history before its first byte is sent.
     fn letter(&mut self) -> Letter {
         let number = self.shared.next.fetch_add(1, Ordering::Relaxed);
+        let outage = self.shared.sink.now() < self.shared.begin + OUTAGE;
+        let case = match self.client {
+            POSTER => cases::choose(&mut self.rng, |case| !case.is_checked()),
+            CHECKED => cases::choose(&mut self.rng, |case| {
+                case.is_checked() && (outage || !case.needs_outage())
+            }),
+            _ => None,
+        };
+        match case {
+            Some(case) => self.special(Tag { round: self.shared.round, number, case }),
+            None => self.ordinary(number),
+        }
+    }
+
+    fn special(&mut self, tag: Tag) -> Letter {
+        let bytes = sizes::choose(&mut self.rng, LARGE_ONE_IN);
+        let plan = tag.plan(&mut self.rng);
+        let head = header(tag, &plan.recipients);
+        let body = body(&mut self.rng, &self.text, bytes.saturating_sub(head.len()));
+        let items =
+            self.shared.sink.with(tag.round, |history| plan.offer(history, tag.number, &body));
+        Letter {
+            case: Some(tag.case),
+            sender: tag.sender(),
+            recipients: plan.recipients,
+            content: [head.into_bytes(), body].concat(),
+            items,
+        }
+    }
+
+    fn ordinary(&mut self, number: u64) -> Letter {
         let count = if self.rng.random_bool(0.2) { self.rng.random_range(2..=4) } else { 1 };
         let recipients: Vec<String> = (0..count)
             .map(|recipient| {
-                let domain = sink::domain(self.rng.random_range(1..=sink::DOMAINS));
+                let domain = traffic::domain(self.rng.random_range(1..=traffic::DOMAINS));
                 format!("r{recipient}.{number}@{domain}")
             })
             .collect();
@@ -224,19 +288,28 @@ impl<'a> Sender<'a> {
             from = sink::SENDER,
         );
         let content = [head.into_bytes(), body].concat();
-        let letter = Letter { number, recipients, content, hash };
+        let items: Vec<_> =
+            (0..count).map(|recipient| Item { message: number, recipient }).collect();
         self.shared.sink.with(self.shared.round, |history| {
-            letter.items().for_each(|item| history.offer(item, letter.hash));
+            items.iter().for_each(|item| history.offer(*item, hash));
         });
-        letter
+        Letter { case: None, sender: sink::SENDER.to_owned(), recipients, content, items }
     }
 }
 
-impl Letter {
-    fn items(&self) -> impl Iterator<Item = Item> + '_ {
-        let count = u16::try_from(self.recipients.len()).unwrap_or(u16::MAX);
-        (0..count).map(|recipient| Item { message: self.number, recipient })
-    }
+/// The header of a message with a case, and the empty line after it.
+fn header(tag: Tag, recipients: &[String]) -> String {
+    let hold = match tag.case.gate {
+        Gate::Policy => format!("{}: yes\r\n", cluster::HOLD_FIELD),
+        _ => String::new(),
+    };
+    format!(
+        "{}: {}-{}\r\nFrom: {AUTHOR}\r\nTo: {}\r\nSubject: {tag}\r\n{hold}\r\n",
+        sink::ID_FIELD,
+        tag.round,
+        tag.number,
+        recipients.join(", "),
+    )
 }
 
 /// Random text from which bodies are made. Making each body anew would cost more than sending it.
@@ -259,8 +332,8 @@ fn body(rng: &mut StdRng, text: &[u8], bytes: usize) -> Vec<u8> {
 }
 
 /// Connects to a node.
-fn connect(node: u16, max_wait: Duration) -> io::Result<Client> {
-    let stream = TcpStream::connect_timeout(&cluster::smtp(node), Duration::from_secs(2))?;
+pub(super) fn connect(address: SocketAddr, max_wait: Duration) -> io::Result<Client> {
+    let stream = TcpStream::connect_timeout(&address, Duration::from_secs(2))?;
     stream.set_read_timeout(Some(max_wait))?;
     stream.set_write_timeout(Some(max_wait))?;
     stream.set_nodelay(true)?;
@@ -272,7 +345,7 @@ fn connect(node: u16, max_wait: Duration) -> io::Result<Client> {
 /// Sends one message. After an `Err`, the connection cannot be used any longer.
 fn send(client: &mut Client, letter: &Letter) -> Result<Answer, Fault> {
     let before = |_| Fault { answer: Answer::NotOffered };
-    let envelope = client.envelope(sink::SENDER, &letter.recipients);
+    let envelope = client.envelope(&letter.sender, &letter.recipients);
     envelope.and_then(|reply| reply.want(354)).map_err(before)?;
     client.send_raw(&stuff(&letter.content)).map_err(before)?;
     // From here on, the result is unknown until there is an answer.
@@ -286,7 +359,7 @@ fn send(client: &mut Client, letter: &Letter) -> Result<Answer, Fault> {
 
 /// Disappears in the middle of the content.
 fn vanish(mut client: Client, letter: &Letter) {
-    let envelope = client.envelope(sink::SENDER, &letter.recipients);
+    let envelope = client.envelope(&letter.sender, &letter.recipients);
     if envelope.is_ok_and(|reply| reply.code == 354) {
         let half = &letter.content[..letter.content.len() / 2];
         let _ = client.send_raw(&stuff(half));

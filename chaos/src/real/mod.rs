@@ -4,6 +4,7 @@
 //! in one of them, and removes everything when that has ended for whatever reason. Mounts are
 //! private to the harness and disappear with it.
 
+mod carriers;
 mod cluster;
 mod disk;
 mod load;
@@ -12,8 +13,10 @@ mod names;
 mod nemesis;
 mod network;
 mod process;
+mod scanner;
 mod schedule;
 mod sink;
+mod staff;
 mod supervisor;
 
 use std::{
@@ -27,6 +30,7 @@ use std::{
 use clap::Args;
 
 use crate::report::{Report, Row};
+use carriers::Carriers;
 use cluster::{Cluster, Programs};
 use disk::Shims;
 use load::Load;
@@ -35,6 +39,7 @@ use nemesis::{Nemesis, Outcome};
 use network::Network;
 use schedule::Plan;
 use sink::Shared;
+use staff::Staff;
 
 /// How long after the faults everything that was acknowledged must have arrived, and the queue must
 /// be empty.
@@ -108,7 +113,8 @@ fn harness(args: &RealArgs, network: Network, dir: &Path) -> Result<Report, Harn
     let shims = Shims::build(dir)?;
     let shared = Shared::new(args.seed);
     names::start()?;
-    let _sinks = sink::start(&shared)?;
+    let servers = sink::start(&shared)?;
+    scanner::start(&servers, &shared)?;
     let mut run = Run {
         network,
         programs,
@@ -117,6 +123,7 @@ fn harness(args: &RealArgs, network: Network, dir: &Path) -> Result<Report, Harn
         seed: args.seed,
         shared,
         measure: Measure::default(),
+        carriers: Carriers::default(),
         cluster: None,
         made: 0,
     };
@@ -196,6 +203,7 @@ struct Run<'a> {
     seed: u64,
     shared: Arc<Shared>,
     measure: Measure,
+    carriers: Carriers,
     cluster: Option<Cluster>,
     /// Number of clusters created so far.
     made: u32,
@@ -215,6 +223,7 @@ impl Run<'_> {
         };
         self.shared.set_calm(false);
         let load = Load::start(&self.shared, round, self.seed, plan.nodes);
+        let staff = Staff::start(&self.shared, cluster.remote(), plan.nodes);
         let nemesis = Nemesis::new(
             &mut cluster,
             self.network,
@@ -227,8 +236,14 @@ impl Run<'_> {
         self.shared.set_calm(true);
         let pauses = load.stop();
         self.drain(round, &mut cluster, &mut outcome)?;
+        drop(staff);
+        let logged = self.carriers.read(&cluster.mail_logs(), &self.shared)?;
 
         let mut verdict = self.shared.with(round, |history| history.check());
+        if logged == 0 && verdict.delivered > 0 {
+            let text = "their mail logs name no delivery, so second copies cannot be found";
+            outcome.violations.push(text.to_owned());
+        }
         verdict.violations.extend(outcome.violations.iter().map(|line| format!("nodes: {line}")));
         let faulty: Vec<u16> = plan.faults.iter().flat_map(|fault| fault.kind.nodes()).collect();
         let all_faulty = plan.faults.iter().any(|fault| fault.kind.nodes().is_empty());

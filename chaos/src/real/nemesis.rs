@@ -352,7 +352,7 @@ impl<'a> Nemesis<'a> {
     }
 
     fn operate(&self, arguments: &[&str]) -> Result<Child, HarnessError> {
-        let mut command: Command = self.cluster.ctl_command();
+        let mut command: Command = self.cluster.remote().command();
         command.args(arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         command.spawn().map_err(|error| HarnessError::Program {
             command: format!("{command:?}"),

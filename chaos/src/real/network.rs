@@ -36,6 +36,11 @@ pub(super) fn node(node: u16, port: u16) -> SocketAddr {
     SocketAddr::from((Ipv4Addr::new(10, 99, 0, u8::try_from(node).unwrap_or(u8::MAX)), port))
 }
 
+/// The second address of a node, at which it checks the content of messages.
+pub(super) fn checking(number: u16, port: u16) -> SocketAddr {
+    node(100 + number, port)
+}
+
 /// The node that has this address, if any.
 pub(super) fn node_of(address: SocketAddr) -> Option<u16> {
     match address {
@@ -99,6 +104,8 @@ impl Network {
         ])?;
         ip(&["-n", &hub, "link", "set", &port, "master", "br0", "up"])?;
         ip(&["-n", &own, "address", "add", &format!("10.99.0.{node}/24"), "dev", "eth0"])?;
+        let second = format!("{}/24", checking(node, 0).ip());
+        ip(&["-n", &own, "address", "add", &second, "dev", "eth0"])?;
         ip(&["-n", &own, "link", "set", "eth0", "up"])?;
         Ok(())
     }

@@ -2,6 +2,7 @@
 //! each final dot.
 
 use std::{
+    borrow::Cow,
     fmt::Write as _,
     io,
     sync::{
@@ -19,30 +20,32 @@ use tokio::{
 };
 
 use super::{HarnessError, network};
-use crate::checker::{Delivery, History, Item, body_hash};
+use crate::{
+    checker::{Delivery, History, Item, body_hash},
+    traffic::{
+        DOMAINS,
+        cases::Tag,
+        domain,
+        lists::{AUTHOR, MODERATOR},
+        recipient,
+    },
+};
 
 /// The header field that contains `ROUND-NUMBER`.
 pub(super) const ID_FIELD: &str = "X-Chaos-Id";
-/// Envelope sender of all mail. Bounces go to a sink, too.
+/// Envelope sender of ordinary mail. Bounces go to a sink, too.
 pub(super) const SENDER: &str = "sender@d1.example";
+/// The address from which the moderator answers.
+pub(super) const ANSWERER: &str = "answers@d1.example";
 /// Connections that are silent for this long are closed.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 /// The longest content. The load generator makes much shorter messages.
 const CONTENT_BYTES_MAX: usize = 64 << 20;
+/// Sinks look for ids and reports in this much of a message.
+const START_BYTES: usize = 16 << 10;
+/// The reply to a final dot. `ROUND-NUMBER` follows, so that the nodes log it beside the queue id.
+pub(super) const TAKEN: &str = "250 2.0.0 taken ";
 const FIRST_PORT: u16 = 2600;
-
-/// The policy of the nodes: accepts everything, and routes each domain to its sink.
-pub(super) const POLICY: &str = r#"
-qualify_domain "chaos.example"
-smtp_accept_max 1000
-smtp_accept_max_per_host 1000
-message_size_limit "20M"
-check_spool_space "16M"
-check_spool_inodes 100
-acl "relay" { rcpt { accept; } }
-routers { manualroute "sink" route="{table:routes:{domain}}" transport="smtp"; }
-transports { smtp "smtp" port=2525; }
-"#;
 
 /// The behaviour of a sink during the faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,16 +62,8 @@ enum Temper {
     Unknowing,
 }
 
-const TEMPERS: [Temper; 5] =
+const TEMPERS: [Temper; DOMAINS as usize] =
     [Temper::Good, Temper::Refusing, Temper::Stalling, Temper::Cutting, Temper::Unknowing];
-
-/// Number of domains. Each has its own sink.
-pub(super) const DOMAINS: u16 = TEMPERS.len() as u16;
-
-/// The domain of a sink. Numbers start at 1.
-pub(super) fn domain(number: u16) -> String {
-    format!("d{number}.example")
-}
 
 /// The table that routes each domain to its sink.
 pub(super) fn routes() -> String {
@@ -89,6 +84,21 @@ pub(super) struct Takeover {
     pub(super) at: Duration,
 }
 
+/// A letter that asks the moderator about a post.
+#[derive(Clone, Debug)]
+pub(super) struct Question {
+    pub(super) tag: Tag,
+    pub(super) answer_to: String,
+}
+
+impl Question {
+    fn read(letter: &str) -> Option<Self> {
+        let field = letter.lines().find_map(|line| line.strip_prefix("Reply-To:"))?;
+        let answer_to = field.trim().trim_matches(['<', '>']).to_owned();
+        Some(Self { tag: Tag::find(letter)?, answer_to })
+    }
+}
+
 /// The state that the sinks share with the rest of the harness.
 #[derive(Debug)]
 pub(super) struct Shared {
@@ -100,6 +110,7 @@ pub(super) struct Shared {
     /// message.
     histories: Mutex<Vec<History>>,
     takeovers: Mutex<Vec<Takeover>>,
+    questions: Mutex<Vec<Question>>,
 }
 
 impl Shared {
@@ -111,6 +122,7 @@ impl Shared {
             connections: AtomicU64::new(0),
             histories: Mutex::default(),
             takeovers: Mutex::default(),
+            questions: Mutex::default(),
         })
     }
 
@@ -139,16 +151,29 @@ impl Shared {
         std::mem::take(&mut *self.takeovers.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
+    /// The letters to the moderator that have come since the last call.
+    pub(super) fn questions(&self) -> Vec<Question> {
+        std::mem::take(&mut *self.questions.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
     fn record(&self, from: Option<u16>, mail: &Mail, answered: Option<Duration>) {
-        let content = String::from_utf8_lossy(&mail.content);
-        let Some((round, message)) = id(&content) else {
+        // A moderator who answers twice is told so.
+        if mail.recipients == [ANSWERER] && mail.start().contains("too late") {
+            return;
+        }
+        let content = mail.start();
+        let Some((round, message)) = mail.about() else {
             // Without an id, the round is unknown. Report it in the first one.
             self.with(1, |history| {
-                history.stranger(format!("mail without id from {}", mail.sender))
+                let (sender, recipients) = (&mail.sender, &mail.recipients);
+                history.stranger(format!("mail without id from <{sender}> to {recipients:?}"));
             });
             return;
         };
-        if mail.sender.is_empty() {
+        if mail.is_letter() {
+            let question = Question::read(&content).filter(|_| mail.recipients == [MODERATOR]);
+            self.questions.lock().unwrap_or_else(PoisonError::into_inner).extend(question);
+        } else if mail.sender.is_empty() {
             // A bounce reports each failed recipient in its machine-readable part.
             let failed = content.lines().filter_map(|line| {
                 line.strip_prefix("Final-Recipient:")?
@@ -185,7 +210,7 @@ impl Shared {
     }
 }
 
-/// Opens the sinks. They end with the runtime.
+/// Opens the sinks. They end with the runtime, on which other servers can run too.
 pub(super) fn start(shared: &Arc<Shared>) -> Result<Runtime, HarnessError> {
     let runtime = Runtime::new().map_err(|error| HarnessError::Program {
         command: "a runtime for the sinks".to_owned(),
@@ -216,6 +241,25 @@ struct Mail {
     recipients: Vec<String>,
     content: Vec<u8>,
     dot: Duration,
+}
+
+impl Mail {
+    fn start(&self) -> Cow<'_, str> {
+        String::from_utf8_lossy(&self.content[..self.content.len().min(START_BYTES)])
+    }
+
+    /// Whether a list has written this to the moderator or the author of a post.
+    fn is_letter(&self) -> bool {
+        self.recipients == [MODERATOR] || self.recipients == [AUTHOR]
+    }
+
+    /// Round and number of the message that this is, or is about. Letters quote only the subject.
+    fn about(&self) -> Option<(u64, u64)> {
+        match self.is_letter() {
+            true => Tag::find(&self.start()).map(|tag| (tag.round, tag.number)),
+            false => id(&self.start()),
+        }
+    }
 }
 
 struct Session {
@@ -302,7 +346,8 @@ impl Session {
             self.shared.record(self.from, &mail, None);
             return Err(io::ErrorKind::ConnectionAborted.into());
         }
-        self.connection.reply("250 2.0.0 taken");
+        let (round, number) = mail.about().unwrap_or_default();
+        self.connection.reply(&format!("{TAKEN}{round}-{number}"));
         let said = self.connection.flush().await;
         let answered = said.is_ok().then(|| self.shared.now());
         self.shared.record(self.from, &mail, answered);
@@ -325,15 +370,15 @@ pub(super) fn unknown_mailbox(address: &str) -> bool {
     message.is_some_and(|message| message % 7 == 0)
 }
 
-/// The recipient number in an item's address `rNUMBER.MESSAGE@…`.
-fn recipient(address: &str) -> Option<u16> {
-    address.strip_prefix('r')?.split('.').next()?.parse().ok()
-}
-
 /// Round and number of a message, or of the message that a bounce quotes.
 fn id(content: &str) -> Option<(u64, u64)> {
     let line = content.lines().find_map(|line| line.strip_prefix(ID_FIELD)?.strip_prefix(": "))?;
-    let (round, number) = line.trim().split_once('-')?;
+    round_and_number(line)
+}
+
+/// Reads `ROUND-NUMBER`.
+pub(super) fn round_and_number(text: &str) -> Option<(u64, u64)> {
+    let (round, number) = text.trim().split_once('-')?;
     Some((round.parse().ok()?, number.parse().ok()?))
 }
 
