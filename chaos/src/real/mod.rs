@@ -44,6 +44,8 @@ use staff::Staff;
 /// How long after the faults everything that was acknowledged must have arrived, and the queue must
 /// be empty.
 const DRAIN_MAX: Duration = Duration::from_secs(120);
+/// If the queue is empty for this long, what is still missing will not come.
+const EMPTY_MAX: Duration = Duration::from_secs(10);
 /// How long after the faults all nodes must be ready.
 const READY_MAX: Duration = Duration::from_secs(60);
 /// Time between two checks of the queue.
@@ -279,6 +281,7 @@ impl Run<'_> {
         outcome: &mut Outcome,
     ) -> Result<(), HarnessError> {
         let begin = Instant::now();
+        let mut last_mail = begin;
         loop {
             for ended in cluster.supervise()? {
                 let text = format!("node {} ended while draining: {}", ended.node, ended.status);
@@ -287,7 +290,12 @@ impl Run<'_> {
             let missing = self.shared.with(round, |history| history.missing().count());
             // A node that does not answer now may answer the next time.
             let left = cluster.queued().unwrap_or(None);
-            if (missing == 0 && left == Some(0)) || begin.elapsed() > DRAIN_MAX {
+            if left != Some(0) {
+                last_mail = Instant::now();
+            }
+            let is_over = left == Some(0) && (missing == 0 || last_mail.elapsed() > EMPTY_MAX);
+            if is_over || begin.elapsed() > DRAIN_MAX {
+                println!("  {:7.2} drained in {:.1?}", self.shared.now().as_secs_f64(), begin.elapsed());
                 if left != Some(0) {
                     println!("  left: {}", cluster.queue_list());
                 }
