@@ -56,6 +56,17 @@ fn log_trimmed_one_entry_too_far_is_found() {
     found("truncate-early");
 }
 
+#[test]
+fn post_that_is_lost_with_its_refused_copy_is_found() {
+    let violations = found("ignore-refusal");
+    // Recipients from 100 on are behind a list.
+    let behind_a_list = |line: &str| {
+        let item = line.split_once("lost: ")?.1.split(' ').next()?;
+        item.split_once('.')?.1.parse::<u16>().ok().filter(|recipient| *recipient >= 100)
+    };
+    assert!(violations.lines().any(|line| behind_a_list(line).is_some()), "{violations}");
+}
+
 /// The other tests prove nothing if the harness also finds violations without a bug.
 #[test]
 fn correct_program_passes() {

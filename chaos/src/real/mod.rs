@@ -295,7 +295,11 @@ impl Run<'_> {
             }
             let is_over = left == Some(0) && (missing == 0 || last_mail.elapsed() > EMPTY_MAX);
             if is_over || begin.elapsed() > DRAIN_MAX {
-                println!("  {:7.2} drained in {:.1?}", self.shared.now().as_secs_f64(), begin.elapsed());
+                println!(
+                    "  {:7.2} drained in {:.1?}",
+                    self.shared.now().as_secs_f64(),
+                    begin.elapsed()
+                );
                 if left != Some(0) {
                     println!("  left: {}", cluster.queue_list());
                 }

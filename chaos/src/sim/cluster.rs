@@ -51,6 +51,7 @@ pub(crate) fn simulate(seed: u64, faults: bool) -> Outcome {
     let load_for = if faults { random } else { CALM_FOR };
     let mut world = world(&mut rng, &nodes);
     world.sinks_accept = !faults;
+    world.has_cases = faults;
     let mut sim = start(&mut rng, &world, &nodes);
     let mut run = Run {
         nemesis: Nemesis::new(StdRng::seed_from_u64(rng.random()), nodes.clone(), QUIET),

@@ -10,7 +10,8 @@ use ppsw_spool::{
     group::ProposeError,
     log::LogError,
     queue::{
-        Attempt, Delivered, Envelope, Outcome, Partition, QueuedMessage, Recipient, Turn, Verdict,
+        Attempt, Created, Delivered, Envelope, Outcome, Partition, QueuedMessage, Recipient,
+        RecordError, Turn, Verdict,
     },
 };
 use rand::Rng as _;
@@ -22,11 +23,15 @@ use tokio::{
 use turmoil::net::TcpStream;
 
 use super::{
-    client::PREPEND,
+    client::{PREPEND, SENDER},
+    lists,
     network::{host, listen},
     world::{Process, now, pause},
 };
-use crate::checker::{Delivery, Item, body_hash};
+use crate::{
+    checker::{Delivery, Item, body_hash},
+    traffic,
+};
 
 const OUTCOME_PORT: u16 = 2591;
 /// Similar to ppswd: time between two checks of the queue, concurrent attempts, deadline and pause
@@ -79,14 +84,9 @@ impl Account {
             Delivered { recipient: *recipient, address, verdict, text, host }
         };
         let bounce = |(id, text): &(String, String)| {
-            let sender =
-                Recipient { address: "sender@client.example".to_owned(), ..Recipient::default() };
+            let sender = Recipient { address: SENDER.to_owned(), ..Recipient::default() };
             let envelope = Envelope { recipients: vec![sender], ..Envelope::default() };
-            Some(ppsw_spool::queue::Created::new(
-                id.parse().ok()?,
-                envelope,
-                Bytes::from(text.clone()),
-            ))
+            Some(Created::new(id.parse().ok()?, envelope, Bytes::from(text.clone())))
         };
         Some(Outcome {
             message: self.message.parse().ok()?,
@@ -149,6 +149,9 @@ async fn attempt(process: &Process, partition: &Partition, message: &Arc<QueuedM
     if !partition.begin(message.id).await {
         return;
     }
+    if lists::process(process, partition, message, &bytes).await.is_none() {
+        return;
+    }
     pause(if rand::rng().random_ratio(1, 50) { 200..1500 } else { 1..30 }).await;
     // Also give up if a former leader has recorded an outcome meanwhile. In ppswd this ends the
     // transaction too, and the next attempt delivers to the remaining recipients.
@@ -204,16 +207,23 @@ fn dot(
         return None;
     };
     let content = Content::parse(body);
-    for number in open {
+    for (number, attempt) in (0..).zip(&message.recipients).filter(|(_, to)| to.is_open()) {
+        let recipient = traffic::recipient(&attempt.recipient.address).unwrap_or(u16::MAX);
         let reply = match content {
+            // Its copy is queued already.
+            _ if lists::is_list(attempt) => Reply::Taken,
             // Bounces are always accepted.
             Some(Content::Bounce(item)) => {
                 ledger.bounced(now(), item);
                 Reply::Taken
             }
-            Some(Content::Message(message)) => {
-                let recipient = u16::try_from(number).unwrap_or(u16::MAX);
-                sink(process, Item { message, recipient }, body)
+            Some(Content::Message(text)) => {
+                let item = Item { message: text, recipient };
+                // Nothing copies ordinary mail, and the cost of a message is counted with it.
+                if message.envelope.sender != SENDER {
+                    ledger.carried(item, message.id);
+                }
+                sink(process, item, body)
             }
             None => {
                 ledger.stranger(format!("{} has content that nobody sent", message.id));
@@ -222,7 +232,7 @@ fn dot(
         };
         if let (Reply::Refused, Some(Content::Message(text))) = (reply, content) {
             let id = process.spool.new_id()?;
-            account.bounces.push((id.to_string(), format!("bounce {text} {number}\r\n")));
+            account.bounces.push((id.to_string(), format!("bounce {text} {recipient}\r\n")));
         }
         account.replies.push((number, reply));
     }
@@ -279,8 +289,8 @@ async fn record(process: &Process, partition: &Partition, account: &Account) {
     loop {
         match partition.record(outcome.clone(), RECORD_DEADLINE).await {
             Ok(()) => return ledger.recorded(now(), outcome.message, &account.finished()),
-            Err(ppsw_spool::queue::RecordError::Propose(ProposeError::Timeout(_))) => {}
-            Err(ppsw_spool::queue::RecordError::Propose(ProposeError::NotLeader { leader })) => {
+            Err(RecordError::Propose(ProposeError::Timeout(_))) => {}
+            Err(RecordError::Propose(ProposeError::NotLeader { leader })) => {
                 let leader = leader.filter(|leader| *leader != process.node);
                 if let Some(leader) = leader
                     && matches!(timeout(RECORD_DEADLINE, tell(leader, account)).await, Ok(Ok(true)))
@@ -293,7 +303,10 @@ async fn record(process: &Process, partition: &Partition, account: &Account) {
                     return;
                 }
             }
-            Err(_) => return,
+            Err(RecordError::Propose(_)) => return,
+            Err(error @ RecordError::Refused(_)) => {
+                return ledger.violation(now(), &format!("{}: {error}", outcome.message));
+            }
         }
         sleep(RECORD_PAUSE).await;
     }

@@ -10,7 +10,10 @@ use std::{
 
 use ppsw_spool::{NodeId, PartitionId, queue::MessageId};
 
-use crate::checker::{Answer, BodyHash, Delivery, Fault, History, Item, Verdict};
+use crate::{
+    checker::{Answer, BodyHash, Delivery, Fault, History, Item, Verdict},
+    traffic::cases::{Case, Plan},
+};
 
 /// The number of violated invariants that are kept. The first shows the bug, and the rest follow
 /// from it.
@@ -71,6 +74,26 @@ impl Ledger {
 
     pub(crate) fn offer(&self, item: Item, body: BodyHash) {
         self.lock().history.offer(item, body);
+    }
+
+    /// Notes what must come of a message with a case, and returns its items.
+    pub(crate) fn offer_case(&self, plan: &Plan, message: u64, body: &[u8]) -> Vec<Item> {
+        plan.offer(&mut self.lock().history, message, body)
+    }
+
+    /// Counts an acknowledged message.
+    pub(crate) fn count(&self, case: &Case) {
+        self.lock().history.count(case.name);
+    }
+
+    /// Notes that somebody is about to decide about a held message.
+    pub(crate) fn decide(&self, at: Duration, message: u64) {
+        self.lock().history.decide(message, at);
+    }
+
+    /// Notes the queued message from which an item is delivered.
+    pub(crate) fn carried(&self, item: Item, id: MessageId) {
+        self.lock().history.carried(item, id.to_string());
     }
 
     pub(crate) fn answer(&self, at: Duration, item: Item, answer: Answer) {

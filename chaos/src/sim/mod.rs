@@ -7,11 +7,13 @@ mod cluster;
 mod deliverer;
 mod invariants;
 mod ledger;
+mod lists;
 mod nemesis;
 mod network;
 mod node;
 mod process;
 mod salvage;
+mod staff;
 mod voters;
 mod world;
 
@@ -39,7 +41,7 @@ pub(crate) struct SimArgs {
     #[arg(long)]
     pub(crate) seed: Option<u64>,
     /// Builds a bug in, to see that it is found: ack-before-commit, skip-sync, one-voter-majority,
-    /// deliver-without-lease, drop-outcome or truncate-early. Only in a debug build
+    /// deliver-without-lease, drop-outcome, truncate-early or ignore-refusal. Only in a debug build
     #[arg(long, value_name = "NAME")]
     pub(crate) fault: Option<String>,
     /// Loses all disks but one, with some flipped bits for odd seeds, and adds what is left to a new
@@ -73,13 +75,14 @@ pub(crate) enum SimError {
 }
 
 /// The deliberate bugs that `--fault` accepts.
-const FAULTS: [&str; 6] = [
+const FAULTS: [&str; 7] = [
     "ack-before-commit",
     "skip-sync",
     "one-voter-majority",
     "deliver-without-lease",
     "drop-outcome",
     "truncate-early",
+    "ignore-refusal",
 ];
 
 /// The result of one seed, as its process reports it.

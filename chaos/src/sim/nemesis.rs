@@ -382,7 +382,7 @@ impl Nemesis {
             },
             2..7 => Command::Checkpoint { partition },
             7..9 => Command::TakeOut { partition, voter: to },
-            _ => Command::Carry { partition },
+            _ => Command::Carry { partition, message: None },
         };
         // Only the leader can remove a voter, and which node leads depends on the faults.
         let asked = if matches!(command, Command::TakeOut { .. }) { voters } else { vec![node] };

@@ -20,7 +20,7 @@ use tokio::time::sleep;
 use super::{
     client, deliverer,
     network::{self, Dialer, RAFT_PORT},
-    salvage, voters,
+    salvage, staff, voters,
     world::{Command, Failure, Life, Machine, Process, SimClock, World, now},
 };
 
@@ -87,6 +87,9 @@ async fn live(world: &World, node: NodeId) -> Result<String, LogError> {
     tokio::spawn(deliverer::serve(process.clone()));
     tokio::spawn(deliverer::run(process.clone()));
     tokio::spawn(voters::tend(process.clone()));
+    if world.has_cases {
+        tokio::spawn(staff::run(process.clone()));
+    }
     if let Some(salvage) = world.salvage.clone() {
         tokio::spawn(salvage::import(process.clone(), salvage));
     }
@@ -131,7 +134,7 @@ async fn obey_one(process: &Process, command: Command) {
     let partition = match command {
         Command::HandOver { partition, .. }
         | Command::Checkpoint { partition }
-        | Command::Carry { partition }
+        | Command::Carry { partition, .. }
         | Command::TakeOut { partition, .. } => partition,
     };
     let Some(partition) = process.spool.get(partition) else { return };
@@ -160,9 +163,10 @@ async fn obey_one(process: &Process, command: Command) {
         Command::Checkpoint { .. } => {
             let _ = partition.group().checkpoint().await;
         }
-        Command::Carry { .. } => {
-            if let Some(oldest) = partition.list().first().map(|message| message.id) {
-                let carried = partition.carry(oldest, DEADLINE).await;
+        Command::Carry { message, .. } => {
+            let oldest = || partition.list().first().map(|message| message.id);
+            if let Some(message) = message.or_else(oldest) {
+                let carried = partition.carry(message, DEADLINE).await;
                 process.world.ledger.trace(now(), &format!("carry: {}", carried.is_ok()));
             }
         }

@@ -110,7 +110,7 @@ fn load(sim: &mut Sim<'_>, world: &World, rng: &mut StdRng) -> turmoil::Result {
             next = sim.elapsed() + UPKEEP;
             let partition = rng.random_range(1..=3);
             let command = match rng.random() {
-                true => Command::Carry { partition },
+                true => Command::Carry { partition, message: None },
                 false => Command::Checkpoint { partition },
             };
             let node = rng.random_range(1..=3);

@@ -30,8 +30,8 @@ pub(crate) enum Command {
     HandOver { partition: PartitionId, to: NodeId },
     /// Take a checkpoint of a partition, and purge the log before it.
     Checkpoint { partition: PartitionId },
-    /// Rewrite the oldest message of a partition.
-    Carry { partition: PartitionId },
+    /// Rewrite a message of a partition; by default the oldest.
+    Carry { partition: PartitionId, message: Option<MessageId> },
     /// Remove a voter from a partition. `voters::tend` adds it again.
     TakeOut { partition: PartitionId, voter: NodeId },
 }
@@ -80,6 +80,8 @@ pub(crate) struct World {
     pub(crate) calm: Arc<AtomicBool>,
     /// Whether sinks accept everything from the beginning.
     pub(crate) sinks_accept: bool,
+    /// Whether clients also send posts to lists, and mail that is held.
+    pub(crate) has_cases: bool,
     /// Messages of a lost cluster that enter this one.
     pub(crate) salvage: Option<Arc<Salvage>>,
     /// Whether all of them have.
@@ -98,6 +100,7 @@ impl World {
             placement: Arc::new(placement),
             calm: Arc::default(),
             sinks_accept: false,
+            has_cases: false,
             salvage: None,
             imported: Arc::default(),
             machines: Arc::new(Mutex::new(machines)),
@@ -129,7 +132,7 @@ pub(crate) struct Process {
     pub(crate) node: NodeId,
     pub(crate) spool: Spool,
     pub(crate) clock: Arc<SimClock>,
-    /// Messages that this process is delivering.
+    /// Messages that this process is delivering, or deciding about.
     pub(crate) in_flight: Arc<Mutex<BTreeSet<(PartitionId, MessageId)>>>,
 }
 
