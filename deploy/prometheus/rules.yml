@@ -328,6 +328,22 @@ groups:
           summary: "results of attempts could be recorded nowhere at {{ $labels.instance }}"
           description: "Each of these messages will be delivered again."
           runbook_url: https://ppswitch.example/docs/runbook.md#ppswoutcomeslost
+      - alert: PpswMessageHeldForCrashes
+        expr: increase(ppsw_crash_holds_total[1h]) > 0 or (ppsw_crash_holds_total unless max_over_time(ppsw_crash_holds_total[10m] offset 1h))
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has held a message that causes crashes"
+          description: "Other mail flows. Do not release it before the cause is repaired."
+          runbook_url: https://ppswitch.example/docs/runbook.md#ppswmessageheldforcrashes
+      - alert: PpswPanics
+        expr: increase(ppsw_panics_total[1h]) > 0 or (ppsw_panics_total unless max_over_time(ppsw_panics_total[10m] offset 1h))
+        labels:
+          severity: warning
+        annotations:
+          summary: "a bug has ended a {{ $labels.task }} task at {{ $labels.instance }}"
+          description: "The node goes on. The client was told to try again, or the message was deferred."
+          runbook_url: https://ppswitch.example/docs/runbook.md#ppswpanics
       - alert: PpswMailLogIncomplete
         expr: |
           (increase(ppsw_maillog_lost_total[15m]) > 0 or (ppsw_maillog_lost_total unless max_over_time(ppsw_maillog_lost_total[10m] offset 15m)))

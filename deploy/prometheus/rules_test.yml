@@ -470,6 +470,26 @@ tests:
         eval_time: 15m
         exp_samples:
           - { labels: 'ALERTS{alertname="PpswOutcomesLost",alertstate="firing",instance="a",severity="warning"}', value: 1 }
+  - name: "PpswMessageHeldForCrashes: the first one counts, for an hour"
+    interval: 1m
+    input_series:
+      - { series: 'ppsw_crash_holds_total{instance="a"}', values: _x10 1x120 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertname="PpswMessageHeldForCrashes",alertstate="firing"}', eval_time: 100m, exp_samples: [] }
+      - expr: 'ALERTS{alertname="PpswMessageHeldForCrashes",alertstate="firing"}'
+        eval_time: 15m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="PpswMessageHeldForCrashes",alertstate="firing",instance="a",severity="critical"}', value: 1 }
+  - name: "PpswPanics: the first one counts, for an hour"
+    interval: 1m
+    input_series:
+      - { series: 'ppsw_panics_total{instance="a",task="session"}', values: _x10 1x120 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertname="PpswPanics",alertstate="firing"}', eval_time: 100m, exp_samples: [] }
+      - expr: 'ALERTS{alertname="PpswPanics",alertstate="firing"}'
+        eval_time: 15m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="PpswPanics",alertstate="firing",instance="a",severity="warning",task="session"}', value: 1 }
   - name: "PpswMailLogIncomplete: a has lost lines, b could not write"
     interval: 1m
     input_series:

@@ -4,6 +4,8 @@ use std::{future::pending, num::NonZero, panic::resume_unwind, sync::LazyLock, t
 
 use tokio::{sync::Semaphore, task::spawn_blocking};
 
+use crate::contain::Scope;
+
 /// Even on a small machine, a few slow computations must not make all others wait.
 const AT_ONCE_MIN: usize = 8;
 
@@ -13,13 +15,24 @@ static TURNS: LazyLock<Semaphore> = LazyLock::new(|| {
     Semaphore::new(cores.max(AT_ONCE_MIN))
 });
 
-/// Runs `work` on a blocking thread. If it panics, the calling task panics.
+/// Runs `work` on a blocking thread, as a part of the calling task: if it panics, that task panics, and
+/// a crash or an endless loop is attributed to the task's message.
 pub(crate) async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     // The work keeps its turn, because it goes on if the caller is cancelled.
     let turn = TURNS.acquire().await;
-    let done = spawn_blocking(move || {
+    run_at_once(move || {
         let _turn = turn;
         work()
+    })
+    .await
+}
+
+/// Like [`run`], for callers that have their own limit of computations.
+pub(crate) async fn run_at_once<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    let scope = Scope::current();
+    let done = spawn_blocking(move || match scope {
+        Some(scope) => scope.compute(work),
+        None => work(),
     });
     match done.await.map_err(tokio::task::JoinError::try_into_panic) {
         Ok(result) => result,

@@ -5,9 +5,11 @@ use std::{
     fs, io,
     path::Path,
     sync::atomic::{AtomicU64, Ordering},
+    time::UNIX_EPOCH,
 };
 
 pub use ppsw_policy::files::*;
+use ppsw_spool::env::UnixMs;
 
 /// Returns the load average of the last minute, or `None` if there is no `/proc`.
 pub fn load_average() -> Option<f64> {
@@ -83,6 +85,17 @@ pub(crate) fn create_marker(path: &Path) -> io::Result<()> {
     fs::create_dir_all(dir)?;
     fs::File::create(path)?.sync_all()?;
     fs::File::open(dir)?.sync_all()
+}
+
+/// Creates an empty file, or empties it.
+pub(crate) fn create(path: &Path) -> io::Result<fs::File> {
+    fs::File::create(path)
+}
+
+/// Returns when a file was last written.
+pub(crate) fn modified(path: &Path) -> Option<UnixMs> {
+    let age = fs::metadata(path).ok()?.modified().ok()?.duration_since(UNIX_EPOCH).ok()?;
+    u64::try_from(age.as_millis()).ok().map(UnixMs)
 }
 
 pub(crate) fn exists(path: &Path) -> bool {

@@ -11,6 +11,7 @@
 //! * `rates` shares rate limits with the other nodes, and `clients` what clients have done.
 //! * `recheck` asks filters again that were not available when a message arrived.
 //! * `expiry` returns mail that has been held for too long.
+//! * [`contain`] keeps a bug that one message triggers from harming others.
 //! * `learned` keeps what the node has learned over a restart.
 //! * [`domains`] fetches and checks the aliases of managed domains.
 //! * [`run`] starts all of them, and [`salvage`] saves the mail of nodes that never start again.
@@ -21,6 +22,7 @@ pub mod callout;
 pub mod client;
 mod clients;
 pub mod config;
+pub mod contain;
 pub mod deliver;
 pub mod dev;
 pub mod dkim;

@@ -9,7 +9,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 use ppsw_control::{Recovered, pki::Role, versions::active_file};
 use ppsw_node::{
     config::{self, NodeConfig},
-    dev,
+    contain, dev,
     explode::{self, EX_TEMPFAIL, Posting},
     files, run,
     salvage::{SalvageArgs, salvage},
@@ -166,18 +166,8 @@ enum Command {
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// Makes every panic abort the process, even in builds whose panics unwind. A panic is a bug: the other nodes continue without
-/// this one.
-fn abort_on_panic() {
-    let print = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |panic| {
-        print(panic);
-        std::process::abort();
-    }));
-}
-
 fn main() -> ExitCode {
-    abort_on_panic();
+    contain::handle_panics();
     let mut words = std::env::args_os().map(|word| word.to_string_lossy().into_owned());
     let name = words.next().unwrap_or_default();
     let name = name.rsplit('/').next().unwrap_or_default();

@@ -63,6 +63,10 @@ pub(crate) fn describe() {
     );
     describe_counter!("ppsw_dns_cache_hits_total", "DNS lookups answered from the cache.");
     crate::http::describe_process();
+    describe_counter!(
+        "ppsw_panics_total",
+        "Panics that ended one SMTP session, delivery attempt, check by filters or web request."
+    );
     describe_counter!("ppsw_callouts_total", "Results of callouts, including cached ones.");
     describe_counter!(
         "ppsw_rates_not_counted_total",

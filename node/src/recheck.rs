@@ -1,7 +1,7 @@
 //! Checks held messages that a filter could not check when they arrived. The node that leads a
 //! message does it, and the log keeps the result, so that no other node has to repeat it.
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -65,13 +65,17 @@ impl Rechecker {
         let checked = stream::iter(waiting)
             .map(|message| async move { self.recheck(partition, &message).await })
             .buffer_unordered(CHECKED_AT_ONCE);
-        let mut checked = std::pin::pin!(checked);
+        let mut checked = pin!(checked);
         while checked.next().await == Some(true) {}
     }
 
     /// Returns false if a filter is not available.
     async fn recheck(&self, partition: &Partition, message: &QueuedMessage) -> bool {
-        let result = match self.check(partition, message).await {
+        let check = pin!(self.check(partition, message));
+        let Some(checked) = self.deliverer.contain(partition, message.id, check).await else {
+            return true;
+        };
+        let result = match checked {
             Result::Clean(reason) => {
                 let wanted = Wanted { verb: Verb::Release, by: BY.to_owned(), reason };
                 self.deliverer.operate(partition, message.id, &[], &wanted).await

@@ -6,7 +6,7 @@ use ppsw_control::Recovered;
 use ppsw_spool::{NodeId, env::descriptors};
 use tokio::runtime::Builder;
 
-use crate::config::NodeConfig;
+use crate::{config::NodeConfig, contain};
 
 mod configuration;
 mod hooks;
@@ -59,6 +59,7 @@ pub fn blocking(work: impl Future<Output = Result<(), Failure>>) -> Result<(), F
 /// Something cannot be read, opened or bound, or the node had to stop.
 pub fn node(config: NodeConfig) -> Result<(), Failure> {
     reserve_descriptors();
+    contain::start_watchdog()?;
     let mut runtime = Builder::new_multi_thread();
     if let Some(threads) = config.threads {
         runtime.worker_threads(threads);

@@ -6,6 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use metrics::{counter, histogram};
 use ppsw_policy::{Edit, Filter, Opinion, Protocol, Verdict};
 use tokio::{sync::OnceCell, task::JoinHandle, time::Instant};
@@ -28,7 +29,11 @@ const SERVERS_KNOWN_MAX: usize = 1_000;
 #[derive(Clone, Debug, Default)]
 pub struct Filters {
     servers: Arc<Mutex<HashMap<(Protocol, String), AnyServer>>>,
+    wrap: Option<fn(Check) -> Check>,
 }
+
+/// The task that talks to a filter about one message.
+type Check = BoxFuture<'static, Opinion>;
 
 /// A server, by what its idle connections are.
 #[derive(Clone, Debug)]
@@ -50,12 +55,23 @@ pub struct Scan {
 }
 
 impl Filters {
+    /// Passes each task through `wrap` before it is spawned, so that it can become a part of the
+    /// caller's work.
+    #[must_use]
+    pub fn with_tasks(self, wrap: fn(Check) -> Check) -> Self {
+        Self { wrap: Some(wrap), ..self }
+    }
+
     /// Starts to check a message with these fields. The empty line after them belongs to the rest.
     #[must_use]
     pub fn begin(&self, filter: &Arc<Filter>, facts: &Arc<Facts>, header: &Bytes) -> Scan {
         let (sender, pieces) = Pieces::new(header.clone(), filter.size_max);
         let servers = filter.servers.iter().map(|address| self.server(filter, address)).collect();
-        let task = tokio::spawn(check(servers, Arc::clone(filter), Arc::clone(facts), pieces));
+        let check: Check = Box::pin(check(servers, Arc::clone(filter), Arc::clone(facts), pieces));
+        let task = tokio::spawn(match self.wrap {
+            Some(wrap) => wrap(check),
+            None => check,
+        });
         Scan {
             filter: Arc::clone(filter),
             sender: Some(sender),

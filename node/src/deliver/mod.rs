@@ -17,6 +17,7 @@
 //! - A message is not touched again before its outcome is recorded.
 
 mod attempt;
+mod contained;
 mod context;
 mod delivery;
 mod destinations;

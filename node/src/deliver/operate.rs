@@ -1,9 +1,10 @@
 //! Commands of operators for messages in the queue: the verbs of `ppswctl queue`.
 //!
 //! A recipient is given up or redirected only while no attempt for its message runs here. Otherwise
-//! somebody could get a message although its sender is told that it was returned.
+//! somebody could get a message although its sender is told that it was returned. `drop` tells
+//! nobody, so it does not wait for a former leader, nor for an attempt that hangs or may crash the node.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use ppsw_control::{Verb, Wanted};
 use ppsw_spool::{
@@ -17,6 +18,9 @@ use super::{
     verbs::{done, give_up, log_operator, redirect},
 };
 use crate::limits::{FENCE_POLL, OPERATE_TIMEOUT};
+
+/// An attempt hangs if it computes, or waits for a program, for this time without a pause.
+const HANG: Duration = Duration::from_secs(1);
 
 impl Deliverer {
     /// Applies an operator's verb to one message, or to these of its recipients.
@@ -34,7 +38,7 @@ impl Deliverer {
         // shows an attempt. Verbs that only change a date do not wait for an attempt that is
         // running.
         let _alone = match wanted.verb.is_about_recipients() {
-            true => Some(self.alone(replica, id).await?),
+            true => self.alone(replica, id, &wanted.verb).await?,
             false => Token::take(&self.shared, replica.id(), Turn::First, id),
         };
         let message = replica.get(id).ok_or("it is no longer in the queue")?;
@@ -54,14 +58,20 @@ impl Deliverer {
             }
             Verb::Retry if held => return Err("it is held; use `release`".to_owned()),
             Verb::Hold => done(replica.hold(id, OPERATE_TIMEOUT).await)?,
-            Verb::Retry | Verb::Release => {
+            Verb::Retry => done(replica.release(id, Some(now), OPERATE_TIMEOUT).await)?,
+            Verb::Release => {
                 done(replica.release(id, Some(now), OPERATE_TIMEOUT).await)?;
+                self.shared.containment().forgive(id);
             }
             Verb::Redirect { to } => {
                 return redirect(context, replica, &message, recipients, to, wanted).await;
             }
             Verb::Bounce | Verb::Drop | Verb::Reject { .. } | Verb::Expire => {
-                return give_up(context, replica, &message, recipients, wanted).await;
+                give_up(context, replica, &message, recipients, wanted).await?;
+                if replica.get(id).is_none() {
+                    self.shared.containment().forgive(id);
+                }
+                return Ok(());
             }
         }
         log_operator(context, &message, recipients, wanted);
@@ -81,14 +91,31 @@ impl Deliverer {
     }
 
     /// Waits until no attempt for the message runs, and prevents new ones while the token is held.
-    async fn alone(&self, replica: &Arc<Replica>, id: MessageId) -> Result<Token, String> {
-        let clock = &self.shared.context().parts.clock;
-        let until = clock.instant() + OPERATE_TIMEOUT;
+    /// There is no token if the verb goes ahead beside an attempt.
+    async fn alone(
+        &self,
+        replica: &Arc<Replica>,
+        id: MessageId,
+        verb: &Verb,
+    ) -> Result<Option<Token>, String> {
+        let (clock, suspects) =
+            (&self.shared.context().parts.clock, &self.shared.containment().suspects);
+        let begun = clock.instant();
+        let drops = *verb == Verb::Drop;
+        let mut hangs = true;
         loop {
             if let Some(token) = Token::take(&self.shared, replica.id(), Turn::First, id) {
-                return may_be_elsewhere(self, replica, id).map(|()| token);
+                if !drops {
+                    may_be_elsewhere(self, replica, id)?;
+                }
+                return Ok(Some(token));
             }
-            if clock.instant() >= until {
+            let waited = clock.instant().saturating_duration_since(begun);
+            hangs &= suspects.is_executing(id);
+            if drops && (suspects.is_suspect(id) || (hangs && waited >= HANG)) {
+                return Ok(None);
+            }
+            if waited >= OPERATE_TIMEOUT {
                 return Err("a delivery attempt is running; hold the message, and try again later"
                     .to_owned());
             }

@@ -19,7 +19,7 @@ use tokio::{
 };
 
 use super::{context::Programs, user::User};
-use crate::files;
+use crate::{contain::Scope, files};
 
 /// How long to wait for the output of a program that has ended: a process that it has started may
 /// keep the pipe open for ever.
@@ -153,6 +153,8 @@ impl Programs {
         let (output, writer) = io::pipe().map_err(cannot)?;
         let errors = writer.try_clone().map_err(cannot)?;
         command.stdin(letter).stdout(writer).stderr(errors);
+        // The program can end this process too, for example by using up the memory.
+        let _executing = Scope::delegate();
         let child = command.spawn().map_err(cannot)?;
         // This closes our copies of the pipe's write end.
         drop(command);

@@ -1,7 +1,9 @@
 //! Takes due messages from the queue, and limits how many are in flight.
 
 use std::{
+    cell::RefCell,
     collections::{BTreeMap, HashMap, HashSet},
+    pin::Pin,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, Ordering},
@@ -18,7 +20,7 @@ use tokio::sync::{Notify, watch};
 use tokio_util::task::TaskTracker;
 
 use super::{
-    attempt,
+    contained::Containment,
     context::{DeliveryContext, Ended, Parts, Told},
     destinations::DestinationQueues,
     standing,
@@ -26,6 +28,7 @@ use super::{
 };
 use crate::{
     client::{session::quit_all, tokens::Tokens},
+    contain::{Suspects, Work},
     limits::MESSAGES_TAKEN_MAX,
 };
 
@@ -46,6 +49,9 @@ const DUE_BATCH: usize = 500;
 /// Longest pause between two scans of the queue, even if it reports no change.
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The same while suspects wait, because a turn ends without an event.
+const SUSPECTS_INTERVAL: Duration = Duration::from_millis(50);
+
 /// Shortest pause between two scans. A scan is not free, and messages may arrive every millisecond,
 /// so one scan serves several wake-ups.
 const SCAN_COALESCE: Duration = Duration::from_millis(2);
@@ -62,12 +68,20 @@ pub struct Deliverer {
 
 pub(super) struct Shared {
     context: DeliveryContext,
+    containment: Containment,
     taken: Mutex<Taken>,
     /// Wakes the scheduler: an attempt has ended, or delivery must stop.
     changed: Notify,
     attempts: TaskTracker,
     /// True when nothing runs any more.
     ended: watch::Sender<bool>,
+}
+
+/// A message whose attempt may start as soon as the journal has it.
+struct Ready {
+    replica: Arc<Replica>,
+    token: Token,
+    work: Work,
 }
 
 /// Messages that must not be taken now.
@@ -85,8 +99,8 @@ struct Taken {
 impl Deliverer {
     /// Starts to deliver; [`Self::finish`] ends it.
     #[must_use]
-    pub fn start(parts: Parts) -> Self {
-        let deliverer = Self::new(parts);
+    pub fn start(parts: Parts, suspects: Suspects) -> Self {
+        let deliverer = Self::new(parts, suspects);
         let running = deliverer.clone();
         tokio::spawn(async move { running.run_all().await });
         deliverer
@@ -102,7 +116,7 @@ impl Deliverer {
 
     /// Creates a deliverer that does nothing until it runs.
     #[must_use]
-    pub fn new(parts: Parts) -> Self {
+    pub fn new(parts: Parts, suspects: Suspects) -> Self {
         let transmitter = Transmitter::new(
             Arc::clone(&parts.connector),
             Arc::clone(&parts.clock),
@@ -128,6 +142,7 @@ impl Deliverer {
         };
         let shared = Shared {
             context,
+            containment: Containment::new(suspects),
             taken: Mutex::default(),
             changed: Notify::new(),
             attempts: TaskTracker::new(),
@@ -150,9 +165,14 @@ impl Deliverer {
             }
             let begin = shared.context.parts.clock.instant();
             shared.forget_postponed(begin);
-            shared.take(&replicas);
+            let (ready, suspects_wait) = shared.take(&replicas);
             let took = shared.context.parts.clock.instant().saturating_duration_since(begin);
-            shared.wait(&replicas, &mut changes).await;
+            if !ready.is_empty() {
+                shared.containment.suspects.write_journal().await;
+                ready.into_iter().for_each(|ready| shared.start(ready));
+            }
+            let longest = if suspects_wait { SUSPECTS_INTERVAL } else { SCAN_INTERVAL };
+            shared.wait(&replicas, &mut changes, longest).await;
             tokio::time::sleep(SCAN_COALESCE.max(took * SCAN_PAUSE_FACTOR)).await;
             shared.tidy();
         }
@@ -175,6 +195,17 @@ impl Deliverer {
         let mut ended = self.shared.ended.subscribe();
         // The sender lives in `shared`, so the wait ends by the value alone.
         tokio::time::timeout(max_wait, ended.wait_for(|ended| *ended)).await.is_ok()
+    }
+
+    /// Checks a held message, contained like an attempt. Returns `None` if the check has panicked, or
+    /// the message is a suspect whose turn has not come.
+    pub(crate) async fn contain<F: Future>(
+        &self,
+        replica: &Arc<Replica>,
+        id: MessageId,
+        check: Pin<&mut F>,
+    ) -> Option<F::Output> {
+        self.shared.containment.recheck(&self.shared.context, replica, id, check).await
     }
 
     /// Number of a partition's attempts that have begun and are not recorded yet. A drain waits
@@ -200,26 +231,70 @@ impl Shared {
         self.taken.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Starts attempts for due messages. Those that were not tried yet come first.
-    fn take(self: &Arc<Self>, replicas: &[Arc<Replica>]) {
-        let turns = self.turns();
-        for turn in turns {
-            for replica in replicas.iter().filter(|replica| replica.may_deliver()) {
+    pub(super) fn containment(&self) -> &Containment {
+        &self.containment
+    }
+
+    /// Takes due messages. Those that were not tried yet come first. Also returns whether suspects
+    /// are waiting for their turn.
+    fn take(self: &Arc<Self>, replicas: &[Arc<Replica>]) -> (Vec<Ready>, bool) {
+        let (suspects, clock) = (&self.containment.suspects, &*self.context.parts.clock);
+        let led: Vec<_> = replicas.iter().filter(|replica| replica.may_deliver()).collect();
+        for replica in &led {
+            suspects.inherit(replica.take_inherited(), clock);
+        }
+        self.hold_convicted(&led);
+        let (mut ready, mut suspects_wait) = (Vec::new(), false);
+        for turn in self.turns() {
+            for replica in &led {
                 let room = self.lock().room(turn);
                 if room == 0 {
                     continue;
                 }
-                let id = replica.id();
-                let skip = |message| self.lock().holds(id, message);
-                let due = replica.due(self.context.parts.clock.now(), turn, room, &skip);
+                // Suspects take no room while they wait, so that other mail goes past them.
+                let waiting = RefCell::new(Vec::new());
+                let skip = |id| {
+                    self.lock().holds(replica.id(), id)
+                        || (suspects.is_suspect(id) && {
+                            waiting.borrow_mut().push(id);
+                            true
+                        })
+                };
+                let due = replica.due(clock.now(), turn, room, &skip);
                 if due.len() == room {
                     // There may be more.
                     self.changed.notify_one();
                 }
-                for message in due {
-                    self.start(replica, turn, message.id);
-                }
+                let (waiting, now) = (waiting.into_inner(), clock.instant());
+                suspects_wait |= !waiting.is_empty();
+                ready.extend(due.iter().map(|message| message.id).chain(waiting).filter_map(
+                    |id| {
+                        let work = suspects.begin(id, now)?;
+                        let token = Token::take(self, replica.id(), turn, id)?;
+                        Some(Ready { replica: Arc::clone(replica), token, work })
+                    },
+                ));
             }
+        }
+        (ready, suspects_wait)
+    }
+
+    /// Holds the messages that have caused crashes, whether they are due or not.
+    fn hold_convicted(self: &Arc<Self>, led: &[&Arc<Replica>]) {
+        for id in self.containment.suspects.convicted() {
+            let is_free = |replica: &Replica| !self.lock().holds(replica.id(), id);
+            let found = led.iter().find(|replica| is_free(replica) && replica.get(id).is_some());
+            let Some(replica) = found.map(|replica| Arc::clone(replica)) else { continue };
+            let Some(mut token) = Token::take(self, replica.id(), Turn::First, id) else {
+                continue;
+            };
+            self.attempts.spawn(async move {
+                let Self { containment, context, .. } = &*token.shared;
+                if !containment.hold_convicted(context, &replica, id).await {
+                    token.ended = Ended::Postponed;
+                }
+                drop(token);
+            });
         }
     }
 
@@ -237,19 +312,18 @@ impl Shared {
         limits.into_iter().filter(|(_, most)| below(*most)).map(|(turn, _)| turn).collect()
     }
 
-    fn start(self: &Arc<Self>, replica: &Arc<Replica>, turn: Turn, id: MessageId) {
-        let Some(mut taken) = Token::take(self, replica.id(), turn, id) else { return };
+    fn start(&self, Ready { replica, mut token, work }: Ready) {
         // Read again while the token is held: an attempt that ended during the scan has changed it.
-        let Some(message) = replica.get(id) else { return };
+        let Some(message) = replica.get(token.message) else { return };
         let now = self.context.parts.clock.now();
         if message.state != MessageState::Queued || message.not_before > now {
             return;
         }
-        let replica = Arc::clone(replica);
         self.attempts.spawn(async move {
             // The token is released when the outcome is recorded, not before.
-            taken.ended = attempt::attempt(&taken.shared.context, &replica, &message).await;
-            drop(taken);
+            let Self { containment, context, .. } = &*token.shared;
+            token.ended = containment.attempt(context, &replica, &message, work).await;
+            drop(token);
         });
     }
 
@@ -281,12 +355,13 @@ impl Shared {
         &self,
         replicas: &[Arc<Replica>],
         changes: &mut BTreeMap<PartitionId, watch::Receiver<QueueChange>>,
+        longest: Duration,
     ) {
         let now = self.context.parts.clock.now();
         let due = replicas.iter().filter(|replica| replica.may_deliver());
         // Messages that are already due are in flight: the end of their attempt wakes us.
         let due = due.filter_map(|replica| replica.next_due()).filter(|due| *due > now).min();
-        let pause = due.map_or(SCAN_INTERVAL, |due| due.since(now)).min(SCAN_INTERVAL);
+        let pause = due.map_or(longest, |due| due.since(now)).min(longest);
         let change = async {
             if changes.is_empty() {
                 std::future::pending::<()>().await;
@@ -327,6 +402,10 @@ fn describe_metrics() {
     describe_counter!(
         "ppsw_operated_messages_total",
         "Queued messages that an operator or a standing rule changed."
+    );
+    describe_counter!(
+        "ppsw_crash_holds_total",
+        "Messages that this node held because the work on them crashed again and again."
     );
     describe_counter!(
         "ppsw_outcomes_lost_total",

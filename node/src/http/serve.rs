@@ -1,9 +1,9 @@
 //! Serves HTTP connections, with or without TLS. Slow clients hold nobody else up.
 
-use std::{convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
+use std::{convert::Infallible, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
-use axum::{Router, body::Body};
-use hyper::{Request, Response, body::Incoming, server::conn::http1, service::service_fn};
+use axum::{Router, body::Body, response::IntoResponse as _};
+use hyper::{Request, StatusCode, body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use ppsw_manage::Client;
 use tokio::{
@@ -15,7 +15,10 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 use tower::ServiceExt as _;
 
-use crate::limits::ACCEPT_BACK_OFF;
+use crate::{
+    contain::{Panicked, Scope, Task, faults},
+    limits::ACCEPT_BACK_OFF,
+};
 
 /// Connections to one address at the same time. More wait until others end.
 const CONNECTIONS_MAX: usize = 1_000;
@@ -46,12 +49,16 @@ pub(super) async fn serve(listener: TcpListener, tls: Option<Tls>, router: Route
         let (router, tls) = (router.clone(), tls.clone());
         tokio::spawn(async move {
             let _place = place;
-            let Some(tls) = tls else { return talk(stream, client, router).await };
-            let Some(acceptor) = tls() else { return };
-            // A failure is the client's: it does not trust the certificate, or speaks no TLS.
-            if let Ok(Ok(stream)) = timeout(HANDSHAKE_TIME, acceptor.accept(stream)).await {
-                talk(stream, client, router).await;
-            }
+            let connection = pin!(async {
+                let Some(tls) = tls else { return talk(stream, client, router).await };
+                let Some(acceptor) = tls() else { return };
+                // A failure is the client's: it does not trust the certificate, or speaks no TLS.
+                if let Ok(Ok(stream)) = timeout(HANDSHAKE_TIME, acceptor.accept(stream)).await {
+                    talk(stream, client, router).await;
+                }
+            });
+            // After a panic outside a handler, the connection can only be closed.
+            let _ = Scope::of(Task::Web).catch(connection).await;
         });
     }
 }
@@ -63,8 +70,17 @@ where
 {
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(Client(client.ip().to_canonical()));
-        let answer = router.clone().oneshot(request.map(Body::new));
-        async move { answer.await as Result<Response<Body>, Infallible> }
+        let router = router.clone();
+        async move {
+            let answer = pin!(async {
+                faults::provoke("web", request.uri().path().as_bytes());
+                router.oneshot(request.map(Body::new)).await
+            });
+            Scope::of(Task::Web).catch(answer).await.unwrap_or_else(|Panicked| {
+                let text = "Internal error. The log of this node has the details.\n";
+                Ok::<_, Infallible>((StatusCode::INTERNAL_SERVER_ERROR, text).into_response())
+            })
+        }
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())

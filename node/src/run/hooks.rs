@@ -22,6 +22,7 @@ use tokio::sync::watch;
 use super::live::{self, Live};
 use crate::{
     clients,
+    contain::Suspects,
     deliver::{Deliverer, Programs},
     domains::Domains,
     explain::Explainer,
@@ -47,6 +48,7 @@ pub(super) struct Hooks {
     explainer: OnceLock<Explainer>,
     domains: OnceLock<Domains>,
     pub(super) sts: OnceLock<StsPolicies>,
+    pub(super) suspects: Suspects,
     pub(super) tagged: Tagged,
     pub(super) tls_sessions: TlsSessions,
     pub(super) live: Live,
@@ -125,6 +127,9 @@ impl NodeHooks for Hooks {
     }
 
     fn learn_clients(&self, mut news: pb::ClientNews) {
+        if let Some(crashes) = news.crashes.take() {
+            self.suspects.learn(&crashes, SystemClock.instant());
+        }
         if let Some(sts) = self.sts.get() {
             std::mem::take(&mut news.policies).into_iter().for_each(|policy| sts.learn(policy));
         }

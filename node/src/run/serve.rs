@@ -32,6 +32,7 @@ use crate::{
     client::connect::TcpConnector,
     clients,
     config::NodeConfig,
+    contain,
     deliver::{Deliverer, Parts, Programs, traits::ConfiguredRouter},
     dkim,
     dmarc::SenderChecker,
@@ -71,6 +72,9 @@ const LEARNED_DIR: &str = "learned";
 /// File with cached results of callouts that earlier versions wrote, below `data`.
 const CALLOUTS_FILE: &str = "callouts";
 
+/// Directory for what is known about messages and crashes, below `data`.
+const CRASHES_DIR: &str = "crashes";
+
 /// Directory for the message history, below `data`.
 const HISTORY_DIR: &str = "history";
 
@@ -91,7 +95,11 @@ pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
     let sender_checker = Arc::new(SenderChecker::new(&servers)?);
     let hooks = Arc::new(Hooks::default());
     remember(&config, &hooks);
+    let _clean_end = hooks.suspects.open(&config.data.join(CRASHES_DIR), &SystemClock);
     let plane = start_or_rejoin(&config, &hooks).await?;
+    let mut tasks = JoinSet::new();
+    // At once: with this node's vote, another one may begin to try the message that ended this one.
+    spawn(&mut tasks, hooks.suspects.clone().share(plane.clone(), Arc::new(SystemClock)));
     plane.limit_space(SpaceLimits {
         bytes: config.check_spool_space,
         inodes: config.check_spool_inodes,
@@ -133,7 +141,7 @@ pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
     };
     let _ = hooks.programs.set(programs.clone());
     let connector = Arc::new(ClusterConnector::new(plane.clone()));
-    let deliverer = Deliverer::start(Parts {
+    let parts = Parts {
         name: config.name.clone(),
         queues: Arc::new(spool.clone()),
         router: Arc::new(router),
@@ -153,7 +161,8 @@ pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
         web: Arc::clone(&web) as _,
         tracer: hooks.tracer.clone(),
         lists: Arc::new(hooks.lists.clone()),
-    });
+    };
+    let deliverer = Deliverer::start(parts, hooks.suspects.clone());
     let callouts = Caller::new(connector, Arc::new(SystemClock), config.name.clone())
         .watched(hooks.tracer.clone());
     callouts.take_file(&config.data.join(CALLOUTS_FILE));
@@ -171,7 +180,7 @@ pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
             clients: Clients::default(),
         },
         sender_checker,
-        filters: Filters::default(),
+        filters: Filters::default().with_tasks(contain::inherit),
         intake: Arc::new(spool),
         events: Arc::new(log.clone()),
         certificates,
@@ -200,7 +209,6 @@ pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
     hooks.attach(front.clone(), deliverer.clone(), domains.clone(), current.clone(), log.clone());
 
     plane.spool().reset_outage();
-    let mut tasks = JoinSet::new();
     for listener in &config.listener {
         let socket = Listener::open(listener.address, listener.service)?;
         let listener = match listener.proxy_from.as_slice() {

@@ -238,7 +238,7 @@ impl Credentials {
             let _ = password::is_right(&self.password, NOBODY);
             false
         };
-        tokio::task::spawn_blocking(check).await.unwrap_or(false)
+        crate::blocking::run_at_once(check).await
     }
 }
 

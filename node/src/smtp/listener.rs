@@ -3,6 +3,7 @@
 use std::{
     io,
     net::{IpAddr, SocketAddr},
+    pin::pin,
     sync::Arc,
     time::Duration,
 };
@@ -21,6 +22,7 @@ use super::{
     session,
 };
 use crate::{
+    contain::{Scope, Task},
     limits::ACCEPT_BACK_OFF,
     net::{self, BindError},
 };
@@ -122,8 +124,14 @@ impl Connected {
         };
         let front = Arc::clone(front);
         front.activity.tasks.clone().spawn(async move {
-            let header = timeout(PROXY_HEADER_TIMEOUT, proxy::read_header(&mut self.stream)).await;
+            let header = {
+                let read = pin!(timeout(PROXY_HEADER_TIMEOUT, proxy::read_header(&mut self.stream)));
+                Scope::of(Task::Session).catch(read).await
+            };
             drop(permit);
+            let Ok(header) = header else {
+                return self.turn_away(&front, "bad_proxy", "421 4.3.0 Internal error\r\n");
+            };
             match header {
                 Ok(Ok(addresses)) => {
                     match addresses {

@@ -1520,6 +1520,77 @@ pub struct ClientNews {
     /// Other domains have got their TLS reports up to this day. 0: no news.
     #[prost(uint64, tag = "7")]
     pub tls_reported_day: u64,
+    #[prost(message, optional, tag = "8")]
+    pub crashes: ::core::option::Option<CrashNews>,
+}
+/// What a node knows about messages that may have caused a crash. Older nodes ignore it.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CrashNews {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub suspicions: ::prost::alloc::vec::Vec<Suspicion>,
+}
+/// What one message had to do with one crash.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Suspicion {
+    #[prost(string, tag = "1")]
+    pub message: ::prost::alloc::string::String,
+    /// A random number that identifies the crash.
+    #[prost(uint64, tag = "2")]
+    pub crash: u64,
+    #[prost(enumeration = "suspicion::Role", tag = "3")]
+    pub role: i32,
+    /// It no longer counts.
+    #[prost(bool, tag = "4")]
+    pub settled: bool,
+    #[prost(uint64, tag = "5")]
+    pub at_ms: u64,
+}
+/// Nested message and enum types in `Suspicion`.
+pub mod suspicion {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Role {
+        InFlight = 0,
+        Executing = 1,
+        Waiting = 2,
+        Alone = 3,
+    }
+    impl Role {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::InFlight => "IN_FLIGHT",
+                Self::Executing => "EXECUTING",
+                Self::Waiting => "WAITING",
+                Self::Alone => "ALONE",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "IN_FLIGHT" => Some(Self::InFlight),
+                "EXECUTING" => Some(Self::Executing),
+                "WAITING" => Some(Self::Waiting),
+                "ALONE" => Some(Self::Alone),
+                _ => None,
+            }
+        }
+    }
 }
 /// Numbers for TLS reports (RFC 8460).
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

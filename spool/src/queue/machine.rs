@@ -20,7 +20,7 @@ use super::{
     ids::Ids,
     imports::Imports,
     index::{Effects, Index},
-    message::MessageId,
+    message::{MessageId, Turn},
     observer::{MessageChange, Observer},
 };
 use crate::{
@@ -30,6 +30,10 @@ use crate::{
     group::{Checkpoint, Leadership, Machine, Position, Reply},
     limits::TAKEOVER_GRACE,
 };
+
+/// Due messages of each turn that count as inherited. A leader takes the earliest ones, and no more
+/// than this at once.
+const INHERITED_MAX: usize = 2_000;
 
 /// The queue of one partition on this node.
 pub(super) struct QueueMachine {
@@ -53,6 +57,8 @@ pub(super) struct State {
     pub(super) index: Index,
     /// The term in which this replica leads. `None`: another node leads.
     pub(super) leading: Option<u64>,
+    /// Messages that the former leader may have been working on, until somebody takes them.
+    pub(super) inherited: Vec<MessageId>,
     /// The reason why this program is too old for an entry of the log.
     outdated: Option<String>,
 }
@@ -154,7 +160,11 @@ impl QueueMachine {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        let state = self.state.lock();
+        // The node survives a panic of a library that was called for a session or an attempt. If the
+        // state was locked then, it may be half changed, and this panic ends the process.
+        assert!(state.is_ok(), "a panic has interrupted a change of the queue");
+        state.unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The term in which this replica leads, if it does.
@@ -214,7 +224,11 @@ impl QueueMachine {
         if planned {
             info!(partition = self.partition, term, "leading, as planned");
         } else {
-            let waiting = state.index.begin_grace(self.clock.now().plus(self.takeover_grace));
+            let now = self.clock.now();
+            let due = [Turn::First, Turn::Again]
+                .map(|turn| state.index.due(now, turn, INHERITED_MAX, None));
+            state.inherited = due.into_iter().flatten().map(|(_, id)| id).collect();
+            let waiting = state.index.begin_grace(now.plus(self.takeover_grace));
             counter!("ppsw_possible_duplicates_total").increment(waiting as u64);
             info!(
                 partition = self.partition,
@@ -344,6 +358,7 @@ impl Machine for QueueMachine {
                     info!(partition = self.partition, ?leader, "following");
                 }
                 state.index.end_grace();
+                state.inherited = Vec::new();
             }
         }
         self.tell(state);

@@ -69,6 +69,12 @@ impl Replica {
         self.is_begun(id)
     }
 
+    /// Returns the messages that were due at an unplanned change of leader, once. The former leader
+    /// may have been working on them even if they have no mark: routing comes before the mark.
+    pub fn take_inherited(&self) -> Vec<MessageId> {
+        mem::take(&mut self.machine.lock().inherited)
+    }
+
     fn is_begun(&self, id: MessageId) -> bool {
         self.machine.lock().index.is_begun(id)
     }

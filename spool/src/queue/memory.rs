@@ -235,6 +235,12 @@ impl MemoryGroup {
         *lock(&self.mode) = mode;
     }
 
+    /// Calls `work` while the state of the queue is locked.
+    pub fn locked(&self, work: impl FnOnce()) {
+        let _state = self.machine.lock();
+        work();
+    }
+
     /// Purges the entries up to `upto`.
     pub fn trim(&self, upto: u64) {
         self.trimmed.store(upto, Ordering::SeqCst);

@@ -66,6 +66,9 @@ impl Queues for Node {
     }
 }
 
+/// Routing panics at this address.
+pub(super) const PANICS: &str = "panics@y";
+
 /// Routes by a table.
 #[derive(Clone, Default)]
 pub(super) struct Table {
@@ -81,6 +84,7 @@ impl Routing for Table {
     async fn route(&self, message: &QueuedMessage, numbers: &[u32]) -> Vec<Vec<Target>> {
         let routed = |number: &u32| {
             let address = &message.recipients[*number as usize].recipient.address;
+            assert_ne!(address, PANICS, "a bug on purpose");
             let moved = self.moved.load(Ordering::SeqCst);
             let moved = moved.then(|| self.moved_routes.get(address)).flatten();
             moved.or_else(|| self.routes.get(address)).cloned().unwrap_or_else(|| {
@@ -159,7 +163,7 @@ impl Setting {
         let (log, spans) = (log.traced(Spans::new(sender)), Mutex::new(spans));
         let orders: Arc<Mutex<Arc<Orders>>> = Arc::default();
         let given = Arc::clone(&orders);
-        let deliverer = Deliverer::new(Parts {
+        let parts = Parts {
             name: "us.example".into(),
             queues: Arc::new(Node { queue: Arc::clone(&queue), next: AtomicU64::new(1_000) }),
             router: Arc::new(Fixed(Arc::new(table))),
@@ -180,7 +184,8 @@ impl Setting {
             web: Arc::new(Web),
             tracer: Tracer::default(),
             lists: Arc::new(crate::lists::Lists::default()),
-        });
+        };
+        let deliverer = Deliverer::new(parts, crate::contain::Suspects::default());
         let running = deliverer.clone();
         tokio::spawn(async move { running.run_all().await });
         Self { queue, group, clock, forwarded, deliverer, orders, spans, dir, _thread: thread }

@@ -1,6 +1,7 @@
 //! Delivery against scripted servers on loopback and a queue in memory.
 
 mod client;
+mod contain;
 mod dialogue;
 pub(crate) mod fake;
 mod families;

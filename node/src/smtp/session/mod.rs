@@ -20,7 +20,7 @@ pub(super) mod testing;
 #[cfg(test)]
 mod tests;
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
 use ppsw_mail::smtp::{
     codes::Codes,
@@ -41,7 +41,10 @@ use super::{
     rules::Policy,
     wire::{Lost, Transport, Wire},
 };
-use crate::trace::{Direction, Names, Tap};
+use crate::{
+    contain::{Panicked, Scope, Task, faults},
+    trace::{Direction, Names, Tap},
+};
 
 /// Longest session: enough for every message of a queue, but nobody keeps a slot for days.
 const SESSION_TIME_MAX: Duration = Duration::from_secs(4 * 3600);
@@ -182,13 +185,19 @@ async fn serve_connection(
         tally: Tally::default(),
         verb: "connect",
     };
-    session.look_up_ends();
-    match timeout(SESSION_TIME_MAX, session.run()).await {
-        Ok(()) => {}
-        Err(_) => {
-            let reply = Reply::new(421, reply::TIMED_OUT, "Session has lasted too long").closing();
-            let _ = session.say(reply, State::Closed).await;
+    let ended = {
+        let run = pin!(timeout(SESSION_TIME_MAX, session.run()));
+        Scope::of(Task::Session).catch(run).await
+    };
+    let last = match ended {
+        Ok(Ok(())) => None,
+        Ok(Err(_)) => Some(Reply::new(421, reply::TIMED_OUT, "Session has lasted too long")),
+        Err(Panicked) => {
+            Some(Reply::new(421, reply::SYSTEM_LATER, "Internal error, try again later"))
         }
+    };
+    if let Some(reply) = last {
+        let _ = session.say(reply.closing(), State::Closed).await;
     }
     session.note("closed");
     if session.wire.flush().await.is_ok() {
@@ -203,6 +212,7 @@ pub(super) fn personality_label(acl: &str) -> &'static str {
 
 impl Session {
     async fn run(&mut self) {
+        self.look_up_ends();
         let mut state = match self.greet().await {
             Ok(state) => state,
             Err(lost) => return self.lost(&lost, false).await,
@@ -272,6 +282,7 @@ impl Session {
         if self.tap.is_on() {
             self.tap.heard(names(&self.connection), &line);
         }
+        faults::provoke("session", &line);
         self.verb = command::verb(&line);
         self.is_check &= matches!(self.verb, "EHLO" | "HELO" | "QUIT");
         self.tally.idle_commands += 1;

@@ -1,0 +1,232 @@
+//! What is known about messages and crashes. Nodes merge their knowledge in any order, and any
+//! number of times. Does no I/O.
+//!
+//! A message had one of these roles in a crash, in the order of their gravity:
+//! * `InFlight`: it was in flight, or may have been.
+//! * `Executing`: it was a suspect and its code was executing, but so was that of another suspect.
+//! * `Waiting`: it had the turn, but was waiting for a server. This becomes `Alone` if another node
+//!   has survived the crash.
+//! * `Alone`: it was being tried alone.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use ppsw_proto::control::{self as pb, suspicion::Role};
+use ppsw_spool::{env::UnixMs, queue::MessageId};
+
+/// A message is held when it was tried alone during this number of crashes.
+const CRASHES_MAX: usize = 2;
+
+/// How long a crash counts against a message that was tried alone.
+const ALONE_LIFETIME: Duration = Duration::from_secs(24 * 3600);
+
+/// How long other messages are suspects. They are due, so their turn comes soon.
+const OTHERS_LIFETIME: Duration = Duration::from_secs(15 * 60);
+
+/// Messages to remember: all that are in flight during ten crashes. Messages that were tried alone
+/// are remembered beyond that.
+const MESSAGES_MAX: usize = 20_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Suspicion {
+    role: Role,
+    /// It no longer counts: the message has survived an attempt, or was held or released.
+    settled: bool,
+    /// Time of the crash, or of the start after it.
+    at: UnixMs,
+}
+
+/// Suspicions by message and crash. A crash is known by a random number.
+#[derive(Debug, Default)]
+pub(super) struct Evidence {
+    /// When this process started.
+    started: UnixMs,
+    messages: BTreeMap<MessageId, BTreeMap<u64, Suspicion>>,
+    /// The messages that are [accused](is_accused).
+    accused: BTreeSet<MessageId>,
+    /// Messages about which other nodes have to be told.
+    news: BTreeSet<MessageId>,
+    /// Whether something has changed since `take_unsaved`.
+    unsaved: bool,
+}
+
+/// Whether a crash counts towards a hold, or will if another node has survived it.
+pub(super) fn is_accused(role: Role) -> bool {
+    role >= Role::Waiting
+}
+
+impl Evidence {
+    pub(super) fn new(started: UnixMs) -> Self {
+        Self { started, ..Self::default() }
+    }
+
+    /// Adds what this node has seen.
+    pub(super) fn suspect(&mut self, id: MessageId, crash: u64, role: Role, at: UnixMs) {
+        if self.merge(id, crash, Suspicion { role, settled: false, at }) {
+            self.news.insert(id);
+        }
+    }
+
+    /// Adds what another node knows, or what was saved. Returns whether there is a new suspicion.
+    pub(super) fn learn(&mut self, told: &[pb::Suspicion]) -> bool {
+        let mut new = false;
+        for one in told {
+            let Ok(id) = one.message.parse() else { continue };
+            let at = UnixMs(one.at_ms);
+            let role = match one.role() {
+                // This process has survived the crash, so it was no failure of the whole site.
+                Role::Waiting if self.started < at => Role::Alone,
+                role => role,
+            };
+            new |= self.merge(id, one.crash, Suspicion { role, settled: one.settled, at })
+                && !one.settled;
+            let known = self.messages.get(&id).and_then(|crashes| crashes.get(&one.crash));
+            if !one.settled && known.is_some_and(|known| known.settled) {
+                // The other node has missed that.
+                self.news.insert(id);
+            }
+        }
+        new
+    }
+
+    /// Returns whether the suspicion is new.
+    fn merge(&mut self, id: MessageId, crash: u64, new: Suspicion) -> bool {
+        let is_full = self.messages.len() >= MESSAGES_MAX && !self.messages.contains_key(&id);
+        if is_full && !is_accused(new.role) {
+            return false;
+        }
+        let crashes = self.messages.entry(id).or_default();
+        let before = crashes.get(&crash).copied();
+        let known = crashes.entry(crash).or_insert(new);
+        known.role = known.role.max(new.role);
+        known.settled |= new.settled;
+        self.unsaved |= before != Some(*known);
+        self.review(id);
+        before.is_none()
+    }
+
+    /// Gives a message a fresh start.
+    pub(super) fn settle(&mut self, id: MessageId) {
+        let Some(crashes) = self.messages.get_mut(&id) else { return };
+        crashes.values_mut().for_each(|suspicion| suspicion.settled = true);
+        self.accused.remove(&id);
+        self.news.insert(id);
+        self.unsaved = true;
+    }
+
+    pub(super) fn expire(&mut self, now: UnixMs) {
+        self.messages.retain(|_, crashes| {
+            crashes.retain(|_, one| {
+                now < one.at.plus(if is_accused(one.role) {
+                    ALONE_LIFETIME
+                } else {
+                    OTHERS_LIFETIME
+                })
+            });
+            !crashes.is_empty()
+        });
+        self.accused.clone().into_iter().for_each(|id| self.review(id));
+    }
+
+    fn review(&mut self, id: MessageId) {
+        match self.role(id) {
+            Some(role) if is_accused(role) => self.accused.insert(id),
+            _ => self.accused.remove(&id),
+        };
+    }
+
+    fn open(&self, id: MessageId) -> impl Iterator<Item = Role> {
+        let all = self.messages.get(&id).into_iter().flat_map(BTreeMap::values);
+        all.filter(|suspicion| !suspicion.settled).map(|suspicion| suspicion.role)
+    }
+
+    /// The gravest role that a message has had. `None`: it is no suspect.
+    pub(super) fn role(&self, id: MessageId) -> Option<Role> {
+        if self.messages.is_empty() { None } else { self.open(id).max() }
+    }
+
+    pub(super) fn is_convicted(&self, id: MessageId) -> bool {
+        self.open(id).filter(|role| *role == Role::Alone).count() >= CRASHES_MAX
+    }
+
+    /// The messages that must be held.
+    pub(super) fn convicted(&self) -> Vec<MessageId> {
+        self.accused.iter().copied().filter(|id| self.is_convicted(*id)).collect()
+    }
+
+    /// What other nodes have to be told now. Crashes that count towards a hold are told again and
+    /// again, so that nodes learn of them as soon as they are back.
+    pub(super) fn take_news(&mut self) -> Vec<pb::Suspicion> {
+        let news = std::mem::take(&mut self.news);
+        self.about(news.union(&self.accused))
+    }
+
+    /// Everything that is known, if something has changed since the last call.
+    pub(super) fn take_unsaved(&mut self) -> Option<Vec<pb::Suspicion>> {
+        std::mem::take(&mut self.unsaved).then(|| self.about(self.messages.keys()))
+    }
+
+    fn about<'a>(&self, ids: impl Iterator<Item = &'a MessageId>) -> Vec<pb::Suspicion> {
+        let of_message = |id: MessageId| {
+            self.messages.get(&id).into_iter().flatten().map(move |(crash, one)| pb::Suspicion {
+                message: id.to_string(),
+                crash: *crash,
+                role: one.role.into(),
+                settled: one.settled,
+                at_ms: one.at.0,
+            })
+        };
+        ids.copied().flat_map(of_message).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ID: MessageId = MessageId { second: 1, counter: 2, node: 3 };
+
+    #[test]
+    fn crashes_of_different_nodes_add_up_and_count_once() {
+        let (mut one, mut other) = (Evidence::default(), Evidence::default());
+        one.suspect(ID, 1, Role::InFlight, UnixMs(0));
+        one.suspect(ID, 2, Role::Alone, UnixMs(0));
+        assert!(other.learn(&one.take_news()));
+        assert!(!other.learn(&one.take_news()) && !one.learn(&other.take_news()));
+        assert_eq!((other.role(ID), other.convicted()), (Some(Role::Alone), vec![]));
+        other.suspect(ID, 3, Role::Alone, UnixMs(0));
+        one.learn(&other.take_news());
+        assert_eq!(one.convicted(), [ID]);
+        one.expire(UnixMs(0).plus(ALONE_LIFETIME));
+        assert_eq!((one.role(ID), one.take_news()), (None, vec![]));
+    }
+
+    #[test]
+    fn waiting_counts_only_if_another_node_has_survived() {
+        let [mut crashed, mut also_crashed, mut survivor] =
+            [30, 31, 5].map(|started| Evidence::new(UnixMs(started)));
+        crashed.suspect(ID, 1, Role::Waiting, UnixMs(10));
+        crashed.suspect(ID, 2, Role::Waiting, UnixMs(20));
+        also_crashed.learn(&crashed.take_news());
+        crashed.learn(&also_crashed.take_news());
+        assert_eq!(crashed.convicted(), []);
+        survivor.learn(&crashed.take_news());
+        crashed.learn(&survivor.take_news());
+        assert_eq!(crashed.convicted(), [ID]);
+    }
+
+    #[test]
+    fn node_that_was_down_cannot_undo_a_fresh_start() {
+        let (mut up, mut down) = (Evidence::default(), Evidence::default());
+        down.suspect(ID, 1, Role::Alone, UnixMs(0));
+        down.suspect(ID, 2, Role::Alone, UnixMs(0));
+        up.learn(&down.take_news());
+        up.settle(ID);
+        up.take_news();
+        up.learn(&down.take_news());
+        down.learn(&up.take_news());
+        assert_eq!((up.role(ID), down.role(ID)), (None, None));
+    }
+}
