@@ -1,9 +1,9 @@
 //! Bounces: which member cannot be reached, and how often that may happen.
 
-use mail_parser::{MessageParser, MimeHeaders as _};
+use ppsw_mail::message::delivery_status;
 use ppsw_policy::tables::canonical_address;
 
-use crate::List;
+use crate::{List, received::header_and_body};
 
 /// Longest local part that servers have to accept (RFC 5321 §4.5.3.1.1).
 const LOCAL_PART_BYTES_MAX: usize = 64;
@@ -28,7 +28,7 @@ pub fn return_path(list: &List<'_>, member: &str) -> Option<String> {
 }
 
 /// Returns the members that a bounce is about. `extra` comes from its address ([`crate::Purpose::Bounces`]). Only permanent
-/// failures count.
+/// failures count. `content` may be cut anywhere in its body.
 #[must_use]
 pub fn failed_members(extra: &str, content: &[u8]) -> Vec<String> {
     let reports = reported(content);
@@ -46,13 +46,8 @@ pub fn failed_members(extra: &str, content: &[u8]) -> Vec<String> {
 
 /// Reads the recipients of a delivery status notification (RFC 3464), and whether they failed for good.
 fn reported(content: &[u8]) -> Vec<(String, bool)> {
-    let Some(message) = MessageParser::default().parse(content) else { return Vec::new() };
-    let status = message.parts.iter().find(|part| {
-        let kind = part.content_type();
-        kind.is_some_and(|kind| kind.subtype().is_some_and(|sub| sub.ends_with("delivery-status")))
-    });
-    let Some(status) = status else { return Vec::new() };
-    let text = String::from_utf8_lossy(status.contents()).replace("\r\n", "\n");
+    let (header, body) = header_and_body(content);
+    let text = delivery_status(header, body).unwrap_or_default().replace("\r\n", "\n");
     let mut found = Vec::new();
     for group in text.split("\n\n") {
         let field = |name: &str| {
@@ -159,6 +154,24 @@ mod tests {
         assert_eq!(failed("anna=x.example", "failed", "5.1.1"), ["anna@x.example"]);
         let late = report("delayed", "4.4.1").replace("Action: failed", "Action: delayed");
         assert!(failed_members("anna=x.example", late.as_bytes()).is_empty());
+    }
+
+    #[test]
+    fn cut_or_enclosed_reports_name_nobody_else() {
+        let header = "Content-Type: multipart/report; boundary=x\r\n\r\n";
+        let body = "--x\r\nContent-Type: message/delivery-status\r\n\r\nReporting-MTA: dns; m\r\n\r\n\
+                    Action: failed\r\nFinal-Recipient: rfc822; anna@x.example.org\r\n\r\n--x--\r\n";
+        let complete = body.find(".org\r\n").unwrap() + 6;
+        for length in 0..=body.len() {
+            let failed = failed_members("", format!("{header}{}", &body[..length]).as_bytes());
+            assert_eq!(
+                failed,
+                ["anna@x.example.org"][..usize::from(length >= complete)],
+                "{length}"
+            );
+        }
+        let enclosed = format!("Content-Type: message/rfc822\r\n\r\n{header}{body}");
+        assert!(failed_members("", enclosed.as_bytes()).is_empty());
     }
 
     #[test]

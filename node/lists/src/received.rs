@@ -1,7 +1,6 @@
 //! Facts about a message that a list needs.
 
-use mail_parser::{Address, MessageParser};
-use ppsw_mail::message::{field_texts, fields, name_and_value};
+use ppsw_mail::message::{field_texts, field_values, first_text, mailboxes};
 use ppsw_policy::tables::canonical_address;
 
 use crate::List;
@@ -32,29 +31,35 @@ pub struct Received {
 /// Characters of the text that a moderator sees.
 const TEXT_CHARS_MAX: usize = 2_000;
 
+/// Characters of a subject or a name. They are repeated in letters, on pages and in the queue.
+const LINE_CHARS_MAX: usize = 998;
+
+/// Authors that count. Real messages have one.
+const AUTHORS_MAX: usize = 10;
+
+/// Longest address of an author (RFC 5321 §4.5.3.1.3).
+const ADDRESS_BYTES_MAX: usize = 256;
+
 impl Received {
-    /// Reads a whole message.
+    /// Reads a message, or its header with the beginning of its body. Takes linear time.
     #[must_use]
     pub fn read(content: &[u8]) -> Self {
-        let header = &content[..header_end(content)];
+        let (header, body) = header_and_body(content);
         let texts = |name: &str| field_texts(header, name);
         let is = |name: &str, test: &dyn Fn(&str) -> bool| {
             texts(name).iter().any(|text| test(text.trim()))
         };
-        let Some(message) = MessageParser::default().parse(content) else {
-            return Self { size: content.len(), ..Self::default() };
-        };
-        let from: Vec<_> = message.from().into_iter().flat_map(Address::iter).collect();
-        let address = |address: &&mail_parser::Addr<'_>| {
-            Some(canonical_address(address.address.as_deref()?).to_lowercase())
-        };
+        let from = field_values(header, "From").last().map(mailboxes).unwrap_or_default();
         let name = from.first().and_then(|first| first.name.as_deref()).unwrap_or_default();
-        let text = message.body_text(0).unwrap_or_default();
+        let authors = from.iter().filter_map(|author| author.address.as_deref());
+        let authors =
+            authors.filter(|address| address.len() <= ADDRESS_BYTES_MAX).take(AUTHORS_MAX);
+        let subject = texts("Subject").pop().unwrap_or_default();
         let auto = |text: &str| text.to_ascii_lowercase().starts_with("auto-replied");
         Self {
-            authors: from.iter().filter_map(address).collect(),
-            name: name.to_owned(),
-            subject: message.subject().unwrap_or_default().to_owned(),
+            authors: authors.map(|address| canonical_address(address).to_lowercase()).collect(),
+            name: name.chars().take(LINE_CHARS_MAX).collect(),
+            subject: subject.chars().take(LINE_CHARS_MAX).collect(),
             is_automatic_reply: is("Auto-Submitted", &auto)
                 || is("X-Autoreply", &|text| text.eq_ignore_ascii_case("yes")),
             is_spam: is("X-Spam", &|text| text.eq_ignore_ascii_case("yes"))
@@ -63,7 +68,7 @@ impl Received {
                 .iter()
                 .map(|text| canonical_address(text.trim()).to_lowercase())
                 .collect(),
-            text: text.chars().take(TEXT_CHARS_MAX).collect(),
+            text: first_text(header, body).chars().take(TEXT_CHARS_MAX).collect(),
             size: content.len(),
         }
     }
@@ -90,12 +95,15 @@ pub(crate) fn header_end(content: &[u8]) -> usize {
     memchr::memmem::find(content, b"\r\n\r\n").map_or(content.len(), |at| at + 2)
 }
 
+/// Splits a message at the empty line after its header.
+pub(crate) fn header_and_body(content: &[u8]) -> (&[u8], &[u8]) {
+    let (header, rest) = content.split_at(header_end(content));
+    (header, rest.strip_prefix(b"\r\n").unwrap_or(rest))
+}
+
 /// Returns the raw values of the fields with this name.
 pub(crate) fn raw<'a>(header: &'a [u8], name: &str) -> Vec<&'a [u8]> {
-    let all = fields(header).into_iter().filter_map(|at| name_and_value(&header[at]));
-    all.filter(|(found, _)| found.eq_ignore_ascii_case(name.as_bytes()))
-        .map(|(_, value)| value)
-        .collect()
+    field_values(header, name).collect()
 }
 
 #[cfg(test)]
@@ -121,5 +129,29 @@ mod tests {
         assert_eq!(answer("\r\n\r\n  approved\r\n"), "approved");
         assert_eq!(answer(""), "");
         assert_eq!(Received::read(b"").size, 0);
+    }
+
+    /// A parser that builds a tree overflows the stack, or needs minutes.
+    #[test]
+    fn structure_of_a_stranger_costs_little() {
+        let nested = "Content-Type: message/rfc822\r\n\r\n".repeat(50_000);
+        let hollow = "Content-Type: multipart/mixed; boundary=c\r\n\r\nx\r\n--b\r\n".repeat(50_000);
+        let mixed = "Content-Type: multipart/mixed; boundary=b\r\n\r\n--b\r\n\r\nhello\r\n--b\r\n";
+        for rest in [nested, hollow] {
+            let content = format!("From: a@x.example\r\n{mixed}{rest}");
+            let message = Received::read(content.as_bytes());
+            assert_eq!(message.authors, ["a@x.example"]);
+            assert_eq!(message.text, "hello\r\n");
+            assert!(crate::failed_members("", content.as_bytes()).is_empty());
+        }
+    }
+
+    #[test]
+    fn long_fields_are_not_passed_on() {
+        let (long, many) = ("x".repeat(50_000), ", b@x.example".repeat(5_000));
+        let content = format!("From: {long} <a@{long}>{many}\r\nSubject: {long}\r\n\r\n");
+        let message = Received::read(content.as_bytes());
+        assert_eq!(message.authors, ["b@x.example"; AUTHORS_MAX]);
+        assert_eq!((message.name.len(), message.subject.len()), (LINE_CHARS_MAX, LINE_CHARS_MAX));
     }
 }

@@ -1,8 +1,7 @@
 //! Makes a complete message from what a program writes.
 
-use mail_parser::{Address, MessageParser};
 use ppsw_mail::message::{
-    Header, HeaderScan, Submitter, fields, fix_up, name_and_value, rfc5322_date,
+    Header, HeaderScan, Mailbox, Submitter, field_values, fix_up, mailboxes, rfc5322_date,
 };
 use ppsw_spool::{env::UnixMs, queue::MessageId};
 
@@ -61,10 +60,7 @@ impl Author<'_> {
         header.remove("Resent-Bcc", |_| true);
         let mut header = header.into_bytes();
         let sender = self.complete(self.sender);
-        let has_from = fields(&header)
-            .into_iter()
-            .filter_map(|at| name_and_value(header.get(at)?))
-            .any(|(name, _)| name.eq_ignore_ascii_case(b"From"));
+        let has_from = field_values(&header, "From").next().is_some();
         let mut content = Vec::new();
         if let Some(name) = self.name.filter(|_| !has_from) {
             let plain = |c: char| !c.is_control() && !"\"\\<>".contains(c);
@@ -111,15 +107,12 @@ fn with_crlf(text: &[u8]) -> Vec<u8> {
 
 /// Returns the recipients in a header: those of a resending, if it was resent.
 fn named(header: &[u8]) -> Vec<String> {
-    let parsed = MessageParser::new().parse_headers(header);
-    let Some(message) = parsed else { return Vec::new() };
     let of = |names: [&'static str; 3]| -> Vec<String> {
-        let addresses = names.into_iter().filter_map(|name| message.header(name)?.as_address());
+        let values = names.into_iter().filter_map(|name| field_values(header, name).last());
         // A local user without a domain looks like a name.
-        let local = |name: &&str| !name.contains(char::is_whitespace);
-        let all = addresses.flat_map(Address::iter);
-        let all = all.filter_map(|to| to.address().or_else(|| to.name().filter(local)));
-        all.map(str::to_owned).collect()
+        let local = |name: &String| !name.contains(char::is_whitespace);
+        let address = |Mailbox { name, address }| address.or_else(|| name.filter(local));
+        values.flat_map(mailboxes).filter_map(address).collect()
     };
     let resent = of(["Resent-To", "Resent-Cc", "Resent-Bcc"]);
     if resent.is_empty() { of(["To", "Cc", "Bcc"]) } else { resent }

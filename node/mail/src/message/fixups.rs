@@ -2,12 +2,13 @@
 //! and adds those that a submitted message lacks (RFC 6409 §8).
 //!
 //! This file splits the fields itself, because edits need exact ranges, and the count of `Received`
-//! fields must not depend on a liberal parser. `mail-parser` reads the addresses in them.
+//! fields must not depend on a liberal parser.
 
 use std::ops::Range;
 
-use mail_parser::MessageParser;
 use ppsw_spool::queue::MessageId;
+
+use super::values::mailboxes;
 
 /// Longest `Message-ID` value that is kept for the log.
 const MESSAGE_ID_FIELD_BYTES_MAX: usize = 256;
@@ -212,12 +213,7 @@ impl Block {
     fn is_only_author(&self, header: &[u8], user: &str) -> bool {
         let [range] = &self.fields[FROM][..] else { return false };
         let Some((_, value)) = name_and_value(&header[range.clone()]) else { return false };
-        let field = [&b"From: "[..], value, b"\r\n"].concat();
-        let message = MessageParser::new().parse_headers(&field[..]);
-        let Some(from) = message.as_ref().and_then(mail_parser::Message::from) else {
-            return false;
-        };
-        let mut addresses = from.iter().filter_map(|a| a.address());
+        let mut addresses = mailboxes(value).into_iter().filter_map(|mailbox| mailbox.address);
         let only = addresses.next().is_some_and(|a| a.eq_ignore_ascii_case(user));
         only && addresses.next().is_none()
     }

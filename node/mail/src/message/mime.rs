@@ -1,11 +1,19 @@
-//! Finds the parts of a message while it arrives: their types and the names of attached files.
+//! Finds the parts of a message while it arrives: their types, the names of attached files, and where
+//! their bodies are.
+//!
+//! This is the only reader of MIME structure, for the policy, lists and bounces. It builds no tree, does
+//! not recurse, and looks at each line once, so time is linear and memory is constant.
 
-use mail_parser::{HeaderValue, Message, MessageParser, MimeHeaders};
-
-use super::fixups::{fields, name_and_value};
+use super::{
+    fixups::{fields, name_and_value},
+    values::{MediaType, PARAMETERS_BYTES_MAX, decoded},
+};
 
 /// Real messages have a few dozen parts, and digests some hundred.
 const PARTS_MAX: usize = 1_000;
+
+/// Headers of all parts. A digest has several for each part that counts.
+const HEADERS_MAX: usize = 5 * PARTS_MAX;
 
 /// Multiparts and messages within each other.
 const DEPTH_MAX: usize = 100;
@@ -28,6 +36,42 @@ pub struct Part {
     /// Names of the attached file, in lower case: fields may give different ones, and mail programs show
     /// either.
     pub names: Vec<String>,
+    pub(super) body: Body,
+}
+
+/// Where the body of a part is, and how it is read.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Body {
+    /// Offset in the body of the message.
+    pub(super) start: usize,
+    /// Offset of the next boundary, if one has followed.
+    pub(super) end: Option<usize>,
+    pub(super) encoding: Encoding,
+    pub(super) charset: Option<String>,
+    pub(super) is_attachment: bool,
+    /// The part belongs to a message within this one.
+    pub(super) is_enclosed: bool,
+}
+
+/// The value of `Content-Transfer-Encoding`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Encoding {
+    #[default]
+    Identity,
+    Base64,
+    QuotedPrintable,
+    Unknown,
+}
+
+impl Encoding {
+    fn read(value: &[u8]) -> Self {
+        match &*decoded(value).to_ascii_lowercase() {
+            "" | "7bit" | "8bit" | "binary" => Self::Identity,
+            "base64" => Self::Base64,
+            "quoted-printable" => Self::QuotedPrintable,
+            _ => Self::Unknown,
+        }
+    }
 }
 
 /// The parts of a message.
@@ -39,18 +83,35 @@ pub struct Parts {
     pub fault: Option<&'static str>,
 }
 
+/// What is around a part.
+#[derive(Clone, Copy, Debug, Default)]
+struct Level {
+    /// Number of multiparts and messages.
+    depth: usize,
+    /// One of them is a message.
+    is_enclosed: bool,
+}
+
 /// Reads a message in pieces. Memory holds the header of one part.
 #[derive(Debug, Default)]
 pub struct MimeScan {
     parts: Parts,
-    /// Boundaries of the open multiparts, the innermost last, each with the depth of its parts.
-    boundaries: Vec<(Vec<u8>, usize)>,
-    /// Multiparts and messages around the current part.
-    depth: usize,
+    /// Boundaries of the open multiparts, the innermost last, each with the level of its parts.
+    boundaries: Vec<(Vec<u8>, Level)>,
+    /// Level of the current part.
+    level: Level,
     /// The header of the current part, until its end.
     header: Option<Vec<u8>>,
     /// Beginning of the current line.
     line: Vec<u8>,
+    /// Offset of the current line in the body.
+    line_start: usize,
+    /// Bytes of the body that were read.
+    offset: usize,
+    /// Number of headers that were read.
+    headers: usize,
+    /// There are too many parts, so the rest is not read.
+    is_full: bool,
 }
 
 impl MimeScan {
@@ -64,25 +125,29 @@ impl MimeScan {
 
     /// Takes the next bytes of the body.
     pub fn add(&mut self, mut bytes: &[u8]) {
-        // Nothing can follow in a message of one part.
-        if self.boundaries.is_empty() && self.header.is_none() {
-            return;
-        }
-        while !bytes.is_empty() {
+        // Nothing can follow outside of all multiparts.
+        while !bytes.is_empty()
+            && !self.is_full
+            && (!self.boundaries.is_empty() || self.header.is_some())
+        {
             let end = memchr::memchr(b'\n', bytes).map_or(bytes.len(), |end| end + 1);
             let (line, rest) = bytes.split_at(end);
             bytes = rest;
+            self.offset += line.len();
             let max = if self.header.is_some() { HEADER_BYTES_MAX + 1 } else { BOUNDARY_BYTES_MAX };
-            if self.line.is_empty() && line.ends_with(b"\n") {
-                self.take(line);
+            let kept = &line[..line.len().min(max.saturating_sub(self.line.len()))];
+            if !line.ends_with(b"\n") {
+                self.line.extend_from_slice(kept);
                 continue;
             }
-            let kept = line.len().min(max.saturating_sub(self.line.len()));
-            self.line.extend_from_slice(&line[..kept]);
-            if line.ends_with(b"\n") {
-                let line = std::mem::take(&mut self.line);
+            if self.line.is_empty() {
+                self.take(kept);
+            } else {
+                let mut line = std::mem::take(&mut self.line);
+                line.extend_from_slice(kept);
                 self.take(&line);
             }
+            self.line_start = self.offset;
         }
     }
 
@@ -125,9 +190,12 @@ impl MimeScan {
         if let Some(header) = self.header.take() {
             self.begin(&header);
         }
-        let (boundary, depth) = &self.boundaries[at];
+        if let Some(part) = self.parts.list.last_mut() {
+            part.body.end.get_or_insert(self.line_start);
+        }
+        let (boundary, level) = &self.boundaries[at];
         let ends = line.len() > boundary.len() + 2;
-        self.depth = *depth;
+        self.level = *level;
         self.boundaries.truncate(if ends { at } else { at + 1 });
         self.header = (!ends).then(Vec::new);
         true
@@ -135,61 +203,78 @@ impl MimeScan {
 
     /// Notes a part with this header.
     fn begin(&mut self, header: &[u8]) {
-        if self.parts.list.len() >= PARTS_MAX {
+        self.headers += 1;
+        if self.parts.list.len() >= PARTS_MAX || self.headers > HEADERS_MAX {
             self.parts.fault.get_or_insert("more than 1,000 parts");
+            self.is_full = true;
             return;
         }
-        let is_type = |range: std::ops::Range<usize>| {
-            name_and_value(&header[range])
-                .is_some_and(|(name, _)| name.eq_ignore_ascii_case(b"Content-Type"))
-        };
-        if fields(header).into_iter().filter(|range| is_type(range.clone())).count() > 1 {
-            self.parts.fault.get_or_insert("a part with two types");
-        }
-        let parser = MessageParser::new().with_mime_headers();
-        // `None` if there is no field.
-        let parsed = parser.parse_headers(header);
-        let parsed = parsed.as_ref();
-        let kind = parsed.and_then(|parsed| parsed.content_type());
-        let main = kind.map_or("text", |kind| kind.ctype()).to_ascii_lowercase();
-        let sub = kind.map_or(Some("plain"), |kind| kind.subtype()).unwrap_or_default();
-        let sub = sub.to_ascii_lowercase();
-        let is_message = main == "message" && matches!(&*sub, "rfc822" | "global" | "news");
-        if main != "multipart" && !is_message {
-            let names = parsed.map(names).unwrap_or_default();
-            self.parts.list.push(Part { content_type: format!("{main}/{sub}"), names });
+        let (kind, disposition, encoding) = self.read(header);
+        let is_message =
+            kind.main == "message" && matches!(&*kind.sub, "rfc822" | "global" | "news");
+        if kind.main != "multipart" && !is_message {
+            let body = Body {
+                start: self.offset,
+                end: None,
+                encoding,
+                charset: kind.parameter("charset").map(str::to_owned),
+                is_attachment: disposition.main == "attachment",
+                is_enclosed: self.level.is_enclosed,
+            };
+            let content_type = format!("{}/{}", kind.main, kind.sub);
+            self.parts.list.push(Part { content_type, names: names(&kind, &disposition), body });
             return;
         }
         // A header or a body that is encoded could contain anything (RFC 2045 §6.4 forbids it).
-        let encoding = parsed.and_then(|parsed| parsed.content_transfer_encoding());
-        let encoding = encoding.unwrap_or("7bit");
-        if !["7bit", "8bit", "binary"].iter().any(|known| encoding.eq_ignore_ascii_case(known)) {
+        if encoding != Encoding::Identity {
             self.parts.fault.get_or_insert("an encoded multipart or message");
         }
-        if self.depth >= DEPTH_MAX {
+        if self.level.depth >= DEPTH_MAX {
             self.parts.fault.get_or_insert("more than 100 levels of parts");
             return;
         }
-        self.depth += 1;
+        self.level.depth += 1;
         if is_message {
+            self.level.is_enclosed = true;
             self.header = Some(Vec::new());
             return;
         }
-        let boundary = kind.and_then(|kind| kind.attribute("boundary")).unwrap_or_default();
+        let boundary = kind.parameter("boundary").unwrap_or_default();
         if boundary.is_empty() || boundary.len() > BOUNDARY_BYTES_MAX - 10 {
             self.parts.fault.get_or_insert("a multipart without a usable boundary");
             return;
         }
-        self.boundaries.push((boundary.trim_end().as_bytes().to_vec(), self.depth));
+        self.boundaries.push((boundary.trim_end().as_bytes().to_vec(), self.level));
+    }
+
+    /// Returns the type, disposition and encoding of a part. Of repeated fields, the last one counts.
+    fn read(&mut self, header: &[u8]) -> (MediaType, MediaType, Encoding) {
+        let (mut kind, mut disposition, mut encoding) = (None, None, None);
+        for range in fields(header) {
+            let Some((name, value)) = name_and_value(&header[range]) else { continue };
+            let is = |wanted: &str| name.trim_ascii().eq_ignore_ascii_case(wanted.as_bytes());
+            if is("Content-Type") {
+                if kind.replace(value).is_some() {
+                    self.parts.fault.get_or_insert("a part with two types");
+                }
+            } else if is("Content-Disposition") {
+                disposition = Some(value);
+            } else if is("Content-Transfer-Encoding") {
+                encoding = Some(value);
+            }
+        }
+        if [kind, disposition].iter().flatten().any(|value| value.len() > PARAMETERS_BYTES_MAX) {
+            self.parts.fault.get_or_insert("a part with a very long header");
+        }
+        let disposition = disposition.and_then(MediaType::read).unwrap_or_default();
+        (MediaType::or_plain(kind), disposition, encoding.map(Encoding::read).unwrap_or_default())
     }
 }
 
 /// Returns the names that the fields of a part give to its file.
-fn names(part: &Message<'_>) -> Vec<String> {
-    let disposition = part.content_disposition().and_then(|field| field.attribute("filename"));
-    let kind = part.content_type().and_then(|field| field.attribute("name"));
+fn names(kind: &MediaType, disposition: &MediaType) -> Vec<String> {
     let mut names = Vec::new();
-    for name in [disposition, kind].into_iter().flatten() {
+    for name in [disposition.parameter("filename"), kind.parameter("name")].into_iter().flatten() {
         let name: String = decoded(name.as_bytes()).to_lowercase();
         let name: String = name.trim().chars().take(NAME_CHARS_MAX).collect();
         if !name.is_empty() && !names.contains(&name) {
@@ -197,28 +282,6 @@ fn names(part: &Message<'_>) -> Vec<String> {
         }
     }
     names
-}
-
-/// Returns the values of the fields with this name, decoded and unfolded.
-#[must_use]
-pub fn field_texts(header: &[u8], name: &str) -> Vec<String> {
-    let value = |range: std::ops::Range<usize>| {
-        let (found, value) = name_and_value(&header[range])?;
-        found.eq_ignore_ascii_case(name.as_bytes()).then(|| decoded(value))
-    };
-    fields(header).into_iter().filter_map(value).collect()
-}
-
-/// Decodes a text with encoded words (RFC 2047).
-fn decoded(text: &[u8]) -> String {
-    // The parser decodes unstructured fields.
-    let field = [b"Subject: ", text.trim_ascii(), b"\r\n\r\n"].concat();
-    let parsed = MessageParser::new().default_header_text().parse_headers(&field[..]);
-    let value = parsed.as_ref().and_then(|message| message.header("Subject"));
-    match value {
-        Some(HeaderValue::Text(text)) => text.trim().to_owned(),
-        _ => String::new(),
-    }
 }
 
 #[cfg(test)]
@@ -271,9 +334,14 @@ mod tests {
             (0..1_000).map(|n| format!("{}\n--{n}\n", multipart(&n.to_string()))).collect();
         let many = format!("{}\n{}", multipart("a"), "--a\n\nx\n".repeat(5_000));
         let long = format!("{}\n--a\nX: {}\n\n", multipart("a"), "x".repeat(100_000));
+        let hollow = format!("{}\n--a\n{}\n", multipart("a"), multipart("b")).repeat(6_000);
+        let padded =
+            format!("Content-Disposition: inline; x={}; filename=a.exe\n\n", "x".repeat(9_000));
         for (text, fault) in [
             (deep.as_str(), "more than 100 levels of parts"),
             (&many, "more than 1,000 parts"),
+            (&hollow, "more than 1,000 parts"),
+            (&padded, "a part with a very long header"),
             (&long, "a part with a very long header"),
             ("Content-Type: multipart/mixed\n\n--a\n", "a multipart without a usable boundary"),
             ("Content-Type: text/plain\nContent-Type: text/html\n\n", "a part with two types"),
@@ -286,15 +354,6 @@ mod tests {
             assert_eq!(parts.fault, Some(fault), "{parts:?}");
             assert!(parts.list.len() <= PARTS_MAX);
         }
-    }
-
-    #[test]
-    fn fields_are_decoded() {
-        let header = "Subject: =?utf-8?B?w5xidW5n?=\r\n =?utf-8?Q?_zwei?=\r\nsubject:  plain \r\n\
-                      Subject:\r\nX: y\r\n";
-        assert_eq!(field_texts(header.as_bytes(), "Subject"), ["Übung zwei", "plain", ""]);
-        assert_eq!(field_texts(header.as_bytes(), "x"), ["y"]);
-        assert!(field_texts(header.as_bytes(), "Date").is_empty());
     }
 
     proptest::proptest! {

@@ -11,6 +11,8 @@ mod header;
 mod mime;
 mod received;
 mod status;
+mod text;
+mod values;
 mod xtext;
 
 pub use addresses::{AddressField, Replacement, replace_addresses};
@@ -21,6 +23,8 @@ pub use fixups::{
 };
 pub use fold::LineFolder;
 pub use header::Header;
-pub use mime::{MimeScan, Part, Parts, field_texts};
+pub use mime::{MimeScan, Part, Parts};
 pub use received::{Trace, rfc5322_date};
 pub use status::Status;
+pub use text::{delivery_status, first_text};
+pub use values::{Mailbox, MediaType, field_texts, field_values, mailboxes, without_open_words};

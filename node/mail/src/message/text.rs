@@ -1,0 +1,114 @@
+//! Reads texts from the beginning of a message, which may be cut anywhere in its body.
+
+use std::borrow::Cow;
+
+use mail_parser::decoders::{
+    base64::base64_decode, charsets::map::charset_decoder, html::html_to_text,
+    quoted_printable::quoted_printable_decode,
+};
+
+use super::mime::{Encoding, MimeScan, Part};
+
+/// Bytes of a part that are decoded. HTML can begin with long style sheets.
+const PART_BYTES_MAX: usize = 256 * 1024;
+
+/// Returns the beginning of the first text that a mail program shows, without HTML.
+#[must_use]
+pub fn first_text(header: &[u8], body: &[u8]) -> String {
+    let parts = parts(header, body);
+    let is_text = |part: &&Part| matches!(&*part.content_type, "text/plain" | "text/html");
+    let is_shown = |part: &&Part| !part.body.is_enclosed && !part.body.is_attachment;
+    match parts.iter().filter(is_shown).find(is_text) {
+        Some(part) if part.content_type == "text/html" => html_to_text(&text(part, body).0),
+        Some(part) => text(part, body).0,
+        // The structure is broken, so there is nothing better to show.
+        None if parts.is_empty() => {
+            String::from_utf8_lossy(&body[..body.len().min(PART_BYTES_MAX)]).into_owned()
+        }
+        None => String::new(),
+    }
+}
+
+/// Returns the complete lines at the beginning of the part of a delivery status notification that
+/// programs read (RFC 3464, RFC 6533). Reports within an attached message do not count.
+#[must_use]
+pub fn delivery_status(header: &[u8], body: &[u8]) -> Option<String> {
+    let is_status =
+        |part: &Part| !part.body.is_enclosed && part.content_type.ends_with("delivery-status");
+    let (mut text, may_be_cut) = text(&parts(header, body).into_iter().find(is_status)?, body);
+    if may_be_cut {
+        // A cut address could be that of somebody else.
+        text.truncate(text.rfind('\n').map_or(0, |end| end + 1));
+    }
+    Some(text)
+}
+
+fn parts(header: &[u8], body: &[u8]) -> Vec<Part> {
+    let mut scan = MimeScan::new(header);
+    scan.add(body);
+    scan.finish().list
+}
+
+/// Decodes the beginning of a part. Also returns whether more may follow.
+fn text(part: &Part, body: &[u8]) -> (String, bool) {
+    let rest = body.get(part.body.start..).unwrap_or_default();
+    let whole = part.body.end.map(|end| end.saturating_sub(part.body.start));
+    let raw = &rest[..whole.unwrap_or(usize::MAX).min(rest.len()).min(PART_BYTES_MAX)];
+    let decoded = match part.body.encoding {
+        Encoding::Base64 => base64_decode(raw),
+        Encoding::QuotedPrintable => quoted_printable_decode(raw),
+        Encoding::Identity | Encoding::Unknown => None,
+    };
+    // What cannot be decoded is shown as it is.
+    let bytes = decoded.map_or(Cow::Borrowed(raw), Cow::Owned);
+    let text = match part.body.charset.as_ref().and_then(|name| charset_decoder(name.as_bytes())) {
+        Some(decode) => decode(&bytes),
+        None => String::from_utf8_lossy(&bytes).into_owned(),
+    };
+    (text, whole != Some(raw.len()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIXED: &[u8] = b"Content-Type: multipart/mixed; boundary=a\r\n";
+
+    #[test]
+    fn first_text_is_decoded() {
+        let before = "--a\r\nContent-Type: message/rfc822\r\n\r\n\r\nenclosed\r\n\
+                      --a\r\nContent-Disposition: attachment\r\n\r\nattached\r\n\
+                      --a\r\nContent-Type: multipart/alternative; boundary=b\r\n\r\n--b\r\n";
+        for (part, expected) in [
+            ("\r\nplain", "plain"),
+            ("Content-Transfer-Encoding: BASE64\r\n\r\nQsOk\r\ncg==", "Bär"),
+            (
+                "Content-Type: text/plain; charset=iso-8859-1\r\n\
+                 Content-Transfer-Encoding: quoted-printable\r\n\r\nB=E4=\r\nr",
+                "Bär",
+            ),
+            ("Content-Transfer-Encoding: base64\r\n\r\nnot so!", "not so!"),
+            ("Content-Type: text/html\r\n\r\n<style>p {}</style><p>B&auml;r</p>", "Bär"),
+        ] {
+            let body = format!("{before}{part}\r\n--b\r\n\r\nsecond\r\n--b--\r\n--a--\r\n");
+            assert_eq!(first_text(MIXED, body.as_bytes()).trim(), expected);
+        }
+        assert_eq!(first_text(MIXED, b"no boundary\r\n"), "no boundary\r\n");
+        assert_eq!(first_text(b"Content-Type: image/png\r\n", b"x\r\n"), "");
+    }
+
+    #[test]
+    fn cut_text_is_read_as_far_as_it_goes() {
+        for (encoding, encoded) in
+            [("base64", "YWJj\r\nZGVm\r\nZ2hp"), ("quoted-printable", "a=62c=\r\nd=65f=67hi")]
+        {
+            let head = format!("--a\r\nContent-Transfer-Encoding: {encoding}\r\n\r\n");
+            for length in 0..=encoded.len() {
+                let text = first_text(MIXED, format!("{head}{}", &encoded[..length]).as_bytes());
+                assert!("abcdefghi".starts_with(&text), "{encoding} {length}: {text:?}");
+                assert!(length < 10 || text.starts_with("abc"), "{encoding} {length}: {text:?}");
+            }
+        }
+        assert_eq!(first_text(b"", &vec![b'x'; 1 << 20]).len(), PART_BYTES_MAX);
+    }
+}

@@ -1,0 +1,168 @@
+//! Reads the values of header fields in linear time. No other code gives a stranger's text to the
+//! parsers of `mail-parser`, because they need quadratic time for some values.
+
+use std::borrow::Cow;
+
+use mail_parser::{HeaderValue, parsers::MessageStream};
+
+use super::fixups::{fields, name_and_value};
+
+/// Encoded words in a row that may begin without ending. The parser searches the rest of the field for
+/// the end of each.
+const OPEN_WORDS_MAX: usize = 8;
+
+/// Longest value with parameters that is read. The parser compares each parameter with all others. The
+/// longest name of a file takes half of this, with all its characters encoded.
+pub(super) const PARAMETERS_BYTES_MAX: usize = 8 * 1024;
+
+/// A name with an address. Either may be missing.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Mailbox {
+    pub name: Option<String>,
+    pub address: Option<String>,
+}
+
+/// The value of `Content-Type` or `Content-Disposition`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MediaType {
+    /// Such as `text` or `attachment`, in lower case.
+    pub main: String,
+    /// Such as `plain`, in lower case.
+    pub sub: String,
+    parameters: Vec<(String, String)>,
+}
+
+impl MediaType {
+    /// Returns the type of a message or part with this header: `text/plain`, unless it names another.
+    #[must_use]
+    pub fn of(header: &[u8]) -> Self {
+        Self::or_plain(field_values(header, "Content-Type").last())
+    }
+
+    /// Returns the decoded value of a parameter. `name` is in lower case.
+    #[must_use]
+    pub fn parameter(&self, name: &str) -> Option<&str> {
+        self.parameters.iter().find(|(found, _)| found == name).map(|(_, value)| value.as_str())
+    }
+
+    pub(super) fn or_plain(value: Option<&[u8]>) -> Self {
+        let plain = || Self { main: "text".into(), sub: "plain".into(), parameters: Vec::new() };
+        value.and_then(Self::read).unwrap_or_else(plain)
+    }
+
+    pub(super) fn read(value: &[u8]) -> Option<Self> {
+        let line = line(&value[..value.len().min(PARAMETERS_BYTES_MAX)]);
+        let HeaderValue::ContentType(read) = MessageStream::new(&line).parse_content_type() else {
+            return None;
+        };
+        let parameters = read.attributes.into_iter().flatten();
+        Some(Self {
+            main: read.c_type.to_ascii_lowercase(),
+            sub: read.c_subtype.unwrap_or_default().to_ascii_lowercase(),
+            parameters: parameters.map(|one| (one.name.into(), one.value.into())).collect(),
+        })
+    }
+}
+
+/// Returns the values of the fields with this name, as they are written.
+pub fn field_values<'a>(header: &'a [u8], name: &str) -> impl Iterator<Item = &'a [u8]> {
+    let all = fields(header).into_iter().filter_map(|range| name_and_value(&header[range]));
+    all.filter(|(found, _)| found.eq_ignore_ascii_case(name.as_bytes())).map(|(_, value)| value)
+}
+
+/// Returns the values of the fields with this name, decoded and unfolded.
+#[must_use]
+pub fn field_texts(header: &[u8], name: &str) -> Vec<String> {
+    field_values(header, name).map(decoded).collect()
+}
+
+/// Returns the mailboxes in the value of a field such as `From`, including the members of groups.
+#[must_use]
+pub fn mailboxes(value: &[u8]) -> Vec<Mailbox> {
+    let line = line(value);
+    let HeaderValue::Address(all) = MessageStream::new(&line).parse_address() else {
+        return Vec::new();
+    };
+    let owned = |one: &mail_parser::Addr<'_>| Mailbox {
+        name: one.name().map(str::to_owned),
+        address: one.address().map(str::to_owned),
+    };
+    all.iter().map(owned).collect()
+}
+
+/// Decodes a text with encoded words (RFC 2047).
+pub(super) fn decoded(text: &[u8]) -> String {
+    match MessageStream::new(&line(text.trim_ascii())).parse_unstructured() {
+        HeaderValue::Text(text) => text.trim().to_owned(),
+        _ => String::new(),
+    }
+}
+
+/// Prepares a value for the parser, which expects a line end.
+fn line(value: &[u8]) -> Vec<u8> {
+    [&*without_open_words(value), b"\r\n"].concat()
+}
+
+/// Makes fields safe for a parser of encoded words (RFC 2047): where many words begin (`=?`) before one
+/// ends (`?=`), all but the last few begin with `=_` instead. Real mail stays as it is.
+#[must_use]
+pub fn without_open_words(text: &[u8]) -> Cow<'_, [u8]> {
+    let mut safe = Cow::Borrowed(text);
+    let mut open = 0;
+    for at in memchr::memchr2_iter(b'?', b'\n', text).rev() {
+        match (text[at], text.get(at + 1)) {
+            (b'\n', Some(b' ' | b'\t')) => {}
+            (b'\n', _) | (_, Some(b'=')) => open = 0,
+            _ if text[..at].ends_with(b"=") => {
+                open += 1;
+                if open > OPEN_WORDS_MAX {
+                    safe.to_mut()[at] = b'_';
+                }
+            }
+            _ => {}
+        }
+    }
+    safe
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fields_are_decoded() {
+        let header = "Subject: =?utf-8?B?w5xidW5n?=\r\n =?utf-8?Q?_zwei?=\r\nsubject:  plain \r\n\
+                      Subject:\r\nX: y\r\n";
+        assert_eq!(field_texts(header.as_bytes(), "Subject"), ["Übung zwei", "plain", ""]);
+        assert_eq!(field_texts(header.as_bytes(), "x"), ["y"]);
+        assert!(field_texts(header.as_bytes(), "Date").is_empty());
+    }
+
+    #[test]
+    fn real_words_stay_as_they_are() {
+        let words = " =?utf-8?Q?=C3=A4?=\r\n =?utf-8?B?w6Q=?=".repeat(500);
+        let header = format!("Subject:{words}\r\n{}", "X: a=?b\r\n".repeat(100));
+        assert!(matches!(without_open_words(header.as_bytes()), Cow::Borrowed(_)));
+        assert_eq!(field_texts(header.as_bytes(), "Subject"), ["ä".repeat(1_000)]);
+    }
+
+    /// The parser alone needs minutes for each of these values.
+    #[test]
+    fn words_without_an_end_take_linear_time() {
+        let open = "=?aa?q?x\r\n ".repeat(90_000);
+        let safe = without_open_words(open.as_bytes());
+        assert_eq!(memchr::memmem::find_iter(&safe, b"=?").count(), OPEN_WORDS_MAX);
+        assert!(decoded(format!("{open}=ZZ =?utf-8?q?=C3=A4?=").as_bytes()).ends_with(" ä"));
+        let found = mailboxes(format!("{open}<a@x.example>").as_bytes());
+        assert_eq!(found[0].address.as_deref(), Some("a@x.example"));
+    }
+
+    #[test]
+    fn only_the_first_parameters_are_read() {
+        let many: String = (0..90_000).map(|number| format!("; p{number}*1=x")).collect();
+        let kind = MediaType::of(format!("Content-Type: Text/HTML{many}\r\n").as_bytes());
+        assert_eq!((&*kind.main, &*kind.sub, kind.parameter("p7")), ("text", "html", Some("x")));
+        assert_eq!(kind.parameter("p89999"), None);
+        assert_eq!(MediaType::of(b"Subject: x\r\n").sub, "plain");
+    }
+}
