@@ -1,9 +1,12 @@
 //! Runs long computations off the async threads, which also keep the Raft leases.
 
+mod drive;
+
 use std::{future::pending, num::NonZero, panic::resume_unwind, sync::LazyLock, thread};
 
 use tokio::{sync::Semaphore, task::spawn_blocking};
 
+pub(crate) use self::drive::drive;
 use crate::contain::Scope;
 
 /// Even on a small machine, a few slow computations must not make all others wait.
@@ -40,4 +43,12 @@ pub(crate) async fn run_at_once<T: Send + 'static>(work: impl FnOnce() -> T + Se
         // The runtime is shutting down, and drops the calling task too.
         Err(Err(_)) => pending().await,
     }
+}
+
+/// Like [`run`], but does short work here, because the change of threads would cost more.
+pub(crate) async fn run_if<T: Send + 'static>(
+    is_long: bool,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> T {
+    if is_long { Box::pin(run(work)).await } else { work() }
 }
