@@ -15,6 +15,9 @@ pub const BEGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// `header_maxsize`.
 pub const HEADER_BYTES_MAX: usize = 1024 * 1024;
 
+/// A longer header is worked on off the async threads. Hardly any real one is.
+pub(crate) const LONG_HEADER_BYTES: usize = 32 * 1024;
+
 /// Pause after `accept` fails for lack of file descriptors or memory, so that the loop does not
 /// spin.
 pub const ACCEPT_BACK_OFF: Duration = Duration::from_millis(200);

@@ -4,9 +4,9 @@ use std::{fmt::Write as _, iter, sync::Arc};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
-use mail_auth::{AuthenticatedMessage, dkim::Canonicalization};
+use mail_auth::dkim::Canonicalization;
 use ppsw_control::{dkim::SigningKey, state::canonical_address};
-use ppsw_mail::message::{LineFolder, fields, name_and_value};
+use ppsw_mail::message::{LineFolder, field_values, fields, mailboxes, name_and_value};
 use ppsw_spool::{env::UnixMs, log::LogError};
 
 use super::{
@@ -14,9 +14,10 @@ use super::{
     seal::{has_results, seal},
 };
 use crate::{
+    blocking,
     client::{dot::DotStuffer, traits::BodySource},
     dmarc::BodyHashes,
-    limits::HEADER_BYTES_MAX,
+    limits::{HEADER_BYTES_MAX, LONG_HEADER_BYTES},
 };
 
 /// Whether a field is named once more than it occurs, so that nobody can add another one.
@@ -99,17 +100,19 @@ pub(crate) async fn sign(
     let mut wire = Wire::new(form);
     let mut reading = Reading { header: Vec::new(), body: None };
     let mut domain = String::new();
-    // The first piece consists of the fields that this cluster has added.
+    // For a seal: the first piece, which consists of the fields that this cluster has added.
     let mut added = None;
     loop {
         let chunk = body.next().await?;
         let bytes = wire.encode(chunk.as_deref());
-        let added = added.get_or_insert_with(|| bytes.clone());
-        if matches!(signer, Signer::Forwarder(_)) && !has_results(added) {
-            return Ok(Bytes::new());
+        if matches!(signer, Signer::Forwarder(_)) && added.is_none() {
+            if !has_results(&bytes) {
+                return Ok(Bytes::new());
+            }
+            added = Some(bytes.clone());
         }
         if let Some(hashes) = &mut reading.body {
-            hashes.add(&bytes);
+            hashes.add(&bytes).await;
         } else {
             let seen = reading.header.len().saturating_sub(3);
             reading.header.extend_from_slice(&bytes);
@@ -124,7 +127,10 @@ pub(crate) async fn sign(
             let rest = reading.header.split_off(end.unwrap_or(reading.header.len()));
             let is_wanted = match signer {
                 Signer::Author(wanted) => {
-                    domain = author_domain(&reading.header).unwrap_or_default();
+                    let header = std::mem::take(&mut reading.header);
+                    let is_long = header.len() > LONG_HEADER_BYTES;
+                    let read = move || (author_domain(&header).unwrap_or_default(), header);
+                    (domain, reading.header) = blocking::run_if(is_long, read).await;
                     wanted(&domain)
                 }
                 Signer::Domain(own) | Signer::Forwarder(own) => {
@@ -136,7 +142,7 @@ pub(crate) async fn sign(
                 return Ok(Bytes::new());
             }
             let mut hashes = BodyHashes::for_signing();
-            hashes.add(&rest);
+            hashes.add(&rest).await;
             reading.body = Some(hashes);
         }
         if chunk.is_none() {
@@ -145,11 +151,10 @@ pub(crate) async fn sign(
     }
     let hash = reading.body.map(BodyHashes::finish_signing).unwrap_or_default();
     let (ring, header) = (Arc::clone(ring), reading.header);
-    let seals = matches!(signer, Signer::Forwarder(_)).then_some(added.unwrap_or_default());
     // An RSA signature takes a millisecond or more.
     let made = tokio::task::spawn_blocking(move || {
         let mut keys = ring.of(&domain).iter();
-        if let Some(added) = seals {
+        if let Some(added) = added {
             // RFC 8617 §4.1 knows no other algorithm.
             let key = keys.find(|key| key.algorithm() == "rsa-sha256");
             return key.map_or(Ok(String::new()), |key| seal(key, &header, &added, &hash, now));
@@ -205,8 +210,8 @@ fn header_end(text: &[u8], from: usize) -> Option<usize> {
 
 /// Returns the domain of the first address in `From`.
 fn author_domain(header: &[u8]) -> Option<String> {
-    let message = AuthenticatedMessage::parse_with_opts(header, None, false)?;
-    let address = message.from.first()?;
+    let mut authors = field_values(header, "From").flat_map(mailboxes);
+    let address = &authors.find_map(|author| author.address)?.to_lowercase();
     let domain = canonical_address(address).rsplit_once('@')?.1.to_ascii_lowercase();
     Some(domain)
 }

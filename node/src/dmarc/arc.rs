@@ -3,6 +3,8 @@
 
 use mail_auth::{ArcOutput, AuthenticatedMessage, DkimResult};
 
+use super::body::SIGNED_FIELDS_MAX;
+
 /// Sealed messages rarely pass more than three hosts. Each seal costs a question to the DNS.
 const SEALS_MAX: usize = 10;
 
@@ -12,6 +14,7 @@ pub(crate) type Trust = std::sync::Arc<dyn Fn(&str) -> bool + Send + Sync>;
 /// Whether a message has seals that are worth checking.
 pub(super) fn is_sealed(message: &AuthenticatedMessage<'_>) -> bool {
     (1..=SEALS_MAX).contains(&message.ams_headers.len())
+        && message.ams_headers.iter().all(|field| field.header.h.len() <= SIGNED_FIELDS_MAX)
 }
 
 /// Result in the field `Authentication-Results`.

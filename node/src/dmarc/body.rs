@@ -8,7 +8,13 @@ use mail_auth::{
     },
     dkim::{Canonicalization, canonicalize::BodyHasher},
 };
+use ppsw_mail::message::without_open_words;
 use ring::digest;
+
+use crate::blocking;
+
+/// More bytes at once are hashed off the async threads. A session reads fewer at a time.
+const LONG_PIECE_BYTES: usize = 128 * 1024;
 
 /// How a signature covers the body: canonical form, algorithm, and length (0: all of it).
 pub(super) type Cover = (Canonicalization, HashAlgorithm, u64);
@@ -21,12 +27,15 @@ pub(crate) struct BodyHashes {
     covers: Vec<(Cover, BodyHasher<Covered>)>,
     /// It has only white space so far.
     blank: bool,
+    /// Bytes of white space at its end so far. Empty lines are hashed only when text follows them.
+    held: usize,
 }
 
 impl BodyHashes {
     /// Reads from a header what its signatures need.
     pub(crate) fn for_header(header: &[u8]) -> Self {
-        let Some(message) = parse(header) else { return Self { covers: Vec::new(), blank: true } };
+        let header = without_open_words(header);
+        let Some(message) = parse(&header) else { return Self::new(Vec::new()) };
         let covers = message.dkim_headers.iter().map(|field| cover(&field.header));
         // Of the seals, only the last one is about the message as it came.
         let seal = message.ams_headers.last().map(|field| &field.header);
@@ -39,14 +48,18 @@ impl BodyHashes {
                 hashes.push((cover, hasher));
             }
         }
-        Self { covers: hashes, blank: true }
+        Self::new(hashes)
     }
 
     /// Computes the one hash that our own signatures have.
     pub(crate) fn for_signing() -> Self {
         let cover = (Canonicalization::Relaxed, HashAlgorithm::Sha256, 0);
         let hasher = BodyHasher::new(Covered::new(cover.1, cover.2), cover.0, 0);
-        Self { covers: vec![(cover, hasher)], blank: true }
+        Self::new(vec![(cover, hasher)])
+    }
+
+    const fn new(covers: Vec<(Cover, BodyHasher<Covered>)>) -> Self {
+        Self { covers, blank: true, held: 0 }
     }
 
     /// Returns the hash of [`BodyHashes::for_signing`].
@@ -55,9 +68,24 @@ impl BodyHashes {
     }
 
     /// Takes the next bytes of the body.
-    pub(crate) fn add(&mut self, bytes: &[u8]) {
-        self.blank &= bytes.iter().all(|byte| matches!(byte, b' ' | b'\t' | b'\r' | b'\n'));
-        self.covers.iter_mut().for_each(|(_, hasher)| hasher.write(bytes));
+    pub(crate) async fn add(&mut self, bytes: &[u8]) {
+        if self.covers.is_empty() {
+            return;
+        }
+        let is_long = self.held + bytes.len() > LONG_PIECE_BYTES;
+        match bytes.iter().rposition(|byte| !matches!(byte, b' ' | b'\t' | b'\r' | b'\n')) {
+            Some(last) => (self.blank, self.held) = (false, bytes.len() - 1 - last),
+            None => self.held += bytes.len(),
+        }
+        if !is_long {
+            return self.covers.iter_mut().for_each(|(_, hasher)| hasher.write(bytes));
+        }
+        let (mut covers, bytes) = (std::mem::take(&mut self.covers), bytes.to_vec());
+        let hash = move || {
+            covers.iter_mut().for_each(|(_, hasher)| hasher.write(&bytes));
+            covers
+        };
+        self.covers = Box::pin(blocking::run(hash)).await;
     }
 
     pub(super) fn finish(self) -> Vec<BodyHash> {
@@ -77,9 +105,14 @@ impl BodyHashes {
 /// More signatures are not verified: each costs a question to the DNS and some CPU time.
 const SIGNATURES_MAX: usize = 10;
 
-/// Parses a header. Returns only as many signatures as are verified.
+/// A signature that names more fields is not verified: `mail-auth` searches the whole header for each
+/// name. Real ones name a few dozen.
+pub(super) const SIGNED_FIELDS_MAX: usize = 256;
+
+/// Parses a header that has passed [`without_open_words`]. Returns only the signatures that are verified.
 pub(super) fn parse(header: &[u8]) -> Option<AuthenticatedMessage<'_>> {
     let mut message = AuthenticatedMessage::parse_with_opts(header, None, false)?;
+    message.dkim_headers.retain(|field| field.header.h.len() <= SIGNED_FIELDS_MAX);
     message.dkim_headers.truncate(SIGNATURES_MAX);
     message.errors.truncate(SIGNATURES_MAX);
     Some(message)

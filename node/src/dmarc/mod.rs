@@ -17,6 +17,7 @@ use std::{
     time::Duration,
 };
 
+use futures::future::BoxFuture;
 use hickory_resolver::{
     TokioResolver,
     config::{
@@ -28,6 +29,7 @@ use mail_auth::{
     MessageAuthenticator, SpfOutput, SpfResult, dmarc::verify::DmarcParameters,
     spf::verify::SpfParameters,
 };
+use ppsw_mail::message::without_open_words;
 use ppsw_policy::{Check, Finding};
 use ppsw_spool::Opaque;
 use tokio::{sync::OnceCell, time::timeout};
@@ -36,7 +38,7 @@ pub(crate) use arc::Trust;
 use body::BodyHash;
 pub(crate) use body::BodyHashes;
 
-use crate::{dns, limits};
+use crate::{blocking, dns, limits};
 
 /// Time for all questions to the DNS about one message. Then the result is `temperror`.
 const CHECK_TIME_MAX: Duration = Duration::from_secs(30);
@@ -95,6 +97,7 @@ pub(crate) struct Sender {
 }
 
 /// The checks of one message.
+#[derive(Clone)]
 pub(crate) struct SenderCheck {
     checker: Arc<SenderChecker>,
     /// Our name in `Authentication-Results`.
@@ -109,7 +112,7 @@ pub(crate) struct SenderCheck {
 }
 
 /// The results of DKIM and DMARC, and all results as a field.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Report {
     dkim: Finding,
     dmarc: Finding,
@@ -181,8 +184,14 @@ impl SenderCheck {
 
     async fn report(&self) -> &Report {
         let spf = self.spf().await;
+        let verify = async {
+            if self.header.len() <= limits::LONG_HEADER_BYTES {
+                return self.verify(spf).await;
+            }
+            self.verify_elsewhere(spf).await
+        };
         let check = async {
-            match timeout(CHECK_TIME_MAX, self.verify(spf)).await {
+            match timeout(CHECK_TIME_MAX, verify).await {
                 Ok(report) => report,
                 Err(_) => {
                     let mut field = self.begin_field(spf);
@@ -194,8 +203,15 @@ impl SenderCheck {
         self.report.get_or_init(|| check).await
     }
 
+    /// Boxed, so that the future for ordinary messages does not grow.
+    fn verify_elsewhere(&self, spf: &SpfOutput) -> BoxFuture<'static, Report> {
+        let (check, spf) = (self.clone(), spf.clone());
+        Box::pin(blocking::drive(async move { check.verify(&spf).await }))
+    }
+
     async fn verify(&self, spf: &SpfOutput) -> Report {
-        let Some(mut message) = body::parse(&self.header) else {
+        let header = without_open_words(&self.header);
+        let Some(mut message) = body::parse(&header) else {
             // There is no field at all, so nobody claims to be the author.
             let dmarc = Finding { words: &["none"], why: String::new() };
             let mut field = self.begin_field(spf);

@@ -12,30 +12,41 @@ const RECORDS_MAX: usize = 11;
 pub(super) async fn has_unknown_mechanism(resolver: &TokioResolver, domain: &str) -> bool {
     let mut domains = vec![domain.to_ascii_lowercase()];
     let mut at = 0;
-    while let Some(domain) = domains.get(at).filter(|_| at < RECORDS_MAX) {
+    while let Some(domain) = domains.get(at) {
         at += 1;
         let Ok(answer) = resolver.txt_lookup(format!("{domain}.")).await else { continue };
         for record in answer.answers() {
             let RData::TXT(text) = &record.data else { continue };
-            let text = text.txt_data.concat();
-            let text = String::from_utf8_lossy(&text).to_ascii_lowercase();
-            let mut terms = text.split_ascii_whitespace();
-            if terms.next() != Some("v=spf1") {
-                continue;
-            }
-            for term in terms {
-                let term = term.trim_start_matches(['+', '-', '?', '~']);
-                if is_unknown(term) {
-                    return true;
+            let Ok(others) = referred(&text.txt_data.concat()) else { return true };
+            for other in others {
+                if domains.len() < RECORDS_MAX && !domains.contains(&other) {
+                    domains.push(other);
                 }
-                let other =
-                    term.strip_prefix("include:").or_else(|| term.strip_prefix("redirect="));
-                let other = other.filter(|other| !other.contains('%')).map(str::to_owned);
-                domains.extend(other.filter(|other| !domains.contains(other)));
             }
         }
     }
     false
+}
+
+/// A record has an unknown mechanism.
+pub(super) struct UnknownMechanism;
+
+/// Returns the domains that a TXT record refers to, if it is an SPF record.
+pub(super) fn referred(text: &[u8]) -> Result<Vec<String>, UnknownMechanism> {
+    let text = String::from_utf8_lossy(text).to_ascii_lowercase();
+    let (mut terms, mut domains) = (text.split_ascii_whitespace(), Vec::new());
+    if terms.next() != Some("v=spf1") {
+        return Ok(domains);
+    }
+    for term in terms {
+        let term = term.trim_start_matches(['+', '-', '?', '~']);
+        if is_unknown(term) {
+            return Err(UnknownMechanism);
+        }
+        let other = term.strip_prefix("include:").or_else(|| term.strip_prefix("redirect="));
+        domains.extend(other.filter(|other| !other.contains('%')).map(str::to_owned));
+    }
+    Ok(domains)
 }
 
 /// Whether a term is neither a known mechanism nor a modifier, which has `=` behind its name.

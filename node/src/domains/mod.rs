@@ -224,10 +224,11 @@ impl Domains {
             Err(error) => return Ok(Outcome::Problem(review::unfetched(&error))),
         };
         let size = copy.map(|copy| copy.size);
-        let reviewed = match review::review(&content, size, may_shrink) {
-            Ok(reviewed) => reviewed,
-            Err(problem) => return Ok(Outcome::Problem(problem)),
-        };
+        let reviewed =
+            match crate::blocking::run(move || review::review(&content, size, may_shrink)).await {
+                Ok(reviewed) => reviewed,
+                Err(problem) => return Ok(Outcome::Problem(problem)),
+            };
         let hash = BlobHash::of(reviewed.table.as_bytes());
         let changed = before != Some(hash);
         if changed {

@@ -25,7 +25,8 @@ use super::{
     traits::{LiveCopies, LiveCopy, Post, Registry},
 };
 use crate::{
-    client::connect::TcpConnector, config::HttpsConfig, maillog::MailLog, own_mail::OwnMail,
+    blocking, client::connect::TcpConnector, config::HttpsConfig, maillog::MailLog,
+    own_mail::OwnMail,
 };
 
 /// Parts of a node that the managed domains need.
@@ -115,11 +116,14 @@ impl LiveCopies for Active {
         let path = table_name(domain);
         let file = self.plane.file(&path).await.map_err(|error| error.to_string())?;
         let Some(file) = file else { return Ok(None) };
-        let tables = Tables::from_files(&[(path, file.content.to_vec())].into());
+        let (content, domain) = (file.content, domain.to_owned());
+        let size = blocking::run(move || {
+            let tables = Tables::from_files(&[(path, content.to_vec())].into());
+            tables.map(|tables| Size::live(&tables, &domain).unwrap_or_default())
+        });
         // Cannot fail, because the file compiled before it became active.
-        let tables =
-            tables.map_err(|errors| format!("cannot read the active aliases: {errors:?}"))?;
-        let size = Size::live(&tables, domain).unwrap_or_default();
+        let size =
+            size.await.map_err(|errors| format!("cannot read the active aliases: {errors:?}"))?;
         Ok(Some(LiveCopy { hash: file.hash, size }))
     }
 

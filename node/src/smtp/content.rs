@@ -13,7 +13,7 @@ use ppsw_mail::{
     },
 };
 use ppsw_policy::Rewriting;
-use ppsw_spool::queue::AcceptError;
+use ppsw_spool::queue::{AcceptError, MessageId};
 use tokio::time::timeout;
 
 use super::{
@@ -23,8 +23,9 @@ use super::{
     rules::Policy,
 };
 use crate::{
+    blocking,
     dmarc::BodyHashes,
-    limits::{COMMIT_DEADLINE, HEADER_BYTES_MAX},
+    limits::{COMMIT_DEADLINE, HEADER_BYTES_MAX, LONG_HEADER_BYTES},
 };
 
 /// How much of the received bytes is searched for the end of the header at once. Most headers need
@@ -116,11 +117,59 @@ pub(super) struct Inspected {
 
 impl Inspected {
     /// Takes the next bytes of the body as it came.
-    fn add(&mut self, bytes: &[u8]) {
-        self.body.add(bytes);
+    async fn add(&mut self, bytes: &[u8]) {
+        self.body.add(bytes).await;
         if let Some(parts) = &mut self.parts {
             parts.add(bytes);
         }
+    }
+}
+
+/// The work on a complete header. It owns its inputs, so that another thread can do it.
+struct HeaderWork {
+    fields: Vec<u8>,
+    policy: Option<Arc<dyn Policy>>,
+    fix_up: Option<(FixUp, MessageId)>,
+    /// Rules inspect the message after its end.
+    inspects: bool,
+    needs_parts: bool,
+}
+
+/// The results of [`HeaderWork`].
+struct EditedHeader {
+    fields: Vec<u8>,
+    rewritten: Vec<Rewriting>,
+    facts: HeaderFacts,
+    /// Set if there were fix-ups: the fields that they add.
+    added: Option<String>,
+    /// Set if rules inspect the message: the header as it came, and what reads the body.
+    readers: Option<(Vec<u8>, BodyHashes, Option<MimeScan>)>,
+}
+
+impl HeaderWork {
+    fn run(self) -> EditedHeader {
+        let Self { mut fields, policy, inspects, needs_parts, .. } = self;
+        let readers = inspects.then(|| {
+            let parts = needs_parts.then(|| MimeScan::new(&fields));
+            (fields.clone(), BodyHashes::for_header(&fields), parts)
+        });
+        let mut rewritten = Vec::new();
+        if let Some(new) = policy.and_then(|policy| policy.rewrite_header(&fields)) {
+            (fields, rewritten) = new;
+        }
+        let facts = scan_header(&fields);
+        let added = self.fix_up.map(|(fix, id)| {
+            let by = Submitter {
+                authenticated: fix.authenticated.as_deref(),
+                envelope_sender: &fix.envelope_sender,
+                sender_retain: fix.sender_retain,
+                id,
+                host_name: &fix.host_name,
+                date: &fix.date,
+            };
+            fix_up(&mut fields, &by)
+        });
+        EditedHeader { fields, rewritten, facts, added, readers }
     }
 }
 
@@ -332,30 +381,26 @@ impl Content {
         }
         let mut fields = std::mem::take(&mut self.header);
         let body = fields.split_off(end.fields);
-        let original = if self.filtering.is_some() { fields.clone() } else { Vec::new() };
-        let rewritten = self.policy.as_ref().and_then(|policy| policy.rewrite_header(&fields));
-        if let Some((new, rewritten)) = rewritten {
-            (fields, self.rewritten) = (new, rewritten);
-        }
-        self.facts = scan_header(&fields);
+        let is_long = fields.len() > LONG_HEADER_BYTES;
+        let work = HeaderWork {
+            fields,
+            policy: self.policy.take(),
+            fix_up: self.fix_up.take().zip(self.writer.as_ref().map(|writer| writer.id())),
+            inspects: self.filtering.is_some(),
+            needs_parts: self.filtering.as_ref().is_some_and(|filtering| filtering.needs_parts),
+        };
+        let EditedHeader { fields, rewritten, facts, added, readers } =
+            blocking::run_if(is_long, move || work.run()).await;
+        (self.rewritten, self.facts) = (rewritten, facts);
         if self.facts.received_count > RECEIVED_FIELDS_MAX {
             return self.fail(Failure::TooManyHops(self.facts.received_count)).await;
         }
-        if let (Some(fix), Some(writer)) = (&self.fix_up, &self.writer) {
-            let by = Submitter {
-                authenticated: fix.authenticated.as_deref(),
-                envelope_sender: &fix.envelope_sender,
-                sender_retain: fix.sender_retain,
-                id: writer.id(),
-                host_name: &fix.host_name,
-                date: &fix.date,
-            };
-            self.added = fix_up(&mut fields, &by);
+        if let Some(added) = added {
+            self.added = added;
             // Folding would break a signature.
             self.folder = (!self.facts.signed).then(LineFolder::default);
         }
-        if let Some(mut filtering) = self.filtering.take() {
-            let body = BodyHashes::for_header(&original);
+        if let Some((mut filtering, (original, body, parts))) = self.filtering.take().zip(readers) {
             let fields = match &mut self.folder {
                 Some(folder) => {
                     let (mut made, rest) = folder.feed(&fields);
@@ -365,7 +410,6 @@ impl Content {
                 None => fields,
             };
             filtering.begin([self.added.as_bytes(), &fields]);
-            let parts = filtering.needs_parts.then(|| MimeScan::new(&original));
             self.inspected = Some(Inspected { original, body, fields, parts, filtering });
         } else {
             self.pass(&fields).await;
@@ -376,14 +420,14 @@ impl Content {
         if let Some(inspected) = &mut self.inspected {
             // The empty line after the header is not part of the body.
             let line = if end.separator_missing { 0 } else { body.len().min(2) };
-            inspected.add(&body[line..]);
+            inspected.add(&body[line..]).await;
         }
         self.pass(&body).await;
     }
 
     async fn body(&mut self, bytes: &[u8]) {
         if let Some(inspected) = &mut self.inspected {
-            inspected.add(bytes);
+            inspected.add(bytes).await;
         }
         self.pass(bytes).await;
     }

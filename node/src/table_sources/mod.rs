@@ -18,6 +18,7 @@ use ppsw_spool::env::{Clock, UnixMs};
 use tokio::{sync::watch, time::sleep};
 
 use crate::{
+    blocking,
     config::TableSourceConfig,
     domains::{Notification, Writer},
     own_mail::OwnMail,
@@ -81,7 +82,10 @@ impl Sources {
         }
         let output = run::output(&source.command).await?;
         let content = match &source.ldif_key {
-            Some(key) => ldif::table(&output, key, source.ldif_value.as_deref())?,
+            Some(key) => {
+                let (key, value) = (key.clone(), source.ldif_value.clone());
+                blocking::run(move || ldif::table(&output, &key, value.as_deref())).await?
+            }
             None => output,
         };
         if content.trim().is_empty() {

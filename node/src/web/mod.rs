@@ -7,7 +7,11 @@ mod stores;
 
 use std::{io, path::Path, sync::Arc, time::Duration};
 
-use axum::Router;
+use axum::{
+    Router,
+    extract::Request,
+    middleware::{Next, from_fn},
+};
 use ppsw_control::Plane;
 use ppsw_lists::Keys;
 use ppsw_manage::{Front, Provider, Settings, Site};
@@ -16,6 +20,7 @@ use tokio::{sync::watch, time::sleep};
 use zeroize::Zeroizing;
 
 use crate::{
+    blocking,
     config::{ManageConfig, NodeConfig},
     files,
     lists::Lists,
@@ -57,7 +62,8 @@ impl Pages {
             loop {
                 sleep(UPKEEP).await;
                 if plane.leads_control() {
-                    ppsw_manage::remove_expired(&site).await;
+                    let site = site.clone();
+                    blocking::drive(async move { ppsw_manage::remove_expired(&site).await }).await;
                 }
             }
         }
@@ -92,7 +98,10 @@ pub(crate) fn pages(config: &NodeConfig, parts: Parts) -> io::Result<Pages> {
     let node =
         Node { plane, front, configuration, dns, lists, user_domains: manage.user_domains.clone() };
     let site = Site::new(ppsw_manage::Parts { cluster: Arc::new(node), keys, settings, provider });
-    let router = ppsw_manage::router(site.clone()).merge(stores::router(stores));
+    // Nearly every page reads or compares whole tables.
+    let elsewhere = from_fn(|request: Request, next: Next| blocking::drive(next.run(request)));
+    let router =
+        ppsw_manage::router(site.clone()).route_layer(elsewhere).merge(stores::router(stores));
     Ok(Pages { router, site })
 }
 

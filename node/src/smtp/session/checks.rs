@@ -6,10 +6,11 @@ use async_trait::async_trait;
 use ppsw_filter::unchecked;
 use ppsw_mail::message::{Header, Parts, claimed_server, field, field_texts, verbatim_field};
 use ppsw_policy::{Check, Checks, Edit, Filter, Finding, Opinion, Protocol};
-use tokio::sync::Mutex;
+use tokio::{sync::Mutex, task::yield_now};
 
 use crate::{
     dmarc::SenderCheck,
+    limits::LONG_HEADER_BYTES,
     smtp::{filtering::Filtering, intake::Arrived},
 };
 
@@ -75,6 +76,10 @@ impl MessageChecks {
 
     /// Applies a change of the header. Returns false if the change concerns something else.
     pub(super) async fn change_header(&self, header: &mut Header, edit: &Edit) -> bool {
+        // Each change reads the whole header, and a filter may want one for each field.
+        if header.as_bytes().len() > LONG_HEADER_BYTES {
+            yield_now().await;
+        }
         match edit {
             Edit::AddField { name, value } => header.add(&field(name, value)),
             Edit::InsertField { at, name, value } => {
