@@ -49,7 +49,7 @@ pub(super) async fn configured(
             _ => break,
         }
     }
-    let configuration = load(config)?;
+    let configuration = load(config).await?;
     warn_of_open_relays(&configuration).await;
     live.run_own(configuration);
     live.watch().ok_or_else(|| "no policy is loaded".into())
@@ -63,7 +63,7 @@ pub(super) async fn reload(config: &NodeConfig, plane: &Plane, live: &Live) {
         );
         return;
     }
-    match load(config) {
+    match load(config).await {
         Ok(configuration) => {
             warn_of_open_relays(&configuration).await;
             live.run_own(configuration);
@@ -75,8 +75,9 @@ pub(super) async fn reload(config: &NodeConfig, plane: &Plane, live: &Live) {
     }
 }
 
-fn load(config: &NodeConfig) -> Result<Arc<Configuration>, Failure> {
-    Configuration::load(&config.config).map_err(|reports| {
+async fn load(config: &NodeConfig) -> Result<Arc<Configuration>, Failure> {
+    let directory = config.config.clone();
+    crate::blocking::run(move || Configuration::load(&directory)).await.map_err(|reports| {
         let all: Vec<String> = reports.iter().map(|report| format!("{report:?}")).collect();
         format!("{} errors in {}:\n{}", all.len(), config.config.display(), all.join("\n")).into()
     })
