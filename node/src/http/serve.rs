@@ -29,6 +29,12 @@ const HANDSHAKE_TIME: Duration = Duration::from_secs(10);
 /// Time for the header of the next request. So it also ends idle connections.
 const HEADER_TIME: Duration = Duration::from_secs(60);
 
+/// Longest header of a request. Anybody may send one on each connection.
+const HEADER_BYTES_MAX: usize = 64 << 10;
+
+/// Time for a client to take more of an answer. Otherwise one that never reads would keep its connection forever.
+const WRITE_TIME_MS: u32 = 60_000;
+
 /// Returns the certificate for new connections. `None`: there is none now.
 pub type Tls = Arc<dyn Fn() -> Option<TlsAcceptor> + Send + Sync>;
 
@@ -46,6 +52,9 @@ pub(super) async fn serve(listener: TcpListener, tls: Option<Tls>, router: Route
                 continue;
             }
         };
+        if let Err(error) = rustix::net::sockopt::set_tcp_user_timeout(&stream, WRITE_TIME_MS) {
+            tracing::debug!(%error, "cannot limit the time for answers of an HTTP connection");
+        }
         let (router, tls) = (router.clone(), tls.clone());
         tokio::spawn(async move {
             let _place = place;
@@ -85,6 +94,7 @@ where
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEADER_TIME)
+        .max_buf_size(HEADER_BYTES_MAX)
         .serve_connection(TokioIo::new(stream), service);
     // Clients may close connections whenever they like.
     let _ = connection.await;
