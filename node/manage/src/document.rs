@@ -60,12 +60,14 @@ impl Document {
 
     /// Replaces the line of an entry, adds it at the end, or removes it.
     pub(crate) fn set(&mut self, key: &str, line: Option<&str>) {
-        let places = self.places.get(key).map(Vec::as_slice).unwrap_or_default();
         let mut open = line;
-        for place in places {
-            if let Some(old) = self.lines.get_mut(*place).filter(|old| old.is_some()) {
+        if let Some(places) = self.places.get_mut(key) {
+            // Forgets removed lines, so that no later call has to skip them.
+            places.retain(|place| {
+                let Some(old) = self.lines.get_mut(*place) else { return false };
                 *old = open.take().map(str::to_owned);
-            }
+                old.is_some()
+            });
         }
         if let Some(line) = open {
             self.push(line.to_owned());

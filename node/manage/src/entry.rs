@@ -1,11 +1,15 @@
 //! An address of a managed domain, with what its managers note about it: `alias: address, address  # until=DATE note`.
 
+use std::collections::HashSet;
+
 use jiff::civil::Date;
 use ppsw_policy::{
     aliases,
     files::control,
     tables::line::{self, Kind},
 };
+
+use crate::sheet::MISTAKES_MAX;
 
 /// Begins the last day of an address in the comment of its line.
 const UNTIL: &str = "until=";
@@ -75,10 +79,13 @@ impl Entry {
             String::new()
         });
         let typed = targets.split([',', ';', '\n']).map(str::trim).filter(|text| !text.is_empty());
-        let mut good: Vec<String> = Vec::new();
+        let (mut good, mut seen) = (Vec::new(), HashSet::new());
         for text in typed {
+            if problems.len() >= MISTAKES_MAX {
+                break;
+            }
             match address(text) {
-                Ok(address) if good.contains(&address) => {}
+                Ok(address) if !seen.insert(address.clone()) => {}
                 Ok(address) => good.push(address),
                 Err(why) => problems.push(Problem::new("targets", why)),
             }

@@ -2,7 +2,7 @@
 
 use axum::{
     body::Bytes,
-    extract::{Path, RawQuery, State},
+    extract::{FromRequest as _, Path, RawQuery, Request, State},
     http::{HeaderMap, StatusCode, header},
     response::{IntoResponse as _, Response},
 };
@@ -82,13 +82,16 @@ pub(crate) async fn put(
     State(site): State<Site>,
     Path((path, name, file)): Path<(String, String, String)>,
     RawQuery(query): RawQuery,
-    headers: HeaderMap,
-    body: Bytes,
+    request: Request,
 ) -> Result<Response, PageError> {
     let kind = kind(&path)?;
     let subject = Subject { kind, name: name.to_lowercase() };
-    let Some(by) = scripts::owner(&site, &subject, &headers) else { return Ok(refused()) };
+    let Some(by) = scripts::owner(&site, &subject, request.headers()) else { return Ok(refused()) };
     let (table, _) = parts(kind, &file)?;
+    let body = match Bytes::from_request(request, &site).await {
+        Ok(body) => body,
+        Err(rejection) => return Ok(rejection.into_response()),
+    };
     let wrong = |lines: Vec<String>| (StatusCode::UNPROCESSABLE_ENTITY, lines.join("\n") + "\n");
     let text = match ppsw_policy::files::text(&body) {
         Ok(text) => text.into_owned(),

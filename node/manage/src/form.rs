@@ -1,11 +1,9 @@
 //! Forms that browsers send.
 
-use std::time::Duration;
-
 use axum::{
     body::Bytes,
-    extract::{FromRequest, FromRequestParts as _, Multipart, Request},
-    http::{HeaderMap, header},
+    extract::{FromRequest, FromRequestParts as _, Multipart, RawPathParams, Request},
+    http::{HeaderMap, header, request::Parts},
     response::{IntoResponse as _, Response},
 };
 use ppsw_policy::files;
@@ -13,24 +11,23 @@ use url::form_urlencoded;
 
 use crate::{
     error::PageError,
+    rights::Kind,
     session::{SignedIn, User},
     site::Site,
+    subjects::{managed, moderated},
 };
 
-/// Largest form: the addresses of a large domain, with every special character encoded.
-pub(crate) const FORM_BYTES_MAX: usize = 32 << 20;
-
-/// Time for a form to arrive over a slow line.
-const FORM_TIME: Duration = Duration::from_secs(120);
+/// Fields of a form. A page has one for each entry that it shows, and a few more.
+const FIELDS_MAX: usize = 10_000;
 
 /// The fields of a form in their order. The content of a file is the value of its field.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Form(Vec<(String, String)>);
 
 impl Form {
-    /// Reads the query of a URL, or a form in the same encoding.
+    /// Reads the query of a URL, or a form in the same encoding. Stops after one field too many.
     pub(crate) fn parse(text: &[u8]) -> Self {
-        Self(form_urlencoded::parse(text).into_owned().collect())
+        Self(form_urlencoded::parse(text).into_owned().take(FIELDS_MAX + 1).collect())
     }
 
     /// Returns the last value that is not empty. A field and a file can have the same name.
@@ -58,7 +55,7 @@ impl Form {
         if !is_multipart(request.headers()) {
             let body = Bytes::from_request(request, site).await;
             let body = body.map_err(|error| PageError::Form(error.body_text()))?;
-            return Ok(Self::parse(&body));
+            return Self::parse(&body).complete();
         }
         let mut parts = Multipart::from_request(request, site)
             .await
@@ -66,7 +63,9 @@ impl Form {
         let mut fields = Vec::new();
         let wrong =
             |error: axum::extract::multipart::MultipartError| PageError::Form(error.body_text());
-        while let Some(part) = parts.next_field().await.map_err(wrong)? {
+        while fields.len() <= FIELDS_MAX
+            && let Some(part) = parts.next_field().await.map_err(wrong)?
+        {
             let name = part.name().unwrap_or_default().to_owned();
             let content = part.bytes().await.map_err(wrong)?;
             let text = files::text(&content).map_err(|error| {
@@ -74,13 +73,34 @@ impl Form {
             })?;
             fields.push((name, text.into_owned()));
         }
-        Ok(Self(fields))
+        Self(fields).complete()
+    }
+
+    fn complete(self) -> Result<Self, PageError> {
+        if self.0.len() > FIELDS_MAX {
+            let text =
+                format!("Expected at most {FIELDS_MAX} fields in the form. Change less at once.");
+            return Err(PageError::Form(text));
+        }
+        Ok(self)
     }
 }
 
 fn is_multipart(headers: &HeaderMap) -> bool {
     let kind = headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
     kind.is_some_and(|kind| kind.to_ascii_lowercase().starts_with("multipart/form-data"))
+}
+
+/// Refuses a user who has no rights at all in the domain or list of a request. Its handler decides which ones are needed.
+async fn admit(parts: &mut Parts, site: &Site, user: &User) -> Result<(), PageError> {
+    let parameters = RawPathParams::from_request_parts(parts, site).await;
+    let parameters = parameters.map_err(|_| PageError::NotFound)?;
+    let Some((_, name)) = parameters.iter().find(|(key, _)| *key == "name") else { return Ok(()) };
+    let subject = match parts.uri.path().starts_with("/manage/domains/") {
+        true => managed(site, user, Kind::Domain, name),
+        false => managed(site, user, Kind::List, name).or_else(|_| moderated(site, user, name)),
+    };
+    subject.map(drop)
 }
 
 /// A form that a signed-in user has sent from one of our pages.
@@ -95,14 +115,9 @@ impl FromRequest<Site> for Posted {
     async fn from_request(request: Request, site: &Site) -> Result<Self, Response> {
         let (mut parts, body) = request.into_parts();
         let SignedIn(user) = SignedIn::from_request_parts(&mut parts, site).await?;
-        let read = Form::read(Request::from_parts(parts, body), site);
-        let form = match tokio::time::timeout(FORM_TIME, read).await {
-            Ok(read) => read.map_err(axum::response::IntoResponse::into_response)?,
-            Err(_) => {
-                let text = "The form did not arrive in time. Try again.";
-                return Err(PageError::Form(text.to_owned()).into_response());
-            }
-        };
+        admit(&mut parts, site, &user).await.map_err(PageError::into_response)?;
+        let form = Form::read(Request::from_parts(parts, body), site).await;
+        let form = form.map_err(PageError::into_response)?;
         if !user.owns_form(site, form.get("key")) {
             let text = "You have signed in again since this page was opened. Open it again.";
             return Err(PageError::Form(text.to_owned()).into_response());

@@ -79,6 +79,7 @@ pub(crate) fn apply(document: &mut Document, new: Document, replaces: bool) {
 /// The mistakes, with line numbers.
 pub(crate) fn read(text: &str, domain: &str) -> Result<Document, Vec<String>> {
     if !is_sheet(text) {
+        sheet::check_size(text).map_err(|error| vec![error])?;
         let errors = Aliases::parse(text.as_bytes()).err().unwrap_or_default();
         let errors: Vec<String> = errors.iter().map(ToString::to_string).collect();
         let document = Document::parse(LineKind::Aliases, text);
@@ -86,6 +87,9 @@ pub(crate) fn read(text: &str, domain: &str) -> Result<Document, Vec<String>> {
     }
     let (mut lines, mut errors) = (String::new(), Vec::new());
     for (number, row) in sheet::read(text).map_err(|error| vec![error])?.iter().enumerate() {
+        if errors.len() >= sheet::MISTAKES_MAX {
+            break;
+        }
         let cell = |at: usize| row.get(at).map(String::as_str).unwrap_or_default();
         let is_heading = number == 0 && !cell(1).contains('@');
         if is_heading || row.iter().all(String::is_empty) {

@@ -2,9 +2,10 @@
 //! their programs.
 //!
 //! From the bottom up: `document`, `entry`, `sheet` and `history` read and write texts; `rights` says who manages what;
-//! [`Cluster`] is what the pages need from their node; `session` knows who sends a request; `draft` is a change that is not
+//! [`Cluster`] is what the pages need from their node; `session` knows who sends a request, and `body` limits it; `draft` is a change that is not
 //! saved yet; `pages` has the HTML; the other modules answer requests.
 
+mod body;
 mod cluster;
 mod document;
 mod domains;
@@ -14,6 +15,9 @@ mod error;
 mod expiry;
 mod files;
 mod form;
+#[cfg(feature = "fuzzing")]
+#[doc(hidden)]
+pub mod fuzzing;
 mod held;
 mod history;
 mod import;
@@ -35,7 +39,6 @@ mod undo;
 
 use axum::{
     Router,
-    extract::DefaultBodyLimit,
     routing::{get, post},
 };
 
@@ -45,24 +48,18 @@ pub use members::{count_bounces, set_member};
 pub use oidc::{Provider, Web};
 pub use site::{Client, Front, Parts, Settings, Site};
 
-/// Largest form for signing in.
-const SIGN_IN_BYTES_MAX: usize = 16 << 10;
-
 /// Returns the pages.
 pub fn router(site: Site) -> Router {
     let signing_in = Router::new()
         .route("/manage/sign-in", get(sign_in::page).post(sign_in::by_password))
         .route("/manage/oidc", get(sign_in::to_provider))
         .route("/manage/oidc/return", get(sign_in::from_provider))
-        .layer(DefaultBodyLimit::max(SIGN_IN_BYTES_MAX));
+        .route("/manage/sign-out", post(sign_in::sign_out));
     // For members, who have no account here. Signed links say who they are.
-    let public = Router::new()
-        .route("/lists/{name}/{action}", get(list::ask).post(list::confirm))
-        .layer(DefaultBodyLimit::max(SIGN_IN_BYTES_MAX));
+    let public = Router::new().route("/lists/{name}/{action}", get(list::ask).post(list::confirm));
     let signed_in = Router::new()
         .route("/manage", get(subjects::home))
         .route("/manage/", get(subjects::home))
-        .route("/manage/sign-out", post(sign_in::sign_out))
         .route("/manage/domains/{name}", get(domains::page).post(domains::change))
         .route("/manage/domains/{name}/check", post(domains::check))
         .route("/manage/domains/{name}/import", get(import::page).post(import::change))
@@ -74,9 +71,8 @@ pub fn router(site: Site) -> Router {
         .route(
             "/manage/{kind}/{name}/{table}",
             get(files::get).post(people::change).put(files::put),
-        )
-        .layer(DefaultBodyLimit::max(form::FORM_BYTES_MAX));
-    signing_in.merge(public).merge(signed_in).with_state(site)
+        );
+    body::SMALL.limit(signing_in.merge(public)).merge(body::LARGE.limit(signed_in)).with_state(site)
 }
 
 #[cfg(test)]

@@ -122,6 +122,9 @@ pub(crate) async fn change(
 pub(crate) fn read(text: &str) -> Result<Document, Vec<String>> {
     let (mut lines, mut errors) = (String::new(), Vec::new());
     for (number, row) in sheet::read(text).map_err(|error| vec![error])?.iter().enumerate() {
+        if errors.len() >= sheet::MISTAKES_MAX {
+            break;
+        }
         if row.iter().all(String::is_empty) || row.first().is_some_and(|cell| cell.starts_with('#'))
         {
             continue;

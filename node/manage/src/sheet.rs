@@ -8,6 +8,31 @@ const FORMULA: [char; 6] = ['=', '+', '-', '@', '\t', '\r'];
 /// Stands before such a cell. Spreadsheets show the rest as text.
 const TEXT: char = '\'';
 
+/// Rows of a file that people upload. A whole university has fewer people.
+const ROWS_MAX: usize = 500_000;
+
+/// Cells of such a file. Each takes memory, even if it is empty. Address books have about a hundred in each row.
+const CELLS_MAX: usize = 5_000_000;
+
+/// Mistakes after which a file is not read any further.
+pub(crate) const MISTAKES_MAX: usize = 1_000;
+
+/// Checks that an uploaded text or spreadsheet is not absurdly long.
+///
+/// # Errors
+/// What it has too much of.
+pub(crate) fn check_size(text: &str) -> Result<(), String> {
+    let count = |marks: &[u8]| text.bytes().filter(|byte| marks.contains(byte)).count();
+    let (rows, cells) = (count(b"\n").max(count(b"\r")), count(b",;\t"));
+    match (rows > ROWS_MAX, cells > CELLS_MAX) {
+        (true, _) => Err(format!("expected at most {ROWS_MAX} rows, found {rows}: split the file")),
+        (_, true) => Err(format!(
+            "expected at most {CELLS_MAX} cells, found {cells}: remove the columns that are not needed"
+        )),
+        _ => Ok(()),
+    }
+}
+
 /// Formats rows. No cell begins a formula.
 pub(crate) fn write<'a>(rows: impl IntoIterator<Item = Vec<&'a str>>) -> String {
     let mut writer =
@@ -26,8 +51,9 @@ pub(crate) fn write<'a>(rows: impl IntoIterator<Item = Vec<&'a str>>) -> String 
 /// Reads rows whose cells are separated by commas, semicolons or tabs: the first line decides.
 ///
 /// # Errors
-/// The line that cannot be read.
+/// The line that cannot be read, or the file is too long.
 pub(crate) fn read(text: &str) -> Result<Vec<Vec<String>>, String> {
+    check_size(text)?;
     let first = text.lines().find(|line| !line.trim().is_empty()).unwrap_or_default();
     let count = |mark: char| first.matches(mark).count();
     let mark = [',', ';', '\t'].into_iter().max_by_key(|mark| (count(*mark), *mark != ','));

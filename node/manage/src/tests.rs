@@ -4,6 +4,7 @@ use std::{
     collections::BTreeMap,
     net::IpAddr,
     sync::{Arc, Mutex},
+    time::Duration,
 };
 
 use async_trait::async_trait;
@@ -13,8 +14,10 @@ use axum::{
     http::{Method, Request, StatusCode, header},
 };
 use bytes::Bytes;
+use futures::{StreamExt as _, stream};
 use ppsw_lists::{Join, Keys, List};
 use ppsw_policy::Configuration;
+use sha2::{Digest as _, Sha256};
 use tower::ServiceExt as _;
 use url::form_urlencoded::Serializer;
 use zeroize::Zeroizing;
@@ -449,4 +452,63 @@ async fn members_whose_mail_bounces_are_suspended() {
     assert_eq!(members, "# no mail since 2027-01-15, because it bounces: carl@x.example\n");
     assert_eq!(world.memory.text("lists/punting/bounces"), "");
     assert_eq!(count_bounces(&world.site, "punting", &carl).await.unwrap(), [""; 0]);
+}
+
+/// A request whose body begins, but never ends.
+fn endless(method: Method, path: &str, field: (header::HeaderName, &str)) -> Request<Body> {
+    let first = stream::iter([Ok::<_, std::io::Error>(Bytes::from_static(b"a"))]);
+    let body = Body::from_stream(first.chain(stream::pending()));
+    Request::builder().method(method).uri(path).header(field.0, field.1).body(body).unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn bodies_are_read_only_with_rights_and_until_a_deadline() {
+    let world = World::new();
+    let id: String =
+        Sha256::digest("secret")[..16].iter().map(|byte| format!("{byte:02x}")).collect();
+    world.memory.set("domains/a.example/tokens", &format!("{id}: sync\n"));
+    let (anna, ben) = (world.sign_in("anna").await, world.sign_in("ben").await);
+    let (file, import) =
+        ("/manage/domains/a.example/aliases.txt", "/manage/domains/a.example/import");
+    for (method, path, field, status, seconds) in [
+        (Method::PUT, file, (header::AUTHORIZATION, "Bearer wrong"), 401, 0),
+        (Method::PUT, file, (header::COOKIE, &anna), 401, 0),
+        (Method::PUT, file, (header::AUTHORIZATION, "Bearer secret"), 408, 120),
+        (Method::POST, import, (header::COOKIE, ""), 303, 0),
+        (Method::POST, import, (header::COOKIE, &ben), 404, 0),
+        (Method::POST, "/manage/lists/punting/members", (header::COOKIE, &ben), 404, 0),
+        (Method::POST, import, (header::COOKIE, &anna), 408, 120),
+        (Method::POST, "/manage/sign-in", (header::COOKIE, ""), 408, 20),
+        (Method::POST, "/manage/sign-out", (header::COOKIE, &ben), 408, 20),
+        (Method::POST, "/lists/punting/leave", (header::COOKIE, ""), 408, 20),
+    ] {
+        let begun = tokio::time::Instant::now();
+        let asked = world.ask(endless(method, path, field));
+        let answer = tokio::time::timeout(Duration::from_secs(1_000), asked).await.unwrap();
+        assert_eq!(
+            (answer.status.as_u16(), begun.elapsed().as_secs()),
+            (status, seconds),
+            "{path}"
+        );
+    }
+    let long = "x".repeat(20_000);
+    for path in ["/manage/sign-in", "/lists/punting/leave"] {
+        let answer = world.post("", path, &[("user", &long)]).await;
+        assert_eq!(answer.status, StatusCode::PAYLOAD_TOO_LARGE, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn uploads_have_limits_on_fields_rows_and_cells() {
+    let world = World::new();
+    let anna = world.sign_in("anna").await;
+    let answer =
+        world.post(&anna, "/manage/lists/punting/members", &[("remove", "x"); 10_001]).await;
+    assert!(answer.text.contains("at most 10000 fields"), "{}", answer.text);
+    for (text, what) in [("a\r".repeat(500_001), "rows"), (",".repeat(5_000_001), "cells")] {
+        for read in [import::read(&text, "a.example"), people::read(&text)] {
+            assert!(matches!(&read.unwrap_err()[..], [one] if one.contains(what)), "{what}");
+        }
+    }
+    assert_eq!(people::read(&"nobody\n".repeat(5_000)).unwrap_err().len(), sheet::MISTAKES_MAX);
 }

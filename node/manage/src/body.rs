@@ -1,0 +1,66 @@
+//! Limits on the bodies of requests. No handler reads one before it knows who sends it, except within [`SMALL`].
+
+use std::{
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use axum::{
+    Router,
+    body::Body,
+    extract::{DefaultBodyLimit, Request, State},
+    http::StatusCode,
+    middleware::{Next, from_fn_with_state},
+    response::{IntoResponse as _, Response},
+};
+use futures::{StreamExt as _, stream};
+use tokio::time::{Instant, timeout_at};
+
+use crate::site::Site;
+
+/// How large a body may be, and how long it may take to arrive.
+#[derive(Clone, Copy)]
+pub(crate) struct Allowance {
+    bytes: usize,
+    time: Duration,
+}
+
+/// For anybody: a password, or the button of a link.
+pub(crate) const SMALL: Allowance = Allowance { bytes: 16 << 10, time: Duration::from_secs(20) };
+
+/// For managers and their programs: the addresses of a large domain, with every special character encoded, over a slow line.
+pub(crate) const LARGE: Allowance = Allowance { bytes: 32 << 20, time: Duration::from_secs(120) };
+
+impl Allowance {
+    /// Limits the bodies of all routes of a router.
+    pub(crate) fn limit(self, router: Router<Site>) -> Router<Site> {
+        router
+            .route_layer(DefaultBodyLimit::max(self.bytes))
+            .route_layer(from_fn_with_state(self.time, with_deadline))
+    }
+}
+
+/// Lets the reading of a body fail at its deadline. The handler itself may take longer, so it is never cut off while it saves.
+async fn with_deadline(State(time): State<Duration>, request: Request, next: Next) -> Response {
+    let (deadline, is_late) = (Instant::now() + time, Arc::new(AtomicBool::new(false)));
+    let request = request.map(|body| {
+        let start = (body.into_data_stream(), Arc::clone(&is_late));
+        Body::from_stream(stream::try_unfold(start, move |(mut pieces, is_late)| async move {
+            let Ok(piece) = timeout_at(deadline, pieces.next()).await else {
+                is_late.store(true, Ordering::Relaxed);
+                return Err(axum::Error::new(io::Error::from(io::ErrorKind::TimedOut)));
+            };
+            Ok(piece.transpose()?.map(|piece| (piece, (pieces, is_late))))
+        }))
+    });
+    let response = next.run(request).await;
+    if !is_late.load(Ordering::Relaxed) {
+        return response;
+    }
+    let text = format!("The request did not arrive within {} s. Try again.\n", time.as_secs());
+    (StatusCode::REQUEST_TIMEOUT, text).into_response()
+}
