@@ -11,6 +11,7 @@ use crate::{
         compiler::{Compiler, LISTS, NameSpan},
         diagnostic::{Errors, PolicyError},
         list::{Kind, List},
+        nesting::{BLOCKS_MAX, shallow},
         options::{self, OptionLists, Options},
         source::Setting,
     },
@@ -56,7 +57,15 @@ pub(super) fn compile(
     tables: &Tables,
 ) -> Result<Compiled, Vec<PolicyError>> {
     let mut errors = Errors::new(file, source);
-    let document = match KdlDocument::parse_v2(source) {
+    let text = match shallow(source) {
+        Ok(text) => text,
+        Err(at) => {
+            let what = format!("more than {BLOCKS_MAX} blocks are nested here");
+            errors.help((at, 1).into(), what, "close the blocks before this one with }");
+            return Err(errors.into_found());
+        }
+    };
+    let document = match KdlDocument::parse_v2(&text) {
         Ok(document) => document,
         Err(error) => {
             for diagnostic in &error.diagnostics {

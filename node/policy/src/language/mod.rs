@@ -7,6 +7,7 @@ pub(crate) mod diagnostic;
 pub(crate) mod filter;
 pub(crate) mod list;
 pub(crate) mod listing;
+pub(crate) mod nesting;
 pub(crate) mod options;
 pub(crate) mod personality;
 pub(crate) mod source;

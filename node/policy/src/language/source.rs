@@ -5,7 +5,10 @@ use std::time::Duration;
 use kdl::{KdlDocument, KdlEntry, KdlNode, KdlValue};
 use miette::SourceSpan;
 
-use super::diagnostic::{Errors, Place};
+use super::{
+    diagnostic::{Errors, Place},
+    nesting::shallow,
+};
 use crate::files;
 
 /// A statement, written as a node or as a property of one.
@@ -220,7 +223,8 @@ pub(crate) fn typographic_quotes(source: &str) -> Vec<(usize, String)> {
     if source.is_ascii() {
         return found;
     }
-    let Ok(document) = KdlDocument::parse_v2(source) else { return found };
+    let Ok(text) = shallow(source) else { return found };
+    let Ok(document) = KdlDocument::parse_v2(&text) else { return found };
     let mut waiting = vec![&document];
     while let Some(document) = waiting.pop() {
         for node in document.nodes() {
