@@ -97,6 +97,21 @@ fn domains_decide_about_mail_in_their_name() {
         }
     }
 
+    // A long header is checked on another thread. Fields that take parsers minutes change nothing.
+    let padding = "X-Padding: x\r\n".repeat(5_000);
+    let signed = sign(dir, "bank.example", &message("bank.example", "padded", "x"));
+    assert_eq!(send(&mut other, "bank.example", &format!("{padding}{signed}")).code, 250);
+    assert!(results("padded").contains("dkim=pass"));
+    let names: String = (0..60_000).map(|number| format!("\r\n n{number}:")).collect();
+    let open_words = format!("From:{}", " =?aa?q?x\r\n".repeat(80_000));
+    let forged = signed.replacen(" h=", &format!(" h={names}"), 1);
+    assert_ne!(forged, signed);
+    for slow in
+        [format!("{padding}{forged}"), plain.replacen("From: ", &format!("{open_words} "), 1)]
+    {
+        assert_eq!(send(&mut other, "bank.example", &slow).code, 550);
+    }
+
     // Nobody else may write what other programs trust.
     let claims = "X-Spam: No\r\nAuthentication-Results: MX.cam.ac.uk; dmarc=pass\r\n\
                   Authentication-Results: mx.example.org; spf=none\r\n";

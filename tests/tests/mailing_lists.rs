@@ -75,6 +75,17 @@ fn list_takes_posts_and_members() {
     let leave = field(&post.content, "List-Unsubscribe").unwrap();
     let url = leave.split(['<', '>']).nth(1).unwrap().to_owned();
 
+    // No structure of a post keeps it from the members, or stops a node.
+    let nested = "Content-Type: message/rfc822\r\n\r\n".repeat(30_000);
+    let hollow = "Content-Type: multipart/mixed; boundary=c\r\n\r\nx\r\n--b\r\n".repeat(20_000);
+    let hollow = format!("Content-Type: multipart/mixed; boundary=b\r\n\r\n--b\r\n{hollow}");
+    for (subject, rest) in [("nested", nested), ("hollow", hollow)] {
+        let content = format!("From: {}\r\nSubject: {subject}\r\n{rest}", member("anna"));
+        let to = ["tea@lists.cam.ac.uk"];
+        send_message(cluster.node(1).smart, &member("anna"), &to, content.as_bytes()).unwrap();
+        arrived(&cluster, &member("ben"), subject);
+    }
+
     // One click ends a subscription, on every node.
     let url = url.replace(&cluster.node(1).http.to_string(), &cluster.node(2).http.to_string());
     let answer = std::process::Command::new("curl")
