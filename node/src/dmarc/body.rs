@@ -1,5 +1,7 @@
 //! Hashes the body of a message while it arrives, as its DKIM signatures require.
 
+use std::borrow::Cow;
+
 use mail_auth::{
     AuthenticatedMessage,
     common::{
@@ -8,10 +10,10 @@ use mail_auth::{
     },
     dkim::{Canonicalization, canonicalize::BodyHasher},
 };
-use ppsw_mail::message::without_open_words;
+use ppsw_mail::message::{fields, name_and_value, without_open_words};
 use ring::digest;
 
-use crate::blocking;
+use crate::{blocking, limits::LONG_HEADER_BYTES};
 
 /// More bytes at once are hashed off the async threads. A session reads fewer at a time.
 const LONG_PIECE_BYTES: usize = 128 * 1024;
@@ -34,7 +36,7 @@ pub(crate) struct BodyHashes {
 impl BodyHashes {
     /// Reads from a header what its signatures need.
     pub(crate) fn for_header(header: &[u8]) -> Self {
-        let header = without_open_words(header);
+        let header = prepared(header);
         let Some(message) = parse(&header) else { return Self::new(Vec::new()) };
         let covers = message.dkim_headers.iter().map(|field| cover(&field.header));
         // Of the seals, only the last one is about the message as it came.
@@ -109,7 +111,29 @@ const SIGNATURES_MAX: usize = 10;
 /// name. Real ones name a few dozen.
 pub(super) const SIGNED_FIELDS_MAX: usize = 256;
 
-/// Parses a header that has passed [`without_open_words`]. Returns only the signatures that are verified.
+/// Signatures of a long header that are parsed: `mail-auth` compares each with all others.
+const PARSED_SIGNATURES_MAX: usize = 100;
+
+/// Returns a header that `mail-auth` parses in linear time. Real ones stay as they are.
+pub(super) fn prepared(header: &[u8]) -> Cow<'_, [u8]> {
+    let header = without_open_words(header);
+    if header.len() <= LONG_HEADER_BYTES {
+        return header;
+    }
+    let (mut kept, mut signatures) = (Vec::with_capacity(header.len()), 0);
+    for field in fields(&header).into_iter().map(|range| &header[range]) {
+        let name = name_and_value(field).unwrap_or_default().0;
+        let is = |wanted: &str| name.eq_ignore_ascii_case(wanted.as_bytes());
+        let is_signature = is("DKIM-Signature") || is("ARC-Message-Signature");
+        signatures += usize::from(is_signature);
+        if !is_signature || signatures <= PARSED_SIGNATURES_MAX {
+            kept.extend_from_slice(field);
+        }
+    }
+    Cow::Owned(kept)
+}
+
+/// Parses a [`prepared`] header. Returns only the signatures that are verified.
 pub(super) fn parse(header: &[u8]) -> Option<AuthenticatedMessage<'_>> {
     let mut message = AuthenticatedMessage::parse_with_opts(header, None, false)?;
     message.dkim_headers.retain(|field| field.header.h.len() <= SIGNED_FIELDS_MAX);

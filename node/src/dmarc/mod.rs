@@ -29,7 +29,6 @@ use mail_auth::{
     MessageAuthenticator, SpfOutput, SpfResult, dmarc::verify::DmarcParameters,
     spf::verify::SpfParameters,
 };
-use ppsw_mail::message::without_open_words;
 use ppsw_policy::{Check, Finding};
 use ppsw_spool::Opaque;
 use tokio::{sync::OnceCell, time::timeout};
@@ -210,7 +209,7 @@ impl SenderCheck {
     }
 
     async fn verify(&self, spf: &SpfOutput) -> Report {
-        let header = without_open_words(&self.header);
+        let header = body::prepared(&self.header);
         let Some(mut message) = body::parse(&header) else {
             // There is no field at all, so nobody claims to be the author.
             let dmarc = Finding { words: &["none"], why: String::new() };

@@ -45,6 +45,7 @@ fn few_signatures_are_verified() {
     let header: String = (1..1_000).map(field).collect();
     assert_eq!(BodyHashes::for_header(header.as_bytes()).finish().len(), 10);
     assert_eq!(body::parse(header.as_bytes()).unwrap().dkim_headers.len(), 10);
+    assert_eq!(body::parse(&body::prepared(header.as_bytes())).unwrap().body_hashes.len(), 100);
 }
 
 #[test]
