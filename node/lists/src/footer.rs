@@ -1,7 +1,6 @@
 //! Adds a footer to a message: to its text, or as a part of its own.
 
-use mail_parser::{MessageParser, MimeHeaders as _};
-use ppsw_mail::message::{fields, name_and_value};
+use ppsw_mail::message::{MediaType, fields, name_and_value};
 
 use crate::received::{header_end, raw};
 
@@ -23,25 +22,15 @@ pub(crate) fn add(
     let encoding =
         raw(&header, "Content-Transfer-Encoding").first().map(|e| e.to_vec()).unwrap_or_default();
     let encoding = String::from_utf8_lossy(&encoding).trim().to_ascii_lowercase();
-    let parsed = MessageParser::default().parse_headers(&header[..]);
-    let kind_of = |test: &dyn Fn(&str, &str) -> bool| {
-        let content = parsed.as_ref().and_then(|message| message.content_type());
-        let content = content.map(|c| {
-            (c.ctype().to_ascii_lowercase(), c.subtype().unwrap_or_default().to_ascii_lowercase())
-        });
-        let (kind, sub) = content.unwrap_or_else(|| ("text".to_owned(), "plain".to_owned()));
-        test(&kind, &sub)
-    };
-    if kind_of(&|kind, sub| kind == "multipart" && matches!(sub, "signed" | "encrypted")) {
+    let media = MediaType::of(&header);
+    if media.main == "multipart" && matches!(&*media.sub, "signed" | "encrypted") {
         return unchanged(header);
     }
     let footer: String = footer.lines().flat_map(|line| [line, "\r\n"]).collect();
-    let charset = parsed
-        .as_ref()
-        .and_then(|m| m.content_type()?.attribute("charset").map(str::to_ascii_lowercase));
+    let charset = media.parameter("charset").map(str::to_ascii_lowercase);
     let fits = footer.is_ascii() || charset.as_deref() == Some("utf-8");
     let is_open = matches!(encoding.as_str(), "" | "7bit" | "8bit" | "binary");
-    if kind_of(&|kind, sub| kind == "text" && sub == "plain") && is_open && fits {
+    if media.main == "text" && media.sub == "plain" && is_open && fits {
         return (unchanged(header).0, format!("\r\n{footer}").into_bytes());
     }
     // The message becomes the first part of a new one.
@@ -80,6 +69,8 @@ pub(crate) fn split(content: &[u8]) -> (&[u8], &[u8]) {
 
 #[cfg(test)]
 mod tests {
+    use mail_parser::MessageParser;
+
     use super::*;
 
     fn with_footer(content: &str, footer: &str) -> String {

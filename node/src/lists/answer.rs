@@ -96,7 +96,10 @@ impl Job<'_> {
         if joins && settings.subscription != Subscription::Open && !is_approved {
             return self.ask_to_join(&who, key).await;
         }
-        set_member(&self.parts().site, self.list.name, &who, joins).await?;
+        let (site, list) = (self.parts().site.clone(), self.list.name.to_owned());
+        let member = who.clone();
+        crate::blocking::drive(async move { set_member(&site, &list, &member, joins).await })
+            .await?;
         let text = if joins { "is a member now" } else { "gets no more mail of this list" };
         let note = Letter::note(&self.list, &who, "done", &format!("{who} {text}."));
         self.send(&note).await?;

@@ -48,7 +48,9 @@ impl Job<'_> {
         if members.is_empty() {
             return DONE;
         }
-        let suspended = match count_bounces(&program.parts.site, list, &members).await {
+        let (site, name, failed) = (program.parts.site.clone(), list.to_owned(), members.clone());
+        let count = async move { count_bounces(&site, &name, &failed).await };
+        let suspended = match crate::blocking::drive(count).await {
             Ok(suspended) => suspended,
             Err(why) => {
                 program.bounces.add(list, members);
