@@ -89,6 +89,13 @@ impl Author<'_> {
     }
 }
 
+/// Returns the text before the first line with a single dot.
+pub(super) fn before_dot(text: &[u8]) -> &[u8] {
+    let lines = text.split_inclusive(|byte| *byte == b'\n');
+    let before = lines.take_while(|line| !matches!(*line, b"." | b".\n" | b".\r\n"));
+    &text[..before.map(<[u8]>::len).sum()]
+}
+
 fn with_crlf(text: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(text.len() + text.len() / 32);
     let mut before = 0;

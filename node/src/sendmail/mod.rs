@@ -23,7 +23,7 @@ use ppsw_spool::env::{Clock as _, SystemClock};
 use serde::Deserialize;
 
 use self::{
-    compose::{Author, Letter, report},
+    compose::{Author, Letter, before_dot, report},
     dialogue::Dictated,
     kept::Kept,
     options::{Options, Task},
@@ -332,14 +332,7 @@ fn read_message(input: impl io::Read, ignores_dots: bool) -> Result<Vec<u8>, Fai
         return Err((EX_DATAERR, why));
     }
     if !ignores_dots {
-        let mut at = 0;
-        for line in text.split_inclusive(|byte| *byte == b'\n') {
-            if matches!(line, b"." | b".\n" | b".\r\n") {
-                text.truncate(at);
-                break;
-            }
-            at += line.len();
-        }
+        text.truncate(before_dot(&text).len());
     }
     Ok(text)
 }

@@ -1,0 +1,47 @@
+//! A post to a mailing list, from the first look at it to the copy for the members.
+#![no_main]
+
+use std::sync::{Arc, LazyLock};
+
+use ppsw_fuzz::{MESSAGE, generate, without_recursion};
+use ppsw_lists::{Author, List, Received, Settings, compose, judge};
+use ppsw_policy::Configuration;
+
+const LIST: List<'static> = List { name: "tea", domain: "l.example" };
+
+static CONFIGURATION: LazyLock<Arc<Configuration>> = LazyLock::new(|| {
+    let files = [
+        ("policy.kdl", "qualify_domain \"l.example\""),
+        ("lists/tea/members", "anna@x.example\n"),
+        ("lists/tea/settings", "posting: members\nprefix: [tea]\nfooter: bye\n"),
+    ];
+    let files = files.map(|(path, text)| (path.to_owned(), text.as_bytes().to_vec()));
+    Configuration::from_files(&files.into()).expect("the tables are valid")
+});
+
+libfuzzer_sys::fuzz_target!(init: { LazyLock::force(&CONFIGURATION); }, |data: &[u8]| {
+    // Nodes store only messages whose header has ended.
+    let text = generate(data, MESSAGE);
+    let end = ppsw_mail::message::HeaderScan::default().end(&text).map_or(0, |end| end.fields);
+    let (header, body) = text.split_at(end);
+    let content = [header, b"\r\n", body.strip_prefix(b"\r\n").unwrap_or(body)].concat();
+    without_recursion(|| {
+        let settings = Settings::of(CONFIGURATION.tables(), &LIST);
+        let received = Received::read(&content);
+        let _ = judge(&CONFIGURATION, &LIST, &settings, "a@x.example", &received);
+        let cut = Received::read(&content[..end + 2 + (content.len() - end - 2) / 2]);
+        assert!(cut.authors == received.authors, "the body changes the authors");
+        let author = if data.len() % 2 == 0 { Author::Kept } else { Author::List };
+        let copy = Received::read(&for_members(&content, &received, &settings, author));
+        assert!(copy.has_been_through(&LIST), "the copy could loop");
+    });
+});
+
+fn for_members(
+    content: &[u8],
+    received: &Received,
+    settings: &Settings,
+    author: Author,
+) -> Vec<u8> {
+    compose(content, received, &LIST, settings, author, "1")
+}
