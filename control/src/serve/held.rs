@@ -9,7 +9,10 @@ use ppsw_spool::NodeId;
 use super::{admin::queue_of, operate, standing::cat_anywhere};
 use crate::{
     context::Context,
-    state::operate::{Verb, Wanted},
+    state::{
+        DERIVE_LEVEL,
+        operate::{Verb, Wanted},
+    },
 };
 
 /// Lists the held messages for a recipient, on all nodes that answer. Oldest first on each.
@@ -67,12 +70,23 @@ pub(crate) async fn decide(
     };
     Wanted::new(&request).map_err(|status| status.message().to_owned())?;
     let mut pages = operate::everywhere(context, nodes(context), request);
-    let mut silent = Vec::new();
+    let (mut silent, mut searched) = (Vec::new(), Vec::new());
     while let Some(page) = pages.next().await {
         if let Some(done) = page.items.into_iter().next() {
             return if done.refused.is_empty() { Ok(true) } else { Err(done.refused) };
         }
         silent.extend(page.silent);
+        searched.extend(page.searched);
+    }
+    let state = context.last_state();
+    if state.settings.feature_level >= DERIVE_LEVEL {
+        // During an election or a handover, all nodes may answer although none has searched a partition.
+        return match state.partitions.keys().find(|partition| !searched.contains(partition)) {
+            Some(partition) => {
+                Err(format!("partition {partition} has no leader at the moment; try again"))
+            }
+            None => Ok(false),
+        };
     }
     match silent.is_empty() {
         true => Ok(false),

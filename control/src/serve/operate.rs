@@ -71,7 +71,11 @@ pub(super) fn here(
     if matches!(verb, Verb::Retry | Verb::Release) {
         context.hooks.forget_hosts();
     }
-    let matching = stream::iter(context.led())
+    let led = context.led();
+    // Without the lease, a newer leader may have messages that this node has not seen.
+    let searched = led.iter().filter(|partition| partition.may_deliver()).map(|p| p.id()).collect();
+    let last = pb::OperatePage { searched, ..pb::OperatePage::default() };
+    let matching = stream::iter(led)
         .flat_map(|partition| {
             let messages = scan(partition.messages());
             messages.map(move |message| (partition.clone(), message))
@@ -91,7 +95,8 @@ pub(super) fn here(
         // A panic ends the process, so there are no errors to handle.
         .filter_map(async |done| done.ok())
         .ready_chunks(PAGE_MESSAGES_MAX)
-        .map(|items| pb::OperatePage { items, silent: Vec::new() })
+        .map(|items| pb::OperatePage { items, ..pb::OperatePage::default() })
+        .chain(stream::once(ready(last)))
 }
 
 /// Explains why a partition that this node leads cannot be changed now.

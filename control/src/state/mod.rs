@@ -69,7 +69,8 @@ pub const TLS_DEMAND_LEVEL: u32 = 4;
 /// Level of the user tables that the pages for managers write.
 pub const PAGES_LEVEL: u32 = 5;
 
-/// Level of the queue entries that create a message of any size from another one, exactly once.
+/// Level of the queue entries that create a message of any size from another one, exactly once, and of
+/// `OperatePage::searched`.
 pub(crate) const DERIVE_LEVEL: u32 = 6;
 
 /// The state of the control group.

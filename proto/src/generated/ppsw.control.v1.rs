@@ -2362,6 +2362,9 @@ pub struct OperatePage {
     /// Nodes that did not answer, or stopped answering.
     #[prost(uint64, repeated, tag = "2")]
     pub silent: ::prost::alloc::vec::Vec<u64>,
+    /// In the last page of a node: the partitions that it has searched as their leader. From feature level 6 on.
+    #[prost(uint32, repeated, tag = "3")]
+    pub searched: ::prost::alloc::vec::Vec<u32>,
 }
 /// The result for one message.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
