@@ -13,7 +13,7 @@ use ppsw_spool::queue::{MessageState, Origin, Partition, Quarantine, QueuedMessa
 use tokio::{sync::watch, time::sleep};
 
 use crate::{
-    deliver::Deliverer,
+    deliver::{self, Deliverer},
     limits::OPERATE_TIMEOUT,
     maillog::{MailLog, OperatorEvent},
 };
@@ -83,7 +83,7 @@ impl Rechecker {
             Result::Suspicious(quarantine) => {
                 let reason = quarantine.reason.clone();
                 let judged = partition.judge(message.id, &quarantine, OPERATE_TIMEOUT).await;
-                judged.map_err(|error| error.to_string()).map(|_| {
+                deliver::done(judged).map(|()| {
                     self.log.operated(&OperatorEvent {
                         id: message.id,
                         verb: Verb::Hold.past(),

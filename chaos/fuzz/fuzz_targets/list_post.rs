@@ -4,7 +4,7 @@
 use std::sync::{Arc, LazyLock};
 
 use ppsw_fuzz::{MESSAGE, generate, without_recursion};
-use ppsw_lists::{Author, List, Received, Settings, compose, judge};
+use ppsw_lists::{Author, List, Post, Received, Settings, compose, judge};
 use ppsw_policy::Configuration;
 
 const LIST: List<'static> = List { name: "tea", domain: "l.example" };
@@ -43,5 +43,7 @@ fn for_members(
     settings: &Settings,
     author: Author,
 ) -> Vec<u8> {
-    compose(content, received, &LIST, settings, author, "1")
+    let post = Post { head: content, eight_bit: !content.is_ascii(), id: "1" };
+    let composed = compose(post, received, &LIST, settings, author);
+    [&composed.before, &content[composed.body_start..], &composed.after].concat()
 }

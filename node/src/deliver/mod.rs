@@ -50,3 +50,4 @@ pub use schedule::Deliverer;
 pub(crate) use secured::Publications;
 pub use traits::ConfiguredRouter;
 pub use transmit::Sources;
+pub(crate) use verbs::done;

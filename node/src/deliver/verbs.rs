@@ -177,7 +177,8 @@ fn judged(message: &QueuedMessage, number: u32, text: &str) -> Judged {
     Judged::without_host(address, Verdict::Failed, text.to_owned())
 }
 
-pub(super) fn done(answer: Result<Reply, ProposeError>) -> Result<(), String> {
+/// Turns the queue's answer to a change into a result. A refusal is an error.
+pub(crate) fn done(answer: Result<Reply, ProposeError>) -> Result<(), String> {
     match answer {
         Ok(Reply::Refused(why)) => Err(why),
         Ok(_) => Ok(()),
