@@ -267,6 +267,8 @@ impl Shared {
                 }
                 let (waiting, now) = (waiting.into_inner(), clock.instant());
                 suspects_wait |= !waiting.is_empty();
+                // They were tried before the crash, so they are no load while they wait.
+                waiting.iter().for_each(|id| replica.note_tried(*id));
                 ready.extend(due.iter().map(|message| message.id).chain(waiting).filter_map(
                     |id| {
                         let work = suspects.begin(id, now)?;
