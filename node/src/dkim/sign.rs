@@ -152,7 +152,7 @@ pub(crate) async fn sign(
     let hash = reading.body.map(BodyHashes::finish_signing).unwrap_or_default();
     let (ring, header) = (Arc::clone(ring), reading.header);
     // An RSA signature takes a millisecond or more.
-    let made = tokio::task::spawn_blocking(move || {
+    let made = blocking::run_at_once(move || {
         let mut keys = ring.of(&domain).iter();
         if let Some(added) = added {
             // RFC 8617 §4.1 knows no other algorithm.
@@ -162,7 +162,7 @@ pub(crate) async fn sign(
         let signed = |key| signature(("DKIM-Signature", "v=1"), key, &header, &hash, now);
         keys.map(signed).collect::<Result<String, String>>()
     });
-    match made.await.map_err(|error| error.to_string()).flatten() {
+    match made.await {
         Ok(fields) => Ok(fields.into()),
         Err(error) => {
             tracing::warn!("a message goes on without a signature: {error}");
