@@ -7,7 +7,7 @@ use std::{
 
 use super::{
     Configuration, LOOPBACK,
-    simulated::{FOREIGN, NAME, everybody_is_good},
+    simulated::{NAME, everybody_is_good},
 };
 use crate::{
     acl::{
@@ -32,6 +32,9 @@ const FORWARD_PATHS: [&str; 3] = [
 ];
 
 const SENDERS: [&str; 2] = ["stranger@sender-test.example", ""];
+
+/// The domain that a route in the local part names.
+const FOREIGN: &str = "relay-test.example";
 
 /// The stranger who hides a route in the local part. No list of bad networks contains it.
 const ROUTING_STRANGER: IpAddr = IpAddr::V4(Ipv4Addr::new(9, 9, 9, 9));

@@ -19,6 +19,9 @@ const NOT_CONFIGURED: Enhanced = Enhanced::new("4.3.5");
 const NOT_AUTHORIZED: Enhanced = Enhanced::new("5.7.1");
 const NOT_NOW: Enhanced = Enhanced::new("4.3.0");
 
+/// An address that no pattern for a site's own domains covers (RFC 2606 §2).
+const NOBODYS_ADDRESS: &str = "victim@relay-test.invalid";
+
 /// A refusal that replaces the verdict of the rules.
 pub(super) struct Objection {
     verdict: Verdict,
@@ -121,10 +124,8 @@ impl Configuration {
         // The simulation asks no other host, and counts nothing against the client.
         let around = simulated::everybody_is_good(client);
         let verifier = self.verifier(&around);
-        let foreign = Transaction {
-            recipient: Some(format!("victim@{}", simulated::FOREIGN)),
-            ..transaction.clone()
-        };
+        let foreign =
+            Transaction { recipient: Some(NOBODYS_ADDRESS.to_owned()), ..transaction.clone() };
         let (mut connection, context) = (connection.clone(), around.context(&verifier, None));
         let decision = evaluate::run(self.acls(), Stage::Rcpt, &mut connection, &foreign, context);
         decision.await.verdict == Verdict::Accept

@@ -19,9 +19,6 @@ use crate::{
     rate::Rates,
 };
 
-/// A reserved domain that belongs to nobody (RFC 2606).
-pub(super) const FOREIGN: &str = "relay-test.example";
-
 /// Host name of the stranger.
 pub(super) const NAME: &str = "client.relay-test.example";
 
