@@ -52,14 +52,17 @@ impl Received {
         let from = field_values(header, "From").last().map(mailboxes).unwrap_or_default();
         let name = from.first().and_then(|first| first.name.as_deref()).unwrap_or_default();
         let authors = from.iter().filter_map(|author| author.address.as_deref());
-        let authors =
-            authors.filter(|address| address.len() <= ADDRESS_BYTES_MAX).take(AUTHORS_MAX);
+        let authors = authors
+            .filter(|address| {
+                address.len() <= ADDRESS_BYTES_MAX && !address.contains(char::is_control)
+            })
+            .take(AUTHORS_MAX);
         let subject = texts("Subject").pop().unwrap_or_default();
         let auto = |text: &str| text.to_ascii_lowercase().starts_with("auto-replied");
         Self {
             authors: authors.map(|address| canonical_address(address).to_lowercase()).collect(),
-            name: name.chars().take(LINE_CHARS_MAX).collect(),
-            subject: subject.chars().take(LINE_CHARS_MAX).collect(),
+            name: one_line(name),
+            subject: one_line(&subject),
             is_automatic_reply: is("Auto-Submitted", &auto)
                 || is("X-Autoreply", &|text| text.eq_ignore_ascii_case("yes")),
             is_spam: is("X-Spam", &|text| text.eq_ignore_ascii_case("yes"))
@@ -85,6 +88,11 @@ impl Received {
         let word = self.text.split(|c: char| !c.is_alphanumeric()).find(|word| !word.is_empty());
         word.unwrap_or_default().to_lowercase()
     }
+}
+
+/// Makes a decoded text safe for other fields. An encoded word can contain line ends.
+fn one_line(text: &str) -> String {
+    text.chars().take(LINE_CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
 /// Returns the length of the header, without the empty line after it.
@@ -153,5 +161,16 @@ mod tests {
         let message = Received::read(content.as_bytes());
         assert_eq!(message.authors, ["b@x.example"; AUTHORS_MAX]);
         assert_eq!((message.name.len(), message.subject.len()), (LINE_CHARS_MAX, LINE_CHARS_MAX));
+    }
+
+    #[test]
+    fn encoded_line_ends_are_not_passed_on() {
+        let word = "=?utf-8?q?a=0D=0ABcc:_b?=";
+        let content = format!(
+            "From: {word} <a@x.example>, =?utf-8?q?b=00@x?= (c)\r\nSubject: {word}\r\n\r\n"
+        );
+        let message = Received::read(content.as_bytes());
+        assert_eq!((&*message.name, &*message.subject), ("a  Bcc: b", "a  Bcc: b"));
+        assert_eq!(message.authors, ["a@x.example"]);
     }
 }
