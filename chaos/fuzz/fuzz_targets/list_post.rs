@@ -5,6 +5,10 @@ use std::sync::{Arc, LazyLock};
 
 use ppsw_fuzz::{MESSAGE, generate, without_recursion};
 use ppsw_lists::{Author, List, Post, Received, Settings, compose, judge};
+use ppsw_mail::{
+    message::HeaderScan,
+    smtp::{ContentReader, LineEnds},
+};
 use ppsw_policy::Configuration;
 
 const LIST: List<'static> = List { name: "tea", domain: "l.example" };
@@ -20,9 +24,11 @@ static CONFIGURATION: LazyLock<Arc<Configuration>> = LazyLock::new(|| {
 });
 
 libfuzzer_sys::fuzz_target!(init: { LazyLock::force(&CONFIGURATION); }, |data: &[u8]| {
-    // Nodes store only messages whose header has ended.
-    let text = generate(data, MESSAGE);
-    let end = ppsw_mail::message::HeaderScan::default().end(&text).map_or(0, |end| end.fields);
+    // Nodes store only messages whose lines end with CRLF, and whose header has ended.
+    let (mut reader, mut text) = (ContentReader::chunks(LineEnds::Normalise), Vec::new());
+    reader.read(&generate(data, MESSAGE), &mut text);
+    reader.finish(&mut text);
+    let end = HeaderScan::default().end(&text).map_or(0, |end| end.fields);
     let (header, body) = text.split_at(end);
     let content = [header, b"\r\n", body.strip_prefix(b"\r\n").unwrap_or(body)].concat();
     without_recursion(|| {

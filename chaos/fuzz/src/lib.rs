@@ -50,6 +50,7 @@ pub const MESSAGE: &[&str] = &[
     "=?utf-7?b?",
     "?=",
     "=C3",
+    "=0D=0A",
     "ä",
     "<p>",
     "<style>",
