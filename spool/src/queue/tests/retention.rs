@@ -151,8 +151,11 @@ async fn queue(partition: &Partition) -> Vec<(QueuedMessage, Vec<u8>)> {
 async fn until_queue(partition: &Partition, expected: &[(QueuedMessage, Vec<u8>)]) {
     let deadline = SystemClock.instant() + PATIENCE;
     loop {
-        let found = queue(partition).await;
-        if found == expected {
+        // Other messages may leave the queue before their bytes are read.
+        let ids = partition.messages().map(|message| message.id);
+        let is_close = ids.eq(expected.iter().map(|(message, _)| message.id));
+        let found = if is_close { queue(partition).await } else { Vec::new() };
+        if is_close && found == expected {
             return;
         }
         assert!(SystemClock.instant() < deadline, "{found:#?}, not {expected:#?}");
