@@ -64,7 +64,7 @@ fn delivery(line: &[u8]) -> Option<(u64, Item, String)> {
     let Attempt { id, address, text } = serde_json::from_slice(line).ok()?;
     let (round, message) = sink::round_and_number(text.strip_prefix(sink::TAKEN)?)?;
     let item = Item { message, recipient: recipient(&address)? };
-    // Round 0 is the reply to mail without an id.
+    // Round 0 is the reply to bounces, and to mail without an id.
     (round > 0).then_some((round, item, id))
 }
 

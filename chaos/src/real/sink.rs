@@ -22,13 +22,7 @@ use tokio::{
 use super::{HarnessError, network};
 use crate::{
     checker::{Delivery, History, Item, body_hash},
-    traffic::{
-        DOMAINS,
-        cases::Tag,
-        domain,
-        lists::{AUTHOR, MODERATOR},
-        recipient,
-    },
+    traffic::{DOMAINS, cases::Tag, domain, lists::MODERATOR, recipient},
 };
 
 /// The header field that contains `ROUND-NUMBER`.
@@ -173,7 +167,7 @@ impl Shared {
         if mail.is_letter() {
             let question = Question::read(&content).filter(|_| mail.recipients == [MODERATOR]);
             self.questions.lock().unwrap_or_else(PoisonError::into_inner).extend(question);
-        } else if mail.sender.is_empty() {
+        } else if mail.is_bounce() {
             // A bounce reports each failed recipient in its machine-readable part.
             let failed = content.lines().filter_map(|line| {
                 line.strip_prefix("Final-Recipient:")?
@@ -248,9 +242,13 @@ impl Mail {
         String::from_utf8_lossy(&self.content[..self.content.len().min(START_BYTES)])
     }
 
-    /// Whether a list has written this to the moderator or the author of a post.
+    /// Whether a list has written this. Unlike a bounce, it does not quote the header of the post.
     fn is_letter(&self) -> bool {
-        self.recipients == [MODERATOR] || self.recipients == [AUTHOR]
+        self.sender.is_empty() && id(&self.start()).is_none()
+    }
+
+    fn is_bounce(&self) -> bool {
+        self.sender.is_empty() && !self.is_letter()
     }
 
     /// Round and number of the message that this is, or is about. Letters quote only the subject.
@@ -346,7 +344,7 @@ impl Session {
             self.shared.record(self.from, &mail, None);
             return Err(io::ErrorKind::ConnectionAborted.into());
         }
-        let (round, number) = mail.about().unwrap_or_default();
+        let (round, number) = mail.about().filter(|_| !mail.is_bounce()).unwrap_or_default();
         self.connection.reply(&format!("{TAKEN}{round}-{number}"));
         let said = self.connection.flush().await;
         let answered = said.is_ok().then(|| self.shared.now());

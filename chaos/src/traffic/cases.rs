@@ -127,8 +127,10 @@ impl Tag {
         })
     }
 
+    /// The envelope sender. It is the same item as the author, because a list writes to it if it
+    /// had to replace `From`, as after a timeout of the DNS.
     pub(crate) fn sender(&self) -> String {
-        format!("{self}@{}", domain(1))
+        AUTHOR.replacen('@', &format!(".{self}@"), 1)
     }
 
     /// Chooses the recipients.

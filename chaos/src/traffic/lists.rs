@@ -7,7 +7,7 @@ pub(crate) const DOMAIN: &str = "lists.example";
 pub(crate) const MANAGER: &str = "r200.manager@d2.example";
 pub(crate) const MODERATOR: &str = "r201.moderator@d1.example";
 /// The `From` of all posts, which gets the letters about rejections.
-pub(crate) const AUTHOR: &str = "r202.author@d4.example";
+pub(crate) const AUTHOR: &str = "r202.author@d1.example";
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct List {
