@@ -3,7 +3,7 @@
 
 use std::io;
 
-use ppsw_fuzz::{MESSAGE, generate, without_recursion};
+use ppsw_fuzz::{MESSAGE, generate, with_stack};
 use ppsw_mail::message::{HeaderScan, field_values};
 use ppsw_spool::env::UnixMs;
 
@@ -22,7 +22,8 @@ const ENVELOPE: &[u8] = b"EHLO h\r\nMAIL FROM:<a@x.example>\r\nRCPT TO:<b@x.exam
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
     let text = generate(data, MESSAGE);
-    without_recursion(|| {
+    // Without optimization, reading the time zone needs a third of this.
+    with_stack(1 << 20, || {
         let arguments: Vec<_> =
             String::from_utf8_lossy(data).split(' ').map(str::to_owned).collect();
         let _ = options::Options::parse("sendmail", arguments);

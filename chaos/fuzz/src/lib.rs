@@ -89,8 +89,13 @@ pub fn generate(data: &[u8], pieces: &[&str]) -> Vec<u8> {
 
 /// Runs a check with a small stack.
 pub fn without_recursion(check: impl FnOnce() + Send) {
+    with_stack(STACK_BYTES, check);
+}
+
+/// Runs a check with a stack of this size.
+pub fn with_stack(bytes: usize, check: impl FnOnce() + Send) {
     thread::scope(|scope| {
-        let thread = thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, check);
+        let thread = thread::Builder::new().stack_size(bytes).spawn_scoped(scope, check);
         thread.expect("a thread starts").join().unwrap_or_else(|panic| resume_unwind(panic));
     });
 }
