@@ -26,7 +26,7 @@ use crate::{
     client::{connect::Connector, traits::SendForm},
     dkim::Keys,
     load::Load,
-    maillog::{AddressEvent, ArrivalEvent, MailLog},
+    maillog::{AddressEvent, ArrivalEvent, MailLog, OperatorEvent},
     otlp,
     tls_reports::TlsSessions,
     trace::Tracer,
@@ -197,6 +197,17 @@ impl DeliveryContext {
                 commit: Duration::ZERO,
                 discarded: false,
             });
+            if let Some(quarantine) = &envelope.quarantine {
+                let (verb, by, reason) = ("held", "list", quarantine.reason.as_str());
+                self.parts.log.operated(&OperatorEvent {
+                    id,
+                    verb,
+                    by,
+                    reason,
+                    addresses: &[],
+                    to: None,
+                });
+            }
         }
     }
 

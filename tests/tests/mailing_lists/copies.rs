@@ -52,7 +52,7 @@ fn large_posts_reach_every_list_once() {
     let lists = ["one@lists.cam.ac.uk", "two@lists.cam.ac.uk"];
     // Each copy would fit into one log entry, but not both.
     let body = text(1_700_000);
-    post(&cluster, &lists, "both", &body);
+    post(&cluster, &[lists[0], lists[1], "One@lists.cam.ac.uk"], "both", &body);
     for member in ["one@example.org", "two@example.org"] {
         let copy = arrived(&cluster, member, "both").content;
         assert!(copy.ends_with(format!("\r\n\r\n{body}\r\nbye\r\n").as_bytes()), "{member}");
@@ -83,8 +83,11 @@ fn large_posts_reach_every_list_once() {
     });
     wait_empty(&cluster);
     let mut maildir = cluster.maildir();
-    let subjects = maildir.messages().filter_map(|filed| field(&filed.content, "Subject"));
-    assert_eq!(subjects.filter(|subject| subject == "slow").count(), 2);
+    let subjects: Vec<_> =
+        maildir.messages().filter_map(|filed| field(&filed.content, "Subject")).collect();
+    for subject in ["both", "slow"] {
+        assert_eq!(subjects.iter().filter(|found| *found == subject).count(), 2, "{subject}");
+    }
 }
 
 #[test]
@@ -102,6 +105,10 @@ fn held_mail_expires_and_its_author_is_told() {
     let content = b"From: ben@strict.example.org\r\nSubject: scones\r\n\r\nHello.\r\n";
     send_message(cluster.node(1).smart, AUTHOR, &["tea@lists.cam.ac.uk"], content).unwrap();
     let question = arrived(&cluster, MANAGER, "waits");
+    let log = cluster.node_dir(1).join("log/mainlog");
+    wait_for("the hold in the mail log", PATIENCE, || {
+        fs::read_to_string(&log).unwrap().contains("held by list").then_some(())
+    });
     let decide = address(&field(&question.content, "Reply-To").unwrap());
     send(&cluster, 2, MANAGER, &decide, "Re: waits", "Reject: too dry");
     assert!(text_of(AUTHOR, "was not approved").contains("The reason: too dry"));

@@ -4,7 +4,7 @@ use std::fmt;
 
 use ppsw_spool::queue::{Expansion, MessageId};
 
-use super::destination::Destination;
+use super::destination::{Destination, Protocol};
 use crate::language::diagnostic::Place;
 
 /// The route result of one final address.
@@ -55,6 +55,10 @@ impl Target {
         match (&self.copy, &self.result) {
             (Some(router), _) => format!("{} via {router}", self.address),
             (None, RouteResult::Expand(_)) => Expansion::key(&self.address),
+            // The names of lists ignore case, and each delivery to a list makes a copy for its members.
+            (None, RouteResult::Deliver(to)) if to.protocol == Protocol::List => {
+                self.address.to_lowercase()
+            }
             (None, _) => self.address.clone(),
         }
     }
