@@ -28,7 +28,8 @@ pub(crate) fn add(
     }
     let footer: String = footer.lines().flat_map(|line| [line, "\r\n"]).collect();
     let charset = media.parameter("charset").map(str::to_ascii_lowercase);
-    let fits = footer.is_ascii() || charset.as_deref() == Some("utf-8");
+    let is_eight_bit = matches!(encoding.as_str(), "8bit" | "binary");
+    let fits = footer.is_ascii() || (is_eight_bit && charset.as_deref() == Some("utf-8"));
     let is_open = matches!(encoding.as_str(), "" | "7bit" | "8bit" | "binary");
     if media.main == "text" && media.sub == "plain" && is_open && fits {
         return (unchanged(header).0, format!("\r\n{footer}").into_bytes());
@@ -95,6 +96,7 @@ mod tests {
             "Content-Type: text/html\r\n\r\n<b>hello</b>\r\n",
             "Content-Transfer-Encoding: base64\r\n\r\naGVsbG8=\r\n",
             "Subject: x\r\n\r\nhello\r\n",
+            "Content-Type: text/plain; charset=utf-8\r\nContent-Transfer-Encoding: 7bit\r\n\r\nhello\r\n",
             "MIME-Version: 1.0\r\nContent-Type: multipart/mixed; boundary=y\r\n\r\n--y\r\n\r\nhello\r\n--y--\r\n",
         ] {
             let text = with_footer(content, "grüße");
