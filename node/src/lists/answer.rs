@@ -153,7 +153,7 @@ impl Job<'_> {
         };
         let decided = self.parts().decide(&self.list, id, decision, &by, &reason).await?;
         if !decided {
-            let text = "Somebody has decided about this message already.";
+            let text = "This message is no longer held: somebody has already decided about it, or it has expired.";
             self.send(&Letter::note(&self.list, &by, "too late", text)).await?;
         }
         DONE
