@@ -55,7 +55,8 @@ pub(crate) async fn decide(
             Ok(true) => {
                 return Ok(Redirect::to(&format!("{}/held", subject.page())).into_response());
             }
-            Ok(false) => "Somebody else has decided about this message already.".to_owned(),
+            Ok(false) => "Somebody else has already decided about this message, or it has expired."
+                .to_owned(),
             Err(why) => format!("This did not work: {why}"),
         };
     debug_assert_eq!(subject.kind, Kind::List);
