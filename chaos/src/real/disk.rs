@@ -153,6 +153,13 @@ impl Disk {
         // write.
         entries.sort_by_key(|(path, (_, payload))| (path.clone(), payload.start));
         entries.truncate(entries.len() / 2);
+        // Only a neighbour confirms the term of a damaged entry. Without one, the node gives up its
+        // log, which would be a second loss (docs/internals/log-format.md §11).
+        let known: HashSet<Entry> = entries.iter().map(|(_, (entry, _))| *entry).collect();
+        entries.retain(|&(_, ((group, term, index), _))| {
+            let neighbours = [index.wrapping_sub(1), index + 1];
+            neighbours.iter().all(|index| known.contains(&(group, term, *index)))
+        });
         entries.shuffle(rng);
         entries.retain(|(_, (entry, _))| !damaged.contains(entry));
         for (path, (entry, payload)) in entries.into_iter().take(FLIPPED_ENTRIES) {
