@@ -235,7 +235,8 @@ impl Session {
 
     async fn step(&mut self, state: State) -> Result<State, Lost> {
         match state {
-            State::Data(receiving) => self.data(receiving).await,
+            // The work on content needs by far the largest future. Boxed, it is not copied for each command.
+            State::Data(receiving) => Box::pin(self.data(receiving)).await,
             State::Auth(exchange) => {
                 let strict = self.is_strict();
                 let mut line = match self.wire.line(strict).await? {
@@ -317,7 +318,7 @@ impl Session {
                 self.rcpt(recipient, parameters, state).await
             }
             Command::Data => self.begin_data(state).await,
-            Command::Bdat { size, last } => self.bdat(size, last, state).await,
+            Command::Bdat { size, last } => Box::pin(self.bdat(size, last, state)).await,
             Command::Rset => {
                 let next = match state {
                     State::Chunks(mut receiving) => {
