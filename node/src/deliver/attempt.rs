@@ -103,6 +103,10 @@ async fn planned(
         for expand in planned.expansions {
             let (address, into) = (expand.from.address.clone(), expand.into.len());
             match replica.expand(expand, RECORD_DEADLINE).await {
+                // An earlier proposal was committed after all, so the plan is out of date.
+                Ok(Reply::Refused(_)) if replica.get(message.id).as_ref() != Some(&message) => {
+                    break;
+                }
                 Ok(Reply::Refused(why)) => {
                     warn!(id = %message.id, address, "address expansion refused: {why}");
                     return Err(Ended::Postponed);
