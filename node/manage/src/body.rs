@@ -13,7 +13,7 @@ use axum::{
     Router,
     body::Body,
     extract::{DefaultBodyLimit, Request, State},
-    http::StatusCode,
+    http::{StatusCode, header::CONTENT_LENGTH},
     middleware::{Next, from_fn_with_state},
     response::{IntoResponse as _, Response},
 };
@@ -40,12 +40,25 @@ impl Allowance {
     pub(crate) fn limit(self, router: Router<Site>) -> Router<Site> {
         router
             .route_layer(DefaultBodyLimit::max(self.bytes))
-            .route_layer(from_fn_with_state(self.time, with_deadline))
+            .route_layer(from_fn_with_state(self, with_deadline))
     }
 }
 
 /// Lets the reading of a body fail at its deadline. The handler itself may take longer, so it is never cut off while it saves.
-async fn with_deadline(State(time): State<Duration>, request: Request, next: Next) -> Response {
+/// A body that is announced as too large is refused at once.
+async fn with_deadline(
+    State(allowance): State<Allowance>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let Allowance { bytes, time } = allowance;
+    let announced = request.headers().get(CONTENT_LENGTH).and_then(|length| length.to_str().ok());
+    let announced = announced.and_then(|length| length.parse::<usize>().ok());
+    if let Some(announced) = announced.filter(|announced| *announced > bytes) {
+        let text =
+            format!("The request has {announced} bytes, but at most {bytes} are accepted here.\n");
+        return (StatusCode::PAYLOAD_TOO_LARGE, text).into_response();
+    }
     let (deadline, is_late) = (Instant::now() + time, Arc::new(AtomicBool::new(false)));
     let request = request.map(|body| {
         let start = (body.into_data_stream(), Arc::clone(&is_late));
