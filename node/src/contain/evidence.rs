@@ -4,8 +4,8 @@
 //! A message had one of these roles in a crash, in the order of their gravity:
 //! * `InFlight`: it was in flight, or may have been.
 //! * `Executing`: it was a suspect and its code was executing, but so was that of another suspect.
-//! * `Waiting`: it had the turn, but was waiting for a server. This becomes `Alone` if another node
-//!   has survived the crash.
+//! * `Program`: its program was running, and nothing else. Programs run for long enough that any
+//!   other end may hit one, so this becomes `Alone` only if another node has survived the crash.
 //! * `Alone`: it was being tried alone.
 
 use std::{
@@ -54,7 +54,7 @@ pub(super) struct Evidence {
 
 /// Whether a crash counts towards a hold, or will if another node has survived it.
 pub(super) fn is_accused(role: Role) -> bool {
-    role >= Role::Waiting
+    role >= Role::Program
 }
 
 impl Evidence {
@@ -77,7 +77,7 @@ impl Evidence {
             let at = UnixMs(one.at_ms);
             let role = match one.role() {
                 // This process has survived the crash, so it was no failure of the whole site.
-                Role::Waiting if self.started < at => Role::Alone,
+                Role::Program if self.started < at => Role::Alone,
                 role => role,
             };
             new |= self.merge(id, one.crash, Suspicion { role, settled: one.settled, at })
@@ -89,6 +89,14 @@ impl Evidence {
             }
         }
         new
+    }
+
+    /// Lets crashes count without a survivor, because this node is the whole cluster.
+    pub(super) fn do_without_witness(&mut self) {
+        for id in &self.accused {
+            let crashes = self.messages.get_mut(id).into_iter().flat_map(BTreeMap::values_mut);
+            crashes.filter(|one| one.role == Role::Program).for_each(|one| one.role = Role::Alone);
+        }
     }
 
     /// Returns whether the suspicion is new.
@@ -204,14 +212,16 @@ mod tests {
     }
 
     #[test]
-    fn waiting_counts_only_if_another_node_has_survived() {
+    fn program_counts_only_if_another_node_has_survived() {
         let [mut crashed, mut also_crashed, mut survivor] =
             [30, 31, 5].map(|started| Evidence::new(UnixMs(started)));
-        crashed.suspect(ID, 1, Role::Waiting, UnixMs(10));
-        crashed.suspect(ID, 2, Role::Waiting, UnixMs(20));
+        crashed.suspect(ID, 1, Role::Program, UnixMs(10));
+        crashed.suspect(ID, 2, Role::Program, UnixMs(20));
         also_crashed.learn(&crashed.take_news());
         crashed.learn(&also_crashed.take_news());
         assert_eq!(crashed.convicted(), []);
+        also_crashed.do_without_witness();
+        assert_eq!(also_crashed.convicted(), [ID]);
         survivor.learn(&crashed.take_news());
         crashed.learn(&survivor.take_news());
         assert_eq!(crashed.convicted(), [ID]);

@@ -39,10 +39,10 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 /// A line has a message id, a state and a line end.
 const LINE_BYTES: usize = 18;
 
-/// States in a line: code or a program is executing for the message; it has the turn, but waits for
-/// something; neither.
+/// States in a line: code of this process is executing for the message; a program is running for it;
+/// neither.
 const EXECUTING: char = 'x';
-const HAS_TURN: char = 't';
+const PROGRAM: char = 'p';
 const WAITING: char = ' ';
 
 /// An unclean end of the process before this one.
@@ -137,15 +137,15 @@ fn parse(file: &[u8]) -> Vec<(MessageId, char)> {
     file.chunks_exact(LINE_BYTES).filter_map(line).collect()
 }
 
-/// Finds the suspect that was being tried alone: the only one that was executing, or else the one
-/// that had the turn. Slow suspects that have passed the turn on and wait for a server are harmless.
+/// Finds the suspect that was being tried alone: the only one that was executing. A suspect that was
+/// waiting for a server cannot have ended the process.
 fn blame(trials: &[(MessageId, char)], rebooted: bool) -> Vec<(MessageId, Role)> {
-    let executing = trials.iter().filter(|(_, state)| *state == EXECUTING).count();
+    let executing = trials.iter().filter(|(_, state)| *state != WAITING).count();
     let role = |state| match (state, executing) {
         _ if rebooted => Role::InFlight,
         (EXECUTING, 1) => Role::Alone,
-        (HAS_TURN, 0) => Role::Waiting,
-        (EXECUTING, _) => Role::Executing,
+        (PROGRAM, 1) => Role::Program,
+        (EXECUTING | PROGRAM, _) => Role::Executing,
         _ => Role::InFlight,
     };
     trials.iter().map(|(id, state)| (*id, role(*state))).collect()
@@ -164,7 +164,7 @@ pub(super) struct InFlight {
 }
 
 impl InFlight {
-    /// Adds a message. A suspect gets the turn, and reports to `trials`.
+    /// Adds a message. A suspect reports to `trials`.
     pub(super) fn add(&mut self, id: MessageId, trials: Option<&Arc<Journal>>) -> Arc<Activity> {
         use io::Write as _;
         let line = self.free.pop().unwrap_or_else(|| {
@@ -177,15 +177,16 @@ impl InFlight {
         let trial = trials.map(|journal| Trial {
             journal: Arc::clone(journal),
             id,
-            stage: Mutex::new(Stage::HasTurn),
+            ended: Mutex::new(false),
         });
-        let activity = Arc::new(Activity { line, executing: AtomicUsize::new(0), trial });
+        let (executing, programs) = Default::default();
+        let activity = Arc::new(Activity { line, executing, programs, trial });
         self.work[line] = Some((id, Arc::clone(&activity)));
         activity
     }
 
     pub(super) fn remove(&mut self, activity: &Activity) {
-        activity.advance(Stage::Ended);
+        activity.write(true);
         self.lines[activity.line * LINE_BYTES] = b' ';
         self.work[activity.line] = None;
         self.free.push(activity.line);
@@ -206,6 +207,8 @@ pub(super) struct Activity {
     line: usize,
     /// Number of threads and programs that are executing for it.
     executing: AtomicUsize,
+    /// Number of programs among them.
+    programs: AtomicUsize,
     trial: Option<Trial>,
 }
 
@@ -214,49 +217,53 @@ pub(super) struct Activity {
 struct Trial {
     journal: Arc<Journal>,
     id: MessageId,
-    stage: Mutex<Stage>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Stage {
-    HasTurn,
-    Passed,
-    /// The line may belong to another message now.
-    Ended,
+    /// From then on, the line may belong to another message.
+    ended: Mutex<bool>,
 }
 
 /// Counts as executing until it is dropped.
-pub(super) struct Executing(Arc<Activity>);
+pub(super) struct Executing {
+    activity: Arc<Activity>,
+    is_program: bool,
+}
 
 impl Activity {
+    /// Notes that a thread of this process executes for the message.
     pub(super) fn execute(self: &Arc<Self>) -> Executing {
-        if self.executing.fetch_add(1, Ordering::SeqCst) == 0 && self.trial.is_some() {
-            self.advance(Stage::HasTurn);
+        if self.executing.fetch_add(1, Ordering::SeqCst) == 0 {
+            self.write(false);
         }
-        Executing(Arc::clone(self))
+        Executing { activity: Arc::clone(self), is_program: false }
+    }
+
+    /// Notes that a program runs for the message.
+    pub(super) fn run_program(self: &Arc<Self>) -> Executing {
+        self.programs.fetch_add(1, Ordering::SeqCst);
+        self.executing.fetch_add(1, Ordering::SeqCst);
+        self.write(false);
+        Executing { activity: Arc::clone(self), is_program: true }
     }
 
     pub(super) fn is_executing(&self) -> bool {
         self.executing.load(Ordering::SeqCst) > 0
     }
 
-    pub(super) fn pass_turn(&self) {
-        self.advance(Stage::Passed);
-    }
-
-    /// Writes the state of a trial, which has reached at least this stage.
-    fn advance(&self, reached: Stage) {
-        let Some(Trial { journal, id, stage }) = &self.trial else { return };
-        let mut stage = lock(stage);
-        if *stage == Stage::Ended {
+    /// Writes the state of a trial, or erases it if it `ends`.
+    fn write(&self, ends: bool) {
+        let Some(Trial { journal, id, ended }) = &self.trial else { return };
+        let mut ended = lock(ended);
+        if *ended {
             return;
         }
-        *stage = reached.max(*stage);
-        let line = match *stage {
-            Stage::Ended => format!("{:1$}\n", "", LINE_BYTES - 1),
-            _ if self.is_executing() => format!("{id}{EXECUTING}\n"),
-            Stage::HasTurn => format!("{id}{HAS_TURN}\n"),
-            Stage::Passed => format!("{id}{WAITING}\n"),
+        *ended = ends;
+        let line = if ends {
+            format!("{:1$}\n", "", LINE_BYTES - 1)
+        } else if self.programs.load(Ordering::SeqCst) > 0 {
+            format!("{id}{PROGRAM}\n")
+        } else if self.is_executing() {
+            format!("{id}{EXECUTING}\n")
+        } else {
+            format!("{id}{WAITING}\n")
         };
         journal
             .check(journal.trials.write_all_at(line.as_bytes(), (self.line * LINE_BYTES) as u64));
@@ -265,8 +272,12 @@ impl Activity {
 
 impl Drop for Executing {
     fn drop(&mut self) {
-        if self.0.executing.fetch_sub(1, Ordering::SeqCst) == 1 && self.0.trial.is_some() {
-            self.0.advance(Stage::HasTurn);
+        let Self { activity, is_program } = self;
+        if *is_program {
+            activity.programs.fetch_sub(1, Ordering::SeqCst);
+        }
+        if activity.executing.fetch_sub(1, Ordering::SeqCst) == 1 || *is_program {
+            activity.write(false);
         }
     }
 }

@@ -17,6 +17,7 @@ mod watchdog;
 
 pub use scope::handle_panics;
 pub(crate) use scope::{Panicked, Scope, Task, inherit};
+pub(crate) use suspects::Reasons;
 pub use suspects::Suspects;
 pub(crate) use suspects::Work;
 pub(crate) use watchdog::start as start_watchdog;

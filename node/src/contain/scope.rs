@@ -97,7 +97,7 @@ impl Scope {
     /// Counts the current scope as executing until the result is dropped. This is for the time in
     /// which a program runs for it.
     pub(crate) fn delegate() -> impl Sized + Send {
-        Self::current().and_then(|scope| scope.message).map(|(_, activity)| activity.execute())
+        Self::current().and_then(|scope| scope.message).map(|(_, activity)| activity.run_program())
     }
 
     fn enter(&self, thread: Thread) -> impl Sized + use<> {

@@ -30,6 +30,9 @@ const NEWS_WAIT: Duration = Duration::from_secs(1);
 /// caused their crash too.
 const WITNESS_WAIT: Duration = Duration::from_secs(60);
 
+/// Time after a start within which a node learns the feature level of its cluster.
+const LEVEL_WAIT: Duration = Duration::from_secs(10);
+
 /// How long a suspect keeps the turn. Each suspect that needs longer halves this time for the next
 /// ones, so that many messages for a silent server do not block the others.
 const TURN_MAX: Duration = Duration::from_secs(3);
@@ -63,8 +66,18 @@ struct State {
     others: Vec<NodeId>,
     /// When each node has last told what it knows.
     heard: BTreeMap<NodeId, Instant>,
-    /// Some node is too old to store why a message is held.
-    lacks_reasons: bool,
+    reasons: Reasons,
+}
+
+/// Whether all nodes can store why a message is held.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Reasons {
+    #[default]
+    Stored,
+    /// Some node is too old.
+    Unsupported,
+    /// This node has only just started, and may not know the cluster's feature level yet.
+    Unknown,
 }
 
 struct Turn {
@@ -95,6 +108,7 @@ impl Suspects {
         let (saved, crash) = Journal::read(dir, boot);
         let mut state = self.lock();
         state.evidence = Evidence::new(clock.now());
+        state.reasons = Reasons::Unknown;
         state.evidence.learn(&saved);
         state.evidence.expire(clock.now());
         if let Some(crash) = crash {
@@ -113,13 +127,23 @@ impl Suspects {
 
     /// Exchanges evidence with the other nodes, and saves it. Never returns.
     pub(crate) async fn share(self, plane: Plane, clock: Arc<dyn Clock>) {
+        let started = clock.instant();
         loop {
             let mut others = plane.sharing();
             others.retain(|node| *node != plane.node());
-            let lacks_reasons = !plane.supports(HOLD_LEVEL);
+            let reasons = match plane.supports(HOLD_LEVEL) {
+                true => Reasons::Stored,
+                false if clock.instant() < started + LEVEL_WAIT => Reasons::Unknown,
+                false => Reasons::Unsupported,
+            };
+            // With a lease, this node has applied all changes of the membership.
+            let is_only_node = plane.leads_control() && plane.state().members.len() == 1;
             let (suspicions, unsaved) = {
                 let mut state = self.lock();
-                (state.others, state.lacks_reasons) = (others, lacks_reasons);
+                (state.others, state.reasons) = (others, reasons);
+                if is_only_node {
+                    state.evidence.do_without_witness();
+                }
                 state.evidence.expire(clock.now());
                 let unsaved = state.evidence.take_unsaved().zip(state.journal.clone());
                 (state.evidence.take_news(), unsaved)
@@ -175,9 +199,8 @@ impl Suspects {
         self.lock().evidence.convicted()
     }
 
-    /// Whether all nodes can store why a message is held.
-    pub(crate) fn has_reasons(&self) -> bool {
-        !self.lock().lacks_reasons
+    pub(crate) fn reasons(&self) -> Reasons {
+        self.lock().reasons
     }
 
     /// Gives a message a fresh start: no earlier crash counts against it any more.
@@ -232,7 +255,7 @@ impl State {
                 let turn = (TURN_MAX / (1 << self.slow.min(16))).max(TURN_MIN);
                 (turn, turn.max(EXECUTING_TURN))
             }
-            Role::Executing | Role::Waiting | Role::Alone => (TURN_MAX, EXECUTING_AGAIN_TURN),
+            Role::Executing | Role::Program | Role::Alone => (TURN_MAX, EXECUTING_AGAIN_TURN),
         };
         let activity = self.in_flight.add(id, self.journal.as_ref());
         let (ends, ends_if_executing) = (now + waiting, now + executing);
@@ -245,8 +268,7 @@ impl State {
         let is_over = |turn: &mut Turn| {
             now >= if turn.activity.is_executing() { turn.ends_if_executing } else { turn.ends }
         };
-        if let Some(turn) = self.turn.take_if(is_over) {
-            turn.activity.pass_turn();
+        if self.turn.take_if(is_over).is_some() {
             self.slow = self.slow.saturating_add(1);
         }
         self.turn.is_none()
@@ -379,7 +401,10 @@ mod tests {
         };
         let last = suspects.begin(id(100), now).unwrap();
         last.scope(Task::Delivery).compute(|| ());
-        assert_eq!(blamed(), [(id(100), Role::Waiting)]);
+        assert_eq!(blamed(), [], "it has the turn, but waits for a server");
+        let program = last.activity.run_program();
+        assert_eq!(last.scope(Task::Delivery).compute(blamed), [(id(100), Role::Program)]);
+        drop(program);
         slow[7].scope(Task::Delivery).compute(|| {
             assert_eq!(blamed(), [(id(7), Role::Alone)]);
             let both = last.scope(Task::Delivery).compute(blamed);

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     blocking,
-    contain::{Panicked, Suspects, Task, Work, faults},
+    contain::{Panicked, Reasons, Suspects, Task, Work, faults},
     limits::{FENCE_POLL, OPERATE_TIMEOUT},
     maillog::{AddressEvent, OperatorEvent},
 };
@@ -45,7 +45,8 @@ const RECHECK_WAIT: Duration = Duration::from_secs(5);
 const PANIC_TEXT: &str = "4.3.0 internal error: the delivery attempt has panicked";
 
 /// Reasons for which a message is held.
-const FOR_CRASHES: &str = "a node crashed twice while this message was being tried alone";
+const FOR_CRASHES: &str =
+    "a node crashed while working on this message, and twice more while it was tried alone";
 const FOR_PANICS: &str = "the work on this message crashed with a panic five times";
 
 /// The name under which the mail log shows these holds.
@@ -182,9 +183,11 @@ impl Containment {
             before => format!("{why}; it was already held: {before}"),
         };
         let quarantine = Quarantine { reason, score: before.score, unchecked: Vec::new() };
-        let held = match self.suspects.has_reasons() {
-            true => replica.judge(id, &quarantine, OPERATE_TIMEOUT).await,
-            false => replica.hold(id, OPERATE_TIMEOUT).await,
+        let held = match self.suspects.reasons() {
+            Reasons::Stored => replica.judge(id, &quarantine, OPERATE_TIMEOUT).await,
+            Reasons::Unsupported => replica.hold(id, OPERATE_TIMEOUT).await,
+            // The caller tries again.
+            Reasons::Unknown => return false,
         };
         if let Err(error) = done(held) {
             warn!(%id, "cannot hold a message although {why}: {error}");

@@ -1564,7 +1564,7 @@ pub mod suspicion {
     pub enum Role {
         InFlight = 0,
         Executing = 1,
-        Waiting = 2,
+        Program = 2,
         Alone = 3,
     }
     impl Role {
@@ -1576,7 +1576,7 @@ pub mod suspicion {
             match self {
                 Self::InFlight => "IN_FLIGHT",
                 Self::Executing => "EXECUTING",
-                Self::Waiting => "WAITING",
+                Self::Program => "PROGRAM",
                 Self::Alone => "ALONE",
             }
         }
@@ -1585,7 +1585,7 @@ pub mod suspicion {
             match value {
                 "IN_FLIGHT" => Some(Self::InFlight),
                 "EXECUTING" => Some(Self::Executing),
-                "WAITING" => Some(Self::Waiting),
+                "PROGRAM" => Some(Self::Program),
                 "ALONE" => Some(Self::Alone),
                 _ => None,
             }
