@@ -23,7 +23,7 @@ use ppsw_spool::{
 };
 use rustls::ServerConfig;
 use tokio::{
-    sync::{Notify, mpsc, watch},
+    sync::{Notify, watch},
     time::timeout,
 };
 use tokio_util::sync::CancellationToken;
@@ -36,7 +36,7 @@ use crate::{
     https::Vault,
     identity::Identity,
     limits,
-    pki::{self, Peer, PkiError},
+    pki::{self, PkiError},
     state::{ControlMachine, FEATURE_LEVEL, State, filter::Filter, rules::RuleCache},
     versions::store::VersionStore,
 };
@@ -76,10 +76,6 @@ pub(crate) struct Context {
     pub(crate) identity: watch::Sender<Arc<Identity>>,
     /// TLS settings for new connections to this node.
     pub(crate) server_tls: watch::Sender<Arc<ServerConfig>>,
-    /// Revoked credentials that this node knew when it stopped. They count until it hears from the cluster.
-    pub(crate) revoked: BTreeMap<String, u64>,
-    /// Operators whose credentials the control group does not know yet.
-    pub(crate) strangers: mpsc::Sender<Peer>,
     pub(crate) options: PlaneOptions,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) hooks: Arc<dyn NodeHooks>,

@@ -27,6 +27,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    access::Guard,
     context::{
         CommandError, Context, PlaneOptions,
         recall::{member, recall},
@@ -42,6 +43,7 @@ use crate::{
     secrets::{self, Secrets},
     serve::{
         self, held,
+        starting::Starting,
         view::{ClusterView, Views},
     },
     state::{
@@ -106,9 +108,22 @@ impl Plane {
         let groups =
             Groups::new(node, log, Arc::clone(&clock), Arc::clone(&dialer) as _, options.timing);
         // The address is taken before any group runs: a node that others cannot reach must not become a leader.
-        let listener = serve::listen(options.listen)?;
+        let mut listener = serve::listen(options.listen)?;
         let machine = Arc::new(ControlMachine::default());
-        let control = groups.open(CONTROL_GROUP, Arc::clone(&machine) as _).await?;
+        let (stranger, strangers) = mpsc::channel(STRANGERS_MAX);
+        let state = watch::Sender::default();
+        let guard = Guard {
+            cluster: identity.cluster.clone(),
+            state: state.subscribe(),
+            replica: machine.watch(),
+            revoked: book.revoked.clone(),
+            strangers: stranger,
+        };
+        let guard = Arc::new(guard);
+        let tls = Arc::clone(&server_tls);
+        let starting = Starting { groups: groups.clone(), guard: Arc::clone(&guard), tls };
+        let control = groups.open(CONTROL_GROUP, Arc::clone(&machine) as _);
+        let control = starting.beside(&mut listener, control).await?;
         // The address book may be older than the log. Former members must not be asked for anything.
         let known = machine.watch().borrow().clone();
         let members = book.members.iter().filter(|member| !known.has_left(member.id));
@@ -131,7 +146,7 @@ impl Plane {
         );
         // Partitions start at once, so that they have a majority before the control group answers.
         for id in partitions {
-            let partition = spool.open(id).await?;
+            let partition = starting.beside(&mut listener, spool.open(id)).await?;
             // A partition accepts no new mail until it is known that its home is still a member.
             partition.set_open(NodeId::from(id) == node && !book.drained);
         }
@@ -140,14 +155,11 @@ impl Plane {
         }
         let started = clock.now();
         let founder = identity.founder;
-        let (stranger, strangers) = mpsc::channel(STRANGERS_MAX);
         metrics::describe();
         let context = Arc::new(Context {
             node,
             identity: watch::Sender::new(Arc::new(identity)),
             server_tls: watch::Sender::new(server_tls),
-            revoked: book.revoked.clone(),
-            strangers: stranger,
             options,
             clock,
             hooks,
@@ -156,7 +168,7 @@ impl Plane {
             spool,
             control,
             machine,
-            state: watch::Sender::default(),
+            state,
             recalled,
             refresh: Notify::new(),
             was_drained: AtomicBool::new(book.drained),
@@ -170,7 +182,7 @@ impl Plane {
             stop: CancellationToken::new(),
             closed: CancellationToken::new(),
         });
-        let served = tokio::spawn(serve::run(Arc::clone(&context), listener));
+        let served = tokio::spawn(serve::run(Arc::clone(&context), guard, listener));
         if founder && let Err(error) = context.control.initialise(&[node]).await {
             let refused =
                 || PlaneError::Refused(format!("the control group cannot start: {error}"));

@@ -87,6 +87,42 @@ fn wrong_bits_everywhere_and_a_lost_log_lose_nothing() {
     assert_eq!(twice, []);
 }
 
+/// Damages the first byte of an entry of the control group, which says whether it is a membership
+/// (docs/internals/log-format.md §2).
+fn damage_control_entry(log: &Path, index: u64) {
+    const HEADER: usize = 40;
+    let file = log.join("0000000000000001.seg");
+    let mut bytes = fs::read(&file).unwrap();
+    let number = |at: usize, length: usize| {
+        bytes[at..at + length].iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte))
+    };
+    let mut at = 64;
+    // Kind, group and index of the record.
+    while (number(at + 16, 1), number(at + 20, 4), number(at + 32, 8)) != (1, 0, index) {
+        at = (at + HEADER + number(at + 4, 4) as usize).next_multiple_of(8);
+    }
+    bytes[at + HEADER] ^= 0x70;
+    fs::write(&file, bytes).unwrap();
+}
+
+/// No node can start its control group before another one has sent it an entry.
+#[test]
+fn nodes_that_all_wait_for_an_entry_repair_each_other() {
+    let mut cluster = Cluster::start(3_650);
+    // A wrong end of the log could be a torn write. An idle log confirms its end after a second.
+    std::thread::sleep(Duration::from_secs(2));
+    (1..=3).for_each(|node| cluster.kill(node));
+    for node in 1..=3 {
+        damage_control_entry(&cluster.node_dir(node).join("data/log"), 4 + 2 * node);
+    }
+    (1..=3).for_each(|node| cluster.restart(node));
+    for node in 1..=3 {
+        cluster.wait_ready(node);
+        let told = fs::read_to_string(cluster.process_log(node)).unwrap();
+        assert!(told.contains("got a damaged entry from another node"), "{told}");
+    }
+}
+
 #[test]
 fn old_copy_of_the_data_ends_the_node() {
     let mut cluster = Cluster::start(3_700);

@@ -18,6 +18,7 @@ mod reasons;
 mod scan;
 mod search;
 mod standing;
+pub(crate) mod starting;
 mod tables;
 mod users;
 pub(crate) mod view;
@@ -69,6 +70,7 @@ pub(crate) fn listen(address: SocketAddr) -> Result<TcpIncoming, PlaneError> {
 /// Serves until `context.closed` is cancelled, and finishes running requests.
 pub(crate) fn run(
     context: Arc<Context>,
+    guard: Arc<Guard>,
     listener: TcpIncoming,
 ) -> impl Future<Output = ()> + Send + 'static {
     let router = Server::builder()
@@ -77,7 +79,7 @@ pub(crate) fn run(
         .max_frame_size(limits::FRAME_BYTES)
         .http2_keepalive_interval(Some(limits::KEEP_ALIVE))
         .http2_keepalive_timeout(Some(limits::KEEP_ALIVE))
-        .add_routes(routes(&context));
+        .add_routes(routes(&context, guard));
     let closed = context.closed.clone().cancelled_owned();
     let tls = context.server_tls.subscribe();
     async move {
@@ -108,7 +110,9 @@ fn encrypt(
 
 /// Accepts connections. Log entries arrive over them, so they may use the last file descriptors, which are reserved
 /// for nodes. The pause is necessary because tonic would try again at once, in a busy loop.
-fn accept(listener: TcpIncoming) -> impl Stream<Item = io::Result<TcpStream>> {
+fn accept(
+    listener: impl Stream<Item = io::Result<TcpStream>> + Unpin,
+) -> impl Stream<Item = io::Result<TcpStream>> {
     stream::unfold(listener, |mut listener| async move {
         let mut accepted = listener.next().await?;
         if accepted.as_ref().is_err_and(|error| !concerns_one_connection(error)) {
@@ -133,14 +137,7 @@ fn concerns_one_connection(error: &io::Error) -> bool {
     matches!(error.kind(), ConnectionAborted | ConnectionReset | Interrupted)
 }
 
-fn routes(context: &Arc<Context>) -> Routes {
-    let guard = Guard {
-        cluster: context.identity().cluster.clone(),
-        state: context.state.subscribe(),
-        replica: context.machine.watch(),
-        revoked: context.revoked.clone(),
-        strangers: context.strangers.clone(),
-    };
+fn routes(context: &Arc<Context>, guard: Arc<Guard>) -> Routes {
     let limit = limits::MESSAGE_BYTES_MAX;
     let nodes = NodeServer::new(node::Service(Arc::clone(context)))
         .max_decoding_message_size(limit)
@@ -153,5 +150,5 @@ fn routes(context: &Arc<Context>) -> Routes {
     let own = Routes::new(nodes).add_service(admin).add_service(join).into_axum_router();
     // Only one of two merged routers may have a fallback for unknown paths.
     let groups = context.groups.service().into_axum_router().reset_fallback();
-    own.merge(groups).layer(middleware::from_fn_with_state(Arc::new(guard), access::check)).into()
+    own.merge(groups).layer(middleware::from_fn_with_state(guard, access::check)).into()
 }
