@@ -59,7 +59,7 @@ pub(crate) enum Answer {
     NotOffered,
 }
 
-/// What must become of an item once it is acknowledged.
+/// The expected fate of an acknowledged item.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Fate {
     /// It arrives, or its sender gets a bounce.

@@ -161,12 +161,12 @@ pub trait NodeHooks: Send + Sync + 'static {
     ) -> pb::FileDiff;
 }
 
-/// What a configuration lacks for the listeners of a node, which is not ready until somebody adds it.
+/// The gaps in the configuration of a node's listeners. The node is not ready until they are filled.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Unconfigured {
     /// There is no policy at all.
     pub lacks_policy: bool,
-    /// What is missing and what to do, for operators.
+    /// Texts for operators that name each gap and its remedy.
     pub reasons: Vec<String>,
 }
 

@@ -1,4 +1,4 @@
-//! What programs give to `sendmail`: arguments, a message, or an SMTP dialogue.
+//! The input of `sendmail`: arguments, a message, or an SMTP dialogue.
 #![no_main]
 
 use std::io;

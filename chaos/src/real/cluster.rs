@@ -300,7 +300,7 @@ impl Cluster {
     }
 }
 
-/// What an operator needs to reach a cluster.
+/// An operator's access to a cluster.
 pub(super) struct Remote {
     ppswctl: PathBuf,
     file: PathBuf,

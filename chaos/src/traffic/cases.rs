@@ -15,7 +15,7 @@ use super::{
 };
 use crate::checker::{Fate, History, Item, body_hash};
 
-/// What stands between a message and its recipients.
+/// The hurdle between a message and its recipients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Gate {
     /// Nothing: it is a post to open lists.

@@ -50,7 +50,7 @@ impl List {
         format!("{}{suffix}@{DOMAIN}", self.name)
     }
 
-    /// What it adds to the end of a text.
+    /// Returns the text that the list appends to a post.
     pub(crate) fn ending(&self) -> String {
         match self.footer {
             "" => String::new(),

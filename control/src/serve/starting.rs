@@ -27,7 +27,7 @@ const START_TIME: Duration = Duration::from_secs(2);
 /// The call by which a node asks for an entry.
 const READ: &str = "/ppsw.raft.v1.Raft/Read";
 
-/// What a node can serve before its groups run.
+/// The parts of the gRPC server that exist before the groups run.
 pub(crate) struct Starting {
     pub(crate) groups: Groups,
     pub(crate) guard: Arc<Guard>,

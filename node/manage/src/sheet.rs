@@ -20,7 +20,7 @@ pub(crate) const MISTAKES_MAX: usize = 1_000;
 /// Checks that an uploaded text or spreadsheet is not absurdly long.
 ///
 /// # Errors
-/// What it has too much of.
+/// A text that names the limit that was exceeded.
 pub(crate) fn check_size(text: &str) -> Result<(), String> {
     let count = |marks: &[u8]| text.bytes().filter(|byte| marks.contains(byte)).count();
     let (rows, cells) = (count(b"\n").max(count(b"\r")), count(b",;\t"));

@@ -1,4 +1,4 @@
-//! What is known about messages and crashes. Nodes merge their knowledge in any order, and any
+//! The evidence about messages and crashes. Nodes merge their knowledge in any order, and any
 //! number of times. Does no I/O.
 //!
 //! A message had one of these roles in a crash, in the order of their gravity:
@@ -164,7 +164,7 @@ impl Evidence {
         self.accused.iter().copied().filter(|id| self.is_convicted(*id)).collect()
     }
 
-    /// What other nodes have to be told now. Crashes that count towards a hold are told again and
+    /// Returns the news for other nodes. Crashes that count towards a hold are told again and
     /// again, so that nodes learn of them as soon as they are back.
     pub(super) fn take_news(&mut self) -> Vec<pb::Suspicion> {
         let news = std::mem::take(&mut self.news);

@@ -52,7 +52,7 @@ const FOR_PANICS: &str = "the work on this message crashed with a panic five tim
 /// The name under which the mail log shows these holds.
 const BY: &str = "ppswd";
 
-/// What a deliverer knows about messages that trigger bugs.
+/// A deliverer's record of messages that trigger bugs.
 pub(super) struct Containment {
     pub(super) suspects: Suspects,
     /// Panics in a row, by message.

@@ -48,7 +48,7 @@ struct Running {
     /// Passes each new configuration to sessions and delivery attempts.
     switch: Option<watch::Sender<Arc<Configuration>>>,
     listeners: Listeners,
-    /// What the configuration lacks for the listeners.
+    /// The gaps in the configuration of the listeners.
     unconfigured: Unconfigured,
 }
 

@@ -83,7 +83,7 @@ pub struct Parts {
     pub fault: Option<&'static str>,
 }
 
-/// What is around a part.
+/// The context in which a part appears.
 #[derive(Clone, Copy, Debug, Default)]
 struct Level {
     /// Number of multiparts and messages.

@@ -1,4 +1,4 @@
-//! What every policy does with routes in local parts, and where a service is missing.
+//! Tests of the built-in checks for routes in local parts and for missing personalities.
 
 use super::*;
 use crate::{

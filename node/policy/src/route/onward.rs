@@ -14,7 +14,7 @@ use crate::{
     limits,
 };
 
-/// What becomes of the route in the local part of a recipient.
+/// The fate of a route in the local part of a recipient.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Onward {
     /// The policy lists the address, replaces it, or delivers it to a known mailbox or list.

@@ -14,7 +14,7 @@ const NO_POLICY: &str =
 #[derive(Clone, Debug, Default)]
 pub(in crate::run) struct Listeners(Vec<(SocketAddr, Purpose)>);
 
-/// Who connects to a listener, as far as `ppswd.toml` tells.
+/// The clients of a listener, as far as `ppswd.toml` tells.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Purpose {
     /// Other hosts, at the address of the listener.
