@@ -9,8 +9,8 @@ use ppsw_spool::{
     env::UnixMs,
     group::ProposeError,
     queue::{
-        Created, Delivered, Envelope, MessageId, Origin, Outcome, Recipient, RecordError,
-        TlsDemand, Verdict,
+        Created, Delivered, Envelope, MessageId, Origin, Outcome, Provenance, Recipient,
+        RecordError, TlsDemand, Verdict,
     },
 };
 use tokio::time::{sleep, timeout};
@@ -128,7 +128,7 @@ fn from_proto(outcome: pb::Outcome) -> Result<Outcome, String> {
         .into_iter()
         .map(|created| {
             let envelope = created.envelope.ok_or("a message without an envelope")?;
-            Ok(Created::new(read_id(&created.id)?, read_envelope(envelope), created.content))
+            Ok(Created::new(read_id(&created.id)?, read_envelope(envelope)?, created.content))
         })
         .collect::<Result<_, String>>()?;
     Ok(Outcome {
@@ -219,6 +219,7 @@ fn write_envelope(envelope: &Envelope) -> pb::Envelope {
         // `write_created` refuses a held message.
         quarantine: _,
         tls,
+        provenance,
     } = envelope.clone();
     let recipients = recipients
         .into_iter()
@@ -242,16 +243,19 @@ fn write_envelope(envelope: &Envelope) -> pb::Envelope {
         message_id_field,
         received_count,
         requires_tls: tls == TlsDemand::Required,
+        provenance: provenance.map(|provenance| provenance.encode().into()),
     }
 }
 
-fn read_envelope(envelope: pb::Envelope) -> Envelope {
+fn read_envelope(envelope: pb::Envelope) -> Result<Envelope, String> {
+    let provenance = envelope.provenance.as_deref().map(Provenance::decode).transpose();
+    let provenance = provenance.map_err(|error| format!("an invalid provenance: {error}"))?;
     let recipients = envelope
         .recipients
         .into_iter()
         .map(|r| Recipient { address: r.address, notify: r.notify, original: r.original })
         .collect();
-    Envelope {
+    Ok(Envelope {
         sender: envelope.sender,
         recipients,
         origin: read_origin(envelope.origin.unwrap_or_default()),
@@ -266,7 +270,8 @@ fn read_envelope(envelope: pb::Envelope) -> Envelope {
         received_count: envelope.received_count,
         quarantine: None,
         tls: if envelope.requires_tls { TlsDemand::Required } else { TlsDemand::Published },
-    }
+        provenance,
+    })
 }
 
 /// Also used for queue listings.
@@ -324,6 +329,7 @@ mod tests {
             received: UnixMs(5),
             prepend: Bytes::from_static(b"Received: x\r\n"),
             nul_count: 3,
+            provenance: Some(Provenance::notice("postmaster@example.org".to_owned())),
             ..Envelope::default()
         };
         let outcome = Outcome {

@@ -129,6 +129,9 @@ fn print_step(step: &SessionStep) {
     for stage in &step.stages {
         print_stage(stage);
     }
+    for note in &step.notes {
+        say!("    {note}");
+    }
     for line in &step.reply {
         say!("< {line}");
     }
@@ -182,6 +185,7 @@ fn step_json(step: &SessionStep) -> Value {
         "command": step.command,
         "reply": step.reply,
         "stages": Value::from_iter(step.stages.iter().map(stage)),
+        "notes": step.notes,
         "closed": step.closed,
     })
 }

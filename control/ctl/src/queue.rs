@@ -123,6 +123,13 @@ pub(crate) async fn show(admin: &mut Admin, id: &str, as_json: bool) -> Result<(
         say!("  held       {}", reason);
     }
     say!("  sender     <{}>", item.sender);
+    if !item.sent_by.is_empty() {
+        say!("  sent by    {}", item.sent_by);
+    }
+    if !item.author.is_empty() {
+        let signature = if item.signs { "may be signed" } else { "is not signed" };
+        say!("  author     {} ({signature})", item.author);
+    }
     if !origin.authenticated.is_empty() {
         say!("  user       {}", origin.authenticated);
     }

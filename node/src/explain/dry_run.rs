@@ -241,7 +241,7 @@ impl Dialogue {
         self.in_message = reply.last().is_some_and(|line| line.starts_with("354"));
         let mut stages = self.explained.stages.lock().unwrap_or_else(PoisonError::into_inner);
         let stages = std::mem::take(&mut *stages);
-        pb::SessionStep { command, reply, stages, closed }
+        pb::SessionStep { command, reply, stages, closed, notes: Vec::new() }
     }
 }
 

@@ -1522,6 +1522,52 @@ pub struct ClientNews {
     pub tls_reported_day: u64,
     #[prost(message, optional, tag = "8")]
     pub crashes: ::core::option::Option<CrashNews>,
+    /// Older nodes send none, and ignore this and the following fields.
+    #[prost(message, optional, tag = "9")]
+    pub stamp: ::core::option::Option<NewsStamp>,
+    /// Only in snapshots.
+    #[prost(message, repeated, tag = "10")]
+    pub histories: ::prost::alloc::vec::Vec<ClientHistory>,
+    /// Like `forgotten`, with the times. Every page of a snapshot that has histories has all of them.
+    #[prost(message, repeated, tag = "11")]
+    pub resets: ::prost::alloc::vec::Vec<ReputationReset>,
+}
+/// The position in a node's sequence of news about one topic. A gap shows that news was lost.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NewsStamp {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    #[prost(string, tag = "2")]
+    pub topic: ::prost::alloc::string::String,
+    /// A random number that identifies the process.
+    #[prost(uint64, tag = "3")]
+    pub run: u64,
+    #[prost(uint64, tag = "4")]
+    pub number: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SnapshotRequest {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+}
+/// The counts of a client network over the last hour, day and month.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClientHistory {
+    #[prost(string, tag = "1")]
+    pub network: ::prost::alloc::string::String,
+    /// As in `ClientActs`.
+    #[prost(string, optional, tag = "2")]
+    pub domain: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(uint32, repeated, tag = "3")]
+    pub numbers: ::prost::alloc::vec::Vec<u32>,
+}
+/// An operator has erased the reputation of a network.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReputationReset {
+    #[prost(string, tag = "1")]
+    pub network: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub at_ms: u64,
 }
 /// What a node knows about messages that may have caused a crash. Older nodes ignore it.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1882,6 +1928,9 @@ pub struct Envelope {
     /// The message must not be sent without verified TLS.
     #[prost(bool, tag = "13")]
     pub requires_tls: bool,
+    /// An encoded ppsw.queue.v1.Provenance.
+    #[prost(bytes = "bytes", optional, tag = "14")]
+    pub provenance: ::core::option::Option<::prost::bytes::Bytes>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EnvelopeRecipient {
@@ -2248,6 +2297,15 @@ pub struct QueueItem {
     /// Its partition has no majority. This is what one replica has.
     #[prost(bool, tag = "50")]
     pub unconfirmed: bool,
+    /// The kind of sender, such as "relay host". Empty if an older version has accepted the message.
+    #[prost(string, tag = "73")]
+    pub sent_by: ::prost::alloc::string::String,
+    /// The address in From, if there is exactly one.
+    #[prost(string, tag = "74")]
+    pub author: ::prost::alloc::string::String,
+    /// The author's domain may sign the message.
+    #[prost(bool, tag = "75")]
+    pub signs: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QueueRecipient {
@@ -3030,6 +3088,9 @@ pub struct SessionStep {
     /// The session is over.
     #[prost(bool, tag = "4")]
     pub closed: bool,
+    /// Sentences about the accepted message: who sent it, and whether it will be signed.
+    #[prost(string, repeated, tag = "20")]
+    pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ExplainedStage {
@@ -4451,6 +4512,32 @@ pub mod node_client {
                 .insert(GrpcMethod::new("ppsw.control.v1.Node", "LearnClients"));
             self.inner.unary(req, path, codec).await
         }
+        /// Everything that this node knows about a topic, for a node that has missed news. The first page has only a stamp.
+        /// Older nodes answer UNIMPLEMENTED.
+        pub async fn snapshot(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SnapshotRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::ClientNews>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ppsw.control.v1.Node/Snapshot",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ppsw.control.v1.Node", "Snapshot"));
+            self.inner.server_streaming(req, path, codec).await
+        }
         /// Secrets of mail, for a node without the CA's key. From feature level 4 on.
         pub async fn open_secrets(
             &mut self,
@@ -4685,6 +4772,18 @@ pub mod node_server {
             &self,
             request: tonic::Request<super::ClientNews>,
         ) -> std::result::Result<tonic::Response<super::ClientNewsReply>, tonic::Status>;
+        /// Server streaming response type for the Snapshot method.
+        type SnapshotStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::ClientNews, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Everything that this node knows about a topic, for a node that has missed news. The first page has only a stamp.
+        /// Older nodes answer UNIMPLEMENTED.
+        async fn snapshot(
+            &self,
+            request: tonic::Request<super::SnapshotRequest>,
+        ) -> std::result::Result<tonic::Response<Self::SnapshotStream>, tonic::Status>;
         /// Secrets of mail, for a node without the CA's key. From feature level 4 on.
         async fn open_secrets(
             &self,
@@ -5665,6 +5764,52 @@ pub mod node_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ppsw.control.v1.Node/Snapshot" => {
+                    #[allow(non_camel_case_types)]
+                    struct SnapshotSvc<T: Node>(pub Arc<T>);
+                    impl<
+                        T: Node,
+                    > tonic::server::ServerStreamingService<super::SnapshotRequest>
+                    for SnapshotSvc<T> {
+                        type Response = super::ClientNews;
+                        type ResponseStream = T::SnapshotStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SnapshotRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Node>::snapshot(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SnapshotSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

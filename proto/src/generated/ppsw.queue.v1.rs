@@ -333,6 +333,41 @@ pub struct Envelope {
     /// Messages with TLS_DEMAND_REQUIRED exist from version 4 on.
     #[prost(enumeration = "TlsDemand", tag = "14")]
     pub tls: i32,
+    /// Absent if version 0.2.0 or an older one has accepted or rewritten the message. Those versions
+    /// ignore it, so it needs no new version of the entry.
+    #[prost(message, optional, tag = "15")]
+    pub provenance: ::core::option::Option<Provenance>,
+}
+/// The facts about who sent a message.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Provenance {
+    #[prost(enumeration = "SenderKind", tag = "1")]
+    pub kind: i32,
+    /// The address in From, if there is exactly one.
+    #[prost(string, tag = "2")]
+    pub author: ::prost::alloc::string::String,
+    /// The author's domain may sign the message.
+    #[prost(bool, tag = "3")]
+    pub signs: bool,
+    #[prost(message, optional, tag = "4")]
+    pub authentication: ::core::option::Option<Authentication>,
+    #[prost(enumeration = "FilterVerdict", tag = "5")]
+    pub filters: i32,
+}
+/// The results of sender authentication that this cluster has computed.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Authentication {
+    #[prost(enumeration = "AuthResult", tag = "1")]
+    pub spf: i32,
+    #[prost(enumeration = "AuthResult", tag = "2")]
+    pub dkim: i32,
+    #[prost(enumeration = "AuthResult", tag = "3")]
+    pub dmarc: i32,
+    #[prost(enumeration = "AuthResult", tag = "4")]
+    pub arc: i32,
+    /// The value of our Authentication-Results field, for an ARC seal.
+    #[prost(string, tag = "5")]
+    pub results: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Quarantine {
@@ -627,6 +662,114 @@ impl Verdict {
             "VERDICT_DELIVERED" => Some(Self::Delivered),
             "VERDICT_FAILED" => Some(Self::Failed),
             "VERDICT_DEFERRED" => Some(Self::Deferred),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum SenderKind {
+    Stranger = 0,
+    RelayHost = 1,
+    User = 2,
+    ListPost = 3,
+    Notice = 4,
+}
+impl SenderKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Stranger => "SENDER_KIND_STRANGER",
+            Self::RelayHost => "SENDER_KIND_RELAY_HOST",
+            Self::User => "SENDER_KIND_USER",
+            Self::ListPost => "SENDER_KIND_LIST_POST",
+            Self::Notice => "SENDER_KIND_NOTICE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SENDER_KIND_STRANGER" => Some(Self::Stranger),
+            "SENDER_KIND_RELAY_HOST" => Some(Self::RelayHost),
+            "SENDER_KIND_USER" => Some(Self::User),
+            "SENDER_KIND_LIST_POST" => Some(Self::ListPost),
+            "SENDER_KIND_NOTICE" => Some(Self::Notice),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum AuthResult {
+    None = 0,
+    Pass = 1,
+    Fail = 2,
+    SoftFail = 3,
+    Neutral = 4,
+    TempError = 5,
+    PermError = 6,
+}
+impl AuthResult {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::None => "AUTH_RESULT_NONE",
+            Self::Pass => "AUTH_RESULT_PASS",
+            Self::Fail => "AUTH_RESULT_FAIL",
+            Self::SoftFail => "AUTH_RESULT_SOFT_FAIL",
+            Self::Neutral => "AUTH_RESULT_NEUTRAL",
+            Self::TempError => "AUTH_RESULT_TEMP_ERROR",
+            Self::PermError => "AUTH_RESULT_PERM_ERROR",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "AUTH_RESULT_NONE" => Some(Self::None),
+            "AUTH_RESULT_PASS" => Some(Self::Pass),
+            "AUTH_RESULT_FAIL" => Some(Self::Fail),
+            "AUTH_RESULT_SOFT_FAIL" => Some(Self::SoftFail),
+            "AUTH_RESULT_NEUTRAL" => Some(Self::Neutral),
+            "AUTH_RESULT_TEMP_ERROR" => Some(Self::TempError),
+            "AUTH_RESULT_PERM_ERROR" => Some(Self::PermError),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum FilterVerdict {
+    Unchecked = 0,
+    Clean = 1,
+    Spam = 2,
+    Malware = 3,
+}
+impl FilterVerdict {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unchecked => "FILTER_VERDICT_UNCHECKED",
+            Self::Clean => "FILTER_VERDICT_CLEAN",
+            Self::Spam => "FILTER_VERDICT_SPAM",
+            Self::Malware => "FILTER_VERDICT_MALWARE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "FILTER_VERDICT_UNCHECKED" => Some(Self::Unchecked),
+            "FILTER_VERDICT_CLEAN" => Some(Self::Clean),
+            "FILTER_VERDICT_SPAM" => Some(Self::Spam),
+            "FILTER_VERDICT_MALWARE" => Some(Self::Malware),
             _ => None,
         }
     }

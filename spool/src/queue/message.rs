@@ -4,6 +4,7 @@ use std::{any::Any, collections::BTreeSet, fmt, str::FromStr, sync::Arc};
 
 use bytes::Bytes;
 
+use super::provenance::Provenance;
 use crate::{
     env::UnixMs,
     limits::{EXPAND_PART_BYTES, NODE_IN_ID_MAX},
@@ -96,6 +97,8 @@ pub struct Envelope {
     /// The message is held until an operator releases it, or filters have checked it.
     pub quarantine: Option<Quarantine>,
     pub tls: TlsDemand,
+    /// `None` if a node of version 0.2.0 or older has accepted or rewritten the message.
+    pub provenance: Option<Provenance>,
 }
 
 /// Demand of the sender for TLS on the way to the recipients (RFC 8689).

@@ -24,6 +24,7 @@ mod outcomes;
 mod partition;
 mod permits;
 mod proposals;
+mod provenance;
 mod reader;
 mod replica;
 mod retention;
@@ -48,6 +49,7 @@ pub use message::{
 };
 pub use observer::{MessageChange, Observer};
 pub use outcomes::RecordError;
+pub use provenance::{AuthResult, Authentication, FilterVerdict, Provenance, SenderKind};
 pub use partition::Partition;
 pub use reader::BodyReader;
 pub use replica::Replica;

@@ -128,6 +128,7 @@ impl Session {
                 TlsDemand::Published
             },
             origin,
+            provenance: None,
         }
     }
 

@@ -67,6 +67,7 @@ pub(in crate::queue) fn write_envelope(envelope: Envelope) -> pb::Envelope {
             TlsDemand::Optional => pb::TlsDemand::Optional,
         }
         .into(),
+        provenance: envelope.provenance.map(Into::into),
     }
 }
 
@@ -104,6 +105,7 @@ pub(in crate::queue) fn read_envelope(envelope: Option<pb::Envelope>) -> Result<
         received_count: envelope.received_count,
         quarantine: envelope.quarantine.map(read_quarantine),
         tls,
+        provenance: envelope.provenance.map(Into::into),
     })
 }
 

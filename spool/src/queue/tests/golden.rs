@@ -19,7 +19,7 @@ fn golden(version: u32) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(name)
 }
 
-/// An envelope in which every field is set.
+/// An envelope in which every field of version 1 is set.
 fn full_envelope() -> Envelope {
     let text = |text: &str| text.to_owned();
     let recipient = |local: &str| Recipient {
@@ -52,6 +52,7 @@ fn full_envelope() -> Envelope {
         received_count: 7,
         quarantine: None,
         tls: TlsDemand::Published,
+        provenance: None,
     }
 }
 
