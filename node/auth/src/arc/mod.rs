@@ -1,0 +1,171 @@
+//! ARC (RFC 8617): hosts that forward a message seal what they have found out about it. Mailing lists,
+//! for example, change messages, so that DMARC fails later.
+
+mod seal;
+mod sets;
+
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+pub use seal::seal;
+
+use self::sets::Set;
+use crate::{
+    Hashes, Lookup,
+    dkim::{
+        fault::Fault,
+        key::{self, PublicKey},
+        signature::{Algorithm, MessageSignature, Signer},
+    },
+    header::{self, ARC_SEAL, Field, Form, Index},
+    results, tags,
+};
+
+/// Time for fetching all keys of a chain.
+const CHECK_TIME_MAX: Duration = Duration::from_secs(20);
+
+/// The validation status of a chain.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ChainResult {
+    /// The message has no ARC field.
+    #[default]
+    None,
+    Pass,
+    Fail,
+    /// A key could not be fetched.
+    TempError,
+}
+
+impl ChainResult {
+    /// Returns the keyword in `Authentication-Results`.
+    #[must_use]
+    pub const fn word(self) -> &'static str {
+        match self {
+            Self::None => "none",
+            Self::Pass => "pass",
+            Self::Fail => "fail",
+            Self::TempError => "temperror",
+        }
+    }
+}
+
+/// The ARC sets of a message, after they have been checked.
+#[derive(Clone, Debug, Default)]
+pub struct Chain {
+    pub result: ChainResult,
+    /// The highest instance number.
+    pub sets: usize,
+    /// The reason why the chain does not pass, for people.
+    pub why: String,
+    /// The sealers, the newest first. Empty unless the chain passes and protects `From`.
+    sealers: Vec<Sealer>,
+}
+
+#[derive(Clone, Debug)]
+struct Sealer {
+    domain: String,
+    /// The author domains for which DMARC passed there.
+    confirmed: Vec<String>,
+}
+
+impl Chain {
+    /// Returns a trusted sealer that has seen DMARC pass for the author's domain. All sealers after it
+    /// must be trusted too, because they could have changed the message.
+    #[must_use]
+    pub fn witness(&self, author_domain: &str, trusts: &dyn Fn(&str) -> bool) -> Option<String> {
+        let is_author = |domain: &String| domain.eq_ignore_ascii_case(author_domain);
+        let mut trusted = self.sealers.iter().take_while(|sealer| trusts(&sealer.domain));
+        let witness = trusted.find(|sealer| sealer.confirmed.iter().any(is_author));
+        witness.map(|sealer| sealer.domain.clone())
+    }
+}
+
+/// Validates the chain of a message (RFC 8617 §5.2).
+pub async fn verify(dns: &dyn Lookup, header: &[u8], hashes: &Hashes, now_seconds: u64) -> Chain {
+    let fields: Vec<Field<'_>> = header::split(header).collect();
+    if !fields.iter().any(Field::is_arc) {
+        return Chain::default();
+    }
+    let sets = sets::highest_instance(&fields);
+    // Boxed, so that the future for ordinary messages stays small.
+    let outcome = Box::pin(timeout(CHECK_TIME_MAX, validate(dns, fields, hashes, now_seconds)));
+    let late = |_| Err(Fault::KeyUnavailable("no answer from the DNS in time".into()));
+    let (result, why, sealers) = match outcome.await.unwrap_or_else(late) {
+        Ok(sealers) => (ChainResult::Pass, String::new(), sealers),
+        Err(fault @ Fault::KeyUnavailable(_)) => {
+            (ChainResult::TempError, fault.to_string(), Vec::new())
+        }
+        Err(fault) => (ChainResult::Fail, fault.to_string(), Vec::new()),
+    };
+    Chain { result, sets, why, sealers }
+}
+
+async fn validate(
+    dns: &dyn Lookup,
+    fields: Vec<Field<'_>>,
+    hashes: &Hashes,
+    now_seconds: u64,
+) -> Result<Vec<Sealer>, Fault> {
+    let sets = sets::collect(&fields)?;
+    let signers = sets.iter().map(sealer_of).collect::<Result<Vec<Signer>, Fault>>()?;
+    // Only the newest message signature is about the message as it came.
+    let newest = sets.last().ok_or(Fault::BrokenChain)?.signature;
+    let signature = MessageSignature::parse(newest, &newest.tags())?;
+    if signature.names.iter().any(|name| tags::is(name, ARC_SEAL)) {
+        return Err(Fault::InvalidTag("h"));
+    }
+    signature.check_expiry(now_seconds)?;
+    signature.check_body(hashes)?;
+    let index = Index::new(fields);
+    let mut keys = Keys { dns, known: Vec::new() };
+    keys.verify(&signature.signed_text(&index), &signature.signer).await?;
+
+    // Each seal signs a prefix of what the next one signs, so the text is only ever shortened.
+    let (mut text, mut seal_starts) = (Vec::new(), Vec::new());
+    for set in &sets {
+        seal_starts.push(set.write(&mut text));
+    }
+    let mut sealers = Vec::new();
+    for ((set, signer), start) in sets.iter().zip(signers).zip(seal_starts).rev() {
+        text.truncate(start);
+        set.seal.write_unsigned(signer.place.clone(), Form::Relaxed, &mut text);
+        keys.verify(&text, &signer).await?;
+        let confirmed = results::confirmed_authors(set.sealed_results());
+        sealers.push(Sealer { domain: signer.domain, confirmed });
+    }
+    // Such a chain is valid, but it says nothing about the author that readers will see.
+    if signature.check_authors(&index).is_err() {
+        sealers.clear();
+    }
+    Ok(sealers)
+}
+
+fn sealer_of(set: &Set<'_>) -> Result<Signer, Fault> {
+    let tags = set.seal.tags();
+    // RFC 8617 §4.1.3.
+    if tags.get("h").is_some() {
+        return Err(Fault::InvalidTag("h"));
+    }
+    Signer::parse(&tags)
+}
+
+/// The keys of a chain. They are fetched one by one, so a forged chain costs a single query.
+struct Keys<'a> {
+    dns: &'a dyn Lookup,
+    known: Vec<(String, Algorithm, PublicKey)>,
+}
+
+impl Keys<'_> {
+    async fn verify(&mut self, text: &[u8], signer: &Signer) -> Result<(), Fault> {
+        for (name, algorithm, key) in &self.known {
+            if *name == signer.key_name && *algorithm == signer.algorithm {
+                return key.verify(text, signer);
+            }
+        }
+        let key = key::fetch(self.dns, signer).await?;
+        key.verify(text, signer)?;
+        self.known.push((signer.key_name.clone(), signer.algorithm, key));
+        Ok(())
+    }
+}

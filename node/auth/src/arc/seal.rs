@@ -1,0 +1,60 @@
+//! Adds our own ARC set (RFC 8617 §5.1).
+
+use super::{
+    ChainResult,
+    sets::{self, SETS_MAX},
+};
+use crate::{
+    Hashes,
+    dkim::{
+        Key, SignError,
+        sign::{complete, sign_message},
+    },
+    header::{self, ARC_RESULTS, ARC_SEAL, ARC_SIGNATURE, Field, Form},
+};
+
+/// Returns the three fields of a new set, each with its CRLF.
+///
+/// `results` is the value of our own `Authentication-Results`, and `chain` is what [`super::verify`]
+/// found when the message arrived. There is no new set if that result is temporary or does not fit the
+/// header any more, if the chain is full, or if its newest seal already says that it has failed.
+///
+/// # Errors
+/// The key cannot sign, or the hashes were not computed for signing.
+pub fn seal(
+    key: &dyn Key,
+    header: &[u8],
+    hashes: &Hashes,
+    results: &str,
+    chain: ChainResult,
+    now_seconds: u64,
+) -> Result<Option<String>, SignError> {
+    let fields: Vec<Field<'_>> = header::split(header).filter(Field::is_arc).collect();
+    let earlier = match (chain, fields.is_empty()) {
+        (ChainResult::None, true) => Some(Vec::new()),
+        (ChainResult::Pass, false) => sets::collect(&fields).ok(),
+        // The seal of a failed chain signs only its own set (RFC 8617 §5.1.2).
+        (ChainResult::Fail, false) if !sets::has_ended(&fields) => Some(Vec::new()),
+        _ => None,
+    };
+    let highest = sets::highest_instance(&fields);
+    let Some(earlier) = earlier.filter(|_| highest < SETS_MAX) else { return Ok(None) };
+    let instance = format!("i={}", highest + 1);
+    let results = format!("{ARC_RESULTS}: {instance}; {}\r\n", results.trim());
+    let signature = sign_message(ARC_SIGNATURE, &instance, key, header, hashes, now_seconds)?;
+    let mut text = Vec::new();
+    for set in earlier {
+        set.write(&mut text);
+    }
+    for field in [&results, &signature].into_iter().filter_map(|new| Field::parse(new.as_bytes())) {
+        field.write(Form::Relaxed, &mut text);
+    }
+    let value = format!(
+        "{instance}; a={}; t={now_seconds}; cv={};\r\n\td={}; s={};\r\n\tb=",
+        key.algorithm(),
+        chain.word(),
+        key.domain(),
+        key.selector()
+    );
+    Ok(Some(complete(ARC_SEAL, &value, key, text)? + &signature + &results))
+}

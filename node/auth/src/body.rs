@@ -1,0 +1,176 @@
+//! Hashes the canonical forms of a body (RFC 6376 §3.4.3 and §3.4.4) while it arrives.
+
+use ring::digest::{Context, Digest, SHA256};
+
+use crate::{
+    dkim::signature::forms,
+    header::{self, ARC_SIGNATURE, DKIM_SIGNATURE, Form},
+};
+
+/// Input is canonicalized in blocks of this size, which bounds the memory.
+const BLOCK_BYTES: usize = 8 * 1024;
+
+/// The hashes of a body that is arriving.
+///
+/// There is at most one for each canonical form, however many signatures a message has, because a
+/// signature that covers only a part of the body is never accepted.
+pub struct BodyHashes(Vec<Hasher>);
+
+/// The hashes of a complete body.
+#[derive(Clone, Debug, Default)]
+pub struct Hashes(Vec<Hash>);
+
+/// The hash of one canonical form.
+#[derive(Clone, Debug)]
+pub(crate) struct Hash {
+    form: Form,
+    pub(crate) digest: Digest,
+    /// The length of the canonical form.
+    pub(crate) length: u64,
+}
+
+impl std::fmt::Debug for BodyHashes {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_list().entries(self.0.iter().map(|hasher| hasher.form)).finish()
+    }
+}
+
+impl BodyHashes {
+    /// Computes the hashes that the signatures and seals in a header need.
+    #[must_use]
+    pub fn for_header(header: &[u8]) -> Self {
+        let mut hashers: Vec<Hasher> = Vec::new();
+        for field in header::split(header) {
+            if (field.is(DKIM_SIGNATURE) || field.is(ARC_SIGNATURE))
+                && let Some((_, form)) = forms(&field.tags())
+                && hashers.iter().all(|hasher| hasher.form != form)
+            {
+                hashers.push(Hasher::new(form));
+            }
+        }
+        Self(hashers)
+    }
+
+    /// Computes the one hash that our own signatures and seals need.
+    #[must_use]
+    pub fn for_signing() -> Self {
+        Self(vec![Hasher::new(Form::Relaxed)])
+    }
+
+    /// Tells whether there is nothing to compute.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Takes the next bytes of the body. The time depends only on their number.
+    pub fn add(&mut self, bytes: &[u8]) {
+        let mut canonical = Vec::new();
+        for hasher in &mut self.0 {
+            for block in bytes.chunks(BLOCK_BYTES) {
+                hasher.add(block, &mut canonical);
+            }
+        }
+    }
+
+    #[must_use]
+    pub fn finish(self) -> Hashes {
+        Hashes(self.0.into_iter().map(Hasher::finish).collect())
+    }
+}
+
+impl Hashes {
+    pub(crate) fn of(&self, form: Form) -> Option<&Hash> {
+        self.0.iter().find(|hash| hash.form == form)
+    }
+}
+
+/// A hash in progress.
+#[derive(Clone)]
+struct Progress {
+    context: Context,
+    length: u64,
+}
+
+impl Progress {
+    fn add(&mut self, bytes: &[u8]) {
+        self.context.update(bytes);
+        self.length += bytes.len() as u64;
+    }
+}
+
+/// Hashes one canonical form.
+///
+/// Empty lines count only if text follows them. They are hashed at once nevertheless, and the state
+/// before them is kept, so that millions of them never have to be hashed in one call.
+struct Hasher {
+    form: Form,
+    all: Progress,
+    up_to_last_text: Progress,
+    /// White space has been read that counts only if text follows on its line.
+    holds_space: bool,
+    /// The last byte was a CR, which is text unless LF follows.
+    holds_cr: bool,
+}
+
+impl Hasher {
+    fn new(form: Form) -> Self {
+        let all = Progress { context: Context::new(&SHA256), length: 0 };
+        Self { form, up_to_last_text: all.clone(), all, holds_space: false, holds_cr: false }
+    }
+
+    fn add(&mut self, mut bytes: &[u8], canonical: &mut Vec<u8>) {
+        canonical.clear();
+        canonical.reserve(bytes.len() + 2);
+        let mut text_end = 0;
+        while let Some((&first, rest)) = bytes.split_first() {
+            let after_cr = std::mem::take(&mut self.holds_cr);
+            match first {
+                b'\n' if after_cr => {
+                    canonical.extend_from_slice(b"\r\n");
+                    (self.holds_space, bytes) = (false, rest);
+                }
+                _ if after_cr => text_end = self.write_text(b"\r", canonical),
+                b'\r' => (self.holds_cr, bytes) = (true, rest),
+                b' ' | b'\t' if self.form == Form::Relaxed => {
+                    (self.holds_space, bytes) = (true, rest);
+                }
+                _ => {
+                    let end = match self.form {
+                        Form::Simple => memchr::memchr(b'\r', bytes),
+                        Form::Relaxed => memchr::memchr3(b'\r', b' ', b'\t', bytes),
+                    };
+                    let text;
+                    (text, bytes) = bytes.split_at(end.unwrap_or(bytes.len()));
+                    text_end = self.write_text(text, canonical);
+                }
+            }
+        }
+        let (text, line_ends) = canonical.split_at(text_end);
+        if !text.is_empty() {
+            self.all.add(text);
+            self.up_to_last_text = self.all.clone();
+        }
+        self.all.add(line_ends);
+    }
+
+    /// Appends text, and returns where it ends.
+    fn write_text(&mut self, text: &[u8], canonical: &mut Vec<u8>) -> usize {
+        if std::mem::take(&mut self.holds_space) {
+            canonical.push(b' ');
+        }
+        canonical.extend_from_slice(text);
+        canonical.len()
+    }
+
+    fn finish(mut self) -> Hash {
+        if self.holds_cr {
+            self.add(b"\r\n", &mut Vec::new());
+        }
+        let mut body = self.up_to_last_text;
+        if body.length > 0 || self.form == Form::Simple {
+            body.add(b"\r\n");
+        }
+        Hash { form: self.form, digest: body.context.finish(), length: body.length }
+    }
+}

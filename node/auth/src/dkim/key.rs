@@ -1,0 +1,143 @@
+//! Public keys in the DNS (RFC 6376 §3.6).
+
+use std::time::Duration;
+
+use ring::{
+    digest::{SHA256, digest},
+    signature::{
+        ED25519, ED25519_PUBLIC_KEY_LEN, RSA_PKCS1_1024_8192_SHA256_FOR_LEGACY_USE_ONLY,
+        RsaPublicKeyComponents, UnparsedPublicKey,
+    },
+};
+
+use super::{
+    fault::Fault,
+    signature::{Algorithm, Signer},
+};
+use crate::{
+    Lookup, LookupError,
+    lookup::within,
+    tags::{self, Tags},
+};
+
+/// Time for fetching one key.
+const FETCH_TIME_MAX: Duration = Duration::from_secs(10);
+
+/// RFC 8301 §3.2.
+const RSA_BITS_MIN: usize = 1024;
+
+const DER_INTEGER: u8 = 0x02;
+const DER_BIT_STRING: u8 = 0x03;
+const DER_SEQUENCE: u8 = 0x30;
+
+/// The object identifier `rsaEncryption` in DER.
+const RSA_ENCRYPTION: &[u8] = b"\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x01\x01";
+
+pub(crate) struct PublicKey {
+    material: Material,
+    /// The flag `t=s`: the identity in `i=` must have the signing domain itself.
+    pub(crate) forbids_subdomains: bool,
+}
+
+enum Material {
+    Rsa(RsaPublicKeyComponents<Vec<u8>>),
+    Ed25519(Vec<u8>),
+}
+
+/// Fetches the key that a signature names. Of several records, the first usable one counts.
+pub(crate) async fn fetch(dns: &dyn Lookup, signer: &Signer) -> Result<PublicKey, Fault> {
+    let records = match within(FETCH_TIME_MAX, dns.texts(&signer.key_name)).await {
+        Ok(records) => records,
+        Err(LookupError::NoName | LookupError::NoRecord) => Vec::new(),
+        Err(LookupError::Temporary(why)) => return Err(Fault::KeyUnavailable(why)),
+    };
+    let mut fault = Fault::NoKey;
+    for record in records {
+        match PublicKey::parse(record.as_bytes(), signer.algorithm) {
+            Ok(key) => return Ok(key),
+            Err(found) => fault = found,
+        }
+    }
+    Err(fault)
+}
+
+impl PublicKey {
+    fn parse(record: &[u8], algorithm: Algorithm) -> Result<Self, Fault> {
+        // People write these records by hand, so a stray semicolon or word is tolerated.
+        let tags = Tags::parse(record);
+        if tags.is_ambiguous || tags.get("v").is_some_and(|version| version != b"DKIM1") {
+            return Err(Fault::InvalidKey);
+        }
+        let bytes = tags.get("p").and_then(tags::decoded).ok_or(Fault::InvalidKey)?;
+        if bytes.is_empty() {
+            return Err(Fault::RevokedKey);
+        }
+        let is_for_mail =
+            tags.lists("s", "email") != Some(false) || tags.lists("s", "*") == Some(true);
+        if !is_for_mail || tags.lists("h", "sha256") == Some(false) {
+            return Err(Fault::KeyForOtherUse);
+        }
+        let kind = tags.get("k").unwrap_or(b"rsa");
+        let material = match algorithm {
+            Algorithm::RsaSha256 if tags::is(kind, "rsa") => Material::Rsa(rsa(&bytes)?),
+            Algorithm::Ed25519Sha256 if tags::is(kind, "ed25519") => {
+                if bytes.len() != ED25519_PUBLIC_KEY_LEN {
+                    return Err(Fault::InvalidKey);
+                }
+                Material::Ed25519(bytes)
+            }
+            _ => return Err(Fault::KeyForOtherUse),
+        };
+        Ok(Self { material, forbids_subdomains: tags.lists("t", "s") == Some(true) })
+    }
+
+    pub(crate) fn verify(&self, text: &[u8], signer: &Signer) -> Result<(), Fault> {
+        let signature = &signer.signature;
+        let outcome = match &self.material {
+            Material::Rsa(key) => {
+                key.verify(&RSA_PKCS1_1024_8192_SHA256_FOR_LEGACY_USE_ONLY, text, signature)
+            }
+            // RFC 8463 §3: the hash is signed, not the text.
+            Material::Ed25519(key) => UnparsedPublicKey::new(&ED25519, key)
+                .verify(digest(&SHA256, text).as_ref(), signature),
+        };
+        outcome.map_err(|_| Fault::Mismatch)
+    }
+}
+
+fn rsa(der: &[u8]) -> Result<RsaPublicKeyComponents<Vec<u8>>, Fault> {
+    let (modulus, exponent) = rsa_numbers(der).ok_or(Fault::InvalidKey)?;
+    let unused = modulus.first().map_or(0, |byte| byte.leading_zeros() as usize);
+    if modulus.len() * 8 - unused < RSA_BITS_MIN {
+        return Err(Fault::ShortKey);
+    }
+    Ok(RsaPublicKeyComponents { n: modulus.to_vec(), e: exponent.to_vec() })
+}
+
+/// Returns the modulus and the exponent. RFC 6376 prescribes an `RSAPublicKey`, but its example and
+/// nearly all domains wrap that in a `SubjectPublicKeyInfo`.
+fn rsa_numbers(der: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (mut key, _) = element(der, DER_SEQUENCE)?;
+    if let Some((algorithm, rest)) = element(key, DER_SEQUENCE) {
+        algorithm.strip_prefix(RSA_ENCRYPTION)?;
+        let (bits, _) = element(rest, DER_BIT_STRING)?;
+        (key, _) = element(bits.strip_prefix(&[0])?, DER_SEQUENCE)?;
+    }
+    let (modulus, rest) = element(key, DER_INTEGER)?;
+    let (exponent, _) = element(rest, DER_INTEGER)?;
+    Some((without_leading_zeros(modulus), without_leading_zeros(exponent)))
+}
+
+/// Returns the content of the first DER element if it has this tag, and the bytes after it.
+fn element(der: &[u8], tag: u8) -> Option<(&[u8], &[u8])> {
+    let (length, rest) = match der.strip_prefix(&[tag])? {
+        [short @ 0..=0x7f, rest @ ..] | [0x81, short, rest @ ..] => (u16::from(*short), rest),
+        [0x82, high, low, rest @ ..] => (u16::from_be_bytes([*high, *low]), rest),
+        _ => return None,
+    };
+    rest.split_at_checked(usize::from(length))
+}
+
+fn without_leading_zeros(number: &[u8]) -> &[u8] {
+    &number[number.iter().take_while(|byte| **byte == 0).count()..]
+}

@@ -1,0 +1,177 @@
+//! DKIM (RFC 6376), with the algorithms of RFC 8301 and RFC 8463.
+
+pub(crate) mod fault;
+pub(crate) mod key;
+pub(crate) mod sign;
+pub(crate) mod signature;
+
+use std::cmp::Reverse;
+
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use futures::future::join_all;
+
+pub use sign::{Key, SignError, sign};
+
+use self::{fault::Fault, signature::MessageSignature};
+use crate::{
+    Hashes, Lookup,
+    header::{self, DKIM_SIGNATURE, Field, Index},
+    name,
+    tags::{self, Tags},
+};
+
+/// More signatures are not verified: each costs a DNS query and some CPU time.
+const SIGNATURES_MAX: usize = 10;
+
+/// Longest text from a signature that a result repeats. Domains are shorter.
+const SHOWN_CHARS_MAX: usize = 255;
+
+/// The result of one signature (RFC 8601 §2.7.1).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DkimResult {
+    Pass,
+    /// The message has changed, or the signature is forged.
+    Fail,
+    /// The signature cannot be read, or has expired.
+    Neutral,
+    /// The signature does not protect the message well enough.
+    Policy,
+    /// The key could not be fetched.
+    TempError,
+    /// There is no usable key, or a required tag is missing.
+    PermError,
+}
+
+impl DkimResult {
+    /// Returns the keyword in `Authentication-Results`.
+    #[must_use]
+    pub const fn word(self) -> &'static str {
+        match self {
+            Self::Pass => "pass",
+            Self::Fail => "fail",
+            Self::Neutral => "neutral",
+            Self::Policy => "policy",
+            Self::TempError => "temperror",
+            Self::PermError => "permerror",
+        }
+    }
+}
+
+/// A signature that has been checked. Its texts are printable ASCII, and empty if a tag is missing.
+#[derive(Clone, Debug)]
+pub struct Signature {
+    pub result: DkimResult,
+    /// The `d=` tag in lower case.
+    pub domain: String,
+    /// The `s=` tag.
+    pub selector: String,
+    /// The `i=` tag.
+    pub identity: String,
+    /// The beginning of the `b=` tag, which tells the signatures of a domain apart (RFC 6008).
+    pub start: String,
+    /// The reason for the result, for people. Empty for a pass.
+    pub why: String,
+}
+
+/// Tells whether a header has a DKIM signature or an ARC field.
+#[must_use]
+pub fn is_signed(header: &[u8]) -> bool {
+    header::split(header).any(|field| field.is(DKIM_SIGNATURE) || field.is_arc())
+}
+
+/// Verifies the signatures of a message, and returns their results from top to bottom.
+///
+/// If there are too many, those closest to the `authors` domains are chosen. Each key has its own time
+/// limit, so a silent name server affects only its own signature.
+pub async fn verify(
+    dns: &dyn Lookup,
+    header: &[u8],
+    hashes: &Hashes,
+    authors: &[String],
+    now_seconds: u64,
+) -> Vec<Signature> {
+    let fields: Vec<Field<'_>> = header::split(header).collect();
+    let chosen = choose(&fields, authors);
+    if chosen.is_empty() {
+        return Vec::new();
+    }
+    let index = &Index::new(fields);
+    let checks = chosen.into_iter().map(|field| async move {
+        let tags = field.tags();
+        report(&tags, check(dns, field, &tags, index, hashes, now_seconds).await)
+    });
+    join_all(checks).await
+}
+
+fn choose<'a>(fields: &[Field<'a>], authors: &[String]) -> Vec<Field<'a>> {
+    let signatures = fields.iter().copied().filter(|field| field.is(DKIM_SIGNATURE));
+    let mut numbered: Vec<(usize, Field<'_>)> = signatures.enumerate().collect();
+    if numbered.len() > SIGNATURES_MAX {
+        numbered.sort_by_cached_key(|(_, field)| {
+            let domain = name::normalized(&field.tags().text("d"));
+            let closeness = |author: &String| {
+                let is_kin = name::shared_labels(author, &domain) > 1;
+                (*author == domain, is_kin && name::is_within(author, &domain), is_kin)
+            };
+            Reverse(authors.iter().map(closeness).max())
+        });
+        numbered.truncate(SIGNATURES_MAX);
+        numbered.sort_by_key(|(number, _)| *number);
+    }
+    numbered.into_iter().map(|(_, field)| field).collect()
+}
+
+async fn check(
+    dns: &dyn Lookup,
+    field: Field<'_>,
+    tags: &Tags<'_>,
+    index: &Index<'_>,
+    hashes: &Hashes,
+    now_seconds: u64,
+) -> Result<(), Fault> {
+    let signature = MessageSignature::parse(field, tags)?;
+    if tags.get("v").ok_or(Fault::MissingTag("v"))? != b"1" {
+        return Err(Fault::InvalidTag("v"));
+    }
+    let is_for_subdomain = is_for_subdomain(tags, &signature.signer.domain)?;
+    signature.check_authors(index)?;
+    // These come first so that a signature that cannot pass costs no query, and is no `temperror`.
+    signature.check_expiry(now_seconds)?;
+    signature.check_body(hashes)?;
+    let key = key::fetch(dns, &signature.signer).await?;
+    if is_for_subdomain && key.forbids_subdomains {
+        return Err(Fault::KeyForOtherUse);
+    }
+    key.verify(&signature.signed_text(index), &signature.signer)
+}
+
+/// Tells whether the identity in `i=` is below the signing domain. It must not be outside of it.
+fn is_for_subdomain(tags: &Tags<'_>, domain: &str) -> Result<bool, Fault> {
+    if tags.get("i").is_none() {
+        return Ok(false);
+    }
+    let identity: String = tags.text("i").split_ascii_whitespace().collect();
+    let own = identity.rsplit_once('@').map(|(_, own)| name::normalized(own));
+    let own = own.filter(|own| name::is_within(own, domain)).ok_or(Fault::InvalidTag("i"))?;
+    Ok(own != domain)
+}
+
+fn report(tags: &Tags<'_>, outcome: Result<(), Fault>) -> Signature {
+    let shown = |tag: &str| -> String {
+        let bytes = tags.get(tag).unwrap_or_default().iter().take(SHOWN_CHARS_MAX);
+        bytes.map(|byte| if byte.is_ascii_graphic() { char::from(*byte) } else { '_' }).collect()
+    };
+    let signature = tags.get("b").and_then(tags::decoded).unwrap_or_default();
+    let (result, why) = match outcome {
+        Ok(()) => (DkimResult::Pass, String::new()),
+        Err(fault) => (fault.result(), fault.to_string()),
+    };
+    Signature {
+        result,
+        domain: name::normalized(&shown("d")),
+        selector: shown("s"),
+        identity: shown("i"),
+        start: signature.get(..6).map(|start| BASE64_STANDARD.encode(start)).unwrap_or_default(),
+        why,
+    }
+}

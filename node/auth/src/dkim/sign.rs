@@ -1,0 +1,147 @@
+//! Makes signature fields.
+
+use std::fmt::Write as _;
+
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+
+use crate::{
+    Hashes,
+    header::{self, DKIM_SIGNATURE, Form, Index},
+};
+
+/// A private key of one of our domains.
+pub trait Key {
+    fn domain(&self) -> &str;
+
+    fn selector(&self) -> &str;
+
+    /// Returns `rsa-sha256` or `ed25519-sha256`.
+    fn algorithm(&self) -> &str;
+
+    /// Hashes a canonical text, and signs the hash.
+    ///
+    /// # Errors
+    /// The key cannot sign.
+    fn sign(&self, text: &[u8]) -> Result<Vec<u8>, String>;
+}
+
+/// The reason why a signature or a seal could not be made.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SignError {
+    /// The hashes do not come from [`crate::BodyHashes::for_signing`].
+    #[error("the body has not been hashed for signing")]
+    NoBodyHash,
+    #[error("{0}")]
+    Key(String),
+}
+
+/// Decides when a field is named once more than it occurs, so that nobody can add another one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Oversign {
+    Always,
+    /// The next hop may add the field if it is missing.
+    IfPresent,
+    /// Mailing lists may add the field.
+    Never,
+}
+
+/// The fields that are signed (RFC 6376 §5.4.1, RFC 8460 §5.3).
+const SIGNED: [(&str, Oversign); 24] = [
+    ("From", Oversign::Always),
+    ("Reply-To", Oversign::Always),
+    ("Subject", Oversign::Always),
+    ("To", Oversign::Always),
+    ("Cc", Oversign::Always),
+    ("Date", Oversign::IfPresent),
+    ("Message-ID", Oversign::IfPresent),
+    ("MIME-Version", Oversign::IfPresent),
+    ("Content-Type", Oversign::IfPresent),
+    ("Content-Transfer-Encoding", Oversign::IfPresent),
+    ("In-Reply-To", Oversign::Never),
+    ("References", Oversign::Never),
+    ("List-Id", Oversign::Never),
+    ("List-Help", Oversign::Never),
+    ("List-Unsubscribe", Oversign::Never),
+    ("List-Unsubscribe-Post", Oversign::Never),
+    ("List-Subscribe", Oversign::Never),
+    ("List-Post", Oversign::Never),
+    ("List-Owner", Oversign::Never),
+    ("List-Archive", Oversign::Never),
+    ("Sender", Oversign::Never),
+    ("Auto-Submitted", Oversign::Never),
+    ("TLS-Report-Domain", Oversign::IfPresent),
+    ("TLS-Report-Submitter", Oversign::IfPresent),
+];
+
+/// Width of the lines of a signature.
+const LINE_BYTES: usize = 72;
+
+/// Returns a `DKIM-Signature` field with its CRLF.
+///
+/// # Errors
+/// The key cannot sign, or the hashes were not computed for signing.
+pub fn sign(
+    key: &dyn Key,
+    header: &[u8],
+    hashes: &Hashes,
+    now_seconds: u64,
+) -> Result<String, SignError> {
+    sign_message(DKIM_SIGNATURE, "v=1", key, header, hashes, now_seconds)
+}
+
+/// Returns a field that signs the header and the body, and whose value begins with `first_tag`.
+pub(crate) fn sign_message(
+    name: &str,
+    first_tag: &str,
+    key: &dyn Key,
+    header: &[u8],
+    hashes: &Hashes,
+    now_seconds: u64,
+) -> Result<String, SignError> {
+    let body_hash = hashes.of(Form::Relaxed).ok_or(SignError::NoBodyHash)?;
+    let index = Index::new(header::split(header).collect());
+    let (mut names, mut text) = (Vec::new(), Vec::new());
+    for (signed, oversign) in SIGNED {
+        let fields = index.named(signed.as_bytes());
+        // The last one comes first (RFC 6376 §5.4.2).
+        for field in fields.iter().rev() {
+            names.push(signed);
+            field.write(Form::Relaxed, &mut text);
+        }
+        if oversign == Oversign::Always || oversign == Oversign::IfPresent && !fields.is_empty() {
+            names.push(signed);
+        }
+    }
+    let mut value = format!(
+        "{first_tag}; a={}; c=relaxed/relaxed; d={};\r\n\ts={}; t={now_seconds};\r\n\th=",
+        key.algorithm(),
+        key.domain(),
+        key.selector(),
+    );
+    let mut width = 0;
+    for (number, signed) in names.iter().enumerate() {
+        width += signed.len() + 1;
+        if width > LINE_BYTES {
+            value.push_str("\r\n\t ");
+            width = signed.len() + 1;
+        }
+        let colon = if number + 1 < names.len() { ":" } else { ";" };
+        _ = write!(value, "{signed}{colon}");
+    }
+    _ = write!(value, "\r\n\tbh={};\r\n\tb=", BASE64_STANDARD.encode(body_hash.digest));
+    complete(name, &value, key, text)
+}
+
+/// Completes a field whose value ends with `b=`. It signs the canonical `text`, and then itself.
+pub(crate) fn complete(
+    name: &str,
+    value: &str,
+    key: &dyn Key,
+    mut text: Vec<u8>,
+) -> Result<String, SignError> {
+    header::write_relaxed(name.as_bytes(), value.as_bytes(), &mut text);
+    let signature = BASE64_STANDARD.encode(key.sign(&text).map_err(SignError::Key)?);
+    let lines: Vec<_> =
+        signature.as_bytes().chunks(LINE_BYTES).map(String::from_utf8_lossy).collect();
+    Ok(format!("{name}: {value}{}\r\n", lines.join("\r\n\t ")))
+}

@@ -1,0 +1,146 @@
+//! Reads the tags that `DKIM-Signature`, `ARC-Message-Signature` and `ARC-Seal` have in common.
+
+use std::ops::Range;
+
+use super::fault::Fault;
+use crate::{
+    Hashes,
+    header::{Field, Form, Index},
+    name,
+    tags::{self, Tags},
+};
+
+/// A signature that names more fields is not verified. Real ones name a few dozen.
+const SIGNED_FIELDS_MAX: usize = 256;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Algorithm {
+    RsaSha256,
+    Ed25519Sha256,
+}
+
+/// The key that a field names, and the signature that it has made.
+pub(crate) struct Signer {
+    pub(crate) algorithm: Algorithm,
+    pub(crate) domain: String,
+    /// The name of the key record.
+    pub(crate) key_name: String,
+    pub(crate) signature: Vec<u8>,
+    /// The place of the signature in the value of the field.
+    pub(crate) place: Range<usize>,
+}
+
+impl Signer {
+    pub(crate) fn parse(tags: &Tags<'_>) -> Result<Self, Fault> {
+        if tags.has_junk || tags.is_ambiguous {
+            return Err(Fault::Syntax);
+        }
+        let algorithm = match required(tags, "a")? {
+            word if tags::is(word, "rsa-sha256") => Algorithm::RsaSha256,
+            word if tags::is(word, "ed25519-sha256") => Algorithm::Ed25519Sha256,
+            word if tags::is(word, "rsa-sha1") => return Err(Fault::Sha1),
+            _ => return Err(Fault::InvalidTag("a")),
+        };
+        let domain = name::normalized(&String::from_utf8_lossy(required(tags, "d")?));
+        if !name::is_plain(&domain) {
+            return Err(Fault::InvalidTag("d"));
+        }
+        let selector = String::from_utf8_lossy(required(tags, "s")?).to_ascii_lowercase();
+        let key_name = format!("{selector}._domainkey.{domain}");
+        if !name::fits_dns(&key_name) || selector.contains(' ') {
+            return Err(Fault::InvalidTag("s"));
+        }
+        optional_number(tags, "t")?;
+        let place = tags.place("b").ok_or(Fault::MissingTag("b"))?;
+        Ok(Self { algorithm, domain, key_name, signature: binary(tags, "b")?, place })
+    }
+}
+
+/// A signature of header fields and the body.
+pub(crate) struct MessageSignature<'a> {
+    field: Field<'a>,
+    pub(crate) signer: Signer,
+    header_form: Form,
+    body_form: Form,
+    pub(crate) names: Vec<&'a [u8]>,
+    body_hash: Vec<u8>,
+    body_length: Option<u64>,
+    expires: Option<u64>,
+}
+
+impl<'a> MessageSignature<'a> {
+    pub(crate) fn parse(field: Field<'a>, tags: &Tags<'a>) -> Result<Self, Fault> {
+        let signer = Signer::parse(tags)?;
+        let (header_form, body_form) = forms(tags).ok_or(Fault::InvalidTag("c"))?;
+        let names = tags::items(required(tags, "h")?).filter(|name| !name.is_empty());
+        let names: Vec<&[u8]> = names.take(SIGNED_FIELDS_MAX + 1).collect();
+        if names.len() > SIGNED_FIELDS_MAX {
+            return Err(Fault::TooManyFields);
+        }
+        if tags.lists("q", "dns/txt") == Some(false) {
+            return Err(Fault::InvalidTag("q"));
+        }
+        let expires = optional_number(tags, "x")?;
+        if expires.is_some() && expires <= optional_number(tags, "t")? {
+            return Err(Fault::InvalidTag("x"));
+        }
+        let (body_hash, body_length) = (binary(tags, "bh")?, optional_number(tags, "l")?);
+        Ok(Self { field, signer, header_form, body_form, names, body_hash, body_length, expires })
+    }
+
+    /// Checks that every `From` field is signed: readers may be shown any of them (RFC 6376 §8.15).
+    pub(crate) fn check_authors(&self, index: &Index<'_>) -> Result<(), Fault> {
+        match self.names.iter().filter(|name| tags::is(name, "From")).count() {
+            0 => Err(Fault::FromNotSigned),
+            signed if signed < index.named(b"From").len() => Err(Fault::FromAdded),
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) fn check_expiry(&self, now_seconds: u64) -> Result<(), Fault> {
+        match self.expires {
+            Some(expires) if expires < now_seconds => Err(Fault::Expired),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks the body hash. Anybody could have written the text after `l=`, so there must be none.
+    pub(crate) fn check_body(&self, hashes: &Hashes) -> Result<(), Fault> {
+        let hash = hashes.of(self.body_form).ok_or(Fault::BodyChanged)?;
+        match self.body_length.unwrap_or(hash.length) {
+            length if length < hash.length => Err(Fault::PartialBody),
+            length if length == hash.length && hash.digest.as_ref() == self.body_hash => Ok(()),
+            _ => Err(Fault::BodyChanged),
+        }
+    }
+
+    pub(crate) fn signed_text(&self, index: &Index<'_>) -> Vec<u8> {
+        let mut text = index.signed_text(&self.names, self.header_form, self.field);
+        self.field.write_unsigned(self.signer.place.clone(), self.header_form, &mut text);
+        text
+    }
+}
+
+/// Returns the canonical forms of the header and the body, unless `c=` is invalid.
+pub(crate) fn forms(tags: &Tags<'_>) -> Option<(Form, Form)> {
+    let form = |word: Option<&[u8]>| match word {
+        Some(word) if tags::is(word, "relaxed") => Some(Form::Relaxed),
+        Some(word) if !tags::is(word, "simple") => None,
+        _ => Some(Form::Simple),
+    };
+    let mut words = tags.get("c").into_iter().flat_map(|both| both.splitn(2, |byte| *byte == b'/'));
+    Some((form(words.next())?, form(words.next())?))
+}
+
+fn required<'a>(tags: &Tags<'a>, name: &'static str) -> Result<&'a [u8], Fault> {
+    tags.get(name).ok_or(Fault::MissingTag(name))
+}
+
+fn binary(tags: &Tags<'_>, name: &'static str) -> Result<Vec<u8>, Fault> {
+    let bytes = tags::decoded(required(tags, name)?);
+    bytes.filter(|bytes| !bytes.is_empty()).ok_or(Fault::InvalidTag(name))
+}
+
+fn optional_number(tags: &Tags<'_>, name: &'static str) -> Result<Option<u64>, Fault> {
+    tags.get(name).map(|value| tags::number(value).ok_or(Fault::InvalidTag(name))).transpose()
+}

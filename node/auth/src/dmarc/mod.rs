@@ -1,0 +1,208 @@
+//! DMARC (RFC 9989).
+
+mod record;
+mod tree;
+
+use std::time::Duration;
+
+use futures::future::join_all;
+
+use self::{
+    record::{Alignment, Record},
+    tree::Tree,
+};
+use crate::{
+    Lookup, LookupError,
+    dkim::{DkimResult, Signature},
+    lookup::within,
+    name,
+    spf::{Spf, SpfResult},
+};
+
+/// Time for all queries about one author.
+const CHECK_TIME_MAX: Duration = Duration::from_secs(20);
+
+/// The treatment that a domain requests for mail that fails, from the mildest to the strictest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Policy {
+    None,
+    Quarantine,
+    Reject,
+}
+
+impl Policy {
+    /// Returns the keyword in records.
+    #[must_use]
+    pub const fn word(self) -> &'static str {
+        match self {
+            Self::None => "none",
+            Self::Quarantine => "quarantine",
+            Self::Reject => "reject",
+        }
+    }
+
+    const fn milder(self) -> Self {
+        match self {
+            Self::Reject => Self::Quarantine,
+            Self::Quarantine | Self::None => Self::None,
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DmarcResult {
+    /// The domain has no policy.
+    None,
+    Pass,
+    /// Carries the policy to apply, which is one step milder while the domain is testing.
+    Fail(Policy),
+    TempError,
+    /// `From` cannot be read. [`check`] never returns this.
+    PermError,
+}
+
+impl DmarcResult {
+    /// Returns the keyword in `Authentication-Results`.
+    #[must_use]
+    pub const fn word(self) -> &'static str {
+        match self {
+            Self::None => "none",
+            Self::Pass => "pass",
+            Self::Fail(_) => "fail",
+            Self::TempError => "temperror",
+            Self::PermError => "permerror",
+        }
+    }
+}
+
+/// The result for one author domain.
+#[derive(Clone, Debug)]
+pub struct Dmarc {
+    pub result: DmarcResult,
+    pub domain: String,
+    /// The policy for this domain, even if it is only testing.
+    pub published: Option<Policy>,
+    /// Details for people. May be empty.
+    pub why: String,
+}
+
+/// A domain that SPF or DKIM has confirmed, or might have confirmed without a temporary failure.
+struct Identifier<'a> {
+    domain: &'a str,
+    alignment: Alignment,
+    has_passed: bool,
+}
+
+/// Checks each author domain, given as lower-case A-labels. Each has its own time limit.
+pub async fn check(
+    dns: &dyn Lookup,
+    authors: &[String],
+    spf: &Spf,
+    signatures: &[Signature],
+) -> Vec<Dmarc> {
+    join_all(authors.iter().map(|author| check_author(dns, author, spf, signatures))).await
+}
+
+/// Returns the result that decides about a message with several authors. Of equals, the first wins.
+#[must_use]
+pub fn strictest(results: &[Dmarc]) -> Option<&Dmarc> {
+    results.iter().min_by_key(|author| match author.result {
+        DmarcResult::Fail(Policy::Reject) => 0,
+        DmarcResult::PermError => 1,
+        DmarcResult::TempError => 2,
+        DmarcResult::Fail(Policy::Quarantine) => 3,
+        DmarcResult::Fail(Policy::None) => 4,
+        DmarcResult::None => 5,
+        DmarcResult::Pass => 6,
+    })
+}
+
+/// Returns the policy for a domain, even if it is only testing.
+///
+/// # Errors
+/// The DNS failed temporarily.
+pub async fn published_policy(
+    dns: &dyn Lookup,
+    domain: &str,
+) -> Result<Option<Policy>, LookupError> {
+    let domain = name::normalized(domain);
+    let found = within(CHECK_TIME_MAX, Tree::new(dns, &domain).policy()).await?;
+    Ok(found.map(|(_, policy)| policy))
+}
+
+async fn check_author(
+    dns: &dyn Lookup,
+    author: &str,
+    spf: &Spf,
+    signatures: &[Signature],
+) -> Dmarc {
+    let mut published = None;
+    let evaluate = async {
+        let mut tree = Tree::new(dns, author);
+        let Some((record, policy)) = tree.policy().await? else {
+            return Ok((DmarcResult::None, ""));
+        };
+        published = Some(policy);
+        let identifiers = identifiers(author, &record, spf, signatures);
+        Ok(match is_confirmed(&mut tree, author, &identifiers).await? {
+            true => (DmarcResult::Pass, ""),
+            false if record.is_testing => {
+                (DmarcResult::Fail(policy.milder()), "the domain is testing its policy")
+            }
+            false => (DmarcResult::Fail(policy), ""),
+        })
+    };
+    let (result, why) = match within(CHECK_TIME_MAX, evaluate).await {
+        Ok((result, why)) => (result, why.to_owned()),
+        Err(error) => (DmarcResult::TempError, error.to_string()),
+    };
+    Dmarc { result, domain: author.to_owned(), published, why }
+}
+
+/// Returns the identifiers with the most promising first: those that passed, and of them the author's
+/// own domain, which needs no query.
+fn identifiers<'a>(
+    author: &str,
+    record: &Record,
+    spf: &'a Spf,
+    signatures: &'a [Signature],
+) -> Vec<Identifier<'a>> {
+    let mut found = Vec::new();
+    if matches!(spf.result, SpfResult::Pass | SpfResult::TempError) {
+        let has_passed = spf.result == SpfResult::Pass;
+        found.push(Identifier { domain: &spf.domain, alignment: record.spf, has_passed });
+    }
+    for Signature { result, domain, .. } in signatures {
+        if matches!(result, DkimResult::Pass | DkimResult::TempError) {
+            let has_passed = *result == DkimResult::Pass;
+            found.push(Identifier { domain, alignment: record.dkim, has_passed });
+        }
+    }
+    found.sort_by_key(|identifier| (!identifier.has_passed, identifier.domain != author));
+    found
+}
+
+/// Tells whether an aligned identifier has passed. Fails if that cannot be known at present.
+async fn is_confirmed<'a>(
+    tree: &mut Tree<'a>,
+    author: &str,
+    identifiers: &[Identifier<'a>],
+) -> Result<bool, LookupError> {
+    let mut outcome = Ok(false);
+    for &Identifier { domain, alignment, has_passed } in identifiers {
+        let is_aligned = match alignment {
+            _ if domain == author => Ok(true),
+            Alignment::Strict => Ok(false),
+            Alignment::Relaxed => tree.is_same_organization(domain).await,
+        };
+        match is_aligned {
+            Ok(true) if has_passed => return Ok(true),
+            Ok(true) => {
+                return Err(LookupError::Temporary(format!("the DNS of {domain} has failed")));
+            }
+            Ok(false) => {}
+            Err(error) => outcome = Err(error),
+        }
+    }
+    outcome
+}

@@ -1,0 +1,72 @@
+//! DMARC policy records (RFC 9989 §4.7). A faulty tag has its default value.
+
+use super::Policy;
+use crate::tags::{self, Tags};
+
+/// The `psd=` tag, which ends a tree walk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Boundary {
+    /// `psd=y`: the names directly below belong to different organizations.
+    PublicSuffix,
+    /// `psd=n`: this is an organizational domain.
+    Organization,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Alignment {
+    Relaxed,
+    Strict,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Record {
+    /// `None` if the record has neither a policy nor an address for reports, so DMARC does not apply.
+    pub(super) policy: Option<Policy>,
+    pub(super) for_subdomains: Option<Policy>,
+    pub(super) for_missing_subdomains: Option<Policy>,
+    pub(super) dkim: Alignment,
+    pub(super) spf: Alignment,
+    pub(super) is_testing: bool,
+    pub(super) boundary: Option<Boundary>,
+}
+
+impl Record {
+    /// Returns `None` if the text is not a DMARC record.
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        let (version, rest) = text.split_once(';').unwrap_or((text, ""));
+        let (name, version) = version.split_once('=')?;
+        if !name.trim_ascii().eq_ignore_ascii_case("v") || version.trim_ascii() != "DMARC1" {
+            return None;
+        }
+        let rest = rest.to_ascii_lowercase();
+        let tags = Tags::parse(rest.as_bytes());
+        let policy = |name: &str| match tags.get(name)? {
+            b"none" => Some(Policy::None),
+            b"quarantine" => Some(Policy::Quarantine),
+            b"reject" => Some(Policy::Reject),
+            _ => None,
+        };
+        let alignment = |name: &str| match tags.get(name) {
+            Some(b"s") => Alignment::Strict,
+            _ => Alignment::Relaxed,
+        };
+        let wants_reports = tags.get("rua").is_some_and(|addresses| addresses.contains(&b':'));
+        let own = policy("p").or_else(|| wants_reports.then_some(Policy::None));
+        let for_subdomains = policy("sp").or(own);
+        Some(Self {
+            policy: own,
+            for_subdomains,
+            for_missing_subdomains: policy("np").or(for_subdomains),
+            dkim: alignment("adkim"),
+            spf: alignment("aspf"),
+            // RFC 9989 replaced `pct=0` with `t=y`, but the older records still exist.
+            is_testing: matches!(tags.get("t"), Some(b"y"))
+                || tags.get("pct").and_then(tags::number) == Some(0),
+            boundary: match tags.get("psd") {
+                Some(b"y") => Some(Boundary::PublicSuffix),
+                Some(b"n") => Some(Boundary::Organization),
+                _ => None,
+            },
+        })
+    }
+}

@@ -1,0 +1,132 @@
+//! The DNS tree walk (RFC 9989 §4.10), which finds policies and the borders of organizations.
+
+use std::iter;
+
+use super::{
+    Policy,
+    record::{Boundary, Record},
+};
+use crate::{Family, Lookup, LookupError, name};
+
+/// A walk skips the parents that have more labels, so it takes at most eight queries.
+const PARENT_LABELS_MAX: usize = 7;
+
+/// Reads the records around one author domain, each of them once.
+pub(super) struct Tree<'a> {
+    dns: &'a dyn Lookup,
+    author: &'a str,
+    known: Vec<(&'a str, Result<Option<Record>, LookupError>)>,
+}
+
+impl<'a> Tree<'a> {
+    pub(super) const fn new(dns: &'a dyn Lookup, author: &'a str) -> Self {
+        Self { dns, author, known: Vec::new() }
+    }
+
+    /// Returns the record that applies to the author, and its policy for them (RFC 9989 §4.10.1).
+    pub(super) async fn policy(&mut self) -> Result<Option<(Record, Policy)>, LookupError> {
+        if let Some(record) = self.record(self.author).await? {
+            return Ok(record.policy.map(|policy| (record, policy)));
+        }
+        let Some(record) = self.inherited().await? else { return Ok(None) };
+        let matters = record.for_missing_subdomains != record.for_subdomains;
+        let policy = match matters && !self.author_exists().await? {
+            true => record.for_missing_subdomains,
+            false => record.for_subdomains,
+        };
+        Ok(policy.map(|policy| (record, policy)))
+    }
+
+    /// Returns the record of the organizational domain, or else that of the public suffix.
+    async fn inherited(&mut self) -> Result<Option<Record>, LookupError> {
+        let (mut highest, mut directly_below) = (None, None);
+        for parent in walk(self.author).skip(1) {
+            let found = match self.record(parent).await {
+                // A top-level domain is no organization, so its record could not replace this one.
+                Err(_) if directly_below.is_some() && name::labels(parent) == 1 => break,
+                found => found?,
+            };
+            match found.and_then(|record| record.boundary) {
+                Some(Boundary::Organization) => return Ok(found),
+                Some(Boundary::PublicSuffix) => return Ok(directly_below.or(found)),
+                None if name::labels(parent) == 1 => return Ok(highest.or(found)),
+                None => (highest, directly_below) = (found.or(highest), found),
+            }
+        }
+        Ok(highest)
+    }
+
+    async fn author_exists(&self) -> Result<bool, LookupError> {
+        if !name::fits_dns(self.author) {
+            return Ok(false);
+        }
+        match self.dns.addresses(self.author, Family::V4).await {
+            Ok(_) | Err(LookupError::NoRecord) => Ok(true),
+            Err(LookupError::NoName) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Tells whether another domain has the author's organizational domain (RFC 9989 §4.10.2).
+    ///
+    /// That is so if a record on the shared part of both walks unites them, and none below separates
+    /// them. The names that only `other` has come last. Their owner may be a forger, and is asked only
+    /// when the answer could give him a pass anyway, so he gains nothing by staying silent.
+    pub(super) async fn is_same_organization(
+        &mut self,
+        other: &'a str,
+    ) -> Result<bool, LookupError> {
+        let shared = name::shared_labels(self.author, other).min(PARENT_LABELS_MAX);
+        if shared < 2 || !self.is_united(shared).await? {
+            return Ok(false);
+        }
+        for domain in walk(self.author).chain(walk(other)) {
+            if name::labels(domain) > shared
+                && self.record(domain).await?.is_some_and(|record| record.boundary.is_some())
+            {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Tells whether the author's last labels, `shared` in number, are within one organization.
+    async fn is_united(&mut self, shared: usize) -> Result<bool, LookupError> {
+        for domain in walk(self.author) {
+            let labels = name::labels(domain);
+            if labels <= shared
+                && let Some(record) = self.record(domain).await?
+            {
+                return Ok(labels < shared || record.boundary != Some(Boundary::PublicSuffix));
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns the record of a domain. Several records count as none.
+    async fn record(&mut self, domain: &'a str) -> Result<Option<Record>, LookupError> {
+        if let Some((_, found)) = self.known.iter().find(|(known, _)| *known == domain) {
+            return found.clone();
+        }
+        let name = format!("_dmarc.{domain}");
+        if !name::fits_dns(&name) {
+            return Ok(None);
+        }
+        let found = match self.dns.texts(&name).await {
+            Ok(texts) => {
+                let mut records = texts.iter().filter_map(|text| Record::parse(text));
+                Ok(records.next().filter(|_| records.next().is_none()))
+            }
+            Err(LookupError::NoName | LookupError::NoRecord) => Ok(None),
+            Err(error) => Err(error),
+        };
+        self.known.push((domain, found.clone()));
+        found
+    }
+}
+
+/// Returns the names that a walk visits, beginning with the domain itself.
+fn walk(domain: &str) -> impl Iterator<Item = &str> {
+    let skipped = name::labels(domain).saturating_sub(PARENT_LABELS_MAX + 1);
+    iter::once(domain).chain(name::parents(domain).skip(skipped))
+}

@@ -1,0 +1,91 @@
+//! Writes our results in a form that other programs understand: OpenDMARC, for example, needs
+//! `header.d` for DKIM, and only the domain for SPF.
+
+use std::fmt::Write as _;
+
+use crate::{
+    arc::{Chain, ChainResult},
+    dkim::Signature,
+    dmarc::{Dmarc, DmarcResult, Policy},
+    spf::Spf,
+};
+
+/// Longest text from a message that the field repeats. Domains are shorter.
+const VALUE_CHARS_MAX: usize = 255;
+
+/// Returns the value of `Authentication-Results`, folded, without a final CRLF.
+#[must_use]
+pub fn results(
+    server: &str,
+    spf: &Spf,
+    signatures: &[Signature],
+    dmarc: &[Dmarc],
+    chain: &Chain,
+) -> String {
+    let mut field = value(server);
+    let identity = if spf.is_helo { "smtp.helo" } else { "smtp.mailfrom" };
+    add(&mut field, "spf", spf.result.word(), &[(identity, &spf.domain)]);
+    for signature in signatures {
+        let properties = [
+            ("header.d", signature.domain.as_str()),
+            ("header.s", &signature.selector),
+            ("header.i", &signature.identity),
+            ("header.b", &signature.start),
+        ];
+        add(&mut field, "dkim", signature.result.word(), &properties);
+    }
+    if signatures.is_empty() {
+        add(&mut field, "dkim", "none", &[]);
+    }
+    for author in dmarc {
+        let policy = match author.result {
+            DmarcResult::Fail(applied) => applied.word(),
+            DmarcResult::PermError => "",
+            _ => author.published.unwrap_or(Policy::None).word(),
+        };
+        let properties = [("header.from", author.domain.as_str()), ("policy.dmarc", policy)];
+        add(&mut field, "dmarc", author.result.word(), &properties);
+    }
+    if dmarc.is_empty() {
+        add(&mut field, "dmarc", "none", &[]);
+    }
+    if chain.result != ChainResult::None {
+        add(&mut field, "arc", chain.result.word(), &[]);
+    }
+    field
+}
+
+/// Adds a result with those of its properties that have a value.
+fn add(field: &mut String, method: &str, result: &str, properties: &[(&str, &str)]) {
+    _ = write!(field, ";\r\n\t{method}={result}");
+    for (name, text) in properties.iter().filter(|(_, text)| !text.is_empty()) {
+        let text = if is_address(text) { (*text).to_owned() } else { value(text) };
+        _ = write!(field, " {name}={text}");
+    }
+}
+
+/// Returns a token or a quoted string. Many readers ignore quotes, so even a quoted string has no
+/// character that could end a value or a result.
+fn value(text: &str) -> String {
+    let safe = |c: char| if is_token_char(c) || "@/:[]".contains(c) { c } else { '_' };
+    let text: String = text.chars().take(VALUE_CHARS_MAX).map(safe).collect();
+    if !text.is_empty() && text.chars().all(is_token_char) { text } else { format!("\"{text}\"") }
+}
+
+fn is_token_char(c: char) -> bool {
+    c.is_ascii_alphanumeric() || "-._+".contains(c)
+}
+
+/// Tells whether a text is `[local-part]@domain-name`, which needs no quotes.
+fn is_address(text: &str) -> bool {
+    let Some((local, domain)) = text.split_once('@') else { return false };
+    let is_atom = |atom: &str| !atom.is_empty() && atom.chars().all(is_token_char);
+    let is_label = |label: &str| {
+        label.split('-').all(|part| part.chars().all(|c| c.is_ascii_alphanumeric()))
+            && !(label.is_empty() || label.starts_with('-') || label.ends_with('-'))
+    };
+    text.len() <= VALUE_CHARS_MAX
+        && (local.is_empty() || local.split('.').all(is_atom))
+        && domain.contains('.')
+        && domain.split('.').all(is_label)
+}

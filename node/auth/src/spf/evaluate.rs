@@ -1,0 +1,216 @@
+//! The function `check_host()` of RFC 7208 §4 to §6.
+
+use std::{net::IpAddr, time::Duration};
+
+use futures::future::{BoxFuture, join_all};
+
+use super::{
+    SpfResult,
+    macros::{DomainSpec, Sender},
+    record::{self, Mechanism, Prefixes, Record},
+};
+use crate::{Family, Lookup, LookupError, lookup::within, name};
+
+/// Terms that may query the DNS in one check (RFC 7208 §4.6.4). This also bounds the recursion.
+const TERMS_MAX: usize = 10;
+
+/// Terms whose query may find nothing.
+const VOID_TERMS_MAX: usize = 2;
+
+/// Hosts of one `mx` mechanism, and names of the client.
+const HOSTS_MAX: usize = 10;
+
+/// Time for each of the two steps that validate the client's names. The client controls those
+/// answers, and must not be able to turn a `fail` into a `temperror` by delaying them.
+const CLIENT_NAME_TIME_MAX: Duration = Duration::from_secs(4);
+
+/// Longest part of a faulty term that an error repeats.
+const SHOWN_CHARS_MAX: usize = 60;
+
+/// An error that ends the whole check. Only [`Failure::Dns`] is temporary.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Failure {
+    #[error("{0}")]
+    Dns(String),
+    #[error("{0} has several SPF records")]
+    SeveralRecords(String),
+    #[error("the SPF record of {domain} has the invalid term {term}")]
+    Syntax { domain: String, term: String },
+    #[error("the SPF record of {0} refers to a domain that has none")]
+    MissingRecord(String),
+    #[error("the SPF records need more than {TERMS_MAX} DNS lookups")]
+    TooManyTerms,
+    #[error("more than {VOID_TERMS_MAX} DNS lookups of the SPF records find nothing")]
+    TooManyVoidTerms,
+    #[error("{0} has more than {HOSTS_MAX} MX records")]
+    TooManyHosts(String),
+}
+
+/// The state of one check.
+pub(super) struct Evaluation<'a> {
+    dns: &'a dyn Lookup,
+    sender: Sender<'a>,
+    terms: usize,
+    void_terms: usize,
+    /// The validated names of the client, once a term has needed them.
+    client_names: Option<Vec<String>>,
+}
+
+impl<'a> Evaluation<'a> {
+    pub(super) const fn new(dns: &'a dyn Lookup, sender: Sender<'a>) -> Self {
+        Self { dns, sender, terms: 0, void_terms: 0, client_names: None }
+    }
+
+    pub(super) fn check_host<'b>(
+        &'b mut self,
+        domain: &'b str,
+    ) -> BoxFuture<'b, Result<SpfResult, Failure>> {
+        Box::pin(async move {
+            let texts = ask(domain, |name| self.dns.texts(name)).await?;
+            let mut records = texts.iter().filter_map(|text| record::terms(text));
+            let Some(terms) = records.next() else { return Ok(SpfResult::None) };
+            if records.next().is_some() {
+                return Err(Failure::SeveralRecords(domain.to_owned()));
+            }
+            let record = Record::parse(terms).map_err(|term| Failure::Syntax {
+                domain: domain.to_owned(),
+                term: term.escape_default().take(SHOWN_CHARS_MAX).collect(),
+            })?;
+            for (result, mechanism) in &record.directives {
+                if self.matches(mechanism, domain).await? {
+                    return Ok(*result);
+                }
+            }
+            match &record.redirect {
+                Some(target) => self.follow(target, domain).await,
+                None => Ok(SpfResult::Neutral),
+            }
+        })
+    }
+
+    /// Evaluates the record that `include` or `redirect` names.
+    async fn follow(&mut self, spec: &DomainSpec<'_>, domain: &str) -> Result<SpfResult, Failure> {
+        let target = self.begin_term(Some(spec), domain).await?;
+        match self.check_host(&target).await? {
+            SpfResult::None => Err(Failure::MissingRecord(domain.to_owned())),
+            result => Ok(result),
+        }
+    }
+
+    async fn matches(&mut self, mechanism: &Mechanism<'_>, domain: &str) -> Result<bool, Failure> {
+        match mechanism {
+            Mechanism::All => Ok(true),
+            Mechanism::Ip(network, prefixes) => Ok(prefixes.matches(*network, self.sender.client)),
+            Mechanism::Include(spec) => Ok(self.follow(spec, domain).await? == SpfResult::Pass),
+            Mechanism::A(spec, prefixes) => {
+                let target = self.begin_term(spec.as_ref(), domain).await?;
+                let addresses = self.addresses(&target).await?;
+                self.count_if_void(&addresses)?;
+                Ok(self.has_client(&addresses, *prefixes))
+            }
+            Mechanism::Mx(spec, prefixes) => {
+                let target = self.begin_term(spec.as_ref(), domain).await?;
+                self.is_mail_host(target, *prefixes).await
+            }
+            Mechanism::Ptr(spec) => {
+                let target = self.begin_term(spec.as_ref(), domain).await?;
+                Ok(self.client_names().await.iter().any(|own| name::is_within(own, &target)))
+            }
+            Mechanism::Exists(spec) => {
+                let target = self.begin_term(Some(spec), domain).await?;
+                let addresses = ask(&target, |name| self.dns.addresses(name, Family::V4)).await?;
+                self.count_if_void(&addresses)?;
+                Ok(!addresses.is_empty())
+            }
+        }
+    }
+
+    async fn is_mail_host(&mut self, domain: String, prefixes: Prefixes) -> Result<bool, Failure> {
+        let hosts = ask(&domain, |name| self.dns.mail_hosts(name)).await?;
+        self.count_if_void(&hosts)?;
+        if hosts.len() > HOSTS_MAX {
+            return Err(Failure::TooManyHosts(domain));
+        }
+        // The order of the hosts is arbitrary, so a failure of one must not hide a match of another.
+        let mut outcome = Ok(false);
+        for host in hosts {
+            match self.addresses(&name::normalized(&host)).await {
+                Ok(addresses) if self.has_client(&addresses, prefixes) => return Ok(true),
+                Ok(_) => {}
+                Err(failure) => outcome = Err(failure),
+            }
+        }
+        outcome
+    }
+
+    /// Counts a term that queries the DNS, and returns the name that it is about.
+    async fn begin_term(
+        &mut self,
+        spec: Option<&DomainSpec<'_>>,
+        domain: &str,
+    ) -> Result<String, Failure> {
+        self.terms += 1;
+        if self.terms > TERMS_MAX {
+            return Err(Failure::TooManyTerms);
+        }
+        let Some(spec) = spec else { return Ok(domain.to_owned()) };
+        let sender = self.sender;
+        let names = if spec.needs_client_name() { self.client_names().await } else { &[] };
+        let best = names.iter().min_by_key(|own| (*own != domain, !name::is_within(own, domain)));
+        Ok(spec.expand(&sender, domain, best.map_or("unknown", String::as_str)))
+    }
+
+    fn count_if_void<T>(&mut self, records: &[T]) -> Result<(), Failure> {
+        self.void_terms += usize::from(records.is_empty());
+        if self.void_terms > VOID_TERMS_MAX { Err(Failure::TooManyVoidTerms) } else { Ok(()) }
+    }
+
+    fn has_client(&self, addresses: &[IpAddr], prefixes: Prefixes) -> bool {
+        addresses.iter().any(|address| prefixes.matches(*address, self.sender.client))
+    }
+
+    /// Returns the addresses of a host in the family of the client.
+    async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>, Failure> {
+        ask(host, |name| self.dns.addresses(name, self.family())).await
+    }
+
+    const fn family(&self) -> Family {
+        if self.sender.client.is_ipv4() { Family::V4 } else { Family::V6 }
+    }
+
+    async fn client_names(&mut self) -> &[String] {
+        if self.client_names.is_none() {
+            self.client_names = Some(self.validate_client_names().await);
+        }
+        self.client_names.as_deref().unwrap_or_default()
+    }
+
+    /// Returns the names of the client that lead back to it. A DNS failure here only means that a
+    /// name is not validated (RFC 7208 §5.5).
+    async fn validate_client_names(&self) -> Vec<String> {
+        let client = self.sender.client;
+        let names = within(CLIENT_NAME_TIME_MAX, self.dns.names(client)).await.unwrap_or_default();
+        let validate = |own: String| async move {
+            let own = Some(name::normalized(&own)).filter(|own| name::fits_dns(own))?;
+            let found = within(CLIENT_NAME_TIME_MAX, self.dns.addresses(&own, self.family())).await;
+            found.ok()?.contains(&client).then_some(own)
+        };
+        let validated = join_all(names.into_iter().take(HOSTS_MAX).map(validate)).await;
+        validated.into_iter().flatten().collect()
+    }
+}
+
+/// Makes a query. A name that cannot exist has no records, like one that does not exist.
+async fn ask<'a, T>(
+    name: &'a str,
+    query: impl FnOnce(&'a str) -> BoxFuture<'a, Result<Vec<T>, LookupError>>,
+) -> Result<Vec<T>, Failure> {
+    if !name::fits_dns(name) {
+        return Ok(Vec::new());
+    }
+    match query(name).await {
+        Ok(records) => Ok(records),
+        Err(LookupError::NoName | LookupError::NoRecord) => Ok(Vec::new()),
+        Err(LookupError::Temporary(why)) => Err(Failure::Dns(format!("{name}: {why}"))),
+    }
+}

@@ -1,0 +1,206 @@
+//! Domain names with macros (RFC 7208 §7).
+
+use std::{fmt::Write as _, net::IpAddr};
+
+use crate::{
+    name::{self, NAME_BYTES_MAX},
+    tags,
+};
+
+/// A longer `domain-spec` is an error. This bounds the size of its expansion.
+const SPEC_BYTES_MAX: usize = 1024;
+
+/// The values of macros that stay the same during a check.
+#[derive(Clone, Copy)]
+pub(super) struct Sender<'a> {
+    pub(super) client: IpAddr,
+    pub(super) helo: &'a str,
+    pub(super) local: &'a str,
+    pub(super) domain: &'a str,
+}
+
+pub(super) struct DomainSpec<'a>(Vec<Piece<'a>>);
+
+enum Piece<'a> {
+    Literal(&'a str),
+    /// The text that `%%`, `%_` or `%-` stands for.
+    Escape(&'static str),
+    Macro(Macro<'a>),
+}
+
+struct Macro<'a> {
+    variable: Variable,
+    is_url_escaped: bool,
+    /// The number of parts to keep, from the right.
+    parts: usize,
+    is_reversed: bool,
+    delimiters: &'a str,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Variable {
+    Sender,
+    LocalPart,
+    SenderDomain,
+    Domain,
+    Address,
+    ClientName,
+    Family,
+    Helo,
+    /// `c`, `r` and `t`, which only explanations may use.
+    ForExplanations,
+}
+
+/// Tells whether a text is valid as the value of an unknown modifier.
+pub(super) fn is_macro_string(text: &str) -> bool {
+    pieces(text).is_some()
+}
+
+impl<'a> DomainSpec<'a> {
+    pub(super) fn parse(text: &'a str) -> Option<Self> {
+        if text.len() > SPEC_BYTES_MAX {
+            return None;
+        }
+        let spec = Self(pieces(text)?);
+        let ends_well = match spec.0.last()? {
+            Piece::Literal(end) => {
+                is_top_label(end.strip_suffix('.').unwrap_or(end).rsplit_once('.')?.1)
+            }
+            Piece::Escape(_) | Piece::Macro(_) => true,
+        };
+        (ends_well && !spec.uses(Variable::ForExplanations)).then_some(spec)
+    }
+
+    /// Tells whether the expansion needs the validated name of the client, which costs queries.
+    pub(super) fn needs_client_name(&self) -> bool {
+        self.uses(Variable::ClientName)
+    }
+
+    fn uses(&self, variable: Variable) -> bool {
+        self.0.iter().any(|piece| matches!(piece, Piece::Macro(used) if used.variable == variable))
+    }
+
+    /// Returns the name in lower case. If it is too long, it loses labels on the left.
+    pub(super) fn expand(&self, sender: &Sender<'_>, domain: &str, client_name: &str) -> String {
+        let mut text = String::new();
+        for piece in &self.0 {
+            match piece {
+                Piece::Literal(literal) => text.push_str(literal),
+                Piece::Escape(literal) => text.push_str(literal),
+                Piece::Macro(used) => {
+                    used.write(&used.variable.value(sender, domain, client_name), &mut text);
+                }
+            }
+        }
+        let text = name::normalized(&text);
+        if text.len() <= NAME_BYTES_MAX {
+            return text;
+        }
+        name::parents(&text).find(|name| name.len() <= NAME_BYTES_MAX).unwrap_or("").to_owned()
+    }
+}
+
+fn is_top_label(label: &str) -> bool {
+    label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
+        && !label.chars().all(|c| c.is_ascii_digit())
+        && !label.starts_with('-')
+        && !label.ends_with('-')
+}
+
+fn pieces(mut text: &str) -> Option<Vec<Piece<'_>>> {
+    let mut pieces = Vec::new();
+    while !text.is_empty() {
+        let piece;
+        (piece, text) = match text.strip_prefix('%') {
+            None => {
+                let (literal, rest) = text.split_at(text.find('%').unwrap_or(text.len()));
+                (Piece::Literal(literal), rest)
+            }
+            Some(escaped) => match escaped.split_at_checked(1)? {
+                ("%", rest) => (Piece::Escape("%"), rest),
+                ("_", rest) => (Piece::Escape(" "), rest),
+                ("-", rest) => (Piece::Escape("%20"), rest),
+                ("{", rest) => {
+                    let (inside, rest) = rest.split_once('}')?;
+                    (Piece::Macro(Macro::parse(inside)?), rest)
+                }
+                _ => return None,
+            },
+        };
+        pieces.push(piece);
+    }
+    Some(pieces)
+}
+
+impl<'a> Macro<'a> {
+    /// Parses the text between the braces.
+    fn parse(text: &'a str) -> Option<Self> {
+        let (letter, rest) = text.split_at_checked(1)?;
+        let letter = letter.bytes().next()?;
+        let variable = match letter.to_ascii_lowercase() {
+            b's' => Variable::Sender,
+            b'l' => Variable::LocalPart,
+            b'o' => Variable::SenderDomain,
+            b'd' => Variable::Domain,
+            b'i' => Variable::Address,
+            b'p' => Variable::ClientName,
+            b'v' => Variable::Family,
+            b'h' => Variable::Helo,
+            b'c' | b'r' | b't' => Variable::ForExplanations,
+            _ => return None,
+        };
+        let (digits, rest) = rest.split_at(rest.bytes().take_while(u8::is_ascii_digit).count());
+        let parts = tags::number(digits.as_bytes()).and_then(|parts| usize::try_from(parts).ok());
+        let reversed = rest.strip_prefix(['r', 'R']);
+        let delimiters = reversed.unwrap_or(rest);
+        if parts == Some(0) || !delimiters.chars().all(|c| ".-+,/_=".contains(c)) {
+            return None;
+        }
+        Some(Self {
+            variable,
+            is_url_escaped: letter.is_ascii_uppercase(),
+            parts: parts.unwrap_or(usize::MAX),
+            is_reversed: reversed.is_some(),
+            delimiters: if delimiters.is_empty() { "." } else { delimiters },
+        })
+    }
+
+    fn write(&self, value: &str, text: &mut String) {
+        let mut parts: Vec<&str> = value.split(|c| self.delimiters.contains(c)).collect();
+        if self.is_reversed {
+            parts.reverse();
+        }
+        let value = parts[parts.len().saturating_sub(self.parts)..].join(".");
+        if !self.is_url_escaped {
+            return text.push_str(&value);
+        }
+        for byte in value.bytes() {
+            if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
+                text.push(char::from(byte));
+            } else {
+                _ = write!(text, "%{byte:02X}");
+            }
+        }
+    }
+}
+
+impl Variable {
+    fn value(self, sender: &Sender<'_>, domain: &str, client_name: &str) -> String {
+        match (self, sender.client) {
+            (Self::Sender, _) => format!("{}@{}", sender.local, sender.domain),
+            (Self::LocalPart, _) => sender.local.to_owned(),
+            (Self::SenderDomain, _) => sender.domain.to_owned(),
+            (Self::Domain, _) => domain.to_owned(),
+            (Self::Address, IpAddr::V4(address)) => address.to_string(),
+            (Self::Address, IpAddr::V6(address)) => {
+                let nibbles = format!("{:032x}", address.to_bits());
+                nibbles.chars().map(String::from).collect::<Vec<_>>().join(".")
+            }
+            (Self::ClientName, _) => client_name.to_owned(),
+            (Self::Family, IpAddr::V4(_)) => "in-addr".to_owned(),
+            (Self::Family, IpAddr::V6(_)) => "ip6".to_owned(),
+            (Self::Helo, _) => sender.helo.to_owned(),
+            (Self::ForExplanations, _) => String::new(),
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! The syntax of SPF records (RFC 7208 §12). One faulty term makes the whole record an error.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use super::{
+    SpfResult,
+    macros::{self, DomainSpec},
+};
+
+const VERSION: &str = "v=spf1";
+
+pub(super) struct Record<'a> {
+    /// Each mechanism with the result that a match gives.
+    pub(super) directives: Vec<(SpfResult, Mechanism<'a>)>,
+    pub(super) redirect: Option<DomainSpec<'a>>,
+}
+
+pub(super) enum Mechanism<'a> {
+    All,
+    Include(DomainSpec<'a>),
+    A(Option<DomainSpec<'a>>, Prefixes),
+    Mx(Option<DomainSpec<'a>>, Prefixes),
+    Ptr(Option<DomainSpec<'a>>),
+    Ip(IpAddr, Prefixes),
+    Exists(DomainSpec<'a>),
+}
+
+/// The number of leading bits that must be equal, for each address family.
+#[derive(Clone, Copy)]
+pub(super) struct Prefixes {
+    v4: u32,
+    v6: u32,
+}
+
+impl Prefixes {
+    const WHOLE: Self = Self { v4: Ipv4Addr::BITS, v6: Ipv6Addr::BITS };
+
+    pub(super) fn matches(self, network: IpAddr, client: IpAddr) -> bool {
+        match (network, client) {
+            (IpAddr::V4(one), IpAddr::V4(other)) => {
+                (one.to_bits() ^ other.to_bits()).leading_zeros() >= self.v4
+            }
+            (IpAddr::V6(one), IpAddr::V6(other)) => {
+                (one.to_bits() ^ other.to_bits()).leading_zeros() >= self.v6
+            }
+            _ => false,
+        }
+    }
+}
+
+/// Returns the text after the version, if a TXT record is an SPF record (RFC 7208 §4.5).
+pub(super) fn terms(text: &str) -> Option<&str> {
+    let (version, terms) = text.split_once(' ').unwrap_or((text, ""));
+    version.eq_ignore_ascii_case(VERSION).then_some(terms)
+}
+
+impl<'a> Record<'a> {
+    /// Parses the [`terms`] of a record. The error is the first faulty term.
+    pub(super) fn parse(terms: &'a str) -> Result<Self, &'a str> {
+        let mut record = Self { directives: Vec::new(), redirect: None };
+        let mut explanation = None;
+        for term in terms.split(' ').filter(|term| !term.is_empty()) {
+            if !term.bytes().all(|byte| byte.is_ascii_graphic()) {
+                return Err(term);
+            }
+            let Some((name, value)) = term.split_once('=').filter(|(name, _)| is_name(name)) else {
+                record.directives.push(directive(term).ok_or(term)?);
+                continue;
+            };
+            let modifier = match name.to_ascii_lowercase().as_str() {
+                "redirect" => &mut record.redirect,
+                "exp" => &mut explanation,
+                _ if macros::is_macro_string(value) => continue,
+                _ => return Err(term),
+            };
+            if modifier.replace(DomainSpec::parse(value).ok_or(term)?).is_some() {
+                return Err(term);
+            }
+        }
+        Ok(record)
+    }
+}
+
+fn is_name(name: &str) -> bool {
+    name.starts_with(|c: char| c.is_ascii_alphabetic())
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
+}
+
+fn directive(term: &str) -> Option<(SpfResult, Mechanism<'_>)> {
+    let (result, term) = match term.split_at_checked(1)? {
+        ("+", rest) => (SpfResult::Pass, rest),
+        ("-", rest) => (SpfResult::Fail, rest),
+        ("~", rest) => (SpfResult::SoftFail, rest),
+        ("?", rest) => (SpfResult::Neutral, rest),
+        _ => (SpfResult::Pass, term),
+    };
+    let (name, rest) = term.split_at(term.find([':', '/']).unwrap_or(term.len()));
+    let mechanism = match name.to_ascii_lowercase().as_str() {
+        "all" if rest.is_empty() => Mechanism::All,
+        "include" => Mechanism::Include(target(rest)??),
+        "exists" => Mechanism::Exists(target(rest)??),
+        "ptr" => Mechanism::Ptr(target(rest)?),
+        "a" => hosts(rest).map(|(target, prefixes)| Mechanism::A(target, prefixes))?,
+        "mx" => hosts(rest).map(|(target, prefixes)| Mechanism::Mx(target, prefixes))?,
+        "ip4" => {
+            let (address, v4) = prefix(rest.strip_prefix(':')?, "/", Ipv4Addr::BITS)?;
+            Mechanism::Ip(IpAddr::V4(address.parse().ok()?), Prefixes { v4, ..Prefixes::WHOLE })
+        }
+        "ip6" => {
+            let (address, v6) = prefix(rest.strip_prefix(':')?, "/", Ipv6Addr::BITS)?;
+            Mechanism::Ip(IpAddr::V6(address.parse().ok()?), Prefixes { v6, ..Prefixes::WHOLE })
+        }
+        _ => return None,
+    };
+    Some((result, mechanism))
+}
+
+/// Parses `[ ":" domain-spec ]`.
+fn target(text: &str) -> Option<Option<DomainSpec<'_>>> {
+    match text {
+        "" => Some(None),
+        _ => DomainSpec::parse(text.strip_prefix(':')?).map(Some),
+    }
+}
+
+/// Parses `[ ":" domain-spec ] [ dual-cidr-length ]`.
+fn hosts(text: &str) -> Option<(Option<DomainSpec<'_>>, Prefixes)> {
+    let (text, v6) = prefix(text, "//", Ipv6Addr::BITS)?;
+    let (text, v4) = prefix(text, "/", Ipv4Addr::BITS)?;
+    Some((target(text)?, Prefixes { v4, v6 }))
+}
+
+/// Splits off the prefix length at the end of a text. Without one, the length is `bits`.
+fn prefix<'a>(text: &'a str, separator: &str, bits: u32) -> Option<(&'a str, u32)> {
+    let (rest, digits) = text.split_at(text.trim_end_matches(|c: char| c.is_ascii_digit()).len());
+    let Some(rest) = rest.strip_suffix(separator) else { return Some((text, bits)) };
+    let length = digits.parse().ok().filter(|length| *length <= bits)?;
+    (digits == "0" || !digits.starts_with('0')).then_some((rest, length))
+}

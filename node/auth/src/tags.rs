@@ -1,0 +1,101 @@
+//! Tag lists (RFC 6376 §3.2): the syntax of signatures, keys and DMARC records.
+
+use std::ops::Range;
+
+use base64::{
+    Engine as _, alphabet,
+    engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig},
+};
+
+/// The standards define fewer than twenty tags for any one list.
+const TAGS_MAX: usize = 64;
+
+/// Padding is optional (RFC 6376 §2.10).
+const BASE64: GeneralPurpose = GeneralPurpose::new(
+    &alphabet::STANDARD,
+    GeneralPurposeConfig::new()
+        .with_decode_padding_mode(DecodePaddingMode::Indifferent)
+        .with_decode_allow_trailing_bits(true),
+);
+
+/// The tags that could be read from a list. Callers decide which faults they tolerate.
+pub(crate) struct Tags<'a> {
+    text: &'a [u8],
+    /// The name of each tag, and the place of its value including the white space around it.
+    tags: Vec<(&'a [u8], Range<usize>)>,
+    /// Some part of the list is not a tag.
+    pub(crate) has_junk: bool,
+    /// A tag occurs twice, or there are too many to tell.
+    pub(crate) is_ambiguous: bool,
+}
+
+impl<'a> Tags<'a> {
+    pub(crate) fn parse(text: &'a [u8]) -> Self {
+        let mut list = Self { text, tags: Vec::new(), has_junk: false, is_ambiguous: false };
+        let mut start = 0;
+        for (number, part) in text.split(|byte| *byte == b';').enumerate() {
+            if number == TAGS_MAX {
+                list.is_ambiguous = true;
+                break;
+            }
+            let end = start + part.len();
+            match memchr::memchr(b'=', part).map(|at| (part[..at].trim_ascii(), at)) {
+                Some((name, at)) if is_name(name) => {
+                    list.is_ambiguous |= list.tags.iter().any(|(known, _)| *known == name);
+                    list.tags.push((name, start + at + 1..end));
+                }
+                _ => list.has_junk |= end < text.len() || !part.trim_ascii().is_empty(),
+            }
+            start = end + 1;
+        }
+        list
+    }
+
+    /// Returns the place of a value in the text, including the white space around it.
+    pub(crate) fn place(&self, name: &str) -> Option<Range<usize>> {
+        let found = self.tags.iter().find(|(known, _)| *known == name.as_bytes());
+        found.map(|(_, place)| place.clone())
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Option<&'a [u8]> {
+        self.place(name).map(|place| self.text[place].trim_ascii())
+    }
+
+    /// Returns a value as text, which is empty if the tag is missing.
+    pub(crate) fn text(&self, name: &str) -> String {
+        String::from_utf8_lossy(self.get(name).unwrap_or_default()).into_owned()
+    }
+
+    /// Tells whether a tag lists a word. Returns `None` if the tag is missing.
+    pub(crate) fn lists(&self, name: &str, word: &str) -> Option<bool> {
+        Some(items(self.get(name)?).any(|item| is(item, word)))
+    }
+}
+
+fn is_name(name: &[u8]) -> bool {
+    name.first().is_some_and(u8::is_ascii_alphabetic)
+        && name.iter().all(|byte| byte.is_ascii_alphanumeric() || *byte == b'_')
+}
+
+/// Compares without regard to case.
+pub(crate) fn is(value: &[u8], word: &str) -> bool {
+    value.eq_ignore_ascii_case(word.as_bytes())
+}
+
+/// Splits a value at its colons.
+pub(crate) fn items(value: &[u8]) -> impl Iterator<Item = &[u8]> {
+    value.split(|byte| *byte == b':').map(<[u8]>::trim_ascii)
+}
+
+/// Decodes base64 that may be folded.
+pub(crate) fn decoded(value: &[u8]) -> Option<Vec<u8>> {
+    let text: Vec<u8> = value.iter().copied().filter(|byte| !byte.is_ascii_whitespace()).collect();
+    BASE64.decode(text).ok()
+}
+
+/// Reads a decimal number. One that is too large becomes the largest.
+pub(crate) fn number(value: &[u8]) -> Option<u64> {
+    let add = |sum: u64, digit: &u8| sum.saturating_mul(10).saturating_add(u64::from(digit - b'0'));
+    let is_number = !value.is_empty() && value.iter().all(u8::is_ascii_digit);
+    is_number.then(|| value.iter().fold(0, add))
+}
