@@ -174,3 +174,78 @@ impl Hasher {
         Hash { form: self.form, digest: body.context.finish(), length: body.length }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use proptest::{collection::vec, prelude::*, sample::select};
+    use ring::digest::digest;
+
+    use super::*;
+
+    /// Applies the steps of RFC 6376 to the whole text, one after the other.
+    fn canonical(body: &str, form: Form) -> String {
+        let mut text = format!("{body}\r\n");
+        if form == Form::Relaxed {
+            text = text.replace('\t', " ");
+            while text.contains("  ") {
+                text = text.replace("  ", " ");
+            }
+            text = text.replace(" \r\n", "\r\n");
+        }
+        match (text.trim_end_matches("\r\n"), form) {
+            ("", Form::Relaxed) => String::new(),
+            (text, _) => format!("{text}\r\n"),
+        }
+    }
+
+    fn assert_hash<'a>(pieces: impl IntoIterator<Item = &'a [u8]>, form: Form, expected: &str) {
+        let mut hashes = BodyHashes(vec![Hasher::new(form)]);
+        pieces.into_iter().for_each(|piece| hashes.add(piece));
+        let hash = &hashes.finish().0[0];
+        assert_eq!(hash.length, expected.len() as u64, "{form:?} {expected:?}");
+        assert_eq!(hash.digest.as_ref(), digest(&SHA256, expected.as_bytes()).as_ref());
+    }
+
+    proptest! {
+        #[test]
+        fn hash_does_not_depend_on_where_the_body_is_split(
+            parts in vec(select(&["\r\n", "\r\n", " ", "\t", "\r", "\n", "a", "é", "\x0c"][..]), 0..20)
+        ) {
+            let body = parts.concat();
+            for form in [Form::Simple, Form::Relaxed] {
+                let expected = canonical(&body, form);
+                for at in 0..=body.len() {
+                    assert_hash(<[_; 2]>::from(body.as_bytes().split_at(at)), form, &expected);
+                }
+                assert_hash(body.as_bytes().chunks(1), form, &expected);
+            }
+        }
+    }
+
+    #[test]
+    fn lines_of_white_space_at_the_end_count_only_in_the_simple_form() {
+        for (body, simple, relaxed) in [
+            ("", "\r\n", ""),
+            (" \t\r\n\r\n", " \t\r\n", ""),
+            ("<p>a</p>\r\n  \r\n", "<p>a</p>\r\n  \r\n", "<p>a</p>\r\n"),
+            ("\r\n a \t b \r\n\r\n", "\r\n a \t b \r\n", "\r\n a b\r\n"),
+        ] {
+            assert_hash([body.as_bytes()], Form::Simple, simple);
+            assert_hash([body.as_bytes()], Form::Relaxed, relaxed);
+        }
+    }
+
+    #[test]
+    fn empty_lines_may_span_many_blocks() {
+        let gap = "\r\n".repeat(3 * BLOCK_BYTES);
+        assert_hash([format!("a{gap}b{gap}").as_bytes()], Form::Relaxed, &format!("a{gap}b\r\n"));
+    }
+
+    #[test]
+    fn each_form_is_hashed_once() {
+        assert!(BodyHashes::for_header(b"From: a@x.example\r\n\r\n").is_empty());
+        let fields = (0..99).map(|n| format!("DKIM-Signature: l={n}; c=simple/relaxed\r\n"));
+        let header = fields.collect::<String>() + "ARC-Message-Signature: c=relaxed\r\n";
+        assert_eq!(format!("{:?}", BodyHashes::for_header(header.as_bytes())), "[Relaxed, Simple]");
+    }
+}

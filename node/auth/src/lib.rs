@@ -15,6 +15,8 @@ mod name;
 mod results;
 pub mod spf;
 mod tags;
+#[cfg(test)]
+mod testing;
 
 pub use body::{BodyHashes, Hashes};
 pub use dkim::SignError;

@@ -93,6 +93,24 @@ pub(crate) fn decoded(value: &[u8]) -> Option<Vec<u8>> {
     BASE64.decode(text).ok()
 }
 
+/// Decodes DKIM's variant of quoted-printable (RFC 6376 §2.11).
+pub(crate) fn unquoted(value: &[u8]) -> String {
+    let digit = |byte: &u8| u8::try_from(char::from(*byte).to_digit(16)?).ok();
+    let (mut bytes, mut rest) = (Vec::new(), value);
+    while let [first, tail @ ..] = rest {
+        rest = tail;
+        if let (b'=', [high, low, tail @ ..]) = (first, tail)
+            && let (Some(high), Some(low)) = (digit(high), digit(low))
+        {
+            bytes.push(high * 16 + low);
+            rest = tail;
+        } else if !first.is_ascii_whitespace() {
+            bytes.push(*first);
+        }
+    }
+    String::from_utf8_lossy(&bytes).into_owned()
+}
+
 /// Reads a decimal number. One that is too large becomes the largest.
 pub(crate) fn number(value: &[u8]) -> Option<u64> {
     let add = |sum: u64, digit: &u8| sum.saturating_mul(10).saturating_add(u64::from(digit - b'0'));

@@ -3,6 +3,8 @@
 
 mod seal;
 mod sets;
+#[cfg(test)]
+mod tests;
 
 use std::time::Duration;
 

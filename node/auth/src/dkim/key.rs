@@ -141,3 +141,45 @@ fn element(der: &[u8], tag: u8) -> Option<(&[u8], &[u8])> {
 fn without_leading_zeros(number: &[u8]) -> &[u8] {
     &number[number.iter().take_while(|byte| **byte == 0).count()..]
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// One key of 1024 bits in both encodings, and its signature of `text`.
+    const WRAPPED: &str = "MIGfMA0GCSqGSIb3DQEBAQUAA4GNADCBiQKBgQDNY0w/yV5DdjFI/f1E+1TihGvhYtRBQ5XA\
+        WWUHy+J+IjmyZGiX4DM4XRV22qIjCYdpxwdL2SP8VXAZ/2zVteWq7rjZQm8oLr6VMC6iWuD7\
+        WodzKbkXq8lAGHafYDvmq+Tq/Ucw7sD0eZMaBP7G64/UenaUL6HMEzQXlQim9u2tuQIDAQAB";
+    const BARE: &str = "MIGJAoGBAM1jTD/JXkN2MUj9/UT7VOKEa+Fi1EFDlcBZZQfL4n4iObJkaJfgMzhdFXbaoiMJ\
+        h2nHB0vZI/xVcBn/bNW15aruuNlCbyguvpUwLqJa4Ptah3MpuReryUAYdp9gO+ar5Or9RzDu\
+        wPR5kxoE/sbrj9R6dpQvocwTNBeVCKb27a25AgMBAAE=";
+    const SIGNATURE: &str = "qP1Cu8HZfHxCdDsFvaiw5JnD0C1uOp489kXwscSjhiciV8MBx2EdYfCC/+3GfNP6cbBYIjAW\
+        wHIhJ6ZG64TTaHeY5ToRIve/7QDgl19YztwjAWSatG3GeasuUl+A/YWUzposEzoKqHSJcZ/R\
+        FN8MG3YCbi2FrZHavgXaLZr15ng=";
+
+    /// A key of 1016 bits.
+    const SHORT: &str = "MIGeMA0GCSqGSIb3DQEBAQUAA4GMADCBiAKBgAC5TSLJ0ytMY+6OLSRzo4bcyu1ZPzWdFxV8\
+        R+LdnhuR/v15PnrnbF8O30Ukt9hqCYjgkcAiCByKSJ5AE43u0lb/zsqYtwdy9p/KSuD4Ieog\
+        I/hyrWQrDz6JV+qSUAsfnDfFGw07ViivEDSvb73OZ4kHVF07yW3ViBEjcJ5iJDz5AgMBAAE=";
+
+    fn verify(key: &str, text: &[u8]) -> Result<(), Fault> {
+        let tags = format!("a=rsa-sha256; d=x.example; s=s; b={SIGNATURE}");
+        let signer = Signer::parse(&Tags::parse(tags.as_bytes()))?;
+        PublicKey::parse(format!("p={key}").as_bytes(), signer.algorithm)?.verify(text, &signer)
+    }
+
+    #[test]
+    fn rsa_keys_have_two_encodings_and_a_minimum_size() {
+        assert_eq!(verify(WRAPPED, b"text"), Ok(()));
+        assert_eq!(verify(BARE, b"text"), Ok(()));
+        assert_eq!(verify(BARE, b"other"), Err(Fault::Mismatch));
+        assert_eq!(verify(SHORT, b"text"), Err(Fault::ShortKey));
+    }
+
+    #[test]
+    fn truncated_keys_are_invalid() {
+        for length in 1..WRAPPED.len() {
+            assert_eq!(verify(&WRAPPED[..length], b"text"), Err(Fault::InvalidKey), "{length}");
+        }
+    }
+}

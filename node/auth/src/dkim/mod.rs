@@ -4,6 +4,8 @@ pub(crate) mod fault;
 pub(crate) mod key;
 pub(crate) mod sign;
 pub(crate) mod signature;
+#[cfg(test)]
+mod tests;
 
 use std::cmp::Reverse;
 
@@ -147,10 +149,8 @@ async fn check(
 
 /// Tells whether the identity in `i=` is below the signing domain. It must not be outside of it.
 fn is_for_subdomain(tags: &Tags<'_>, domain: &str) -> Result<bool, Fault> {
-    if tags.get("i").is_none() {
-        return Ok(false);
-    }
-    let identity: String = tags.text("i").split_ascii_whitespace().collect();
+    let Some(identity) = tags.get("i") else { return Ok(false) };
+    let identity = tags::unquoted(identity);
     let own = identity.rsplit_once('@').map(|(_, own)| name::normalized(own));
     let own = own.filter(|own| name::is_within(own, domain)).ok_or(Fault::InvalidTag("i"))?;
     Ok(own != domain)

@@ -47,7 +47,7 @@ impl Signer {
         }
         let selector = String::from_utf8_lossy(required(tags, "s")?).to_ascii_lowercase();
         let key_name = format!("{selector}._domainkey.{domain}");
-        if !name::fits_dns(&key_name) || selector.contains(' ') {
+        if !name::is_plain(&key_name) {
             return Err(Fault::InvalidTag("s"));
         }
         optional_number(tags, "t")?;

@@ -1,6 +1,8 @@
 //! DMARC (RFC 9989).
 
 mod record;
+#[cfg(test)]
+mod tests;
 mod tree;
 
 use std::time::Duration;
