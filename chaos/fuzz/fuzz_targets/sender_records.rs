@@ -1,30 +1,15 @@
 //! SPF and DMARC records. Every name has the same one, so `include` and `redirect` nest without end.
 #![no_main]
 
-use std::{
-    borrow::Borrow,
-    hash::Hash,
-    net::{Ipv4Addr, Ipv6Addr},
-    sync::{Arc, LazyLock},
-    time::Instant,
+use ppsw_auth::{
+    arc::Chain,
+    dmarc,
+    spf::{self, Query, SpfResult},
 };
-
-use hickory_resolver::config::{ResolverConfig, ResolverOpts};
-use mail_auth::{
-    AuthenticatedMessage, MX, MessageAuthenticator, Parameters, RecordSet, ResolverCache, Txt,
-    common::parse::TxtRecordParser as _,
-    dmarc::{Dmarc, verify::DmarcParameters},
-    spf::{Spf, verify::SpfParameters},
+use ppsw_fuzz::{
+    dns::{Everywhere, block_on},
+    generate, without_recursion,
 };
-use ppsw_fuzz::generate;
-use ppsw_policy::dns::FixedDns;
-use tokio::runtime::{Builder, Runtime};
-
-#[path = "../../../node/src/lists/author.rs"]
-mod author;
-#[allow(dead_code, reason = "only the part that needs no DNS server is used")]
-#[path = "../../../node/src/dmarc/record.rs"]
-mod record;
 
 const PIECES: &[&str] = &[
     " ",
@@ -67,67 +52,28 @@ const PIECES: &[&str] = &[
 /// Longest record that fits into an answer.
 const RECORD_BYTES_MAX: usize = 65_000;
 
-static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
-    Builder::new_current_thread().enable_time().build().expect("a runtime starts")
-});
-
-/// Knows no servers, so it sends no questions.
-static CHECKER: LazyLock<MessageAuthenticator> = LazyLock::new(|| {
-    let nobody = ResolverConfig::from_parts(None, Vec::new(), Vec::new());
-    MessageAuthenticator::new(nobody, ResolverOpts::default()).expect("a resolver starts")
-});
-
-/// Has the same answer for all names.
-struct Always<V>(V);
-
-impl<K, V: Clone> ResolverCache<K, V> for Always<V> {
-    fn get<Q: Hash + Eq + ?Sized>(&self, _: &Q) -> Option<V>
-    where
-        K: Borrow<Q>,
-    {
-        Some(self.0.clone())
-    }
-
-    fn remove<Q: Hash + Eq + ?Sized>(&self, _: &Q) -> Option<V>
-    where
-        K: Borrow<Q>,
-    {
-        None
-    }
-
-    fn insert(&self, _: K, _: V, _: Instant) {}
-}
-
-fn always<T>(record: T) -> Always<RecordSet<T>> {
-    Always(RecordSet { rrset: Arc::new([record]), dnssec_status: Default::default() })
-}
+/// Ten terms with ten hosts each, and the names of the client (RFC 7208 §4.6.4).
+const SPF_QUERIES_MAX: usize = 1 + 10 * 11 + 11;
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
     let mut text = generate(data, PIECES);
     text.truncate(RECORD_BYTES_MAX);
-    RUNTIME
-        .block_on(check(&[b"v=spf1 ", &text[..]].concat(), &[b"v=DMARC1; ", &text[..]].concat()));
+    without_recursion(|| block_on(check(&String::from_utf8_lossy(&text))));
 });
 
-async fn check(spf: &[u8], dmarc: &[u8]) {
-    let _ = record::referred(spf);
-    let name = || Box::<str>::from("mx.x.example.");
-    let (mx, ptr) = (always(MX { exchanges: Box::new([name()]), preference: 1 }), always(name()));
-    let (ipv4, ipv6) = (always(Ipv4Addr::new(192, 0, 2, 2)), always(Ipv6Addr::LOCALHOST));
-    let txt = Always(Txt::from(Spf::parse(spf)));
-    let client = Ipv4Addr::new(192, 0, 2, 1).into();
-    let sender =
-        SpfParameters::verify_mail_from(client, "h.example", "mx.example", "a+b@x.example");
-    let sender =
-        Parameters::new(sender).with_txt_cache(&txt).with_mx_cache(&mx).with_ptr_cache(&ptr);
-    let found = CHECKER.verify_spf(sender.with_ipv4_cache(&ipv4).with_ipv6_cache(&ipv6)).await;
+async fn check(text: &str) {
+    let client = if text.len().is_multiple_of(2) { "192.0.2.1" } else { "2001:db8::1" };
+    let client = client.parse().expect("it is an address");
+    let query =
+        Query { client, helo: "h.example", sender: "a+b@x.example", receiver: "mx.example" };
+    let dns = Everywhere::new(format!("v=spf1 {text}"));
+    let spf = spf::check(&dns, query).await;
+    assert!(dns.queries() <= SPF_QUERIES_MAX);
+    assert_ne!(spf.result, SpfResult::TempError, "no query has failed");
 
-    let txt = Always(Txt::from(Dmarc::parse(dmarc)));
-    let message =
-        AuthenticatedMessage::parse(b"From: a@sub.x.example\r\n\r\n").expect("it has a field");
-    let author = Parameters::new(DmarcParameters::new(&message, &[], "x.example", &found));
-    let _ = CHECKER.verify_dmarc(author.with_txt_cache(&txt).with_ipv4_cache(&ipv4)).await;
-
-    let dns = FixedDns::default().with_text("_dmarc.x.example", &String::from_utf8_lossy(dmarc));
-    let _ = author::forbids_changes(&dns, "sub.x.example").await;
+    let dns = Everywhere::new(format!("v=DMARC1; {text}"));
+    let spf = spf::Spf { result: SpfResult::Pass, ..spf };
+    let authors = dmarc::check(&dns, &["sub.x.example".to_owned()], &spf, &[]).await;
+    assert_ne!(authors[0].result, dmarc::DmarcResult::TempError, "no query has failed");
+    assert!(ppsw_auth::results("mx.example", &spf, &[], &authors, &Chain::default()).is_ascii());
 }

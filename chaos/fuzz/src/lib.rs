@@ -1,5 +1,7 @@
 //! Turns the few bytes of a fuzzer into long texts with deep nesting and very many parts.
 
+pub mod dns;
+
 use std::{panic::resume_unwind, thread};
 
 /// Longest text. Code that is linear reads it in a small fraction of the time that a run may take, even on a busy machine.
