@@ -44,6 +44,11 @@ pub trait NodeHooks: Send + Sync + 'static {
     fn learn_clients(&self, news: pb::ClientNews) {
         let _ = news;
     }
+    /// Returns everything that the node knows about a topic of shared state, in pages. `None` if the topic is unknown,
+    /// or the node is still starting.
+    async fn snapshot(&self, _topic: &str) -> Option<Vec<pb::ClientNews>> {
+        None
+    }
     /// Returns what is known about clients.
     ///
     /// # Errors

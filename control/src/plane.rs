@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::{Stream, future::join_all};
+use futures::{Stream, TryStreamExt as _, future::join_all};
 use ppsw_proto::control::{self as pb, command::Change};
 use ppsw_spool::{
     NodeId, Opaque, PartitionId,
@@ -253,17 +253,38 @@ impl Plane {
     }
 
     /// Tells the other nodes what clients have done here, if all of them can learn that. Nodes that do not answer in
-    /// time miss it.
-    pub async fn tell_clients(&self, news: pb::ClientNews) {
+    /// time miss it. Returns those that have answered.
+    pub async fn tell_clients(&self, news: pb::ClientNews) -> Vec<NodeId> {
         if self.context.state().require_level(3).is_err() {
-            return;
+            return Vec::new();
         }
         let others = self.sharing().into_iter().filter(|node| *node != self.context.node);
-        let tell = others.filter_map(|node| self.context.dialer.node(node)).map(|mut client| {
+        let tell = others.map(|node| {
             let news = news.clone();
-            async move { timeout(limits::REPORT_TIMEOUT, client.learn_clients(news)).await }
+            async move {
+                let mut client = self.context.dialer.node(node)?;
+                timeout(limits::REPORT_TIMEOUT, client.learn_clients(news)).await.ok()?.ok()?;
+                Some(node)
+            }
         });
-        join_all(tell).await;
+        join_all(tell).await.into_iter().flatten().collect()
+    }
+
+    /// Asks another node for everything that it knows about a topic of shared state. The caller limits the time and
+    /// the number of pages.
+    ///
+    /// # Errors
+    /// The node cannot be reached, is still starting, or is too old.
+    pub async fn snapshot(
+        &self,
+        node: NodeId,
+        topic: &str,
+    ) -> Result<impl Stream<Item = Result<pb::ClientNews, PlaneError>> + use<>, PlaneError> {
+        let failed = |status: tonic::Status| PlaneError::Peer(status.to_string());
+        let unknown = || PlaneError::Peer(format!("the address of node {node} is unknown"));
+        let mut client = self.context.dialer.node(node).ok_or_else(unknown)?;
+        let pages = client.snapshot(pb::SnapshotRequest { topic: topic.to_owned() }).await;
+        Ok(pages.map_err(failed)?.into_inner().map_err(failed))
     }
 
     /// Borrows events of shared rate limits from another node, and gives others back. Returns how many it lends, for

@@ -1,19 +1,18 @@
 //! Carries what nodes learn about clients ([`ppsw_policy::clients`]), and shows it to operators.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
-use ipnet::IpNet;
-use ppsw_control::Plane;
 use ppsw_policy::clients::{
-    ClientRecord, Clients, Counts, History, News, Period, Records, Subject, Try, TryId, Wanted,
+    ClientRecord, Clients, Counts, History, News, Period, Records, Reset, Subject, Try, TryId,
+    Wanted,
 };
 use ppsw_proto::control as pb;
 use ppsw_spool::env::{Clock, UnixMs};
-use tokio::time::sleep;
+use prost::Message as _;
 
 use crate::{
+    broadcast::{PAGE_RECORDS, Topic},
     learned::{Learned, Record},
-    smtp::FrontEnd,
     trace::network,
 };
 
@@ -23,20 +22,64 @@ const TELL_PERIOD: Duration = Duration::from_secs(5);
 /// Records in one answer, some hundred kilobytes.
 const LISTED_MAX: usize = 5_000;
 
-/// Tells other nodes what clients have done at this one. Never returns.
-pub(crate) async fn share(front: Arc<FrontEnd>, plane: Plane) {
-    loop {
-        sleep(TELL_PERIOD).await;
-        let news = front.around.clients.news();
-        if news != News::default() {
-            plane.tell_clients(to_proto(news)).await;
-        }
-    }
-}
+const DAY_MS: u64 = 86_400_000;
 
-/// Takes the news of another node.
-pub(crate) fn learn(clients: &Clients, news: pb::ClientNews, now: UnixMs) {
-    clients.learn(from_proto(news), now);
+impl Topic for Clients {
+    fn name(&self) -> &'static str {
+        "clients"
+    }
+
+    fn period(&self) -> Duration {
+        TELL_PERIOD
+    }
+
+    fn take_news(&self) -> pb::ClientNews {
+        to_proto(self.news())
+    }
+
+    fn learn(&self, news: &mut pb::ClientNews, now: UnixMs) {
+        Self::learn(self, from_proto(news, now), now);
+    }
+
+    fn snapshot(&self) -> Vec<pb::ClientNews> {
+        let Records { histories, tries, resets } = Self::snapshot(self);
+        let resets: Vec<_> = resets.iter().map(reset_to_proto).collect();
+        let history = |(subject, history): &(Subject, History)| pb::ClientHistory {
+            network: subject.network.to_string(),
+            domain: subject.domain.clone(),
+            numbers: history.to_numbers(),
+        };
+        // The first page carries the resets even if there are no histories.
+        let histories = [&[][..]].into_iter().chain(histories.chunks(PAGE_RECORDS));
+        let histories = histories.map(|page| pb::ClientNews {
+            histories: page.iter().map(history).collect(),
+            resets: resets.clone(),
+            ..pb::ClientNews::default()
+        });
+        let tries = tries.chunks(PAGE_RECORDS).map(|page| pb::ClientNews {
+            tries: page.iter().map(try_to_proto).collect(),
+            ..pb::ClientNews::default()
+        });
+        histories.chain(tries).collect()
+    }
+
+    fn merge(&self, page: pb::ClientNews, now: UnixMs) {
+        let history = |heard: pb::ClientHistory| {
+            let subject = Subject { network: heard.network.parse().ok()?, domain: heard.domain };
+            Some((subject, History::from_numbers(&heard.numbers)?))
+        };
+        let records = Records {
+            histories: page.histories.into_iter().filter_map(history).collect(),
+            tries: page.tries.iter().filter_map(try_from_proto).collect(),
+            resets: page.resets.iter().filter_map(reset_from_proto).collect(),
+        };
+        self.restore(records, now);
+    }
+
+    /// Every node has heard nearly everything. The second one makes up for a node that was down too.
+    fn snapshots_needed(&self) -> usize {
+        2
+    }
 }
 
 /// # Errors
@@ -70,24 +113,45 @@ pub(crate) fn list(
 
 /// # Errors
 /// The text is no network.
-pub(crate) fn forget(clients: &Clients, text: &str) -> Result<pb::ForgetClientsReply, String> {
-    let network = clients.forget(network("NETWORK", text)?);
+pub(crate) fn forget(
+    clients: &Clients,
+    text: &str,
+    now: UnixMs,
+) -> Result<pb::ForgetClientsReply, String> {
+    let network = clients.forget(network("NETWORK", text)?, now);
     Ok(pb::ForgetClientsReply { network: network.to_string() })
 }
 
 fn to_proto(news: News) -> pb::ClientNews {
     let News { acts, tries, forgotten } = news;
-    let to_try = |(id, known): (TryId, Try)| pb::GreylistTry {
+    pb::ClientNews {
+        acts: acts.into_iter().map(|(subject, counts)| self::acts(subject, counts)).collect(),
+        tries: tries.iter().map(try_to_proto).collect(),
+        forgotten: forgotten.iter().map(|reset| reset.network.to_string()).collect(),
+        resets: forgotten.iter().map(reset_to_proto).collect(),
+        ..pb::ClientNews::default()
+    }
+}
+
+fn try_to_proto((id, known): &(TryId, Try)) -> pb::GreylistTry {
+    pb::GreylistTry {
         id: id.to_vec().into(),
         first_ms: known.first.0,
         passed_ms: known.passed.unwrap_or_default().0,
-    };
-    pb::ClientNews {
-        acts: acts.into_iter().map(|(subject, counts)| self::acts(subject, counts)).collect(),
-        tries: tries.into_iter().map(to_try).collect(),
-        forgotten: forgotten.iter().map(IpNet::to_string).collect(),
-        ..pb::ClientNews::default()
     }
+}
+
+fn try_from_proto(heard: &pb::GreylistTry) -> Option<(TryId, Try)> {
+    let passed = (heard.passed_ms != 0).then_some(UnixMs(heard.passed_ms));
+    Some((TryId::try_from(&*heard.id).ok()?, Try { first: UnixMs(heard.first_ms), passed }))
+}
+
+fn reset_to_proto(reset: &Reset) -> pb::ReputationReset {
+    pb::ReputationReset { network: reset.network.to_string(), at_ms: reset.at.0 }
+}
+
+fn reset_from_proto(heard: &pb::ReputationReset) -> Option<Reset> {
+    Some(Reset { at: UnixMs(heard.at_ms), network: heard.network.parse().ok()? })
 }
 
 fn acts(subject: Subject, counts: Counts) -> pb::ClientActs {
@@ -98,24 +162,29 @@ fn acts(subject: Subject, counts: Counts) -> pb::ClientActs {
 }
 
 /// Leaves out what only a newer version can have sent.
-fn from_proto(news: pb::ClientNews) -> News {
-    let acts = news.acts.into_iter().filter_map(|acts| {
+fn from_proto(news: &mut pb::ClientNews, now: UnixMs) -> News {
+    let acts = std::mem::take(&mut news.acts).into_iter().filter_map(|acts| {
         let pb::ClientCounts { accepted, refused, spam, infected, unknown_users } = acts.counts?;
         let subject = Subject { network: acts.network.parse().ok()?, domain: acts.domain };
         Some((subject, Counts([accepted, refused, spam, infected, unknown_users])))
     });
-    let tries = news.tries.into_iter().filter_map(|heard| {
-        let passed = (heard.passed_ms != 0).then_some(UnixMs(heard.passed_ms));
-        let id = TryId::try_from(&*heard.id).ok()?;
-        Some((id, Try { first: UnixMs(heard.first_ms), passed }))
-    });
-    let forgotten = news.forgotten.iter().filter_map(|network| network.parse().ok());
-    News { acts: acts.collect(), tries: tries.collect(), forgotten: forgotten.collect() }
+    let tries = std::mem::take(&mut news.tries).iter().filter_map(try_from_proto).collect();
+    let (resets, networks) =
+        (std::mem::take(&mut news.resets), std::mem::take(&mut news.forgotten));
+    // Older nodes send no time. All others should record the same one, so they take the day.
+    let at = UnixMs(now.0 - now.0 % DAY_MS);
+    let undated = |network: &String| Some(Reset { at, network: network.parse().ok()? });
+    let forgotten = match resets.is_empty() {
+        true => networks.iter().filter_map(undated).collect(),
+        false => resets.iter().filter_map(reset_from_proto).collect(),
+    };
+    News { acts: acts.collect(), tries, forgotten }
 }
 
 /// First bytes of the keys in the store.
 const HISTORY: u8 = b'h';
 const TRY: u8 = b't';
+const RESET: u8 = b'r';
 
 impl Learned for Clients {
     fn name(&self) -> &'static str {
@@ -123,7 +192,7 @@ impl Learned for Clients {
     }
 
     fn dump(&self, _: &dyn Clock) -> Vec<Record> {
-        let Records { histories, tries } = self.records();
+        let Records { histories, tries, resets } = self.records();
         let history = |(subject, history): (Subject, History)| {
             // A blank separates the domain, if there is one.
             let domain = subject.domain.map(|domain| format!(" {domain}")).unwrap_or_default();
@@ -136,7 +205,9 @@ impl Learned for Clients {
             let key = [&[TRY], id.as_slice()].concat();
             (key, times.into_iter().flat_map(|time| time.0.to_be_bytes()).collect())
         };
-        histories.into_iter().map(history).chain(tries.into_iter().map(delivery)).collect()
+        let reset = |reset| ([vec![RESET], reset_to_proto(reset).encode_to_vec()].concat(), vec![]);
+        let records = histories.into_iter().map(history).chain(tries.into_iter().map(delivery));
+        records.chain(resets.iter().map(reset)).collect()
     }
 
     fn load(&self, records: Vec<Record>, clock: &dyn Clock) {
@@ -145,6 +216,10 @@ impl Learned for Clients {
             match key.split_first() {
                 Some((&HISTORY, subject)) => known.histories.extend(read_history(subject, value)),
                 Some((&TRY, id)) => known.tries.extend(read_try(id, value)),
+                Some((&RESET, reset)) => {
+                    let reset = pb::ReputationReset::decode(reset).ok();
+                    known.resets.extend(reset.as_ref().and_then(reset_from_proto));
+                }
                 _ => {}
             }
         }
@@ -192,19 +267,35 @@ mod tests {
     #[test]
     fn news_survive_the_wire() {
         let (clients, client, now) = busy();
-        clients.forget("198.51.100.0/24".parse().unwrap());
+        clients.forget("198.51.100.0/24".parse().unwrap(), now);
         let news = clients.news();
         assert_eq!((news.acts.len(), news.tries.len(), news.forgotten.len()), (4, 1, 1));
-        assert_eq!(from_proto(to_proto(news.clone())), news);
+        assert_eq!(from_proto(&mut to_proto(news.clone()), now), news);
+        let mut released = pb::ClientNews { resets: Vec::new(), ..to_proto(news.clone()) };
+        assert_eq!(from_proto(&mut released, now).forgotten[0].network, news.forgotten[0].network);
         let other = Clients::default();
-        learn(&other, to_proto(news), now);
+        Topic::learn(&other, &mut to_proto(news), now);
         assert_eq!(other.reputation(client, "", now).0, Reputation::Bad);
-        learn(&other, pb::ClientNews { acts: vec![<_>::default()], ..<_>::default() }, now);
+        let mut damaged = pb::ClientNews { acts: vec![<_>::default()], ..<_>::default() };
+        Topic::learn(&other, &mut damaged, now);
+    }
+
+    #[test]
+    fn snapshot_survives_the_wire() {
+        let (clients, client, now) = busy();
+        clients.forget("198.51.100.0/24".parse().unwrap(), now);
+        clients.take_news();
+        let other = Clients::default();
+        Topic::snapshot(&clients).into_iter().for_each(|page| other.merge(page, now));
+        assert_eq!(other.reputation(client, "a.example", now).0, Reputation::Bad);
+        let Records { histories, tries, resets } = other.records();
+        assert_eq!((histories.len(), tries.len(), resets.len()), (4, 1, 1));
     }
 
     #[test]
     fn records_survive_a_restart() {
         let (clients, client, now) = busy();
+        clients.forget("198.51.100.0/24".parse().unwrap(), now);
         let records = clients.dump(&SystemClock);
         let again = Clients::default();
         let damaged =
@@ -213,7 +304,7 @@ mod tests {
         again.load(records, &SystemClock);
         assert_eq!(again.reputation(client, "a.example", now).0, Reputation::Bad);
         let kept = again.records();
-        assert_eq!((kept.histories.len(), kept.tries.len()), (4, 1));
+        assert_eq!((kept.histories.len(), kept.tries.len(), kept.resets.len()), (4, 1, 1));
     }
 
     #[test]
@@ -229,7 +320,7 @@ mod tests {
         assert_eq!(reply.clients[0].acts.as_ref().unwrap().counts.unwrap().spam, 27);
         let error = list(&clients, &request("host", 0), now).unwrap_err();
         assert!(error.starts_with("expected --client with an address"), "{error}");
-        assert_eq!(forget(&clients, "192.0.2.9").unwrap().network, "192.0.2.0/24");
+        assert_eq!(forget(&clients, "192.0.2.9", now).unwrap().network, "192.0.2.0/24");
         assert_eq!(list(&clients, &request("", 0), now).unwrap().found, 0);
     }
 }

@@ -9,6 +9,7 @@
 //!   in the mail log, and in what `history` has recorded about those of other nodes.
 //! * [`otlp`] sends metrics and traces to a collector of OpenTelemetry.
 //! * `rates` shares rate limits with the other nodes, and `clients` what clients have done.
+//! * `broadcast` keeps soft state, such as that of `clients` and `tagged`, in step on all nodes.
 //! * `recheck` asks filters again that were not available when a message arrived.
 //! * `expiry` returns mail that has been held for too long.
 //! * [`contain`] keeps a bug that one message triggers from harming others.
@@ -18,6 +19,7 @@
 
 pub mod agent_check;
 mod blocking;
+mod broadcast;
 pub mod callout;
 pub mod client;
 mod clients;

@@ -2,18 +2,19 @@
 //! bounces to an address without a tag are about forged mail.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeSet, HashMap},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
-use ppsw_control::Plane;
 use ppsw_proto::control as pb;
 use ppsw_spool::env::{Clock, UnixMs};
 use prost::Message as _;
-use tokio::time::sleep;
 
-use crate::learned::{Learned, Record};
+use crate::{
+    broadcast::{PAGE_RECORDS, Topic},
+    learned::{Learned, Record},
+};
 
 /// How long mail can take to bounce. Most servers give up after five days, some after two weeks.
 const BOUNCES_FOR: Duration = Duration::from_secs(30 * 86_400);
@@ -22,8 +23,8 @@ const BOUNCES_FOR: Duration = Duration::from_secs(30 * 86_400);
 /// about every message.
 const PRECISION: Duration = Duration::from_secs(86_400);
 
-/// How often a node tells the others what is new.
-const TELL_PERIOD: Duration = Duration::from_secs(5);
+/// How often a node tells the others what is new. A bounce can arrive within a second.
+const TELL_PERIOD: Duration = Duration::from_millis(200);
 
 /// Senders that are remembered. Others get all their bounces.
 const SENDERS_MAX: usize = 200_000;
@@ -37,7 +38,9 @@ struct State {
     /// By address in lower case.
     senders: HashMap<String, Sender>,
     /// Senders about whom other nodes do not know the latest.
-    news: Vec<String>,
+    news: BTreeSet<String>,
+    /// After this time, and without it, another node may know of untagged mail that this one has missed.
+    current_until: Option<UnixMs>,
 }
 
 #[derive(Clone, Debug)]
@@ -71,43 +74,17 @@ impl Tagged {
             _ => false,
         };
         if is_new {
-            state.news.push(address);
+            state.news.insert(address);
         }
     }
 
     /// Returns the user whose tag is missing, if a bounce to this address cannot be about mail that
-    /// the user has sent.
+    /// the user has sent. A node that is not up to date cannot tell.
     pub(crate) fn forged(&self, recipient: &str, now: UnixMs) -> Option<String> {
         let state = self.lock();
         let sender = state.senders.get(&recipient.to_lowercase())?;
-        (sender.untagged.plus(BOUNCES_FOR) < now).then(|| sender.user.clone())
-    }
-
-    /// Takes what another node knows, or what was known before a restart.
-    pub(crate) fn learn(&self, news: pb::TaggedSender) {
-        let pb::TaggedSender { address, user, untagged_ms } = news;
-        let mut state = self.lock();
-        if state.senders.len() >= SENDERS_MAX && !state.senders.contains_key(&address) {
-            return;
-        }
-        let sender = Sender { user, untagged: UnixMs(untagged_ms) };
-        let known = state.senders.entry(address).or_insert_with(|| sender.clone());
-        known.untagged = known.untagged.max(sender.untagged);
-    }
-
-    /// Tells other nodes what is new. Never returns.
-    pub(crate) async fn share(self, plane: Plane) {
-        loop {
-            sleep(TELL_PERIOD).await;
-            let tagged: Vec<_> = {
-                let mut state = self.lock();
-                let news = std::mem::take(&mut state.news);
-                news.iter().filter_map(|address| state.to_proto(address)).collect()
-            };
-            if !tagged.is_empty() {
-                plane.tell_clients(pb::ClientNews { tagged, ..pb::ClientNews::default() }).await;
-            }
-        }
+        (now < state.current_until? && sender.untagged.plus(BOUNCES_FOR) < now)
+            .then(|| sender.user.clone())
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -116,9 +93,68 @@ impl Tagged {
 }
 
 impl State {
+    /// Merges what another node knows, or what was known before a restart. Returns whether it is new.
+    fn merge(&mut self, heard: pb::TaggedSender) -> bool {
+        let pb::TaggedSender { address, user, untagged_ms } = heard;
+        let (untagged, has_room) = (UnixMs(untagged_ms), self.senders.len() < SENDERS_MAX);
+        match self.senders.get_mut(&address) {
+            Some(known) if known.untagged < untagged => known.untagged = untagged,
+            None if has_room => _ = self.senders.insert(address, Sender { user, untagged }),
+            _ => return false,
+        }
+        true
+    }
+
+    fn all(&self) -> Vec<pb::TaggedSender> {
+        self.senders.keys().filter_map(|address| self.to_proto(address)).collect()
+    }
+
     fn to_proto(&self, address: &str) -> Option<pb::TaggedSender> {
         let Sender { user, untagged } = self.senders.get(address)?.clone();
         Some(pb::TaggedSender { address: address.to_owned(), user, untagged_ms: untagged.0 })
+    }
+}
+
+impl Topic for Tagged {
+    fn name(&self) -> &'static str {
+        "tagged"
+    }
+
+    fn period(&self) -> Duration {
+        TELL_PERIOD
+    }
+
+    fn take_news(&self) -> pb::ClientNews {
+        let mut state = self.lock();
+        let news: Vec<_> =
+            std::iter::from_fn(|| state.news.pop_first()).take(PAGE_RECORDS).collect();
+        let tagged = news.iter().filter_map(|address| state.to_proto(address)).collect();
+        pb::ClientNews { tagged, ..pb::ClientNews::default() }
+    }
+
+    fn learn(&self, news: &mut pb::ClientNews, _: UnixMs) {
+        let mut state = self.lock();
+        for sender in std::mem::take(&mut news.tagged) {
+            let address = sender.address.clone();
+            // It is passed on, because its origin may fail before a third node has heard of it.
+            if state.merge(sender) {
+                state.news.insert(address);
+            }
+        }
+    }
+
+    fn snapshot(&self) -> Vec<pb::ClientNews> {
+        let senders = self.lock().all();
+        let pages = senders.chunks(PAGE_RECORDS);
+        pages.map(|page| pb::ClientNews { tagged: page.to_vec(), ..<_>::default() }).collect()
+    }
+
+    fn merge(&self, mut page: pb::ClientNews, now: UnixMs) {
+        self.learn(&mut page, now);
+    }
+
+    fn set_current_until(&self, until: Option<UnixMs>) {
+        self.lock().current_until = until;
     }
 }
 
@@ -128,16 +164,17 @@ impl Learned for Tagged {
     }
 
     fn dump(&self, _: &dyn Clock) -> Vec<Record> {
-        let state = self.lock();
-        let senders = state.senders.keys().filter_map(|address| state.to_proto(address));
+        let senders = self.lock().all();
         senders
+            .into_iter()
             .map(|sender| (sender.address.clone().into_bytes(), sender.encode_to_vec()))
             .collect()
     }
 
     fn load(&self, records: Vec<Record>, _: &dyn Clock) {
         let senders = records.iter().filter_map(|(_, s)| pb::TaggedSender::decode(&**s).ok());
-        senders.for_each(|sender| self.learn(sender));
+        let mut state = self.lock();
+        senders.for_each(|sender| _ = state.merge(sender));
     }
 }
 
@@ -147,10 +184,44 @@ mod tests {
 
     use super::*;
 
+    fn at(day: u64) -> UnixMs {
+        UnixMs(day * 86_400_000)
+    }
+
+    fn current() -> Tagged {
+        let tagged = Tagged::default();
+        tagged.set_current_until(Some(at(1_000)));
+        tagged
+    }
+
+    #[test]
+    fn only_a_node_that_is_up_to_date_refuses() {
+        let tagged = Tagged::default();
+        tagged.note("anna@a.example", Some("anna"), true, at(1));
+        assert_eq!(tagged.forged("anna@a.example", at(40)), None);
+        tagged.set_current_until(Some(at(41)));
+        assert!(tagged.forged("anna@a.example", at(40)).is_some());
+        assert_eq!(tagged.forged("anna@a.example", at(41)), None);
+    }
+
+    #[test]
+    fn news_are_passed_on_once() {
+        let (first, second) = (current(), current());
+        first.note("anna@a.example", Some("anna"), true, at(1));
+        let news = first.take_news();
+        for expected in [news.clone(), pb::ClientNews::default()] {
+            second.learn(&mut news.clone(), at(1));
+            assert_eq!(second.take_news(), expected);
+        }
+        first.note("anna@a.example", None, false, at(39));
+        first.snapshot().into_iter().for_each(|page| second.merge(page, at(40)));
+        second.merge(news, at(40));
+        assert_eq!(second.forged("anna@a.example", at(40)), None);
+    }
+
     #[test]
     fn bounces_without_a_tag_are_refused_once_all_mail_had_one() {
-        let tagged = Tagged::default();
-        let at = |day: u64| UnixMs(day * 86_400_000);
+        let tagged = current();
         tagged.note("Anna@a.example", None, false, at(1));
         assert_eq!(tagged.forged("anna@a.example", at(100)), None, "she wants no tags");
         tagged.note("Anna@a.example", Some("anna"), true, at(1));
@@ -165,7 +236,7 @@ mod tests {
         tagged.note("anna@a.example", Some("anna"), true, at(39));
         assert_eq!(tagged.forged("anna@a.example", at(41)).as_deref(), Some("anna"));
 
-        let again = Tagged::default();
+        let again = current();
         again.load(tagged.dump(&SystemClock), &SystemClock);
         assert_eq!(again.forged("anna@a.example", at(40)), None);
         assert_eq!(again.forged("anna@a.example", at(41)).as_deref(), Some("anna"));

@@ -86,6 +86,29 @@ fn all_nodes_know_what_one_has_seen() {
 }
 
 #[test]
+fn node_that_was_down_catches_up() {
+    let mut cluster = Cluster::start(6_900);
+    let rule = "        deny reputation=\"bad\" message=\"Known to be bad\"\n";
+    change_policy(&cluster, &[(CHANGES[0].0, rule), CHANGES[1], CHANGES[2]]);
+    cluster.terminate(3);
+    for number in 0..30 {
+        let to = format!("nobody{number}@hermes.cam.ac.uk");
+        assert_eq!(send(&cluster, 1, "127.202.0.1", &to).code, 550);
+    }
+    sleep(NEWS_TIME);
+    cluster.restart(3);
+    cluster.wait_ready(3);
+    wait_for("the reputation at node 3", PATIENCE, || {
+        let client = "127.202.0.1".parse().unwrap();
+        let mut client = Client::connect_from(client, cluster.node(3).mx).unwrap();
+        client.ehlo().unwrap();
+        client.command("MAIL FROM:<a@example.org>").unwrap().want(250).unwrap();
+        let reply = client.command(&format!("RCPT TO:<{TO}>")).unwrap();
+        reply.text.contains("Known to be bad").then_some(())
+    });
+}
+
+#[test]
 fn knowledge_survives_a_restart_but_not_damage() {
     let mut cluster = Cluster::start_with(7_000, &["--nodes", "1"]);
     change_policy(&cluster, &CHANGES);

@@ -208,6 +208,17 @@ impl Node for Service {
         Ok(Response::new(pb::ClientNewsReply {}))
     }
 
+    type SnapshotStream = BoxStream<'static, Result<pb::ClientNews, Status>>;
+
+    async fn snapshot(
+        &self,
+        request: Request<pb::SnapshotRequest>,
+    ) -> Result<Response<Self::SnapshotStream>, Status> {
+        let pages = self.0.hooks.snapshot(&request.get_ref().topic).await;
+        let pages = pages.ok_or_else(|| Status::unavailable("the topic is not shared yet"))?;
+        Ok(Response::new(futures::stream::iter(pages).map(Ok).boxed()))
+    }
+
     async fn log(&self, _: Request<pb::LogRequest>) -> Result<Response<pb::NodeLog>, Status> {
         Ok(Response::new(log::here(&self.0)))
     }

@@ -43,11 +43,15 @@ impl Knowledge {
         Self { parts: parts.into(), store: Arc::new(Store::new(dir)), clock }
     }
 
-    /// Reads the copy, and then updates it periodically. Never returns.
-    pub(crate) async fn upkeep(&self) {
+    /// Reads the copy.
+    pub(crate) async fn load(&self) {
         let Self { parts, store, clock } = self.clone();
         let read = spawn_blocking(move || store.load(&parts, &*clock)).await;
         self.report("read", read.map_err(|error| error.to_string()).flatten());
+    }
+
+    /// Updates the copy periodically. Never returns.
+    pub(crate) async fn upkeep(&self) {
         loop {
             sleep(SAVE_PERIOD).await;
             self.save().await;

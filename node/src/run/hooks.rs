@@ -21,6 +21,7 @@ use tokio::sync::watch;
 
 use super::live::{self, Live};
 use crate::{
+    broadcast::Broadcast,
     clients,
     contain::Suspects,
     deliver::{Deliverer, Programs},
@@ -48,6 +49,7 @@ pub(super) struct Hooks {
     explainer: OnceLock<Explainer>,
     domains: OnceLock<Domains>,
     pub(super) sts: OnceLock<StsPolicies>,
+    pub(super) broadcast: OnceLock<Arc<Broadcast>>,
     pub(super) suspects: Suspects,
     pub(super) tagged: Tagged,
     pub(super) tls_sessions: TlsSessions,
@@ -133,14 +135,17 @@ impl NodeHooks for Hooks {
         if let Some(sts) = self.sts.get() {
             std::mem::take(&mut news.policies).into_iter().for_each(|policy| sts.learn(policy));
         }
-        std::mem::take(&mut news.tagged).into_iter().for_each(|sender| self.tagged.learn(sender));
         std::mem::take(&mut news.tls_sessions).into_iter().for_each(|n| self.tls_sessions.learn(n));
         if news.tls_reported_day > 0 {
             self.tls_sessions.forget(news.tls_reported_day);
         }
-        if let Some((front, _)) = self.parts.get() {
-            clients::learn(&front.around.clients, news, front.clock.now());
+        if let Some(broadcast) = self.broadcast.get() {
+            broadcast.receive(news);
         }
+    }
+
+    async fn snapshot(&self, topic: &str) -> Option<Vec<pb::ClientNews>> {
+        self.broadcast.get()?.snapshot(topic).await
     }
 
     fn list_clients(
@@ -153,7 +158,7 @@ impl NodeHooks for Hooks {
 
     fn forget_clients(&self, network: &str) -> Result<pb::ForgetClientsReply, String> {
         let (front, _) = self.parts.get().ok_or(STARTING)?;
-        clients::forget(&front.around.clients, network)
+        clients::forget(&front.around.clients, network, front.clock.now())
     }
 
     fn expiry(&self, message: &QueuedMessage) -> Option<UnixMs> {

@@ -28,9 +28,9 @@ use super::{
 };
 use crate::{
     agent_check,
+    broadcast::{Broadcast, Topic},
     callout::Caller,
     client::connect::TcpConnector,
-    clients,
     config::NodeConfig,
     contain,
     deliver::{Deliverer, Parts, Programs, traits::ConfiguredRouter},
@@ -219,6 +219,10 @@ pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
         spawn(&mut tasks, async move { listener.run(front).await });
     }
     let clients = front.around.clients.clone();
+    let topics: Vec<Arc<dyn Topic>> =
+        vec![Arc::new(clients.clone()), Arc::new(hooks.tagged.clone())];
+    let broadcast = Broadcast::new(plane.node(), Arc::new(SystemClock), topics);
+    let broadcast = Arc::clone(hooks.broadcast.get_or_init(|| Arc::new(broadcast)));
     let learned: Vec<Arc<dyn Learned>> = vec![
         Arc::new(clients),
         Arc::new(deliverer.clone()),
@@ -231,19 +235,17 @@ pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
     let knowledge = Knowledge::new(config.data.join(LEARNED_DIR), Arc::new(SystemClock), learned);
     spawn(&mut tasks, async move { callouts.upkeep().await });
     spawn(&mut tasks, {
-        let knowledge = knowledge.clone();
-        async move { knowledge.upkeep().await }
+        let (knowledge, plane) = (knowledge.clone(), plane.clone());
+        async move {
+            knowledge.load().await;
+            tokio::join!(knowledge.upkeep(), broadcast.run(&plane));
+        }
     });
-    spawn(&mut tasks, clients::share(front.clone(), plane.clone()));
     spawn(&mut tasks, async move { domains.run().await });
     spawn(&mut tasks, {
         let (plane, sts, hooks) = (plane.clone(), sts.clone(), Arc::clone(&hooks));
         async move {
-            tokio::join!(
-                sts.share(plane.clone()),
-                hooks.tagged.clone().share(plane.clone()),
-                hooks.tls_sessions.clone().share(plane)
-            );
+            tokio::join!(sts.share(plane.clone()), hooks.tls_sessions.clone().share(plane));
         }
     });
     let reporter = Reporter {

@@ -74,8 +74,12 @@ impl Counts {
     }
 
     pub(super) fn add(&mut self, other: Self) {
-        for (number, more) in self.0.iter_mut().zip(other.0) {
-            *number = number.saturating_add(more);
+        self.combine(other, u32::saturating_add);
+    }
+
+    fn combine(&mut self, other: Self, operation: fn(u32, u32) -> u32) {
+        for (number, other) in self.0.iter_mut().zip(other.0) {
+            *number = operation(*number, other);
         }
     }
 
@@ -107,6 +111,22 @@ impl History {
             window.advance(period.number(now));
             window.now.add(counts);
         }
+    }
+
+    /// Merges the history that another node has of the same client. Both have counted mostly the
+    /// same acts, so the larger number counts, not the sum.
+    pub(super) fn merge(&mut self, other: Self) {
+        for (window, mut other) in self.0.iter_mut().zip(other.0) {
+            window.advance(other.number);
+            other.advance(window.number);
+            window.before.combine(other.before, u32::max);
+            window.now.combine(other.now, u32::max);
+        }
+    }
+
+    /// Takes back acts that were added a moment ago.
+    pub(super) fn subtract(&mut self, counts: Counts) {
+        self.0.iter_mut().for_each(|window| window.now.combine(counts, u32::saturating_sub));
     }
 
     /// Returns the acts of the last hour, day or month.

@@ -8,6 +8,7 @@
 mod counts;
 mod greylist;
 mod reputation;
+mod resets;
 #[cfg(test)]
 mod tests;
 
@@ -23,9 +24,11 @@ use ppsw_spool::env::UnixMs;
 pub use counts::{ACTS, Act, Counts, History, Period};
 pub use greylist::{Try, TryId};
 pub use reputation::{Reputation, Subject};
+pub use resets::Reset;
 
 use greylist::Greylist;
 use reputation::Reputations;
+use resets::Resets;
 
 /// Knowledge about clients. Each node has one, which clones share.
 #[derive(Clone, Debug, Default)]
@@ -39,7 +42,9 @@ pub struct Clients {
 struct Known {
     reputations: Reputations,
     greylist: Greylist,
-    forgotten: Vec<IpNet>,
+    resets: Resets,
+    /// Resets that other nodes have not heard of yet.
+    forgotten: Vec<Reset>,
 }
 
 /// News for the other nodes: everything learned since the last time.
@@ -48,14 +53,16 @@ pub struct News {
     pub acts: Vec<(Subject, Counts)>,
     pub tries: Vec<(TryId, Try)>,
     /// Networks whose reputation an operator wants to be forgotten.
-    pub forgotten: Vec<IpNet>,
+    pub forgotten: Vec<Reset>,
 }
 
-/// Everything that is known, to keep it over a restart.
+/// Everything that is known, to keep it over a restart or to give it to a node that has missed news.
 #[derive(Clone, Debug, Default)]
 pub struct Records {
     pub histories: Vec<(Subject, History)>,
     pub tries: Vec<(TryId, Try)>,
+    /// The resets that have been applied to the histories.
+    pub resets: Vec<Reset>,
 }
 
 /// A record for people.
@@ -142,7 +149,10 @@ impl Clients {
     /// Takes the news of another node.
     pub fn learn(&self, news: News, now: UnixMs) {
         self.with(|known| {
-            news.forgotten.iter().for_each(|network| known.reputations.forget(*network));
+            for reset in news.forgotten {
+                known.resets.add(reset, now);
+                known.reputations.forget(reset.network);
+            }
             for (subject, counts) in news.acts {
                 known.reputations.learn(subject, counts, now);
             }
@@ -154,14 +164,14 @@ impl Clients {
 
     /// Forgets the reputation of all clients in a network, and tells the other nodes. Returns the
     /// network, which is larger than `network` if they share their reputation with others.
-    pub fn forget(&self, network: IpNet) -> IpNet {
+    pub fn forget(&self, network: IpNet, now: UnixMs) -> IpNet {
         let shared = reputation::network_of(network.addr());
         let network = if shared.contains(&network) { shared } else { network.trunc() };
         self.with(|known| {
             known.reputations.forget(network);
-            // An operator types them, so there are few.
-            if !known.forgotten.contains(&network) {
-                known.forgotten.push(network);
+            let reset = Reset { at: now, network };
+            if known.resets.add(reset, now) {
+                known.forgotten.push(reset);
             }
         });
         network
@@ -197,19 +207,42 @@ impl Clients {
         (found, number)
     }
 
+    /// Returns everything that is known.
     #[must_use]
     pub fn records(&self) -> Records {
-        self.with(|known| Records {
-            histories: known.reputations.records.iter().map(|(s, h)| (s.clone(), *h)).collect(),
-            tries: known.greylist.tries.iter().map(|(id, known)| (*id, *known)).collect(),
+        self.with(|known| known.records())
+    }
+
+    /// Returns the records for another node. They lack the acts that the next news will report,
+    /// which it would count twice.
+    #[must_use]
+    pub fn snapshot(&self) -> Records {
+        self.with(|known| {
+            let mut records = known.records();
+            for (subject, history) in &mut records.histories {
+                *history = known.reputations.told(subject, *history);
+            }
+            records
         })
     }
 
-    /// Takes what [`Self::records`] returned before a restart.
+    /// Merges records of another node, or from before a restart. If only one side knows of a reset,
+    /// the other side's histories of that network are dropped.
     pub fn restore(&self, records: Records, now: UnixMs) {
         self.with(|known| {
-            let histories = records.histories.into_iter().take(reputation::RECORDS_MAX);
-            known.reputations.records.extend(histories);
+            known.resets.expire(now);
+            for reset in &records.resets {
+                if known.resets.add(*reset, now) {
+                    known.reputations.forget(reset.network);
+                }
+            }
+            let mut missed = known.resets.all();
+            missed.retain(|reset| !records.resets.contains(reset));
+            for (subject, history) in records.histories {
+                if !missed.iter().any(|reset| reset.network.contains(&subject.network)) {
+                    known.reputations.record(subject, now).merge(history);
+                }
+            }
             for (id, heard) in records.tries {
                 known.greylist.learn(id, heard, now);
             }
@@ -218,6 +251,16 @@ impl Clients {
 
     fn with<T>(&self, act: impl FnOnce(&mut Known) -> T) -> T {
         act(&mut self.known.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+impl Known {
+    fn records(&self) -> Records {
+        Records {
+            histories: self.reputations.records.iter().map(|(s, h)| (s.clone(), *h)).collect(),
+            tries: self.greylist.tries.iter().map(|(id, known)| (*id, *known)).collect(),
+            resets: self.resets.all(),
+        }
     }
 }
 

@@ -104,10 +104,21 @@ impl Reputations {
 
     /// Counts acts that another node has seen.
     pub(super) fn learn(&mut self, subject: Subject, counts: Counts, now: UnixMs) {
+        self.record(subject, now).add(counts, now);
+    }
+
+    /// Returns the history of a subject, which may be new.
+    pub(super) fn record(&mut self, subject: Subject, now: UnixMs) -> &mut History {
         if self.records.len() >= RECORDS_MAX && !self.records.contains_key(&subject) {
             self.make_room(now);
         }
-        self.records.entry(subject).or_default().add(counts, now);
+        self.records.entry(subject).or_default()
+    }
+
+    /// Returns a history without the acts that the next news will report.
+    pub(super) fn told(&self, subject: &Subject, mut history: History) -> History {
+        history.subtract(self.news.get(subject).copied().unwrap_or_default());
+        history
     }
 
     fn make_room(&mut self, now: UnixMs) {

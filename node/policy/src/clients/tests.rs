@@ -168,7 +168,7 @@ fn operators_find_the_worst_first() {
     assert_eq!(list("198.51.100.7/32", "").len(), 3);
     let other = Clients::default();
     other.learn(clients.news(), START);
-    clients.forget("198.51.100.0/24".parse().unwrap());
+    clients.forget("198.51.100.0/24".parse().unwrap(), START);
     assert_eq!(list("", ""), ["192.0.2.0/24 * good"]);
     assert_eq!(reputation(&other, "198.51.100.1", "b.example", START), Reputation::Bad);
     other.learn(clients.news(), START);
@@ -176,4 +176,40 @@ fn operators_find_the_worst_first() {
     let again = Clients::default();
     again.restore(clients.records(), START);
     assert_eq!(reputation(&again, "192.0.2.1", "a.example", START), Reputation::Good);
+}
+
+fn spam(clients: &Clients, now: UnixMs) -> u32 {
+    let (found, _) = clients.list(&Wanted::default(), Period::Month, 10, now);
+    found.iter().map(|record| record.counts.get(Act::Spam)).sum()
+}
+
+#[test]
+fn snapshots_count_nothing_twice() {
+    let (busy, late) = (Clients::default(), Clients::default());
+    let count = || busy.count(ip("192.0.2.1"), "a.example", Act::Spam, START);
+    count();
+    late.learn(busy.news(), START);
+    count();
+    drop(busy.news());
+    count();
+    late.restore(busy.snapshot(), START);
+    late.restore(busy.snapshot(), START);
+    late.learn(busy.news(), START);
+    busy.restore(late.snapshot(), START);
+    assert_eq!((spam(&busy, START), spam(&late, START)), (3, 3));
+}
+
+#[test]
+fn node_that_was_down_does_not_bring_back_a_reputation() {
+    let (up, down) = (Clients::default(), Clients::default());
+    (0..9).for_each(|_| up.count(ip("192.0.2.1"), "a.example", Act::Spam, START));
+    down.learn(up.news(), START);
+    up.forget("192.0.2.0/24".parse().unwrap(), after(1));
+    up.count(ip("192.0.2.1"), "a.example", Act::Spam, after(2));
+    drop(up.news());
+    for _ in 0..2 {
+        up.restore(down.snapshot(), after(3));
+        down.restore(up.snapshot(), after(3));
+        assert_eq!((spam(&up, after(3)), spam(&down, after(3))), (1, 1));
+    }
 }

@@ -1,0 +1,174 @@
+//! Tracks which news of the other nodes this node has, for one topic. Pure: the caller passes the time.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use ppsw_proto::control as pb;
+use ppsw_spool::{NodeId, env::UnixMs};
+
+/// A node that has been silent for this long counts as unreachable.
+pub(super) const SILENCE_MAX: Duration = Duration::from_secs(15);
+
+#[derive(Debug, Default)]
+pub(super) struct Peers {
+    by_node: BTreeMap<NodeId, Peer>,
+    /// The number of other members. `None` until this node has tried to reach them.
+    others: Option<usize>,
+}
+
+#[derive(Debug, Default)]
+struct Peer {
+    /// `None` if it has sent no stamp yet. Older versions never do.
+    stream: Option<Stream>,
+    /// The last time that it answered a call of this node.
+    answered: Option<UnixMs>,
+}
+
+/// The news of one process.
+#[derive(Clone, Copy, Debug)]
+struct Stream {
+    run: u64,
+    last: u64,
+    /// The highest number that is missing here. 0 stands for what the process knew at its start.
+    missing: Option<u64>,
+    heard: UnixMs,
+}
+
+impl Peer {
+    fn is_behind(&self, now: UnixMs) -> bool {
+        let contact = self.answered.max(self.stream.map(|stream| stream.heard));
+        contact.is_some_and(|contact| now < contact.plus(SILENCE_MAX)) && self.in_step().is_none()
+    }
+
+    /// Returns the last time at which this node had all news of the peer, unless it has missed some.
+    fn in_step(&self) -> Option<UnixMs> {
+        self.stream.filter(|stream| stream.missing.is_none()).map(|stream| stream.heard)
+    }
+}
+
+impl Peers {
+    /// Records a stamp. Without news it is a heartbeat, which repeats the number of the last news.
+    pub(super) fn heard(&mut self, stamp: &pb::NewsStamp, has_news: bool, now: UnixMs) {
+        let previous = stamp.number.saturating_sub(has_news.into());
+        let peer = self.by_node.entry(stamp.node).or_default();
+        let first = Stream { run: stamp.run, last: previous, missing: Some(previous), heard: now };
+        let mut stream = peer.stream.filter(|stream| stream.run == stamp.run).unwrap_or(first);
+        if previous > stream.last {
+            stream.missing = Some(previous);
+        }
+        peer.stream = Some(Stream { last: stream.last.max(stamp.number), heard: now, ..stream });
+    }
+
+    /// Records the result of a broadcast to all `others`, and forgets nodes that have left.
+    pub(super) fn called(&mut self, others: &[NodeId], answered: &[NodeId], now: UnixMs) {
+        for node in answered {
+            self.by_node.entry(*node).or_default().answered = Some(now);
+        }
+        self.by_node.retain(|node, _| others.contains(node));
+        self.others = Some(others.len());
+    }
+
+    /// Records that a whole snapshot with this stamp has been merged.
+    pub(super) fn merged(&mut self, stamp: &pb::NewsStamp) {
+        let stream = self.by_node.get_mut(&stamp.node).and_then(|peer| peer.stream.as_mut());
+        if let Some(stream) = stream.filter(|stream| stream.run == stamp.run) {
+            stream.missing = stream.missing.filter(|missing| *missing > stamp.number);
+        }
+    }
+
+    /// Gives up the news of a node that are missing so far.
+    pub(super) fn waive(&mut self, node: NodeId) {
+        if let Some(stream) = self.by_node.get_mut(&node).and_then(|peer| peer.stream.as_mut()) {
+            stream.missing = None;
+        }
+    }
+
+    /// Returns the reachable nodes that may know something that this one does not.
+    pub(super) fn ahead(&self, now: UnixMs) -> Vec<NodeId> {
+        self.by_node.iter().filter(|(_, peer)| peer.is_behind(now)).map(|(node, _)| *node).collect()
+    }
+
+    /// Returns until when this node counts as up to date: it has all news of every reachable node,
+    /// and these form a quorum with it. Mail only moves while a quorum is up, and two quorums overlap.
+    pub(super) fn current_until(&self, now: UnixMs) -> Option<UnixMs> {
+        let needed = self.others?.div_ceil(2);
+        if self.by_node.values().any(|peer| peer.is_behind(now)) {
+            return None;
+        }
+        let in_step = self.by_node.values().filter_map(Peer::in_step);
+        let mut times: Vec<UnixMs> = in_step.map(|heard| heard.min(now)).chain([now]).collect();
+        times.sort_unstable_by(|a, b| b.cmp(a));
+        times.get(needed).map(|heard| heard.plus(SILENCE_MAX))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const START: UnixMs = UnixMs(1_000_000);
+
+    fn stamp(node: NodeId, run: u64, number: u64) -> pb::NewsStamp {
+        pb::NewsStamp { node, run, number, topic: String::new() }
+    }
+
+    /// Returns the view of node 1 of three, which has snapshots of these nodes.
+    fn in_step_with(nodes: &[NodeId]) -> Peers {
+        let mut peers = Peers::default();
+        peers.called(&[2, 3], nodes, START);
+        for node in nodes {
+            assert_eq!(peers.current_until(START), None);
+            peers.heard(&stamp(*node, 1, 5), false, START);
+            peers.merged(&stamp(*node, 1, 5));
+        }
+        peers
+    }
+
+    #[test]
+    fn a_quorum_is_enough_until_it_falls_silent() {
+        let until = Some(START.plus(SILENCE_MAX));
+        assert_eq!(in_step_with(&[]).current_until(START), None);
+        assert_eq!(in_step_with(&[2]).current_until(START), until);
+        assert_eq!(in_step_with(&[2, 3]).current_until(START.plus(SILENCE_MAX * 2)), until);
+        let mut alone = Peers::default();
+        assert_eq!(alone.current_until(START), None);
+        alone.called(&[], &[], START);
+        assert_eq!(alone.current_until(START), until);
+    }
+
+    #[test]
+    fn gaps_and_restarts_need_a_snapshot() {
+        for (run, number, has_news, is_gap) in [
+            (1, 5, false, false),
+            (1, 6, true, false),
+            (1, 4, true, false),
+            (1, 6, false, true),
+            (1, 7, true, true),
+            (2, 0, false, true),
+        ] {
+            let (mut peers, stamp) = (in_step_with(&[2, 3]), stamp(2, run, number));
+            peers.heard(&stamp, has_news, START);
+            assert_eq!(peers.ahead(START) == [2], is_gap, "{stamp:?}");
+            assert_eq!(peers.current_until(START).is_none(), is_gap, "{stamp:?}");
+            peers.merged(&stamp);
+            assert!(peers.current_until(START).is_some());
+        }
+    }
+
+    #[test]
+    fn snapshot_does_not_cover_later_gaps() {
+        let mut peers = in_step_with(&[2]);
+        peers.heard(&stamp(2, 1, 9), true, START);
+        peers.merged(&stamp(2, 1, 7));
+        peers.merged(&stamp(2, 0, 9));
+        assert_eq!(peers.ahead(START), [2]);
+    }
+
+    #[test]
+    fn node_of_an_older_version_may_always_know_more() {
+        let mut peers = in_step_with(&[2]);
+        peers.called(&[2, 3], &[2, 3], START);
+        assert_eq!((peers.ahead(START), peers.current_until(START)), (vec![3], None));
+        peers.called(&[2], &[2], START);
+        assert!(peers.current_until(START).is_some(), "it has been removed");
+    }
+}
