@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use ppsw_control::{Plane, secrets::Secrets};
-use ppsw_policy::return_path::{PathSecret, ReturnPaths};
+use ppsw_policy::return_path::{ESCAPING_LEVEL, PathSecret, ReturnPaths};
 use tokio::{sync::watch, time::sleep};
 
 use crate::dkim::KeyRing;
@@ -22,6 +22,7 @@ pub(crate) async fn follow(
     let mut last = None;
     loop {
         let state = Arc::clone(&states.borrow_and_update());
+        return_paths.allow_escaping(plane.supports(ESCAPING_LEVEL));
         let now = (Arc::clone(&state.dkim_keys), Arc::clone(&state.path_secrets));
         if state.known() && last.as_ref() != Some(&now) {
             match plane.secrets().await {

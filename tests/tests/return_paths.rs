@@ -11,12 +11,14 @@
 
 use std::{fs, net::SocketAddr, process::Command};
 
+use ppsw_proto::control::TaggedSender;
 use ppsw_tests::{
     client::{Client, Reply},
     cluster::{Cluster, PATIENCE},
     sink::{Filed, field},
     wait_for,
 };
+use prost::Message as _;
 use serde_json::Value;
 
 const SENDER: &str = "anna@foreign.example";
@@ -96,9 +98,92 @@ fn bounces_find_their_way_back_through_any_node() {
     let forged = forwarded.replace("=anna@", "=bert@");
     assert_eq!(send(cluster.node(3).mx, "", &forged, "forged").code, 550);
 
+    comes_back(&cluster, &forwarded);
     reported(&cluster);
     sealed(&cluster);
     tagged(&cluster);
+}
+
+/// Mail other than bounces that has one of our SRS addresses in its envelope.
+fn comes_back(cluster: &Cluster, forwarded: &str) {
+    let mx = cluster.node(2).mx;
+    assert_eq!(send(mx, forwarded, "spqr1@cam.ac.uk", "again").code, 250);
+    assert_eq!(envelope(cluster, "again").0, forwarded);
+    let forged = forwarded.replace("=anna@", "=bert@");
+    assert_eq!(send(mx, &forged, "spqr1@cam.ac.uk", "forged").code, 550);
+
+    // An automatic reply arrives, but a stranger cannot send from our hosts in the name of a user.
+    assert_eq!(send(mx, "spqr1@cam.ac.uk", forwarded, "away").code, 250);
+    assert_eq!(envelope(cluster, "away"), (String::new(), SENDER.to_owned()));
+    for [first, second] in [[forwarded, "spqr2@cam.ac.uk"], ["spqr2@cam.ac.uk", forwarded]] {
+        let mut client = Client::connect(mx).unwrap();
+        client.ehlo().unwrap();
+        client.command("MAIL FROM:<spqr1@cam.ac.uk>").unwrap().want(250).unwrap();
+        client.command(&format!("RCPT TO:<{first}>")).unwrap().want(250).unwrap();
+        client.command(&format!("RCPT TO:<{second}>")).unwrap().want(452).unwrap();
+    }
+
+    let logged = format!(" F=<{SENDER}> P=<{forwarded}> ");
+    wait_for("the return path in the log", PATIENCE, || {
+        let log = |node| fs::read_to_string(cluster.node_dir(node).join("log/mainlog")).ok();
+        (1..=3).filter_map(log).find(|log| log.contains(&logged))
+    });
+}
+
+/// Returns the reply to `DATA` of a bounce without a tag. `None` if the node does not get that far.
+fn untagged_bounce(cluster: &Cluster, node: u64, user: &str) -> Option<u16> {
+    let mut client = Client::connect(cluster.node(node).mx).ok()?;
+    client.ehlo().ok()?;
+    client.command("MAIL FROM:<>").ok()?.want(250).ok()?;
+    client.command(&format!("RCPT TO:<{user}@hermes.cam.ac.uk>")).ok()?.want(250).ok()?;
+    Some(client.command("DATA").ok()?.code)
+}
+
+#[test]
+fn node_that_was_down_learns_of_untagged_mail() {
+    let mut cluster = Cluster::start(7_500);
+    let settings = "spqr1: tag-sender=yes\nspqr2: tag-sender=yes\n";
+    fs::write(cluster.dir().join("config/users/settings"), settings).unwrap();
+    cluster.apply_config();
+
+    // Only node 1 knows that both users have sent nothing but tagged mail for years.
+    cluster.terminate(1);
+    let store = sled::open(cluster.node_dir(1).join("data/learned/store")).unwrap();
+    for user in ["spqr1", "spqr2"] {
+        let address = format!("{user}@hermes.cam.ac.uk");
+        let sender = TaggedSender { address, user: user.to_owned(), untagged_ms: 1 };
+        store.open_tree("tagged").unwrap().insert(&sender.address, sender.encode_to_vec()).unwrap();
+    }
+    store.flush().unwrap();
+    drop(store);
+    cluster.restart(1);
+    let refuses = |cluster: &Cluster, node, user| {
+        (untagged_bounce(cluster, node, user) == Some(550)).then_some(())
+    };
+    wait_for("a refusal by node 3", PATIENCE, || refuses(&cluster, 3, "spqr1"));
+
+    // A device that does not log in sends without a tag.
+    cluster.terminate(3);
+    let sender = "spqr1@hermes.cam.ac.uk";
+    cluster.wait_ready(1);
+    assert_eq!(send(cluster.node(1).smart, sender, "b@example.org", "untagged").code, 250);
+    assert_eq!(envelope(&cluster, "untagged").0, sender);
+    wait_for("the news at node 2", PATIENCE, || {
+        refuses(&cluster, 2, "spqr2")
+            .filter(|()| untagged_bounce(&cluster, 2, "spqr1") == Some(354))
+    });
+
+    // Node 3 can only learn it from a node that has not seen the message.
+    cluster.kill(1);
+    cluster.restart(3);
+    wait_for("node 3 to catch up", PATIENCE, || {
+        let has_caught_up = refuses(&cluster, 3, "spqr2");
+        assert_eq!(refuses(&cluster, 3, "spqr1"), None, "a real bounce is refused");
+        has_caught_up
+    });
+    wait_for("the bounce", PATIENCE, || {
+        untagged_bounce(&cluster, 3, "spqr1").filter(|c| *c == 354)
+    });
 }
 
 /// Makes a key, which soon signs.

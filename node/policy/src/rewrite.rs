@@ -19,6 +19,7 @@ use crate::{
         source::{Setting, place, text},
         template::{Facts, Field, Scope, Template},
     },
+    return_path::{Mark, ReturnPaths},
     tables::{Tables, canonical},
 };
 
@@ -46,6 +47,8 @@ pub struct Rewriting {
     pub rule: usize,
     /// In a header, also remove the display name and the comments.
     pub whole: bool,
+    /// The old address is one of our SRS addresses, so the message is relayed to another domain.
+    pub reverses_srs: bool,
 }
 
 /// The rewriting rules of a policy.
@@ -145,12 +148,14 @@ impl Rewrites {
     ) -> Option<Rewriting> {
         let rules = &self.rules;
         let mut current = Cow::Borrowed(address);
-        let (mut last, mut whole) = (None, false);
+        let (mut last, mut whole, mut reverses_srs) = (None, false, false);
         if place == AddressPlace::EnvelopeRecipient
             && let Some(restored) = definitions.restore(address)
         {
             current = Cow::Owned(restored);
             last = Some(0);
+            let srs_domain = definitions.options.srs_domain.as_deref();
+            reverses_srs = ReturnPaths::mark_of(address, srs_domain) == Some(Mark::Srs);
         }
         for (number, rule) in rules.iter().enumerate() {
             if rule.flags.places & place.bit() == 0 {
@@ -172,7 +177,8 @@ impl Rewrites {
             }
         }
         let (rule, new) = (last?, current.into_owned());
-        (new != address).then(|| Rewriting { place, old: address.to_owned(), new, rule, whole })
+        let old = (new != address).then(|| address.to_owned())?;
+        Some(Rewriting { place, old, new, rule, whole, reverses_srs })
     }
 
     /// Whether any rule applies to headers.

@@ -116,7 +116,7 @@ impl DeliveryContext {
                 address: &result.address.rcpt.address,
                 parents: &result.address.parents,
                 sender: &message.envelope.sender,
-                return_path: &result.address.return_path,
+                return_path: result.address.sender(),
                 router: &result.router,
                 transport: &result.transport,
                 host: peer.as_ref().map(|(name, address)| (*name, address.as_str())),

@@ -63,7 +63,8 @@ pub(crate) struct Address {
 }
 
 impl Address {
-    fn sender(&self) -> &str {
+    /// Returns the sender that the next hop gets.
+    pub(crate) fn sender(&self) -> &str {
         self.marked_sender.as_ref().unwrap_or(&self.return_path)
     }
 }

@@ -50,6 +50,8 @@ pub(crate) struct Request<'a> {
     pub(crate) is_sender: bool,
     /// The sender of the message; empty for a bounce.
     pub(crate) sender: &'a str,
+    /// The authenticated user; empty if there is none.
+    pub(crate) user: &'a str,
     /// The personality that receives the message.
     pub(crate) personality: &'a str,
 }

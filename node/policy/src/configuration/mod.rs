@@ -6,6 +6,7 @@ mod compile;
 pub(crate) mod open_relay;
 mod recipient;
 pub(crate) mod review;
+mod senders;
 mod service;
 mod simulated;
 mod verifier;
@@ -25,7 +26,6 @@ use crate::{
         evaluate::{self, Acls, ContentNeeds},
         explanation::Explanation,
         rule::{Acl, Body},
-        settings::Settings,
     },
     clients::Clients,
     dns::Dns,
@@ -33,11 +33,10 @@ use crate::{
     language::{
         definitions::Definitions,
         diagnostic::{PlainError, PolicyError, Problem},
-        list::{List, Subject},
+        list::Subject,
         listing::{Listing, has_route},
         options::Options,
         personality::{Personalities, Personality},
-        template::found,
     },
     rate::Rates,
     retry::{DeliveryError, RetryRule, rules::RetryRules},
@@ -348,14 +347,13 @@ impl Configuration {
     /// Whether mail of a user gets tagged return paths (`tag-sender` in `users/settings`).
     #[must_use]
     pub fn tags(&self, user: &str) -> bool {
-        let settings = self.definitions.tables.get("users/settings", user).map(Settings::parse);
-        settings.unwrap_or_default().get("tag-sender").is_some_and(found)
+        senders::tags(&self.definitions, user)
     }
 
     /// Returns the key in `users/settings` by which a submitted message gets a tagged return path.
     #[must_use]
     pub fn tagging_user<'a>(&self, sender: &'a str, user: &'a str) -> Option<&'a str> {
-        [user, sender].into_iter().find(|key| !user.is_empty() && self.tags(key))
+        senders::tagging_user(&self.definitions, sender, user)
     }
 
     /// Returns the sender that the next hop gets, if it is another one. `user`: who submitted the
@@ -368,20 +366,7 @@ impl Configuration {
         recipient: &str,
         forwarded: bool,
     ) -> Option<String> {
-        let (definitions, lists) = (&self.definitions, &self.definitions.option_lists);
-        let paths = definitions.return_paths.get()?;
-        let holds = |list: &List, address: &str| {
-            let domain = address.rsplit_once('@').map_or("", |(_, domain)| domain);
-            definitions.holds(list, Subject::Domain(&canonical(domain)))
-        };
-        if self.tagging_user(sender, user).is_some() {
-            // Bounces to other domains do not come here, so nobody would remove the tag.
-            let wanted = holds(&lists.own_domains, sender) && !holds(&lists.batv_exempt, recipient);
-            return if wanted { paths.tagged(sender) } else { None };
-        }
-        let domain = definitions.options.srs_domain.as_ref().filter(|_| forwarded)?;
-        let is_own = [sender, recipient].into_iter().any(|of| holds(&lists.own_domains, of));
-        if is_own { None } else { paths.forwarded(sender, domain) }
+        senders::marked(&self.definitions, sender, user, recipient, forwarded)
     }
 
     /// Whether the owner of an address may post to lists for staff (`lists_staff`).

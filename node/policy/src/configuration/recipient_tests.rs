@@ -165,3 +165,72 @@ async fn strangers_are_deferred_at_an_address_without_a_personality() {
         assert_eq!(at_mx.name(), "deny", "{rules:?}");
     }
 }
+
+/// Records the addresses and senders of callouts.
+#[derive(Default)]
+struct Asked(std::sync::Mutex<Vec<(String, String)>>);
+
+#[async_trait::async_trait]
+impl Callouts for Asked {
+    async fn ask(&self, question: callouts::Question<'_>) -> callouts::Answer {
+        self.0.lock().unwrap().push((question.address.into(), question.reverse_path.into()));
+        callouts::Answer::Yes
+    }
+}
+
+#[tokio::test]
+async fn verification_sees_return_paths_as_deliveries_do() {
+    let policy = r#"
+        srs_domain "relay.example"
+        own_domains "relay.example"
+        acl "mx" {
+            rcpt {
+                require verify="sender"
+                require verify="recipient" callout="use-sender"
+                accept
+            }
+        }
+        routers {
+            redirect "away" domains="relay.example" local-parts="away" to="away@y.example"
+            redirect "team" domains="relay.example" local-parts="team" to="b@y.example" \
+                errors-to="anna@relay.example"
+            manualroute "users" domains="relay.example" local-parts="anna" route="192.0.2.25" transport="smtp"
+            fail "unknown" domains="relay.example" message="No such user"
+            manualroute "relay" route="192.0.2.25" transport="smtp"
+        }
+        transports { smtp "smtp" }
+    "#;
+    let addresses = ("tables/addrparams", "192.0.2.10 name=mx.example acl=mx\n");
+    let configuration =
+        configured(policy, &[addresses, ("users/settings", "anna: tag-sender=yes\n")]);
+    let paths = ReturnPaths::default();
+    paths.set(vec![PathSecret::new(1, b"secret")]);
+    let (anna, stranger) = ("anna@relay.example", "a@x.example");
+    let (srs, tagged) =
+        (paths.forwarded(stranger, "relay.example").unwrap(), paths.tagged(anna).unwrap());
+    configuration.mark_return_paths(paths);
+    for (user, sender, to, expected) in [
+        (None, stranger, "away@relay.example", Some(("away@y.example", &*srs))),
+        (None, stranger, anna, Some((anna, stranger))),
+        (None, stranger, "b@y.example", Some(("b@y.example", stranger))),
+        (None, stranger, "team@relay.example", Some(("b@y.example", anna))),
+        (None, "", "team@relay.example", Some(("b@y.example", ""))),
+        (Some("anna"), anna, "b@y.example", Some(("b@y.example", &tagged))),
+        (None, anna, &srs, Some((stranger, ""))),
+        (None, &srs, anna, Some((anna, &srs))),
+        (None, &tagged, anna, Some((anna, &tagged))),
+        (None, &srs.replace("=a@", "=b@"), anna, None),
+        (None, "prvs=1234abcdef=anna@relay.example", anna, None),
+    ] {
+        let asked = Arc::new(Asked::default());
+        let around = EvaluationContext { callouts: Arc::clone(&asked) as _, ..example::around(0) };
+        let mut from =
+            Connection { authenticated: user.map(Into::into), ..connection(STRANGER, MX) };
+        let transaction =
+            Transaction { sender: sender.into(), recipient: Some(to.into()), ..<_>::default() };
+        let decision = configuration.check(Stage::Rcpt, &mut from, &transaction, &around).await;
+        assert_eq!(decision.verdict == Verdict::Accept, expected.is_some(), "{sender} to {to}");
+        let expected = expected.map(|(to, from)| (to.to_owned(), from.to_owned()));
+        assert_eq!(asked.0.lock().unwrap().pop(), expected, "{sender} to {to}");
+    }
+}

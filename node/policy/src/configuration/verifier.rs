@@ -2,7 +2,10 @@
 
 use async_trait::async_trait;
 
-use super::callouts::{Answer, Callouts, Question};
+use super::{
+    callouts::{Answer, Callouts, Question},
+    senders,
+};
 use crate::{
     acl::{
         callout::{CalloutOptions, ReversePath},
@@ -12,7 +15,7 @@ use crate::{
     language::list::Subject,
     rewrite::AddressPlace,
     route::{
-        self, Destination, MessageContext, Routes, Verified,
+        self, MessageContext, Reached, Routes, Verified,
         router::{Action, Precondition, Router},
     },
 };
@@ -36,9 +39,7 @@ impl Verifier for RouteVerifier<'_> {
         let context = MessageContext { id: None, sender, personality: request.personality };
         let address = self.rewritten(request);
         match (route::verify(self.routes, self.dns, &context, &address).await, callout) {
-            (Verified::Yes(Some((address, to))), Some(options)) => {
-                self.call_out(request, &address, &to, options).await
-            }
+            (Verified::Yes(Some(to)), Some(options)) => self.call_out(request, &to, options).await,
             (Verified::Yes(_), _) => Verification::Yes,
             (Verified::No(why), _) => Verification::No { why, by_host: false },
             (Verified::Later(why), _) => Verification::Later(why),
@@ -64,13 +65,34 @@ impl Verifier for RouteVerifier<'_> {
 }
 
 impl RouteVerifier<'_> {
-    /// Rewrites the address as for an accepted message.
+    /// Rewrites the address as for an accepted message. A sender that we have marked is as valid
+    /// as the address that a bounce to it would reach.
     fn rewritten(&self, request: &Request<'_>) -> String {
-        let place = match request.is_sender {
+        let is_marked = || self.routes.definitions.restore(request.address).is_some();
+        let place = match request.is_sender && !is_marked() {
             true => AddressPlace::EnvelopeSender,
             false => AddressPlace::EnvelopeRecipient,
         };
         self.rewrite(request.address, place)
+    }
+
+    /// Returns the sender with which the message would be delivered. The host may treat another
+    /// one differently, for example because of SPF.
+    fn delivery_sender(&self, request: &Request<'_>, to: &Reached) -> String {
+        let Routes { rewrites, definitions, .. } = self.routes;
+        let rewriting =
+            rewrites.apply(definitions, request.address, AddressPlace::EnvelopeRecipient);
+        let is_srs_reply = request.user.is_empty() && rewriting.is_some_and(|to| to.reverses_srs);
+        if request.sender.is_empty() || is_srs_reply {
+            return String::new();
+        }
+        let sender = self.rewrite(request.sender, AddressPlace::EnvelopeSender);
+        if let Some(errors_to) = to.errors_to.as_ref().filter(|errors_to| **errors_to != sender) {
+            return errors_to.clone();
+        }
+        let marked =
+            senders::marked(definitions, &sender, request.user, &to.address, to.redirected);
+        marked.unwrap_or(sender)
     }
 
     fn rewrite(&self, address: &str, place: AddressPlace) -> String {
@@ -81,18 +103,18 @@ impl RouteVerifier<'_> {
     async fn call_out(
         &self,
         request: &Request<'_>,
-        address: &str,
-        destination: &Destination,
+        to: &Reached,
         options: &CalloutOptions,
     ) -> Verification {
         let reverse_path = match options.reverse_path {
             ReversePath::Null => String::new(),
-            ReversePath::Sender => self.rewrite(request.sender, AddressPlace::EnvelopeSender),
+            ReversePath::Sender => self.delivery_sender(request, to),
             ReversePath::Postmaster => {
                 format!("postmaster@{}", self.routes.definitions.options.qualify_domain)
             }
         };
         let reverse_path = &*reverse_path;
+        let (address, destination) = (&*to.address, &*to.destination);
         let calls_back = request.is_sender;
         let question = Question { address, destination, reverse_path, calls_back, options };
         match self.callouts.ask(question).await {

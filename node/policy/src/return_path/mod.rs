@@ -7,7 +7,10 @@ mod srs;
 
 use std::{
     fmt,
-    sync::{Arc, PoisonError, RwLock},
+    sync::{
+        Arc, PoisonError, RwLock,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use ppsw_mail::smtp::mailbox_fault;
@@ -16,6 +19,12 @@ use ring::hmac;
 
 /// Longest local part (RFC 5321 §4.5.3.1.1).
 const LOCAL_PART_BYTES_MAX: usize = 64;
+
+/// Longest address in a path, which has angle brackets too (RFC 5321 §4.5.3.1.3).
+const ADDRESS_BYTES_MAX: usize = 254;
+
+/// The feature level from which all nodes decode SRS addresses with an escaped local part.
+pub const ESCAPING_LEVEL: u32 = 6;
 
 const DAY_MS: u64 = 24 * 3_600 * 1_000;
 
@@ -26,7 +35,15 @@ pub struct ReturnPaths(Arc<Shared>);
 struct Shared {
     /// The last one marks; all are accepted. Without any, nothing is marked.
     secrets: RwLock<Vec<PathSecret>>,
+    may_escape: AtomicBool,
     clock: Arc<dyn Clock>,
+}
+
+/// A kind of marked return path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Mark {
+    Srs,
+    Batv,
 }
 
 /// A secret with its number in the cluster.
@@ -62,7 +79,7 @@ impl Default for ReturnPaths {
 impl ReturnPaths {
     #[must_use]
     pub fn new(clock: Arc<dyn Clock>) -> Self {
-        Self(Arc::new(Shared { secrets: RwLock::default(), clock }))
+        Self(Arc::new(Shared { secrets: RwLock::default(), may_escape: false.into(), clock }))
     }
 
     /// Replaces the secrets. The newest one comes last.
@@ -70,38 +87,58 @@ impl ReturnPaths {
         *self.0.secrets.write().unwrap_or_else(PoisonError::into_inner) = secrets;
     }
 
-    /// Returns the sender for a forwarded message, in our own domain. `None`: it does not fit into an
-    /// address.
-    pub(crate) fn forwarded(&self, sender: &str, domain: &str) -> Option<String> {
-        self.mark(|secret, day| Some(format!("{}@{domain}", srs::encode(secret, day, sender)?)))
+    /// Says whether the cluster has reached [`ESCAPING_LEVEL`].
+    pub fn allow_escaping(&self, allowed: bool) {
+        self.0.may_escape.store(allowed, Ordering::Relaxed);
     }
 
-    /// Returns the tagged form of the sender of one of our users.
+    /// Returns the sender for a forwarded message, in our own domain. `None`: it is such an address
+    /// already, or does not fit into one.
+    ///
+    /// The local part may exceed 64 octets. Few servers enforce that limit, while the original
+    /// sender would fail SPF at most.
+    pub(crate) fn forwarded(&self, sender: &str, domain: &str) -> Option<String> {
+        if Self::mark_of(sender, Some(domain)) == Some(Mark::Srs) {
+            return None;
+        }
+        let may_escape = self.0.may_escape.load(Ordering::Relaxed);
+        self.mark(|secret, day| {
+            Some(format!("{}@{domain}", srs::encode(secret, day, sender, may_escape)?))
+        })
+    }
+
+    /// Returns the tagged form of the sender of one of our users. Mail also arrives without a tag,
+    /// so it is not worth a local part that is too long.
     pub(crate) fn tagged(&self, sender: &str) -> Option<String> {
-        self.mark(|secret, day| batv::encode(secret, day, sender))
+        let tagged = self.mark(|secret, day| batv::encode(secret, day, sender))?;
+        (tagged.rfind('@')? <= LOCAL_PART_BYTES_MAX).then_some(tagged)
     }
 
     fn mark(&self, encode: impl Fn(&PathSecret, u64) -> Option<String>) -> Option<String> {
         let secrets = self.0.secrets.read().unwrap_or_else(PoisonError::into_inner);
         let marked = encode(secrets.last()?, self.day())?;
-        let local = marked.rsplit_once('@').map_or(0, |(local, _)| local.len());
-        (local <= LOCAL_PART_BYTES_MAX && mailbox_fault(&marked).is_none()).then_some(marked)
+        (marked.len() <= ADDRESS_BYTES_MAX && mailbox_fault(&marked).is_none()).then_some(marked)
+    }
+
+    /// Returns the kind of mark that an address appears to have, without verifying it.
+    pub(crate) fn mark_of(address: &str, srs_domain: Option<&str>) -> Option<Mark> {
+        let (local, domain) = address.rsplit_once('@')?;
+        if batv::is_tagged(local) {
+            return Some(Mark::Batv);
+        }
+        (srs::is_rewritten(local) && domain.eq_ignore_ascii_case(srs_domain?)).then_some(Mark::Srs)
     }
 
     /// Returns the address that was marked. `None`: nobody here has marked it, or too long ago.
     /// `srs_domain`: the domain of [`Self::forwarded`].
     pub(crate) fn restore(&self, address: &str, srs_domain: Option<&str>) -> Option<String> {
-        let (local, domain) = address.rsplit_once('@')?;
         // Nearly all addresses end here.
-        let is_tagged = batv::is_tagged(local);
-        let is_ours = |srs: &str| srs::is_rewritten(local) && domain.eq_ignore_ascii_case(srs);
-        if !is_tagged && !srs_domain.is_some_and(is_ours) {
-            return None;
-        }
+        let mark = Self::mark_of(address, srs_domain)?;
+        let (local, domain) = address.rsplit_once('@')?;
         let secrets = self.0.secrets.read().unwrap_or_else(PoisonError::into_inner);
-        let restored = match is_tagged {
-            true => batv::decode(&secrets, self.day(), local, domain),
-            false => srs::decode(&secrets, self.day(), local),
+        let restored = match mark {
+            Mark::Batv => batv::decode(&secrets, self.day(), local, domain),
+            Mark::Srs => srs::decode(&secrets, self.day(), local),
         };
         restored.filter(|address| mailbox_fault(address).is_none())
     }

@@ -1,7 +1,10 @@
 //! SRS, the sender rewriting scheme: `SRS0=HASH=DAY=domain=local@us` stands for `local@domain`, and bounces to it come to
 //! us first. If the sender is such an address of another forwarder, `SRS1=HASH=forwarder==…@us` leads back to it.
+//!
+//! Some servers refuse senders with `/`, which is a digit of the hash. All nodes must compute the same hash, whatever
+//! their version, so the encoder avoids the digit by choosing another text to sign.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, fmt::Write as _};
 
 use ring::hmac;
 
@@ -12,6 +15,13 @@ const VALID_DAYS: u64 = 21;
 
 /// Days are counted modulo this number.
 const DAYS: u64 = 1 << 10;
+
+/// Days by which an address may be backdated. One hash in 16 has a `/`, so all of them have one for
+/// fewer than one sender in a billion.
+const BACKDATED_DAYS_MAX: u64 = 7;
+
+/// Follows the day if the local part is escaped as in RFC 3461 §4 (`+2F` for `/`).
+const ESCAPED: &str = "X";
 
 const BASE32: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
 const BASE64: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
@@ -27,20 +37,56 @@ fn after<'a>(local: &'a str, word: &str) -> Option<&'a str> {
     (start.eq_ignore_ascii_case(word) && rest.starts_with(['=', '-', '+'])).then_some(rest)
 }
 
-/// Returns the new local part.
-pub(super) fn encode(secret: &PathSecret, day: u64, sender: &str) -> Option<String> {
+/// Returns the new local part. `may_escape`: all nodes can decode escaped local parts.
+pub(super) fn encode(
+    secret: &PathSecret,
+    day: u64,
+    sender: &str,
+    may_escape: bool,
+) -> Option<String> {
     let (local, domain) = sender.rsplit_once('@')?;
-    if let Some(rest) = after(local, "SRS0") {
-        return Some(further(secret, domain, rest));
-    }
+    let escapes = may_escape && local.contains(['/', '"']);
     // The last forwarder must not become longer than the one before.
-    if let Some((host, rest)) = after(local, "SRS1").and_then(first_forwarder) {
-        return Some(further(secret, host, rest));
+    let earlier = after(local, "SRS0").map(|rest| (domain, rest));
+    let earlier = earlier.or_else(|| after(local, "SRS1").and_then(first_forwarder));
+    // This form has no day to vary. If it has a `/`, the other form stands for any address too.
+    if let Some(short) = earlier.map(|(host, rest)| further(secret, host, rest))
+        && !short.contains('/')
+    {
+        return Some(short);
     }
-    let day = day % DAYS;
+    let (form, local) = if escapes { (ESCAPED, escape(local)) } else { ("", local.to_owned()) };
     let digit = |at: u64| char::from(BASE32[usize::try_from(at % 32).unwrap_or_default()]);
-    let text = format!("{}{}={domain}={local}", digit(day / 32), digit(day));
-    Some(format!("SRS0={}={text}", hash(secret, &text)))
+    let dated = |back: u64| {
+        let day = (day + DAYS - back) % DAYS;
+        let text = format!("{}{}{form}={domain}={local}", digit(day / 32), digit(day));
+        (hash(secret, &text), text)
+    };
+    let clean = (0..=BACKDATED_DAYS_MAX).map(dated).find(|(hash, _)| !hash.contains('/'));
+    let (hash, text) = clean.unwrap_or_else(|| dated(0));
+    Some(format!("SRS0={hash}={text}"))
+}
+
+/// Escapes `/`, and the characters that only a quoted local part may contain.
+fn escape(local: &str) -> String {
+    local.chars().fold(String::new(), |mut text, c| {
+        match c.is_ascii_alphanumeric() || !c.is_ascii() || "=-_.".contains(c) {
+            true => text.push(c),
+            false => _ = write!(text, "+{:02X}", u32::from(c)),
+        }
+        text
+    })
+}
+
+fn unescape(local: &str) -> Option<String> {
+    let mut parts = local.split('+');
+    let mut text = parts.next()?.to_owned();
+    for part in parts {
+        let (code, rest) = part.split_at_checked(2)?;
+        text.push(u8::from_str_radix(code, 16).ok()?.into());
+        text.push_str(rest);
+    }
+    Some(text)
 }
 
 fn further(secret: &PathSecret, forwarder: &str, rest: &str) -> String {
@@ -77,6 +123,7 @@ pub(super) fn decode(secrets: &[PathSecret], day: u64, local: &str) -> Option<St
     }
     let (when, address) = text.split_once('=')?;
     let digit = |digit: u8| BASE32.iter().position(|known| known.eq_ignore_ascii_case(&digit));
+    let (when, form) = when.split_at_checked(2)?;
     let [high, low] = when.as_bytes() else { return None };
     let made = u64::try_from(digit(*high)? * 32 + digit(*low)?).ok()?;
     // A node whose clock is ahead may have made it tomorrow.
@@ -85,6 +132,11 @@ pub(super) fn decode(secrets: &[PathSecret], day: u64, local: &str) -> Option<St
         return None;
     }
     let (domain, local) = address.split_once('=')?;
+    let local = match form {
+        "" => local.to_owned(),
+        _ if form.eq_ignore_ascii_case(ESCAPED) => unescape(local)?,
+        _ => return None,
+    };
     Some(format!("{local}@{domain}"))
 }
 

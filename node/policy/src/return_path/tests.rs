@@ -85,11 +85,69 @@ fn tags_survive_midnight_and_a_new_secret() {
 #[test]
 fn senders_that_do_not_fit_are_kept() {
     let (_, us) = paths(&[1]);
-    let long = format!("{}@x.example", "a".repeat(60));
+    let long = format!("{}@x.example", "a".repeat(220));
     for sender in [long.as_str(), "", "postmaster", "\"a b\"@x.example"] {
         assert_eq!(us.forwarded(sender, US), None, "{sender}");
     }
     assert_eq!(ReturnPaths::default().forwarded("a@x.example", US), None, "no secret");
+    assert_eq!(us.tagged(&format!("{}@x.example", "a".repeat(60))), None);
+    let ours = us.forwarded("a@x.example", US).unwrap();
+    assert_eq!(us.forwarded(&ours, US), None, "a bounce would have to be restored twice");
+}
+
+#[test]
+fn long_senders_are_rewritten() {
+    let (_, us) = paths(&[1]);
+    for length in [52, 64, 219] {
+        let sender = format!("{}@x.example", "a".repeat(length - 1));
+        let sent = us.forwarded(&sender, US).unwrap();
+        assert_eq!(us.restore(&sent, Some(US)), Some(sender));
+    }
+}
+
+#[test]
+fn hashes_have_no_slash() {
+    let (clock, us) = paths(&[1]);
+    let mut sent = Vec::new();
+    for number in 0..2_000 {
+        for sender in [format!("u{number}@x.example"), format!("SRS0=h=AB=y=u{number}@x.example")] {
+            let path = us.forwarded(&sender, US).unwrap();
+            assert!(!path.contains('/'), "{path}");
+            sent.push((path, sender));
+        }
+    }
+    clock.0.store(20_014, Ordering::Relaxed);
+    for (path, sender) in sent {
+        assert_eq!(us.restore(&path, Some(US)), Some(sender));
+    }
+}
+
+#[test]
+fn addresses_of_the_released_version_stay_valid() {
+    let (_, us) = paths(&[1]);
+    assert_eq!(
+        us.restore("SRS0=2/ui=RA=x.example=u4@ppsw.example", Some(US)).as_deref(),
+        Some("u4@x.example")
+    );
+    // That version writes the same address for this sender.
+    assert_eq!(
+        us.forwarded("anna@x.example", US).unwrap(),
+        "SRS0=59yO=RA=x.example=anna@ppsw.example"
+    );
+}
+
+#[test]
+fn slashes_and_quotes_are_escaped_once_all_nodes_can_decode_that() {
+    let (_, us) = paths(&[1]);
+    assert!(us.forwarded("a/b@x.example", US).unwrap().contains("=x.example=a/b@"));
+    us.allow_escaping(true);
+    assert!(us.forwarded("a+b@x.example", US).unwrap().contains("=x.example=a+b@"));
+    for local in ["a/b+2f", "srs0=a/cd=ab=y.example=é", r#""front \"desk\"@ (1)""#] {
+        let sender = format!("{local}@x.example");
+        let sent = us.forwarded(&sender, US).unwrap();
+        assert!(!sent.contains(['/', '"', ' ']), "{sent}");
+        assert_eq!(us.restore(&sent.to_lowercase(), Some(US)), Some(sender));
+    }
 }
 
 proptest! {

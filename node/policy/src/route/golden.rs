@@ -107,7 +107,7 @@ async fn addresses_are_routed_as_recorded() {
             let _ = writeln!(actual, "    {}", shown(target));
         }
         let verified = match verify(configuration.routes(), &dns, &context, address).await {
-            Verified::Yes(Some((to, _))) => format!("yes, {to}"),
+            Verified::Yes(Some(to)) => format!("yes, {}", to.address),
             Verified::Yes(None) => "yes, several".to_owned(),
             Verified::No(why) => format!("no, {why}"),
             Verified::Later(why) => format!("later, {why}"),

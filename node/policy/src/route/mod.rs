@@ -20,7 +20,7 @@ pub use destination::{Auth, ClientOptions, Destination, Host, Program, Protocol,
 pub(crate) use onward::{Onward, onward};
 pub use router::Routes;
 pub use target::{
-    MessageContext, QueuedRecipient, RouteResult, Target, TraceStep, TriedRouter, Verified,
+    MessageContext, QueuedRecipient, Reached, RouteResult, Target, TraceStep, TriedRouter, Verified,
 };
 
 use crate::dns::Dns;

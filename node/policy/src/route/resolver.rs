@@ -20,7 +20,8 @@ use super::{
     reason::status_of,
     router::{Action, Router, Routes},
     target::{
-        MessageContext, QueuedRecipient, RouteResult, Target, TraceStep, TriedRouter, Verified,
+        MessageContext, QueuedRecipient, Reached, RouteResult, Target, TraceStep, TriedRouter,
+        Verified,
     },
 };
 use crate::{dns::Dns, language::listing::Listing, limits};
@@ -149,15 +150,24 @@ impl<'a> AddressResolver<'a> {
             let parts = self.step(&address, None).await;
             // A client must not learn about copies.
             let main = parts.into_iter().find(|part| part.copy.is_none());
+            let errors_to = main.as_ref().and_then(|part| part.errors_to.clone());
             match main.map(|part| part.product) {
-                Some(Product::Final(RouteResult::Deliver(to))) => {
-                    return Verified::Yes(Some((address.text(), to)));
+                Some(Product::Final(RouteResult::Deliver(destination))) => {
+                    return Verified::Yes(Some(Reached {
+                        address: address.text(),
+                        destination,
+                        redirected: !address.parents().is_empty(),
+                        errors_to: errors_to.map(|text| text.to_string()),
+                    }));
                 }
                 Some(Product::Final(RouteResult::Fail(why))) => return Verified::No(why),
                 Some(Product::Final(RouteResult::Defer(why))) => return Verified::Later(why),
                 Some(Product::Children(mut children)) => {
                     match (children.pop(), children.is_empty()) {
-                        (Some(only), true) => address = only,
+                        (Some(only), true) => {
+                            address = only;
+                            address.errors_to = errors_to;
+                        }
                         // Some of these addresses may be invalid, but the client is not responsible
                         // for them.
                         _ => return Verified::Yes(None),

@@ -87,10 +87,21 @@ pub struct QueuedRecipient<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verified {
     /// The final address and its destination. `None` if there are several addresses.
-    Yes(Option<(String, Box<Destination>)>),
+    Yes(Option<Reached>),
     No(String),
     /// A temporary failure, with its reason.
     Later(String),
+}
+
+/// The only final address that a verified address leads to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Reached {
+    pub address: String,
+    pub destination: Box<Destination>,
+    /// A router has changed the address.
+    pub redirected: bool,
+    /// Envelope sender from `errors-to`, which replaces that of the message.
+    pub errors_to: Option<String>,
 }
 
 /// The result of one router in a route trace.

@@ -446,7 +446,7 @@ async fn unseen_router_copies_once() {
     assert_eq!(targets[1].parents, ["one@d.example", "two@d.example"]);
     // Verification ignores copies.
     let verified = verify(c.routes(), &names, &MessageContext::default(), "one@d.example").await;
-    assert!(matches!(verified, Verified::Yes(Some((address, _))) if address == "x@w.example"));
+    assert!(matches!(verified, Verified::Yes(Some(to)) if to.address == "x@w.example"));
     // A failed copy does not delay the delivery.
     let expected = r#"one@d.example == lookup of host "tap.example" failed F=; x@w.example dns a.example:26 b.example:26"#;
     assert_eq!(routed(&c, "one@d.example").await, expected);

@@ -50,7 +50,8 @@ impl Session {
             || discard
             || changes.discard
             || receiving.mail.recipients.is_empty();
-        let envelope = self.envelope(receiving, changes);
+        let mut envelope = self.envelope(receiving, changes);
+        self.drop_sender_of_srs_reply(&mut envelope, &mut receiving.rewritten);
         let size = receiving.content.size + envelope.prepend.len() as u64;
         let mut commit = Duration::ZERO;
         if discard {

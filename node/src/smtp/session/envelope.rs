@@ -219,6 +219,10 @@ impl Session {
             mail.discarded += 1;
             mail.groups.add_discarded();
         } else {
+            if self.needs_other_sender(mail, &address) {
+                let text = "Mail to SRS addresses needs a transaction of its own";
+                return Reply::new(452, reply::TOO_MANY_RECIPIENTS, text);
+            }
             // Mail programs show 452 as an error.
             let submits = mail.submission.is_some() || self.connection.service != Service::Smtp;
             if !mail.groups.add(decision.settings, mail.parameters.prdr || submits) {

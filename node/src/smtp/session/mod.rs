@@ -15,6 +15,7 @@ mod groups;
 mod inspection;
 mod receive;
 mod refusal;
+mod srs_reply;
 #[cfg(test)]
 pub(super) mod testing;
 #[cfg(test)]

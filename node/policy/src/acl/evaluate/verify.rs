@@ -73,6 +73,7 @@ impl Evaluation<'_> {
             address: if is_sender { &transaction.sender } else { recipient },
             is_sender,
             sender: &transaction.sender,
+            user: self.connection.authenticated.as_deref().unwrap_or_default(),
             personality: &self.personality.acl,
         }
     }

@@ -1,0 +1,49 @@
+//! Chooses the sender that the next hop gets, for deliveries and for callouts alike.
+
+use crate::{
+    acl::settings::Settings,
+    language::{
+        definitions::Definitions,
+        list::{List, Subject},
+        template::found,
+    },
+    tables::canonical,
+};
+
+/// Whether mail of a user gets tagged return paths.
+pub(super) fn tags(definitions: &Definitions, user: &str) -> bool {
+    let settings = definitions.tables.get("users/settings", user).map(Settings::parse);
+    settings.unwrap_or_default().get("tag-sender").is_some_and(found)
+}
+
+/// Returns the key in `users/settings` by which a submitted message gets a tagged return path.
+pub(super) fn tagging_user<'a>(
+    definitions: &Definitions,
+    sender: &'a str,
+    user: &'a str,
+) -> Option<&'a str> {
+    [user, sender].into_iter().find(|key| !user.is_empty() && tags(definitions, key))
+}
+
+/// Returns the SRS or BATV form of a sender, if the next hop gets one.
+pub(super) fn marked(
+    definitions: &Definitions,
+    sender: &str,
+    user: &str,
+    recipient: &str,
+    forwarded: bool,
+) -> Option<String> {
+    let (paths, lists) = (definitions.return_paths.get()?, &definitions.option_lists);
+    let holds = |list: &List, address: &str| {
+        let domain = address.rsplit_once('@').map_or("", |(_, domain)| domain);
+        definitions.holds(list, Subject::Domain(&canonical(domain)))
+    };
+    // Bounces to other domains do not come here, so nobody would remove a tag.
+    if holds(&lists.own_domains, sender) {
+        let wanted = tagging_user(definitions, sender, user).is_some()
+            && !holds(&lists.batv_exempt, recipient);
+        return if wanted { paths.tagged(sender) } else { None };
+    }
+    let domain = definitions.options.srs_domain.as_ref().filter(|_| forwarded)?;
+    if holds(&lists.own_domains, recipient) { None } else { paths.forwarded(sender, domain) }
+}
