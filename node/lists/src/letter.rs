@@ -8,7 +8,7 @@ use ppsw_mail::message::{
 };
 use ppsw_spool::{
     env::UnixMs,
-    queue::{Envelope, MessageId, Origin, Recipient},
+    queue::{Envelope, MessageId, Origin, Provenance, Recipient},
 };
 
 use crate::{
@@ -185,6 +185,7 @@ impl Letter {
             received: now,
             eight_bit: !text.is_ascii(),
             message_id_field: message_id,
+            provenance: Some(Provenance::notice(list.other("request"))),
             ..Envelope::default()
         };
         (envelope, text.into_bytes())

@@ -1,6 +1,6 @@
 //! Facts about a message that a list needs.
 
-use ppsw_mail::message::{field_texts, field_values, first_text, mailboxes};
+use ppsw_mail::message::{Authors, field_texts, field_values, first_text, mailboxes};
 use ppsw_policy::tables::canonical_address;
 
 use crate::List;
@@ -11,7 +11,7 @@ pub(crate) const LOOP_FIELD: &str = "X-Loop";
 /// A message that came to one of a list's addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Received {
-    /// The authors (`From`), in lower case.
+    /// The authors (`From`), in lower case. Empty if the field is unreadable.
     pub authors: Vec<String>,
     /// Name of the first author.
     pub name: String,
@@ -34,12 +34,6 @@ const TEXT_CHARS_MAX: usize = 2_000;
 /// Characters of a subject or a name. They are repeated in letters, on pages and in the queue.
 const LINE_CHARS_MAX: usize = 998;
 
-/// Authors that count. Real messages have one.
-const AUTHORS_MAX: usize = 10;
-
-/// Longest address of an author (RFC 5321 §4.5.3.1.3).
-const ADDRESS_BYTES_MAX: usize = 256;
-
 impl Received {
     /// Reads a message, or its header with the beginning of its body. Takes linear time.
     #[must_use]
@@ -51,12 +45,8 @@ impl Received {
         };
         let from = field_values(header, "From").last().map(mailboxes).unwrap_or_default();
         let name = from.first().and_then(|first| first.name.as_deref()).unwrap_or_default();
-        let authors = from.iter().filter_map(|author| author.address.as_deref());
-        let authors = authors
-            .filter(|address| {
-                address.len() <= ADDRESS_BYTES_MAX && !address.contains(char::is_control)
-            })
-            .take(AUTHORS_MAX);
+        let authors = Authors::of(header);
+        let authors = authors.addresses().iter();
         let subject = texts("Subject").pop().unwrap_or_default();
         let auto = |text: &str| text.to_ascii_lowercase().starts_with("auto-replied");
         Self {
@@ -104,7 +94,8 @@ pub(crate) fn header_end(content: &[u8]) -> usize {
 }
 
 /// Splits a message at the empty line after its header.
-pub(crate) fn header_and_body(content: &[u8]) -> (&[u8], &[u8]) {
+#[must_use]
+pub fn header_and_body(content: &[u8]) -> (&[u8], &[u8]) {
     let (header, rest) = content.split_at(header_end(content));
     (header, rest.strip_prefix(b"\r\n").unwrap_or(rest))
 }
@@ -156,19 +147,17 @@ mod tests {
 
     #[test]
     fn long_fields_are_not_passed_on() {
-        let (long, many) = ("x".repeat(50_000), ", b@x.example".repeat(5_000));
-        let content = format!("From: {long} <a@{long}>{many}\r\nSubject: {long}\r\n\r\n");
+        let long = "x".repeat(50_000);
+        let content = format!("From: {long} <a@{long}>\r\nSubject: {long}\r\n\r\n");
         let message = Received::read(content.as_bytes());
-        assert_eq!(message.authors, ["b@x.example"; AUTHORS_MAX]);
+        assert_eq!(message.authors, [""; 0]);
         assert_eq!((message.name.len(), message.subject.len()), (LINE_CHARS_MAX, LINE_CHARS_MAX));
     }
 
     #[test]
     fn encoded_line_ends_are_not_passed_on() {
-        let word = "=?utf-8?q?a=0D=0ABcc:_b?=";
-        let content = format!(
-            "From: {word} <a@x.example>, =?utf-8?q?b=00@x?= (c)\r\nSubject: {word}\r\n\r\n"
-        );
+        let word = "=?utf-8?q?a=0D=0ABcc=3A_b?=";
+        let content = format!("From: {word} <a@x.example>\r\nSubject: {word}\r\n\r\n");
         let message = Received::read(content.as_bytes());
         assert_eq!((&*message.name, &*message.subject), ("a  Bcc: b", "a  Bcc: b"));
         assert_eq!(message.authors, ["a@x.example"]);

@@ -81,6 +81,7 @@ pub fn judge(
     if !may_post {
         return Verdict::Moderate(match settings.posting {
             Posting::Moderated => "this list is moderated".to_owned(),
+            _ if message.authors.is_empty() => "its From field names no author".to_owned(),
             _ => format!("{} may not post without approval", message.authors.join(", ")),
         });
     }

@@ -58,9 +58,10 @@ pub fn replace_addresses(
     for range in fields(header) {
         let field = &header[range.clone()];
         let Some((kind, value)) = kind_of(field) else { continue };
-        let Some(items) = items(&field[value..], left) else { continue };
-        left -= items.len();
-        let edits = items.iter().filter_map(|item| {
+        let Some(entries) = entries(&field[value..], left) else { continue };
+        left -= entries.len();
+        let edits = entries.iter().filter_map(|entry| {
+            let Entry::Address(item) = entry else { return None };
             let new = replace(kind, &item.address)?;
             Some((item, new))
         });
@@ -92,15 +93,24 @@ fn kind_of(field: &[u8]) -> Option<(AddressField, usize)> {
     known.map(|(_, kind)| (*kind, colon + 1))
 }
 
+/// A part of a field's value that contains an `@`, or has misplaced brackets.
+#[derive(Debug)]
+pub(super) enum Entry {
+    Address(Item),
+    /// A display name or a group's name with an `@` outside quotes.
+    NameWithAt(Range<usize>),
+    Malformed,
+}
+
 /// An address in a field's value.
 #[derive(Debug)]
-struct Item {
+pub(super) struct Item {
     /// Range of the address with its display name, brackets and comments.
     whole: Range<usize>,
     /// Range of the address alone.
     bare: Range<usize>,
     /// The address without white space and comments inside it.
-    address: String,
+    pub(super) address: String,
     /// Ranges of the comments inside the address.
     comments: Vec<Range<usize>>,
 }
@@ -174,25 +184,29 @@ fn commas(value: &[u8]) -> Vec<usize> {
     found
 }
 
-/// The addresses of a value. Returns `None` if there are more than `most`, or if a comment, a
+/// Splits a value into its entries. Returns `None` if there are more than `most`, or if a comment, a
 /// quoted string or a literal is not closed.
-fn items(value: &[u8], most: usize) -> Option<Vec<Item>> {
+pub(super) fn entries(value: &[u8], most: usize) -> Option<Vec<Entry>> {
     let mut found = Vec::new();
     let mut mailbox = Mailbox::default();
     let mut tokens = Tokens { text: value, at: 0 };
     while let Some(token) = tokens.next() {
         let (token, range) = token.ok()?;
+        if matches!(token, Token::Special(b'<' | b':')) && !mailbox.in_brackets {
+            found.extend(mailbox.name_with_at().map(Entry::NameWithAt));
+        }
         let ends = match token {
             Token::Special(b',' | b';') => !mailbox.in_brackets,
             Token::Special(b':') if !mailbox.in_brackets => {
                 // The words before the colon were the name of a group.
+                found.extend(mailbox.closed.then_some(Entry::Malformed));
                 mailbox = Mailbox::default();
                 continue;
             }
             _ => false,
         };
         if ends {
-            found.extend(std::mem::take(&mut mailbox).item(value));
+            found.extend(std::mem::take(&mut mailbox).entry(value));
         } else {
             mailbox.push(token, range);
         }
@@ -200,7 +214,7 @@ fn items(value: &[u8], most: usize) -> Option<Vec<Item>> {
             return None;
         }
     }
-    found.extend(mailbox.item(value));
+    found.extend(mailbox.entry(value));
     (found.len() <= most).then_some(found)
 }
 
@@ -240,6 +254,22 @@ impl Mailbox {
                 self.words.push((token, range));
             }
         }
+    }
+
+    fn has_at(&self) -> bool {
+        self.words.iter().any(|(token, _)| *token == Token::Special(b'@'))
+    }
+
+    /// Returns the range of the words so far, if one of them is an `@`.
+    fn name_with_at(&self) -> Option<Range<usize>> {
+        let range = self.words.first()?.1.start..self.words.last()?.1.end;
+        (self.has_at() && !self.closed).then_some(range)
+    }
+
+    /// Returns `None` for mere words, such as the first half of `Smith, John <j@example.org>`.
+    fn entry(self, value: &[u8]) -> Option<Entry> {
+        let is_more = self.has_at() || self.in_brackets || self.closed;
+        is_more.then(|| self.item(value).map_or(Entry::Malformed, Entry::Address))
     }
 
     /// Returns the address if the tokens form a valid one.

@@ -9,7 +9,7 @@ use std::fmt::Write;
 use bytes::Bytes;
 use ppsw_spool::{
     env::UnixMs,
-    queue::{Envelope, MessageId, Origin, Recipient},
+    queue::{Envelope, MessageId, Origin, Provenance, Recipient},
 };
 
 use super::{Status, rfc5322_date, status::reply_in, xtext};
@@ -161,6 +161,7 @@ impl Report<'_> {
             eight_bit: bytes.iter().any(|b| *b >= 0x80),
             smtputf8: !self.to.is_ascii(),
             message_id_field: self.message_id(),
+            provenance: Some(Provenance::notice(format!("Mailer-Daemon@{}", self.domain))),
             // It quotes the message (RFC 8689 §5).
             tls: self.envelope.tls,
             ..Envelope::default()

@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use ppsw_spool::queue::MessageId;
 
-use super::values::mailboxes;
+use super::authors::Authors;
 
 /// Longest `Message-ID` value that is kept for the log.
 const MESSAGE_ID_FIELD_BYTES_MAX: usize = 256;
@@ -40,6 +40,9 @@ pub struct HeaderFacts {
     pub message_id: String,
     /// The body is signed, so it must not be changed.
     pub signed: bool,
+    /// There is a DKIM signature, so the header must not be changed either.
+    pub has_dkim: bool,
+    pub authors: Authors,
     /// `TLS-Required: No`: the sender prefers a delivery without TLS to none (RFC 8689 §3).
     pub tls_optional: bool,
 }
@@ -108,7 +111,9 @@ pub fn scan_header(header: &[u8]) -> HeaderFacts {
         if is("Received") {
             facts.received_count = facts.received_count.saturating_add(1);
         } else if is("DKIM-Signature") {
-            facts.signed = true;
+            (facts.signed, facts.has_dkim) = (true, true);
+        } else if is("From") {
+            facts.authors.add_field(value);
         } else if is("TLS-Required") {
             facts.tls_optional |= value.trim_ascii().eq_ignore_ascii_case(b"no");
         } else if is("Content-Type") {
@@ -213,9 +218,9 @@ impl Block {
     fn is_only_author(&self, header: &[u8], user: &str) -> bool {
         let [range] = &self.fields[FROM][..] else { return false };
         let Some((_, value)) = name_and_value(&header[range.clone()]) else { return false };
-        let mut addresses = mailboxes(value).into_iter().filter_map(|mailbox| mailbox.address);
-        let only = addresses.next().is_some_and(|a| a.eq_ignore_ascii_case(user));
-        only && addresses.next().is_none()
+        let mut authors = Authors::default();
+        authors.add_field(value);
+        matches!(authors.addresses(), [only] if only.eq_ignore_ascii_case(user))
     }
 }
 

@@ -1,6 +1,7 @@
 //! Reads, changes and creates the content of messages.
 
 mod addresses;
+mod authors;
 pub mod bounce;
 mod clean;
 pub mod date;
@@ -16,6 +17,7 @@ mod values;
 mod xtext;
 
 pub use addresses::{AddressField, Replacement, replace_addresses};
+pub use authors::{Authors, FromForm};
 pub use clean::clean;
 pub use edit::{claimed_server, field, verbatim_field};
 pub use fixups::{

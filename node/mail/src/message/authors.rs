@@ -1,0 +1,305 @@
+//! The one reading of `From`, which DMARC, signing, rules and mailing lists share.
+//!
+//! Mail programs show something for almost any `From`. So this parser never guesses: a field either
+//! has a clear meaning, or it is unreadable, and every domain in it counts as a claim.
+
+use super::{
+    addresses::{Entry, entries},
+    values::{decoded, field_values},
+};
+
+/// Most authors and most domains of a message. Real mail has one, and each domain costs DNS queries.
+const AUTHORS_MAX: usize = 8;
+
+/// Longest field that is parsed: more than eight addresses with encoded names need.
+const FIELD_BYTES_MAX: usize = 16 * 1024;
+
+/// Longest address (RFC 5321 §4.5.3.1.3), domain and label (RFC 1035 §2.3.4).
+const ADDRESS_BYTES_MAX: usize = 254;
+const DOMAIN_BYTES_MAX: usize = 253;
+const LABEL_BYTES_MAX: usize = 63;
+
+/// The form of the `From` fields of a header, from harmless to worst.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum FromForm {
+    /// There is no such field.
+    #[default]
+    Missing,
+    /// There is one field, with one or more addresses.
+    Valid,
+    /// There are several readable fields. Mail programs differ in which one they show.
+    Repeated,
+    /// A field has no address, or something that only resembles one.
+    Unreadable,
+    /// The fields name more domains than can be checked.
+    Excessive,
+}
+
+/// The authors of a message.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Authors {
+    form: FromForm,
+    addresses: Vec<String>,
+    /// Domains outside the addresses that a reader could take for the author's.
+    claimed: Vec<String>,
+}
+
+impl Authors {
+    /// Reads the `From` fields of a header.
+    #[must_use]
+    pub fn of(header: &[u8]) -> Self {
+        let mut authors = Self::default();
+        field_values(header, "From").for_each(|value| authors.add_field(value));
+        authors
+    }
+
+    #[must_use]
+    pub const fn form(&self) -> FromForm {
+        self.form
+    }
+
+    /// Returns the addresses without duplicates, comments or white space, and with their domains in
+    /// lower case. There are none unless all fields are readable.
+    #[must_use]
+    pub fn addresses(&self) -> &[String] {
+        if self.form <= FromForm::Repeated { &self.addresses } else { &[] }
+    }
+
+    /// Returns every domain that the fields claim, without duplicates, even if they are unreadable.
+    #[must_use]
+    pub fn domains(&self) -> Vec<&str> {
+        let mut domains = Vec::new();
+        for domain in self.all_domains() {
+            if !domains.contains(&domain) {
+                domains.push(domain);
+            }
+        }
+        domains
+    }
+
+    /// Returns the first of [`Self::domains`].
+    #[must_use]
+    pub fn first_domain(&self) -> Option<&str> {
+        self.all_domains().next()
+    }
+
+    fn all_domains(&self) -> impl Iterator<Item = &str> {
+        let own = self.addresses.iter().filter_map(|address| Some(address.rsplit_once('@')?.1));
+        own.filter(|domain| !domain.starts_with('[')).chain(self.claimed.iter().map(String::as_str))
+    }
+
+    pub(super) fn add_field(&mut self, value: &[u8]) {
+        let is_first = self.form == FromForm::Missing;
+        self.worsen(if is_first { FromForm::Valid } else { FromForm::Repeated });
+        if self.form == FromForm::Excessive {
+            return;
+        }
+        if value.len() > FIELD_BYTES_MAX {
+            return self.worsen(FromForm::Excessive);
+        }
+        if self.add_addresses(value).is_none() {
+            self.worsen(FromForm::Unreadable);
+            self.add_claims(&decoded(value), false);
+        }
+        if self.addresses.len() > 1 || !self.claimed.is_empty() {
+            self.limit();
+        }
+    }
+
+    /// Returns `None` if the value is unreadable.
+    fn add_addresses(&mut self, value: &[u8]) -> Option<()> {
+        let (mut found, mut is_clear) = (false, true);
+        for entry in entries(value, usize::MAX)? {
+            match entry {
+                Entry::Address(item) => match normalised(item.address) {
+                    Some(address) => {
+                        found = true;
+                        let is_same = |known: &String| known.eq_ignore_ascii_case(&address);
+                        if self.addresses.len() <= AUTHORS_MAX
+                            && !self.addresses.iter().any(is_same)
+                        {
+                            self.addresses.push(address);
+                        }
+                    }
+                    None => is_clear = false,
+                },
+                // `anna@bank.example <x@other.example>` is common, although it needs quotes.
+                Entry::NameWithAt(range) => {
+                    self.add_claims(&String::from_utf8_lossy(&value[range]), true);
+                }
+                Entry::Malformed => is_clear = false,
+            }
+        }
+        (found && is_clear).then_some(())
+    }
+
+    /// Adds the domain after each `@` of a text. In a display name, `Team @ Acme` claims nothing.
+    fn add_claims(&mut self, text: &str, is_name: bool) {
+        for after in text.split('@').skip(1) {
+            let ends = |c: char| c.is_whitespace() || "<>()[],;:\"".contains(c);
+            let word = after.trim_start().split(ends).next().unwrap_or_default().to_lowercase();
+            let domain = valid_end(word.trim_end_matches(|c| !is_domain_char(c)));
+            let counts = if is_name { domain.contains('.') } else { !domain.is_empty() };
+            let is_new = !self.claimed.iter().any(|known| known == domain);
+            if counts && is_new && self.claimed.len() <= AUTHORS_MAX {
+                self.claimed.push(domain.to_owned());
+            }
+        }
+    }
+
+    fn limit(&mut self) {
+        if self.addresses.len() > AUTHORS_MAX || self.domains().len() > AUTHORS_MAX {
+            self.worsen(FromForm::Excessive);
+            (self.addresses, self.claimed) = (Vec::new(), Vec::new());
+        }
+    }
+
+    fn worsen(&mut self, form: FromForm) {
+        self.form = self.form.max(form);
+    }
+}
+
+/// Returns an address with its domain in lower case and without a final dot. `None`: it is invalid.
+fn normalised(mut address: String) -> Option<String> {
+    if address.ends_with('.') {
+        address.pop();
+    }
+    let at = address.rfind('@')? + 1;
+    address[at..].make_ascii_lowercase();
+    let domain = &address[at..];
+    let is_literal = domain.starts_with('[') && domain.ends_with(']');
+    let is_valid = address.len() <= ADDRESS_BYTES_MAX
+        && !address.contains(char::is_control)
+        && (is_literal || !domain.is_empty() && valid_end(domain) == domain);
+    is_valid.then_some(address)
+}
+
+/// Returns the longest run of labels at the end of a text that is a valid domain.
+fn valid_end(text: &str) -> &str {
+    let mut length = 0;
+    for label in text.rsplit('.') {
+        let longer = length + usize::from(length > 0) + label.len();
+        // The limit applies to the ASCII form, which can be shorter than the UTF-8.
+        let fits = !label.is_ascii() || label.len() <= LABEL_BYTES_MAX;
+        if label.is_empty()
+            || !fits
+            || !label.chars().all(is_domain_char)
+            || longer > DOMAIN_BYTES_MAX
+        {
+            break;
+        }
+        length = longer;
+    }
+    &text[text.len() - length..]
+}
+
+fn is_domain_char(c: char) -> bool {
+    c.is_ascii_alphanumeric()
+        || matches!(c, '-' | '_')
+        || !(c.is_ascii()
+            || c.is_control()
+            || c.is_whitespace()
+            || c == char::REPLACEMENT_CHARACTER)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(value: &str) -> Authors {
+        Authors::of(format!("To: x@y.example\r\nFrom: {value}\r\n").as_bytes())
+    }
+
+    #[test]
+    fn odd_but_clear_forms_have_one_author() {
+        for value in [
+            "a@bank.example",
+            "Bank <a@BANK.example>",
+            "a@bank.example.",
+            "a @ bank.example",
+            "Bank <a@ bank . example >",
+            "Bank <a@(x)bank.example(y)>",
+            "(Bank) a@bank.example (x@other.example)",
+            "Bank: a@bank.example;",
+            "\r\n Bank\r\n <a@bank.example>",
+            "\"x@other.example\" <a@bank.example>",
+            "Bank, The <a@bank.example>",
+            "Team @ Bank <a@bank.example>",
+            "a@bank.example <a@bank.example>",
+            "Bank <@relay.example,@b.example:a@bank.example>",
+            "=?utf-8?q?B=C3=A4nk?= <a@bank.example>,",
+        ] {
+            let authors = read(value);
+            assert_eq!(authors.form(), FromForm::Valid, "{value}");
+            assert_eq!(authors.addresses(), ["a@bank.example"], "{value}");
+            assert_eq!(authors.domains(), ["bank.example"], "{value}");
+        }
+        assert_eq!(Authors::of(b"From : Andr\xe9 <A@x.example>\r\n").addresses(), ["A@x.example"]);
+        assert_eq!(read("\"a@b\"@bücher.example").domains(), ["bücher.example"]);
+        assert_eq!(read("root@[192.0.2.1]").domains(), [""; 0]);
+        assert_eq!(Authors::of(b"Sender: a@x.example\r\n").form(), FromForm::Missing);
+    }
+
+    #[test]
+    fn every_author_counts() {
+        for (value, form) in [
+            ("x@other.example, a@bank.example", FromForm::Valid),
+            ("x@other.example\r\nfrom: a@bank.example", FromForm::Repeated),
+            ("a@bank.example <x@other.example>", FromForm::Valid),
+            ("a@bank.example: x@other.example;", FromForm::Valid),
+        ] {
+            let authors = read(value);
+            assert_eq!(authors.form(), form, "{value}");
+            assert_eq!(authors.domains(), ["other.example", "bank.example"], "{value}");
+        }
+    }
+
+    #[test]
+    fn unreadable_fields_still_claim_their_domains() {
+        let long = format!("a@{}.bank.example", "x".repeat(250));
+        for value in [
+            "<a@bank.example> <x@other.example>",
+            "<a@bank.example> junk",
+            "a@x..bank.example",
+            "a@pay!.bank.example",
+            "a@bank.example\0",
+            "a b@bank.example",
+            "\"a@bank.example\"",
+            "Bank <a@bank.example",
+            "\"Bank <a@bank.example>",
+            "=?utf-8?q?a=40bank.example?=",
+            "x@other.example, a@@bank.example",
+            "x@other.example\r\nFrom: <a@bank.example",
+            &long,
+        ] {
+            let authors = read(value);
+            assert_eq!((authors.form(), authors.addresses()), (FromForm::Unreadable, &[][..]));
+            assert!(authors.domains().contains(&"bank.example"), "{value}: {authors:?}");
+        }
+        for value in ["", "<>", "MAILER-DAEMON", "nobody:;"] {
+            assert_eq!(read(value).form(), FromForm::Unreadable, "{value}");
+        }
+    }
+
+    #[test]
+    fn many_domains_cannot_hide_one() {
+        let many = |count, between| {
+            let all: Vec<String> = (0..count).map(|n| format!("a@d{n}.example")).collect();
+            read(&all.join(between))
+        };
+        assert_eq!(many(AUTHORS_MAX, ", ").domains().len(), AUTHORS_MAX);
+        for between in [", ", " ", "\r\nFrom: "] {
+            for count in [AUTHORS_MAX + 1, 50_000] {
+                assert_eq!(many(count, between).form(), FromForm::Excessive, "{between:?}");
+            }
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn no_text_causes_a_panic(value in "([ a.@<>(),:;\"\\\\\\[\\]ä]|=\\?|\r\n ){0,40}") {
+            let authors = read(&value);
+            proptest::prop_assert_eq!(authors.form() == FromForm::Valid, !authors.addresses().is_empty());
+        }
+    }
+}
