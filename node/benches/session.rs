@@ -125,7 +125,8 @@ fn tables() {
 
 fn routes() {
     let (configuration, dns, runtime) = (cambridge(), dns(), runtime());
-    let context = MessageContext { id: None, sender: "someone@example.org", personality: "mx" };
+    let context =
+        MessageContext { sender: "someone@example.org", personality: "mx", ..<_>::default() };
     measure("route by MX", 0, || {
         runtime.block_on(route(configuration.routes(), &dns, &context, "someone@example.org"))
     });

@@ -19,12 +19,24 @@ pub(crate) async fn check(dir: &Path, as_json: bool) -> ExitCode {
             eprintln!("{fault}");
         }
         match problems.len() + faults.len() {
-            0 => say!("{}: good", dir.display()),
+            0 => {
+                say!("{}: good", dir.display());
+                print_signing(dir).await;
+            }
             1 => eprintln!("ppswctl: 1 error in {}", dir.display()),
             n => eprintln!("ppswctl: {n} errors in {}", dir.display()),
         }
     }
     if problems.is_empty() && faults.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+/// Says whose mail will be signed. Scripts read standard output, so this goes to standard error.
+async fn print_signing(dir: &Path) {
+    let Ok(configuration) = Configuration::load(dir) else { return };
+    eprintln!("DKIM signing:");
+    for line in configuration.signing_summary().await {
+        eprintln!("  {line}");
+    }
 }
 
 fn problem(problem: &Problem) -> Value {

@@ -270,8 +270,11 @@ async fn follow(configuration: &Configuration, dns: &FixedDns, cases: &str) -> (
         if decision.verdict == Verdict::Accept {
             let recipient = recipients.last().unwrap();
             let personality = configuration.personality(connection.server.ip()).acl;
-            let context =
-                MessageContext { id: None, sender: bare(sender), personality: &personality };
+            let context = MessageContext {
+                sender: bare(sender),
+                personality: &personality,
+                ..<_>::default()
+            };
             // Queued recipients are rewritten already, and `explain` does the same here.
             let (targets, _) =
                 route::explain(configuration.routes(), dns, &context, recipient, false).await;

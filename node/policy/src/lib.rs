@@ -29,9 +29,10 @@ pub mod tables;
 pub use ppsw_mail::smtp::codes::{Class, Codes, Enhanced};
 
 pub use acl::{
+    author::Ownership,
     callout::{CalloutOptions, ReversePath},
     check::{Check, Checks, Finding, Opinion},
-    connection::{ClientCertificate, Connection, Service, Transaction},
+    connection::{ClientCertificate, Connection, DkimSwitch, Service, Transaction},
     context::LoadMetrics,
     decision::{Decision, Edit, Stage, Submission, Verdict},
     evaluate::ContentNeeds,
@@ -41,8 +42,10 @@ pub use acl::{
 pub use configuration::{
     Configuration, EvaluationContext,
     callouts::{Answer, Callouts, Question},
+    decoy::Decoy,
     open_relay::OpenRelay,
     review::{faults, review},
+    signing::Signing,
 };
 pub use files::POLICY;
 pub use language::{

@@ -83,7 +83,9 @@ impl Check {
         match self {
             Self::Spf => &["pass", "fail", "softfail", "neutral", "none", "temperror", "permerror"],
             Self::Dkim => &["pass", "fail", "none", "temperror"],
-            Self::Dmarc => &["pass", "fail", "quarantine", "reject", "none", "temperror"],
+            Self::Dmarc => {
+                &["pass", "fail", "quarantine", "reject", "none", "temperror", "permerror"]
+            }
         }
     }
 }

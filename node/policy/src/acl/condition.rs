@@ -41,6 +41,10 @@ pub(crate) enum Condition {
     Service(Vec<Service>),
     /// The authenticated user is in the list.
     Authenticated(List),
+    /// An address in `From` is in the list.
+    Authors(List),
+    /// There is one `From` field, and the authenticated user may use every address in it.
+    AuthorIsUser,
     Encrypted,
     /// A name of the client's verified certificate is in the list.
     Certificate(List),
@@ -110,6 +114,7 @@ impl Condition {
             Self::Any(_)
                 | Self::All(_)
                 | Self::Acl(_)
+                | Self::AuthorIsUser
                 | Self::Verify(..)
                 | Self::DnsLists(_)
                 | Self::QueueOver(_)
@@ -159,7 +164,7 @@ pub(crate) enum Verify {
 }
 
 /// Names of all conditions.
-pub(crate) const CONDITIONS: [&str; 40] = [
+pub(crate) const CONDITIONS: [&str; 42] = [
     "hosts",
     "senders",
     "sender-domains",
@@ -167,6 +172,8 @@ pub(crate) const CONDITIONS: [&str; 40] = [
     "local-parts",
     "service",
     "authenticated",
+    "authors",
+    "author-is-user",
     "encrypted",
     "certificate",
     "acl",
@@ -271,10 +278,12 @@ fn test(
         "certificate" => plain(Condition::Certificate(list(Kind::Domains))),
         "helo-domains" => plain(Condition::HeloDomains(list(Kind::Domains))),
         "authenticated" => authenticated(setting, compiler),
-        "encrypted" | "helo-is-address" => {
+        "authors" => plain(Condition::Authors(list(Kind::Addresses))),
+        "encrypted" | "helo-is-address" | "author-is-user" => {
             let negated = !setting.flag(&mut compiler.errors);
             let condition = match setting.name {
                 "encrypted" => Condition::Encrypted,
+                "author-is-user" => Condition::AuthorIsUser,
                 _ => Condition::HeloIsAddress,
             };
             Some(Test::new(negated, condition))
@@ -368,7 +377,7 @@ fn check_stage(setting: &Setting<'_>, stage: Option<Stage>, compiler: &mut Compi
         ("recipients-over" | "greylist", _) => Stage::Rcpt,
         (
             "spf" | "dkim" | "dmarc" | "header" | "attachments" | "broken-mime" | "passes"
-            | "malware" | "score-over",
+            | "malware" | "score-over" | "authors" | "author-is-user",
             _,
         ) => Stage::Data,
         _ => return,

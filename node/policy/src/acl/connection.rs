@@ -1,8 +1,33 @@
 //! The facts about a client and its message that rules can use.
 
-use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    sync::Arc,
+};
+
+use ppsw_mail::message::Authors;
 
 use super::{check::Checks, settings::Settings};
+
+/// Addresses that stand for unknown clients in simulations. Most are documentation addresses (RFC
+/// 5737, RFC 3849), but lists of bad networks contain those, so one is not.
+pub(crate) const STRANGERS: [IpAddr; 4] = [
+    IpAddr::V4(Ipv4Addr::new(192, 0, 2, 77)),
+    IpAddr::V4(Ipv4Addr::new(203, 0, 113, 77)),
+    IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 0x77)),
+    IpAddr::V4(Ipv4Addr::new(9, 9, 9, 9)),
+];
+
+/// The effect of `control="dkim on"` and `control="dkim off"`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DkimSwitch {
+    Off,
+    /// Applies to users and relay hosts.
+    On,
+    /// The rule identifies the client by its address or certificate, and so makes it a relay host.
+    OnForNamedClient,
+}
 
 /// The kind of port that the client connected to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -33,6 +58,10 @@ pub struct Connection {
     pub variables: BTreeMap<String, String>,
     /// Length of the queue when a rule first asked for it. It is read once for each connection.
     pub queue_length: Option<u64>,
+    /// The client has turned out to be a relay host, so the rules need not be asked again.
+    pub is_relay_host: bool,
+    /// Set by a rule, for the current message.
+    pub dkim: Option<DkimSwitch>,
 }
 
 /// Variables with this prefix belong to a message, as in Exim.
@@ -52,11 +81,14 @@ impl Connection {
             certificate: None,
             variables: BTreeMap::new(),
             queue_length: None,
+            is_relay_host: false,
+            dkim: None,
         }
     }
 
-    /// Removes the variables of the current message.
+    /// Removes the variables and controls of the current message.
     pub fn forget_message(&mut self) {
+        self.dkim = None;
         self.variables.retain(|name, _| !name.starts_with(MESSAGE_VARIABLE));
     }
 
@@ -88,6 +120,10 @@ pub struct Transaction {
     pub size_declared: Option<u64>,
     /// Personal settings that all recipients share (`data` only).
     pub settings: Settings,
+    /// The authors in the header, after rewriting and fix-ups (`data` only).
+    pub authors: Authors,
+    /// The domain that `control="submission"` gives users whose names have none (`data` only).
+    pub user_domain: Option<String>,
     /// Checks of the content (`data` only).
     pub checks: Option<Arc<dyn Checks>>,
 }

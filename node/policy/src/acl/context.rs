@@ -17,6 +17,8 @@ pub(crate) struct Context<'a> {
     pub(crate) verifier: &'a dyn Verifier,
     /// Set if the caller wants to know whether the rules find the recipient in a table or list.
     pub(crate) listing: Option<&'a Listing>,
+    /// The rules run only to find out whom they admit. Nothing is counted, and no limit is reached.
+    pub(crate) is_simulation: bool,
 }
 
 /// Load metrics of this node.
@@ -75,6 +77,8 @@ pub(crate) trait Verifier: Send + Sync {
     /// Verifies an address by its route. With callout options, also asks the hosts.
     async fn verify(&self, request: &Request<'_>, callout: Option<&CalloutOptions>)
     -> Verification;
+    /// Whether redirections lead from an address to `mailbox`, which is in canonical form.
+    async fn leads_to(&self, request: &Request<'_>, mailbox: &str) -> bool;
     /// Returns the domain of the address if a router looks it up in the DNS.
     fn domain_in_dns(&self, request: &Request<'_>) -> Option<String>;
 }

@@ -95,6 +95,8 @@ pub struct Decision {
     pub edits: Vec<Edit>,
     /// The kind of bad mail that filters have found (`data` only).
     pub bad_mail: Option<Act>,
+    /// A filter has checked the message (`data` only).
+    pub filtered: bool,
 }
 
 /// A change of a message that a rule or a filter wants.
@@ -157,6 +159,7 @@ impl Default for Decision {
             log: Vec::new(),
             edits: Vec::new(),
             bad_mail: None,
+            filtered: false,
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Runs the rules of an ACL.
 
+mod authors;
 mod clients;
 mod expect;
 mod inspect;
@@ -9,7 +10,7 @@ mod why;
 
 pub(crate) use expect::expect_rates;
 pub use inspect::ContentNeeds;
-pub(crate) use inspect::{inspects_content, knows_settings};
+pub(crate) use inspect::{host_lists, inspects_content, knows_settings, switches_dkim};
 
 use std::{borrow::Cow, net::IpAddr, time::Duration};
 
@@ -17,7 +18,7 @@ use futures::{FutureExt, future::BoxFuture};
 use ppsw_mail::smtp::codes::{Class, Codes};
 
 use super::{
-    condition::Condition,
+    condition::{Condition, Verify},
     connection::{Connection, Transaction},
     context::Context,
     decision::{Decision, Edit, Stage, Submission, Verdict},
@@ -226,7 +227,7 @@ impl Evaluation<'_> {
                 }
                 Step::Test(test) => truth = self.test(test).await,
                 Step::Endpass => endpass = true,
-                step => self.modify(step),
+                step => self.modify(rule, step),
             }
             if truth != Truth::Yes {
                 break;
@@ -256,7 +257,7 @@ impl Evaluation<'_> {
         }
     }
 
-    fn modify(&mut self, step: &Step) {
+    fn modify(&mut self, rule: &Rule, step: &Step) {
         self.note_effect(step);
         match step {
             Step::Test(_) | Step::Endpass => {}
@@ -297,6 +298,7 @@ impl Evaluation<'_> {
             Step::Control(Control::AuthenticationResults) => {
                 self.edit(Edit::AuthenticationResults);
             }
+            Step::Control(Control::Dkim(on)) => self.switch_dkim(rule, step, *on),
             Step::Control(Control::EnforceSyncOff) => self.decision.enforce_sync_off = true,
             Step::Control(Control::PipeliningOff) => self.decision.pipelining_off = true,
             Step::Control(Control::Submission { sender_retain, domain }) => {
@@ -323,6 +325,17 @@ impl Evaluation<'_> {
 
     async fn condition(&mut self, condition: &Condition) -> Truth {
         match condition {
+            Condition::RateOver(..) | Condition::Greylist(_) if self.context.is_simulation => {
+                Truth::No
+            }
+            Condition::Verify(Verify::Sender | Verify::Helo | Verify::ReverseHost, _)
+                if self.context.is_simulation =>
+            {
+                Truth::Yes
+            }
+            Condition::QueueOver(_) if self.context.is_simulation => Truth::No,
+            // Boxed, so that this rare case does not enlarge the future of every condition.
+            Condition::AuthorIsUser => Box::pin(self.author_is_user()).await,
             Condition::Any(tests) => self.group(tests, Truth::Yes).await,
             Condition::All(tests) => self.group(tests, Truth::No).await,
             Condition::Acl(index) => self.acl(*index).await,
@@ -417,6 +430,10 @@ impl Evaluation<'_> {
                 .authenticated
                 .as_deref()
                 .is_some_and(|user| self.holds(list, Subject::LocalPart(user))),
+            Condition::Authors(list) => {
+                let mut authors = self.transaction.authors.addresses().iter();
+                authors.any(|author| self.holds(list, Subject::Address(author)))
+            }
             Condition::Encrypted => connection.tls.is_some(),
             Condition::Certificate(list) => connection.verified_certificate().is_some_and(|own| {
                 own.names.iter().any(|name| self.holds(list, Subject::Domain(name)))
@@ -447,6 +464,7 @@ impl Evaluation<'_> {
             Condition::Any(_)
             | Condition::All(_)
             | Condition::Acl(_)
+            | Condition::AuthorIsUser
             | Condition::Verify(..)
             | Condition::DnsLists(_)
             | Condition::QueueOver(_)
@@ -529,6 +547,8 @@ impl Facts for Evaluation<'_> {
             Field::ClientName => connection.client_name.as_deref().unwrap_or("").into(),
             Field::Server => owned(connection.server.ip()),
             Field::User => connection.authenticated.as_deref().unwrap_or("").into(),
+            Field::Author => self.author().into(),
+            Field::AuthorDomain => canonical(parts(self.author()).1),
             Field::TlsPeer => {
                 connection.verified_certificate().map_or("", |own| &own.subject).into()
             }

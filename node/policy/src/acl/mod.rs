@@ -1,6 +1,7 @@
 //! ACLs decide which clients and addresses are accepted, stage by stage. They do not depend on
 //! routes: a [`Verifier`](context::Verifier) tells them whether an address can be delivered.
 
+pub(crate) mod author;
 pub(crate) mod callout;
 pub(crate) mod check;
 pub(crate) mod condition;

@@ -98,10 +98,15 @@ impl Test {
 /// A setting that `control` changes.
 #[derive(Debug)]
 pub(crate) enum Control {
-    Submission { sender_retain: bool, domain: Option<Template> },
+    Submission {
+        sender_retain: bool,
+        domain: Option<Template>,
+    },
     EnforceSyncOff,
     PipeliningOff,
     AuthenticationResults,
+    /// Switches signing on or off.
+    Dkim(bool),
 }
 
 impl Verb {
@@ -406,8 +411,14 @@ fn control(
     stage: Option<Stage>,
     compiler: &mut Compiler<'_>,
 ) -> Option<Control> {
-    const KNOWN: [&str; 4] =
-        ["submission", "enforce-sync off", "pipelining off", "authentication-results"];
+    const KNOWN: [&str; 6] = [
+        "submission",
+        "enforce-sync off",
+        "pipelining off",
+        "authentication-results",
+        "dkim on",
+        "dkim off",
+    ];
     let word = setting.text("what to switch", &mut compiler.errors)?;
     if word != "submission" {
         setting.only(&[], &mut compiler.errors);
@@ -431,6 +442,13 @@ fn control(
                 compiler.errors.at(setting.span, format!("{word:?} belongs to the stage data"));
             }
             Some(Control::AuthenticationResults)
+        }
+        "dkim on" | "dkim off" => {
+            if stage.is_some_and(|stage| !(Stage::Mail..=Stage::Data).contains(&stage)) {
+                let what = format!("{word:?} belongs to the stages from mail to data");
+                compiler.errors.at(setting.span, what);
+            }
+            Some(Control::Dkim(word == "dkim on"))
         }
         other => {
             compiler.errors.unknown(setting.span, "control", other, KNOWN);

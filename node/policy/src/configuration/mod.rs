@@ -3,12 +3,15 @@
 
 pub(crate) mod callouts;
 mod compile;
+pub(crate) mod decoy;
 pub(crate) mod open_relay;
 mod recipient;
 pub(crate) mod review;
 mod senders;
 mod service;
+pub(crate) mod signing;
 mod simulated;
+mod trust;
 mod verifier;
 
 use std::{
@@ -25,6 +28,7 @@ use crate::{
         decision::{Decision, Stage},
         evaluate::{self, Acls, ContentNeeds},
         explanation::Explanation,
+        reach::machine_only,
         rule::{Acl, Body},
     },
     clients::Clients,
@@ -62,6 +66,8 @@ pub struct Configuration {
     routing: Routing,
     rewrites: Rewrites,
     retry: RetryRules,
+    /// The ACLs whose rules need the results of SPF, DKIM or DMARC.
+    authenticating: Vec<String>,
     /// Warnings, which do not prevent the policy from being used.
     doubts: Vec<PolicyError>,
 }
@@ -82,7 +88,15 @@ impl EvaluationContext {
         listing: Option<&'a Listing>,
     ) -> Context<'a> {
         let Self { dns, facts, callouts: _, rates, clients } = self;
-        Context { dns: &**dns, facts: &**facts, rates, clients, verifier, listing }
+        Context {
+            dns: &**dns,
+            facts: &**facts,
+            rates,
+            clients,
+            verifier,
+            listing,
+            is_simulation: false,
+        }
     }
 }
 
@@ -138,6 +152,8 @@ impl Configuration {
         let personalities =
             Personalities::compile(&tables, options.message_size_limit).map_err(table_errors)?;
         let return_paths = OnceLock::new();
+        let local = acls.iter().find(|acl| acl.name == "local");
+        let local_is_private = local.and_then(|acl| machine_only(acl, &lists)).is_some();
         let definitions = Definitions {
             tables,
             personalities,
@@ -146,9 +162,24 @@ impl Configuration {
             lists,
             return_paths,
             takes_scram: OnceLock::new(),
+            local_is_private,
+            scram_models: OnceLock::new(),
         };
-        let configuration =
-            Self { definitions, acls, defines_local, routing, rewrites, retry, doubts };
+        let all = Acls { list: &acls, definitions: &definitions };
+        let authenticates =
+            |name: &String| evaluate::inspects_content(all, name).is_some_and(|needs| needs.sender);
+        let authenticating =
+            acls.iter().map(|acl| acl.name.clone()).filter(authenticates).collect();
+        let configuration = Self {
+            definitions,
+            acls,
+            defines_local,
+            routing,
+            rewrites,
+            retry,
+            authenticating,
+            doubts,
+        };
         let missing = configuration.missing_acls();
         if missing.is_empty() { Ok(Arc::new(configuration)) } else { Err(missing) }
     }
@@ -222,6 +253,12 @@ impl Configuration {
     #[must_use]
     pub fn inspects_content(&self, acl: &str) -> Option<ContentNeeds> {
         evaluate::inspects_content(self.acls(), acl)
+    }
+
+    /// Whether the rules of this ACL need the results of SPF, DKIM or DMARC.
+    #[must_use]
+    pub fn authenticates_senders(&self, acl: &str) -> bool {
+        self.authenticating.iter().any(|name| name == acl)
     }
 
     /// Whether the recipients of this ACL may have personal settings.

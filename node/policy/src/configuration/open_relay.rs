@@ -12,17 +12,13 @@ use super::{
 use crate::{
     acl::{
         condition::Condition,
-        connection::{Connection, Service, Transaction},
+        connection::{Connection, STRANGERS, Service, Transaction},
         decision::{Stage, Verdict},
         rule::{Body, Step},
     },
     language::list::{List, Matcher},
     route::{self, MessageContext, RouteResult, Target, router::Precondition},
 };
-
-/// Addresses of the strangers. Most are documentation addresses (RFC 5737, RFC 3849), but lists of
-/// bad networks contain those, so one is not.
-const STRANGERS: [&str; 4] = ["192.0.2.77", "203.0.113.77", "2001:db8::77", "9.9.9.9"];
 
 /// Recipients in a reserved domain that belongs to nobody (RFC 2606), some in forms that hide it.
 const FORWARD_PATHS: [&str; 3] = [
@@ -90,7 +86,7 @@ impl Configuration {
     }
 
     async fn open_relay(&self, personality: &str, server: IpAddr) -> Option<OpenRelay> {
-        for client in STRANGERS.iter().filter_map(|client| client.parse().ok()) {
+        for client in STRANGERS {
             for service in [Service::Smtp, Service::Submission, Service::Submissions] {
                 for (sender, recipient) in
                     SENDERS.iter().flat_map(|sender| FORWARD_PATHS.map(|to| (*sender, to)))
@@ -115,7 +111,7 @@ impl Configuration {
     /// through if strangers count as relay hosts, or if the policy itself follows the route.
     async fn open_by_local_part(&self, personality: &str, server: IpAddr) -> Option<OpenRelay> {
         let (client, [sender, _]) = (ROUTING_STRANGER, SENDERS);
-        let context = MessageContext { id: None, sender, personality };
+        let context = MessageContext { sender, personality, ..<_>::default() };
         let dns = everybody_is_good(client).dns;
         let leaves = |target: &Target| {
             matches!(target.result, RouteResult::Deliver(_)) && target.address.contains(FOREIGN)

@@ -2,12 +2,11 @@
 
 use ppsw_mail::smtp::codes::{Codes, Enhanced};
 
-use super::{Configuration, EvaluationContext, simulated};
+use super::{Configuration, EvaluationContext};
 use crate::{
     acl::{
         connection::{Connection, Transaction},
-        decision::{Decision, Stage, Verdict},
-        evaluate,
+        decision::{Decision, Verdict},
         explanation::{Explanation, TriedRule},
     },
     language::{diagnostic::Place, listing::Listing},
@@ -18,9 +17,6 @@ use crate::{
 const NOT_CONFIGURED: Enhanced = Enhanced::new("4.3.5");
 const NOT_AUTHORIZED: Enhanced = Enhanced::new("5.7.1");
 const NOT_NOW: Enhanced = Enhanced::new("4.3.0");
-
-/// An address that no pattern for a site's own domains covers (RFC 2606 §2).
-const NOBODYS_ADDRESS: &str = "victim@relay-test.invalid";
 
 /// A refusal that replaces the verdict of the rules.
 pub(super) struct Objection {
@@ -91,11 +87,12 @@ impl Configuration {
         let recipient = transaction.recipient.as_deref()?;
         // We have made and signed such a return path ourselves.
         let is_marked = self.definitions.restore(recipient).is_some();
-        if is_marked || listing.is_whole() || self.may_relay(connection, transaction).await {
+        if is_marked || listing.is_whole() || self.may_relay(connection, transaction, around).await
+        {
             return None;
         }
         let personality = &self.definitions.personalities.at(connection.server.ip()).acl;
-        let context = MessageContext { id: None, sender: &transaction.sender, personality };
+        let context = MessageContext { sender: &transaction.sender, personality, ..<_>::default() };
         let rewritten = self.routes().rewrite(recipient);
         let address = rewritten.as_ref().map_or(recipient, |rewriting| &rewriting.new);
         let (verdict, status) =
@@ -116,18 +113,15 @@ impl Configuration {
 
     /// Whether the client is trusted to choose where mail goes: it is a relay host or a user, or the
     /// rules would let it write to a foreign domain.
-    async fn may_relay(&self, connection: &Connection, transaction: &Transaction) -> bool {
+    async fn may_relay(
+        &self,
+        connection: &Connection,
+        transaction: &Transaction,
+        around: &EvaluationContext,
+    ) -> bool {
         let client = connection.client.ip().to_canonical();
-        if connection.authenticated.is_some() || self.is_reserve_host(client) {
-            return true;
-        }
-        // The simulation asks no other host, and counts nothing against the client.
-        let around = simulated::everybody_is_good(client);
-        let verifier = self.verifier(&around);
-        let foreign =
-            Transaction { recipient: Some(NOBODYS_ADDRESS.to_owned()), ..transaction.clone() };
-        let (mut connection, context) = (connection.clone(), around.context(&verifier, None));
-        let decision = evaluate::run(self.acls(), Stage::Rcpt, &mut connection, &foreign, context);
-        decision.await.verdict == Verdict::Accept
+        connection.authenticated.is_some()
+            || self.is_reserve_host(client)
+            || self.relays_for(connection, &transaction.sender, around).await
     }
 }

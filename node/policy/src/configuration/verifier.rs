@@ -2,6 +2,7 @@
 
 use async_trait::async_trait;
 
+use super::simulated::Good;
 use super::{
     callouts::{Answer, Callouts, Question},
     senders,
@@ -36,7 +37,7 @@ impl Verifier for RouteVerifier<'_> {
     ) -> Verification {
         // Messages to the sender, such as bounces, have the null sender.
         let sender = if request.is_sender { "" } else { request.sender };
-        let context = MessageContext { id: None, sender, personality: request.personality };
+        let context = MessageContext { sender, personality: request.personality, ..<_>::default() };
         let address = self.rewritten(request);
         match (route::verify(self.routes, self.dns, &context, &address).await, callout) {
             (Verified::Yes(Some(to)), Some(options)) => self.call_out(request, &to, options).await,
@@ -44,6 +45,16 @@ impl Verifier for RouteVerifier<'_> {
             (Verified::No(why), _) => Verification::No { why, by_host: false },
             (Verified::Later(why), _) => Verification::Later(why),
         }
+    }
+
+    async fn leads_to(&self, request: &Request<'_>, mailbox: &str) -> bool {
+        let context = MessageContext { personality: request.personality, ..<_>::default() };
+        // Only the redirections matter, so no host is looked up.
+        let targets = route::route(self.routes, &Good, &context, request.address).await;
+        targets.iter().filter(|target| target.copy.is_none()).any(|target| {
+            let mut path = target.parents.iter().chain([&target.address]);
+            path.any(|address| address.eq_ignore_ascii_case(mailbox))
+        })
     }
 
     fn domain_in_dns(&self, request: &Request<'_>) -> Option<String> {

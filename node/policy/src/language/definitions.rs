@@ -8,7 +8,7 @@ use super::{
     personality::Personalities,
     template::Facts,
 };
-use crate::{return_path::ReturnPaths, tables::Tables};
+use crate::{configuration::decoy::Models, return_path::ReturnPaths, tables::Tables};
 
 /// Tables, personalities, options and named lists of one version.
 #[derive(Debug)]
@@ -22,6 +22,10 @@ pub(crate) struct Definitions {
     pub(crate) return_paths: OnceLock<ReturnPaths>,
     /// See [`crate::Configuration::takes_scram`].
     pub(crate) takes_scram: OnceLock<bool>,
+    /// The ACL `local` admits no other client than the node's own machine.
+    pub(crate) local_is_private: bool,
+    /// See [`crate::Configuration::scram_decoy`].
+    pub(crate) scram_models: OnceLock<Models>,
 }
 
 impl Definitions {
@@ -33,6 +37,11 @@ impl Definitions {
     /// Returns the address for which a marked return path stands.
     pub(crate) fn restore(&self, recipient: &str) -> Option<String> {
         self.return_paths.get()?.restore(recipient, self.options.srs_domain.as_deref())
+    }
+
+    /// Whether only programs on the node's own machine can send mail through this ACL.
+    pub(crate) fn is_for_programs(&self, acl: &str) -> bool {
+        self.local_is_private && acl == "local"
     }
 
     pub(crate) fn world<'a>(&'a self, facts: &'a dyn Facts) -> World<'a> {

@@ -226,7 +226,7 @@ impl Glob {
     }
 
     /// Whether a domain matches. Either may be in Unicode or in ASCII form.
-    fn matches_domain(&self, domain: &str) -> bool {
+    pub(crate) fn matches_domain(&self, domain: &str) -> bool {
         self.of_domain.as_deref().unwrap_or(self).matches(&canonical(domain))
     }
 

@@ -54,8 +54,8 @@ pub struct Options {
     pub check_spool_space: u64,
     /// The server refuses mail with `452` below this number of free inodes in the spool.
     pub check_spool_inodes: u64,
-    /// Personalities whose mail is signed. Their clients are known.
-    pub dkim_personalities: Vec<String>,
+    /// The ACLs through which mail of users and relay hosts is signed. `None`: all.
+    pub dkim_personalities: Option<Vec<String>>,
     /// Domain in which foreign senders of forwarded mail get an address of ours.
     pub srs_domain: Option<String>,
     /// Sends reports about TLS to other domains (RFC 8460).
@@ -79,6 +79,8 @@ pub(crate) struct OptionLists {
     pub(crate) arc_sealers: List,
     /// `dkim_domains`. `None`: all that have a key.
     pub(crate) signed_domains: Option<List>,
+    /// `dkim_relay_domains`. `None`: all.
+    pub(crate) relay_signed_domains: Option<List>,
     /// `own_domains`
     pub(crate) own_domains: List,
     /// `batv_exempt`
@@ -88,11 +90,12 @@ pub(crate) struct OptionLists {
 }
 
 /// The names of all options.
-pub(crate) const NAMES: [&str; 37] = [
+pub(crate) const NAMES: [&str; 38] = [
     "qualify_domain",
     "arc_trusted_sealers",
     "dkim_domains",
     "dkim_personalities",
+    "dkim_relay_domains",
     "srs_domain",
     "own_domains",
     "batv_exempt",
@@ -162,11 +165,21 @@ impl Default for Options {
             hold_expiry: None,
             check_spool_space: 1_000 << 20,
             check_spool_inodes: 1_000,
-            dkim_personalities: vec!["submit".to_owned(), "smart".to_owned()],
+            dkim_personalities: None,
             srs_domain: None,
             lists_domain: None,
             tls_report_sender: None,
             allow_domain_literals: false,
+        }
+    }
+}
+
+impl Options {
+    /// Whether an ACL is meant for the site's own hosts, so that it admits only those by name.
+    pub(crate) fn is_for_own_hosts(&self, acl: &str) -> bool {
+        match &self.dkim_personalities {
+            Some(names) => names.iter().any(|name| name == acl),
+            None => matches!(acl, "smart" | "submit"),
         }
     }
 }
@@ -190,6 +203,10 @@ pub(crate) fn compile(
         }
         "dkim_domains" => {
             lists.signed_domains = Some(compiler.list_of(Kind::Domains, setting));
+            return;
+        }
+        "dkim_relay_domains" => {
+            lists.relay_signed_domains = Some(compiler.list_of(Kind::Domains, setting));
             return;
         }
         "own_domains" => {
@@ -265,7 +282,7 @@ pub(crate) fn compile(
         "dkim_personalities" => {
             let names = text(entry, "personalities like \"submit smart\"", errors);
             let names = names.unwrap_or_default().split_whitespace();
-            options.dkim_personalities = names.map(str::to_owned).collect();
+            options.dkim_personalities = Some(names.map(str::to_owned).collect());
         }
         "srs_domain" => {
             let domain = text(entry, "a domain", errors);

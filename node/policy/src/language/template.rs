@@ -62,6 +62,9 @@ fields! {
     /// IP address of the server.
     Server "server" Rule;
     User "user" Rule;
+    /// The first address in `From`.
+    Author "author" Rule;
+    AuthorDomain "author_domain" Rule;
     /// Subject of the client's verified certificate.
     TlsPeer "tls_peer" Rule;
     /// Name of the personality.

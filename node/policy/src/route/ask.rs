@@ -2,6 +2,8 @@
 
 use std::borrow::Cow;
 
+use ppsw_spool::queue::SenderKind;
+
 use super::{
     address::{Address, View},
     destination::{Destination, Host, Program, Protocol, Tls},
@@ -89,6 +91,16 @@ impl AddressResolver<'_> {
             }
             Precondition::Personality { negated, names } => {
                 names.iter().any(|name| name == view.context.personality) != *negated
+            }
+            Precondition::ListApproved(wanted) => {
+                let is_approved = match view.context.kind {
+                    Some(SenderKind::ListPost) => true,
+                    // A stranger can choose the recipient of a bounce.
+                    Some(SenderKind::Notice) => false,
+                    // An external list program hands its posts back by SMTP.
+                    _ => self.routes.definitions.is_for_programs(view.context.personality),
+                };
+                is_approved == *wanted
             }
             Precondition::Fraction(of) => {
                 view.context.id.is_some_and(|id| super::resolver::sample(id, *of))

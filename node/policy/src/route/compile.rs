@@ -34,11 +34,12 @@ const KINDS: [&str; 6] = ["redirect", "manualroute", "dnslookup", "accept", "fai
 /// Stands for several routers, see [`lists`].
 const LISTS: &str = "lists";
 
-const COMMON: [&str; 24] = [
+const COMMON: [&str; 25] = [
     "domains",
     "local-parts",
     "senders",
     "personality",
+    "list-approved",
     "fraction",
     "local-part-prefix",
     "local-part-suffix",
@@ -457,6 +458,9 @@ fn way<T: Copy, const N: usize>(
 }
 
 fn precondition(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Precondition> {
+    if setting.name == "list-approved" {
+        return Some(Precondition::ListApproved(setting.flag(&mut compiler.errors)));
+    }
     let source = setting.text("a text", &mut compiler.errors)?;
     let (negated, source) = source.strip_prefix('!').map_or((false, source), |s| (true, s));
     if setting.name == "personality" {

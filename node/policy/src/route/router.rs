@@ -79,6 +79,8 @@ pub(crate) enum Precondition {
         negated: bool,
         names: Vec<String>,
     },
+    /// Whether the message may go to the members of a list (true) or may not (false).
+    ListApproved(bool),
     /// Whether the message belongs to a sample of one in this many messages. The answer for a
     /// message never changes.
     Fraction(u64),

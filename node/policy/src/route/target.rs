@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use ppsw_spool::queue::{Expansion, MessageId};
+use ppsw_spool::queue::{Expansion, MessageId, SenderKind};
 
 use super::destination::{Destination, Protocol};
 use crate::language::diagnostic::Place;
@@ -73,6 +73,8 @@ pub struct MessageContext<'a> {
     pub sender: &'a str,
     /// The personality that received the message, empty if unknown.
     pub personality: &'a str,
+    /// `None` until the message has been accepted.
+    pub kind: Option<SenderKind>,
 }
 
 /// A recipient of a queued message.

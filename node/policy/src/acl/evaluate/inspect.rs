@@ -8,11 +8,11 @@ use crate::{
         check::{Check, Opinion},
         condition::{self, Condition, ScoreLimit},
         content::{Content, attachment},
-        decision::{Edit, Stage, Verdict},
+        decision::{Edit, STAGES, Stage, Verdict},
         rule::{Body, Control, Rule, Step, Test},
     },
     clients::Act,
-    language::{filter::Filter, source::hundredths},
+    language::{filter::Filter, list::List, source::hundredths},
 };
 
 /// Longest text of a message that a reply quotes.
@@ -120,6 +120,7 @@ impl Evaluation<'_> {
         };
         let opinion = checks.opinion(filter, &self.decision.edits).await;
         self.score = self.score.max(opinion.score);
+        self.decision.filtered |= opinion.checked;
         if opinion.malware {
             self.decision.bad_mail = Some(Act::Infected);
         } else if opinion.spam {
@@ -143,11 +144,12 @@ pub(crate) fn inspects_content(acls: Acls<'_>, acl: &str) -> Option<ContentNeeds
     let mut wanted = Wanted::default();
     for step in steps(acls, acl, Stage::Data) {
         match step {
-            Step::AddHeader(..)
-            | Step::RemoveHeader(_)
-            | Step::Hold(_)
-            | Step::Redirect(_)
-            | Step::Control(Control::AuthenticationResults) => wanted.content = true,
+            Step::AddHeader(..) | Step::RemoveHeader(_) | Step::Hold(_) | Step::Redirect(_) => {
+                wanted.content = true
+            }
+            Step::Control(Control::AuthenticationResults) => {
+                (wanted.content, wanted.needs.sender) = (true, true);
+            }
             Step::Test(test) => wanted.add(test),
             _ => {}
         }
@@ -158,6 +160,29 @@ pub(crate) fn inspects_content(acls: Acls<'_>, acl: &str) -> Option<ContentNeeds
 /// Whether recipients may have personal settings.
 pub(crate) fn knows_settings(acls: Acls<'_>, acl: &str) -> bool {
     steps(acls, acl, Stage::Rcpt).iter().any(|step| matches!(step, Step::Settings(_)))
+}
+
+/// Whether any rule of an ACL switches signing on or off.
+pub(crate) fn switches_dkim(acls: Acls<'_>, acl: &str) -> bool {
+    let mut all = STAGES.iter().flat_map(|(_, stage)| steps(acls, acl, *stage));
+    all.any(|step| matches!(step, Step::Control(Control::Dkim(_))))
+}
+
+/// Returns the lists in which the rules of an ACL look for the client.
+pub(crate) fn host_lists<'a>(acls: Acls<'a>, acl: &str) -> Vec<&'a List> {
+    let all = STAGES.iter().flat_map(|(_, stage)| steps(acls, acl, *stage));
+    let mut tests: Vec<&Test> = all
+        .filter_map(|step| if let Step::Test(test) = step { Some(test) } else { None })
+        .collect();
+    let mut lists = Vec::new();
+    while let Some(test) = tests.pop() {
+        match &test.condition {
+            Condition::Hosts(list) => lists.push(list),
+            Condition::Any(inner) | Condition::All(inner) => tests.extend(inner),
+            _ => {}
+        }
+    }
+    lists
 }
 
 /// Returns the steps of all rules that may run in a stage, also in auxiliary ACLs.
@@ -189,6 +214,8 @@ pub struct ContentNeeds {
     pub filters: Vec<Arc<Filter>>,
     /// The types and names of its parts.
     pub parts: bool,
+    /// The results of SPF, DKIM or DMARC.
+    pub sender: bool,
 }
 
 #[derive(Default)]
@@ -200,7 +227,7 @@ struct Wanted {
 impl Wanted {
     fn add(&mut self, test: &Test) {
         match &test.condition {
-            Condition::Checked(..) => self.content = true,
+            Condition::Checked(..) => (self.content, self.needs.sender) = (true, true),
             Condition::Content(content) => {
                 self.content = true;
                 self.needs.parts |= content.needs_parts();

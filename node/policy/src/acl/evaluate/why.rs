@@ -77,6 +77,8 @@ impl Evaluation<'_> {
             Step::Control(Control::AuthenticationResults) => {
                 "control authentication-results".to_owned()
             }
+            Step::Control(Control::Dkim(true)) => "control dkim on".to_owned(),
+            Step::Control(Control::Dkim(false)) => "control dkim off".to_owned(),
             Step::Control(Control::EnforceSyncOff) => "control enforce-sync off".to_owned(),
             Step::Control(Control::PipeliningOff) => "control pipelining off".to_owned(),
             Step::Control(Control::Submission { .. }) => "control submission".to_owned(),
@@ -125,6 +127,11 @@ impl Evaluation<'_> {
                 Some(user) => format!("the user is {user}"),
                 None => "nobody authenticated".to_owned(),
             },
+            Condition::Authors(list) => {
+                let authors = self.transaction.authors.addresses().iter();
+                let places = authors.map(|one| self.place_in(list, Subject::Address(one), one));
+                places.collect::<Vec<_>>().join("; ")
+            }
             Condition::Encrypted => connection.tls.clone().unwrap_or_else(|| "in clear".to_owned()),
             Condition::Certificate(list) => match connection.verified_certificate() {
                 Some(own) => {
@@ -188,6 +195,7 @@ impl Evaluation<'_> {
             },
             Condition::Verify(..)
             | Condition::Acl(_)
+            | Condition::AuthorIsUser
             | Condition::RateOver(..)
             | Condition::Reputation(_)
             | Condition::Greylist(_)

@@ -11,9 +11,11 @@ use crate::{
     },
     limits::{MESSAGES_PER_CONNECTION_MAX, RECIPIENTS_PER_TRANSACTION_MAX},
     route::{Auth, ClientOptions, Tls},
+    tables::canonical,
 };
 
-pub(super) const WORDS: [&str; 10] = [
+pub(super) const WORDS: [&str; 11] = [
+    "arc-seal",
     "auth",
     "auth-user",
     "auth-password-file",
@@ -57,6 +59,10 @@ impl Said {
                     return None;
                 }
                 self.options.max_recipients = u16::try_from(most).ok()?;
+            }
+            "arc-seal" => {
+                let domain = setting.text("a domain that has a DKIM key", errors)?;
+                self.options.arc_seal = Some(canonical(domain).into_owned());
             }
             "chunking" => self.options.chunking = setting.flag(errors),
             "eight-bit" => match setting.text("send or bounce", errors)? {

@@ -39,7 +39,7 @@ fn text(name: &str, domains: &str) -> String {
         router(
             "redirect",
             "_members",
-            "local-part-suffix=\"-outgoing\" personality=\"local\" to-lines=\"lists/{local_part}/members\" \
+            "local-part-suffix=\"-outgoing\" list-approved=#true to-lines=\"lists/{local_part}/members\" \
              check-ancestor=#true one-time=#true errors-to=\"{local_part}-bounces@{domain}\"",
         ),
         router(

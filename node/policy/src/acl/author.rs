@@ -1,0 +1,90 @@
+//! Decides whether an address in `From` belongs to an authenticated user.
+
+use super::{
+    connection::{Connection, Transaction},
+    context::{Request, Verifier},
+};
+use crate::{
+    language::{definitions::Definitions, list::Glob},
+    tables::{canonical, canonical_address},
+};
+
+/// The table that grants users further addresses.
+pub(crate) const SEND_AS: &str = "users/send_as";
+
+/// The reason why an address counts as a user's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ownership {
+    /// It is the user's own, perhaps with a `+` extension.
+    Own,
+    /// The table `users/send_as` grants it.
+    Granted,
+    /// It is an alias that leads to the user.
+    Alias,
+}
+
+/// An authenticated user, with everything that decides which addresses are theirs.
+pub(crate) struct User<'a> {
+    definitions: &'a Definitions,
+    name: &'a str,
+    /// In canonical form.
+    address: String,
+    personality: &'a str,
+}
+
+impl<'a> User<'a> {
+    /// Returns `None` if the client has not logged in.
+    pub(crate) fn of(
+        definitions: &'a Definitions,
+        connection: &'a Connection,
+        transaction: &Transaction,
+    ) -> Option<Self> {
+        let name = connection.authenticated.as_deref()?;
+        let personality = definitions.personalities.at(connection.server.ip());
+        let address = if name.contains('@') {
+            canonical_address(name).into_owned()
+        } else {
+            let domain = transaction.user_domain.as_ref().or(personality.domain.as_ref());
+            format!("{name}@{}", canonical(domain.unwrap_or(&definitions.options.qualify_domain)))
+        };
+        Some(Self { definitions, name, address, personality: &personality.acl })
+    }
+
+    /// Returns the reason why the user may write as `author`, if there is one.
+    pub(crate) async fn owns(&self, author: &str, routes: &dyn Verifier) -> Option<Ownership> {
+        let author = canonical_address(author);
+        let (local, domain) = author.rsplit_once('@')?;
+        let base = local.split_once('+').map(|(base, _)| format!("{base}@{domain}"));
+        let forms = || [&*author].into_iter().chain(base.as_deref());
+        if forms().any(|form| form.to_lowercase() == self.address.to_lowercase()) {
+            return Some(Ownership::Own);
+        }
+        if forms().any(|form| self.is_granted(form)) {
+            return Some(Ownership::Granted);
+        }
+        for address in forms() {
+            let request = Request {
+                address,
+                is_sender: true,
+                sender: "",
+                user: "",
+                personality: self.personality,
+            };
+            if routes.leads_to(&request, &self.address).await {
+                return Some(Ownership::Alias);
+            }
+        }
+        None
+    }
+
+    /// Whether the user's line in the table has the address, `@DOMAIN`, or a pattern for it.
+    fn is_granted(&self, author: &str) -> bool {
+        let Some(line) = self.definitions.tables.get(SEND_AS, self.name) else { return false };
+        let Some((local, domain)) = author.rsplit_once('@') else { return false };
+        let items = line.split([',', ' ', '\t']).filter_map(|item| item.rsplit_once('@'));
+        items.into_iter().any(|(locals, domains)| {
+            (locals.is_empty() || Glob::new(locals).matches(&local.to_lowercase()))
+                && Glob::new(domains).matches_domain(domain)
+        })
+    }
+}

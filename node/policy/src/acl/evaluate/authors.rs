@@ -1,0 +1,73 @@
+//! Conditions and controls that concern the author of a message and its signature.
+
+use ppsw_mail::message::FromForm;
+
+use super::{Evaluation, Truth};
+use crate::{
+    acl::{
+        author::User,
+        condition::{Condition, Verify},
+        connection::{DkimSwitch, STRANGERS},
+        rule::{Rule, Step, Test},
+    },
+    language::list::Subject,
+};
+
+impl Evaluation<'_> {
+    /// Returns the first address in `From`, or an empty text.
+    pub(super) fn author(&self) -> &str {
+        self.transaction.authors.addresses().first().map_or("", String::as_str)
+    }
+
+    pub(super) async fn author_is_user(&mut self) -> Truth {
+        self.reason = self.foreign_author().await;
+        Truth::of(self.reason.is_none())
+    }
+
+    /// Returns the reason why `From` is not the user's, as a sentence for the client.
+    async fn foreign_author(&self) -> Option<String> {
+        let Some(user) = User::of(self.acls.definitions, self.connection, self.transaction) else {
+            return Some("The client has not logged in".to_owned());
+        };
+        let authors = &self.transaction.authors;
+        if authors.form() != FromForm::Valid {
+            return Some(
+                "The message needs exactly one From field with a valid address".to_owned(),
+            );
+        }
+        for author in authors.addresses() {
+            if user.owns(author, self.context.verifier).await.is_none() {
+                let name = self.connection.authenticated.as_deref().unwrap_or_default();
+                return Some(format!("{name} may not use the From address {author}"));
+            }
+        }
+        None
+    }
+
+    /// Applies `control="dkim on"` or `"dkim off"`, which is `step` of `rule`.
+    pub(super) fn switch_dkim(&mut self, rule: &Rule, step: &Step, on: bool) {
+        let mut before = rule.steps.iter().take_while(|other| !std::ptr::eq(*other, step));
+        let is_named =
+            before.any(|step| matches!(step, Step::Test(test) if self.names_client(test)));
+        let was_named = self.connection.dkim == Some(DkimSwitch::OnForNamedClient);
+        self.connection.dkim = Some(match on {
+            false => DkimSwitch::Off,
+            true if is_named || was_named => DkimSwitch::OnForNamedClient,
+            true => DkimSwitch::On,
+        });
+    }
+
+    /// Whether a condition holds only for clients that the policy knows.
+    fn names_client(&self, test: &Test) -> bool {
+        !test.negated
+            && match &test.condition {
+                Condition::Hosts(list) => !STRANGERS
+                    .iter()
+                    .any(|other| self.holds(list, Subject::Host(*other, None, None))),
+                Condition::Certificate(_)
+                | Condition::Verify(Verify::Certificate, _)
+                | Condition::ClientParameter(_) => true,
+                _ => false,
+            }
+    }
+}

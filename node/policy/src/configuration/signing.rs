@@ -1,0 +1,269 @@
+//! Decides whether the author's domain signs a message (DKIM), and says why.
+
+use std::{
+    fmt,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+};
+
+use ppsw_mail::message::{Authors, FromForm};
+use ppsw_spool::queue::{Envelope, SenderKind};
+
+use super::{Configuration, LOOPBACK, simulated::everybody_is_good};
+use crate::{
+    acl::{
+        author::{Ownership, SEND_AS, User},
+        connection::{Connection, DkimSwitch, Service, Transaction},
+        evaluate,
+    },
+    language::list::{List, Matcher, Subject},
+    tables::canonical,
+};
+
+/// Addresses from each table of hosts that `policy check` tries.
+const EXAMPLES_OF_TABLE_MAX: usize = 4;
+
+/// Addresses that `policy check` tries for each personality.
+const EXAMPLES_MAX: usize = 64;
+
+/// The decision whether the author's domain signs a message, as its reason.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Signing {
+    UsersAddress(Ownership),
+    /// The author is in the domain of the envelope sender, which the rules have allowed the user.
+    SendersDomain,
+    RelayHost,
+    SwitchedOn,
+    Stranger,
+    SwitchedOff,
+    /// The personality is not in `dkim_personalities`.
+    OtherPersonality,
+    /// A program on the node itself has sent the message, perhaps for somebody else.
+    LocalProgram,
+    NoClearAuthor,
+    /// The author's domain is not in `dkim_domains`.
+    OtherDomain,
+    /// The author's domain is not in `dkim_relay_domains`.
+    OtherRelayDomain,
+    NotUsersAddress,
+}
+
+impl Signing {
+    #[must_use]
+    pub const fn signs(self) -> bool {
+        matches!(
+            self,
+            Self::UsersAddress(_) | Self::SendersDomain | Self::RelayHost | Self::SwitchedOn
+        )
+    }
+}
+
+impl fmt::Display for Signing {
+    /// Writes a clause that can follow "because".
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::UsersAddress(Ownership::Own) => "the From address is the user's own",
+            Self::UsersAddress(Ownership::Granted) => "users/send_as grants the From address",
+            Self::UsersAddress(Ownership::Alias) => "the From address is an alias of the user",
+            Self::SendersDomain => "the From address is in the domain of the envelope sender",
+            Self::RelayHost => "the client is a relay host",
+            Self::SwitchedOn => "a rule has control=\"dkim on\"",
+            Self::Stranger => "the client has not logged in and is not a relay host",
+            Self::SwitchedOff => "a rule has control=\"dkim off\"",
+            Self::OtherPersonality => "the ACL is not in dkim_personalities",
+            Self::LocalProgram => "dkim_personalities does not name the ACL \"local\"",
+            Self::NoClearAuthor => "the From field is missing, repeated or unreadable",
+            Self::OtherDomain => "the From domain is not in dkim_domains",
+            Self::OtherRelayDomain => "the From domain is not in dkim_relay_domains",
+            Self::NotUsersAddress => {
+                "the From address is not the user's; the table users/send_as can grant it"
+            }
+        })
+    }
+}
+
+impl Configuration {
+    /// Decides whether the author's domain signs a message. `given_sender` is the envelope sender
+    /// that the rules have accepted, before it was rewritten.
+    pub async fn signing(
+        &self,
+        kind: SenderKind,
+        connection: &Connection,
+        transaction: &Transaction,
+        given_sender: &str,
+    ) -> Signing {
+        if kind == SenderKind::Stranger {
+            return Signing::Stranger;
+        }
+        let authors = transaction.authors.addresses();
+        if transaction.authors.form() != FromForm::Valid {
+            return Signing::NoClearAuthor;
+        }
+        let domains = || authors.iter().map(|author| canonical(domain_of(author)));
+        if !domains().all(|domain| self.signs_for(&domain)) {
+            return Signing::OtherDomain;
+        }
+        match connection.dkim {
+            Some(DkimSwitch::Off) => return Signing::SwitchedOff,
+            Some(DkimSwitch::On | DkimSwitch::OnForNamedClient) => return Signing::SwitchedOn,
+            None => {}
+        }
+        let acl = &self.definitions.personalities.at(connection.server.ip()).acl;
+        if let Some(refusal) = self.unsigned_personality(acl) {
+            return refusal;
+        }
+        let Some(user) = User::of(&self.definitions, connection, transaction) else {
+            let list = self.definitions.option_lists.relay_signed_domains.as_ref();
+            let is_named = |domain: &str| {
+                list.is_none_or(|list| self.definitions.holds(list, Subject::Domain(domain)))
+            };
+            let is_signed = domains().all(|domain| is_named(&domain));
+            return if is_signed { Signing::RelayHost } else { Signing::OtherRelayDomain };
+        };
+        let (verifier, mut first) = (self.simulated_verifier(), None);
+        for (author, domain) in authors.iter().zip(domains()) {
+            let is_senders = |sender: &str| canonical(domain_of(sender)) == domain;
+            let reason = match user.owns(author, &verifier).await {
+                Some(ownership) => Signing::UsersAddress(ownership),
+                None if is_senders(given_sender) || is_senders(&transaction.sender) => {
+                    Signing::SendersDomain
+                }
+                None => return Signing::NotUsersAddress,
+            };
+            first.get_or_insert(reason);
+        }
+        first.unwrap_or(Signing::NoClearAuthor)
+    }
+
+    /// Decides like [`Self::signing`] about a message whose envelope has no provenance, because an
+    /// older version has accepted it from a client.
+    pub async fn signing_of_queued(
+        &self,
+        envelope: &Envelope,
+        authors: Authors,
+    ) -> (SenderKind, Signing) {
+        let origin = &envelope.origin;
+        let (Ok(client), Ok(server)) = (origin.client.parse(), origin.server.parse()) else {
+            return (SenderKind::Stranger, Signing::Stranger);
+        };
+        let known = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
+        let mut connection = Connection {
+            client_name: known(&origin.client_name),
+            helo: known(&origin.helo),
+            authenticated: known(&origin.authenticated),
+            tls: known(&origin.tls),
+            ..Connection::new(client, server, service_at(server))
+        };
+        let (sender, around) = (&envelope.sender, everybody_is_good(client.ip()));
+        let recipient = envelope.recipients.first().map_or("", |first| &first.address);
+        let kind = self.sender_kind(&mut connection, sender, recipient, &around).await;
+        let transaction = Transaction { sender: sender.clone(), authors, ..Transaction::default() };
+        (kind, self.signing(kind, &connection, &transaction, sender).await)
+    }
+
+    /// Describes whose mail is signed, in one sentence for each personality and a last one for all.
+    pub async fn signing_summary(&self) -> Vec<String> {
+        let mut servers = self.definitions.personalities.acls();
+        servers.entry("local").or_insert(LOOPBACK);
+        let mut lines = Vec::new();
+        for (acl, server) in servers {
+            let mut line = match self.unsigned_personality(acl) {
+                Some(reason) => format!("ACL {acl:?}: no mail is signed, because {reason}."),
+                None => {
+                    let hosts = match self.example_relay_host(acl, server).await {
+                        Some(host) => format!("of relay hosts such as {host} is signed"),
+                        None => "is signed; no rule relays for a host by its address".to_owned(),
+                    };
+                    let and = if hosts.starts_with("of") { "and " } else { "" };
+                    format!("ACL {acl:?}: mail of authenticated users {and}{hosts}.")
+                }
+            };
+            if evaluate::switches_dkim(self.acls(), acl) {
+                line.push_str(" Rules with control=\"dkim on\" or \"dkim off\" make exceptions.");
+            }
+            lines.push(line);
+        }
+        let lists = &self.definitions.option_lists;
+        let relay = match lists.relay_signed_domains {
+            Some(_) => "the domains in dkim_relay_domains",
+            None => "any domain",
+        };
+        let limit =
+            if lists.signed_domains.is_some() { " and a place in dkim_domains" } else { "" };
+        lines.push(format!(
+            "Users may use their own addresses, their aliases, the domain of their envelope sender \
+             and the addresses in {SEND_AS}. Relay hosts may use {relay}. The domain needs a DKIM \
+             key{limit}. Mail of other clients is never signed."
+        ));
+        lines
+    }
+
+    /// Returns the reason why mail through an ACL is not signed, whoever sends it.
+    fn unsigned_personality(&self, acl: &str) -> Option<Signing> {
+        match &self.options().dkim_personalities {
+            Some(names) if names.iter().any(|name| name == acl) => None,
+            Some(_) => Some(Signing::OtherPersonality),
+            // A list program hands back the posts of strangers this way.
+            None => self.definitions.is_for_programs(acl).then_some(Signing::LocalProgram),
+        }
+    }
+
+    /// Tries the addresses that the rules of an ACL name, until one is that of a relay host.
+    async fn example_relay_host(&self, acl: &str, server: IpAddr) -> Option<IpAddr> {
+        let mut clients = Vec::new();
+        for list in evaluate::host_lists(self.acls(), acl) {
+            self.add_hosts(list, &mut clients);
+        }
+        let sender = format!("postmaster@{}", self.options().qualify_domain);
+        for client in clients {
+            for (service, port) in [(Service::Smtp, 25), (Service::Submission, 587)] {
+                let ends = (SocketAddr::new(client, 40_000), SocketAddr::new(server, port));
+                let connection = Connection::new(ends.0, ends.1, service);
+                if self.is_relay_host(&connection, &sender, &everybody_is_good(client)).await {
+                    return Some(client);
+                }
+            }
+        }
+        None
+    }
+
+    fn add_hosts(&self, list: &List, hosts: &mut Vec<IpAddr>) {
+        for item in &list.items {
+            match &item.matcher {
+                _ if hosts.len() >= EXAMPLES_MAX => return,
+                Matcher::Net(net) => hosts.extend(net.hosts().next()),
+                Matcher::Own => hosts.push(Ipv4Addr::LOCALHOST.into()),
+                Matcher::Table { name, .. } => {
+                    let keys = self.tables().entries(name).take(EXAMPLES_OF_TABLE_MAX);
+                    hosts.extend(keys.filter_map(|(key, ..)| match key.parse::<ipnet::IpNet>() {
+                        Ok(net) => net.hosts().next(),
+                        Err(_) => key.parse().ok(),
+                    }));
+                }
+                // The recursion ends: lists that contain themselves do not compile.
+                Matcher::Named(index) => {
+                    if let Some(list) = self.definitions.lists.get(*index) {
+                        self.add_hosts(list, hosts);
+                    }
+                }
+                Matcher::Glob(_) | Matcher::Address(..) | Matcher::Field(_) => {}
+            }
+        }
+    }
+}
+
+fn domain_of(address: &str) -> &str {
+    address.rsplit_once('@').map_or("", |(_, domain)| domain)
+}
+
+/// Guesses the service by its port, because envelopes do not record it.
+const fn service_at(server: SocketAddr) -> Service {
+    match server.port() {
+        587 => Service::Submission,
+        465 => Service::Submissions,
+        _ => Service::Smtp,
+    }
+}
+
+#[cfg(test)]
+#[path = "signing_tests.rs"]
+mod tests;

@@ -1,0 +1,146 @@
+//! Decides which kind of sender a client is.
+//!
+//! No option lists the hosts that a policy relays for: its rules say so, in any way they like. So
+//! the rules are asked, in a simulation that contacts no other host and counts nothing.
+
+use std::net::{IpAddr, SocketAddr};
+
+use ppsw_spool::queue::SenderKind;
+
+use super::{
+    Configuration, EvaluationContext,
+    simulated::{Good, NAME},
+    verifier::RouteVerifier,
+};
+use crate::acl::{
+    connection::{Connection, DkimSwitch, STRANGERS, Transaction},
+    context::Context,
+    decision::{Stage, Verdict},
+    evaluate,
+};
+
+/// An address that no pattern for a site's own domains covers (RFC 2606 §2).
+const NOBODYS_ADDRESS: &str = "victim@relay-test.invalid";
+
+impl Configuration {
+    /// Returns the kind of sender of a message. `recipient` is one that the rules have accepted.
+    pub async fn sender_kind(
+        &self,
+        connection: &mut Connection,
+        sender: &str,
+        recipient: &str,
+        around: &EvaluationContext,
+    ) -> SenderKind {
+        if connection.authenticated.is_some() {
+            return SenderKind::User;
+        }
+        connection.is_relay_host =
+            connection.is_relay_host || self.is_relay_host(connection, sender, around).await;
+        let is_trusted = connection.is_relay_host
+            || connection.dkim == Some(DkimSwitch::OnForNamedClient)
+            || self.is_admitted(connection, sender, recipient, around).await;
+        if is_trusted { SenderKind::RelayHost } else { SenderKind::Stranger }
+    }
+
+    /// Whether the rules would let the client write to a foreign domain.
+    pub(super) async fn relays_for(
+        &self,
+        connection: &Connection,
+        sender: &str,
+        around: &EvaluationContext,
+    ) -> bool {
+        self.accepts(Stage::Rcpt, &mut connection.clone(), sender, NOBODYS_ADDRESS, around).await
+    }
+
+    /// Whether the rules relay for the client because of who it is. If they relay for everybody who
+    /// gives the right sender or name, only clients in the site's own networks count.
+    pub(super) async fn is_relay_host(
+        &self,
+        connection: &Connection,
+        sender: &str,
+        around: &EvaluationContext,
+    ) -> bool {
+        let client = connection.client.ip().to_canonical();
+        self.relays_for(connection, sender, around).await
+            && (is_private(client)
+                || self.is_reserve_host(client)
+                || self.refuses_strangers(connection, sender, NOBODYS_ADDRESS, around).await)
+    }
+
+    /// Whether the client uses a service for the site's own hosts that admits it for this recipient,
+    /// and not others. Printers that may write only to the site's domains are such clients.
+    async fn is_admitted(
+        &self,
+        connection: &Connection,
+        sender: &str,
+        recipient: &str,
+        around: &EvaluationContext,
+    ) -> bool {
+        let acl = &self.definitions.personalities.at(connection.server.ip()).acl;
+        self.options().is_for_own_hosts(acl)
+            && !recipient.is_empty()
+            && self.refuses_strangers(connection, sender, recipient, around).await
+    }
+
+    /// Whether the rules refuse every unknown client that says the same as this one.
+    async fn refuses_strangers(
+        &self,
+        like: &Connection,
+        sender: &str,
+        recipient: &str,
+        around: &EvaluationContext,
+    ) -> bool {
+        'clients: for client in STRANGERS {
+            let mut stranger = Connection {
+                client_name: Some(NAME.to_owned()),
+                helo: like.helo.clone(),
+                tls: like.tls.clone(),
+                ..Connection::new(SocketAddr::new(client, 40_000), like.server, like.service)
+            };
+            for stage in [Stage::Connect, Stage::Helo, Stage::Mail, Stage::Rcpt] {
+                if !self.accepts(stage, &mut stranger, sender, recipient, around).await {
+                    continue 'clients;
+                }
+            }
+            return false;
+        }
+        true
+    }
+
+    /// Runs the rules of one stage in a simulation.
+    pub(super) async fn accepts(
+        &self,
+        stage: Stage,
+        connection: &mut Connection,
+        sender: &str,
+        recipient: &str,
+        around: &EvaluationContext,
+    ) -> bool {
+        let transaction = Transaction {
+            sender: if stage >= Stage::Mail { sender.to_owned() } else { String::new() },
+            recipient: (stage == Stage::Rcpt).then(|| recipient.to_owned()),
+            ..Transaction::default()
+        };
+        let verifier = self.simulated_verifier();
+        let context = Context {
+            dns: &Good,
+            facts: &Good,
+            is_simulation: true,
+            ..around.context(&verifier, None)
+        };
+        let decision = evaluate::run(self.acls(), stage, connection, &transaction, context).await;
+        decision.verdict == Verdict::Accept
+    }
+
+    pub(super) fn simulated_verifier(&self) -> RouteVerifier<'_> {
+        RouteVerifier { routes: self.routes(), dns: &Good, callouts: &Good }
+    }
+}
+
+/// Whether an address cannot be that of a client on the Internet.
+fn is_private(address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(address) => address.is_loopback() || address.is_private(),
+        IpAddr::V6(address) => address.is_loopback() || address.is_unique_local(),
+    }
+}
