@@ -46,6 +46,7 @@ mod metrics;
 pub mod net;
 pub mod otlp;
 mod own_mail;
+mod provenance;
 mod rates;
 mod recheck;
 pub mod run;

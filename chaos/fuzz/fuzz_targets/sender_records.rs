@@ -64,8 +64,7 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
 async fn check(text: &str) {
     let client = if text.len().is_multiple_of(2) { "192.0.2.1" } else { "2001:db8::1" };
     let client = client.parse().expect("it is an address");
-    let query =
-        Query { client, helo: "h.example", sender: "a+b@x.example", receiver: "mx.example" };
+    let query = Query { client, helo: "h.example", sender: "a+b@x.example" };
     let dns = Everywhere::new(format!("v=spf1 {text}"));
     let spf = spf::check(&dns, query).await;
     assert!(dns.queries() <= SPF_QUERIES_MAX);

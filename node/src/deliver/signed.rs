@@ -1,14 +1,15 @@
-//! The signatures of a message (DKIM). They come before its other fields, so it is read once before
-//! it is sent.
+//! The signatures of a message (DKIM) or its seal (ARC). They come before its other fields, so it is
+//! read once before it is sent. Everything here is decided by the provenance in the envelope.
 
-use std::sync::Arc;
+use std::{borrow::Cow, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use ppsw_policy::route::Protocol;
+use ppsw_mail::message::Authors;
+use ppsw_policy::{route::Protocol, tables::canonical};
 use ppsw_spool::{
     log::LogError,
-    queue::{BodyReader, QueuedMessage, Replica},
+    queue::{BodyReader, Provenance, QueuedMessage, Replica, SenderKind},
 };
 use tokio::sync::OnceCell;
 
@@ -19,12 +20,17 @@ use super::{
 };
 use crate::{
     client::traits::BodySource,
-    dkim::{Form, Signer, sign},
+    dkim::{Form, Signer, read_header, sign},
+    provenance::{kind_of, signing_domain},
 };
 
 /// The signatures for each [`Form`] of a message. All deliveries of an attempt share them.
 #[derive(Debug, Default)]
-pub(super) struct Signatures([OnceCell<Bytes>; 4]);
+pub(super) struct Signatures {
+    by_author: [OnceCell<Bytes>; 4],
+    /// The seals of `srs_domain`. Those that a transport asks for are made for each delivery.
+    by_forwarder: [OnceCell<Bytes>; 4],
+}
 
 impl Signatures {
     /// Returns the signature fields for a delivery. Empty if the message is not signed.
@@ -36,52 +42,71 @@ impl Signatures {
         routing: &dyn Routing,
         delivery: &Delivery,
     ) -> Result<Bytes, LogError> {
-        if message.envelope.origin.protocol == ppsw_lists::PROTOCOL {
-            return for_member(context, replica, message, delivery).await;
-        }
-        let (personality, options) = (&message.envelope.origin.personality, routing.options());
-        let wanted = |domain: &str| routing.signs_for(domain);
-        // Reports of this cluster came from no client.
-        let is_own = message.envelope.origin.client.is_empty();
-        let signer = if is_own || options.dkim_personalities.contains(personality) {
-            Signer::Author(&wanted)
-        } else {
-            let leaves = delivery.destination.protocol == Protocol::Smtp;
-            let is_forwarded = |address: &Address| {
-                let expanded = |number: &u32| message.expansion_of(*number).is_some();
-                !address.parents.is_empty() || address.recipients.iter().any(expanded)
-            };
-            match &options.srs_domain {
-                Some(own) if leaves && delivery.addresses.iter().any(is_forwarded) => {
-                    Signer::Forwarder(own)
-                }
-                _ => return Ok(Bytes::new()),
-            }
-        };
-        let ring = context.parts.keys.current().await;
-        if ring.is_empty() {
-            return Ok(Bytes::new());
-        }
         let to = &delivery.destination;
         let form = Form {
             strip_nul: to.strip_nul && message.envelope.nul_count > 0,
             fold_long_lines: to.client.fold_long_lines && to.program.is_none(),
         };
-        let cell = &self.0[usize::from(form.strip_nul) * 2 + usize::from(form.fold_long_lines)];
-        let make = async || {
+        if kind_of(&message.envelope) == SenderKind::ListPost {
+            return for_member(context, replica, message, delivery, form).await;
+        }
+        let ring = context.parts.keys.current().await;
+        if ring.is_empty() {
+            return Ok(Bytes::new());
+        }
+        let provenance = provenance(replica, message, routing).await?;
+        let make = async |signer: Signer<'_>| {
             let mut body = BodyReader::new(Arc::clone(replica), message);
             sign(&ring, signer, &mut body, form, context.parts.clock.now()).await
         };
-        cell.get_or_try_init(make).await.cloned()
+        let slot = usize::from(form.strip_nul) * 2 + usize::from(form.fold_long_lines);
+        let is_ours = |domain: &&str| routing.signs_for(domain) && !ring.of(domain).is_empty();
+        if let Some(domain) = signing_domain(&provenance).map(canonical).as_deref().filter(is_ours)
+        {
+            let signature = self.by_author[slot].get_or_try_init(|| make(Signer::Dkim(domain)));
+            return signature.await.cloned();
+        }
+        let found = provenance.authentication.as_ref().filter(|found| !found.results.is_empty());
+        match (found, &to.client.arc_seal, &routing.options().srs_domain) {
+            (Some(found), Some(domain), _) => make(Signer::Arc(domain, found)).await,
+            (Some(found), None, Some(domain)) if is_forwarded(message, delivery) => {
+                let seal = || make(Signer::Arc(domain, found));
+                self.by_forwarder[slot].get_or_try_init(seal).await.cloned()
+            }
+            _ => Ok(Bytes::new()),
+        }
     }
 }
 
-/// Returns the fields before a message of a list: how this member leaves, and a signature of the list's domain for both.
+/// Returns the provenance in the envelope, or infers it for a message of an older version.
+async fn provenance<'a>(
+    replica: &Arc<Replica>,
+    message: &'a QueuedMessage,
+    routing: &dyn Routing,
+) -> Result<Cow<'a, Provenance>, LogError> {
+    if let Some(known) = &message.envelope.provenance {
+        return Ok(Cow::Borrowed(known));
+    }
+    let header = read_header(&mut BodyReader::new(Arc::clone(replica), message)).await?;
+    Ok(Cow::Owned(routing.infer_provenance(&message.envelope, Authors::of(&header)).await))
+}
+
+/// Whether a redirection has led to another mail server.
+fn is_forwarded(message: &QueuedMessage, delivery: &Delivery) -> bool {
+    let is_redirected = |address: &Address| {
+        let expanded = |number: &u32| message.expansion_of(*number).is_some();
+        !address.parents.is_empty() || address.recipients.iter().any(expanded)
+    };
+    delivery.destination.protocol == Protocol::Smtp && delivery.addresses.iter().any(is_redirected)
+}
+
+/// Returns the fields before a post: how this member leaves, and the signature of the list's domain.
 async fn for_member(
     context: &DeliveryContext,
     replica: &Arc<Replica>,
     message: &QueuedMessage,
     delivery: &Delivery,
+    form: Form,
 ) -> Result<Bytes, LogError> {
     let Some(first) = delivery.addresses.first() else { return Ok(Bytes::new()) };
     let number = first.recipients.first().and_then(|number| usize::try_from(*number).ok());
@@ -89,20 +114,13 @@ async fn for_member(
     let member = member.filter(|_| first.marked_sender.is_some());
     let member = member.map(|member| member.recipient.address.as_str());
     let fields = Bytes::from(context.parts.lists.member_fields(&first.return_path, member));
-    let ring = context.parts.keys.current().await;
-    let domain = first.return_path.rsplit_once('@').map_or("", |(_, domain)| domain);
-    if ring.is_empty() {
-        return Ok(fields);
-    }
-    let to = &delivery.destination;
-    let form = Form {
-        strip_nul: to.strip_nul && message.envelope.nul_count > 0,
-        fold_long_lines: to.client.fold_long_lines,
-    };
+    // The list has addressed the post to itself. The return path may still be the poster's.
+    let list = message.envelope.recipients.first().map_or("", |list| list.address.as_str());
+    let domain = canonical(list.rsplit_once('@').map_or("", |(_, domain)| domain));
+    let (ring, now) = (context.parts.keys.current().await, context.parts.clock.now());
     let mut body = Signed::new(&fields, replica, message);
-    let now = context.parts.clock.now();
-    let signature = sign(&ring, Signer::Domain(domain), &mut body, form, now).await?;
-    Ok([signature, fields].concat().into())
+    let signature = sign(&ring, Signer::Dkim(&domain), &mut body, form, now).await?;
+    Ok(if signature.is_empty() { fields } else { [signature, fields].concat().into() })
 }
 
 /// A message after its signature fields.

@@ -38,6 +38,11 @@ impl Keys {
         (Self { ring, deadline: Instant::now() + KEYS_TIMEOUT }, sender)
     }
 
+    /// Whether a key signs for authors in this domain now. Does not wait for the keys.
+    pub(crate) fn cover(&self, domain: &str) -> bool {
+        self.ring.borrow().as_ref().is_some_and(|ring| !ring.of(domain).is_empty())
+    }
+
     /// Returns the present keys. Waits for them after the start.
     pub(crate) async fn current(&self) -> Arc<KeyRing> {
         if let Some(ring) = &*self.ring.borrow() {
@@ -64,7 +69,7 @@ impl KeyRing {
 
     /// Returns the keys for authors in a domain: its own, or those of the nearest domain above it,
     /// which DMARC accepts as well (RFC 7489 §3.1.1).
-    pub(super) fn of(&self, author: &str) -> &[SigningKey] {
+    pub(crate) fn of(&self, author: &str) -> &[SigningKey] {
         let parents = std::iter::successors(Some(author), |domain| Some(domain.split_once('.')?.1));
         parents.into_iter().find_map(|domain| self.0.get(domain)).map_or(&[], Vec::as_slice)
     }

@@ -2,10 +2,9 @@
 
 mod keys;
 mod records;
-mod seal;
 mod sign;
 
 pub(crate) use keys::KeyRing;
 pub use keys::Keys;
 pub(crate) use records::watch_records;
-pub(crate) use sign::{Form, Signer, sign};
+pub(crate) use sign::{Form, Signer, read_header, sign};

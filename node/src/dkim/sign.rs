@@ -1,71 +1,38 @@
-//! Makes the signature fields of a message.
+//! Reads a queued message as the next hop will get it, and makes its DKIM signatures or its ARC seal.
 
-use std::{fmt::Write as _, iter, sync::Arc};
+use std::sync::Arc;
 
-use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
-use mail_auth::dkim::Canonicalization;
-use ppsw_control::{dkim::SigningKey, state::canonical_address};
-use ppsw_mail::message::{LineFolder, field_values, fields, mailboxes, name_and_value};
-use ppsw_spool::{env::UnixMs, log::LogError};
-
-use super::{
-    KeyRing,
-    seal::{has_results, seal},
+use ppsw_auth::{
+    Hashes, SignError,
+    arc::{self, ChainResult},
+    dkim,
 };
+use ppsw_control::dkim::SigningKey;
+use ppsw_mail::message::{HeaderScan, LineFolder};
+use ppsw_spool::{
+    env::UnixMs,
+    log::LogError,
+    queue::{AuthResult, Authentication},
+};
+
+use super::KeyRing;
 use crate::{
     blocking,
     client::{dot::DotStuffer, traits::BodySource},
     dmarc::BodyHashes,
-    limits::{HEADER_BYTES_MAX, LONG_HEADER_BYTES},
+    limits::HEADER_BYTES_MAX,
 };
 
-/// Whether a field is named once more than it occurs, so that nobody can add another one.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Sealed {
-    Always,
-    /// Only if there is one: the next hop may add a missing one.
-    Present,
-    /// Mailing lists may add them.
-    Never,
-}
+/// Longest header that is signed: the longest that is accepted, with the fields that we add.
+const SIGNED_HEADER_BYTES_MAX: usize = 2 * HEADER_BYTES_MAX;
 
-/// The fields that are signed (RFC 6376 §5.4.1).
-const SIGNED: [(&str, Sealed); 20] = [
-    ("From", Sealed::Always),
-    ("Reply-To", Sealed::Always),
-    ("Subject", Sealed::Always),
-    ("To", Sealed::Always),
-    ("Cc", Sealed::Always),
-    ("Date", Sealed::Present),
-    ("Message-ID", Sealed::Present),
-    ("MIME-Version", Sealed::Present),
-    ("Content-Type", Sealed::Present),
-    ("Content-Transfer-Encoding", Sealed::Present),
-    ("In-Reply-To", Sealed::Never),
-    ("References", Sealed::Never),
-    ("List-Id", Sealed::Never),
-    ("List-Help", Sealed::Never),
-    ("List-Unsubscribe", Sealed::Never),
-    ("List-Unsubscribe-Post", Sealed::Never),
-    ("List-Subscribe", Sealed::Never),
-    ("List-Post", Sealed::Never),
-    ("List-Owner", Sealed::Never),
-    ("List-Archive", Sealed::Never),
-];
-
-/// Width of the lines of a signature.
-const LINE_BYTES: usize = 72;
-
-/// Signer of a message.
+/// The domain that signs a message, in canonical form, and the kind of its signature.
 #[derive(Clone, Copy)]
 pub(crate) enum Signer<'a> {
-    /// The domain of the author, if it has a key and the policy agrees.
-    Author(&'a (dyn Fn(&str) -> bool + Sync)),
-    /// This domain of ours, whoever the author is.
-    Domain(&'a str),
-    /// This domain of ours, which forwards the message (ARC).
-    Forwarder(&'a str),
+    Dkim(&'a str),
+    /// Seals the results that were computed when the message arrived.
+    Arc(&'a str, &'a Authentication),
 }
 
 /// How a transport changes the content of a message.
@@ -79,17 +46,11 @@ pub(crate) struct Form {
 struct Wire {
     folder: Option<LineFolder>,
     stuffer: DotStuffer,
-}
-
-/// A message that is being read.
-struct Reading {
-    header: Vec<u8>,
-    /// Set when the header is complete, and there is a key for its author.
-    body: Option<BodyHashes>,
+    has_ended: bool,
 }
 
 /// Reads a message, and returns the fields that sign it. They come before all others. Empty if there
-/// is no key for the domain of the signer, or the policy does not want a signature.
+/// is no key for the domain of the signer.
 pub(crate) async fn sign(
     ring: &Arc<KeyRing>,
     signer: Signer<'_>,
@@ -97,70 +58,31 @@ pub(crate) async fn sign(
     form: Form,
     now: UnixMs,
 ) -> Result<Bytes, LogError> {
-    let mut wire = Wire::new(form);
-    let mut reading = Reading { header: Vec::new(), body: None };
-    let mut domain = String::new();
-    // For a seal: the first piece, which consists of the fields that this cluster has added.
-    let mut added = None;
-    loop {
-        let chunk = body.next().await?;
-        let bytes = wire.encode(chunk.as_deref());
-        if matches!(signer, Signer::Forwarder(_)) && added.is_none() {
-            if !has_results(&bytes) {
-                return Ok(Bytes::new());
-            }
-            added = Some(bytes.clone());
-        }
-        if let Some(hashes) = &mut reading.body {
-            hashes.add(&bytes).await;
-        } else {
-            let seen = reading.header.len().saturating_sub(3);
-            reading.header.extend_from_slice(&bytes);
-            let end = header_end(&reading.header, seen);
-            // A message without an empty line has no body.
-            if end.is_none() && chunk.is_some() {
-                if reading.header.len() > HEADER_BYTES_MAX {
-                    return Ok(Bytes::new());
-                }
-                continue;
-            }
-            let rest = reading.header.split_off(end.unwrap_or(reading.header.len()));
-            let is_wanted = match signer {
-                Signer::Author(wanted) => {
-                    let header = std::mem::take(&mut reading.header);
-                    let is_long = header.len() > LONG_HEADER_BYTES;
-                    let read = move || (author_domain(&header).unwrap_or_default(), header);
-                    (domain, reading.header) = blocking::run_if(is_long, read).await;
-                    wanted(&domain)
-                }
-                Signer::Domain(own) | Signer::Forwarder(own) => {
-                    own.clone_into(&mut domain);
-                    true
-                }
-            };
-            if ring.of(&domain).is_empty() || !is_wanted {
-                return Ok(Bytes::new());
-            }
-            let mut hashes = BodyHashes::for_signing();
-            hashes.add(&rest).await;
-            reading.body = Some(hashes);
-        }
-        if chunk.is_none() {
-            break;
-        }
+    let (domain, sealed) = match signer {
+        Signer::Dkim(domain) => (domain, None),
+        Signer::Arc(domain, found) => (domain, Some(found)),
+    };
+    if ring.of(domain).is_empty() {
+        return Ok(Bytes::new());
     }
-    let hash = reading.body.map(BodyHashes::finish_signing).unwrap_or_default();
-    let (ring, header) = (Arc::clone(ring), reading.header);
+    let mut wire = Wire::new(form);
+    let Some((header, rest)) = wire.header(body).await? else {
+        tracing::warn!("a message goes on without a signature: its header is too long");
+        return Ok(Bytes::new());
+    };
+    let mut hashes = BodyHashes::for_signing();
+    hashes.add(&rest).await;
+    while let Some(bytes) = wire.next(body).await? {
+        hashes.add(&bytes).await;
+    }
+    let (ring, domain, sealed) = (Arc::clone(ring), domain.to_owned(), sealed.cloned());
     // An RSA signature takes a millisecond or more.
     let made = blocking::run_at_once(move || {
-        let mut keys = ring.of(&domain).iter();
-        if let Some(added) = added {
-            // RFC 8617 §4.1 knows no other algorithm.
-            let key = keys.find(|key| key.algorithm() == "rsa-sha256");
-            return key.map_or(Ok(String::new()), |key| seal(key, &header, &added, &hash, now));
+        let message = Message { header, hashes: hashes.finish(), seconds: now.0 / 1000 };
+        match sealed {
+            Some(found) => message.seal(ring.of(&domain), &found),
+            None => message.sign(ring.of(&domain)),
         }
-        let signed = |key| signature(("DKIM-Signature", "v=1"), key, &header, &hash, now);
-        keys.map(signed).collect::<Result<String, String>>()
     });
     match made.await {
         Ok(fields) => Ok(fields.into()),
@@ -171,12 +93,100 @@ pub(crate) async fn sign(
     }
 }
 
+/// Reads the header of a message. It is empty if it is too long.
+pub(crate) async fn read_header(body: &mut dyn BodySource) -> Result<Vec<u8>, LogError> {
+    Ok(Wire::new(Form::default()).header(body).await?.unwrap_or_default().0)
+}
+
+/// A message that has been read.
+struct Message {
+    header: Vec<u8>,
+    hashes: Hashes,
+    seconds: u64,
+}
+
+impl Message {
+    fn sign(&self, keys: &[SigningKey]) -> Result<String, SignError> {
+        keys.iter()
+            .map(|key| dkim::sign(&Key(key), &self.header, &self.hashes, self.seconds))
+            .collect()
+    }
+
+    fn seal(&self, keys: &[SigningKey], found: &Authentication) -> Result<String, SignError> {
+        // RFC 8617 §4.1 knows no other algorithm.
+        let Some(key) = keys.iter().find(|key| key.algorithm() == "rsa-sha256") else {
+            return Ok(String::new());
+        };
+        let chain = match found.arc {
+            AuthResult::None => ChainResult::None,
+            AuthResult::Pass => ChainResult::Pass,
+            AuthResult::Fail => ChainResult::Fail,
+            _ => ChainResult::TempError,
+        };
+        let Self { header, hashes, seconds } = self;
+        arc::seal(&Key(key), header, hashes, &found.results, chain, *seconds)
+            .map(Option::unwrap_or_default)
+    }
+}
+
+/// A key of the cluster, in the form that `ppsw-auth` uses.
+struct Key<'a>(&'a SigningKey);
+
+impl dkim::Key for Key<'_> {
+    fn domain(&self) -> &str {
+        &self.0.domain
+    }
+
+    fn selector(&self) -> &str {
+        &self.0.selector
+    }
+
+    fn algorithm(&self) -> &str {
+        self.0.algorithm()
+    }
+
+    fn sign(&self, text: &[u8]) -> Result<Vec<u8>, String> {
+        self.0.sign(text)
+    }
+}
+
 impl Wire {
     fn new(form: Form) -> Self {
         Self {
             folder: form.fold_long_lines.then(LineFolder::default),
             stuffer: DotStuffer::undotted(form.strip_nul),
+            has_ended: false,
         }
+    }
+
+    /// Returns the fields of the header, and the beginning of the body. `None`: the header is too long.
+    async fn header(
+        &mut self,
+        body: &mut dyn BodySource,
+    ) -> Result<Option<(Vec<u8>, Vec<u8>)>, LogError> {
+        let (mut header, mut scan) = (Vec::new(), HeaderScan::default());
+        while let Some(bytes) = self.next(body).await? {
+            header.extend_from_slice(&bytes);
+            if let Some(end) = scan.end(&header) {
+                let rest = header.split_off(end.fields);
+                let rest = rest.strip_prefix(b"\r\n").unwrap_or(&rest).to_vec();
+                return Ok(Some((header, rest)));
+            }
+            if header.len() > SIGNED_HEADER_BYTES_MAX {
+                return Ok(None);
+            }
+        }
+        // A message without an empty line has no body.
+        Ok(Some((header, Vec::new())))
+    }
+
+    async fn next(&mut self, body: &mut dyn BodySource) -> Result<Option<Vec<u8>>, LogError> {
+        if self.has_ended {
+            return Ok(None);
+        }
+        let chunk = body.next().await?;
+        self.has_ended = chunk.is_none();
+        Ok(Some(self.encode(chunk.as_deref())))
     }
 
     /// Returns what the next hop gets for a chunk; `None` is the end.
@@ -199,88 +209,10 @@ impl Wire {
     }
 }
 
-/// Returns the end of the empty line after the header, searching from `from`.
-fn header_end(text: &[u8], from: usize) -> Option<usize> {
-    if text.starts_with(b"\r\n") {
-        return Some(2);
-    }
-    let found = memchr::memmem::find(text.get(from..)?, b"\r\n\r\n")?;
-    Some(from + found + 4)
-}
-
-/// Returns the domain of the first address in `From`.
-fn author_domain(header: &[u8]) -> Option<String> {
-    let mut authors = field_values(header, "From").flat_map(mailboxes);
-    let address = &authors.find_map(|author| author.address)?.to_lowercase();
-    let domain = canonical_address(address).rsplit_once('@')?.1.to_ascii_lowercase();
-    Some(domain)
-}
-
-/// Makes one field. It has this name, and begins with this tag.
-pub(super) fn signature(
-    (name, tag): (&str, &str),
-    key: &SigningKey,
-    header: &[u8],
-    body_hash: &[u8],
-    now: UnixMs,
-) -> Result<String, String> {
-    let all: Vec<(&[u8], &[u8])> =
-        fields(header).into_iter().filter_map(|at| name_and_value(header.get(at)?)).collect();
-    let (mut names, mut signed) = (Vec::new(), Vec::new());
-    for (wanted, sealed) in SIGNED {
-        let is_same = |(other, _): &&(&[u8], &[u8])| other.eq_ignore_ascii_case(wanted.as_bytes());
-        let before = names.len();
-        // The last one comes first (RFC 6376 §5.4.2).
-        for field in all.iter().rev().filter(is_same) {
-            names.push(wanted);
-            signed.push(*field);
-        }
-        let found = names.len() > before;
-        if sealed == Sealed::Always || found && sealed == Sealed::Present {
-            names.push(wanted);
-        }
-    }
-    let mut value = format!(
-        "{tag}; a={}; c=relaxed/relaxed; d={};\r\n\ts={}; t={};\r\n\th=",
-        key.algorithm(),
-        key.domain,
-        key.selector,
-        now.0 / 1000
-    );
-    let mut width = 0;
-    for (number, signed) in names.iter().enumerate() {
-        width += signed.len() + 1;
-        if width > LINE_BYTES {
-            value.push_str("\r\n\t ");
-            width = signed.len() + 1;
-        }
-        let colon = if number + 1 < names.len() { ":" } else { ";" };
-        _ = write!(value, "{signed}{colon}");
-    }
-    _ = write!(value, "\r\n\tbh={};\r\n\tb=", BASE64_STANDARD.encode(body_hash));
-    let mut text = Vec::new();
-    for field in signed {
-        Canonicalization::Relaxed.canonicalize_headers(iter::once(field), &mut text);
-        text.extend_from_slice(b"\r\n");
-    }
-    // The signature field itself has no line end here (RFC 6376 §3.7).
-    let own: (&[u8], &[u8]) = (name.as_bytes(), value.as_bytes());
-    Canonicalization::Relaxed.canonicalize_headers(iter::once(own), &mut text);
-    fold(&BASE64_STANDARD.encode(key.sign(&text)?), &mut value);
-    Ok(format!("{name}: {value}\r\n"))
-}
-
-/// Adds a signature in several lines.
-pub(super) fn fold(made: &str, value: &mut String) {
-    for (number, line) in made.as_bytes().chunks(LINE_BYTES).enumerate() {
-        let fold = if number == 0 { "" } else { "\r\n\t " };
-        _ = write!(value, "{fold}{}", String::from_utf8_lossy(line));
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use async_trait::async_trait;
+    use base64::{Engine as _, prelude::BASE64_STANDARD};
 
     use super::*;
 
@@ -306,9 +238,8 @@ mod tests {
     }
 
     async fn signed(text: &'static [u8], size: usize, form: Form) -> String {
-        let wanted = |domain: &str| domain != "no.x.example";
         let mut body = Pieces(text, size);
-        let signer = Signer::Author(&wanted);
+        let signer = Signer::Dkim("sub.x.example");
         let fields = sign(&ring(), signer, &mut body, form, UnixMs(5_000)).await.unwrap();
         String::from_utf8(fields.to_vec()).unwrap()
     }
@@ -333,16 +264,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_mail_of_authors_with_a_key_is_signed() {
-        for unsigned in [
-            b"From: a@y.example\r\n\r\nx\r\n".as_slice(),
-            b"From: a@no.x.example\r\n\r\nx\r\n",
-            b"From: a@example\r\n\r\nx\r\n",
-            b"Subject: x\r\n\r\nFrom: a@x.example\r\n",
-            b"\r\nx\r\n",
-            b"",
-        ] {
-            assert_eq!(signed(unsigned, 9, Form::default()).await, "");
+    async fn only_domains_with_a_key_sign() {
+        for domain in ["y.example", "example", "xx.example", ""] {
+            let (mut body, form) = (Pieces(MESSAGE, 9), Form::default());
+            let fields = sign(&ring(), Signer::Dkim(domain), &mut body, form, UnixMs(0)).await;
+            assert_eq!(fields.unwrap(), "");
         }
         assert!(signed(b"From: a@x.example\r\n", 9, Form::default()).await.contains("d=x.example"));
     }

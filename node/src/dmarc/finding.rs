@@ -1,61 +1,122 @@
-//! Results of checks, as rules see them.
+//! Results of checks, as rules see them and as envelopes store them.
 
-use mail_auth::{
-    DkimOutput, DkimResult, DmarcOutput, DmarcResult, SpfOutput, SpfResult, dmarc::Policy,
+use ppsw_auth::{
+    arc::ChainResult,
+    dkim::{DkimResult, Signature},
+    dmarc::{Dmarc, DmarcResult, Policy},
+    spf::{Spf, SpfResult},
 };
 use ppsw_policy::Finding;
+use ppsw_spool::queue::AuthResult;
 
-pub(super) fn spf(output: &SpfOutput) -> Finding {
-    let words: &[&str] = match output.result() {
-        SpfResult::Pass => &["pass"],
-        SpfResult::Fail => &["fail"],
-        SpfResult::SoftFail => &["softfail"],
-        SpfResult::Neutral => &["neutral"],
-        SpfResult::None => &["none"],
-        SpfResult::TempError => &["temperror"],
-        SpfResult::PermError => &["permerror"],
+/// The result of one check.
+#[derive(Clone, Debug)]
+pub(super) struct Outcome {
+    pub(super) result: AuthResult,
+    pub(super) finding: Finding,
+}
+
+impl Outcome {
+    fn new(result: AuthResult, why: String) -> Self {
+        let words: &[&str] = match result {
+            AuthResult::None => &["none"],
+            AuthResult::Pass => &["pass"],
+            AuthResult::Fail => &["fail"],
+            AuthResult::SoftFail => &["softfail"],
+            AuthResult::Neutral => &["neutral"],
+            AuthResult::TempError => &["temperror"],
+            AuthResult::PermError => &["permerror"],
+        };
+        Self { result, finding: Finding { words, why } }
+    }
+}
+
+pub(super) fn spf(spf: &Spf) -> Outcome {
+    let result = match spf.result {
+        SpfResult::Pass => AuthResult::Pass,
+        SpfResult::Fail => AuthResult::Fail,
+        SpfResult::SoftFail => AuthResult::SoftFail,
+        SpfResult::Neutral => AuthResult::Neutral,
+        SpfResult::None => AuthResult::None,
+        SpfResult::TempError => AuthResult::TempError,
+        SpfResult::PermError => AuthResult::PermError,
     };
-    Finding { words, why: format!("SPF of {}: {}", output.domain(), words.concat()) }
+    let is_error = matches!(result, AuthResult::TempError | AuthResult::PermError);
+    let detail = if is_error { aside(&spf.why) } else { String::new() };
+    Outcome::new(result, format!("SPF of {}: {}{detail}", spf.domain, result.word()))
 }
 
 /// Sums up all signatures: one that is valid is enough.
-pub(super) fn dkim(outputs: &[DkimOutput<'_>]) -> Finding {
-    let any = |wanted: fn(&DkimResult) -> bool| outputs.iter().any(|one| wanted(one.result()));
-    let words: &[&str] = if any(|result| matches!(result, DkimResult::Pass)) {
-        &["pass"]
-    } else if any(|result| matches!(result, DkimResult::TempError(_))) {
-        &["temperror"]
-    } else if outputs.is_empty() {
-        &["none"]
+pub(super) fn dkim(signatures: &[Signature]) -> Outcome {
+    let any = |wanted: DkimResult| signatures.iter().any(|one| one.result == wanted);
+    let result = if signatures.is_empty() {
+        return Outcome::new(AuthResult::None, "no DKIM signature".to_owned());
+    } else if any(DkimResult::Pass) {
+        AuthResult::Pass
+    } else if any(DkimResult::TempError) {
+        AuthResult::TempError
     } else {
-        &["fail"]
+        AuthResult::Fail
     };
-    let shown = outputs.iter().map(|one| {
-        let domain = one.signature().map_or("an invalid signature", |signature| &signature.d);
-        format!("{domain}: {}", one.result())
+    let shown = signatures.iter().map(|one| {
+        let domain = if one.domain.is_empty() { "an invalid signature" } else { &one.domain };
+        format!("{domain}: {}{}", one.result.word(), aside(&one.why))
     });
-    let why = if outputs.is_empty() {
-        "no DKIM signature".to_owned()
-    } else {
-        format!("DKIM: {}", shown.collect::<Vec<_>>().join(", "))
-    };
-    Finding { words, why }
+    Outcome::new(result, format!("DKIM: {}", shown.collect::<Vec<_>>().join(", ")))
 }
 
-pub(super) fn dmarc(output: &DmarcOutput) -> Finding {
-    let words: &[&str] = match (output.result(), output.policy()) {
-        (DmarcResult::Pass, _) => &["pass"],
-        (DmarcResult::None | DmarcResult::PermError(_), _) => &["none"],
-        (DmarcResult::TempError(_), _) => &["temperror"],
-        (DmarcResult::Fail(_), Policy::Reject) => &["fail", "reject"],
-        (DmarcResult::Fail(_), Policy::Quarantine) => &["fail", "quarantine"],
-        (DmarcResult::Fail(_), Policy::None | Policy::Unspecified) => &["fail"],
+/// Describes the strictest result of the authors' domains. `None`: the message claims no domain.
+pub(super) fn dmarc(strictest: Option<&Dmarc>) -> Outcome {
+    let Some(dmarc) = strictest else { return Outcome::new(AuthResult::None, String::new()) };
+    let (result, asks) = match dmarc.result {
+        DmarcResult::Pass => (AuthResult::Pass, ""),
+        DmarcResult::None => (AuthResult::None, ""),
+        DmarcResult::TempError => (AuthResult::TempError, ""),
+        DmarcResult::PermError => (AuthResult::PermError, ""),
+        DmarcResult::Fail(Policy::Reject) => (AuthResult::Fail, " (p=reject)"),
+        DmarcResult::Fail(Policy::Quarantine) => (AuthResult::Fail, " (p=quarantine)"),
+        DmarcResult::Fail(Policy::None) => (AuthResult::Fail, ""),
     };
-    let asks = words.get(1).map(|policy| format!(" (p={policy})")).unwrap_or_default();
-    Finding { words, why: format!("DMARC of {}: {}{asks}", output.domain(), words[0]) }
+    let why = format!("DMARC of {}: {}{asks}", dmarc.domain, result.word());
+    let mut outcome = Outcome::new(result, why);
+    match dmarc.result {
+        DmarcResult::Fail(Policy::Reject) => outcome.finding.words = &["fail", "reject"],
+        DmarcResult::Fail(Policy::Quarantine) => outcome.finding.words = &["fail", "quarantine"],
+        _ => {}
+    }
+    outcome
 }
 
-/// The DNS did not answer in time.
-pub(super) fn late(check: &str) -> Finding {
-    Finding { words: &["temperror"], why: format!("{check}: no answer from the DNS in time") }
+/// Describes a message whose `From` cannot be read. `claimed` is the strictest result of the domains
+/// in it. That applies too, so that rules which know only `reject` still refuse a forgery.
+pub(super) fn unreadable(claimed: Option<DmarcResult>) -> Outcome {
+    let why = "The From field does not contain a valid address (RFC 5322 3.6.2)".to_owned();
+    let words: &[&str] = match claimed {
+        Some(DmarcResult::Fail(Policy::Reject)) => &["permerror", "fail", "reject"],
+        Some(DmarcResult::Fail(Policy::Quarantine)) => &["permerror", "fail", "quarantine"],
+        Some(DmarcResult::TempError) => &["permerror", "temperror"],
+        _ => &["permerror"],
+    };
+    Outcome { result: AuthResult::PermError, finding: Finding { words, why } }
+}
+
+/// Describes a message with more authors than can be checked. One of them may ask for rejection.
+pub(super) fn excessive() -> Outcome {
+    let mut outcome = unreadable(Some(DmarcResult::Fail(Policy::Reject)));
+    outcome.finding.why = "The From field is too long, or names too many authors".to_owned();
+    outcome
+}
+
+pub(super) const fn arc(chain: ChainResult) -> AuthResult {
+    match chain {
+        ChainResult::None => AuthResult::None,
+        ChainResult::Pass => AuthResult::Pass,
+        ChainResult::Fail => AuthResult::Fail,
+        ChainResult::TempError => AuthResult::TempError,
+    }
+}
+
+/// Returns a text in parentheses after a space, or nothing.
+fn aside(text: &str) -> String {
+    if text.is_empty() { String::new() } else { format!(" ({text})") }
 }

@@ -1,255 +1,179 @@
-//! Checks who has sent a message: SPF, DKIM and DMARC. Only this module uses `mail-auth`.
+//! Authenticates the sender of a message in a session: SPF, DKIM, DMARC and ARC (see [`ppsw_auth`]).
 //!
-//! [`BodyHashes`] reads the body while it arrives, so no message is kept in memory. The DNS is asked
-//! when a rule wants a result.
+//! [`BodyHashes`] reads the body while it arrives, so no message is kept in memory. SPF starts at
+//! `MAIL`; the other checks run when a rule first wants a result.
 
-mod arc;
 mod body;
-mod field;
 mod finding;
-mod record;
+mod lookup;
+mod spf;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    net::{IpAddr, SocketAddr},
-    sync::Arc,
-    time::Duration,
-};
+use std::sync::Arc;
 
-use futures::future::BoxFuture;
-use hickory_resolver::{
-    TokioResolver,
-    config::{
-        ConnectionConfig, NameServerConfig, ResolverConfig, ResolverOpts, ServerOrderingStrategy,
-    },
-    net::{NetError, runtime::TokioRuntimeProvider},
+use futures::future::{BoxFuture, join};
+use ppsw_auth::{
+    Hashes, arc, dkim,
+    dmarc::{self, Dmarc, DmarcResult, Policy},
 };
-use mail_auth::{
-    MessageAuthenticator, SpfOutput, SpfResult, dmarc::verify::DmarcParameters,
-    spf::verify::SpfParameters,
+use ppsw_mail::message::{Authors, FromForm};
+use ppsw_policy::{Check, Finding, dns::Dns, tables::canonical};
+use ppsw_spool::{
+    env::UnixMs,
+    queue::{AuthResult, Authentication},
 };
-use ppsw_policy::{Check, Finding};
-use ppsw_spool::Opaque;
-use tokio::{sync::OnceCell, time::timeout};
+use tokio::sync::OnceCell;
 
-pub(crate) use arc::Trust;
-use body::BodyHash;
 pub(crate) use body::BodyHashes;
+use finding::Outcome;
+pub(crate) use lookup::Records;
+pub(crate) use spf::{Sender, SpfCheck};
 
-use crate::{blocking, dns, limits};
+use crate::{blocking, limits};
 
-/// Time for all questions to the DNS about one message. Then the result is `temperror`.
-const CHECK_TIME_MAX: Duration = Duration::from_secs(30);
+/// Tells whether the policy trusts the seals of a domain.
+pub(crate) type Trust = Arc<dyn Fn(&str) -> bool + Send + Sync>;
 
-/// Time for an answer of one server, which is asked twice.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// Cached answers: keys and policies of the domains that send most mail.
-const ANSWERS_MAX: u64 = 8_192;
-
-/// Asks the DNS about senders. All sessions of a node share it.
-pub struct SenderChecker(Opaque<MessageAuthenticator>);
-
-impl std::fmt::Debug for SenderChecker {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("SenderChecker").finish_non_exhaustive()
-    }
+/// A message as it came, before any rewriting.
+pub(crate) struct Original {
+    pub(crate) header: Vec<u8>,
+    pub(crate) authors: Authors,
+    pub(crate) body: BodyHashes,
 }
 
-impl SenderChecker {
-    /// Creates a checker that asks these recursive servers, the preferred one first.
-    ///
-    /// # Errors
-    /// The resolver cannot be set up.
-    pub fn new(servers: &[SocketAddr]) -> Result<Self, NetError> {
-        let connection = |mut connection: ConnectionConfig, server: &SocketAddr| {
-            connection.port = server.port();
-            connection
-        };
-        let servers = servers.iter().map(|server| {
-            let ways = [ConnectionConfig::udp(), ConnectionConfig::tcp()];
-            let ways = ways.map(|way| connection(way, server)).to_vec();
-            NameServerConfig::new(server.ip(), true, ways)
-        });
-        let mut options = ResolverOpts::default();
-        options.timeout = ANSWER_TIMEOUT;
-        options.cache_size = ANSWERS_MAX;
-        options.num_concurrent_reqs = 1;
-        options.try_tcp_on_error = true;
-        options.max_active_requests = limits::DNS_QUESTIONS_MAX;
-        options.server_ordering_strategy = ServerOrderingStrategy::UserProvidedOrder;
-        let config = ResolverConfig::from_parts(None, Vec::new(), servers.collect());
-        let builder = TokioResolver::builder_with_config(config, TokioRuntimeProvider::default());
-        let resolver = builder.with_options(options).with_tls_config(dns::no_tls()?).build()?;
-        Ok(Self(Opaque::new(MessageAuthenticator(resolver))))
-    }
-}
-
-/// The sender of a message, as far as the session knows it.
-#[derive(Clone, Debug)]
-pub(crate) struct Sender {
-    pub(crate) client: IpAddr,
-    pub(crate) helo: String,
-    /// Empty for a bounce.
-    pub(crate) address: String,
+/// The surroundings in which a message is checked.
+#[derive(Clone)]
+pub(crate) struct Site {
+    pub(crate) dns: Arc<dyn Dns>,
+    /// Our name in `Authentication-Results`.
+    pub(crate) server: String,
+    pub(crate) trusts: Trust,
+    pub(crate) now: UnixMs,
 }
 
 /// The checks of one message.
 #[derive(Clone)]
 pub(crate) struct SenderCheck {
-    checker: Arc<SenderChecker>,
-    /// Our name in `Authentication-Results`.
-    server: String,
-    sender: Sender,
-    trusts: Trust,
-    /// The header as it came.
+    site: Site,
+    spf: SpfCheck,
     header: Vec<u8>,
-    hashes: Vec<BodyHash>,
-    spf: OnceCell<SpfOutput>,
+    authors: Authors,
+    hashes: Hashes,
     report: OnceCell<Report>,
 }
 
-/// The results of DKIM and DMARC, and all results as a field.
+/// The results of all checks.
 #[derive(Clone, Debug)]
 struct Report {
-    dkim: Finding,
-    dmarc: Finding,
-    field: String,
+    spf: AuthResult,
+    dkim: Outcome,
+    dmarc: Outcome,
+    arc: AuthResult,
+    /// The value of `Authentication-Results`.
+    results: String,
 }
 
 impl std::fmt::Debug for SenderCheck {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("SenderCheck").field("sender", &self.sender).finish_non_exhaustive()
+        f.debug_struct("SenderCheck").field("authors", &self.authors).finish_non_exhaustive()
     }
 }
 
 impl SenderCheck {
-    pub(crate) fn new(
-        checker: Arc<SenderChecker>,
-        server: String,
-        sender: Sender,
-        trusts: Trust,
-        header: Vec<u8>,
-        body: BodyHashes,
-    ) -> Self {
-        let (spf, report) = (OnceCell::new(), OnceCell::new());
-        Self { checker, server, sender, trusts, header, hashes: body.finish(), spf, report }
+    pub(crate) fn new(site: Site, spf: SpfCheck, message: Original) -> Self {
+        let Original { header, authors, body } = message;
+        Self { site, spf, header, authors, hashes: body.finish(), report: OnceCell::new() }
     }
 
     pub(crate) async fn finding(&self, check: Check) -> Finding {
         match check {
-            Check::Spf => finding::spf(self.spf().await),
-            Check::Dkim => self.report().await.dkim.clone(),
-            Check::Dmarc => self.report().await.dmarc.clone(),
+            Check::Spf => finding::spf(&self.spf.result().await).finding,
+            Check::Dkim => self.report().await.dkim.finding.clone(),
+            Check::Dmarc => self.report().await.dmarc.finding.clone(),
         }
     }
 
     /// Returns `Authentication-Results` (RFC 8601) with its CRLF.
-    pub(crate) async fn field(&self) -> &str {
-        &self.report().await.field
+    pub(crate) async fn field(&self) -> String {
+        format!("Authentication-Results: {}\r\n", self.report().await.results)
     }
 
-    /// The domain that SPF is about: that of the sender, or the name in HELO for a bounce.
-    fn domain(&self) -> &str {
-        self.sender.address.rsplit_once('@').map_or(&self.sender.helo, |(_, domain)| domain)
-    }
-
-    async fn spf(&self) -> &SpfOutput {
-        let Sender { client, helo, address } = &self.sender;
-        let parameters = || match address.as_str() {
-            "" => SpfParameters::verify_ehlo(*client, helo, &self.server),
-            _ => SpfParameters::verify_mail_from(*client, helo, &self.server, address),
-        };
-        let check = async {
-            let verify = async {
-                let found = self.checker.0.verify_spf(parameters()).await;
-                let is_negative = matches!(
-                    found.result(),
-                    SpfResult::Fail | SpfResult::SoftFail | SpfResult::Neutral
-                );
-                let resolver = &self.checker.0.0;
-                match is_negative && record::has_unknown_mechanism(resolver, self.domain()).await {
-                    true => found.with_result(SpfResult::PermError),
-                    false => found,
-                }
-            };
-            timeout(CHECK_TIME_MAX, verify).await.unwrap_or_else(|_| {
-                SpfOutput::new(self.domain().to_owned()).with_result(SpfResult::TempError)
-            })
-        };
-        self.spf.get_or_init(|| check).await
+    /// Returns the results for the envelope, if a rule has asked for them. `sealable`: they are also
+    /// in the header.
+    pub(crate) fn authentication(&self, sealable: bool) -> Option<Authentication> {
+        let Report { spf, dkim, dmarc, arc, results } = self.report.get()?;
+        let results = if sealable { results.clone() } else { String::new() };
+        Some(Authentication {
+            spf: *spf,
+            dkim: dkim.result,
+            dmarc: dmarc.result,
+            arc: *arc,
+            results,
+        })
     }
 
     async fn report(&self) -> &Report {
-        let spf = self.spf().await;
-        let verify = async {
-            if self.header.len() <= limits::LONG_HEADER_BYTES {
-                return self.verify(spf).await;
-            }
-            self.verify_elsewhere(spf).await
-        };
-        let check = async {
-            match timeout(CHECK_TIME_MAX, verify).await {
-                Ok(report) => report,
-                Err(_) => {
-                    let mut field = self.begin_field(spf);
-                    field::add_dmarc(&mut field, "temperror", None);
-                    Report::new(finding::late("DKIM"), finding::late("DMARC"), field)
-                }
-            }
-        };
-        self.report.get_or_init(|| check).await
+        self.report.get_or_init(|| self.verify_anywhere()).await
     }
 
-    /// Boxed, so that the future for ordinary messages does not grow.
-    fn verify_elsewhere(&self, spf: &SpfOutput) -> BoxFuture<'static, Report> {
-        let (check, spf) = (self.clone(), spf.clone());
-        Box::pin(blocking::drive(async move { check.verify(&spf).await }))
+    /// Boxed, so that the future of every session does not grow.
+    fn verify_anywhere(&self) -> BoxFuture<'_, Report> {
+        if self.header.len() <= limits::LONG_HEADER_BYTES {
+            return Box::pin(self.verify());
+        }
+        let check = self.clone();
+        Box::pin(blocking::drive(async move { check.verify().await }))
     }
 
-    async fn verify(&self, spf: &SpfOutput) -> Report {
-        let header = body::prepared(&self.header);
-        let Some(mut message) = body::parse(&header) else {
-            // There is no field at all, so nobody claims to be the author.
-            let dmarc = Finding { words: &["none"], why: String::new() };
-            let mut field = self.begin_field(spf);
-            field::add_dmarc(&mut field, "none", None);
-            return Report::new(finding::dkim(&[]), dmarc, field);
+    async fn verify(&self) -> Report {
+        let (dns, now) = (Records(&*self.site.dns), self.site.now.0 / 1000);
+        let domains = self.authors.domains().into_iter();
+        let domains: Vec<String> = domains.map(|domain| canonical(domain).into_owned()).collect();
+        let (signatures, chain) = join(
+            dkim::verify(&dns, &self.header, &self.hashes, &domains, now),
+            arc::verify(&dns, &self.header, &self.hashes, now),
+        )
+        .await;
+        let spf = self.spf.result().await;
+        let mut found = dmarc::check(&dns, &domains, &spf, &signatures).await;
+        let dmarc = match self.authors.form() {
+            FromForm::Missing | FromForm::Valid | FromForm::Repeated => self.judge(&found, &chain),
+            FromForm::Unreadable => {
+                finding::unreadable(dmarc::strictest(&found).map(|claimed| claimed.result))
+            }
+            FromForm::Excessive => finding::excessive(),
         };
-        message.body_hashes.clone_from(&self.hashes);
-        // `verify_dkim` expects a hash for each signature.
-        message.dkim_headers.retain(|field| {
-            let (form, algorithm, length) = body::cover(&field.header);
-            self.hashes.iter().any(|(f, a, l, _)| (*f, *a, *l) == (form, algorithm, length))
-        });
-        let dkim = self.checker.0.verify_dkim(&message).await;
-        let parameters = DmarcParameters::new(&message, &dkim, self.domain(), spf);
-        let dmarc = self.checker.0.verify_dmarc(parameters).await;
-        let mut found = finding::dmarc(&dmarc);
-        let mut field = self.begin_field(spf);
-        field::add_dkim(&mut field, &dkim);
-        field::add_dmarc(&mut field, found.words[0], Some(&dmarc));
-        if found.words.contains(&"fail") && arc::is_sealed(&message) {
-            let chain = self.checker.0.verify_arc(&message).await;
-            field::add_arc(&mut field, arc::word(&chain));
-            if let Some(witness) = arc::witness(&chain, dmarc.domain(), &*self.trusts) {
-                found.words = &["fail"];
-                found.why += &format!(", but {witness} has seen it pass (ARC)");
+        if dmarc.result == AuthResult::PermError {
+            let (result, domain, why) = (DmarcResult::PermError, String::new(), String::new());
+            found = vec![Dmarc { result, domain, published: None, why }];
+        }
+        Report {
+            spf: finding::spf(&spf).result,
+            dkim: finding::dkim(&signatures),
+            dmarc,
+            arc: finding::arc(chain.result),
+            results: ppsw_auth::results(&self.site.server, &spf, &signatures, &found, &chain),
+        }
+    }
+
+    /// Returns the strictest result. A policy does not apply to a domain that a trusted host has seen
+    /// pass, before it forwarded and perhaps changed the message.
+    fn judge(&self, found: &[Dmarc], chain: &arc::Chain) -> Outcome {
+        let (mut found, mut witness) = (found.to_vec(), None);
+        for dmarc in found.iter_mut().filter(|one| matches!(one.result, DmarcResult::Fail(_))) {
+            if let Some(host) = chain.witness(&dmarc.domain, &*self.site.trusts) {
+                dmarc.result = DmarcResult::Fail(Policy::None);
+                witness = Some((host, dmarc.domain.clone()));
             }
         }
-        Report::new(finding::dkim(&dkim), found, field)
-    }
-
-    fn begin_field(&self, spf: &SpfOutput) -> String {
-        let property = if self.sender.address.is_empty() { "smtp.helo" } else { "smtp.mailfrom" };
-        field::begin(&self.server, finding::spf(spf).words[0], property, self.domain())
-    }
-}
-
-impl Report {
-    fn new(dkim: Finding, dmarc: Finding, mut field: String) -> Self {
-        field.push_str("\r\n");
-        Self { dkim, dmarc, field }
+        let strictest = dmarc::strictest(&found);
+        let mut outcome = finding::dmarc(strictest);
+        if let Some((host, domain)) = witness
+            && strictest.is_some_and(|strictest| strictest.domain == domain)
+        {
+            outcome.finding.why += &format!(", but {host} has seen it pass (ARC)");
+        }
+        outcome
     }
 }

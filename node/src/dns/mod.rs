@@ -8,4 +8,3 @@ mod servers;
 mod tests;
 
 pub use resolver::{Resolver, system_servers};
-pub(crate) use servers::no_tls;

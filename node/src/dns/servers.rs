@@ -22,7 +22,6 @@ use hickory_resolver::{
     proto::op::{DnsRequestOptions, DnsResponse, Query, ResponseCode},
 };
 use ppsw_spool::env::{Clock as _, SystemClock};
-use rustls::{ClientConfig, RootCertStore};
 use tokio::time::timeout;
 
 use crate::limits;
@@ -36,15 +35,6 @@ const DNS_ATTEMPTS: usize = 2;
 /// How long a server is asked last after another one had to answer in its place. Then one question
 /// tries it first again, so that a dead server delays only one question a minute.
 const REPLACED_FOR: Duration = Duration::from_secs(60);
-
-/// Returns a TLS configuration for resolvers that never use TLS. hickory's default needs the CA
-/// certificates of the system, which a small image does not have.
-pub(crate) fn no_tls() -> Result<ClientConfig, NetError> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder = ClientConfig::builder_with_provider(provider);
-    let builder = builder.with_safe_default_protocol_versions()?;
-    Ok(builder.with_root_certificates(RootCertStore::empty()).with_no_client_auth())
-}
 
 /// The servers of a resolver.
 pub(super) struct Servers {
@@ -74,7 +64,7 @@ impl Servers {
         // The next way is tried after one DNS_ATTEMPT_TIMEOUT, while this one may still answer.
         options.timeout = DNS_ATTEMPT_TIMEOUT * DNS_ATTEMPTS as u32;
         options.max_active_requests = limits::DNS_QUESTIONS_MAX;
-        let context = Arc::new(PoolContext::new(options, TlsConfig { config: no_tls()? }));
+        let context = Arc::new(PoolContext::new(options, TlsConfig::new()?));
         let way = |server: &SocketAddr, protocol, connections: Vec<ConnectionConfig>| {
             let with_port = |mut connection: ConnectionConfig| {
                 connection.port = server.port();

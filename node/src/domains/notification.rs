@@ -12,7 +12,7 @@ use ppsw_policy::Options;
 use ppsw_proto::control as pb;
 use ppsw_spool::{
     env::UnixMs,
-    queue::{Envelope, MessageId, Origin, Recipient},
+    queue::{Envelope, MessageId, Origin, Provenance, Recipient},
 };
 
 use super::audit::Audit;
@@ -154,6 +154,7 @@ impl Notification {
             received: now,
             eight_bit: !text.is_ascii(),
             message_id_field: message_id,
+            provenance: Some(Provenance::notice(from.to_string())),
             ..Envelope::default()
         };
         (envelope, Bytes::from(text))

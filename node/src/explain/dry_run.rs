@@ -17,10 +17,11 @@ use ppsw_control::DryRun;
 use ppsw_mail::smtp::{command::chunk_size, reply::Reply};
 use ppsw_policy::{
     AddressPlace, Answer, Callouts, Configuration, Connection, ContentNeeds, Decision,
-    EvaluationContext, Options, Personality, Question, Rewriting, Stage, Transaction, rate::Rates,
+    EvaluationContext, Options, Personality, Question, Rewriting, Signing, Stage, Transaction,
+    rate::Rates,
 };
 use ppsw_proto::control as pb;
-use ppsw_spool::queue::{AcceptError, Envelope, MessageId};
+use ppsw_spool::queue::{AcceptError, Envelope, MessageId, SenderKind};
 use tokio::{
     io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, DuplexStream, ReadBuf},
     sync::OwnedSemaphorePermit,
@@ -32,7 +33,7 @@ use crate::{
     client::dot::DotStuffer,
     smtp::{
         Activity, Arrival, Arrived, Events, FrontEnd, Incoming, Intake, Peer, Policy, Rejection,
-        Rules, Transport, serve_from,
+        Rules, SigningNote, Transport, serve_from,
     },
     trace::Tracer,
 };
@@ -55,7 +56,8 @@ pub(super) fn begin(
     callouts: bool,
     place: OwnedSemaphorePermit,
 ) -> Dialogue {
-    let explained = Arc::new(Explained { configuration, stages: Mutex::default() });
+    let explained =
+        Arc::new(Explained { configuration, stages: Mutex::default(), notes: Mutex::default() });
     let around = EvaluationContext {
         dns: Arc::clone(&front.around.dns),
         facts: Arc::clone(&front.around.facts),
@@ -68,10 +70,10 @@ pub(super) fn begin(
         host_name: front.host_name.clone(),
         rules: Arc::new(ExplainedRules(Arc::clone(&explained))),
         around,
-        sender_checker: Arc::clone(&front.sender_checker),
+        keys: front.keys.clone(),
         filters: front.filters.clone(),
         intake: Arc::new(Nowhere),
-        events: Arc::new(Silence),
+        events: Arc::new(Silence(Arc::clone(&explained))),
         certificates: front.certificates.clone(),
         is_locked: Arc::clone(&front.is_locked),
         supports: Arc::clone(&front.supports),
@@ -241,7 +243,8 @@ impl Dialogue {
         self.in_message = reply.last().is_some_and(|line| line.starts_with("354"));
         let mut stages = self.explained.stages.lock().unwrap_or_else(PoisonError::into_inner);
         let stages = std::mem::take(&mut *stages);
-        pb::SessionStep { command, reply, stages, closed, notes: Vec::new() }
+        let mut notes = self.explained.notes.lock().unwrap_or_else(PoisonError::into_inner);
+        pb::SessionStep { command, reply, stages, closed, notes: std::mem::take(&mut *notes) }
     }
 }
 
@@ -249,6 +252,7 @@ impl Dialogue {
 struct Explained {
     configuration: Arc<Configuration>,
     stages: Mutex<Vec<pb::ExplainedStage>>,
+    notes: Mutex<Vec<String>>,
 }
 
 struct ExplainedRules(Arc<Explained>);
@@ -289,6 +293,30 @@ impl Policy for Explained {
         Policy::tags(&*self.configuration, user)
     }
 
+    async fn sender_kind(
+        &self,
+        connection: &mut Connection,
+        sender: &str,
+        recipient: &str,
+        around: &EvaluationContext,
+    ) -> SenderKind {
+        self.configuration.sender_kind(connection, sender, recipient, around).await
+    }
+
+    async fn signing(
+        &self,
+        kind: SenderKind,
+        connection: &Connection,
+        transaction: &Transaction,
+        given_sender: &str,
+    ) -> Signing {
+        self.configuration.signing(kind, connection, transaction, given_sender).await
+    }
+
+    fn authenticates_senders(&self, acl: &str) -> bool {
+        self.configuration.authenticates_senders(acl)
+    }
+
     fn knows_settings(&self, acl: &str) -> bool {
         Policy::knows_settings(&*self.configuration, acl)
     }
@@ -299,6 +327,9 @@ impl Policy for Explained {
 
     fn takes_scram(&self) -> bool {
         Policy::takes_scram(&*self.configuration)
+    }
+    fn scram_decoy(&self, user: &str) -> ppsw_policy::Decoy {
+        self.configuration.scram_decoy(user)
     }
 
     fn password_hash(&self, user: &str) -> Option<&str> {
@@ -380,7 +411,7 @@ impl Incoming for Passing {
 }
 
 /// Logs nothing about dry runs.
-struct Silence;
+struct Silence(Arc<Explained>);
 
 impl Events for Silence {
     fn arrival(&self, _: &Peer<'_>, _: &Arrival<'_>) {}
@@ -390,4 +421,9 @@ impl Events for Silence {
     fn connection_lost(&self, _: &Peer<'_>, _: &str, _: bool) {}
     fn connection_refused(&self, _: SocketAddr, _: SocketAddr, _: &str) {}
     fn note(&self, _: &Peer<'_>, _: &str) {}
+
+    fn signing(&self, _: &Peer<'_>, note: &SigningNote<'_>) {
+        let text = format!("Sender: {}. DKIM: the message is {note}.", note.kind.name());
+        self.0.notes.lock().unwrap_or_else(PoisonError::into_inner).push(text);
+    }
 }

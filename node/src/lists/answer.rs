@@ -4,10 +4,13 @@ use std::sync::Arc;
 
 use ppsw_lists::{Join, Letter, Settings, Subscription};
 use ppsw_manage::{Decision, set_member};
-use ppsw_spool::queue::{BodyReader, Envelope, Recipient};
+use ppsw_spool::queue::{BodyReader, Envelope, Provenance, Recipient, SenderKind};
 
 use super::{DONE, Job, content::derive, held::quarantine};
-use crate::client::{envelope::Answer, traits::Whole};
+use crate::{
+    client::{envelope::Answer, traits::Whole},
+    provenance::kind_of,
+};
 
 /// Longest reason that the author of a rejected message sees.
 const REASON_CHARS_MAX: usize = 300;
@@ -92,7 +95,7 @@ impl Job<'_> {
             return Ok(Answer::Failed(text.to_owned()));
         }
         let settings = Settings::of(self.configuration.tables(), &self.list);
-        let is_approved = self.message.envelope.origin.protocol == ppsw_lists::PROTOCOL;
+        let is_approved = kind_of(&self.message.envelope) == SenderKind::ListPost;
         if joins && settings.subscription != Subscription::Open && !is_approved {
             return self.ask_to_join(&who, key).await;
         }
@@ -119,6 +122,7 @@ impl Job<'_> {
             origin: self.parts().origin(),
             received: self.parts().clock.now(),
             quarantine: Some(quarantine(&self.list, &why)),
+            provenance: Some(Provenance { kind: SenderKind::ListPost, ..Provenance::default() }),
             ..Envelope::default()
         };
         let content = format!("From: {who}\r\nSubject: I want to join\r\n\r\n");

@@ -1,42 +1,25 @@
-//! Whether a domain forbids others to change the messages of its authors (DMARC).
+//! Decides whether a post can keep its author in `From` (DMARC).
 
-use std::time::Duration;
+use ppsw_auth::dmarc::{self, Policy};
+use ppsw_policy::dns::Dns;
 
-use ppsw_policy::dns::{Dns, DnsError};
-use tokio::time::timeout;
-
-/// Domains above that of the author that may have the record (draft-ietf-dmarc-dmarcbis §4.10 allows eight questions).
-const DOMAINS_MAX: usize = 8;
-
-/// Time for all answers.
-const ANSWER_TIME: Duration = Duration::from_secs(20);
+use crate::dmarc::Records;
 
 /// Whether a changed message would fail at its readers. If that is not known, it is assumed.
 pub(super) async fn forbids_changes(dns: &dyn Dns, domain: &str) -> bool {
-    timeout(ANSWER_TIME, published(dns, domain)).await.unwrap_or(true)
+    let policy = dmarc::published_policy(&Records(dns), domain).await;
+    !matches!(policy, Ok(None | Some(Policy::None)))
 }
 
-async fn published(dns: &dyn Dns, domain: &str) -> bool {
-    let parents = std::iter::successors(Some(domain), |domain| Some(domain.split_once('.')?.1));
-    for (depth, at) in parents.filter(|domain| domain.contains('.')).take(DOMAINS_MAX).enumerate() {
-        let texts = match dns.texts(&format!("_dmarc.{at}")).await {
-            Ok(texts) => texts,
-            Err(DnsError::NoName | DnsError::NoRecord) => continue,
-            Err(_) => return true,
-        };
-        let Some(record) = texts.iter().find(|text| text.trim_start().starts_with("v=DMARC1"))
-        else {
-            continue;
-        };
-        let tag = |name: &str| {
-            let mut tags = record.split(';').filter_map(|tag| tag.split_once('='));
-            tags.find(|(found, _)| found.trim().eq_ignore_ascii_case(name))
-                .map(|(_, value)| value.trim())
-        };
-        let policy = if depth > 0 { tag("sp").or_else(|| tag("p")) } else { tag("p") };
-        return policy.is_some_and(|policy| !policy.eq_ignore_ascii_case("none"));
-    }
-    false
+/// Whether readers would take a signature of `signer` as proof of an author in `domain`. If that is
+/// not known, it is assumed.
+pub(super) async fn is_vouched_for(dns: &dyn Dns, domain: &str, signer: &str) -> bool {
+    let is_below = |inner: &str, outer: &str| {
+        inner.strip_suffix(outer).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+    };
+    is_below(domain, signer)
+        || is_below(signer, domain)
+        || dmarc::are_aligned(&Records(dns), domain, signer).await.unwrap_or(true)
 }
 
 #[cfg(test)]

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use ppsw_control::{Verb, Wanted};
-use ppsw_lists::{Letter, List, PROTOCOL};
+use ppsw_lists::{Letter, List};
 use ppsw_manage::Decision;
-use ppsw_spool::queue::{Created, MessageId, Quarantine, QueuedMessage, Replica};
+use ppsw_spool::queue::{Created, MessageId, Quarantine, QueuedMessage, Replica, SenderKind};
 
 use super::{Job, Parts, content::Head};
+use crate::provenance::kind_of;
 
 /// Purpose of the keys by which moderators answer.
 const MODERATE: &str = "moderate";
@@ -20,7 +21,7 @@ pub(super) fn quarantine(list: &List<'_>, why: &str) -> Quarantine {
 /// Returns the list that has made and holds a message, and its reason.
 fn holder(message: &QueuedMessage) -> Option<(List<'_>, &str)> {
     let envelope =
-        Some(&message.envelope).filter(|envelope| envelope.origin.protocol == PROTOCOL)?;
+        Some(&message.envelope).filter(|envelope| kind_of(envelope) == SenderKind::ListPost)?;
     let (address, why) = envelope.quarantine.as_ref()?.reason.split_once(": ")?;
     let (name, domain) = address.rsplit_once('@')?;
     Some((List { name, domain }, why))

@@ -25,7 +25,10 @@ use ppsw_manage::{Decision, Site};
 use ppsw_policy::{Configuration, dns::Dns, retry::Cause, tables::canonical_address};
 use ppsw_spool::{
     env::{Clock, SystemClock, UnixMs},
-    queue::{Created, Envelope, MessageId, Origin, QueuedMessage, Recipient, Replica, Spool},
+    queue::{
+        Created, Envelope, FilterVerdict, MessageId, Origin, Provenance, QueuedMessage, Recipient,
+        Replica, SenderKind, Spool,
+    },
 };
 use tokio::sync::watch;
 
@@ -134,7 +137,10 @@ impl ListProgram for Lists {
             Ok(head) => head,
             Err(error) => return Processed::from(Answer::Unread(error.to_string())),
         };
-        let received = Arc::new(head.received().await);
+        let mut received = head.received().await;
+        let filters = message.envelope.provenance.as_ref().map(|known| known.filters);
+        received.is_spam |= filters >= Some(FilterVerdict::Spam);
+        let received = Arc::new(received);
         let (configuration, made) = (Arc::clone(&configuration), Vec::new());
         let mut job = Job { program, configuration, list, replica, message, head, received, made };
         let answer = match purpose {
@@ -249,6 +255,7 @@ impl Job<'_> {
             nul_count: old.nul_count,
             message_id_field: old.message_id_field.clone(),
             received_count: old.received_count,
+            provenance: Some(Provenance { kind: SenderKind::ListPost, ..Provenance::default() }),
             ..Envelope::default()
         }
     }

@@ -3,8 +3,12 @@
 use std::sync::Arc;
 
 use ppsw_control::HOLD_LEVEL;
-use ppsw_lists::{Author, Composed, Letter, List, Post, Settings, Verdict, compose, judge};
-use ppsw_spool::queue::{Envelope, MessageId};
+use ppsw_lists::{
+    Author, Composed, Letter, List, Post, Settings, Verdict, compose, header_and_body, judge,
+};
+use ppsw_mail::message::Authors;
+use ppsw_policy::tables::canonical;
+use ppsw_spool::queue::{AuthResult, Envelope, MessageId, Provenance};
 
 use super::{
     DONE, Job, author,
@@ -14,6 +18,7 @@ use super::{
 use crate::{
     client::envelope::Answer,
     dkim::{Form, Signer, sign},
+    provenance::{inferred, signing_domain},
 };
 
 /// Returns the answer for a post that reaches neither members nor moderators.
@@ -46,16 +51,16 @@ impl Job<'_> {
         if why.is_some() && !self.parts().plane.supports(HOLD_LEVEL) {
             return Err("held messages need a newer ppswd on every node".to_owned());
         }
-        let author = match settings.changes_messages() {
-            true => self.author().await,
-            false => Author::Kept,
-        };
+        let provenance = self.provenance().await;
+        let author = self.author(&settings, &provenance).await;
         let mut composed = self.compose(settings, author).await;
         if composed.body_start == self.head.bytes.len() && !self.head.is_whole() {
             let text = "5.3.4 the header is too long, or no empty line separates it from the body";
             return Ok(Answer::Failed(text.to_owned()));
         }
-        self.sign(&mut composed, author).await?;
+        if author == Author::Kept {
+            self.sign(&mut composed, &provenance).await?;
+        }
         let id = self.parts().new_id()?;
         if let Some(why) = &why {
             self.ask_about(id, &verdict, why).await?;
@@ -90,14 +95,40 @@ impl Job<'_> {
         self.send(&letter).await
     }
 
-    /// Returns whose name stands above a changed message.
-    async fn author(&self) -> Author {
-        let author = self.received.authors.first().and_then(|author| author.rsplit_once('@'));
-        let Some((_, domain)) = author else { return Author::List };
-        match author::forbids_changes(&*self.parts().dns, domain).await {
-            true => Author::List,
-            false => Author::Kept,
+    async fn provenance(&self) -> Provenance {
+        let envelope = &self.message.envelope;
+        if let Some(known) = &envelope.provenance {
+            return known.clone();
         }
+        let authors = self.head.parse(|head| Authors::of(header_and_body(head).0)).await;
+        Box::pin(inferred(&self.configuration, envelope, authors)).await
+    }
+
+    /// Decides whose address is in `From` of the members' copy.
+    async fn author(&self, settings: &Settings, provenance: &Provenance) -> Author {
+        let (dns, ring) = (&*self.parts().dns, self.parts().keys.current().await);
+        let is_proven = provenance.signs
+            || provenance
+                .authentication
+                .as_ref()
+                .is_some_and(|found| found.dmarc == AuthResult::Pass);
+        // The list's signature must not confirm an author of ours whom nobody has authenticated.
+        let signer = ring.of(self.list.domain).first().filter(|_| !is_proven);
+        let authors = self.head.parse(|head| Authors::of(header_and_body(head).0)).await;
+        if authors.addresses().is_empty() && (settings.changes_messages() || signer.is_some()) {
+            return Author::List;
+        }
+        for domain in authors.domains() {
+            let domain = canonical(domain);
+            let is_rewritten = match signer {
+                Some(key) if author::is_vouched_for(dns, &domain, &key.domain).await => true,
+                _ => settings.changes_messages() && author::forbids_changes(dns, &domain).await,
+            };
+            if is_rewritten {
+                return Author::List;
+            }
+        }
+        Author::Kept
     }
 
     async fn compose(&self, settings: Settings, author: Author) -> Composed {
@@ -113,17 +144,12 @@ impl Job<'_> {
 
     /// Signs a copy for its author, if this cluster would do so without the list. Otherwise the author's domain could
     /// disown it (DMARC).
-    async fn sign(&self, composed: &mut Composed, author: Author) -> Result<(), String> {
-        let (origin, options) = (&self.message.envelope.origin, self.configuration.options());
-        let is_ours = options.dkim_personalities.contains(&origin.personality);
-        let ring = self.parts().keys.current().await;
-        if author == Author::List || !is_ours || ring.is_empty() {
-            return Ok(());
-        }
-        let wanted = |domain: &str| self.configuration.signs_for(domain);
+    async fn sign(&self, composed: &mut Composed, provenance: &Provenance) -> Result<(), String> {
+        let domain = signing_domain(provenance).filter(|own| self.configuration.signs_for(own));
+        let Some(domain) = domain else { return Ok(()) };
+        let (ring, now) = (self.parts().keys.current().await, self.parts().clock.now());
         let mut copy = Copy::new(self.replica, self.message, composed);
-        let now = self.parts().clock.now();
-        let signature = sign(&ring, Signer::Author(&wanted), &mut copy, Form::default(), now).await;
+        let signature = sign(&ring, Signer::Dkim(domain), &mut copy, Form::default(), now).await;
         composed.before.splice(..0, signature.map_err(|error| error.to_string())?);
         Ok(())
     }

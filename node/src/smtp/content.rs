@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use ppsw_mail::{
     message::{
-        HeaderEnd, HeaderFacts, HeaderScan, LineFolder, MimeScan, Submitter, fix_up, scan_header,
+        Authors, FromForm, HeaderEnd, HeaderFacts, HeaderScan, LineFolder, MimeScan, Submitter,
+        fix_up, scan_header,
     },
     smtp::{
         ContentReader,
@@ -24,7 +25,7 @@ use super::{
 };
 use crate::{
     blocking,
-    dmarc::BodyHashes,
+    dmarc::{BodyHashes, Original},
     limits::{COMMIT_DEADLINE, HEADER_BYTES_MAX, LONG_HEADER_BYTES},
 };
 
@@ -105,9 +106,7 @@ enum Part {
 
 /// Parts of a message that are kept because rules inspect them after its end.
 pub(super) struct Inspected {
-    /// The header as it came.
-    pub(super) original: Vec<u8>,
-    pub(super) body: BodyHashes,
+    pub(super) original: Original,
     /// The fields to store. The spool gets them with the envelope, so rules can still change them.
     pub(super) fields: Vec<u8>,
     /// Set if rules need the parts of the message.
@@ -118,17 +117,25 @@ pub(super) struct Inspected {
 impl Inspected {
     /// Takes the next bytes of the body as it came.
     async fn add(&mut self, bytes: &[u8]) {
-        self.body.add(bytes).await;
+        self.original.body.add(bytes).await;
         if let Some(parts) = &mut self.parts {
             parts.add(bytes);
         }
     }
 }
 
+/// The policy's rules for addresses in a header.
+#[derive(Clone)]
+pub(super) struct Rewriter {
+    pub(super) policy: Arc<dyn Policy>,
+    /// Leave a header with a DKIM signature unchanged. We could not sign the message again.
+    pub(super) spares_signed: bool,
+}
+
 /// The work on a complete header. It owns its inputs, so that another thread can do it.
 struct HeaderWork {
     fields: Vec<u8>,
-    policy: Option<Arc<dyn Policy>>,
+    rewriter: Option<Rewriter>,
     fix_up: Option<(FixUp, MessageId)>,
     /// Rules inspect the message after its end.
     inspects: bool,
@@ -142,22 +149,25 @@ struct EditedHeader {
     facts: HeaderFacts,
     /// Set if there were fix-ups: the fields that they add.
     added: Option<String>,
-    /// Set if rules inspect the message: the header as it came, and what reads the body.
-    readers: Option<(Vec<u8>, BodyHashes, Option<MimeScan>)>,
+    /// Set if rules inspect the message: the message as it came, and what reads its parts.
+    readers: Option<(Original, Option<MimeScan>)>,
 }
 
 impl HeaderWork {
     fn run(self) -> EditedHeader {
-        let Self { mut fields, policy, inspects, needs_parts, .. } = self;
+        let Self { mut fields, rewriter, inspects, needs_parts, .. } = self;
+        let mut facts = scan_header(&fields);
         let readers = inspects.then(|| {
+            let (authors, body) = (facts.authors.clone(), BodyHashes::for_header(&fields));
             let parts = needs_parts.then(|| MimeScan::new(&fields));
-            (fields.clone(), BodyHashes::for_header(&fields), parts)
+            (Original { header: fields.clone(), authors, body }, parts)
         });
         let mut rewritten = Vec::new();
-        if let Some(new) = policy.and_then(|policy| policy.rewrite_header(&fields)) {
+        let rewriter = rewriter.filter(|rewriter| !(rewriter.spares_signed && facts.has_dkim));
+        if let Some(new) = rewriter.and_then(|rewriter| rewriter.policy.rewrite_header(&fields)) {
             (fields, rewritten) = new;
+            facts = scan_header(&fields);
         }
-        let facts = scan_header(&fields);
         let added = self.fix_up.map(|(fix, id)| {
             let by = Submitter {
                 authenticated: fix.authenticated.as_deref(),
@@ -169,6 +179,9 @@ impl HeaderWork {
             };
             fix_up(&mut fields, &by)
         });
+        if let Some(added) = added.as_ref().filter(|_| facts.authors.form() == FromForm::Missing) {
+            facts.authors = Authors::of(added.as_bytes());
+        }
         EditedHeader { fields, rewritten, facts, added, readers }
     }
 }
@@ -184,8 +197,7 @@ pub(super) struct Content {
     fix_up: Option<FixUp>,
     /// Folds long lines of messages with fix-ups.
     folder: Option<LineFolder>,
-    /// Rewrites addresses in the header.
-    policy: Option<Arc<dyn Policy>>,
+    rewriter: Option<Rewriter>,
     /// Set if rules inspect the message, up to the end of its header.
     filtering: Option<Filtering>,
     /// Set at the end of the header.
@@ -208,13 +220,13 @@ pub(super) struct Content {
 }
 
 impl Content {
-    /// `limit`: largest content in bytes. `policy`: set if it rewrites headers. `filtering`: set if
+    /// `limit`: largest content in bytes. `rewriter`: set if the policy rewrites headers. `filtering`: set if
     /// rules inspect the message after its end.
     pub(super) fn new(
         reader: ContentReader,
         writer: Box<dyn Incoming>,
         fix_up: Option<FixUp>,
-        policy: Option<Arc<dyn Policy>>,
+        rewriter: Option<Rewriter>,
         filtering: Option<Filtering>,
         limit: u64,
     ) -> Self {
@@ -226,7 +238,7 @@ impl Content {
             decoded: Vec::new(),
             fix_up,
             folder: None,
-            policy,
+            rewriter,
             filtering,
             inspected: None,
             limit,
@@ -384,7 +396,7 @@ impl Content {
         let is_long = fields.len() > LONG_HEADER_BYTES;
         let work = HeaderWork {
             fields,
-            policy: self.policy.take(),
+            rewriter: self.rewriter.take(),
             fix_up: self.fix_up.take().zip(self.writer.as_ref().map(|writer| writer.id())),
             inspects: self.filtering.is_some(),
             needs_parts: self.filtering.as_ref().is_some_and(|filtering| filtering.needs_parts),
@@ -400,7 +412,7 @@ impl Content {
             // Folding would break a signature.
             self.folder = (!self.facts.signed).then(LineFolder::default);
         }
-        if let Some((mut filtering, (original, body, parts))) = self.filtering.take().zip(readers) {
+        if let Some((mut filtering, (original, parts))) = self.filtering.take().zip(readers) {
             let fields = match &mut self.folder {
                 Some(folder) => {
                     let (mut made, rest) = folder.feed(&fields);
@@ -410,7 +422,7 @@ impl Content {
                 None => fields,
             };
             filtering.begin([self.added.as_bytes(), &fields]);
-            self.inspected = Some(Inspected { original, body, fields, parts, filtering });
+            self.inspected = Some(Inspected { original, fields, parts, filtering });
         } else {
             self.pass(&fields).await;
         }

@@ -3,8 +3,8 @@
 use std::{net::SocketAddr, time::Duration};
 
 use ppsw_mail::smtp::reply::Reply;
-use ppsw_policy::{Connection, Rewriting};
-use ppsw_spool::queue::{Envelope, MessageId};
+use ppsw_policy::{Connection, Rewriting, Signing};
+use ppsw_spool::queue::{Envelope, MessageId, SenderKind};
 
 /// The client of a session, as far as it is known.
 #[derive(Clone, Copy, Debug)]
@@ -45,6 +45,30 @@ pub struct Rejection<'a> {
     pub reply: &'a Reply,
 }
 
+/// The decision whether an accepted message is signed.
+#[derive(Clone, Copy, Debug)]
+pub struct SigningNote<'a> {
+    pub id: MessageId,
+    pub kind: SenderKind,
+    /// The first domain that `From` claims. Empty if there is none.
+    pub domain: &'a str,
+    pub has_key: bool,
+    pub decision: Signing,
+}
+
+impl std::fmt::Display for SigningNote<'_> {
+    /// Writes words that can follow "the message is".
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { domain, decision, .. } = self;
+        match (decision.signs(), self.has_key) {
+            (true, true) => write!(f, "signed for {domain}, because {decision}"),
+            (true, false) => write!(f, "not signed, because {domain} has no active DKIM key"),
+            (false, true) => write!(f, "not signed for {domain}, because {decision}"),
+            (false, false) => write!(f, "not signed, because {decision}"),
+        }
+    }
+}
+
 /// Receives the events. No method may block.
 pub trait Events: Send + Sync + 'static {
     fn arrival(&self, peer: &Peer<'_>, arrival: &Arrival<'_>);
@@ -57,6 +81,13 @@ pub trait Events: Send + Sync + 'static {
     fn connection_lost(&self, peer: &Peer<'_>, why: &str, in_transaction: bool);
     /// A connection was refused before it had a session.
     fn connection_refused(&self, client: SocketAddr, server: SocketAddr, why: &str);
+    /// A message was accepted, and will be signed or not.
+    fn signing(&self, peer: &Peer<'_>, note: &SigningNote<'_>) {
+        // Operators look for the reason only if they expect a signature.
+        if note.has_key && !note.decision.signs() {
+            self.note(peer, &format!("message {} is {note}", note.id));
+        }
+    }
     /// A rule's `log` modifier.
     fn note(&self, peer: &Peer<'_>, text: &str);
 }

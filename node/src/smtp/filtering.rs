@@ -30,7 +30,7 @@ impl Filtering {
         facts: Facts,
         new_bodies: Arc<NewMessages>,
     ) -> Self {
-        let ContentNeeds { filters: wanted, parts: needs_parts } = needs;
+        let ContentNeeds { filters: wanted, parts: needs_parts, .. } = needs;
         let facts = Arc::new(facts);
         Self { filters, wanted, needs_parts, facts, new_bodies, scans: Vec::new() }
     }

@@ -30,7 +30,7 @@ use super::{
     senders::Senders,
     tls::Certificates,
 };
-use crate::{dmarc::SenderChecker, learned::Learned, tagged::Tagged, trace::Tracer};
+use crate::{dkim::Keys, learned::Learned, tagged::Tagged, trace::Tracer};
 
 /// Passwords hashed at the same time on a node. Each takes a few ms of CPU, and cores must be left
 /// for mail.
@@ -52,7 +52,8 @@ pub struct FrontEnd {
     pub rules: Arc<dyn Rules>,
     /// Evaluation context: everything outside the configuration that rules may ask.
     pub around: EvaluationContext,
-    pub sender_checker: Arc<SenderChecker>,
+    /// The DKIM keys, to tell whether a message will be signed.
+    pub keys: Keys,
     pub filters: Filters,
     pub intake: Arc<dyn Intake>,
     pub events: Arc<dyn Events>,

@@ -5,8 +5,9 @@ use std::{net::IpAddr, sync::Arc};
 use async_trait::async_trait;
 use ppsw_policy::{
     AddressPlace, Configuration, Connection, ContentNeeds, Decision, EvaluationContext, Options,
-    Personality, Rewriting, Stage, Transaction,
+    Personality, Rewriting, Signing, Stage, Transaction,
 };
+use ppsw_spool::queue::SenderKind;
 
 /// Provides the current configuration, which may change between two commands.
 pub trait Rules: Send + Sync + 'static {
@@ -45,6 +46,33 @@ pub trait Policy: Send + Sync {
     fn tags(&self, _user: &str) -> bool {
         false
     }
+    /// [`Configuration::sender_kind`].
+    async fn sender_kind(
+        &self,
+        connection: &mut Connection,
+        sender: &str,
+        recipient: &str,
+        around: &EvaluationContext,
+    ) -> SenderKind {
+        let _ = (sender, recipient, around);
+        if connection.authenticated.is_some() { SenderKind::User } else { SenderKind::Stranger }
+    }
+    /// [`Configuration::signing`].
+    async fn signing(
+        &self,
+        kind: SenderKind,
+        connection: &Connection,
+        transaction: &Transaction,
+        given_sender: &str,
+    ) -> Signing {
+        let _ = (kind, connection, transaction, given_sender);
+        Signing::Stranger
+    }
+    /// [`Configuration::authenticates_senders`].
+    fn authenticates_senders(&self, acl: &str) -> bool {
+        let _ = acl;
+        false
+    }
     /// [`Configuration::knows_settings`].
     fn knows_settings(&self, acl: &str) -> bool {
         let _ = acl;
@@ -58,6 +86,10 @@ pub trait Policy: Send + Sync {
     /// [`Configuration::takes_scram`].
     fn takes_scram(&self) -> bool {
         false
+    }
+    /// [`Configuration::scram_decoy`].
+    fn scram_decoy(&self, _user: &str) -> ppsw_policy::Decoy {
+        ppsw_policy::Decoy::default()
     }
     /// Returns the crypt(3) hash of a user's password.
     fn password_hash(&self, user: &str) -> Option<&str>;
@@ -112,6 +144,30 @@ impl Policy for Configuration {
         Self::tags(self, user)
     }
 
+    async fn sender_kind(
+        &self,
+        connection: &mut Connection,
+        sender: &str,
+        recipient: &str,
+        around: &EvaluationContext,
+    ) -> SenderKind {
+        Self::sender_kind(self, connection, sender, recipient, around).await
+    }
+
+    async fn signing(
+        &self,
+        kind: SenderKind,
+        connection: &Connection,
+        transaction: &Transaction,
+        given_sender: &str,
+    ) -> Signing {
+        Self::signing(self, kind, connection, transaction, given_sender).await
+    }
+
+    fn authenticates_senders(&self, acl: &str) -> bool {
+        Self::authenticates_senders(self, acl)
+    }
+
     fn knows_settings(&self, acl: &str) -> bool {
         Self::knows_settings(self, acl)
     }
@@ -122,6 +178,9 @@ impl Policy for Configuration {
 
     fn takes_scram(&self) -> bool {
         Self::takes_scram(self)
+    }
+    fn scram_decoy(&self, user: &str) -> ppsw_policy::Decoy {
+        Self::scram_decoy(self, user)
     }
 
     fn password_hash(&self, user: &str) -> Option<&str> {

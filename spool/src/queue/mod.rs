@@ -49,8 +49,8 @@ pub use message::{
 };
 pub use observer::{MessageChange, Observer};
 pub use outcomes::RecordError;
-pub use provenance::{AuthResult, Authentication, FilterVerdict, Provenance, SenderKind};
 pub use partition::Partition;
+pub use provenance::{AuthResult, Authentication, FilterVerdict, Provenance, SenderKind};
 pub use reader::BodyReader;
 pub use replica::Replica;
 pub use retention::{Kept, KeptFor, LogReport};

@@ -132,6 +132,24 @@ pub async fn published_policy(
     Ok(found.map(|(_, policy)| policy))
 }
 
+/// Tells whether a valid signature of `signer` would make DMARC pass for an author domain.
+///
+/// # Errors
+/// The DNS failed temporarily.
+pub async fn are_aligned(
+    dns: &dyn Lookup,
+    author: &str,
+    signer: &str,
+) -> Result<bool, LookupError> {
+    let evaluate = async {
+        let mut tree = Tree::new(dns, author);
+        let Some((record, _)) = tree.policy().await? else { return Ok(false) };
+        let signature = Identifier { domain: signer, alignment: record.dkim, has_passed: true };
+        is_confirmed(&mut tree, author, &[signature]).await
+    };
+    within(CHECK_TIME_MAX, evaluate).await
+}
+
 async fn check_author(
     dns: &dyn Lookup,
     author: &str,

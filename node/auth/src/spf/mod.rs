@@ -51,8 +51,6 @@ pub struct Query<'a> {
     pub helo: &'a str,
     /// The return path, with A-labels in its domain. Empty for a bounce.
     pub sender: &'a str,
-    /// Our own host name.
-    pub receiver: &'a str,
 }
 
 #[derive(Clone, Debug)]

@@ -5,8 +5,7 @@ const CLIENT: &str = "192.0.2.1";
 
 async fn ask(zone: &Zone, client: &str, sender: &str) -> Spf {
     let client = client.parse().unwrap();
-    sendable(check(zone, Query { client, helo: "Helo.example", sender, receiver: "mx.example" }))
-        .await
+    sendable(check(zone, Query { client, helo: "Helo.example", sender })).await
 }
 
 /// Checks records of `x.example`, each with the same other records.

@@ -96,7 +96,7 @@ impl MessageChecks {
                     claimed_server(value).eq_ignore_ascii_case(self.server.as_bytes())
                 };
                 header.remove("Authentication-Results", is_forged);
-                header.add(self.sender.field().await);
+                header.add(&self.sender.field().await);
             }
             _ => return false,
         }

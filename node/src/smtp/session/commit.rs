@@ -8,8 +8,10 @@ use std::{
 use bytes::Bytes;
 use ppsw_control::HOLD_LEVEL;
 use ppsw_mail::{message::Trace, smtp::reply::Reply};
-use ppsw_policy::Edit;
-use ppsw_spool::queue::{Envelope, Origin, TlsDemand};
+use ppsw_policy::{
+    AddressPlace, DkimSwitch, Edit, Rewriting, Signing, clients::Act, tables::canonical,
+};
+use ppsw_spool::queue::{Envelope, FilterVerdict, Origin, Provenance, SenderKind, TlsDemand};
 
 use super::{
     Hello, Session,
@@ -17,7 +19,10 @@ use super::{
     inspection::{Changes, Inspection},
     receive::Receiving,
 };
-use crate::smtp::{Arrival, content::Failure, user};
+use crate::{
+    provenance::first_author,
+    smtp::{Arrival, SigningNote, content::Failure, user},
+};
 
 /// The rules accept a message for some recipients.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -50,7 +55,9 @@ impl Session {
             || discard
             || changes.discard
             || receiving.mail.recipients.is_empty();
-        let mut envelope = self.envelope(receiving, changes);
+        let (provenance, decision) = self.provenance(receiving, &mut changes).await;
+        let kind = provenance.kind;
+        let mut envelope = self.envelope(receiving, changes, Some(provenance));
         self.drop_sender_of_srs_reply(&mut envelope, &mut receiving.rewritten);
         let size = receiving.content.size + envelope.prepend.len() as u64;
         let mut commit = Duration::ZERO;
@@ -76,14 +83,58 @@ impl Session {
             rewritten: &receiving.rewritten,
         };
         self.front.events.arrival(&self.peer(), &arrival);
+        let claimed = receiving.mail.transaction.authors.first_domain().map(canonical);
+        let domain = claimed.as_deref().unwrap_or_default();
+        let has_key = !discard && self.front.keys.cover(domain);
+        let note = SigningNote { id: receiving.id, kind, domain, has_key, decision };
+        self.front.events.signing(&self.peer(), &note);
         Ok(())
+    }
+
+    /// Establishes who has sent the message, and whether the author's domain signs it.
+    #[allow(clippy::needless_pass_by_ref_mut, reason = "sessions are Send, but not Sync")]
+    async fn provenance(
+        &mut self,
+        receiving: &mut Receiving,
+        changes: &mut Changes,
+    ) -> (Provenance, Signing) {
+        let transaction = &mut receiving.mail.transaction;
+        if let Some(authors) = changes.authors.take() {
+            transaction.authors = authors;
+        }
+        let kind = match (receiving.kind, self.connection.dkim) {
+            (SenderKind::Stranger, Some(DkimSwitch::OnForNamedClient)) => SenderKind::RelayHost,
+            (kind, _) => kind,
+        };
+        let signing = if kind == SenderKind::Stranger {
+            Signing::Stranger
+        } else {
+            let is_sender = |change: &&Rewriting| change.place == AddressPlace::EnvelopeSender;
+            let rewritten = receiving.rewritten.iter().find(is_sender);
+            let given = rewritten.map_or(&transaction.sender, |change| &change.old);
+            self.policy().signing(kind, &self.connection, transaction, given).await
+        };
+        let filters = match receiving.bad_mail {
+            Some(Act::Infected) => FilterVerdict::Malware,
+            Some(_) => FilterVerdict::Spam,
+            None if receiving.filtered => FilterVerdict::Clean,
+            None => FilterVerdict::Unchecked,
+        };
+        let (author, signs) = (first_author(&transaction.authors), signing.signs());
+        let authentication = changes.authentication.take();
+        (Provenance { kind, author, signs, authentication, filters }, signing)
     }
 
     fn since(&self, then: Instant) -> Duration {
         self.front.clock.instant().saturating_duration_since(then)
     }
 
-    pub(super) fn envelope(&self, receiving: &Receiving, changes: Changes) -> Envelope {
+    pub(super) fn envelope(
+        &self,
+        receiving: &Receiving,
+        changes: Changes,
+        provenance: Option<Provenance>,
+    ) -> Envelope {
         let Receiving { mail, content, id, .. } = receiving;
         let origin = self.origin(mail);
         let received = self.front.clock.now();
@@ -129,7 +180,7 @@ impl Session {
                 TlsDemand::Published
             },
             origin,
-            provenance: None,
+            provenance,
         }
     }
 

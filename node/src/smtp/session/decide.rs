@@ -43,6 +43,7 @@ impl Session {
     /// Asks the rules for whole messages, and then commits the message.
     pub(super) async fn decide(&mut self, receiving: &mut Receiving) -> Result<Answer, Reply> {
         let Receiving { mail, content, .. } = &mut *receiving;
+        mail.transaction.authors = std::mem::take(&mut content.facts.authors);
         let body = content.body_for_milters().await;
         let inspection = self.inspect(mail, content, body);
         receiving.mail.transaction.checks = inspection.as_ref().map(Inspection::checks);
@@ -68,6 +69,7 @@ impl Session {
             receiving.mail.transaction.settings = settings;
             let decision = self.check(Stage::Data, &receiving.mail.transaction).await;
             receiving.bad_mail = receiving.bad_mail.or(decision.bad_mail);
+            receiving.filtered |= decision.filtered;
             let fate = match refusal(&decision, 550, 451) {
                 Some(reply) => Err(reply),
                 None => {
@@ -170,7 +172,7 @@ impl Session {
             return Ok(());
         }
         let (front, policy, about) = (Arc::clone(&self.front), self.policy(), receiving.id);
-        let original = self.envelope(receiving, Changes::default());
+        let original = self.envelope(receiving, Changes::default(), None);
         let bytes = inspection.map(Inspection::header).unwrap_or_default();
         let store = async move {
             let mut writer = front.intake.begin().await?;

@@ -9,7 +9,10 @@ use ppsw_policy::{Personality, Service, Stage, Submission, Transaction, Verdict}
 use ppsw_spool::queue::Recipient;
 
 use super::{Hello, Session, State, groups::Groups, refusal};
-use crate::smtp::{Rejection, content::Failure, front_end::OpenTransaction, wire::Lost};
+use crate::{
+    dmarc::SpfCheck,
+    smtp::{Rejection, content::Failure, front_end::OpenTransaction, wire::Lost},
+};
 
 /// Recipients of one message: RFC 5321 §4.5.3.1.8 requires at least 100, and one log entry must
 /// hold them all.
@@ -40,6 +43,8 @@ pub(super) struct Mail {
     pub(super) submission: Option<Submission>,
     /// The personality when the transaction began. Its limits apply until the end.
     pub(super) personality: Personality,
+    /// Started at `MAIL`, if rules may need its result.
+    pub(super) spf: Option<SpfCheck>,
     _open: OpenTransaction,
 }
 
@@ -87,6 +92,8 @@ impl Session {
             return self.mail_rejected(&transaction, reply).await;
         }
         self.tally.idle_commands = 0;
+        let needs_spf = self.policy().authenticates_senders(&self.personality.acl);
+        let spf = needs_spf.then(|| self.start_spf(&transaction.sender));
         let mail = Mail {
             transaction,
             parameters,
@@ -97,6 +104,7 @@ impl Session {
             discarded: 0,
             submission: decision.submission,
             personality: self.personality.clone(),
+            spf,
             _open: OpenTransaction::new(&self.front),
         };
         let reply = Reply::new(250, reply::SENDER_OK, "Sender OK");

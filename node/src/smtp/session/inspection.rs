@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use ppsw_mail::{
-    message::{Header, MimeScan, clean},
+    message::{Authors, Header, MimeScan, clean},
     smtp::address::mailbox_fault,
 };
 use ppsw_policy::{Checks, Edit};
-use ppsw_spool::queue::{Quarantine, Recipient};
+use ppsw_spool::queue::{Authentication, Quarantine, Recipient};
 use tokio::sync::Mutex;
 
 use super::{
@@ -16,7 +16,7 @@ use super::{
     envelope::{Mail, RECIPIENTS_MAX},
 };
 use crate::{
-    dmarc::{Sender, SenderCheck},
+    dmarc::{Sender, SenderCheck, Site, SpfCheck},
     smtp::{
         content::{Content, Inspected},
         intake::Arrived,
@@ -39,11 +39,27 @@ pub(super) struct Changes {
     /// Somebody has to decide about the message.
     for_people: bool,
     pub(super) discard: bool,
+    /// Set if a rule or a filter has changed `From`.
+    pub(super) authors: Option<Authors>,
+    /// Set if a rule has asked for the results.
+    pub(super) authentication: Option<Authentication>,
     /// The body that a filter has sent instead, or why it cannot be used.
     pub(super) new_body: Option<Result<NewBody, String>>,
 }
 
 impl Session {
+    pub(super) fn start_spf(&self, sender: &str) -> SpfCheck {
+        SpfCheck::start(Arc::clone(&self.front.around.dns), self.sender(sender))
+    }
+
+    fn sender(&self, address: &str) -> Sender {
+        Sender {
+            client: self.connection.client.ip(),
+            helo: self.connection.helo.clone().unwrap_or_default(),
+            address: address.to_owned(),
+        }
+    }
+
     /// Prepares the checks of a message, if its rules need any.
     pub(super) fn inspect(
         &self,
@@ -51,19 +67,20 @@ impl Session {
         content: &mut Content,
         body_for_milters: Result<Arc<dyn Arrived>, String>,
     ) -> Option<Inspection> {
-        let Inspected { original, body, fields, parts, filtering } = content.inspected.take()?;
-        let sender = Sender {
-            client: self.connection.client.ip(),
-            helo: self.connection.helo.clone().unwrap_or_default(),
-            address: mail.transaction.sender.clone(),
-        };
+        let Inspected { original, fields, parts, filtering } = content.inspected.take()?;
         let server = mail.personality.name.clone();
-        let checker = Arc::clone(&self.front.sender_checker);
+        // Not started at MAIL if no rule needed it then. The policy may have changed since.
+        let dns = Arc::clone(&self.front.around.dns);
+        let spf = match &mail.spf {
+            Some(spf) => spf.clone(),
+            None => SpfCheck::when_needed(Arc::clone(&dns), self.sender(&mail.transaction.sender)),
+        };
         let header = [std::mem::take(&mut content.added).as_bytes(), &fields].concat();
         let policy = self.policy();
         let trusts = Arc::new(move |domain: &str| policy.trusts_sealer(domain));
+        let site = Site { dns, server: server.clone(), trusts, now: self.front.clock.now() };
         let checks = MessageChecks {
-            sender: SenderCheck::new(checker, server.clone(), sender, trusts, original, body),
+            sender: SenderCheck::new(site, spf, original),
             server,
             header: Header::new(header),
             parts: parts.map(MimeScan::finish).unwrap_or_default(),
@@ -100,6 +117,8 @@ impl Inspection {
     pub(super) async fn apply(&self, edits: Vec<Edit>, mail: &mut Mail) -> Changes {
         let Self(checks) = self;
         let mut changes = Changes { header: checks.header.clone(), ..Changes::default() };
+        let changes_author = edits.iter().any(changes_author);
+        let is_sealable = edits.contains(&Edit::AuthenticationResults);
         for edit in edits {
             if checks.change_header(&mut changes.header, &edit).await {
                 continue;
@@ -145,7 +164,19 @@ impl Inspection {
                 | Edit::AuthenticationResults => {}
             }
         }
+        changes.authors = changes_author.then(|| Authors::of(changes.header.as_bytes()));
+        changes.authentication = checks.sender.authentication(is_sealable);
         changes
+    }
+}
+
+fn changes_author(edit: &Edit) -> bool {
+    match edit {
+        Edit::AddField { name, .. }
+        | Edit::InsertField { name, .. }
+        | Edit::ChangeField { name, .. }
+        | Edit::RemoveFields { name } => name.eq_ignore_ascii_case("From"),
+        _ => false,
     }
 }
 

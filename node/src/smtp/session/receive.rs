@@ -15,7 +15,7 @@ use ppsw_mail::{
     },
 };
 use ppsw_policy::{AddressPlace, Rewriting, Stage, Verdict, clients::Act};
-use ppsw_spool::queue::{AcceptError, Envelope, MessageId};
+use ppsw_spool::queue::{AcceptError, Envelope, MessageId, SenderKind};
 use tokio::time::timeout;
 
 use super::{Session, State, decide::Answer, envelope::Mail, names, refusal};
@@ -23,7 +23,7 @@ use crate::{
     limits::COMMIT_DEADLINE,
     smtp::{
         Policy, Rejection,
-        content::{Content, Failure, FixUp},
+        content::{Content, Failure, FixUp, Rewriter},
         filtering::Filtering,
         new_body::{NewBody, NewMessages},
         user,
@@ -45,6 +45,9 @@ pub(super) struct Receiving {
     pub(super) since: Instant,
     /// The finding of the filters.
     pub(super) bad_mail: Option<Act>,
+    /// A filter has checked the message.
+    pub(super) filtered: bool,
+    pub(super) kind: SenderKind,
 }
 
 impl Receiving {
@@ -251,8 +254,12 @@ impl Session {
         let mut mail = mail;
         mail.discard |= decision.verdict == Verdict::Discard || mail.recipients.is_empty();
         let policy = self.policy();
+        let first = mail.recipients.first().map_or("", |first| first.address.as_str());
+        let (sender, around) = (&mail.transaction.sender, &self.front.around);
+        let kind = policy.sender_kind(&mut self.connection, sender, first, around).await;
         let rewritten = rewrite_envelope(&mut mail, &*policy);
         let submission = decision.submission.or_else(|| mail.submission.clone());
+        mail.transaction.user_domain = submission.as_ref().and_then(|given| given.domain.clone());
         let fix_up = submission.map(|submission| FixUp {
             authenticated: self.author(submission.domain.as_deref(), &mail),
             envelope_sender: mail.transaction.sender.clone(),
@@ -263,16 +270,18 @@ impl Session {
         let line_ends = if self.is_strict() { LineEnds::Refuse } else { LineEnds::Normalise };
         let id = writer.id();
         let needs = policy.inspects_content(&mail.personality.acl);
-        let policy = policy.rewrites_headers().then_some(policy);
+        let spares_signed = kind == SenderKind::Stranger;
+        let rewriter = policy.rewrites_headers().then_some(Rewriter { policy, spares_signed });
         let limit = mail.personality.size_limit;
         let filtering = needs.map(|needs| {
             let new_bodies = Arc::new(NewMessages::new(Arc::clone(&self.front.intake), limit));
             let facts = self.facts(&mail, id, Arc::clone(&new_bodies));
             Filtering::new(self.front.filters.clone(), needs, facts, new_bodies)
         });
-        let content = Content::new(reader(line_ends), writer, fix_up, policy, filtering, limit);
+        let content = Content::new(reader(line_ends), writer, fix_up, rewriter, filtering, limit);
         let since = self.front.clock.instant();
-        Ok(Box::new(Receiving { mail, content, rewritten, id, since, bad_mail: None }))
+        let (bad_mail, filtered) = (None, false);
+        Ok(Box::new(Receiving { mail, content, rewritten, id, since, bad_mail, filtered, kind }))
     }
 
     /// Returns what filters may know about a message.

@@ -31,7 +31,7 @@ use tokio::{
 
 use super::{Ends, serve};
 use crate::{
-    dmarc::SenderChecker,
+    dkim::Keys,
     smtp::{
         Activity, Arrival, Arrived, Certificates, Events, FrontEnd, Incoming, Intake, Peer, Policy,
         Rejection, Rules,
@@ -81,7 +81,7 @@ pub(in crate::smtp) fn options() -> Options {
         lists_hold_expiry: None,
         check_spool_space: 0,
         check_spool_inodes: 0,
-        dkim_personalities: Vec::new(),
+        dkim_personalities: None,
         srs_domain: None,
         lists_domain: None,
         tls_report_sender: None,
@@ -397,7 +397,7 @@ impl Bench {
             host_name: "ppsw-1.example".into(),
             rules: Arc::new(OnePolicy(Arc::clone(&policy))),
             around,
-            sender_checker: Arc::new(SenderChecker::new(&[]).unwrap()),
+            keys: Keys::default(),
             filters: Filters::default(),
             intake: Arc::new(TestIntake(Arc::clone(&spool))),
             events: Arc::clone(&events) as Arc<dyn Events>,
