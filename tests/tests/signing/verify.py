@@ -1,8 +1,9 @@
 """Verifies signatures with dkimpy.
 
-verify.py DNS:PORT FILE...
+verify.py [--seals] DNS:PORT FILE...
 
 Prints a JSON object for each DKIM-Signature of each file: its file, domain, selector, and whether it is valid.
+With --seals, also prints one for the newest ARC seal.
 """
 
 import json
@@ -13,7 +14,8 @@ import sys
 import dkim
 import dns.resolver
 
-server, *files = sys.argv[1:]
+with_seals = sys.argv[1] == "--seals"
+server, *files = sys.argv[1 + with_seals:]
 resolver = dns.resolver.Resolver(configure=False)
 address, port = server.rsplit(":", 1)
 resolver.nameservers, resolver.port = [address], int(port)
@@ -40,3 +42,7 @@ for file in files:
             "selector": tags[b"s"].decode(),
             "valid": dkim.DKIM(message).verify(idx=index, dnsfunc=text),
         }))
+    seal = re.search(rb"(?im)^arc-seal:(?:[^\r\n]|\r\n[ \t])*?\bd=([^;]+)", header)
+    if with_seals and seal:
+        is_valid = dkim.arc_verify(message, dnsfunc=text)[0] == b"pass"
+        print(json.dumps({"file": file, "domain": seal[1].decode(), "seal": True, "valid": is_valid}))
