@@ -4,6 +4,7 @@
 use std::num::NonZeroU32;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use ppsw_policy::Decoy;
 use ring::{
     digest::{SHA256, digest},
     hmac::{self, HMAC_SHA256},
@@ -17,8 +18,9 @@ pub(super) const NAME: &str = "SCRAM-SHA-256";
 /// Start of a hash, as `doveadm pw -s SCRAM-SHA-256` prints it.
 const PREFIX: &str = "{SCRAM-SHA-256}";
 
-/// Iterations that unknown users seem to have: the usual number.
+/// Iterations and salt length of unknown users if no real user can be imitated: the usual ones.
 const ITERATIONS: u32 = 4_096;
+const SALT_BYTES: usize = 16;
 
 /// Most iterations of a hash: they cost a tenth of a second.
 const ITERATIONS_MAX: u32 = 1_000_000;
@@ -47,13 +49,15 @@ impl Stored {
         is_good.then_some(Self { iterations, salt, stored_key, server_key })
     }
 
-    /// Makes up a user who does not exist. Asking again gives the same salt.
-    fn of_nobody(user: &str) -> Self {
-        let salt = digest(&SHA256, format!("ppswitch\0{user}").as_bytes());
-        let salt = salt.as_ref().iter().take(16).copied().collect();
+    /// Makes up the keys of a user who does not exist, is locked, or has another type of hash.
+    fn of_nobody(decoy: &Decoy) -> Self {
+        let model = Self::parse(&decoy.model).map(|model| (model.iterations, model.salt.len()));
+        let (iterations, length) = model.unwrap_or((ITERATIONS, SALT_BYTES));
+        let blocks = (0..length.div_ceil(KEY_BYTES)).map(|n| sign(&decoy.seed, &n.to_string()));
+        let salt = blocks.flat_map(|block| block.as_ref().to_vec()).take(length).collect();
         // No proof fits these keys.
         let keys = || vec![0; KEY_BYTES];
-        Self { iterations: ITERATIONS, salt, stored_key: keys(), server_key: keys() }
+        Self { iterations, salt, stored_key: keys(), server_key: keys() }
     }
 
     /// Whether a password that came in clear is the user's.
@@ -98,15 +102,25 @@ impl First {
 
     /// Returns the challenge, and the state in which its answer is expected. `hash`: that of the user
     /// in the password table.
-    pub(super) fn challenge(self, hash: Option<String>) -> Option<(Challenged, String)> {
+    pub(super) fn challenge(
+        self,
+        hash: Option<String>,
+        decoy: &Decoy,
+    ) -> Option<(Challenged, String)> {
         let mut nonce = [0; 18];
         SystemRandom::new().fill(&mut nonce).ok()?;
-        Some(self.challenge_with(hash, &STANDARD.encode(nonce)))
+        Some(self.challenge_with(hash, decoy, &STANDARD.encode(nonce)))
     }
 
-    fn challenge_with(self, hash: Option<String>, nonce: &str) -> (Challenged, String) {
-        let stored = hash.as_deref().and_then(Stored::parse);
-        let stored = stored.unwrap_or_else(|| Stored::of_nobody(&self.user));
+    fn challenge_with(
+        self,
+        hash: Option<String>,
+        decoy: &Decoy,
+        nonce: &str,
+    ) -> (Challenged, String) {
+        // Made for real users too, so that the time of the answer tells nothing.
+        let nobody = Stored::of_nobody(decoy);
+        let stored = hash.as_deref().and_then(Stored::parse).unwrap_or(nobody);
         let nonce = format!("{}{nonce}", self.nonce);
         let salt = STANDARD.encode(&stored.salt);
         let text = format!("r={nonce},s={salt},i={}", stored.iterations);
@@ -210,7 +224,8 @@ mod tests {
     fn example_of_the_standard_is_accepted() {
         let first = First::parse(FIRST).unwrap();
         assert_eq!(first.user, "user");
-        let (challenged, text) = first.clone().challenge_with(Some(hash(b"pencil")), NONCE);
+        let (challenged, text) =
+            first.clone().challenge_with(Some(hash(b"pencil")), &Decoy::default(), NONCE);
         assert_eq!(text, CHALLENGE);
         assert_eq!(challenged.check(LAST.as_bytes()).as_deref(), Some(ANSWER));
         for wrong in [
@@ -222,10 +237,19 @@ mod tests {
             assert_eq!(challenged.check(wrong.as_bytes()), None, "{wrong}");
         }
         for other in [Some(hash(b"pencils")), Some("{SCRAM-SHA-256}x".to_owned()), None] {
-            let (challenged, text) = first.clone().challenge_with(other, NONCE);
+            let (challenged, text) = first.clone().challenge_with(other, &Decoy::default(), NONCE);
             assert!(text.starts_with("r=rOpr") && text.ends_with(",i=4096"), "{text}");
             assert_eq!(challenged.check(LAST.as_bytes()), None);
         }
+    }
+
+    #[test]
+    fn unknown_user_looks_like_a_real_one() {
+        let salt = STANDARD.encode([1; 40]);
+        let model = hash(b"x").replace("4096,W22ZaJ0SNY7soEsUEjb6gQ==", &format!("9000,{salt}"));
+        let of = |seed| Stored::of_nobody(&Decoy { seed: vec![seed], model: model.clone() });
+        assert_eq!((of(1).iterations, of(1).salt.len()), (9_000, 40));
+        assert!(of(1).salt == of(1).salt && of(1).salt != of(2).salt && of(1).salt != [1; 40]);
     }
 
     #[test]

@@ -82,6 +82,14 @@ impl ReturnPaths {
         Self(Arc::new(Shared { secrets: RwLock::default(), may_escape: false.into(), clock }))
     }
 
+    /// Derives a key for another purpose from the oldest secret, which all nodes have. No address
+    /// contains NUL, so no mark tells anything about the key.
+    pub(crate) fn derive(&self, purpose: &str) -> Option<Vec<u8>> {
+        let secrets = self.0.secrets.read().unwrap_or_else(PoisonError::into_inner);
+        let tag = hmac::sign(&secrets.first()?.key, format!("\0{purpose}").as_bytes());
+        Some(tag.as_ref().to_vec())
+    }
+
     /// Replaces the secrets. The newest one comes last.
     pub fn set(&self, secrets: Vec<PathSecret>) {
         *self.0.secrets.write().unwrap_or_else(PoisonError::into_inner) = secrets;

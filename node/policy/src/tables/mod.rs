@@ -159,6 +159,11 @@ impl Tables {
         map.get(&map.form(key))
     }
 
+    /// Returns a key in the form in which a table compares it.
+    pub(crate) fn key<'k>(&self, table: &str, key: &'k str) -> std::borrow::Cow<'k, str> {
+        self.map(table).map_or_else(|| key.into(), |map| map.form(key))
+    }
+
     /// Returns the value of the most specific entry for a domain: the domain itself, `*.parent`,
     /// and so on, up to `*`.
     pub fn get_partial(&self, table: &str, domain: &str) -> Option<&str> {

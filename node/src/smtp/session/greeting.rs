@@ -285,7 +285,8 @@ impl Session {
             Step::Trusted(user) => self.authenticated(EXTERNAL, user, None).await,
             Step::Scram(first) => {
                 let hash = self.policy().password_hash(&first.user).map(str::to_owned);
-                let Some((challenged, text)) = first.challenge(hash) else {
+                let decoy = self.policy().scram_decoy(&first.user);
+                let Some((challenged, text)) = first.challenge(hash, &decoy) else {
                     let reply = Reply::new(454, reply::POLICY_LATER, "Temporary failure");
                     return self.say(reply, State::Ready).await;
                 };
