@@ -16,6 +16,7 @@ mod events;
 mod filtering;
 mod front_end;
 mod guessing;
+mod handshake;
 mod intake;
 mod listener;
 mod logins;
@@ -33,7 +34,7 @@ mod validity;
 mod wire;
 
 pub(crate) use auth::{Login, check_password};
-pub use events::{Arrival, Events, Peer, Rejection};
+pub use events::{Arrival, Events, Peer, Rejection, SigningNote};
 pub use front_end::{Activity, FrontEnd, IsLocked, Supports};
 pub use intake::{Arrived, Incoming, Intake};
 pub use listener::Listener;

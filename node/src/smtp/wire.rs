@@ -213,7 +213,8 @@ impl Wire {
             return Ok(Negotiated { description: "assumed".to_owned(), certificate: None });
         }
         let stream = std::mem::replace(&mut self.stream, Box::new(tokio::io::empty()));
-        let accepted = timeout(TLS_HANDSHAKE_TIMEOUT, acceptor.tls().accept(stream)).await;
+        let tls = acceptor.tls();
+        let accepted = timeout(TLS_HANDSHAKE_TIMEOUT, super::handshake::accept(&tls, stream)).await;
         let count = |result, version| {
             metrics::counter!("ppsw_smtp_tls_handshakes_total", "result" => result, "version" => version)
                 .increment(1);
