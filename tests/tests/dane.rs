@@ -30,6 +30,8 @@ _PORT._tcp.mx2 TLSA 2 0 1 CA
 wrong MX 10 mx3
 _PORT._tcp.mx3 TLSA 3 1 1 MX1_KEY
 missing MX 10 mx4
+alias MX 10 mx6
+mx6 CNAME mx1
 next MX 10 mx5
 _PORT._tcp.mx5 TLSA 3 1 1 NEXT_KEY
 ";
@@ -111,7 +113,7 @@ fn start_dns(dir: &Path, records: &dyn Fn(&str) -> String, rest: SocketAddr) -> 
 }
 
 /// Sends a message that must not travel without TLS.
-fn send_protected(server: SocketAddr, to: &str) {
+fn send_protected(server: SocketAddr, from: &str, to: &str) {
     let program = "import smtplib, ssl, sys\n\
                    s = smtplib.SMTP(sys.argv[1], int(sys.argv[2]))\n\
                    s.starttls(context=ssl._create_unverified_context())\n\
@@ -119,7 +121,7 @@ fn send_protected(server: SocketAddr, to: &str) {
                    mail_options=['REQUIRETLS'])\n";
     let mut python = Command::new("/usr/bin/python3");
     let (host, port) = (server.ip().to_string(), server.port().to_string());
-    let sent = python.args(["-c", program, &host, &port, hops::SENDER, to]).output().unwrap();
+    let sent = python.args(["-c", program, &host, &port, from, to]).output().unwrap();
     assert!(sent.status.success(), "{}", String::from_utf8_lossy(&sent.stderr));
 }
 
@@ -175,6 +177,7 @@ fn records_and_senders_decide_about_tls() {
     let cases = [
         ("right.signed", true),
         ("authority.signed", true),
+        ("alias.signed", true),
         ("wrong.signed", false),
         ("missing.signed", true),
         ("unsigned.plain", true),
@@ -187,7 +190,7 @@ fn records_and_senders_decide_about_tls() {
     let mail = wait_for("mail for the others", PATIENCE, || {
         let mail = postfix.mail("a");
         let waits = queue(&cluster).iter().filter(|waiting| waiting.attempts > 0).count();
-        (mail.len() == 4 && waits == 1).then_some(mail)
+        (mail.len() == 5 && waits == 1).then_some(mail)
     });
     for (domain, delivered) in cases {
         let subject = Some(format!("to {domain}"));
@@ -198,9 +201,12 @@ fn records_and_senders_decide_about_tls() {
     assert!(waiting[0].last_error.contains("TLS with remote mail server"), "{waiting:?}");
 
     let log = hops::mainlog(&cluster);
-    for (domain, verified) in
-        [("right.signed", "dane"), ("authority.signed", "dane"), ("missing.signed", "no")]
-    {
+    for (domain, verified) in [
+        ("right.signed", "dane"),
+        ("authority.signed", "dane"),
+        ("alias.signed", "dane"),
+        ("missing.signed", "no"),
+    ] {
         let line = log.lines().find(|line| line.contains(&format!(" => a@{domain}"))).unwrap();
         assert!(line.contains(&format!(" CV={verified} ")), "{line}");
     }
@@ -226,7 +232,7 @@ fn records_and_senders_decide_about_tls() {
     for (user, domain) in
         [("a", "right.signed"), ("a", "unsigned.plain"), ("a", "next.signed"), ("b", "next.signed")]
     {
-        send_protected(cluster.node(1).smart, &to(user, domain));
+        send_protected(cluster.node(1).smart, hops::SENDER, &to(user, domain));
     }
     let mut maildir = next.maildir();
     wait_for("the protected message", PATIENCE, || {
@@ -246,5 +252,15 @@ fn records_and_senders_decide_about_tls() {
             log.lines().any(failed).then_some(())
         });
     }
-    assert_eq!(postfix.mail("a").len(), 4, "no message that needs TLS");
+    assert_eq!(postfix.mail("a").len(), 5, "no message that needs TLS");
+
+    // The sender's own server does not offer REQUIRETLS, but it gets the bounce.
+    send_protected(cluster.node(1).smart, &to("a", "right.signed"), &to("b", "unsigned.plain"));
+    wait_for("the bounce", PATIENCE, || {
+        postfix
+            .mail("a")
+            .iter()
+            .find(|text| field(text, "X-Failed-Recipients").is_some())
+            .map(|_| ())
+    });
 }

@@ -1,7 +1,7 @@
 //! The commands of a transaction, with parameters for the extensions that the server offers.
 
 use super::{
-    envelope::{Mail, Rcpt},
+    envelope::{Mail, Rcpt, RequireTls},
     session::Extensions,
 };
 
@@ -18,7 +18,7 @@ pub(super) fn mail(mail: &Mail, offered: Extensions) -> String {
     if mail.smtputf8 {
         line.push_str(" SMTPUTF8");
     }
-    if mail.requires_tls {
+    if mail.require_tls != RequireTls::No && offered.requiretls {
         line.push_str(" REQUIRETLS");
     }
     if offered.dsn {

@@ -1,23 +1,33 @@
 //! Verifies servers by their TLSA records (DANE, RFC 7672).
 
-use std::sync::Arc;
-
-use ppsw_policy::dns::Tlsa;
+use ppsw_policy::dns::{Dane, Tlsa};
 use ring::digest::{SHA256, SHA512, digest};
 use rustls::{
-    CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+    CertificateError, DigitallySignedStruct, Error, ProtocolVersion, RootCertStore,
+    SignatureScheme,
     client::{
-        WebPkiServerVerifier,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+        verify_server_cert_signed_by_trust_anchor,
     },
-    crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature},
     pki_types::{CertificateDer, ServerName, UnixTime},
     server::ParsedCertificate,
 };
+use x509_parser::{
+    asn1_rs::FromDer as _,
+    certificate::X509Certificate,
+    extensions::{GeneralName, SubjectAlternativeName},
+    oid_registry::{OID_X509_EXT_NAME_CONSTRAINTS, OID_X509_EXT_SUBJECT_ALT_NAME},
+    x509::X509Version,
+};
+
+use super::signature::{self, ALGORITHMS};
 
 /// Certificate usages (RFC 7218 §2.1) that count for mail.
 const DANE_TA: u8 = 2;
 const DANE_EE: u8 = 3;
+
+/// The error for a server whose certificates match no record.
+pub(super) const NO_MATCH: CertificateError = CertificateError::ApplicationVerificationFailure;
 
 /// Whether this program understands a record. A host with no other records needs TLS, but any
 /// certificate will do (RFC 7672 §2.2).
@@ -25,23 +35,22 @@ pub(crate) fn is_usable(record: &Tlsa) -> bool {
     matches!(record.usage, DANE_TA | DANE_EE) && record.selector <= 1 && record.matching <= 2
 }
 
-/// Accepts certificates that fit one of the records; without records, every certificate. The server must
-/// have its key.
-#[derive(Debug)]
-pub(super) struct Recorded {
-    pub(super) records: Option<Vec<Tlsa>>,
-    pub(super) provider: Arc<CryptoProvider>,
+/// Whether a record names a CA, so that the names in the server's certificate count.
+pub(crate) fn names_authority(record: &Tlsa) -> bool {
+    record.usage == DANE_TA && is_usable(record)
 }
 
+/// Accepts certificates that match one of the records. The server must have the key.
+#[derive(Debug)]
+pub(super) struct Recorded(pub(super) Dane);
+
 /// Whether a certificate is the one in a record.
-fn fits(record: &Tlsa, certificate: &CertificateDer<'_>) -> bool {
-    let key;
-    let content: &[u8] = if record.selector == 0 {
+fn fits(record: &Tlsa, certificate: &[u8]) -> bool {
+    let content = if record.selector == 0 {
         certificate
     } else {
-        let Ok(parsed) = ParsedCertificate::try_from(certificate) else { return false };
-        key = parsed.subject_public_key_info();
-        &key
+        let Ok(parsed) = signature::parse(certificate) else { return false };
+        parsed.tbs_certificate.subject_pki.raw
     };
     match record.matching {
         0 => content == record.data,
@@ -53,24 +62,84 @@ fn fits(record: &Tlsa, certificate: &CertificateDer<'_>) -> bool {
 
 impl Recorded {
     fn of_usage(&self, usage: u8) -> impl Iterator<Item = &Tlsa> {
-        self.records
-            .iter()
-            .flatten()
-            .filter(move |record| record.usage == usage && is_usable(record))
+        self.0.records.iter().filter(move |record| record.usage == usage && is_usable(record))
     }
 
-    /// The certificates of the chain that a record names as authorities.
-    fn authorities(&self, chain: &[CertificateDer<'_>]) -> RootCertStore {
-        let mut roots = RootCertStore::empty();
-        for record in self.of_usage(DANE_TA) {
-            // A server need not send an authority whose whole certificate is in the record.
-            if (record.selector, record.matching) == (0, 0) {
-                roots.add_parsable_certificates([CertificateDer::from(record.data.clone())]);
-            }
-            let named = chain.iter().filter(|certificate| fits(record, certificate));
-            roots.add_parsable_certificates(named.cloned().map(CertificateDer::into_owned));
+    /// Returns the certificates that a record names as authorities.
+    fn authorities<'a>(&'a self, chain: &'a [CertificateDer<'_>]) -> Vec<&'a [u8]> {
+        // A server need not send an authority whose whole certificate is in the record.
+        let whole = self.of_usage(DANE_TA).filter(|it| (it.selector, it.matching) == (0, 0));
+        let sent = chain.iter().map(|certificate| &**certificate);
+        let sent = sent.filter(|sent| self.of_usage(DANE_TA).any(|record| fits(record, sent)));
+        whole.map(|record| &*record.data).chain(sent).collect()
+    }
+
+    /// Verifies that a certificate has one of the server's names (RFC 7672 §3.2.2, §3.2.3).
+    fn verify_name<'a>(
+        &self,
+        own: &X509Certificate<'_>,
+        mut issuers: impl Iterator<Item = &'a [u8]>,
+    ) -> Result<(), CertificateError> {
+        let mut presented = alternative_names(own)?;
+        // The verification of the chain applies name constraints only to alternative names.
+        if presented.is_empty() && !issuers.any(may_constrain_names) {
+            presented.extend(own.subject().iter_common_name().filter_map(|cn| cn.as_str().ok()));
         }
-        roots
+        let mut names = std::iter::once(&self.0.base).chain(&self.0.domains);
+        let is_named = names.any(|name| presented.iter().any(|pattern| covers(pattern, name)));
+        if is_named { Ok(()) } else { Err(CertificateError::NotValidForName) }
+    }
+}
+
+fn alternative_names<'a>(own: &'a X509Certificate<'_>) -> Result<Vec<&'a str>, CertificateError> {
+    let extension = own.get_extension_unique(&OID_X509_EXT_SUBJECT_ALT_NAME);
+    let Some(extension) = extension.map_err(|_| CertificateError::BadEncoding)? else {
+        return Ok(Vec::new());
+    };
+    let (_, names) = SubjectAlternativeName::from_der(extension.value)
+        .map_err(|_| CertificateError::BadEncoding)?;
+    let names = names.general_names.into_iter().filter_map(|name| match name {
+        GeneralName::DNSName(name) => Some(name),
+        _ => None,
+    });
+    Ok(names.collect())
+}
+
+fn may_constrain_names(issuer: &[u8]) -> bool {
+    signature::parse(issuer).ok().is_none_or(|issuer| {
+        issuer.extensions().iter().any(|extension| extension.oid == OID_X509_EXT_NAME_CONSTRAINTS)
+    })
+}
+
+/// Whether a name in a certificate stands for a host. A wildcard is the whole first label.
+fn covers(pattern: &str, host: &str) -> bool {
+    match pattern.strip_prefix("*.") {
+        Some(parent) => host.split_once('.').is_some_and(|(_, of)| of.eq_ignore_ascii_case(parent)),
+        None => pattern.eq_ignore_ascii_case(host),
+    }
+}
+
+/// Verifies a certificate of version 1, for which rustls builds no chain. One of the authorities
+/// must have signed it directly.
+fn verify_version_1(
+    own: &X509Certificate<'_>,
+    authorities: &[&[u8]],
+    now: UnixTime,
+) -> Result<(), CertificateError> {
+    let mut issuers = authorities.iter().filter_map(|der| signature::parse(der).ok());
+    let is_signed = issuers.any(|issuer| {
+        issuer.subject().as_raw() == own.issuer().as_raw()
+            && signature::verify_certificate(own, &issuer).is_ok()
+    });
+    let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
+    if !is_signed {
+        Err(CertificateError::UnknownIssuer)
+    } else if now < own.validity().not_before.timestamp() {
+        Err(CertificateError::NotValidYet)
+    } else if now > own.validity().not_after.timestamp() {
+        Err(CertificateError::Expired)
+    } else {
+        Ok(())
     }
 }
 
@@ -79,106 +148,55 @@ impl ServerCertVerifier for Recorded {
         &self,
         own: &CertificateDer<'_>,
         chain: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        ocsp: &[u8],
+        _: &ServerName<'_>,
+        _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if self.records.is_none() {
-            return Ok(ServerCertVerified::assertion());
-        }
         // Neither the name nor the dates in the certificate count (RFC 7672 §3.1.1).
         if self.of_usage(DANE_EE).any(|record| fits(record, own)) {
             return Ok(ServerCertVerified::assertion());
         }
-        let roots = self.authorities(chain);
-        if roots.is_empty() {
-            return Err(Error::InvalidCertificate(CertificateError::UnknownIssuer));
+        let authorities = self.authorities(chain);
+        if authorities.is_empty() {
+            return Err(NO_MATCH.into());
         }
-        let provider = Arc::clone(&self.provider);
-        let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider);
-        let verifier = verifier.build().map_err(|error| Error::General(error.to_string()))?;
-        verifier.verify_server_cert(own, chain, name, ocsp, now)
+        let parsed = signature::parse(own)?;
+        if parsed.version() == X509Version::V1 && parsed.extensions().is_empty() {
+            verify_version_1(&parsed, &authorities, now)?;
+        } else {
+            let mut roots = RootCertStore::empty();
+            roots.add_parsable_certificates(authorities.iter().copied().map(CertificateDer::from));
+            let own = ParsedCertificate::try_from(own)?;
+            verify_server_cert_signed_by_trust_anchor(&own, &roots, chain, now, &ALGORITHMS)?;
+        }
+        self.verify_name(&parsed, chain.iter().map(|issuer| &**issuer).chain(authorities))?;
+        Ok(ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
         &self,
         message: &[u8],
         certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
+        signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        verify_tls12_signature(message, certificate, signature, algorithms)
+        let (scheme, bytes) = (signed.scheme, signed.signature());
+        signature::verify_handshake(ProtocolVersion::TLSv1_2, certificate, scheme, message, bytes)
     }
 
     fn verify_tls13_signature(
         &self,
         message: &[u8],
         certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
+        signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        verify_tls13_signature(message, certificate, signature, algorithms)
+        let (scheme, bytes) = (signed.scheme, signed.signature());
+        signature::verify_handshake(ProtocolVersion::TLSv1_3, certificate, scheme, message, bytes)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
+        signature::schemes()
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
-    use rustls::crypto::ring;
-
-    use super::*;
-
-    fn check(records: Vec<Tlsa>, chain: &[CertificateDer<'_>], name: &str) -> bool {
-        let verifier =
-            Recorded { records: Some(records), provider: Arc::new(ring::default_provider()) };
-        let name = ServerName::try_from(name.to_owned()).unwrap();
-        let now = UnixTime::since_unix_epoch(std::time::Duration::from_secs(1_800_000_000));
-        verifier.verify_server_cert(&chain[0], &chain[1..], &name, &[], now).is_ok()
-    }
-
-    fn record(usage: u8, selector: u8, matching: u8, of: &CertificateDer<'_>) -> Tlsa {
-        let content = match selector {
-            0 => of.to_vec(),
-            _ => ParsedCertificate::try_from(of).unwrap().subject_public_key_info().to_vec(),
-        };
-        let data = match matching {
-            0 => content,
-            1 => digest(&SHA256, &content).as_ref().to_vec(),
-            _ => digest(&SHA512, &content).as_ref().to_vec(),
-        };
-        Tlsa { usage, selector, matching, data }
-    }
-
-    #[test]
-    fn certificates_must_fit_a_record() {
-        let mut params = CertificateParams::new(Vec::new()).unwrap();
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
-        let key = KeyPair::generate().unwrap();
-        let params = CertificateParams::new(vec!["mx.example.org".to_owned()]).unwrap();
-        let own = params.signed_by(&key, &issuer).unwrap();
-        let chain = [own.der().clone(), issuer.der().clone()];
-        for (selector, matching) in [(0, 0), (0, 1), (0, 2), (1, 0), (1, 1), (1, 2)] {
-            let own = record(DANE_EE, selector, matching, &chain[0]);
-            // The name does not count if the record has the server's own certificate.
-            assert!(check(vec![own.clone()], &chain, "other.example.org"));
-            assert!(!check(vec![own], &chain[1..], "mx.example.org"));
-            let authority = record(DANE_TA, selector, matching, &chain[1]);
-            assert!(check(vec![authority.clone()], &chain, "mx.example.org"));
-            assert!(!check(vec![authority.clone()], &chain, "other.example.org"));
-            // Only a record with the whole certificate says who the authority is.
-            let whole = (selector, matching) == (0, 0);
-            assert_eq!(check(vec![authority], &chain[..1], "mx.example.org"), whole);
-        }
-        // One fitting record is enough.
-        let [wrong, right] = [1, 0].map(|of| record(DANE_EE, 1, 1, &chain[of]));
-        assert!(!check(vec![wrong.clone()], &chain, "mx.example.org"));
-        assert!(check(vec![wrong, right], &chain, "mx.example.org"));
-        let unknown = Tlsa { usage: 1, ..record(DANE_EE, 1, 1, &chain[0]) };
-        assert!(!is_usable(&unknown) && !check(vec![unknown], &chain, "mx.example.org"));
-    }
-}
+mod tests;

@@ -16,11 +16,20 @@ pub(crate) struct Mail {
     pub(crate) eight_bit: bool,
     /// The client declared `SMTPUTF8`. Each transaction finds out whether it is needed.
     pub(crate) smtputf8: bool,
-    /// The next server must demand TLS in turn (RFC 8689).
-    pub(crate) requires_tls: bool,
+    pub(crate) require_tls: RequireTls,
     pub(crate) strip_nul: bool,
     pub(crate) return_headers_only: bool,
     pub(crate) envelope_id: String,
+}
+
+/// Whether the next server must demand TLS in turn (RFC 8689).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum RequireTls {
+    #[default]
+    No,
+    /// For bounces, whose loss nobody would hear of (RFC 8689 §5).
+    IfOffered,
+    Always,
 }
 
 /// One recipient of a transaction.

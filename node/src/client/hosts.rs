@@ -9,9 +9,8 @@ use std::{
 };
 
 use ppsw_policy::{
-    dns::Tlsa,
     retry::{Cause, RetryRule},
-    route::Host,
+    route::{Demands, Host},
 };
 use ppsw_spool::env::{Clock, UnixMs};
 use rand::seq::SliceRandom;
@@ -44,8 +43,7 @@ pub(crate) struct Candidate {
     pub(crate) address: SocketAddr,
     /// Whether it comes from an MX record.
     pub(crate) mx: bool,
-    /// See [`Host::tlsa`].
-    pub(crate) tlsa: Vec<Tlsa>,
+    pub(crate) demands: Demands,
 }
 
 /// Returns all addresses by preference. Hosts of equal preference are in random order (RFC 5321
@@ -64,7 +62,7 @@ pub(crate) fn candidates(hosts: &[Host]) -> Vec<Candidate> {
                     name: host.name.clone(),
                     address: SocketAddr::new(*address, host.port),
                     mx: host.mx,
-                    tlsa: host.tlsa.clone(),
+                    demands: host.demands.clone(),
                 }));
             }
         }
@@ -307,7 +305,14 @@ mod tests {
 
     fn host(name: &str, addresses: &[&str], preference: u16) -> Host {
         let addresses = addresses.iter().map(|a| a.parse().unwrap()).collect();
-        Host { name: name.into(), addresses, port: 25, preference, mx: true, tlsa: Vec::new() }
+        Host {
+            name: name.into(),
+            addresses,
+            port: 25,
+            preference,
+            mx: true,
+            demands: Demands::default(),
+        }
     }
 
     #[test]

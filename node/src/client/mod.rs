@@ -4,17 +4,23 @@
 //! opened. A `transaction` sends one message to some recipients over it. The callers decide which
 //! destination gets which message, and when to try again.
 
+mod answer;
 pub(crate) mod commands;
 pub mod connect;
 pub(crate) mod dane;
 pub(crate) mod dot;
 pub(crate) mod envelope;
 pub(crate) mod hosts;
+mod key_exchange;
+mod opportunistic;
 pub(crate) mod pool;
+pub(crate) mod public;
 pub(crate) mod reply;
 pub(crate) mod session;
+mod signature;
 pub(crate) mod surplus;
 pub(crate) mod tls;
+pub(crate) mod tls_fault;
 pub(crate) mod tokens;
 pub mod traits;
 pub(crate) mod transaction;

@@ -33,6 +33,14 @@ impl Reply {
         self.code >= 500
     }
 
+    /// Whether the server refuses because the session is not encrypted: 530 (RFC 3207 §4), 538 (RFC
+    /// 4954 §6), or 523, X.7.10 or X.7.11 (RFC 5248 §2.4).
+    pub(crate) fn demands_tls(&self) -> bool {
+        let status = self.lines.first().and_then(|line| line.split(' ').next());
+        matches!(self.code, 523 | 530 | 538)
+            || self.is_permanent() && matches!(status, Some("5.7.10" | "5.7.11"))
+    }
+
     /// Cause for retry rules. `stage` begins with the command that this reply answers.
     pub(crate) fn cause(&self, stage: &str) -> Cause {
         let to = match stage.split(' ').next() {

@@ -25,14 +25,13 @@ use super::{
     hosts::Candidate,
     reply::{Reply, ReplyBuffer, ReplyError},
     tls::{self, Encryption, Trust},
+    tls_fault::TlsFault,
 };
 use crate::{
     files,
     limits::{QUIT_TIMEOUT, REMOTE_REPLY_TIMEOUT},
     trace::{Direction, Tap, Tracer},
 };
-
-const NO_STARTTLS: &str = "required, but not offered by the server";
 
 /// Time for one write of data (RFC 5321 §4.5.3.2.5).
 const DATA_WRITE_TIMEOUT: Duration = Duration::from_secs(180);
@@ -103,7 +102,7 @@ pub(crate) enum SessionError {
     Broken { stage: &'static str, error: ReplyError },
     /// TLS was begun or is required, and failed.
     #[error("TLS with remote mail server: {0}")]
-    Tls(String),
+    Tls(TlsFault),
     /// The server refused our authentication, or we cannot authenticate.
     #[error("AUTH with remote mail server: {0}")]
     Auth(String),
@@ -161,8 +160,7 @@ impl Line {
     /// Describes a session with a host of a destination.
     pub(crate) fn new(destination: &Destination, host: &Candidate, from: Option<IpAddr>) -> Self {
         let Destination { protocol, tls, ref client, .. } = *destination;
-        // Whoever publishes records offers TLS (RFC 7672 §2.2).
-        let tls = if host.tlsa.is_empty() { tls } else { tls.max(Tls::Must) };
+        let tls = host.demands.raise(tls);
         let (trust, auth) = (Trust::of(destination, host), client.auth.clone());
         let via = client.via.clone();
         Self { from, to: host.address, protocol, tls, trust, auth, via }
@@ -181,8 +179,8 @@ pub(crate) struct Session {
     pub(crate) line: Line,
     /// How the connection is encrypted.
     pub(crate) encryption: Encryption,
-    /// Fault of TLS that does not end the session; may be empty.
-    pub(crate) tls_fault: String,
+    /// Fault of TLS that does not end the session.
+    pub(crate) tls_fault: Option<TlsFault>,
     pub(crate) extensions: Extensions,
     /// Mechanisms of AUTH that the server offers.
     mechanisms: Vec<String>,
@@ -206,7 +204,7 @@ impl Session {
                 let plain = Remote { line: &line, ..remote };
                 let mut opened = Self::connect(connector, plain, name, limit).await;
                 if let Ok(session) = &mut opened {
-                    session.tls_fault = why;
+                    session.tls_fault = Some(why);
                     session.line.tls = Tls::May;
                 }
                 counter!("ppsw_delivery_connections_total", "tls" => "failed").increment(1);
@@ -256,7 +254,7 @@ impl Session {
             protocol: line.protocol,
             line: line.clone(),
             encryption: Encryption::default(),
-            tls_fault: String::new(),
+            tls_fault: None,
             extensions: Extensions::default(),
             mechanisms: Vec::new(),
             transactions: 0,
@@ -269,9 +267,9 @@ impl Session {
         session.greet(name).await?;
         let mut session = match (line.tls, session.extensions.starttls) {
             (Tls::Never, _) => session,
-            (Tls::May, false) => Self { tls_fault: NO_STARTTLS.to_owned(), ..session },
+            (Tls::May, false) => Self { tls_fault: Some(TlsFault::NotOffered), ..session },
             (Tls::Must | Tls::Verify, false) => {
-                return Err(SessionError::Tls(NO_STARTTLS.to_owned()));
+                return Err(SessionError::Tls(TlsFault::NotOffered));
             }
             (Tls::May | Tls::Must | Tls::Verify, true) => session.encrypted(remote, name).await?,
         };
@@ -326,18 +324,14 @@ impl Session {
         let reply = self.command("STARTTLS", "STARTTLS\r\n").await?;
         if reply.code != 220 {
             // The server refuses TLS, but the session can go on in plaintext.
+            let fault = TlsFault::Refused(reply.text());
             return match remote.line.tls {
-                Tls::Must | Tls::Verify => {
-                    Err(SessionError::Tls(format!("after STARTTLS: {}", reply.text())))
-                }
-                Tls::Never | Tls::May => {
-                    Ok(Self { tls_fault: format!("after STARTTLS: {}", reply.text()), ..self })
-                }
+                Tls::Must | Tls::Verify => Err(SessionError::Tls(fault)),
+                Tls::Never | Tls::May => Ok(Self { tls_fault: Some(fault), ..self }),
             };
         }
         if !self.buffer.is_empty() {
-            let why = "the server sent plaintext after its reply to STARTTLS";
-            return Err(SessionError::Tls(why.to_owned()));
+            return Err(SessionError::Tls(TlsFault::Injected));
         }
         let (to, trust) = (remote.line.to.ip(), &remote.line.trust);
         let (stream, encryption, tls_fault) =
@@ -361,6 +355,8 @@ impl Session {
         let reply = self.command(stage, &format!("{verb} {name}\r\n")).await?;
         if reply.is_positive() {
             (self.extensions, self.mechanisms) = extensions(&reply);
+            // The promise counts only over TLS (RFC 8689 §2).
+            self.extensions.requiretls &= !self.encryption.is_none();
             return Ok(());
         }
         // RFC 5321 §3.2: a server that does not know EHLO gets HELO. LMTP has no older form.

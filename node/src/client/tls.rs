@@ -10,14 +10,14 @@ use std::{
 };
 
 use ppsw_policy::{
-    dns::Tlsa,
-    route::{Destination, Tls},
+    dns::Dane,
+    route::{Destination, Sts, Tls},
 };
 use rustls::{
     ClientConfig, RootCertStore,
     client::{WebPkiServerVerifier, danger::ServerCertVerifier},
-    crypto::{CryptoProvider, ring},
-    pki_types::{CertificateDer, ServerName, UnixTime, pem::PemObject as _},
+    crypto::ring,
+    pki_types::{CertificateDer, ServerName, pem::PemObject as _},
 };
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
@@ -26,6 +26,9 @@ use super::{
     connect::Stream,
     dane::{self, Recorded},
     hosts::Candidate,
+    key_exchange::P521,
+    opportunistic::Opportunistic,
+    tls_fault::TlsFault,
 };
 use crate::{files, tls::description};
 
@@ -46,8 +49,8 @@ pub(crate) enum Trust {
     Tested(String, Option<PathBuf>),
     /// Those for this host name, signed by an authority in this file (PEM), or by a public one.
     Authorities(String, Option<PathBuf>),
-    /// Those that fit one of the records (DANE) of the host with this name.
-    Records(String, Vec<Tlsa>),
+    /// Those that fit one of the host's records (DANE).
+    Records(Dane),
 }
 
 /// How a connection is encrypted. Without TLS, everything is empty.
@@ -76,11 +79,11 @@ impl Trust {
 
     /// Returns what a host must prove. Its own records say more than any authority (RFC 8461 §2).
     pub(crate) fn of(destination: &Destination, host: &Candidate) -> Self {
-        if host.tlsa.iter().any(dane::is_usable) {
-            Self::Records(host.name.clone(), host.tlsa.clone())
-        } else if destination.tls == Tls::Verify {
+        if host.demands.dane.records.iter().any(dane::is_usable) {
+            Self::Records(host.demands.dane.clone())
+        } else if host.demands.raise(destination.tls) == Tls::Verify {
             Self::Authorities(host.name.clone(), destination.client.tls_ca_file.clone())
-        } else if destination.client.tls_tested {
+        } else if host.demands.sts == Sts::Tested {
             Self::Tested(host.name.clone(), destination.client.tls_ca_file.clone())
         } else {
             Self::Anybody
@@ -95,44 +98,41 @@ pub(super) async fn handshake(
     host: &str,
     address: IpAddr,
     trust: &Trust,
-) -> Result<(Box<dyn Stream>, Encryption, String), String> {
+) -> Result<(Box<dyn Stream>, Encryption, Option<TlsFault>), TlsFault> {
+    // With DANE, the server is asked for the name that has the records (RFC 7672 §8.1).
+    let host = if let Trust::Records(dane) = trust { &dane.base } else { host };
     // If the name is not valid in a handshake, the server is not told which of its names is meant.
     let name = ServerName::try_from(host.trim_end_matches('.').to_owned())
         .unwrap_or_else(|_| ServerName::IpAddress(address.into()));
-    let config = match trust {
-        Trust::Anybody | Trust::Tested(..) => Arc::clone(&ANYBODY),
-        Trust::Authorities(_, file) => authorities(file.as_deref())?,
-        Trust::Records(_, records) => recorded(records.clone()),
-    };
-    let connect = TlsConnector::from(config).connect(name.clone(), stream);
-    let stream = match timeout(REMOTE_TLS_TIMEOUT, connect).await {
-        Ok(connected) => connected.map_err(|error| error.to_string())?,
-        Err(_) => return Err(format!("no handshake within {REMOTE_TLS_TIMEOUT:?}")),
-    };
-    let (_, session) = stream.get_ref();
-    let encryption = Encryption { cipher: description(session), verified: trust.label() };
-    let fault = match trust {
-        Trust::Tested(_, file) => fault(session.peer_certificates(), &name, file.as_deref()),
+    let trial = match trust {
+        Trust::Tested(_, file) => Some(trial(file.as_deref())),
         _ => None,
     };
-    Ok((Box::new(stream), encryption, fault.unwrap_or_default()))
+    let config = match (trust, &trial) {
+        (_, Some(Ok(trial))) => verified_by(Arc::clone(trial) as _),
+        (Trust::Anybody | Trust::Tested(..), _) => Arc::clone(&ANYBODY),
+        (Trust::Authorities(_, file), _) => {
+            authorities(file.as_deref()).map_err(TlsFault::Local)?
+        }
+        (Trust::Records(dane), _) => verified_by(Arc::new(Recorded(dane.clone()))),
+    };
+    let connect = TlsConnector::from(config).connect(name, stream);
+    let late = |_| TlsFault::Handshake(format!("no handshake within {REMOTE_TLS_TIMEOUT:?}"));
+    let stream = timeout(REMOTE_TLS_TIMEOUT, connect).await.map_err(late)??;
+    let encryption =
+        Encryption { cipher: description(stream.get_ref().1), verified: trust.label() };
+    let fault = trial.and_then(|trial| match trial {
+        Ok(trial) => trial.fault().map(TlsFault::from),
+        Err(why) => Some(TlsFault::Local(why)),
+    });
+    Ok((Box::new(stream), encryption, fault))
 }
 
-/// Returns why a certificate does not prove the name of a server.
-fn fault(
-    chain: Option<&[CertificateDer<'_>]>,
-    name: &ServerName<'_>,
-    file: Option<&Path>,
-) -> Option<String> {
-    let (own, chain) = chain?.split_first()?;
-    let provider = Arc::new(ring::default_provider());
-    let roots = match roots(file) {
-        Ok(roots) => Arc::new(roots),
-        Err(why) => return Some(why),
-    };
-    let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider).build().ok()?;
-    let verified = verifier.verify_server_cert(own, chain, name, &[], UnixTime::now());
-    verified.err().map(|error| error.to_string())
+/// Returns a verifier that accepts any certificate, but notes why these authorities would not.
+fn trial(file: Option<&Path>) -> Result<Arc<Opportunistic>, String> {
+    let (roots, provider) = (Arc::new(roots(file)?), Arc::new(ring::default_provider()));
+    let strict = WebPkiServerVerifier::builder_with_provider(roots, provider).build();
+    Ok(Arc::new(Opportunistic::testing(strict.map_err(|error| error.to_string())?)))
 }
 
 fn authorities(file: Option<&Path>) -> Result<Arc<ClientConfig>, String> {
@@ -167,19 +167,14 @@ fn roots(file: Option<&Path>) -> Result<RootCertStore, String> {
 }
 
 pub(crate) fn anybody() -> Arc<ClientConfig> {
-    let provider = Arc::new(ring::default_provider());
-    verified_by(&provider, None)
-}
-
-fn recorded(records: Vec<Tlsa>) -> Arc<ClientConfig> {
-    let provider = Arc::new(ring::default_provider());
-    verified_by(&provider, Some(records))
+    verified_by(Arc::new(Opportunistic::default()))
 }
 
 #[allow(clippy::expect_used, reason = "the provider of this program has both versions of TLS")]
-fn verified_by(provider: &Arc<CryptoProvider>, records: Option<Vec<Tlsa>>) -> Arc<ClientConfig> {
-    let verifier = Arc::new(Recorded { records, provider: Arc::clone(provider) });
-    let config = ClientConfig::builder_with_provider(Arc::clone(provider))
+fn verified_by(verifier: Arc<dyn ServerCertVerifier>) -> Arc<ClientConfig> {
+    let mut provider = ring::default_provider();
+    provider.kx_groups.push(&P521);
+    let config = ClientConfig::builder_with_provider(Arc::new(provider))
         .with_safe_default_protocol_versions()
         .expect("TLS 1.2 and 1.3")
         .dangerous()

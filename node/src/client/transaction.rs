@@ -10,9 +10,10 @@ use ppsw_policy::{
 };
 
 use super::{
+    answer::{answer, refusal},
     commands,
     dot::DotStuffer,
-    envelope::{Answer, Mail, Rcpt},
+    envelope::{Answer, Mail, Rcpt, RequireTls},
     reply::Reply,
     session::{FINAL_DOT, Session, SessionError},
     surplus::{self, Counted, Further},
@@ -90,7 +91,7 @@ async fn send_all(
     body: &mut dyn BodySource,
     fence: &dyn Fence,
 ) -> Outcome {
-    if mail.requires_tls && (session.encryption.is_none() || !session.extensions.requiretls) {
+    if mail.require_tls == RequireTls::Always && !session.extensions.requiretls {
         let text = "5.7.30 the sender requires TLS for the whole way, and the remote mail server \
                     does not offer REQUIRETLS";
         let (text, cause) = (text.to_owned(), Cause::RequireTls);
@@ -246,7 +247,7 @@ impl Run<'_> {
         };
         let Some(data) = data else { return Ok(false) };
         if data.code != 354 {
-            self.settle(&answer("DATA", &data));
+            self.settle(&refusal(self.session, "DATA", &data));
             if data.is_permanent() {
                 self.counted.refused_at_data();
             }
@@ -455,7 +456,7 @@ impl Run<'_> {
 
     fn mail_reply(&mut self, reply: &Reply) {
         if !reply.is_positive() {
-            self.settle(&answer("MAIL", reply));
+            self.settle(&refusal(self.session, "MAIL", reply));
             self.spent = !reply.is_permanent();
         }
     }
@@ -467,7 +468,7 @@ impl Run<'_> {
         self.counted.reply(index, reply);
         if !reply.is_positive() {
             let stage = format!("RCPT TO:<{}>", self.recipients[index].address);
-            self.answers[index] = Some(answer(&stage, reply));
+            self.answers[index] = Some(refusal(self.session, &stage, reply));
         }
     }
 
@@ -488,19 +489,5 @@ impl Run<'_> {
             self.answers.into_iter().map(|a| a.unwrap_or_else(|| unanswered.clone())).collect();
         let further = self.counted.further(&mut answers);
         Outcome { answers, after, further }
-    }
-}
-
-/// Meaning of a reply for a recipient.
-fn answer(stage: &str, reply: &Reply) -> Answer {
-    let error = || format!("SMTP error from remote mail server after {stage}: {}", reply.text());
-    if reply.is_positive() {
-        Answer::Delivered(reply.text())
-    } else if reply.is_permanent() {
-        Answer::Failed(super::reply::printable(&error()))
-    } else {
-        let elsewhere = stage != "end of data";
-        let cause = reply.cause(stage);
-        Answer::Deferred { text: super::reply::printable(&error()), elsewhere, cause }
     }
 }

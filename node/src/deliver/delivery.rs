@@ -22,7 +22,7 @@ use super::{
     transmit::{Hosts, Transmission, is_unanswered},
 };
 use crate::client::{
-    envelope::{Answer, Mail, Sent},
+    envelope::{Answer, Mail, RequireTls, Sent},
     traits::Fence,
 };
 
@@ -122,8 +122,13 @@ async fn transmission(
         size: message.size + fields.len() as u64,
         eight_bit: envelope.eight_bit,
         smtputf8: envelope.smtputf8,
-        requires_tls: envelope.tls == TlsDemand::Required
-            && delivery.destination.protocol == Protocol::Smtp,
+        require_tls: match (envelope.tls, delivery.destination.protocol) {
+            (TlsDemand::Required, Protocol::Smtp) if envelope.sender.is_empty() => {
+                RequireTls::IfOffered
+            }
+            (TlsDemand::Required, Protocol::Smtp) => RequireTls::Always,
+            _ => RequireTls::No,
+        },
         strip_nul: delivery.destination.strip_nul && envelope.nul_count > 0,
         return_headers_only: keeps && envelope.return_headers_only,
         envelope_id: if keeps { envelope.envelope_id.clone() } else { String::new() },

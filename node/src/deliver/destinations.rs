@@ -315,7 +315,7 @@ mod tests {
                 port: 25,
                 preference: 0,
                 mx: true,
-                tlsa: Vec::new(),
+                demands: Default::default(),
             }],
             strip_nul: false,
             tls: Tls::May,

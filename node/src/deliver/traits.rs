@@ -6,6 +6,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use ppsw_control::Verb;
 use ppsw_lists::List;
+use ppsw_mail::message::Authors;
 use ppsw_policy::{
     Configuration, Options,
     dns::Dns,
@@ -17,7 +18,10 @@ use ppsw_spool::{
     PartitionId,
     env::{Clock as _, SystemClock},
     log::LogError,
-    queue::{BodyReader, Created, MessageId, Outcome, QueuedMessage, Replica, Spool, TlsDemand},
+    queue::{
+        BodyReader, Created, Envelope, MessageId, Outcome, Provenance, QueuedMessage, Replica,
+        Spool, TlsDemand,
+    },
 };
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
@@ -25,8 +29,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::secured::Publications;
 use crate::{
     client::{envelope::Answer, traits::BodySource},
+    provenance,
     sts::StsPolicies,
     tagged::Tagged,
+    tls_reports::TlsSessions,
 };
 
 /// The partitions of this node.
@@ -65,6 +71,10 @@ pub trait Routing: Send + Sync + 'static {
     /// Whether mail of authors in this domain is signed, if there is a key for it.
     fn signs_for(&self, _domain: &str) -> bool {
         true
+    }
+    /// Infers the provenance of a message that an older version has accepted.
+    async fn infer_provenance(&self, _envelope: &Envelope, _authors: Authors) -> Provenance {
+        Provenance::default()
     }
 }
 
@@ -187,7 +197,7 @@ pub struct ConfiguredRouter {
     configuration: watch::Receiver<Arc<Configuration>>,
     dns: Arc<dyn Dns>,
     rules: Arc<Rules>,
-    sts: Option<StsPolicies>,
+    sts: Option<(StsPolicies, TlsSessions)>,
     tagged: Tagged,
 }
 
@@ -203,7 +213,7 @@ struct Configured {
     configuration: Arc<Configuration>,
     dns: Arc<dyn Dns>,
     rules: Arc<Rules>,
-    sts: Option<StsPolicies>,
+    sts: Option<(StsPolicies, TlsSessions)>,
     tagged: Tagged,
 }
 
@@ -218,10 +228,11 @@ impl ConfiguredRouter {
         Self { configuration, dns, rules, sts: None, tagged: Tagged::default() }
     }
 
-    /// Obeys what other domains publish about TLS: DANE and MTA-STS.
+    /// Obeys what other domains publish about TLS: DANE and MTA-STS. Counts their failures in
+    /// `sessions`.
     #[must_use]
-    pub fn with_sts(self, sts: StsPolicies) -> Self {
-        Self { sts: Some(sts), ..self }
+    pub fn with_sts(self, sts: StsPolicies, sessions: TlsSessions) -> Self {
+        Self { sts: Some((sts, sessions)), ..self }
     }
 
     /// Records there which senders use tagged return paths.
@@ -267,6 +278,7 @@ impl Routing for Configured {
             id: Some(message.id),
             sender: &envelope.sender,
             personality: &envelope.origin.personality,
+            kind: Some(provenance::kind_of(envelope)),
         };
         let recipients: Vec<QueuedRecipient<'_>> = numbers
             .iter()
@@ -280,11 +292,15 @@ impl Routing for Configured {
             .collect();
         let routes = self.configuration.routes();
         let mut routed = route_recipients(routes, &*self.dns, &context, &recipients).await;
-        if let Some(sts) = &self.sts
+        if let Some((sts, sessions)) = &self.sts
             && envelope.tls != TlsDemand::Optional
         {
-            let required = envelope.tls == TlsDemand::Required;
-            Publications { dns: &*self.dns, sts }.secure(&mut routed, required).await;
+            // Nobody would hear that a bounce has failed (RFC 8689 §4.2.1, §5).
+            let required = envelope.tls == TlsDemand::Required && !envelope.sender.is_empty();
+            let publications = Publications { dns: &*self.dns, sts };
+            for failure in publications.secure(&mut routed, required).await {
+                sessions.count_policy_failure(&failure, sts.now());
+            }
         }
         routed
     }
@@ -324,5 +340,8 @@ impl Routing for Configured {
     }
     fn signs_for(&self, domain: &str) -> bool {
         self.configuration.signs_for(domain)
+    }
+    async fn infer_provenance(&self, envelope: &Envelope, authors: Authors) -> Provenance {
+        provenance::inferred(&self.configuration, envelope, authors).await
     }
 }

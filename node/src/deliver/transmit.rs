@@ -28,7 +28,7 @@ use crate::{
         transaction::{self, After},
     },
     limits::CONNECT_TIMEOUT,
-    tls_reports::TlsSessions,
+    tls_reports::{Failure, TlsSessions},
     trace::Tracer,
 };
 
@@ -306,17 +306,22 @@ impl Transmitter {
     ) {
         let Some(to) = what.recipients.first() else { return };
         let domain = to.address.rsplit_once('@').map_or("", |(_, domain)| domain);
+        let domain = candidate.demands.gateway.as_deref().unwrap_or(domain);
         let is_public = candidate.mx || candidate.name.eq_ignore_ascii_case(domain);
         let fault = match opened {
-            Ok(session) => session.tls_fault.as_str(),
-            Err(SessionError::Tls(why)) => why,
+            Ok(session) => session.tls_fault.as_ref(),
+            Err(SessionError::Tls(why)) => Some(why),
             // Not about TLS.
             Err(_) => return,
         };
         if is_public && line.protocol == Protocol::Smtp && line.tls != Tls::Never {
             let dane = matches!(line.trust, Trust::Records(..));
-            let fault = Some(fault).filter(|fault| !fault.is_empty());
-            self.sessions.count(domain, &candidate.name, dane, fault, self.clock.now());
+            let failure = match fault.map(Failure::of_session) {
+                // The domain cannot help a fault of this node.
+                Some(None) => return,
+                failure => failure.flatten(),
+            };
+            self.sessions.count(domain, &candidate.name, dane, failure, self.clock.now());
         }
     }
 

@@ -95,7 +95,7 @@ mod tests {
             port: 25,
             preference: 0,
             mx: true,
-            tlsa: Vec::new(),
+            demands: Default::default(),
         };
         let destination = Destination {
             router: String::new(),

@@ -9,7 +9,7 @@ use std::{
 
 use metrics::Counter;
 use moka::sync::Cache as Bounded;
-use ppsw_policy::dns::{DnsError, Mx, Tlsa};
+use ppsw_policy::dns::{Dane, DnsError, Mx};
 
 use crate::limits::DNS_TTL_MAX;
 
@@ -34,7 +34,7 @@ type Answer<T> = Result<Arc<[T]>, DnsError>;
 pub(super) type Hosts = Answers<Mx>;
 pub(super) type Addresses = Answers<IpAddr>;
 pub(super) type Texts = Answers<String>;
-pub(super) type Certificates = Answers<Tlsa>;
+pub(super) type Certificates = Answers<Dane>;
 
 impl<T: Clone + Send + Sync + 'static> Answers<T> {
     /// Creates a cache. `heap` returns the memory that a record uses in addition to its own size.

@@ -1,5 +1,7 @@
 //! A resolver that asks recursive servers, with its own cache and limits.
 
+mod dane;
+
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     time::Duration,
@@ -20,7 +22,7 @@ use hickory_resolver::{
     system_conf::read_system_conf,
 };
 use ppsw_policy::{
-    dns::{Dns, DnsError, Mx, Tlsa},
+    dns::{Dane, Dns, DnsError, Mx},
     limits::{HOST_ADDRESSES_MAX, MX_HOSTS_MAX},
 };
 use ppsw_spool::env::{Clock as _, SystemClock};
@@ -36,9 +38,6 @@ use crate::limits;
 /// Timeout for a question with all its attempts. The answer is a temporary error then.
 pub(crate) const DNS_QUESTION_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// TLSA records of a server that count. During a change of keys, some publish four.
-const TLSA_RECORDS_MAX: usize = 32;
-
 /// Maximum number of aliases (CNAME) that are followed for a question.
 const ALIASES_MAX: usize = 8;
 
@@ -50,9 +49,13 @@ pub struct Resolver {
     questions: Semaphore,
     hosts: Hosts,
     addresses: Addresses,
+    /// A records and AAAA records alone.
+    families: [Addresses; 2],
     names: Texts,
     texts: Texts,
     certificates: Certificates,
+    /// Owners of signed MX records, by domain.
+    signed_mx: Texts,
     /// Whether all servers are on this machine. Only then nobody can change what they say about
     /// DNSSEC on the way (RFC 7672 §2.1.1).
     local: bool,
@@ -60,6 +63,8 @@ pub struct Resolver {
 
 /// Records, and how long they are valid.
 struct Found {
+    /// Their owner: the name in the question, or the target of its aliases.
+    name: Name,
     records: Vec<RData>,
     time: Duration,
     /// Whether the servers say that DNSSEC protects them.
@@ -87,9 +92,11 @@ impl Resolver {
             questions: Semaphore::new(limits::DNS_QUESTIONS_MAX),
             hosts: Answers::new("MX", |mx| mx.host.len()),
             addresses: Answers::new("addresses", |_| 0),
+            families: ["A", "AAAA"].map(|kind| Answers::new(kind, |_| 0)),
             names: Answers::new("PTR", String::len),
             texts: Answers::new("TXT", String::len),
-            certificates: Answers::new("TLSA", |record| record.data.len()),
+            certificates: Answers::new("TLSA", dane::heap_bytes),
+            signed_mx: Answers::new("MX", String::len),
             local: servers.iter().all(|server| server.ip().is_loopback()),
         })
     }
@@ -165,7 +172,8 @@ impl Resolver {
 /// Follows the aliases in an answer. Returns the last name and its records.
 fn read(answer: &DnsResponse, query: &Query) -> (Name, Found) {
     let (mut name, mut ttl) = (query.name(), u32::MAX);
-    for _ in 0..ALIASES_MAX {
+    let aliases = if query.query_type() == RecordType::CNAME { 0 } else { ALIASES_MAX };
+    for _ in 0..aliases {
         let alias = answer.answers.iter().find_map(|record| match &record.data {
             RData::CNAME(target) if record.name == *name => Some((&target.0, record.ttl)),
             _ => None,
@@ -180,7 +188,7 @@ fn read(answer: &DnsResponse, query: &Query) -> (Name, Found) {
         record.data.clone()
     });
     let records = records.collect();
-    (name.clone(), Found { records, time: seconds(Some(ttl)), signed: false })
+    (name.clone(), Found { name: name.clone(), records, time: seconds(Some(ttl)), signed: false })
 }
 
 fn seconds(ttl: Option<u32>) -> Duration {
@@ -203,7 +211,7 @@ fn of_localhost(name: &Name, kind: RecordType, missing: Missing) -> Result<Found
         },
         _ => return Err(missing),
     };
-    Ok(Found { records: vec![data], time: missing.time, signed: false })
+    Ok(Found { name: name.clone(), records: vec![data], time: missing.time, signed: false })
 }
 
 /// Returns the label of a record type for metrics, from a fixed set.
@@ -302,6 +310,23 @@ impl Dns for Resolver {
         answer
     }
 
+    async fn family(&self, host: &str, v6: bool) -> Result<Vec<IpAddr>, DnsError> {
+        let cache = &self.families[usize::from(v6)];
+        if let Some(known) = cache.get(host, SystemClock.instant()) {
+            return known;
+        }
+        let name = name::parse(host).ok_or(DnsError::NoName)?;
+        let kind = if v6 { RecordType::AAAA } else { RecordType::A };
+        let (answer, time) = match self.records(name, kind).await {
+            Ok(Found { records, time, .. }) => {
+                (Ok(records.iter().filter_map(RData::ip_addr).collect()), time)
+            }
+            Err(Missing { error, time }) => (Err(error), time),
+        };
+        cache.put(host, &answer, SystemClock.instant(), time);
+        answer
+    }
+
     async fn names(&self, address: IpAddr) -> Result<Vec<String>, DnsError> {
         let key = address.to_string();
         if let Some(known) = self.names.get(&key, SystemClock.instant()) {
@@ -328,78 +353,13 @@ impl Dns for Resolver {
         answer
     }
 
-    async fn tlsa(&self, host: &str, port: u16) -> Result<Vec<Tlsa>, DnsError> {
-        if !self.local {
-            return Ok(Vec::new());
-        }
-        let of = format!("_{port}._tcp.{host}");
-        if let Some(known) = self.certificates.get(&of, SystemClock.instant()) {
-            return known;
-        }
-        let (answer, time) = match self.signed_tlsa(host, &of).await {
-            Ok(Found { records, time, .. }) => (Ok(certificates(&records)), time),
-            Err(Missing { error: DnsError::NoName | DnsError::NoRecord, time }) => {
-                (Ok(Vec::new()), time)
-            }
-            Err(Missing { error, time }) => (Err(error), time),
-        };
-        self.certificates.put(&of, &answer, SystemClock.instant(), time);
-        answer
+    async fn tlsa(&self, host: &str, port: u16) -> Result<Dane, DnsError> {
+        if self.local { self.dane(host, port).await } else { Ok(Dane::default()) }
     }
 
-    async fn has_signed_mx(&self, domain: &str) -> Result<bool, DnsError> {
-        if !self.local {
-            return Ok(false);
-        }
-        let name = name::parse(domain).ok_or(DnsError::NoName)?;
-        match self.question(name, RecordType::MX, true).await {
-            Ok(found) => Ok(found.signed),
-            Err(Missing { error: error @ DnsError::Temporary(_), .. }) => Err(error),
-            Err(_) => Ok(false),
-        }
+    async fn signed_mx(&self, domain: &str) -> Result<Option<String>, DnsError> {
+        if self.local { self.owner_of_signed_mx(domain).await } else { Ok(None) }
     }
-}
-
-impl Resolver {
-    /// Returns the TLSA records `of` a port of a host, if they and the host's addresses are signed.
-    /// In a zone without signatures, the question is not asked: some of its servers never answer it
-    /// (RFC 7672 §2.1.2).
-    async fn signed_tlsa(&self, host: &str, of: &str) -> Result<Found, Missing> {
-        let parse = |text: &str| name::parse(text).ok_or_else(no_name);
-        let addresses = match self.question(parse(host)?, RecordType::A, true).await {
-            Err(Missing { error: DnsError::NoRecord, .. }) => {
-                self.question(parse(host)?, RecordType::AAAA, true).await
-            }
-            found => found,
-        };
-        // The host has addresses, so a server without an answer does not know this kind of question.
-        let nothing = Found { records: Vec::new(), time: Duration::ZERO, signed: false };
-        let addresses = addresses.unwrap_or(nothing);
-        if !addresses.signed {
-            return Ok(Found { records: Vec::new(), ..addresses });
-        }
-        let found = self.question(parse(of)?, RecordType::TLSA, true).await?;
-        let time = found.time.min(addresses.time);
-        let records = if found.signed { found.records } else { Vec::new() };
-        Ok(Found { records, time, signed: found.signed })
-    }
-}
-
-const fn no_name() -> Missing {
-    Missing { error: DnsError::NoName, time: Duration::ZERO }
-}
-
-fn certificates(records: &[RData]) -> Vec<Tlsa> {
-    let records = records.iter().filter_map(|data| match data {
-        RData::TLSA(tlsa) => Some(Tlsa {
-            usage: tlsa.cert_usage.into(),
-            selector: tlsa.selector.into(),
-            matching: tlsa.matching.into(),
-            data: tlsa.cert_data.clone(),
-        }),
-        _ => None,
-    });
-    records.take(TLSA_RECORDS_MAX).collect()
 }
 
 /// Returns mail hosts in the order of their preference.

@@ -1,6 +1,6 @@
 //! Tells which TLS a node would demand from the hosts of an address.
 
-use ppsw_policy::route::{Host, RouteResult, Target, Tls};
+use ppsw_policy::route::{Destination, Host, RouteResult, Target, Tls};
 use ppsw_proto::control::{self as pb, route_target::Fate};
 
 use crate::deliver::Publications;
@@ -11,17 +11,19 @@ pub(super) async fn add(
     targets: Vec<Target>,
     reply: &mut pb::RouteReply,
 ) {
-    let mut secured = [targets];
+    let mut secured = [targets.clone()];
     publications.secure(&mut secured, false).await;
     let [secured] = secured;
-    for (target, secured) in reply.targets.iter_mut().zip(&secured) {
+    for ((target, routed), secured) in reply.targets.iter_mut().zip(&targets).zip(&secured) {
         let Some(Fate::Deliver(to)) = &mut target.fate else { continue };
         let domain = target.address.rsplit_once('@').map_or("", |(_, domain)| domain);
-        let policy = publications.sts.published(domain).await;
         for host in &mut to.hosts {
+            let gateway =
+                find(routed, &host.name).and_then(|(_, it)| it.demands.gateway.as_deref());
+            let policy = publications.sts.published(gateway.unwrap_or(domain)).await;
             let port = u16::try_from(host.port).unwrap_or_default();
             let (records, error) = match publications.dns.tlsa(&host.name, port).await {
-                Ok(records) => (records, String::new()),
+                Ok(dane) => (dane.records, String::new()),
                 Err(error) => (Vec::new(), error.to_string()),
             };
             host.tls = Some(pb::RouteTls {
@@ -34,16 +36,17 @@ pub(super) async fn add(
     }
 }
 
+fn find<'a>(target: &'a Target, name: &str) -> Option<(&'a Destination, &'a Host)> {
+    let RouteResult::Deliver(to) = &target.result else { return None };
+    Some((to, to.hosts.iter().find(|host| host.name == name)?))
+}
+
 fn accepted(secured: &Target, name: &str) -> &'static str {
-    let RouteResult::Deliver(to) = &secured.result else { return "refused" };
-    let Some(Host { tlsa, .. }) = to.hosts.iter().find(|host| host.name == name) else {
-        return "refused";
-    };
-    match to.tls {
-        _ if tlsa.iter().any(crate::client::dane::is_usable) => "dane",
+    let Some((to, Host { demands, .. })) = find(secured, name) else { return "refused" };
+    match demands.raise(to.tls) {
+        _ if demands.dane.records.iter().any(crate::client::dane::is_usable) => "dane",
         Tls::Verify => "verified",
         Tls::Must => "required",
-        Tls::May if !tlsa.is_empty() => "required",
         Tls::May => "optional",
         Tls::Never => "none",
     }

@@ -35,7 +35,6 @@ use crate::{
     contain,
     deliver::{Deliverer, Parts, Programs, traits::ConfiguredRouter},
     dkim,
-    dmarc::SenderChecker,
     dns::{self, Resolver},
     domains::{self, Domains, HttpsFetcher},
     expiry::Expiry,
@@ -92,7 +91,6 @@ pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
         servers => servers.to_vec(),
     };
     let dns = Arc::new(Resolver::new(&servers)?);
-    let sender_checker = Arc::new(SenderChecker::new(&servers)?);
     let hooks = Arc::new(Hooks::default());
     remember(&config, &hooks);
     let _clean_end = hooks.suspects.open(&config.data.join(CRASHES_DIR), &SystemClock);
@@ -130,7 +128,7 @@ pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
     let _ = hooks.sts.set(sts.clone());
     let router = ConfiguredRouter::new(current.clone(), dns.clone())
         .with_retry(config.retry.as_ref())
-        .with_sts(sts.clone())
+        .with_sts(sts.clone(), hooks.tls_sessions.clone())
         .with_tagged(hooks.tagged.clone());
     let load = Arc::new(Load::of_machine());
     let (keys, keys_sender) = dkim::Keys::new();
@@ -179,7 +177,7 @@ pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
             rates: Rates::default(),
             clients: Clients::default(),
         },
-        sender_checker,
+        keys: keys.clone(),
         filters: Filters::default().with_tasks(contain::inherit),
         intake: Arc::new(spool),
         events: Arc::new(log.clone()),
@@ -248,13 +246,14 @@ pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
             tokio::join!(sts.share(plane.clone()), hooks.tls_sessions.clone().share(plane));
         }
     });
+    spawn(&mut tasks, sts.clone().refresh());
     let reporter = Reporter {
         sessions: hooks.tls_sessions.clone(),
         plane: plane.clone(),
         configuration: current.clone(),
         dns: front.around.dns.clone(),
         sts,
-        web,
+        web: Reporter::web(front.around.dns.clone())?,
         mail: OwnMail { spool: plane.spool(), log: log.clone(), clock: Arc::new(SystemClock) },
         clock: Arc::new(SystemClock),
     };

@@ -5,6 +5,7 @@
 //! each other about them.
 
 mod policy;
+mod refresh;
 
 use std::{
     collections::HashMap,
@@ -28,6 +29,7 @@ use crate::{
     files,
     learned::{Learned, Record},
     limits::HOSTS_KNOWN_MAX,
+    tls_reports::Failure,
 };
 use policy::{Mode, Policy};
 
@@ -66,10 +68,20 @@ struct Shared {
 struct Known {
     /// The last policy, with its id and the text of its file.
     policy: Option<(Arc<Policy>, pb::StsPolicy)>,
-    /// A policy with this id could not be fetched. No fetch until then.
-    failed: Option<(String, UnixMs)>,
+    failed: Option<Failed>,
+    /// Time at which this node last needed the policy.
+    used: Option<UnixMs>,
     /// Taken during a fetch, so that a domain has one at a time.
     fetching: Arc<tokio::sync::Mutex<()>>,
+}
+
+/// The last fetch of a policy, which failed.
+#[derive(Clone)]
+struct Failed {
+    id: String,
+    at: UnixMs,
+    /// The failure for reports; `None` if the fault is ours.
+    failure: Option<Failure>,
 }
 
 /// The policy of a domain for its hosts.
@@ -123,21 +135,43 @@ impl StsPolicies {
 
     /// Returns the policy of a domain, also if the domain only tests it.
     pub(crate) async fn published(&self, domain: &str) -> Option<Published> {
+        self.look_up(domain).await.unwrap_or_default()
+    }
+
+    /// Like [`Self::published`], but fails if the domain announces a policy and none is available.
+    pub(crate) async fn look_up(&self, domain: &str) -> Result<Option<Published>, Failure> {
         let records = self.0.dns.texts(&format!("_mta-sts.{domain}")).await.unwrap_or_default();
         let id = policy::id(&records);
         if let Some(id) = &id
             && self.is_new(domain, id)
+            && let Some(fetching) = self.change(domain, |known| Arc::clone(&known.fetching))
         {
-            let fetching = self.change(domain, |known| Arc::clone(&known.fetching))?;
             let _one = fetching.lock().await;
-            if self.is_new(domain, id) {
-                self.fetch(domain, id).await;
+            if self.is_new(domain, id)
+                && let Err(why) = self.fetch(domain, id).await
+            {
+                tracing::info!(domain, why, "cannot fetch an MTA-STS policy");
             }
         }
+        let now = self.now();
+        let mut known = self.lock();
+        let Some(known) = known.get_mut(domain) else { return Ok(None) };
+        known.used = Some(now);
         // Without an answer, the last policy counts until it expires (RFC 8461 §5.1).
-        let policy = self.policy(domain)?;
-        let ca_file = self.0.ca_file.clone();
-        (policy.mode != Mode::None).then_some(Published { policy, ca_file })
+        match known.policy.as_ref().filter(|(_, file)| now.0 < file.expires_ms) {
+            Some((policy, _)) if policy.mode == Mode::None => Ok(None),
+            Some((policy, _)) => {
+                Ok(Some(Published { policy: Arc::clone(policy), ca_file: self.0.ca_file.clone() }))
+            }
+            None => {
+                let failed = known.failed.as_ref().filter(|failed| Some(&failed.id) == id.as_ref());
+                failed.and_then(|failed| failed.failure).map_or(Ok(None), Err)
+            }
+        }
+    }
+
+    pub(crate) fn now(&self) -> UnixMs {
+        self.0.clock.now()
     }
 
     /// Returns the lines of a domain's policy file, for reports.
@@ -148,45 +182,61 @@ impl StsPolicies {
         lines.filter(|line| !line.trim().is_empty()).map(str::to_owned).collect()
     }
 
-    fn policy(&self, domain: &str) -> Option<Arc<Policy>> {
-        let now = self.0.clock.now();
-        let known = self.lock();
-        let (policy, file) = known.get(domain)?.policy.as_ref()?;
-        (now.0 < file.expires_ms).then(|| Arc::clone(policy))
-    }
-
     /// Whether the policy with this id should be fetched.
     fn is_new(&self, domain: &str, id: &str) -> bool {
         let now = self.0.clock.now();
         let known = self.lock();
         let Some(known) = known.get(domain) else { return true };
         let has = known.policy.as_ref().is_some_and(|(_, p)| p.id == id && now.0 < p.expires_ms);
-        let failed = known.failed.as_ref().is_some_and(|(of, until)| of == id && now < *until);
+        let failed = known.failed.as_ref();
+        let failed = failed.is_some_and(|it| it.id == id && now.since(it.at) < FETCH_PAUSE);
         !has && !failed
     }
 
-    async fn fetch(&self, domain: &str, id: &str) {
-        let fetched = self.file(domain).await.and_then(|text| {
-            let policy = Policy::parse(&text);
-            policy.map(|policy| (policy, text)).ok_or_else(|| "the file is not valid".to_owned())
-        });
-        match fetched {
+    /// Fetches a policy and keeps it, or notes the failure and returns its reason.
+    async fn fetch(&self, domain: &str, id: &str) -> Result<(), String> {
+        let id = id.to_owned();
+        match self.file(domain).await {
             Ok((policy, text)) => {
-                let expires_ms = self.0.clock.now().plus(policy.max_age).0;
-                let (domain, id) = (domain.to_owned(), id.to_owned());
-                let file = pb::StsPolicy { domain: domain.clone(), id, text, expires_ms };
-                self.keep(policy, file);
-                self.0.news.lock().unwrap_or_else(PoisonError::into_inner).push(domain);
+                let expires_ms = self.now().plus(policy.max_age).0;
+                self.keep(
+                    policy,
+                    pb::StsPolicy { domain: domain.to_owned(), id, text, expires_ms },
+                );
+                self.0.news.lock().unwrap_or_else(PoisonError::into_inner).push(domain.to_owned());
+                Ok(())
             }
-            Err(why) => {
-                tracing::info!(domain, why, "cannot fetch an MTA-STS policy");
-                let until = self.0.clock.now().plus(FETCH_PAUSE);
-                self.change(domain, |known| known.failed = Some((id.to_owned(), until)));
+            Err((failure, why)) => {
+                let failed = Failed { id, at: self.now(), failure };
+                self.change(domain, |known| known.failed = Some(failed));
+                Err(why)
             }
         }
     }
 
-    async fn file(&self, domain: &str) -> Result<String, String> {
+    /// Returns a policy with its text, or the failure for reports and the reason for the log.
+    async fn file(&self, domain: &str) -> Result<(Policy, String), (Option<Failure>, String)> {
+        let source = self.source(domain).map_err(|why| (None, why))?;
+        let content = match self.0.fetcher.fetch(&source, None).await {
+            Ok(Fetched::File { content, .. }) => content,
+            Ok(Fetched::NotModified) => {
+                return Err((Some(Failure::StsFetch), "the server sent no file".to_owned()));
+            }
+            Err(error) => {
+                let failure = match error {
+                    FetchError::Certificate { .. } => Some(Failure::StsCertificate),
+                    FetchError::Unusable(_) => None,
+                    _ => Some(Failure::StsFetch),
+                };
+                return Err((failure, error.to_string()));
+            }
+        };
+        let text = String::from_utf8(content).ok();
+        let parsed = text.and_then(|text| Some((Policy::parse(&text)?, text)));
+        parsed.ok_or_else(|| (Some(Failure::StsInvalid), "the file is not valid".to_owned()))
+    }
+
+    fn source(&self, domain: &str) -> Result<Source, String> {
         let unread = |error: &dyn std::fmt::Display| format!("the CA file: {error}");
         let ca_pem = match &self.0.ca_file {
             Some(file) => {
@@ -195,17 +245,8 @@ impl StsPolicies {
             }
             None => String::new(),
         };
-        let url = format!("https://mta-sts.{domain}/.well-known/mta-sts.txt");
-        let url = Url::parse(&url)?;
-        let source =
-            Source { url, user: String::new(), password: Password::new(String::new()), ca_pem };
-        match self.0.fetcher.fetch(&source, None).await {
-            Ok(Fetched::File { content, .. }) => {
-                String::from_utf8(content).map_err(|_| "the file is not text".to_owned())
-            }
-            Ok(Fetched::NotModified) => Err("the server sent no file".to_owned()),
-            Err(error) => Err(FetchError::to_string(&error)),
-        }
+        let url = Url::parse(&format!("https://mta-sts.{domain}/.well-known/mta-sts.txt"))?;
+        Ok(Source { url, user: String::new(), password: Password::new(String::new()), ca_pem })
     }
 
     fn keep(&self, policy: Policy, file: pb::StsPolicy) {
@@ -232,12 +273,13 @@ impl StsPolicies {
 
     /// Takes a policy that another node has fetched, or that was known before a restart.
     pub(crate) fn learn(&self, file: pb::StsPolicy) {
-        let older = {
+        let Some(policy) = Policy::parse(&file.text) else { return };
+        let is_older = {
             let known = self.lock();
             let known = known.get(&file.domain).and_then(|known| known.policy.as_ref());
-            known.is_some_and(|(_, known)| known.expires_ms >= file.expires_ms)
+            known.is_some_and(|(ours, of)| fetched(ours, of) >= fetched(&policy, &file))
         };
-        if let Some(policy) = Policy::parse(&file.text).filter(|_| !older) {
+        if !is_older {
             self.keep(policy, file);
         }
     }
@@ -263,6 +305,12 @@ impl StsPolicies {
     fn lock(&self) -> MutexGuard<'_, HashMap<String, Known>> {
         self.0.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Returns the time at which a policy was fetched.
+fn fetched(policy: &Policy, file: &pb::StsPolicy) -> UnixMs {
+    let max_age = u64::try_from(policy.max_age.as_millis()).unwrap_or(u64::MAX);
+    UnixMs(file.expires_ms.saturating_sub(max_age))
 }
 
 impl Learned for StsPolicies {

@@ -104,3 +104,32 @@ async fn policy_counts_until_it_expires() {
     time.0.fetch_add(1_000_000, Ordering::Relaxed);
     assert!(!enforced(&policies).await, "expired");
 }
+
+#[tokio::test]
+async fn policy_is_refreshed_before_it_expires() {
+    let (dns, time) = (Arc::new(Record::default()), Arc::new(Time(AtomicU64::new(1_000))));
+    let files = Arc::new(Files(Mutex::new(vec![ENFORCED; 3])));
+    let policies = StsPolicies::new(
+        Arc::clone(&dns) as _,
+        Arc::clone(&files) as _,
+        Arc::clone(&time) as _,
+        None,
+    );
+    *dns.0.lock().unwrap() = Some("v=STSv1; id=1");
+    assert!(policies.published("a.example").await.is_some());
+    *dns.0.lock().unwrap() = None;
+    let files_left_after = async |seconds: u64| {
+        time.0.fetch_add(seconds * 1_000, Ordering::Relaxed);
+        policies.refresh_due().await;
+        files.0.lock().unwrap().len()
+    };
+    assert_eq!(files_left_after(499).await, 2);
+    assert_eq!(files_left_after(1).await, 1);
+    assert_eq!(files_left_after(600).await, 0);
+    // A refresh that fails leaves the policy, and is not repeated at once.
+    files_left_after(600).await;
+    assert!(policies.published("a.example").await.is_some());
+    files.0.lock().unwrap().push(ENFORCED);
+    assert_eq!(files_left_after(299).await, 1);
+    assert_eq!(files_left_after(1).await, 0);
+}

@@ -4,6 +4,7 @@
 //! Each node counts its sessions, and tells the others. So the leader of the control group can report,
 //! whichever node that is.
 
+mod failure;
 mod report;
 mod send;
 
@@ -20,6 +21,7 @@ use prost::Message as _;
 use tokio::time::sleep;
 
 use crate::learned::{Learned, Record};
+pub(crate) use failure::{Failure, PolicyFailure};
 pub(crate) use send::Reporter;
 
 /// How often a node tells the others its new counts. A crash loses those since.
@@ -37,7 +39,7 @@ pub(crate) struct Subject {
     day: u64,
     /// Domain of the recipients.
     domain: String,
-    /// Name of the mail server.
+    /// Name of the mail server; empty if a failure concerns all of them.
     host: String,
     /// Whether TLSA records decided about the certificate.
     dane: bool,
@@ -66,7 +68,7 @@ impl TlsSessions {
         domain: &str,
         host: &str,
         dane: bool,
-        failure: Option<&str>,
+        failure: Option<Failure>,
         now: UnixMs,
     ) {
         // Names appear in the header of a report.
@@ -81,11 +83,17 @@ impl TlsSessions {
             domain: domain.to_lowercase(),
             host: host.to_lowercase(),
             dane,
-            result: failure.map(result_type).unwrap_or_default().to_owned(),
+            result: failure.map(Failure::name).unwrap_or_default().to_owned(),
         };
         let mut state = self.lock();
         add(&mut state.news, subject.clone(), 1);
         add(&mut state.counts, subject, 1);
+    }
+
+    /// Counts an attempt that a domain's policy has failed before any session.
+    pub(crate) fn count_policy_failure(&self, failure: &PolicyFailure, now: UnixMs) {
+        let PolicyFailure { domain, host, failure } = failure;
+        self.count(domain, host, *failure == Failure::Dnssec, Some(*failure), now);
     }
 
     /// Takes the counts of another node, or those from before a restart.
@@ -149,21 +157,6 @@ fn to_proto((subject, count): (Subject, u32)) -> pb::TlsSessions {
     pb::TlsSessions { day, domain, host, dane, result, count }
 }
 
-/// Returns the `result-type` for an error of the SMTP client.
-fn result_type(failure: &str) -> &'static str {
-    // rustls has a long and a short text for some errors.
-    const TYPES: [(&str, &str); 5] = [
-        ("not offered by the server", "starttls-not-supported"),
-        ("not valid for name", "certificate-host-mismatch"),
-        ("notvalidforname", "certificate-host-mismatch"),
-        ("expired", "certificate-expired"),
-        ("unknownissuer", "certificate-not-trusted"),
-    ];
-    let failure = failure.to_lowercase();
-    let found = TYPES.iter().find(|(text, _)| failure.contains(text));
-    found.map_or("validation-failure", |(_, result)| result)
-}
-
 impl Learned for TlsSessions {
     fn name(&self) -> &'static str {
         "tls-sessions"
@@ -209,15 +202,15 @@ mod tests {
             (CertificateError::NotValidForName, "certificate-host-mismatch"),
             (CertificateError::BadSignature, "validation-failure"),
         ] {
-            let text = Error::InvalidCertificate(error).to_string();
-            assert_eq!(result_type(&text), expected, "{text}");
+            let fault = (&Error::InvalidCertificate(error)).into();
+            assert_eq!(Failure::of_session(&fault).map(Failure::name), Some(expected), "{fault}");
         }
     }
 
     #[test]
     fn counts_of_all_nodes_are_added_and_survive_a_restart() {
         let (one, now) = (TlsSessions::default(), UnixMs(5 * DAY_MS + 1));
-        for failure in [None, None, Some("expired")] {
+        for failure in [None, None, Some(Failure::Expired)] {
             one.count("A.example", "mx.a.example", false, failure, now);
         }
         let other = TlsSessions::default();

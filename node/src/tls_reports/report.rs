@@ -8,11 +8,11 @@ use flate2::{Compression, write::GzEncoder};
 use ppsw_mail::message::{date::rfc3339, rfc5322_date};
 use ppsw_spool::{
     env::UnixMs,
-    queue::{Envelope, MessageId, Origin, Recipient, TlsDemand},
+    queue::{Envelope, MessageId, Origin, Provenance, Recipient, TlsDemand},
 };
 use serde_json::{Value, json};
 
-use super::{DAY_MS, Subject};
+use super::{DAY_MS, Failure, Subject};
 
 /// Characters of a line of base64 (RFC 2045 §6.8).
 const BASE64_LINE: usize = 76;
@@ -20,8 +20,6 @@ const BASE64_LINE: usize = 76;
 /// The policy of a domain, as the report quotes it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Policy {
-    /// `tlsa`, `sts` or `no-policy-found`.
-    pub(super) kind: &'static str,
     pub(super) text: Vec<String>,
     pub(super) hosts: Vec<String>,
 }
@@ -33,8 +31,17 @@ pub(super) struct Report<'a> {
     /// Address of the postmasters here.
     pub(super) from: &'a str,
     pub(super) sessions: &'a [(Subject, u32)],
-    /// Policies with and without DANE.
-    pub(super) policies: [Policy; 2],
+    pub(super) dane: Policy,
+    /// `None`: the domain has no MTA-STS policy, or it is not available.
+    pub(super) sts: Option<Policy>,
+}
+
+/// The types of policies by which a report groups sessions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Tlsa,
+    Sts,
+    None,
 }
 
 impl Report<'_> {
@@ -47,10 +54,26 @@ impl Report<'_> {
         format!("{}.{}@{}", self.day, self.domain, self.submitter())
     }
 
+    fn kind(&self, subject: &Subject) -> Kind {
+        let is_unavailable = Failure::WITHOUT_POLICY.iter().any(|it| it.name() == subject.result);
+        if subject.dane {
+            Kind::Tlsa
+        } else if self.sts.is_some() || is_unavailable {
+            Kind::Sts
+        } else {
+            Kind::None
+        }
+    }
+
     fn json(&self) -> Value {
-        let policies = [true, false].into_iter().zip(&self.policies);
-        let policies = policies.filter_map(|(dane, policy)| {
-            let sessions = self.sessions.iter().filter(|(subject, _)| subject.dane == dane);
+        let empty = Policy::default();
+        let policies = [
+            (Kind::Tlsa, "tlsa", &self.dane),
+            (Kind::Sts, "sts", self.sts.as_ref().unwrap_or(&empty)),
+            (Kind::None, "no-policy-found", &empty),
+        ];
+        let policies = policies.into_iter().filter_map(|(kind, name, policy)| {
+            let sessions = self.sessions.iter().filter(|(subject, _)| self.kind(subject) == kind);
             let (mut successes, mut failures) = (0_u32, BTreeMap::new());
             for (subject, count) in sessions {
                 if subject.result.is_empty() {
@@ -62,16 +85,16 @@ impl Report<'_> {
             }
             let failed: u64 = failures.values().copied().map(u64::from).sum();
             let details = failures.iter().map(|((result, host), count)| {
-                json!({
-                    "result-type": result,
-                    "receiving-mx-hostname": host,
-                    "failed-session-count": count,
-                })
+                let mut detail = json!({ "result-type": result, "failed-session-count": count });
+                if !host.is_empty() {
+                    detail["receiving-mx-hostname"] = json!(host);
+                }
+                detail
             });
             (successes > 0 || failed > 0).then(|| {
                 json!({
                     "policy": {
-                        "policy-type": policy.kind,
+                        "policy-type": name,
                         "policy-string": policy.text,
                         "policy-domain": self.domain,
                         "mx-host": policy.hosts,
@@ -140,6 +163,7 @@ impl Report<'_> {
             },
             received: now,
             message_id_field: message_id,
+            provenance: Some(Provenance::notice(from.to_owned())),
             // A report must arrive although TLS fails (RFC 8460 §5.3).
             tls: TlsDemand::Optional,
             ..Envelope::default()
@@ -174,13 +198,14 @@ mod tests {
             let (domain, host) = ("a.example".to_owned(), "mx.a.example".to_owned());
             (Subject { day: 20_000, domain, host, dane, result: result.to_owned() }, count)
         };
-        let policy = |kind| Policy { kind, text: vec!["x".to_owned()], hosts: Vec::new() };
+        let policy = Policy { text: vec!["x".to_owned()], hosts: Vec::new() };
         let report = Report {
             domain: "a.example",
             day: 20_000,
             from: "tls@b.example",
             sessions: &[session(false, "", 7), session(false, "certificate-expired", 2)],
-            policies: [policy("tlsa"), policy("sts")],
+            dane: policy.clone(),
+            sts: Some(policy),
         };
         let id = MessageId { second: 1_795_464_000, counter: 2, node: 1 };
         let (envelope, text) = report.to_message("r@a.example", id, UnixMs(1_795_464_000_000));
@@ -202,6 +227,16 @@ mod tests {
         assert_eq!(summary["total-successful-session-count"], 7);
         assert_eq!(summary["total-failure-session-count"], 2);
         assert_eq!(policies[0]["failure-details"][0]["result-type"], "certificate-expired");
+
+        let mut unfetched = session(false, Failure::StsFetch.name(), 7);
+        unfetched.0.host.clear();
+        let sessions = &[session(false, "", 7), unfetched];
+        let json = Report { sessions, sts: None, ..report }.json();
+        let [sts, none] = [&json["policies"][0], &json["policies"][1]];
+        assert_eq!(sts["policy"]["policy-type"], "sts");
+        let detail = json!({ "result-type": "sts-policy-fetch-error", "failed-session-count": 7 });
+        assert_eq!(sts["failure-details"], json!([detail]));
+        assert_eq!(none["policy"]["policy-type"], "no-policy-found");
     }
 
     #[test]

@@ -9,13 +9,14 @@ use ppsw_spool::env::Clock;
 use tokio::{sync::watch, time::sleep};
 
 use super::{
-    DAY_MS, Subject, TlsSessions,
+    DAY_MS, Failure, Subject, TlsSessions,
     report::{Policy, Report, destinations},
 };
 use crate::{
+    client::{connect::TcpConnector, public::PublicOnly},
     domains::HttpsFetcher,
     own_mail::OwnMail,
-    sts::{Published, StsPolicies},
+    sts::{self, StsPolicies},
 };
 
 /// How often the leader looks whether a day has ended.
@@ -34,12 +35,19 @@ pub(crate) struct Reporter {
     pub(crate) configuration: watch::Receiver<Arc<Configuration>>,
     pub(crate) dns: Arc<dyn Dns>,
     pub(crate) sts: StsPolicies,
-    pub(crate) web: Arc<HttpsFetcher>,
+    pub(crate) web: HttpsFetcher,
     pub(crate) mail: OwnMail,
     pub(crate) clock: Arc<dyn Clock>,
 }
 
 impl Reporter {
+    /// Returns the client that posts reports. Any domain can name any URL, so it must not reach
+    /// servers inside the network.
+    pub(crate) fn web(dns: Arc<dyn Dns>) -> Result<HttpsFetcher, rustls::Error> {
+        let connector = Arc::new(PublicOnly(TcpConnector::default()));
+        Ok(HttpsFetcher::new(dns, connector, sts::FETCH)?.for_policies())
+    }
+
     /// Never returns.
     pub(crate) async fn run(&self) {
         loop {
@@ -81,11 +89,13 @@ impl Reporter {
         for (subject, _) in sessions.iter_mut().filter(|(subject, _)| !subject.dane) {
             let is_listed = published.as_ref().is_none_or(|policy| policy.allows(&subject.host));
             if !is_listed && subject.result.is_empty() {
-                "validation-failure".clone_into(&mut subject.result);
+                Failure::Validation.name().clone_into(&mut subject.result);
             }
         }
-        let policies = [self.dane(&sessions).await, self.sts(domain, published)];
-        let report = Report { domain, day: *day, from, sessions: &sessions, policies };
+        let dane = self.dane(&sessions).await;
+        let sts = published
+            .map(|policy| Policy { text: self.sts.text(domain), hosts: policy.hosts().to_vec() });
+        let report = Report { domain, day: *day, from, sessions: &sessions, dane, sts };
         for to in to.iter().take(DESTINATIONS_MAX) {
             let sent = match to.strip_prefix("mailto:") {
                 Some(address) => {
@@ -109,25 +119,15 @@ impl Reporter {
 
     async fn dane(&self, sessions: &[(Subject, u32)]) -> Policy {
         const SMTP: u16 = 25;
-        let mut policy = Policy { kind: "tlsa", ..Policy::default() };
+        let mut policy = Policy::default();
         for (Subject { host, .. }, _) in sessions.iter().filter(|(subject, _)| subject.dane) {
             if !policy.hosts.contains(host) {
-                let records = self.dns.tlsa(host, SMTP).await.unwrap_or_default();
+                let records = self.dns.tlsa(host, SMTP).await.unwrap_or_default().records;
                 policy.text.extend(records.iter().map(ToString::to_string));
                 policy.hosts.push(host.clone());
             }
         }
         policy
-    }
-
-    fn sts(&self, domain: &str, published: Option<Published>) -> Policy {
-        match published {
-            Some(policy) => {
-                let text = self.sts.text(domain);
-                Policy { kind: "sts", text, hosts: policy.hosts().to_vec() }
-            }
-            None => Policy { kind: "no-policy-found", ..Policy::default() },
-        }
     }
 }
 
@@ -135,4 +135,27 @@ impl Reporter {
 fn is_plain(address: &str) -> bool {
     address.contains('@')
         && address.bytes().all(|byte| byte.is_ascii_graphic() && !b"<>,;:\"()[]\\%".contains(&byte))
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+    use ppsw_policy::dns::FixedDns;
+
+    use super::*;
+
+    #[tokio::test]
+    #[allow(clippy::disallowed_methods, reason = "a test server on loopback")]
+    async fn reports_are_not_posted_to_private_addresses() {
+        let server = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = server.local_addr().unwrap();
+        let dns = FixedDns::default().with_address("inside.example", address.ip());
+        let web = Reporter::web(Arc::new(dns)).unwrap();
+        for host in ["inside.example", "127.0.0.1", "[::ffff:127.0.0.1]"] {
+            let url = format!("https://{host}:{}/", address.port());
+            let why = web.post(&url, MEDIA_TYPE, "x".into(), "").await.unwrap_err();
+            assert!(why.contains("not a public address"), "{why}");
+        }
+        assert!(server.accept().now_or_never().is_none());
+    }
 }

@@ -47,6 +47,17 @@ impl fmt::Display for Tlsa {
     }
 }
 
+/// The TLSA records of a server, and the names that its certificate may have (RFC 7672 §3.2.2).
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Dane {
+    /// The TLSA base domain: the name of the host, or the target of its aliases.
+    pub base: String,
+    /// Empty: DANE does not apply.
+    pub records: Vec<Tlsa>,
+    /// Domains whose signed MX records lead to the host. Delivery adds them.
+    pub domains: Vec<String>,
+}
+
 /// DNS queries that mail needs. Implementations cache the answers.
 #[async_trait]
 pub trait Dns: Send + Sync + 'static {
@@ -54,19 +65,27 @@ pub trait Dns: Send + Sync + 'static {
     async fn mx(&self, domain: &str) -> Result<Vec<Mx>, DnsError>;
     /// AAAA and A records.
     async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>, DnsError>;
+    /// All AAAA records (`v6`) or all A records, as SPF needs them.
+    async fn family(&self, host: &str, v6: bool) -> Result<Vec<IpAddr>, DnsError> {
+        let mut addresses = self.addresses(host).await?;
+        addresses.retain(|address| address.is_ipv6() == v6);
+        if addresses.is_empty() { Err(DnsError::NoRecord) } else { Ok(addresses) }
+    }
+
     /// PTR names.
     async fn names(&self, address: IpAddr) -> Result<Vec<String>, DnsError>;
     /// TXT records. The strings of each record are joined.
     async fn texts(&self, name: &str) -> Result<Vec<String>, DnsError>;
 
-    /// TLSA records of a server. Empty if DNSSEC does not protect them and the host's addresses, or
-    /// if nobody has checked that.
-    async fn tlsa(&self, _host: &str, _port: u16) -> Result<Vec<Tlsa>, DnsError> {
-        Ok(Vec::new())
+    /// TLSA records of a server. There are none if DNSSEC does not protect them and the host's name,
+    /// or if nobody has checked that. An error means that the host may have some.
+    async fn tlsa(&self, _host: &str, _port: u16) -> Result<Dane, DnsError> {
+        Ok(Dane::default())
     }
 
-    /// Whether DNSSEC protects the MX records of a domain.
-    async fn has_signed_mx(&self, _domain: &str) -> Result<bool, DnsError> {
-        Ok(false)
+    /// Returns the owner of a domain's MX records, if DNSSEC protects them: the domain itself, or
+    /// the target of its aliases.
+    async fn signed_mx(&self, _domain: &str) -> Result<Option<String>, DnsError> {
+        Ok(None)
     }
 }

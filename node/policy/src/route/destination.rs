@@ -3,7 +3,7 @@
 use std::{net::IpAddr, path::PathBuf, time::Duration};
 
 use crate::{
-    dns::Tlsa,
+    dns::Dane,
     limits::{MESSAGES_PER_CONNECTION_MAX, RECIPIENTS_PER_TRANSACTION_MAX},
 };
 
@@ -28,8 +28,40 @@ pub struct Host {
     pub preference: u16,
     /// Whether the host comes from an MX record.
     pub mx: bool,
-    /// Records that its certificate must fit (DANE). Empty: none are known.
-    pub tlsa: Vec<Tlsa>,
+    pub demands: Demands,
+}
+
+/// The demands that a domain has published for TLS with one of its hosts.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Demands {
+    /// The domain of the route `DOMAIN/mx` that names the host. Its demands count instead of those
+    /// of the recipient's domain (RFC 8461 §3.4).
+    pub gateway: Option<String>,
+    pub dane: Dane,
+    pub sts: Sts,
+}
+
+/// The effect of an MTA-STS policy on a host.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Sts {
+    #[default]
+    None,
+    /// Reports say whether [`Tls::Verify`] would fail.
+    Tested,
+    Enforced,
+}
+
+impl Demands {
+    /// Returns the level of TLS for the host, given that of the transport.
+    #[must_use]
+    pub fn raise(&self, tls: Tls) -> Tls {
+        match self.sts {
+            Sts::Enforced => Tls::Verify,
+            // Whoever publishes records offers TLS (RFC 7672 §2.2).
+            _ if !self.dane.records.is_empty() => tls.max(Tls::Must),
+            _ => tls,
+        }
+    }
 }
 
 /// A program that receives a message for one address on its standard input.
@@ -73,8 +105,6 @@ pub enum Tls {
 pub struct ClientOptions {
     /// CA certificates (PEM) for [`Tls::Verify`]. Default: the CAs of the public web.
     pub tls_ca_file: Option<PathBuf>,
-    /// Note for reports whether [`Tls::Verify`] would fail.
-    pub tls_tested: bool,
     /// Maximum number of messages over one connection.
     pub connection_max_messages: u32,
     /// Maximum number of recipients of a transaction. RFC 5321 §4.5.3.1.8 requires every server to
@@ -90,6 +120,8 @@ pub struct ClientOptions {
     pub auth: Option<Auth>,
     /// Connect from the machine of this node, to its loopback address.
     pub via: Option<String>,
+    /// The domain whose key seals the results of sender authentication (ARC).
+    pub arc_seal: Option<String>,
 }
 
 /// Authentication to a host (RFC 4954).
@@ -110,7 +142,6 @@ impl Default for ClientOptions {
     fn default() -> Self {
         Self {
             tls_ca_file: None,
-            tls_tested: false,
             connection_max_messages: MESSAGES_PER_CONNECTION_MAX,
             max_recipients: RECIPIENTS_PER_TRANSACTION_MAX,
             eight_bit_strict: false,
@@ -118,6 +149,7 @@ impl Default for ClientOptions {
             fold_long_lines: false,
             auth: None,
             via: None,
+            arc_seal: None,
         }
     }
 }

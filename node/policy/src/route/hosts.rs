@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use futures::future::join_all;
 
 use super::{
-    destination::Host,
+    destination::{Demands, Host},
     notes::Lookups,
     own,
     router::{DnsLookup, NotFound, Transport},
@@ -138,7 +138,9 @@ impl Search<'_> {
         wanted.retain(|mx| !mx.host.is_empty());
         wanted.sort_by_key(|mx| mx.preference);
         wanted.truncate(limits::MX_HOSTS_MAX);
-        let resolved = self.resolve(wanted, port, domain.is_some()).await;
+        let mut resolved = self.resolve(wanted, port, domain.is_some()).await;
+        let gateway = domain.map(|domain| domain.trim_end_matches('.').to_ascii_lowercase());
+        resolved.hosts.iter_mut().for_each(|host| host.demands.gateway.clone_from(&gateway));
         match (resolved.hosts.is_empty(), resolved.own, resolved.later) {
             (true, Some(_), _) => Piece::Own,
             (true, None, Some(why)) => Piece::Later(why),
@@ -186,7 +188,7 @@ impl Search<'_> {
             port: self.transport.port,
             preference: 0,
             mx: false,
-            tlsa: Vec::new(),
+            demands: Demands::default(),
         }])
     }
 
@@ -254,8 +256,8 @@ impl Search<'_> {
                     let known = hosts.iter().any(|host| host.name == name);
                     if !known && !addresses.is_empty() {
                         let mx = by_mx;
-                        let tlsa = Vec::new();
-                        hosts.push(Host { name, addresses, port, preference, mx, tlsa });
+                        let demands = Demands::default();
+                        hosts.push(Host { name, addresses, port, preference, mx, demands });
                     }
                 }
                 Err(DnsError::Temporary(why)) => later = Some(format!("{name}: {why}")),

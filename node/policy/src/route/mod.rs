@@ -16,7 +16,9 @@ mod resolver;
 pub(crate) mod router;
 mod target;
 
-pub use destination::{Auth, ClientOptions, Destination, Host, Program, Protocol, Tls};
+pub use destination::{
+    Auth, ClientOptions, Demands, Destination, Host, Program, Protocol, Sts, Tls,
+};
 pub(crate) use onward::{Onward, onward};
 pub use router::Routes;
 pub use target::{

@@ -70,7 +70,7 @@ fn at(servers: &[&Server]) -> Destination {
         port: server.address.port(),
         preference: u16::try_from(number).unwrap(),
         mx: true,
-        tlsa: Vec::new(),
+        demands: Default::default(),
     };
     Destination {
         router: "router".into(),

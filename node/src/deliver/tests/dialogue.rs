@@ -105,7 +105,7 @@ pub(super) fn destination(servers: &[&Server], protocol: Protocol) -> Destinatio
         port: server.address.port(),
         preference,
         mx: true,
-        tlsa: Vec::new(),
+        demands: Default::default(),
     });
     Destination {
         router: "router".into(),
@@ -432,7 +432,7 @@ async fn final_dot_waiting_for_a_slow_reader_is_not_sent_after_the_lease() {
         port: 25,
         preference: 1,
         mx: true,
-        tlsa: Vec::new(),
+        demands: Default::default(),
     }];
     let there = Destination { hosts, ..destination(&[], Protocol::Smtp) };
     let (fence, mail) = (Switch::default(), Mail::default());

@@ -56,7 +56,7 @@ fn at(server: &Server, addresses: Vec<IpAddr>) -> Destination {
         port: server.address.port(),
         preference: 1,
         mx: true,
-        tlsa: Vec::new(),
+        demands: Default::default(),
     };
     Destination { hosts: vec![host], ..destination(&[], Protocol::Smtp) }
 }

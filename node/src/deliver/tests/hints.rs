@@ -55,7 +55,7 @@ fn host(name: &str, address: SocketAddr) -> Host {
         port: address.port(),
         preference: 1,
         mx: true,
-        tlsa: Vec::new(),
+        demands: Default::default(),
     }
 }
 

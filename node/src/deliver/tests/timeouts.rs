@@ -90,7 +90,7 @@ async fn silent_server_is_given_up_in_time() {
             port: 25,
             preference: 1,
             mx: true,
-            tlsa: Vec::new(),
+            demands: Default::default(),
         }];
         let there = Destination { hosts, ..destination(&[], Protocol::Smtp) };
         let destinations = DestinationQueues::new();

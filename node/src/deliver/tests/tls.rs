@@ -34,7 +34,7 @@ async fn delivered(server: &Server, tls: Tls) -> String {
     table.routes.insert("a@y".to_owned(), vec![deliver_to("a@y", &there)]);
     let setting = Setting::new(table);
     setting.put(1, "s@x", &["a@y"]);
-    setting.until("tried", || setting.outcomes().len() == 1).await;
+    setting.until("tried", || !setting.outcomes().is_empty()).await;
     setting.finish().await;
     setting.until("logged", || setting.mainlog().contains(" a@y ")).await;
     setting.mainlog()
@@ -80,5 +80,24 @@ async fn failed_tls_means_plaintext_or_waiting() {
         let log = delivered(&server, Tls::Must).await;
         assert!(log.contains(" == a@y ") && log.contains(why), "{why}: {log}");
         assert!(server.complete().is_empty());
+    }
+}
+
+#[tokio::test]
+async fn demand_for_tls_that_has_failed_defers() {
+    const DEMAND: &str = "530 5.7.0 Must issue a STARTTLS command first";
+    let at_mail = |mail| Script { mail, ..Script::default() };
+    let at_rcpt = Script { rcpt: vec![("a@y", "550 5.7.10 encrypt")], ..Script::default() };
+    for (starttls, script, waits) in [
+        (Some(StartTls::Breaks), at_mail(DEMAND), true),
+        (Some(StartTls::Refused), at_mail(DEMAND), true),
+        (Some(StartTls::Breaks), at_rcpt, true),
+        (Some(StartTls::Breaks), at_mail("550 5.7.1 not you"), false),
+        (Some(StartTls::Works(certificate())), at_mail("530 5.7.0 log in"), false),
+        (None, at_mail("530 5.7.0 log in"), false),
+    ] {
+        let log = delivered(&Server::start(Script { starttls, ..script }).await, Tls::May).await;
+        assert!(log.contains(if waits { " == a@y " } else { " ** a@y " }), "{log}");
+        assert_eq!(log.contains("TLS with remote mail server: "), waits, "{log}");
     }
 }

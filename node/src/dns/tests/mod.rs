@@ -50,6 +50,31 @@ async fn answers_of_a_real_name_server_are_parsed() {
 }
 
 #[tokio::test]
+async fn dane_follows_signed_aliases_and_never_ignores_a_failure() {
+    let (server, dns) = with(Manner::Good).await;
+    for (host, base) in [
+        ("mx.signed.example", "mx.signed.example"),
+        ("to-mx.signed.example", "mx.signed.example"),
+        ("to-bare.signed.example", "to-bare.signed.example"),
+        ("outward.signed.example", "outward.signed.example"),
+        ("bare.signed.example", ""),
+        ("to-mx.example.org", ""),
+        ("a.example.org", ""),
+        ("192.0.2.1", ""),
+    ] {
+        let dane = dns.tlsa(host, 25).await.unwrap();
+        assert_eq!((&*dane.base, dane.records.is_empty()), (base, base.is_empty()), "{host}");
+    }
+    assert!(!server.asked().iter().any(|asked| asked.ends_with(".org. TLSA")));
+    for host in ["lame.signed.example", "broken.signed.example"] {
+        assert!(matches!(dns.tlsa(host, 25).await, Err(DnsError::Temporary(_))), "{host}");
+    }
+    let owner = dns.signed_mx("to-mx.signed.example").await.unwrap();
+    assert_eq!(owner.as_deref(), Some("mx.signed.example"));
+    assert_eq!(dns.signed_mx("example.org").await, Ok(None));
+}
+
+#[tokio::test]
 async fn aliases_are_followed() {
     let (_server, dns) = with(Manner::Good).await;
     for alias in ["alias.example.org", "far.example.org"] {

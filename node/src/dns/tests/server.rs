@@ -12,7 +12,7 @@ use hickory_resolver::proto::{
     op::{Message, OpCode, ResponseCode},
     rr::{
         Name, RData, Record, RecordType,
-        rdata::{A, AAAA, CNAME, MX, PTR, SOA, TXT},
+        rdata::{A, AAAA, CNAME, MX, PTR, SOA, TLSA, TXT},
     },
 };
 use tokio::{
@@ -134,6 +134,9 @@ fn reply(question: &[u8], manner: Manner, asked: &Mutex<Vec<String>>) -> Message
         }
         Err(code) => answer.metadata.response_code = code,
     }
+    // The alias `outward` is signed, but its target is not.
+    answer.metadata.authentic_data = name.ends_with(".signed.example.")
+        && (name != "outward.signed.example." || query.query_type() == RecordType::CNAME);
     answer.queries.push(query);
     answer
 }
@@ -149,6 +152,7 @@ type Answers = Vec<(Option<&'static str>, RData)>;
 fn answers(name: &str, kind: RecordType) -> Result<Answers, ResponseCode> {
     let a = |last| RData::A(A::new(192, 0, 2, last));
     let ptr = |host| RData::PTR(PTR(name_of(host)));
+    let alias = |target| vec![RData::CNAME(CNAME(name_of(target)))];
     let text =
         |words: &[&str]| RData::TXT(TXT::new(words.iter().map(ToString::to_string).collect()));
     let found = match (name, kind) {
@@ -201,6 +205,22 @@ fn answers(name: &str, kind: RecordType) -> Result<Answers, ResponseCode> {
             vec![RData::CNAME(CNAME(name_of(target)))]
         }
         ("alias.example.org." | "far.example.org." | "loop.example.org.", _) => vec![],
+
+        // DANE.
+        ("mx.signed.example." | "bare.signed.example." | "lame.signed.example.", RecordType::A) => {
+            vec![a(7)]
+        }
+        ("to-mx.signed.example." | "to-mx.example.org.", _) => alias("mx.signed.example."),
+        ("to-bare.signed.example.", _) => alias("bare.signed.example."),
+        ("outward.signed.example.", _) => alias("a.example.org."),
+        ("mx.signed.example.", RecordType::MX) => vec![RData::MX(MX::new(0, name_of(name)))],
+        ("_25._tcp.bare.signed.example.", _) => vec![],
+        ("_25._tcp.lame.signed.example." | "broken.signed.example.", _) => {
+            return Err(ResponseCode::ServFail);
+        }
+        (_, RecordType::TLSA) => {
+            vec![RData::TLSA(TLSA::new(3.into(), 1.into(), 1.into(), vec![7; 32]))]
+        }
 
         ("broken.example.org.", _) => return Err(ResponseCode::ServFail),
         _ => return Err(ResponseCode::NXDomain),

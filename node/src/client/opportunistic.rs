@@ -1,0 +1,90 @@
+//! Opportunistic TLS (RFC 7435): encrypts with any certificate, and authenticates nobody.
+
+use std::sync::{Arc, OnceLock};
+
+use rustls::{
+    DigitallySignedStruct, Error, ProtocolVersion, SignatureScheme,
+    client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+    pki_types::{CertificateDer, ServerName, UnixTime},
+};
+
+use super::signature;
+
+/// Schemes that we cannot verify: those of keys that are only for RSA-PSS.
+const UNVERIFIED_SCHEMES: [u16; 3] = [0x0809, 0x080a, 0x080b];
+
+/// Accepts every server. It does not even require a valid signature of the handshake: that proves
+/// nothing about a key that anybody can make, and the alternative is plaintext.
+#[derive(Debug, Default)]
+pub(super) struct Opportunistic {
+    /// The verifier that would decide if the domain enforced its policy.
+    trial: Option<Arc<dyn ServerCertVerifier>>,
+    fault: OnceLock<Error>,
+}
+
+impl Opportunistic {
+    /// Creates a verifier for one connection, which notes why `trial` would refuse the server.
+    pub(super) fn testing(trial: Arc<dyn ServerCertVerifier>) -> Self {
+        Self { trial: Some(trial), fault: OnceLock::new() }
+    }
+
+    pub(super) fn fault(&self) -> Option<&Error> {
+        self.fault.get()
+    }
+
+    fn test<T>(&self, check: impl FnOnce(&dyn ServerCertVerifier) -> Result<T, Error>) {
+        if let Some(Err(error)) = self.trial.as_deref().map(check) {
+            self.fault.get_or_init(|| error);
+        }
+    }
+
+    fn test_signature(
+        &self,
+        version: ProtocolVersion,
+        message: &[u8],
+        certificate: &[u8],
+        signed: &DigitallySignedStruct,
+    ) -> HandshakeSignatureValid {
+        let (scheme, bytes) = (signed.scheme, signed.signature());
+        self.test(|_| signature::verify_handshake(version, certificate, scheme, message, bytes));
+        HandshakeSignatureValid::assertion()
+    }
+}
+
+impl ServerCertVerifier for Opportunistic {
+    fn verify_server_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        chain: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        self.test(|trial| trial.verify_server_cert(own, chain, name, ocsp, now));
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Ok(self.test_signature(ProtocolVersion::TLSv1_2, message, certificate, signed))
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Ok(self.test_signature(ProtocolVersion::TLSv1_3, message, certificate, signed))
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        let mut schemes = signature::schemes();
+        schemes.extend(UNVERIFIED_SCHEMES.map(SignatureScheme::from));
+        schemes
+    }
+}
