@@ -1,0 +1,25 @@
+//! Tests that a cluster keeps its mail and its configuration through faults and changes.
+
+#![allow(clippy::disallowed_methods, reason = "tests use the machine as it is")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    reason = "a test fails by panicking"
+)]
+
+mod cost;
+mod credentials;
+mod damage;
+mod dev;
+mod disk;
+mod drain;
+mod failures;
+mod fencing;
+mod membership;
+mod reload;
+mod rolling;
+mod salvage;
+mod table_sources;
+mod unknown;
+mod versions;

@@ -1,0 +1,16 @@
+//! Tests how mail gets out: routing, TLS, next hops, return paths and notifications.
+
+#![allow(clippy::disallowed_methods, reason = "tests use the machine as it is")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    reason = "a test fails by panicking"
+)]
+
+mod crashes;
+mod dsn;
+mod https_domains;
+mod next_hops;
+mod relay;
+mod routes;

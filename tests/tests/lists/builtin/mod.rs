@@ -1,0 +1,190 @@
+//! Mailing lists of the node itself: who may post, moderation, subscriptions and bounces.
+
+mod copies;
+
+use std::{collections::BTreeMap, fs, time::Duration};
+
+use ppsw_tests::{
+    client::send_message,
+    cluster::{Cluster, PATIENCE},
+    sink::{Filed, field},
+    wait_for,
+};
+
+const AUTHOR: &str = "author@example.org";
+
+/// Writes the tables of a list.
+fn write_list(cluster: &Cluster, list: &str, members: &[String], settings: &str) {
+    let dir = cluster.dir().join("config/lists").join(list);
+    fs::create_dir_all(&dir).unwrap();
+    fs::write(dir.join("members"), members.join("\n") + "\n").unwrap();
+    fs::write(dir.join("managers"), "spqr5@hermes.cam.ac.uk\n").unwrap();
+    fs::write(dir.join("settings"), settings).unwrap();
+    cluster.apply_config();
+}
+
+fn send(cluster: &Cluster, node: u64, from: &str, to: &str, subject: &str, text: &str) {
+    let content = format!("From: Some Body <{from}>\r\nSubject: {subject}\r\n\r\n{text}\r\n");
+    send_message(cluster.node(node).smart, from, &[to], content.as_bytes()).unwrap();
+}
+
+/// Waits for a message whose subject contains this text.
+fn arrived(cluster: &Cluster, to: &str, subject: &str) -> Filed {
+    wait_for(&format!("{subject:?} for {to}"), PATIENCE, || {
+        let mut maildir = cluster.maildir();
+        let is_it = |filed: &&Filed| {
+            filed.recipients.iter().any(|recipient| recipient == to)
+                && field(&filed.content, "Subject").is_some_and(|text| text.contains(subject))
+        };
+        maildir.messages().find(is_it).cloned()
+    })
+}
+
+fn address(text: &str) -> String {
+    text.trim().trim_matches(['<', '>']).to_owned()
+}
+
+#[test]
+fn list_takes_posts_and_members() {
+    let cluster = Cluster::start(5_500);
+    let member = |name: &str| format!("{name}@example.org");
+    let settings =
+        "posting: members\nsubscription: open\nprefix: [tea]\nfooter: -- \\nThe tea list\n";
+    write_list(&cluster, "tea", &[member("anna"), member("ben")], settings);
+
+    // A member posts. Each one gets an own copy, which says how to leave.
+    send(&cluster, 1, &member("anna"), "tea@lists.cam.ac.uk", "biscuits", "Who has some?");
+    let post = arrived(&cluster, &member("ben"), "[tea] biscuits");
+    let text = String::from_utf8_lossy(&post.content).into_owned();
+    assert!(text.contains("Who has some?\r\n\r\n-- \r\nThe tea list"), "{text}");
+    assert_eq!(post.sender, "tea-bounces+ben=example.org@lists.cam.ac.uk");
+    assert!(field(&post.content, "List-Id").unwrap().contains("<tea.lists.cam.ac.uk>"));
+    assert_eq!(
+        field(&post.content, "List-Unsubscribe-Post").unwrap(),
+        "List-Unsubscribe=One-Click"
+    );
+    let leave = field(&post.content, "List-Unsubscribe").unwrap();
+    let url = leave.split(['<', '>']).nth(1).unwrap().to_owned();
+
+    // No structure of a post keeps it from the members, or stops a node.
+    let nested = "Content-Type: message/rfc822\r\n\r\n".repeat(30_000);
+    let hollow = "Content-Type: multipart/mixed; boundary=c\r\n\r\nx\r\n--b\r\n".repeat(20_000);
+    let hollow = format!("Content-Type: multipart/mixed; boundary=b\r\n\r\n--b\r\n{hollow}");
+    for (subject, rest) in [("nested", nested), ("hollow", hollow)] {
+        let content = format!("From: {}\r\nSubject: {subject}\r\n{rest}", member("anna"));
+        let to = ["tea@lists.cam.ac.uk"];
+        send_message(cluster.node(1).smart, &member("anna"), &to, content.as_bytes()).unwrap();
+        arrived(&cluster, &member("ben"), subject);
+    }
+
+    // One click ends a subscription, on every node.
+    let url = url.replace(&cluster.node(1).http.to_string(), &cluster.node(2).http.to_string());
+    let answer = std::process::Command::new("curl")
+        .args(["-s", "-d", "List-Unsubscribe=One-Click", &url])
+        .output();
+    let answer = String::from_utf8(answer.unwrap().stdout).unwrap();
+    assert!(answer.contains("gets no more mail"), "{answer}");
+    let members = || cluster.ctl(&["tables", "get", "lists/tea/members", "ben@example.org"]).1;
+    assert!(members().contains("not found"), "{}", members());
+
+    // Somebody subscribes by mail, and confirms it.
+    send(&cluster, 2, &member("carl"), "tea-subscribe@lists.cam.ac.uk", "hello", "");
+    let question = arrived(&cluster, &member("carl"), "Confirm: subscribe");
+    let answer_to = address(&field(&question.content, "Reply-To").unwrap());
+    send(&cluster, 3, &member("dora"), &answer_to, "Re: Confirm", "I am somebody else");
+    send(&cluster, 3, &member("carl"), &answer_to, "Re: Confirm", "yes");
+    arrived(&cluster, &member("carl"), "done");
+    arrived(&cluster, &member("dora"), "Mail delivery failed");
+
+    // Strangers need a moderator, who can return the message.
+    send(&cluster, 2, AUTHOR, "tea@lists.cam.ac.uk", "buy this", "cheap tea");
+    let question = arrived(&cluster, "spqr5@hermes.cam.ac.uk", "waits");
+    let decide = address(&field(&question.content, "Reply-To").unwrap());
+    send(
+        &cluster,
+        1,
+        "spqr5@hermes.cam.ac.uk",
+        &decide,
+        "Re: waits",
+        "Reject: no advertisements, please",
+    );
+    let returned = arrived(&cluster, AUTHOR, "was not approved");
+    let text = String::from_utf8_lossy(&returned.content).into_owned();
+    let words: Vec<&str> = text.split_whitespace().collect();
+    assert!(words.join(" ").contains("The reason: no advertisements, please"), "{text}");
+    send(&cluster, 1, "spqr5@hermes.cam.ac.uk", &decide, "Re: waits", "Approve");
+    arrived(&cluster, "spqr5@hermes.cam.ac.uk", "too late");
+
+    // Mail for people goes to them.
+    send(&cluster, 1, AUTHOR, "tea-request@lists.cam.ac.uk", "a question", "Is it hot?");
+    arrived(&cluster, "spqr5@hermes.cam.ac.uk", "a question");
+    let posts = cluster
+        .maildir()
+        .messages()
+        .filter(|filed| filed.sender.starts_with("tea-bounces+"))
+        .count();
+    assert_eq!(posts, 2, "anna and ben got one message");
+}
+
+/// Members of the large list. The domain of every hundredth refuses its mail.
+const MEMBERS: usize = 20_000;
+
+#[test]
+fn moderated_list_reaches_everybody_once() {
+    let mut cluster = Cluster::start(5_600);
+    let members: Vec<String> = (0..MEMBERS).map(|n| format!("member{n}@example.org")).collect();
+    write_list(&cluster, "all", &members, "posting: moderated\n");
+    send(&cluster, 1, AUTHOR, "all@lists.cam.ac.uk", "to everybody", "Fire drill at noon.");
+    let question = arrived(&cluster, "spqr5@hermes.cam.ac.uk", "waits");
+    let decide = address(&field(&question.content, "Reply-To").unwrap());
+    // Anybody can write to other addresses of the list, but only this one approves.
+    for other in ["all-moderate", "all-moderate+1.2.3.aaaaaaaaaaaaaaaa", "all-request", "all-owner"]
+    {
+        send(&cluster, 2, AUTHOR, &format!("{other}@lists.cam.ac.uk"), "approve", "approve");
+    }
+    std::thread::sleep(Duration::from_secs(2));
+    let list = cluster.ctl_json(&["queue", "list", "--state", "held"]);
+    assert_eq!(list.as_array().unwrap().len(), 1, "{list}");
+    // The node that has the message dies, and another one continues.
+    cluster.kill(1);
+    let begun = std::time::Instant::now();
+    wait_for("the approval", PATIENCE, || {
+        send_message(
+            cluster.node(2).smart,
+            "spqr5@hermes.cam.ac.uk",
+            &[&decide],
+            b"From: spqr5@hermes.cam.ac.uk\r\nSubject: Re\r\n\r\nApproved, thank you.\r\n",
+        )
+        .ok()
+    });
+    let mut maildir = cluster.maildir();
+    let mut counts: BTreeMap<String, usize> = BTreeMap::new();
+    wait_for("all members", Duration::from_secs(180), || {
+        let is_it =
+            |filed: &&Filed| field(&filed.content, "Subject").as_deref() == Some("to everybody");
+        counts.clear();
+        for filed in maildir.messages().filter(is_it) {
+            for recipient in &filed.recipients {
+                *counts.entry(recipient.clone()).or_default() += 1;
+            }
+        }
+        (counts.len() == MEMBERS).then_some(())
+    });
+    println!("{MEMBERS} members have it after {:?}", begun.elapsed());
+    assert!(counts.values().all(|times| *times == 1), "somebody got it twice");
+
+    // Bounces of some members come at once, and count one day.
+    for n in 0..50 {
+        let to = format!("all-bounces+member{n}=example.org@lists.cam.ac.uk");
+        let content = b"From: <>\r\nSubject: Undelivered\r\n\r\nNo such user.\r\n";
+        send_message(cluster.node(2 + n % 2).mx, "", &[&to], content).unwrap();
+    }
+    wait_for("the scores", PATIENCE, || {
+        let (_, text) =
+            cluster.ctl(&["tables", "get", "lists/all/bounces", "member49@example.org"]);
+        text.contains("1 ").then_some(())
+    });
+    let (_, text) = cluster.ctl(&["tables", "get", "lists/all/bounces", "member7@example.org"]);
+    assert!(text.contains("1 "), "{text}");
+    cluster.restart(1);
+}

@@ -1,0 +1,20 @@
+//! Tests what operators and managers use: `ppswctl` and the web pages.
+
+#![allow(clippy::disallowed_methods, reason = "tests use the machine as it is")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    reason = "a test fails by panicking"
+)]
+
+mod conditions;
+mod explain;
+mod mail_log;
+mod manager_pages;
+mod operators;
+mod standing;
+mod status_page;
+mod top;
+mod verbs;
+mod watch;

@@ -1,0 +1,204 @@
+//! A call of each verb in situations in which many fail: by a viewer, and while most nodes are
+//! down.
+
+use ppsw_tests::{client::send_message, cluster::PATIENCE, wait_for};
+
+use super::stage::Stage;
+
+/// The role that a verb requires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum May {
+    /// The verb contacts no cluster.
+    Anybody,
+    Viewer,
+    Operator,
+    Administrator,
+}
+
+/// The result of a verb while only one of three nodes is up.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Alone {
+    /// Succeeds with this text in its output.
+    Shows(&'static str),
+    /// Shows this text, and exits with 5, because all partitions are unknown.
+    Partly(&'static str),
+    /// Fails with this exit code and text.
+    Fails(i32, &'static str),
+}
+
+/// A call of a verb. Words in braces, such as `{config}` or `{id}`, stand for values that
+/// [`prepare`] has stored.
+pub(crate) struct Trial {
+    verb: &'static str,
+    rest: &'static str,
+    pub(crate) may: May,
+    pub(crate) alone: Alone,
+}
+
+/// The error for changes by the control group without a majority.
+const NO_MAJORITY: Alone = Alone::Fails(3, CONTROL);
+const CONTROL: &str = "the control group has no majority: nodes 2, 3 are down. Start them";
+/// The error for new versions without a majority.
+const UNPREPARED: Alone =
+    Alone::Fails(3, "1 of 3 members are prepared, and 2 have to be; nothing has changed");
+/// The error of verbs that change messages. Node 1 still leads its own partition, in vain.
+const NOT_DONE: Alone = Alone::Fails(1, "partition 1 has no majority: nodes 2, 3 are down");
+
+const fn trial(verb: &'static str, rest: &'static str, may: May, alone: Alone) -> Trial {
+    Trial { verb, rest, may, alone }
+}
+
+/// All verbs. Add a line here for each new verb of `ppswctl`.
+pub(crate) const TRIALS: &[Trial] = {
+    use Alone::{Fails, Partly, Shows};
+    use May::{Administrator, Anybody, Operator, Viewer};
+    &[
+        trial("completions", "bash", Anybody, Shows("_ppswctl")),
+        trial("man", "{man}", Anybody, Shows("pages written")),
+        trial("policy check", "{config}", Anybody, Shows("good")),
+        trial("status", "", Viewer, Partly("down")),
+        trial("node list", "", Viewer, Shows("down")),
+        trial("node remove", "3 --reason x", Administrator, Fails(1, "node 3 does not answer")),
+        trial("placement show", "", Viewer, Shows("voters per partition: 3")),
+        trial("placement set", "--voters 5", Administrator, NO_MAJORITY),
+        trial("drain", "1", Operator, Fails(1, "no other node can take partition 1")),
+        trial("undrain", "1", Operator, NO_MAJORITY),
+        trial(
+            "rolling-restart",
+            "--exec true --timeout 2s",
+            Operator,
+            Fails(4, "the cluster is not healthy"),
+        ),
+        trial("token create", "", Administrator, NO_MAJORITY),
+        trial("token list", "", Administrator, Shows("expires")),
+        trial("token revoke", "{token}", Administrator, NO_MAJORITY),
+        trial("credentials create", "bert --role viewer --out {bert}", Administrator, NO_MAJORITY),
+        trial("credentials list", "", Administrator, Shows("viewer")),
+        trial("credentials revoke", "viewer", Administrator, NO_MAJORITY),
+        trial("ca rotate", "", Administrator, NO_MAJORITY),
+        trial("ca retire", "", Administrator, Fails(1, "there is only one CA")),
+        trial("top", "--count 1", Viewer, Partly("of them unconfirmed")),
+        trial("events", "--since 1h --for 1s", Viewer, Shows("leader")),
+        trial("trace", "--for 1s", Administrator, Shows("")),
+        trial("log", "--id {id}", Viewer, Shows("sender@example.org")),
+        trial("queue summary", "", Viewer, Partly("messages are unconfirmed")),
+        trial("queue list", "", Viewer, Partly("<sender@example.org> *** unconfirmed ***")),
+        trial("queue show", "{id}", Viewer, Partly("sender@example.org")),
+        trial("queue cat", "{id}", Administrator, Shows("Received: ")),
+        trial("queue rules", "", Viewer, Shows("suspend")),
+        trial("queue cancel", "{rule}", Operator, NO_MAJORITY),
+        trial("queue retry", "{id}", Operator, NOT_DONE),
+        trial("queue hold", "{id}", Operator, NOT_DONE),
+        trial("queue release", "{id}", Operator, NOT_DONE),
+        trial("queue bounce", "{id} --reason x", Operator, NOT_DONE),
+        trial("queue drop", "{id} --reason x", Operator, NOT_DONE),
+        trial("queue redirect", "{id} --to b@example.org --reason x", Operator, NOT_DONE),
+        trial("suspend", "other.example --reason x", Operator, NO_MAJORITY),
+        trial("resume", "suspended.example", Operator, NO_MAJORITY),
+        trial("shed set", "mx 10% --reason x", Operator, NO_MAJORITY),
+        trial("shed list", "", Viewer, Shows("smart 1%")),
+        trial("shed clear", "smart", Operator, NO_MAJORITY),
+        trial("user lock", "anna --reason x", Operator, NO_MAJORITY),
+        trial("user unlock", "spqr9", Operator, NO_MAJORITY),
+        trial("user list", "", Viewer, Shows("spqr9")),
+        trial("dkim add", "example.org", Administrator, NO_MAJORITY),
+        trial("dkim list", "", Viewer, Shows("no keys")),
+        trial("dkim rotate", "example.org", Administrator, NO_MAJORITY),
+        trial("dkim remove", "example.org", Administrator, Fails(1, "has no such key")),
+        trial("secrets rotate", "", Administrator, NO_MAJORITY),
+        trial("clients list", "", Viewer, Shows("client network")),
+        trial("clients forget", "192.0.2.7", Operator, Shows("192.0.2.0/24 has no reputation")),
+        trial("domains list", "", Viewer, Shows("botolph.cam.ac.uk")),
+        trial("domains show", "botolph.cam.ac.uk", Viewer, Shows("botolph.cam.ac.uk")),
+        trial(
+            "domains set",
+            "lists.cam.ac.uk --aliases {aliases} --force",
+            Administrator,
+            UNPREPARED,
+        ),
+        trial("domains reset", "lists.cam.ac.uk", Administrator, UNPREPARED),
+        trial("domains unset", "botolph.cam.ac.uk", Administrator, NO_MAJORITY),
+        trial("domains fetch", "botolph.cam.ac.uk", Administrator, Fails(1, CONTROL)),
+        trial("domains check", "botolph.cam.ac.uk", Viewer, Shows("botolph.cam.ac.uk")),
+        trial("route", "a@example.org", Viewer, Shows("=> a@example.org")),
+        trial(
+            "session",
+            "--client 127.0.0.1 --server 127.10.1.2",
+            Viewer,
+            Shows("Nothing was accepted or sent."),
+        ),
+        trial("tables push", "{other} --reason x", Administrator, UNPREPARED),
+        trial("tables versions", "", Viewer, Shows("active")),
+        trial("tables diff", "1 active", Administrator, Shows("")),
+        trial("tables rollback", "1 --reason x", Administrator, UNPREPARED),
+        trial("tables get", "domainlist cam.ac.uk", Administrator, Shows("cam.ac.uk")),
+        trial("tables status", "", Viewer, Shows("does not answer")),
+        trial("tables set", "nocallout {members} --force", Administrator, UNPREPARED),
+        trial("tables reset", "nocallout", Administrator, UNPREPARED),
+        trial("lists set", "punting --members {members} --force", Administrator, UNPREPARED),
+        trial("lists reset", "punting", Administrator, UNPREPARED),
+    ]
+};
+
+impl Trial {
+    /// Name of the verb, such as `queue-hold`.
+    pub(crate) fn name(&self) -> String {
+        self.verb.replace(' ', "-")
+    }
+
+    pub(crate) fn arguments(&self, stage: &Stage) -> Vec<String> {
+        let words = self.verb.split(' ').chain(self.rest.split_whitespace());
+        words
+            .map(|word| match word.strip_prefix('{').and_then(|word| word.strip_suffix('}')) {
+                Some(name) => stage.names[name].clone(),
+                None => word.to_owned(),
+            })
+            .collect()
+    }
+}
+
+/// Creates the objects that the calls above refer to.
+pub(crate) fn prepare(stage: &mut Stage) {
+    stage.cluster.kill_sink();
+    let (smart, to) = (stage.cluster.node(1).smart, "a@example.org");
+    send_message(smart, "sender@example.org", &[to], b"Subject: x\r\n\r\nx\r\n").unwrap();
+    let id = wait_for("a message in the queue", PATIENCE, || {
+        let list = stage.cluster.ctl_json(&["queue", "list"]);
+        Some(list[0]["id"].as_str()?.to_owned())
+    });
+    let suspend = ["suspend", "suspended.example", "--reason", "a trial"];
+    let rule = stage.cluster.ctl_json(&suspend)[0]["id"].to_string();
+    stage.cluster.ctl_json(&["shed", "set", "smart", "1%", "--reason", "a trial"]);
+    // A new cluster has to find out that all its nodes can do this.
+    wait_for("a locked user", PATIENCE, || {
+        let (code, _) = stage.cluster.ctl(&["user", "lock", "spqr9", "--reason", "a trial"]);
+        (code == 0).then_some(())
+    });
+    let token = stage.cluster.ctl_json(&["token", "create"])["id"].as_str().unwrap().to_owned();
+    let password = stage.file("password", "secret\n");
+    // No server listens at this address.
+    let url = "https://127.0.0.1:1/aliases";
+    let fetched = ["--url", url, "--user", "u", "--password-file", &password];
+    stage.cluster.ctl_json(&[&["domains", "set", "botolph.cam.ac.uk"], &fetched[..]].concat());
+    // Create changes that the verbs can revert.
+    let second = stage.changed_config("second");
+    stage.cluster.ctl_json(&["tables", "push", &second, "--reason", "a trial"]);
+    let few = stage.file("few", "a@example.org\nb@example.org\n");
+    stage.cluster.ctl_json(&["lists", "set", "punting", "--members", &few]);
+    stage.cluster.ctl_json(&["tables", "set", "nocallout", &few, "--force"]);
+    let few = stage.file("few-aliases", "one: a@example.org\ntwo: b@example.org\n");
+    stage.cluster.ctl_json(&["domains", "set", "lists.cam.ac.uk", "--aliases", &few]);
+    for (name, value) in [
+        ("id", id),
+        ("rule", rule),
+        ("token", token),
+        ("config", stage.config()),
+        ("other", stage.changed_config("other")),
+        ("man", stage.path("man").display().to_string()),
+        ("bert", stage.path("bert").display().to_string()),
+        ("members", stage.file("members", "c@example.org\nd@example.org\n")),
+        ("aliases", stage.file("aliases", "someone: a@example.org\n")),
+    ] {
+        stage.names.insert(name, value);
+    }
+}

@@ -1,0 +1,137 @@
+//! Upgrades clusters of a released version, node by node.
+
+use std::{net::SocketAddr, path::PathBuf, time::Duration};
+
+use ppsw_tests::{
+    client::{Client, send_message},
+    cluster::{Cluster, PATIENCE},
+    wait_for,
+};
+use serde_json::Value;
+
+use super::{cases, stage::Stage};
+
+/// Length beyond which a node shortens its log: twice the segment with which the nodes began.
+const LOG_FLOOR: usize = 128 << 20;
+
+/// Age of the entries that a low-water mark may cover.
+const SETTLE_AGE: Duration = Duration::from_secs(120);
+
+/// Nodes of both versions lead groups, and read each other's log entries. The verbs and the messages
+/// here write most kinds of entries; the next test writes the others.
+#[test]
+#[ignore = "needs the programs of a released version: tests/run upgrade"]
+fn verbs_work_while_a_released_version_is_upgraded() {
+    let cluster = Cluster::start_released(4_800, &released());
+    let mut stage = Stage::mixed(cluster);
+    upgrade(&mut stage, 2);
+    for node in 1..=3 {
+        large_message_and_half_of_one(stage.cluster.node(node).smart);
+    }
+    for (verb, case) in cases::CASES {
+        println!("{verb}");
+        case(&mut stage);
+    }
+    // The last case has removed node 3.
+    upgrade(&mut stage, 1);
+    let status = stage.cluster.ctl_json(&["status"]);
+    let running: Vec<_> =
+        status["nodes"].as_array().unwrap().iter().map(|n| &n["version"]).collect();
+    assert!(running.len() == 2 && running[0] == running[1], "{status}");
+    let (smart, to) = (stage.cluster.node(1).smart, "last@example.org");
+    send_message(smart, "a@example.org", &[to], b"Subject: last\r\n\r\nx\r\n").unwrap();
+    wait_for_empty_queue(&stage.cluster);
+}
+
+/// Each version writes the entries that no verb causes, and the other one applies them: expansions,
+/// rewrites, low-water marks, and those for a node that is silent and returns.
+#[test]
+#[ignore = "needs the programs of a released version: tests/run upgrade"]
+fn released_version_shares_rare_entries() {
+    let (old, new, third) = (1, 2, 3);
+    let mut cluster = Cluster::start_released(4_900, &released());
+    for id in [old, new, third] {
+        cluster
+            .configure(id, &format!("segment_bytes = {}\nlog_floor = {LOG_FLOOR}", LOG_FLOOR / 4));
+        cluster.kill(id);
+        if id == new {
+            cluster.restart(id);
+        } else {
+            cluster.restart_released(id, &released());
+        }
+        cluster.wait_ready(id);
+    }
+    let send = |id, to: &str, content: &[u8]| {
+        send_message(cluster.node(id).smart, "a@example.org", &[to], content).unwrap();
+    };
+    cluster.ctl_json(&["suspend", "lists.cam.ac.uk", "--reason", "keep messages in the log"]);
+    for id in [old, new] {
+        send(id, "punting@lists.cam.ac.uk", b"Subject: waits\r\n\r\nx\r\n");
+    }
+
+    // The idle partitions pin the log, first with their message and then with their recent entries.
+    let large = [&b"Subject: large\r\n\r\n"[..], &b"some text\r\n".repeat(400_000)].concat();
+    for _ in 0..2 * LOG_FLOOR / large.len() {
+        send(third, "large@example.org", &large);
+    }
+    for id in [old, new] {
+        wait_for("a rewritten message", PATIENCE, || {
+            (cluster.figure(id, "ppsw_messages_carried_total", "")? >= 1.0).then_some(())
+        });
+    }
+    for id in [old, new] {
+        wait_for("a short log", SETTLE_AGE + PATIENCE, || {
+            (cluster.figure(id, "ppsw_log_bytes", "")? <= LOG_FLOOR as f64).then_some(())
+        });
+    }
+
+    cluster.ctl_json(&["resume", "lists.cam.ac.uk"]);
+    wait_for_empty_queue(&cluster);
+    for id in [old, new] {
+        let log = std::fs::read_to_string(cluster.process_log(id)).unwrap();
+        assert!(log.contains("expanded"), "node {id} has expanded no list: {log}");
+    }
+
+    cluster.ctl_json(&["placement", "set", "--replace-after", "10s"]);
+    cluster.kill(third);
+    wait_for_voters(&cluster, 2);
+    cluster.restart(third);
+    wait_for_voters(&cluster, 3);
+    cluster.wait_ready(third);
+}
+
+fn wait_for_voters(cluster: &Cluster, count: usize) {
+    wait_for(&format!("{count} voters in each partition"), PATIENCE, || {
+        let status: Value = serde_json::from_str(&cluster.ctl(&["--json", "status"]).1).ok()?;
+        let has_count = |group: &Value| group["voters"].as_array().map(Vec::len) == Some(count);
+        status["partitions"].as_array()?.iter().all(has_count).then_some(())
+    });
+}
+
+fn wait_for_empty_queue(cluster: &Cluster) {
+    wait_for("an empty queue", PATIENCE, || {
+        (cluster.ctl_json(&["queue", "list"]) == serde_json::json!([])).then_some(())
+    });
+}
+
+fn released() -> PathBuf {
+    std::env::var("PPSW_RELEASED").expect("the directory of the released programs").into()
+}
+
+/// Sends a message that is too large for one entry. Then begins another, and disappears.
+fn large_message_and_half_of_one(smart: SocketAddr) {
+    let (sender, to) = ("a@example.org", ["large@example.org"]);
+    let content = [&b"Subject: large\r\n\r\n"[..], &b"some text\r\n".repeat(200_000)].concat();
+    send_message(smart, sender, &to, &content).unwrap();
+    let mut client = Client::connect(smart).unwrap();
+    client.ehlo().unwrap();
+    assert_eq!(client.envelope(sender, &to).unwrap().code, 354);
+    client.send_raw(&content).unwrap();
+}
+
+/// Starts a node again, with the current program.
+fn upgrade(stage: &mut Stage, id: u64) {
+    stage.cluster.kill(id);
+    stage.cluster.restart(id);
+    stage.cluster.wait_ready(id);
+}
