@@ -86,7 +86,7 @@ fn rules() {
         dns: Arc::new(dns()),
         facts: Arc::new(Quiet),
         callouts: Arc::new(Quiet),
-        rates: Rates::default(),
+        rates: Rates::default().into(),
         clients: Clients::default(),
     };
     let transaction = Transaction {

@@ -9,12 +9,15 @@ use clap::{CommandFactory, Parser, Subcommand};
 use ppsw_control::{Recovered, pki::Role, versions::active_file};
 use ppsw_node::{
     config::{self, NodeConfig},
-    contain, dev,
-    explode::{self, EX_TEMPFAIL, Posting},
-    files, run,
-    salvage::{SalvageArgs, salvage},
-    sendmail,
+    run,
     smtp::Certificates,
+    sys::{contain, files},
+    tools::{
+        dev,
+        explode::{self, EX_TEMPFAIL, Posting},
+        salvage::{SalvageArgs, salvage},
+        sendmail,
+    },
 };
 use ppsw_policy::{Configuration, faults, pages, tables::Tables};
 

@@ -8,11 +8,11 @@ use ppsw_mail::message::{HeaderScan, field_values};
 use ppsw_spool::env::UnixMs;
 
 // The rest of `ppswd` would double the time of the build.
-#[path = "../../../node/src/sendmail/compose.rs"]
+#[path = "../../../node/src/tools/sendmail/compose.rs"]
 mod compose;
-#[path = "../../../node/src/sendmail/dialogue.rs"]
+#[path = "../../../node/src/tools/sendmail/dialogue.rs"]
 mod dialogue;
-#[path = "../../../node/src/sendmail/options.rs"]
+#[path = "../../../node/src/tools/sendmail/options.rs"]
 mod options;
 
 const AUTHOR: compose::Author<'static> =

@@ -18,8 +18,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::{
-    learned::Record,
-    limits::{HOSTS_KNOWN_MAX, TRANSACTIONS_PER_HOST_MAX},
+    shared::cache::Record,
+    sys::limits::{HOSTS_KNOWN_MAX, TRANSACTIONS_PER_HOST_MAX},
 };
 
 /// Addresses that one attempt tries (Exim's `hosts_max_try`).

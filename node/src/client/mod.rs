@@ -5,12 +5,14 @@
 //! destination gets which message, and when to try again.
 
 mod answer;
+pub mod callout;
 pub(crate) mod commands;
 pub mod connect;
 pub(crate) mod dane;
 pub(crate) mod dot;
 pub(crate) mod envelope;
 pub(crate) mod hosts;
+pub(crate) mod https;
 mod key_exchange;
 mod opportunistic;
 pub(crate) mod pool;
@@ -18,10 +20,13 @@ pub(crate) mod public;
 pub(crate) mod reply;
 pub(crate) mod session;
 mod signature;
+pub mod sts;
 pub(crate) mod surplus;
 pub(crate) mod tls;
+pub(crate) mod tls_failure;
 pub(crate) mod tls_fault;
 pub(crate) mod tokens;
 pub mod traits;
 pub(crate) mod transaction;
 pub(crate) mod utf8;
+pub(crate) mod via;

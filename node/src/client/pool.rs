@@ -10,7 +10,7 @@ use std::{
 use ppsw_spool::env::Clock;
 
 use super::session::{Line, Session};
-use crate::limits::{HOSTS_KNOWN_MAX, IDLE_CONNECTION_TIME};
+use crate::sys::limits::{HOSTS_KNOWN_MAX, IDLE_CONNECTION_TIME};
 
 /// Idle connections kept on a node for the next message to the same address.
 const IDLE_CONNECTIONS_MAX: usize = 100;

@@ -28,9 +28,11 @@ use super::{
     tls_fault::TlsFault,
 };
 use crate::{
-    files,
-    limits::{QUIT_TIMEOUT, REMOTE_REPLY_TIMEOUT},
-    trace::{Direction, Tap, Tracer},
+    observe::trace::{Direction, Tap, Tracer},
+    sys::{
+        files,
+        limits::{QUIT_TIMEOUT, REMOTE_REPLY_TIMEOUT},
+    },
 };
 
 /// Time for one write of data (RFC 5321 §4.5.3.2.5).

@@ -30,7 +30,7 @@ use super::{
     opportunistic::Opportunistic,
     tls_fault::TlsFault,
 };
-use crate::{files, tls::description};
+use crate::sys::{files, tls::description};
 
 /// Time for the TLS handshake with another server, which takes a few round trips.
 const REMOTE_TLS_TIMEOUT: Duration = Duration::from_secs(60);

@@ -15,7 +15,7 @@ use url::form_urlencoded::Serializer;
 use zeroize::Zeroizing;
 
 use super::traits::SendForm;
-use crate::files;
+use crate::sys::files;
 
 /// Largest file that describes a grant.
 const GRANT_BYTES_MAX: u64 = 64 << 10;

@@ -51,3 +51,22 @@ impl BodySource for Whole {
         Ok(self.0.take().filter(|content| !content.is_empty()))
     }
 }
+
+/// Fence for programs that lead no partition, so that nothing can revoke their right to send.
+pub(crate) struct NoFence;
+
+#[async_trait]
+impl Fence for NoFence {
+    fn holds(&self) -> bool {
+        true
+    }
+    async fn begun(&self) -> bool {
+        true
+    }
+    fn is_open(&self) -> bool {
+        true
+    }
+    async fn broken(&self) {
+        std::future::pending().await
+    }
+}

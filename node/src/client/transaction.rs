@@ -20,7 +20,7 @@ use super::{
     traits::{BodySource, Fence},
     utf8::{self, Fitted, Peeked},
 };
-use crate::limits::{QUIT_TIMEOUT, REMOTE_REPLY_TIMEOUT};
+use crate::sys::limits::{QUIT_TIMEOUT, REMOTE_REPLY_TIMEOUT};
 
 /// Content that is held back, so that its end can go with it. Each write costs a system call here
 /// and a wake-up at the other end, and most messages fit into one write. Longer content does not

@@ -15,7 +15,7 @@ use super::{
     envelope::{Answer, Mail, Rcpt},
     traits::BodySource,
 };
-use crate::limits::HEADER_BYTES_MAX;
+use crate::sys::limits::HEADER_BYTES_MAX;
 
 /// How far to search for the end of the header: the largest header that is accepted, and as much
 /// again for added fields.

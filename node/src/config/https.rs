@@ -5,7 +5,7 @@ use std::{ops::RangeInclusive, time::Duration};
 use serde::{Deserialize, Serialize};
 
 use super::values;
-use crate::limits;
+use crate::sys::limits;
 
 /// Default of `period`.
 const FETCH_PERIOD: Duration = Duration::from_secs(3_600);

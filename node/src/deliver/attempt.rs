@@ -22,7 +22,7 @@ use super::{
     traits::Routing,
     verbs::done,
 };
-use crate::{client::traits::Fence, limits::RECORD_DEADLINE};
+use crate::{client::traits::Fence, sys::limits::RECORD_DEADLINE};
 
 /// Makes one attempt. The caller ensures that a message has only one at a time.
 pub(super) async fn attempt(

@@ -22,10 +22,12 @@ use super::{
     verbs::done,
 };
 use crate::{
-    blocking,
-    contain::{Panicked, Reasons, Suspects, Task, Work, faults},
-    limits::{FENCE_POLL, OPERATE_TIMEOUT},
-    maillog::{AddressEvent, OperatorEvent},
+    observe::maillog::{AddressEvent, OperatorEvent},
+    sys::{
+        blocking,
+        contain::{Panicked, Reasons, Suspects, Task, Work, faults},
+        limits::{FENCE_POLL, OPERATE_TIMEOUT},
+    },
 };
 
 /// Delay after the first panic. It doubles with each further one.

@@ -20,16 +20,19 @@ use super::{
     plan::Address,
     result::{Attempted, NoId, Result},
     traits::{self, Routing},
-    transmit::{Sources, Transmitter},
+    transmit::Transmitter,
 };
 use crate::{
+    auth::sign::Keys,
     client::{connect::Connector, traits::SendForm},
-    dkim::Keys,
-    load::Load,
-    maillog::{AddressEvent, ArrivalEvent, MailLog, OperatorEvent},
-    otlp,
-    tls_reports::TlsSessions,
-    trace::Tracer,
+    config::Sources,
+    deliver::tls_reports::TlsSessions,
+    observe::{
+        maillog::{AddressEvent, ArrivalEvent, MailLog, OperatorEvent},
+        otlp,
+        trace::Tracer,
+    },
+    sys::load::Load,
 };
 
 /// Returns the standing rules that apply now.

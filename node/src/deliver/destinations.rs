@@ -18,7 +18,7 @@ use ppsw_policy::route::{Destination, Protocol};
 use ppsw_spool::queue::{MessageId, Turn};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::{client::hosts::HostPermits, limits::MESSAGES_TAKEN_MAX};
+use crate::{client::hosts::HostPermits, sys::limits::MESSAGES_TAKEN_MAX};
 
 /// Transactions with other servers at once on a node: bounds sockets.
 pub(crate) const TRANSACTIONS_MAX: usize = 200;
@@ -301,7 +301,7 @@ mod tests {
     use tokio::task::unconstrained;
 
     use super::*;
-    use crate::limits::TRANSACTIONS_PER_HOST_MAX;
+    use crate::sys::limits::TRANSACTIONS_PER_HOST_MAX;
     use ppsw_policy::route::{ClientOptions, Host, Tls};
 
     fn destination(host: &str) -> Destination {

@@ -3,7 +3,7 @@
 use ppsw_spool::env::Clock;
 
 use super::Deliverer;
-use crate::learned::{Learned, Record};
+use crate::shared::cache::{Learned, Record};
 
 impl Learned for Deliverer {
     fn name(&self) -> &'static str {

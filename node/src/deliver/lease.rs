@@ -11,7 +11,7 @@ use tokio::{sync::OnceCell, time::sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::{context::DeliveryContext, plan::Address};
-use crate::{client::traits::Fence, limits::FENCE_POLL};
+use crate::{client::traits::Fence, sys::limits::FENCE_POLL};
 
 /// Holds while this node has the partition's lease and is not stopping, and the user who sent the
 /// message is not locked. Also writes the attempt mark.

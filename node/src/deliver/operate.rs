@@ -17,7 +17,7 @@ use super::{
     schedule::{Deliverer, Token},
     verbs::{done, give_up, log_operator, redirect},
 };
-use crate::limits::{FENCE_POLL, OPERATE_TIMEOUT};
+use crate::sys::limits::{FENCE_POLL, OPERATE_TIMEOUT};
 
 /// An attempt hangs if it computes, or waits for a program, for this time without a pause.
 const HANG: Duration = Duration::from_secs(1);

@@ -33,7 +33,7 @@ use crate::{
         reply::printable,
         traits::{BodySource, Fence},
     },
-    files,
+    sys::files,
 };
 
 /// Longest output of a program in a bounce: all recipients of a bounce share

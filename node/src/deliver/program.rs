@@ -19,7 +19,7 @@ use tokio::{
 };
 
 use super::{context::Programs, user::User};
-use crate::{contain::Scope, files};
+use crate::sys::{contain::Scope, files};
 
 /// How long to wait for the output of a program that has ended: a process that it has started may
 /// keep the pipe open for ever.

@@ -10,7 +10,7 @@ use ppsw_spool::{
 use tracing::warn;
 
 use super::traits::Forward;
-use crate::limits::RECORD_DEADLINE;
+use crate::sys::limits::RECORD_DEADLINE;
 
 /// Pause between attempts to record or forward an outcome.
 pub(crate) const RECORD_PAUSE: Duration = Duration::from_millis(200);

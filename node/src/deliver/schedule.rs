@@ -28,8 +28,10 @@ use super::{
 };
 use crate::{
     client::{session::quit_all, tokens::Tokens},
-    contain::{Suspects, Work},
-    limits::MESSAGES_TAKEN_MAX,
+    sys::{
+        contain::{Suspects, Work},
+        limits::MESSAGES_TAKEN_MAX,
+    },
 };
 
 /// Messages in flight that were tried before. New mail always has the other half, even if no

@@ -19,9 +19,11 @@ use super::{
     traits::Routing,
 };
 use crate::{
+    auth::{
+        provenance::{kind_of, signing_domain},
+        sign::{Form, Signer, read_header, sign},
+    },
     client::traits::BodySource,
-    dkim::{Form, Signer, read_header, sign},
-    provenance::{kind_of, signing_domain},
 };
 
 /// The signatures for each [`Form`] of a message. All deliveries of an attempt share them.

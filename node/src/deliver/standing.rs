@@ -19,7 +19,7 @@ use super::{
     result::SUSPENDED_RETRY,
     verbs::{done, give_up, log_operator, redirect},
 };
-use crate::limits::OPERATE_TIMEOUT;
+use crate::sys::limits::OPERATE_TIMEOUT;
 
 /// How often a node checks whether a suspension has ended. For people, mail then goes out at once.
 const STANDING_POLL: Duration = Duration::from_secs(1);

@@ -28,11 +28,10 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::secured::Publications;
 use crate::{
-    client::{envelope::Answer, traits::BodySource},
-    provenance,
-    sts::StsPolicies,
-    tagged::Tagged,
-    tls_reports::TlsSessions,
+    auth::provenance,
+    client::{envelope::Answer, sts::StsPolicies, traits::BodySource},
+    deliver::tls_reports::TlsSessions,
+    shared::batv::Tagged,
 };
 
 /// The partitions of this node.

@@ -21,15 +21,16 @@ use crate::{
         pool::Pool,
         session::{Line, Remote, Session, SessionError},
         surplus::Further,
-        tls::Encryption,
-        tls::Trust,
+        tls::{Encryption, Trust},
+        tls_failure::Failure,
         tokens::Tokens,
         traits::{BodySource, Fence},
         transaction::{self, After},
     },
-    limits::CONNECT_TIMEOUT,
-    tls_reports::{Failure, TlsSessions},
-    trace::Tracer,
+    config::Sources,
+    deliver::tls_reports::TlsSessions,
+    observe::trace::Tracer,
+    sys::limits::CONNECT_TIMEOUT,
 };
 
 /// Answers of one host in one transaction.
@@ -56,10 +57,6 @@ pub(crate) struct Transmitter {
     sessions: TlsSessions,
     tracer: Tracer,
 }
-
-/// Source addresses for connections to other servers, by personality; `*` stands for any. If none
-/// has the family of the host's address, the operating system chooses.
-pub type Sources = Vec<(String, IpAddr)>;
 
 /// The hosts to try, in order, with a permit for the first of them that may be asked now, if there
 /// is one.

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::files;
+use crate::sys::files;
 
 /// Largest user database of this machine that is read, to look up the `user` of a `pipe` transport.
 const PASSWD_BYTES_MAX: u64 = 16 * 1024 * 1024;

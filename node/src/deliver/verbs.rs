@@ -16,8 +16,8 @@ use super::{
 };
 use crate::{
     client::{commands::is_sendable, envelope::Rcpt},
-    limits::OPERATE_TIMEOUT,
-    maillog::OperatorEvent,
+    observe::maillog::OperatorEvent,
+    sys::limits::OPERATE_TIMEOUT,
 };
 
 /// Recipients of one message that may be redirected at once: each needs a log entry, whose cost

@@ -11,7 +11,7 @@ use metrics::Counter;
 use moka::sync::Cache as Bounded;
 use ppsw_policy::dns::{Dane, DnsError, Mx};
 
-use crate::limits::DNS_TTL_MAX;
+use crate::sys::limits::DNS_TTL_MAX;
 
 /// Number of usual answers that the cache of each record type has room for.
 const DNS_CACHE_ANSWERS: u64 = 65_536;

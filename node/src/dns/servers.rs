@@ -24,7 +24,7 @@ use hickory_resolver::{
 use ppsw_spool::env::{Clock as _, SystemClock};
 use tokio::time::timeout;
 
-use crate::limits;
+use crate::sys::limits;
 
 /// Time without an answer after which the next server is asked as well.
 pub(crate) const DNS_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);

@@ -8,8 +8,8 @@ use ppsw_spool::queue::{BodyReader, Envelope, Provenance, Recipient, SenderKind}
 
 use super::{DONE, Job, content::derive, held::quarantine};
 use crate::{
+    auth::provenance::kind_of,
     client::{envelope::Answer, traits::Whole},
-    provenance::kind_of,
 };
 
 /// Longest reason that the author of a rejected message sees.
@@ -101,7 +101,7 @@ impl Job<'_> {
         }
         let (site, list) = (self.parts().site.clone(), self.list.name.to_owned());
         let member = who.clone();
-        crate::blocking::drive(async move { set_member(&site, &list, &member, joins).await })
+        crate::sys::blocking::drive(async move { set_member(&site, &list, &member, joins).await })
             .await?;
         let text = if joins { "is a member now" } else { "gets no more mail of this list" };
         let note = Letter::note(&self.list, &who, "done", &format!("{who} {text}."));

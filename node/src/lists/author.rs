@@ -3,7 +3,7 @@
 use ppsw_auth::dmarc::{self, Policy};
 use ppsw_policy::dns::Dns;
 
-use crate::dmarc::Records;
+use crate::auth::verify::Records;
 
 /// Whether a changed message would fail at its readers. If that is not known, it is assumed.
 pub(super) async fn forbids_changes(dns: &dyn Dns, domain: &str) -> bool {

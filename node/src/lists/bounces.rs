@@ -50,7 +50,7 @@ impl Job<'_> {
         }
         let (site, name, failed) = (program.parts.site.clone(), list.to_owned(), members.clone());
         let count = async move { count_bounces(&site, &name, &failed).await };
-        let suspended = match crate::blocking::drive(count).await {
+        let suspended = match crate::sys::blocking::drive(count).await {
             Ok(suspended) => suspended,
             Err(why) => {
                 program.bounces.add(list, members);

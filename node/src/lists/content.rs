@@ -11,9 +11,11 @@ use ppsw_spool::{
 };
 
 use crate::{
-    blocking,
     client::traits::BodySource,
-    limits::{COMMIT_DEADLINE, HEADER_BYTES_MAX},
+    sys::{
+        blocking,
+        limits::{COMMIT_DEADLINE, HEADER_BYTES_MAX},
+    },
 };
 
 /// Bytes that are read of a message: the longest header, and as much again for the fields that were added to it and for

@@ -8,7 +8,7 @@ use ppsw_manage::Decision;
 use ppsw_spool::queue::{Created, MessageId, Quarantine, QueuedMessage, Replica, SenderKind};
 
 use super::{Job, Parts, content::Head};
-use crate::provenance::kind_of;
+use crate::auth::provenance::kind_of;
 
 /// Purpose of the keys by which moderators answer.
 const MODERATE: &str = "moderate";

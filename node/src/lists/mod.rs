@@ -7,6 +7,7 @@ mod answer;
 mod author;
 mod bounces;
 mod content;
+pub(crate) mod expiry;
 mod held;
 mod post;
 
@@ -33,9 +34,9 @@ use ppsw_spool::{
 use tokio::sync::watch;
 
 use crate::{
+    auth::sign,
     client::{envelope::Answer, traits::Whole},
     deliver::traits::{ListProgram, Processed},
-    dkim,
 };
 use bounces::Bounces;
 use content::{Head, derive};
@@ -57,7 +58,7 @@ pub(crate) struct Parts {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) spool: Spool,
     /// Keys that sign mail.
-    pub(crate) keys: dkim::Keys,
+    pub(crate) keys: sign::Keys,
     pub(crate) host_name: String,
 }
 

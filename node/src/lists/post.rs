@@ -16,9 +16,11 @@ use super::{
     held::quarantine,
 };
 use crate::{
+    auth::{
+        provenance::{inferred, signing_domain},
+        sign::{Form, Signer, sign},
+    },
     client::envelope::Answer,
-    dkim::{Form, Signer, sign},
-    provenance::{inferred, signing_domain},
 };
 
 /// Returns the answer for a post that reaches neither members nor moderators.

@@ -77,7 +77,7 @@ pub(super) async fn reload(config: &NodeConfig, plane: &Plane, live: &Live) {
 
 async fn load(config: &NodeConfig) -> Result<Arc<Configuration>, Failure> {
     let directory = config.config.clone();
-    crate::blocking::run(move || Configuration::load(&directory)).await.map_err(|reports| {
+    crate::sys::blocking::run(move || Configuration::load(&directory)).await.map_err(|reports| {
         let all: Vec<String> = reports.iter().map(|report| format!("{report:?}")).collect();
         format!("{} errors in {}:\n{}", all.len(), config.config.display(), all.join("\n")).into()
     })

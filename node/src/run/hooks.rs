@@ -21,22 +21,15 @@ use tokio::sync::watch;
 
 use super::live::{self, Live};
 use crate::{
-    broadcast::Broadcast,
-    clients,
-    contain::Suspects,
-    deliver::{Deliverer, Programs},
-    domains::Domains,
-    explain::Explainer,
-    history::Historian,
+    client::sts::StsPolicies,
+    deliver::{Deliverer, Programs, tls_reports::TlsSessions},
     lists::Lists,
-    maillog::MailLog,
-    rates,
-    search::Searcher,
+    manage::domains::Domains,
+    observe::{history::Historian, maillog::MailLog, search::Searcher, trace::Tracer},
+    run::explain::Explainer,
+    shared::{batv::Tagged, broadcast::Broadcast, rates, reputation},
     smtp::FrontEnd,
-    sts::StsPolicies,
-    tagged::Tagged,
-    tls_reports::TlsSessions,
-    trace::Tracer,
+    sys::contain::Suspects,
 };
 
 /// Connects the control plane with the parts of this node. Until they are attached, it answers like
@@ -153,12 +146,12 @@ impl NodeHooks for Hooks {
         request: &pb::ListClientsRequest,
     ) -> Result<pb::ListClientsReply, String> {
         let (front, _) = self.parts.get().ok_or(STARTING)?;
-        clients::list(&front.around.clients, request, front.clock.now())
+        reputation::list(&front.around.clients, request, front.clock.now())
     }
 
     fn forget_clients(&self, network: &str) -> Result<pb::ForgetClientsReply, String> {
         let (front, _) = self.parts.get().ok_or(STARTING)?;
-        clients::forget(&front.around.clients, network, front.clock.now())
+        reputation::forget(&front.around.clients, network, front.clock.now())
     }
 
     fn expiry(&self, message: &QueuedMessage) -> Option<UnixMs> {

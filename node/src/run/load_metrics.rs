@@ -9,7 +9,7 @@ use ppsw_spool::{
     queue::Spool,
 };
 
-use crate::load::Load;
+use crate::sys::load::Load;
 
 pub(super) struct NodeLoad {
     pub(super) spool: Spool,

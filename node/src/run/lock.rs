@@ -5,7 +5,7 @@ use std::{fs::File, io, path::Path, time::Duration};
 
 use tokio::time::sleep;
 
-use crate::files;
+use crate::sys::files;
 
 /// Maximum wait for the lock. A killed process keeps it until the kernel has finished its last
 /// writes and freed its memory.

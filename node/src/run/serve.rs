@@ -27,36 +27,41 @@ use super::{
     plane::{come_back, start_or_rejoin},
 };
 use crate::{
-    agent_check,
-    broadcast::{Broadcast, Topic},
-    callout::Caller,
-    client::connect::TcpConnector,
+    auth::{secrets, sign},
+    client::{
+        callout::Caller,
+        connect::TcpConnector,
+        https::HttpsFetcher,
+        sts::{self, StsPolicies},
+        via::ClusterConnector,
+    },
     config::NodeConfig,
-    contain,
-    deliver::{Deliverer, Parts, Programs, traits::ConfiguredRouter},
-    dkim,
+    deliver::{
+        Deliverer, Parts, Programs, own_mail::OwnMail, recheck::Rechecker, tls_reports::Reporter,
+        traits::ConfiguredRouter,
+    },
     dns::{self, Resolver},
-    domains::{self, Domains, HttpsFetcher},
-    expiry::Expiry,
-    history::Historian,
-    http,
-    learned::{Knowledge, Learned},
-    lists,
-    load::Load,
-    maillog::MailLog,
-    net,
-    otlp::{self, Spans},
-    own_mail::OwnMail,
-    rates,
-    recheck::Rechecker,
-    search::Searcher,
-    secrets, service,
+    lists::{self, expiry::Expiry},
+    manage::{
+        domains::{self, Domains},
+        table_sources::Sources,
+        web,
+    },
+    observe::{
+        agent_check,
+        history::Historian,
+        http,
+        maillog::MailLog,
+        otlp::{self, Spans},
+        search::Searcher,
+    },
+    shared::{
+        broadcast::{Broadcast, Topic},
+        cache::{Knowledge, Learned},
+        rates,
+    },
     smtp::{Activity, Certificates, FrontEnd, Listener},
-    sts::{self, StsPolicies},
-    table_sources::Sources,
-    tls_reports::Reporter,
-    via::ClusterConnector,
-    web,
+    sys::{contain, load::Load, net, systemd},
 };
 
 /// Time that sessions and delivery attempts have to finish when the node stops. systemd waits
@@ -84,7 +89,7 @@ const PROGRAMS_DIR: &str = "programs";
 pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
     let _lock = lock::lock(&config.data).await.map_err(|e| Stop::of_lock(&config.data, &e))?;
     let metrics = http::install_metrics()?;
-    crate::metrics::describe();
+    crate::observe::metrics::describe();
     own::listens_on(config.listener.iter().map(|listener| listener.address), net::is_of_machine);
     let servers = match config.dns.as_slice() {
         [] => dns::system_servers()?,
@@ -131,7 +136,7 @@ pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
         .with_sts(sts.clone(), hooks.tls_sessions.clone())
         .with_tagged(hooks.tagged.clone());
     let load = Arc::new(Load::of_machine());
-    let (keys, keys_sender) = dkim::Keys::new();
+    let (keys, keys_sender) = sign::Keys::new();
     let programs = Programs {
         host: config.name.clone(),
         dir: config.data.join(PROGRAMS_DIR),
@@ -174,7 +179,7 @@ pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
             dns,
             facts: Arc::new(NodeLoad { spool: spool.clone(), plane: plane.clone(), load }),
             callouts: callouts.clone(),
-            rates: Rates::default(),
+            rates: Rates::default().into(),
             clients: Clients::default(),
         },
         keys: keys.clone(),
@@ -272,8 +277,8 @@ pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
         &mut tasks,
         secrets::follow(plane.clone(), keys_sender, hooks.live.return_paths(), page_keys.clone()),
     );
-    spawn(&mut tasks, dkim::watch_records(plane.clone(), front.around.dns.clone()));
-    spawn(&mut tasks, rates::share(front.clone(), plane.clone()));
+    spawn(&mut tasks, sign::watch_records(plane.clone(), front.around.dns.clone()));
+    spawn(&mut tasks, rates::share(front.around.rates.clone(), plane.clone()));
     let (rechecked, front_configuration, list_configuration) =
         (current.clone(), current.clone(), current.clone());
     spawn(&mut tasks, {
@@ -335,13 +340,13 @@ pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
     start_http(&config, router, pages.router, &front.certificates, &mut tasks)?;
     spawn(&mut tasks, http::upkeep(metrics));
     tracing::info!(node = plane.node(), name = config.name, "ready to serve");
-    service::ready();
+    systemd::ready();
 
     let ended = tokio::select! {
         ended = serve(&config, &hooks.live, &front, &plane, &log, &mut tasks) => ended,
-        () = service::watchdog() => Ok(()),
+        () = systemd::watchdog() => Ok(()),
     };
-    service::stopping();
+    systemd::stopping();
     stop(&front, &deliverer, &plane).await;
     log.close().await;
     // Write what remains, but do not let a hanging disk keep the process alive.

@@ -24,9 +24,11 @@ use super::{
     rules::Policy,
 };
 use crate::{
-    blocking,
-    dmarc::{BodyHashes, Original},
-    limits::{COMMIT_DEADLINE, HEADER_BYTES_MAX, LONG_HEADER_BYTES},
+    auth::verify::{BodyHashes, Original},
+    sys::{
+        blocking,
+        limits::{COMMIT_DEADLINE, HEADER_BYTES_MAX, LONG_HEADER_BYTES},
+    },
 };
 
 /// How much of the received bytes is searched for the end of the header at once. Most headers need

@@ -20,17 +20,20 @@ use tokio_util::task::TaskTracker;
 
 use super::{
     admission::Admission,
+    auth::{guessing::Guessing, logins::Logins},
     counts::ReplyCounts,
     events::Events,
-    guessing::Guessing,
     intake::Intake,
-    logins::Logins,
     pressure::{Level, Pressure},
     rules::Rules,
     senders::Senders,
     tls::Certificates,
 };
-use crate::{dkim::Keys, learned::Learned, tagged::Tagged, trace::Tracer};
+use crate::{
+    auth::sign::Keys,
+    observe::trace::Tracer,
+    shared::{batv::Tagged, cache::Learned},
+};
 
 /// Passwords hashed at the same time on a node. Each takes a few ms of CPU, and cores must be left
 /// for mail.

@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use ppsw_spool::queue::{AcceptError, Envelope, MessageId, MessageWriter, SoFar, Spool};
 
-use crate::limits::BEGIN_TIMEOUT;
+use crate::sys::limits::BEGIN_TIMEOUT;
 
 /// Accepts messages.
 #[async_trait]

@@ -21,7 +21,7 @@ use super::{
     proxy::{self, ProxyError},
     session,
 };
-use crate::{
+use crate::sys::{
     contain::{Scope, Task},
     limits::ACCEPT_BACK_OFF,
     net::{self, BindError},

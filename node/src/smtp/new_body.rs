@@ -10,7 +10,7 @@ use ppsw_mail::smtp::{ContentReader, LineEnds};
 use tokio::{sync::Mutex, time::timeout};
 
 use super::intake::{Arrived, Incoming, Intake};
-use crate::limits::COMMIT_DEADLINE;
+use crate::sys::limits::COMMIT_DEADLINE;
 
 /// The new bodies of one message, by filter.
 pub(super) struct NewMessages {

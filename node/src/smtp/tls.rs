@@ -27,7 +27,7 @@ use super::{
     client_certificate::{Asking, Authorities, authorities},
     validity::{Validity, missing},
 };
-use crate::tls::description;
+use crate::sys::tls::description;
 
 /// File with the CAs that may sign certificates of clients.
 const CLIENTS_FILE: &str = "clients.pem";

@@ -65,7 +65,7 @@ pub trait Transport: AsyncRead + AsyncWrite + Send + Unpin {
 
 impl Transport for tokio::net::TcpStream {
     fn has_input(&self) -> bool {
-        crate::net::has_input(self)
+        crate::sys::net::has_input(self)
     }
 }
 
@@ -230,7 +230,7 @@ impl Wire {
                 return Err(Lost::TimedOut);
             }
         };
-        count("done", crate::tls::version(stream.get_ref().1));
+        count("done", crate::sys::tls::version(stream.get_ref().1));
         let negotiated = acceptor.negotiated(stream.get_ref().1);
         self.stream = Box::new(stream);
         Ok(negotiated)

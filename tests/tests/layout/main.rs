@@ -16,11 +16,12 @@ use std::{
 };
 
 /// Folders of the crates that follow the rules.
-const CRATES: [&str; 14] = [
+const CRATES: [&str; 15] = [
     "proto",
     "spool",
     "control",
     "node/mail",
+    "node/auth",
     "node/policy",
     "node/filter",
     "node/lists",
@@ -37,7 +38,7 @@ const CRATES: [&str; 14] = [
 const CYCLE_FILES_MAX: usize = 3;
 
 /// Forbidden imports: importing path, imported path (both include all files below), and the reason.
-const FORBIDDEN: [(&str, &str, &str); 11] = [
+const FORBIDDEN: [(&str, &str, &str); 9] = [
     ("control/src", "control/src/plane", "it starts and stops all other parts"),
     ("control/src/state", "control/src/context", "the state is pure, so that all replicas agree"),
     ("control/src/context", "control/src/reconcile", "the context starts nothing"),
@@ -47,8 +48,12 @@ const FORBIDDEN: [(&str, &str, &str); 11] = [
     ("node/policy/src/acl", "node/policy/src/configuration", "it is made of ACLs and routes"),
     ("node/policy/src/route", "node/policy/src/acl", "routes do not depend on who sends"),
     ("node/policy/src/route", "node/policy/src/configuration", "it is made of ACLs and routes"),
-    ("node/src/client", "node/src/deliver", "callouts use the client as well"),
-    ("node/src/callout", "node/src/deliver", "a callout delivers nothing"),
+];
+
+/// The folders of `node/src`. Each may import only those before it (docs/internals/architecture.md).
+const NODE_LAYERS: [&str; 13] = [
+    "sys", "dns", "observe", "shared", "client", "auth", "config", "smtp", "deliver", "lists",
+    "manage", "run", "tools",
 ];
 
 /// Names of modules from the root of the crate, or the segments of a path in the code.
@@ -85,6 +90,25 @@ fn layers_import_only_lower_ones() {
         }
     }
     assert!(found.is_empty(), "forbidden imports:\n{}", found.join("\n"));
+}
+
+#[test]
+fn folders_of_the_node_import_only_earlier_ones() {
+    let node = Crate::load("node");
+    let layer = |module: &Names| {
+        let name = module.first()?;
+        let place = NODE_LAYERS.iter().position(|layer| layer == name);
+        Some(place.unwrap_or_else(|| panic!("node/src/{name} has no place in NODE_LAYERS")))
+    };
+    let folders: BTreeSet<usize> = node.modules.keys().filter_map(layer).collect();
+    assert_eq!(folders.len(), NODE_LAYERS.len());
+    let mut found = Vec::new();
+    for ((from, to), names) in node.imports() {
+        if layer(&from).zip(layer(&to)).is_some_and(|(importer, imported)| importer < imported) {
+            found.push(format!("  {} imports {names:?} from {}", node.file(&from), node.file(&to)));
+        }
+    }
+    assert!(found.is_empty(), "imports from a later folder:\n{}", found.join("\n"));
 }
 
 #[test]

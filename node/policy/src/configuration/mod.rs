@@ -77,7 +77,7 @@ pub struct EvaluationContext {
     pub dns: Arc<dyn Dns>,
     pub facts: Arc<dyn LoadMetrics>,
     pub callouts: Arc<dyn Callouts>,
-    pub rates: Rates,
+    pub rates: Arc<Rates>,
     pub clients: Clients,
 }
 

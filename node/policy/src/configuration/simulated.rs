@@ -32,7 +32,7 @@ pub(super) fn everybody_is_good(client: IpAddr) -> EvaluationContext {
         dns: Arc::new(Good),
         facts: Arc::new(Good),
         callouts: Arc::new(Good),
-        rates: Rates::default(),
+        rates: Rates::default().into(),
     }
 }
 

@@ -20,7 +20,7 @@ pub fn around(queue: u64) -> EvaluationContext {
         dns: Arc::new(dns()),
         facts: Arc::new(Node { queue }),
         callouts: Arc::new(Hosts),
-        rates: Rates::default(),
+        rates: Rates::default().into(),
         clients: Clients::default(),
     }
 }

@@ -101,7 +101,7 @@ async fn addresses_are_routed_as_recorded() {
         }
         addresses += 1;
         let (address, sender, personality) = case(line);
-        let context = MessageContext { id: None, sender, personality };
+        let context = MessageContext { sender, personality, ..<_>::default() };
         let targets = route(configuration.routes(), &dns, &context, address).await;
         for target in &targets {
             let _ = writeln!(actual, "    {}", shown(target));
@@ -145,7 +145,7 @@ async fn addresses_are_routed_as_recorded() {
 #[tokio::test]
 async fn mail_hosts_with_unusable_addresses_are_ignored() {
     let configuration = configuration();
-    let context = MessageContext { id: None, sender: "", personality: "mx" };
+    let context = MessageContext { sender: "", personality: "mx", ..<_>::default() };
     for (address, is_ignored) in [
         ("127.0.0.1", true),
         ("::", true),

@@ -506,7 +506,7 @@ async fn routers_may_depend_on_the_message() {
         ("a@noisy.example", "smart", "a of noisy.example"),
         ("a@b.example", "mx", "rest"),
     ] {
-        let context = MessageContext { id: None, sender, personality };
+        let context = MessageContext { sender, personality, ..<_>::default() };
         let is = shown(&route(c.routes(), &names(), &context, "x@d.example").await);
         assert_eq!(is, format!("x@d.example ** {expected}"), "{sender} {personality}");
     }

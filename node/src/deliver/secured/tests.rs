@@ -9,7 +9,7 @@ use ppsw_policy::{
 use ppsw_spool::env::SystemClock;
 
 use super::*;
-use crate::domains::{Fetch, FetchError, Fetched, Source, Validators};
+use crate::client::https::{Fetch, FetchError, Fetched, Source, Validators};
 
 /// Serves a policy that lists only `mx.strict.example`, except for `down.example`.
 struct Web;

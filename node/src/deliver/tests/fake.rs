@@ -27,16 +27,19 @@ use ppsw_spool::{
 use tokio::sync::mpsc;
 
 use crate::{
+    auth::sign::Keys,
     client::{connect::TcpConnector, traits::SendForm},
+    config::Sources,
     deliver::{
-        Deliverer, Parts, Programs, Sources,
+        Deliverer, Parts, Programs,
         traits::{Forward, Queues, Router, Routing},
     },
-    dkim::Keys,
-    load::{Load, LoadAverage},
-    maillog::{LogThread, MailLog},
-    otlp::Spans,
-    trace::Tracer,
+    observe::{
+        maillog::{LogThread, MailLog},
+        otlp::Spans,
+        trace::Tracer,
+    },
+    sys::load::{Load, LoadAverage},
 };
 
 /// A clock that tests advance. `instant` also runs by itself.
@@ -180,12 +183,12 @@ impl Setting {
                 dir: dir.path().join("programs"),
                 smtp: None,
             },
-            tls_sessions: crate::tls_reports::TlsSessions::default(),
+            tls_sessions: crate::deliver::tls_reports::TlsSessions::default(),
             web: Arc::new(Web),
             tracer: Tracer::default(),
             lists: Arc::new(crate::lists::Lists::default()),
         };
-        let deliverer = Deliverer::new(parts, crate::contain::Suspects::default());
+        let deliverer = Deliverer::new(parts, crate::sys::contain::Suspects::default());
         let running = deliverer.clone();
         tokio::spawn(async move { running.run_all().await });
         Self { queue, group, clock, forwarded, deliverer, orders, spans, dir, _thread: thread }

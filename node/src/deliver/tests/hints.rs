@@ -29,15 +29,14 @@ use super::{
 use crate::{
     client::{
         envelope::{Mail, Rcpt},
-        traits::BodySource,
+        traits::{BodySource, NoFence},
     },
     deliver::{
         destinations::{DestinationQueues, TRANSACTIONS_MAX},
         schedule::RETRIES_TAKEN_MAX,
         transmit::Transmission,
     },
-    explode::NoFence,
-    limits::TRANSACTIONS_PER_HOST_MAX,
+    sys::limits::TRANSACTIONS_PER_HOST_MAX,
 };
 
 const MINUTE: Duration = Duration::from_secs(60);

@@ -25,13 +25,12 @@ use crate::{
     client::{
         connect::{Connector, Stream},
         envelope::{Answer, Mail, Rcpt},
-        traits::BodySource,
+        traits::{BodySource, NoFence},
     },
     deliver::{
         destinations::DestinationQueues,
         transmit::{Transmission, Transmitter},
     },
-    explode::NoFence,
 };
 
 /// A server that sends this many replies, and then no more.

@@ -9,7 +9,7 @@ use super::{
     dialogue::{BODY, Switch, destination, transmit, transmitter},
     server::{Script, Server},
 };
-use crate::{client::envelope::Mail, trace::Tracer};
+use crate::{client::envelope::Mail, observe::trace::Tracer};
 
 fn shown(pages: &mut BoxStream<'static, TracePage>) -> Vec<String> {
     let mut out = Vec::new();

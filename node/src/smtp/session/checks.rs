@@ -9,9 +9,9 @@ use ppsw_policy::{Check, Checks, Edit, Filter, Finding, Opinion, Protocol};
 use tokio::{sync::Mutex, task::yield_now};
 
 use crate::{
-    dmarc::SenderCheck,
-    limits::LONG_HEADER_BYTES,
+    auth::verify::SenderCheck,
     smtp::{filtering::Filtering, intake::Arrived},
+    sys::limits::LONG_HEADER_BYTES,
 };
 
 #[derive(Debug)]

@@ -20,7 +20,7 @@ use super::{
     receive::Receiving,
 };
 use crate::{
-    provenance::first_author,
+    auth::provenance::first_author,
     smtp::{Arrival, SigningNote, content::Failure, user},
 };
 

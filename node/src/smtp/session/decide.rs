@@ -21,8 +21,8 @@ use super::{
     refusal,
 };
 use crate::{
-    limits::COMMIT_DEADLINE,
     smtp::{content::Failure, new_body::NewBody},
+    sys::limits::COMMIT_DEADLINE,
 };
 
 /// The replies to a message.

@@ -10,7 +10,7 @@ use ppsw_spool::queue::Recipient;
 
 use super::{Hello, Session, State, groups::Groups, refusal};
 use crate::{
-    dmarc::SpfCheck,
+    auth::verify::SpfCheck,
     smtp::{Rejection, content::Failure, front_end::OpenTransaction, wire::Lost},
 };
 

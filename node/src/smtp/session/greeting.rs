@@ -19,10 +19,12 @@ use super::{
 };
 use crate::smtp::{
     Rejection,
-    auth::{Credentials, EXTERNAL, Exchange, Offers, Step},
+    auth::{
+        Credentials, EXTERNAL, Exchange, Offers, Step,
+        logins::Login,
+        scram::{self, Challenged},
+    },
     client_name::verified_name,
-    logins::Login,
-    scram::{self, Challenged},
     tls::Acceptor,
     wire::Lost,
 };

@@ -16,7 +16,7 @@ use super::{
     envelope::{Mail, RECIPIENTS_MAX},
 };
 use crate::{
-    dmarc::{Sender, SenderCheck, Site, SpfCheck},
+    auth::verify::{Sender, SenderCheck, Site, SpfCheck},
     smtp::{
         content::{Content, Inspected},
         intake::Arrived,

@@ -36,15 +36,15 @@ use zeroize::Zeroize;
 use self::{envelope::Mail, receive::Receiving, refusal::refusal};
 use super::{
     auth::Exchange,
+    auth::logins::Login,
     events::{Peer, Rejection},
     front_end::FrontEnd,
-    logins::Login,
     rules::Policy,
     wire::{Lost, Transport, Wire},
 };
 use crate::{
-    contain::{Panicked, Scope, Task, faults},
-    trace::{Direction, Names, Tap},
+    observe::trace::{Direction, Names, Tap},
+    sys::contain::{Panicked, Scope, Task, faults},
 };
 
 /// Longest session: enough for every message of a queue, but nobody keeps a slot for days.

@@ -20,7 +20,6 @@ use tokio::time::timeout;
 
 use super::{Session, State, decide::Answer, envelope::Mail, names, refusal};
 use crate::{
-    limits::COMMIT_DEADLINE,
     smtp::{
         Policy, Rejection,
         content::{Content, Failure, FixUp, Rewriter},
@@ -29,6 +28,7 @@ use crate::{
         user,
         wire::Lost,
     },
+    sys::limits::COMMIT_DEADLINE,
 };
 
 /// Time for one whole message: enough for 100 MiB over a slow line (15 KiB/s), but not for a byte a

@@ -31,13 +31,13 @@ use tokio::{
 
 use super::{Ends, serve};
 use crate::{
-    dkim::Keys,
+    auth::sign::Keys,
+    observe::trace::Tracer,
+    shared::batv::Tagged,
     smtp::{
         Activity, Arrival, Arrived, Certificates, Events, FrontEnd, Incoming, Intake, Peer, Policy,
         Rejection, Rules,
     },
-    tagged::Tagged,
-    trace::Tracer,
 };
 
 /// A client that may name its user by AUTH EXTERNAL.
@@ -378,7 +378,7 @@ impl Bench {
             dns: Arc::new(TestDns),
             facts: Arc::new(NoFacts),
             callouts: Arc::new(NoCallouts),
-            rates: Rates::default(),
+            rates: Rates::default().into(),
             clients: Clients::default(),
         };
         Self::by(Arc::new(policy), around)

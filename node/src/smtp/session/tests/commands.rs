@@ -116,7 +116,7 @@ async fn local_parts_may_have_more_than_64_octets() {
 #[tokio::test]
 async fn bounce_without_a_tag_is_refused_after_its_recipient() {
     let bench = Bench::new("mx");
-    crate::broadcast::Topic::set_current_until(&bench.front.tagged, Some(UnixMs(u64::MAX)));
+    crate::shared::broadcast::Topic::set_current_until(&bench.front.tagged, Some(UnixMs(u64::MAX)));
     for user in ["spqr1", "former"] {
         bench.front.tagged.note(&format!("{user}@x.org"), Some(user), true, UnixMs(0));
     }

@@ -1,0 +1,166 @@
+//! Answers to earlier callouts, about addresses and about whole domains. Their number is limited.
+
+use std::{io, path::Path, time::Duration};
+
+use moka::sync::Cache as Bounded;
+use ppsw_spool::env::UnixMs;
+use serde::{Deserialize, Serialize};
+
+use super::dialogue::Said;
+use crate::{shared::cache::Record, sys::files};
+
+/// How long an accepted address is not asked about again. Like the other three times, this is
+/// Exim's default.
+pub(crate) const CALLOUT_ADDRESS_YES_TIME: Duration = Duration::from_secs(24 * 3_600);
+
+/// How long a refused address stays refused.
+pub(crate) const CALLOUT_ADDRESS_NO_TIME: Duration = Duration::from_secs(2 * 3_600);
+
+/// How long a domain that accepts every local part is not asked again.
+pub(crate) const CALLOUT_DOMAIN_YES_TIME: Duration = Duration::from_secs(7 * 24 * 3_600);
+
+/// Answers that are kept, preferring those used most. They take some 30 MB, and 100 MB with the
+/// longest addresses.
+const CALLOUT_CACHE_MAX: u64 = 100_000;
+
+/// Longest text of a refusal that is kept.
+const CALLOUT_TEXT_BYTES_MAX: usize = 256;
+
+/// Largest file that is read. Earlier versions wrote half as much.
+const CALLOUT_CACHE_BYTES_MAX: u64 = 128 << 20;
+
+/// How long a domain that refused a reverse-path is not asked with it again.
+const CALLOUT_DOMAIN_NO_TIME: Duration = Duration::from_secs(3 * 3_600);
+
+/// First line of the file of earlier versions.
+const HEAD: &str = "ppswitch callouts 1";
+
+/// Clones share the entries.
+#[derive(Clone)]
+pub(super) struct Cache {
+    entries: Bounded<String, Entry>,
+}
+
+/// Names of the entries that may answer one question.
+pub(super) struct Key {
+    address: String,
+    /// About all addresses of the domain.
+    domain: String,
+    /// About everything that the domain gets from one reverse-path.
+    from: String,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Entry {
+    said: Said,
+    /// Wall clock, in milliseconds.
+    until: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Line {
+    key: String,
+    #[serde(flatten)]
+    entry: Entry,
+}
+
+impl Key {
+    pub(super) fn new(address: &str, reverse_path: &str) -> Self {
+        let (local, domain) = address.rsplit_once('@').unwrap_or((address, ""));
+        let domain = domain.to_lowercase();
+        // Tabs separate the parts, because no address that can be asked about contains one.
+        Self {
+            address: ["address\t", reverse_path, "\t", local, "@", &domain].concat(),
+            from: ["from\t", reverse_path, "\t", &domain].concat(),
+            domain: ["domain\t", &domain].concat(),
+        }
+    }
+}
+
+/// How long an answer is kept; `None`: not at all.
+fn time(said: &Said) -> Option<Duration> {
+    match said {
+        Said::Yes => Some(CALLOUT_ADDRESS_YES_TIME),
+        Said::No(_) => Some(CALLOUT_ADDRESS_NO_TIME),
+        Said::Anything => Some(CALLOUT_DOMAIN_YES_TIME),
+        Said::NotFrom(_) => Some(CALLOUT_DOMAIN_NO_TIME),
+        Said::Later(_) => None,
+    }
+}
+
+impl Default for Cache {
+    fn default() -> Self {
+        Self { entries: Bounded::new(CALLOUT_CACHE_MAX) }
+    }
+}
+
+impl Cache {
+    pub(super) fn get(&self, key: &Key, now: UnixMs) -> Option<Said> {
+        [&key.from, &key.domain, &key.address].into_iter().find_map(|name| {
+            let entry = self.entries.get(name)?;
+            (entry.until > now.0).then_some(entry.said)
+        })
+    }
+
+    pub(super) fn learn(&self, key: &Key, said: &Said, now: UnixMs) {
+        let Some(time) = time(said) else { return };
+        let mut said = said.clone();
+        if let Said::No(text) | Said::NotFrom(text) = &mut said {
+            text.truncate(text.floor_char_boundary(CALLOUT_TEXT_BYTES_MAX));
+        }
+        let name = match said {
+            Said::Anything => &key.domain,
+            Said::NotFrom(_) => &key.from,
+            Said::Yes | Said::No(_) | Said::Later(_) => &key.address,
+        };
+        self.entries.insert(name.clone(), Entry { said, until: now.plus(time).0 });
+    }
+
+    /// Adds the answers in a file of an earlier version, and returns their number.
+    ///
+    /// # Errors
+    /// The file does not exist, is too large, or has another format.
+    pub(super) fn read_file(&self, path: &Path, now: UnixMs) -> io::Result<usize> {
+        let bytes = files::read(path, CALLOUT_CACHE_BYTES_MAX)?;
+        let text = String::from_utf8_lossy(&bytes);
+        let mut lines = text.lines();
+        if lines.next() != Some(HEAD) {
+            return Err(io::Error::other(format!("it does not begin with {HEAD:?}")));
+        }
+        let known = lines.filter_map(|line| serde_json::from_str::<Line>(line).ok());
+        let mut count = 0;
+        for Line { key, entry } in known {
+            count += usize::from(self.add(key, entry, now));
+        }
+        Ok(count)
+    }
+
+    /// Adds an answer from before a restart, if it is still valid.
+    fn add(&self, key: String, entry: Entry, now: UnixMs) -> bool {
+        // A clock that was ahead when it was written must not keep an answer for ever.
+        let latest = time(&entry.said).map_or(0, |time| now.plus(time).0);
+        let is_valid = entry.until > now.0 && entry.until <= latest;
+        if is_valid {
+            self.entries.insert(key, entry);
+        }
+        is_valid
+    }
+
+    pub(super) fn dump(&self, now: UnixMs) -> Vec<Record> {
+        let valid = self.entries.iter().filter(|(_, entry)| entry.until > now.0);
+        valid
+            .filter_map(|(key, entry)| {
+                Some((key.as_ref().clone().into_bytes(), serde_json::to_vec(&entry).ok()?))
+            })
+            .collect()
+    }
+
+    pub(super) fn load(&self, records: Vec<Record>, now: UnixMs) {
+        for (key, value) in records {
+            let entry = serde_json::from_slice(&value);
+            if let (Ok(key), Ok(entry)) = (String::from_utf8(key), entry) {
+                self.add(key, entry, now);
+            }
+        }
+    }
+}

@@ -1,0 +1,303 @@
+//! Callouts: asks the hosts that an address leads to whether they would accept mail for it, without
+//! sending any.
+//!
+//! A call-forward checks a recipient, a call-back a sender (sections 3.6 and 3.7 of Finch's paper,
+//! see README.md). `cache` keeps the answers. `permits` limits how many sessions ask a host at
+//! once, and how often a stranger's host is asked: otherwise anybody could aim our questions at a
+//! third party by sending us forged senders.
+
+mod cache;
+mod dialogue;
+mod permits;
+#[cfg(test)]
+mod tests;
+
+use std::{io, path::Path, sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use metrics::counter;
+use ppsw_policy::{Answer, Callouts, Question, limits::MESSAGES_PER_CONNECTION_MAX, retry::Cause};
+use ppsw_spool::env::Clock;
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    client::{
+        commands::is_sendable,
+        connect::Connector,
+        hosts::{Candidate, DownHosts, Tries, candidates},
+        pool::Pool,
+        session::{Line, Remote, Session, SessionError, quit_all},
+    },
+    observe::trace::Tracer,
+    shared::cache::{Learned, Record},
+    sys::{files, limits::IDLE_CONNECTION_TIME},
+};
+use cache::{Cache, Key};
+use dialogue::{Envelope, Said, Unsaid};
+use permits::Permits;
+
+/// How long callouts avoid a host that one of them could not reach, because a client waits for each
+/// callout.
+const CALLOUT_HOST_DOWN_TIME: Duration = Duration::from_secs(10);
+
+/// Result of asking one host.
+enum Heard {
+    Said(Said),
+    /// It does not accept UTF-8 addresses, so it cannot be asked about this one.
+    WithoutUtf8,
+    /// This machine has no route to it. The text says why.
+    NoRoute(String),
+}
+
+/// Makes callouts over SMTP.
+pub struct Caller {
+    connector: Arc<dyn Connector>,
+    clock: Arc<dyn Clock>,
+    /// Host name of this node, for EHLO.
+    name: String,
+    cache: Cache,
+    permits: Permits,
+    pool: Pool,
+    down: DownHosts,
+    tracer: Tracer,
+}
+
+impl std::fmt::Debug for Caller {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Caller").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+impl Learned for Caller {
+    fn name(&self) -> &'static str {
+        "callouts"
+    }
+
+    fn dump(&self, clock: &dyn Clock) -> Vec<Record> {
+        self.cache.dump(clock.now())
+    }
+
+    fn load(&self, records: Vec<Record>, clock: &dyn Clock) {
+        self.cache.load(records, clock.now());
+    }
+}
+
+#[async_trait]
+impl Callouts for Caller {
+    async fn ask(&self, question: Question<'_>) -> Answer {
+        if question.destination.hosts.is_empty() {
+            return Answer::Yes;
+        }
+        if !is_sendable(question.address) || !is_sendable(question.reverse_path) {
+            return Answer::No("the address cannot be written in SMTP".to_owned());
+        }
+        let key = Key::new(question.address, question.reverse_path);
+        if !question.options.no_cache
+            && let Some(said) = self.cache.get(&key, self.clock.now())
+        {
+            let answer = said.answer(question.address);
+            count(&answer, true);
+            return answer;
+        }
+        let time = question.options.time;
+        let maxwait = question.options.maxwait.unwrap_or(time * 4);
+        let said = match timeout(maxwait, self.ask_hosts(&question)).await {
+            Ok(Ok(said)) => said,
+            Ok(Err(host)) => {
+                let answer = without_smtputf8(&host, question.calls_back);
+                count(&answer, false);
+                return answer;
+            }
+            Err(_) => {
+                let text = format!("no host answered a callout within {} s", maxwait.as_secs());
+                Said::Later(text)
+            }
+        };
+        if !question.options.no_cache {
+            self.cache.learn(&key, &said, self.clock.now());
+        }
+        let answer = said.answer(question.address);
+        count(&answer, false);
+        answer
+    }
+}
+
+impl Caller {
+    pub fn new(connector: Arc<dyn Connector>, clock: Arc<dyn Clock>, name: String) -> Self {
+        Self {
+            name,
+            cache: Cache::default(),
+            permits: Permits::new(Arc::clone(&clock)),
+            pool: Pool::new(Arc::clone(&clock)),
+            down: DownHosts::new(Arc::clone(&clock)),
+            connector,
+            clock,
+            tracer: Tracer::default(),
+        }
+    }
+
+    /// Takes the answers in a file that earlier versions wrote, and removes it.
+    pub fn take_file(&self, path: &Path) {
+        match self.cache.read_file(path, self.clock.now()) {
+            Ok(known) => tracing::debug!(known, "callouts of an earlier version read"),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return,
+            Err(error) => tracing::warn!(path = %path.display(), %error,
+                "cannot read the callouts of an earlier version"),
+        }
+        if let Err(error) = files::remove(path) {
+            tracing::warn!(path = %path.display(), %error, "cannot remove this file: nobody needs it");
+        }
+    }
+
+    /// Shows its sessions to the watchers of `tracer`.
+    #[must_use]
+    pub fn watched(self, tracer: Tracer) -> Self {
+        Self { tracer, ..self }
+    }
+
+    /// Ends idle sessions. Never returns.
+    pub async fn upkeep(&self) {
+        loop {
+            sleep(IDLE_CONNECTION_TIME).await;
+            quit_all(self.pool.expired()).await;
+        }
+    }
+
+    /// Asks host after host, until one gives an answer.
+    ///
+    /// # Errors
+    /// No host can be asked about UTF-8 addresses. The error is the name of the last one.
+    async fn ask_hosts(&self, question: &Question<'_>) -> Result<Said, String> {
+        let up = |host: &Candidate| self.down.is_down(host.address).is_none();
+        let hosts = candidates(&question.destination.hosts);
+        let mut tries = Tries::new(hosts.clone());
+        let (mut last, mut without_utf8) = (None, None);
+        while let Some(host) = tries.next(up) {
+            match self.ask_host(question, &host).await {
+                Heard::Said(Said::Later(why)) => last = Some(why),
+                Heard::Said(said) => return Ok(said),
+                Heard::WithoutUtf8 => without_utf8 = Some(host.name),
+                Heard::NoRoute(why) => {
+                    tries.give_back(&host);
+                    last = Some(why);
+                }
+            }
+        }
+        match without_utf8 {
+            Some(host) if last.is_none() && hosts.iter().all(up) => Err(host),
+            _ => Ok(Said::Later(last.unwrap_or_else(|| "no host could be reached".to_owned()))),
+        }
+    }
+
+    async fn ask_host(&self, question: &Question<'_>, host: &Candidate) -> Heard {
+        let later = |why: String| Heard::Said(Said::Later(format!("{}: {why}", host.name)));
+        let _permit = match self.permits.take(host.address.ip(), question.calls_back).await {
+            Ok(permit) => permit,
+            Err(why) => return later(why.to_owned()),
+        };
+        let envelope = Envelope {
+            reverse_path: question.reverse_path,
+            address: question.address,
+            random: question.options.random,
+            time: question.options.time,
+        };
+        let line = Line::new(question.destination, host, None);
+        // Number of transactions that a session had carried when the host accepted no more over it.
+        let mut limit = None;
+        if let Some(session) = self.pool.take(&line).await {
+            let carried = session.transactions;
+            match self.converse(session, &envelope).await {
+                Ok(said) => return Heard::Said(said),
+                Err(Unsaid::Utf8) => return Heard::WithoutUtf8,
+                Err(Unsaid::Spent(_)) => limit = Some(carried),
+                // The host may have closed it while it was idle: only an answer counts.
+                Err(Unsaid::Session(_)) => {}
+            }
+        }
+        let connect = question.options.connect.unwrap_or(question.options.time);
+        let remote = Remote { line: &line, name: &host.name, token: None, tracer: &self.tracer };
+        let open = Session::open(&*self.connector, remote, &self.name, connect);
+        let opened = timeout(connect + question.options.time, open).await;
+        match opened {
+            Ok(Ok(session)) => {
+                self.down.mark_up(host.address);
+                match self.converse(session, &envelope).await {
+                    Ok(said) => {
+                        if let Some(limit) = limit {
+                            self.pool.learn_limit(host.address, limit);
+                        }
+                        Heard::Said(said)
+                    }
+                    Err(Unsaid::Utf8) => Heard::WithoutUtf8,
+                    Err(Unsaid::Spent(why)) => Heard::Said(Said::Later(why)),
+                    Err(Unsaid::Session(error)) => later(error.to_string()),
+                }
+            }
+            // A host that refuses the session has said nothing about the address.
+            Ok(Err(error @ SessionError::Refused { .. })) => later(error.to_string()),
+            Ok(Err(error)) if error.cause() == Cause::NoRoute => {
+                Heard::NoRoute(format!("{}: {error}", host.name))
+            }
+            Ok(Err(error)) => {
+                self.down.mark_down_for(host.address, error.cause(), CALLOUT_HOST_DOWN_TIME);
+                later(error.to_string())
+            }
+            Err(_) => {
+                self.down.mark_down_for(host.address, Cause::Timeout, CALLOUT_HOST_DOWN_TIME);
+                later("no greeting in time".to_owned())
+            }
+        }
+    }
+
+    async fn converse(
+        &self,
+        mut session: Session,
+        envelope: &Envelope<'_>,
+    ) -> Result<Said, Unsaid> {
+        let said = dialogue::ask(&mut session, envelope).await;
+        let ended = match &said {
+            Ok(_) if !dialogue::reset(&mut session, envelope.time).await => None,
+            Ok(_) | Err(Unsaid::Utf8) => self.pool.put(session, MESSAGES_PER_CONNECTION_MAX),
+            // The host may accept only one connection at a time.
+            Err(Unsaid::Spent(_)) => Some(session),
+            Err(Unsaid::Session(_)) => None,
+        };
+        if let Some(session) = ended {
+            session.quit().await;
+        }
+        said
+    }
+}
+
+/// Answer about an address that needs SMTPUTF8, if no host offers it. This says nothing against a
+/// sender, but mail to such a recipient would bounce.
+fn without_smtputf8(host: &str, calls_back: bool) -> Answer {
+    if calls_back {
+        return Answer::Yes;
+    }
+    Answer::No(format!("The mail server {host} does not offer SMTPUTF8, which the addresses need"))
+}
+
+fn count(answer: &Answer, cached: bool) {
+    let result = match answer {
+        Answer::Yes => "yes",
+        Answer::No(_) => "no",
+        Answer::Later(_) => "later",
+    };
+    let cached = if cached { "yes" } else { "no" };
+    counter!("ppsw_callouts_total", "result" => result, "cached" => cached).increment(1);
+}
+
+impl Said {
+    fn answer(self, address: &str) -> Answer {
+        match self {
+            Self::Yes | Self::Anything => Answer::Yes,
+            Self::No(text) | Self::NotFrom(text) => {
+                Answer::No(format!("Callout verification failed:\n{text}"))
+            }
+            Self::Later(why) => {
+                Answer::Later(format!("Could not ask whether <{address}> takes mail: {why}"))
+            }
+        }
+    }
+}

@@ -1,0 +1,567 @@
+//! Fetches the aliases file of a domain from its web server: HTTPS with the server's certificate
+//! and name verified, HTTP basic authentication (RFC 7617), conditional requests (RFC 9110 §13),
+//! and a limit on everything.
+//!
+//! Uses hyper directly instead of a complete client, because redirections, retries and
+//! decompression need strict limits.
+
+#[cfg(test)]
+mod tests;
+
+use std::{error::Error as _, io, net::SocketAddr, sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use base64::{Engine, prelude::BASE64_STANDARD};
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full};
+use hyper::{
+    HeaderMap, Request, Response, StatusCode,
+    body::{Body, Incoming},
+    client::conn::http1,
+    header::{self, HeaderName, HeaderValue},
+    http::request,
+};
+use hyper_util::rt::TokioIo;
+use ppsw_control::https::{Password, Url};
+use ppsw_policy::{
+    aliases::shown,
+    dns::{Dns, DnsError},
+    limits::DOMAIN_TEXT_SHOWN,
+};
+use rustls::{
+    CertificateError, ClientConfig, RootCertStore,
+    pki_types::{CertificateDer, ServerName, pem::PemObject},
+};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, timeout_at},
+};
+use tokio_rustls::TlsConnector;
+use url::{Host, Position};
+use zeroize::Zeroizing;
+
+use crate::client::{
+    connect::{Connector, Stream},
+    traits::SendForm,
+};
+
+/// Maximum number of redirections that are followed, all on one server.
+pub(crate) const FETCH_REDIRECTIONS_MAX: usize = 3;
+
+/// Maximum size of a response's head: status line and fields.
+const FETCH_HEAD_BYTES_MAX: usize = 64 << 10;
+
+/// Maximum number of addresses of a web server that are tried.
+const FETCH_ADDRESSES_MAX: usize = 4;
+
+/// Maximum length of `ETag` and `Last-Modified`. Longer ones are ignored.
+const FETCH_VALIDATOR_BYTES_MAX: usize = 256;
+
+/// Limits for one fetch.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Allowance {
+    /// Timeout for a connection, including TLS.
+    pub(crate) connect: Duration,
+    /// Timeout for the whole fetch.
+    pub(crate) whole: Duration,
+    pub(crate) bytes: u64,
+}
+
+/// Location of a file, and the credentials for it.
+pub(crate) struct Source {
+    pub(crate) url: Url,
+    pub(crate) user: String,
+    pub(crate) password: Password,
+    /// Certificates of CAs to trust instead of the public ones, in PEM. Empty for the public ones.
+    pub(crate) ca_pem: String,
+}
+
+/// Identifies the version of the file that the server sent last. Empty if it sent none.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Validators {
+    pub(crate) etag: String,
+    pub(crate) last_modified: String,
+}
+
+/// Successful answer of a server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Fetched {
+    /// The file has not changed since the server sent these validators.
+    NotModified,
+    File {
+        content: Vec<u8>,
+        validators: Validators,
+    },
+}
+
+/// Reasons why a fetch gave no file.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum FetchError {
+    #[error("{host} has no address: {why}")]
+    NoAddress { host: String, why: DnsError },
+    #[error("cannot connect to {host}: {why}")]
+    NoConnection { host: String, why: String },
+    #[error("the certificate of {host} {fault}")]
+    Certificate { host: String, fault: String },
+    #[error("TLS handshake with {host} failed: {why}")]
+    NoTls { host: String, why: String },
+    #[error("the server answered {status}: wrong user name or password")]
+    Unauthorised { status: u16 },
+    #[error("the server answered {0}")]
+    Status(String),
+    #[error(
+        "the server redirects to {0}; to protect the password, only redirects to the same server by https are followed"
+    )]
+    RedirectedAway(String),
+    #[error("the server redirects more than {0} times")]
+    RedirectedTooOften(usize),
+    #[error("no {what} within {} s", after.as_secs())]
+    Timeout { what: String, after: Duration },
+    #[error("the file is larger than the limit of {max} bytes")]
+    TooLarge { max: u64 },
+    #[error("the connection broke after {bytes} bytes: {why}")]
+    BrokenOff { bytes: usize, why: String },
+    #[error("invalid HTTP response: {0}")]
+    Protocol(String),
+    #[error("{0}")]
+    Unusable(String),
+}
+
+impl FetchError {
+    /// Returns the kind of error, for metrics.
+    pub(crate) fn kind(&self) -> &'static str {
+        match self {
+            Self::NoAddress { .. } => "dns",
+            Self::NoConnection { .. } => "connection",
+            Self::Certificate { .. } => "certificate",
+            Self::NoTls { .. } => "tls",
+            Self::Unauthorised { .. } => "password",
+            Self::Status(_) => "status",
+            Self::RedirectedAway(_) | Self::RedirectedTooOften(_) => "redirection",
+            Self::Timeout { .. } => "timeout",
+            Self::TooLarge { .. } => "size",
+            Self::BrokenOff { .. } => "truncated",
+            Self::Protocol(_) => "protocol",
+            Self::Unusable(_) => "settings",
+        }
+    }
+
+    /// Returns the part of an error that stays the same when it occurs again: no server addresses
+    /// or byte counts.
+    pub(crate) fn essence(&self) -> String {
+        match self {
+            Self::Certificate { fault, .. } => fault.clone(),
+            Self::Unauthorised { status } => status.to_string(),
+            Self::Status(status) | Self::RedirectedAway(status) => status.clone(),
+            _ => String::new(),
+        }
+    }
+}
+
+/// Fetches files.
+#[async_trait]
+pub(crate) trait Fetch: Send + Sync + 'static {
+    /// Fetches the file of a source, unless `known` shows that it has not changed.
+    async fn fetch(
+        &self,
+        source: &Source,
+        known: Option<&Validators>,
+    ) -> Result<Fetched, FetchError>;
+}
+
+/// Fetches over the network.
+pub(crate) struct HttpsFetcher {
+    dns: Arc<dyn Dns>,
+    connector: Arc<dyn Connector>,
+    allowance: Allowance,
+    /// Number of redirections that are followed.
+    redirections: usize,
+    /// Whether a connection that breaks may end a file whose length the server did not give.
+    takes_ragged_end: bool,
+    /// Trusts the public CAs.
+    tls: Arc<ClientConfig>,
+}
+
+impl HttpsFetcher {
+    pub(crate) fn new(
+        dns: Arc<dyn Dns>,
+        connector: Arc<dyn Connector>,
+        allowance: Allowance,
+    ) -> Result<Self, rustls::Error> {
+        // Compiled in, so that all nodes trust the same CAs, whatever is installed on the machine.
+        let mut roots = RootCertStore::empty();
+        roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
+        let redirections = FETCH_REDIRECTIONS_MAX;
+        let (takes_ragged_end, tls) = (false, client_config(roots)?);
+        Ok(Self { dns, connector, allowance, redirections, takes_ragged_end, tls })
+    }
+
+    /// Follows no redirection, but tolerates small servers that do not end TLS: a file that was cut off
+    /// must be recognizable by itself.
+    pub(crate) fn for_policies(self) -> Self {
+        Self { redirections: 0, takes_ragged_end: true, ..self }
+    }
+
+    /// Sends requests until the answer is not a redirection.
+    async fn follow(
+        &self,
+        source: &Source,
+        known: Option<&Validators>,
+        deadline: Instant,
+    ) -> Result<Fetched, FetchError> {
+        let tls = self.trust(&source.ca_pem)?;
+        let mut url = source.url.as_url().clone();
+        for _ in 0..=self.redirections {
+            let mut connection = self.connect(&url, &tls, deadline).await?;
+            let request = request(&url, source, known)?;
+            let sent = connection.sender.send_request(request);
+            let response = self.within(deadline, "answer", sent).await?.map_err(protocol)?;
+            if response.status().is_redirection() && response.status() != StatusCode::NOT_MODIFIED {
+                url = redirection(&url, response.headers())?;
+                continue;
+            }
+            return self.read(response, known, deadline).await;
+        }
+        Err(FetchError::RedirectedTooOften(self.redirections))
+    }
+
+    fn trust(&self, ca_pem: &str) -> Result<Arc<ClientConfig>, FetchError> {
+        if ca_pem.is_empty() {
+            return Ok(Arc::clone(&self.tls));
+        }
+        let unusable =
+            |why: &dyn std::fmt::Display| FetchError::Unusable(format!("the CA file: {why}"));
+        let mut roots = RootCertStore::empty();
+        for certificate in CertificateDer::pem_slice_iter(ca_pem.as_bytes()) {
+            let certificate = certificate.map_err(|error| unusable(&error))?;
+            roots.add(certificate).map_err(|error| unusable(&error))?;
+        }
+        client_config(roots).map_err(|error| unusable(&error))
+    }
+
+    async fn connect(
+        &self,
+        url: &url::Url,
+        tls: &Arc<ClientConfig>,
+        deadline: Instant,
+    ) -> Result<Connection, FetchError> {
+        let (host, name, addresses) = self.resolve(url, deadline).await?;
+        let deadline = deadline.min(Instant::now() + self.allowance.connect);
+        let port = url.port_or_known_default().unwrap_or(443);
+        let mut last = FetchError::NoConnection { host: host.clone(), why: "no address".into() };
+        let mut open = None;
+        for address in addresses.into_iter().take(FETCH_ADDRESSES_MAX) {
+            let left = deadline.saturating_duration_since(Instant::now());
+            match self.connector.connect(None, SocketAddr::new(address, port), left).await {
+                Ok(stream) => {
+                    open = Some(stream);
+                    break;
+                }
+                Err(error) if error.kind() == io::ErrorKind::TimedOut => {
+                    last = self.timed_out("connection", self.allowance.connect);
+                }
+                Err(error) => {
+                    let why = format!("{address} port {port}: {error}");
+                    last = FetchError::NoConnection { host: host.clone(), why };
+                }
+            }
+        }
+        let stream: Box<dyn Stream> = open.ok_or(last)?;
+        let handshake = TlsConnector::from(Arc::clone(tls)).connect(name, stream);
+        let stream = match timeout_at(deadline, handshake).await {
+            Ok(done) => done.map_err(|error| tls_error(&host, &error))?,
+            Err(_) => return Err(self.timed_out("TLS handshake", self.allowance.connect)),
+        };
+        let (sender, driver) = http1::Builder::new()
+            .max_buf_size(FETCH_HEAD_BYTES_MAX)
+            .handshake(TokioIo::new(stream))
+            .await
+            .map_err(protocol)?;
+        let mut task = JoinSet::new();
+        // Ignore errors here: the caller gets them as the result of its request.
+        task.spawn(async move { drop(driver.await) });
+        Ok(Connection { sender, _task: task })
+    }
+
+    async fn resolve(
+        &self,
+        url: &url::Url,
+        deadline: Instant,
+    ) -> Result<(String, ServerName<'static>, Vec<std::net::IpAddr>), FetchError> {
+        match url.host() {
+            Some(Host::Ipv4(address)) => Ok((
+                address.to_string(),
+                ServerName::from(std::net::IpAddr::from(address)),
+                vec![address.into()],
+            )),
+            Some(Host::Ipv6(address)) => Ok((
+                address.to_string(),
+                ServerName::from(std::net::IpAddr::from(address)),
+                vec![address.into()],
+            )),
+            Some(Host::Domain(host)) => {
+                let name = ServerName::try_from(host.to_owned()).map_err(|_| {
+                    FetchError::Unusable(format!("{host:?} is not a valid server name"))
+                })?;
+                let host = host.to_owned();
+                let asked = self.dns.addresses(&host);
+                let addresses = self.within(deadline, "DNS answer", asked).await?;
+                match addresses {
+                    Ok(addresses) => Ok((host, name, addresses)),
+                    Err(why) => Err(FetchError::NoAddress { host, why }),
+                }
+            }
+            None => Err(FetchError::Unusable("the URL has no host".to_owned())),
+        }
+    }
+
+    async fn read(
+        &self,
+        response: Response<Incoming>,
+        known: Option<&Validators>,
+        deadline: Instant,
+    ) -> Result<Fetched, FetchError> {
+        let status = response.status();
+        match status {
+            StatusCode::OK => {}
+            StatusCode::NOT_MODIFIED if known.is_some() => return Ok(Fetched::NotModified),
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
+                return Err(FetchError::Unauthorised { status: status.as_u16() });
+            }
+            _ => return Err(FetchError::Status(status.to_string())),
+        }
+        if let Some(encoding) = response.headers().get(header::CONTENT_ENCODING)
+            && encoding != "identity"
+        {
+            let what = format!("unexpected Content-Encoding {encoding:?}");
+            return Err(FetchError::Protocol(what));
+        }
+        let validators = Validators {
+            etag: validator(response.headers(), &header::ETAG),
+            last_modified: validator(response.headers(), &header::LAST_MODIFIED),
+        };
+        let too_large = || FetchError::TooLarge { max: self.allowance.bytes };
+        let mut body = response.into_body();
+        if body.size_hint().lower() > self.allowance.bytes {
+            return Err(too_large());
+        }
+        let has_length = body.size_hint().exact().is_some();
+        let mut content = Vec::new();
+        loop {
+            let what = || format!("end of the file ({} bytes received)", content.len());
+            let frame = match timeout_at(deadline, body.frame()).await {
+                Ok(Some(frame)) => frame,
+                Ok(None) => return Ok(Fetched::File { content, validators }),
+                Err(_) => return Err(self.timed_out(&what(), self.allowance.whole)),
+            };
+            let frame = match frame {
+                Ok(frame) => frame,
+                Err(error) if self.takes_ragged_end && ends(&error) && !has_length => {
+                    return Ok(Fetched::File { content, validators });
+                }
+                Err(error) => {
+                    let why = deepest(&error);
+                    return Err(FetchError::BrokenOff { bytes: content.len(), why });
+                }
+            };
+            if let Ok(data) = frame.into_data() {
+                if (content.len() + data.len()) as u64 > self.allowance.bytes {
+                    return Err(too_large());
+                }
+                content.extend_from_slice(&data);
+            }
+        }
+    }
+
+    async fn within<T>(
+        &self,
+        deadline: Instant,
+        what: &str,
+        work: impl Future<Output = T>,
+    ) -> Result<T, FetchError> {
+        timeout_at(deadline, work).await.map_err(|_| self.timed_out(what, self.allowance.whole))
+    }
+
+    fn timed_out(&self, what: &str, after: Duration) -> FetchError {
+        FetchError::Timeout { what: what.to_owned(), after }
+    }
+}
+
+#[async_trait]
+impl Fetch for HttpsFetcher {
+    async fn fetch(
+        &self,
+        source: &Source,
+        known: Option<&Validators>,
+    ) -> Result<Fetched, FetchError> {
+        self.follow(source, known, Instant::now() + self.allowance.whole).await
+    }
+}
+
+#[async_trait]
+impl SendForm for HttpsFetcher {
+    async fn send_form(&self, url: &str, form: &str, ca_pem: &str) -> Result<Vec<u8>, String> {
+        let form = Bytes::copy_from_slice(form.as_bytes());
+        self.post(url, "application/x-www-form-urlencoded", form, ca_pem).await
+    }
+}
+
+impl HttpsFetcher {
+    /// Sends a document, and returns the answer. Trusts the CAs in `ca_pem`, or the public ones if it is
+    /// empty.
+    pub(crate) async fn post(
+        &self,
+        url: &str,
+        media_type: &str,
+        content: Bytes,
+        ca_pem: &str,
+    ) -> Result<Vec<u8>, String> {
+        let deadline = Instant::now() + self.allowance.whole;
+        let url = Url::parse(url)?;
+        let answer = async {
+            let tls = self.trust(ca_pem)?;
+            let mut connection = self.connect(url.as_url(), &tls, deadline).await?;
+            let request = head(Request::post(path(url.as_url())), url.as_url())
+                .header(header::CONTENT_TYPE, media_type)
+                .body(Full::from(content))
+                .map_err(|error| FetchError::Unusable(format!("the URL: {error}")))?;
+            let sent = connection.sender.send_request(request);
+            let response = self.within(deadline, "answer", sent).await?.map_err(protocol)?;
+            self.read(response, None, deadline).await
+        };
+        match answer.await {
+            Ok(Fetched::File { content, .. }) => Ok(content),
+            Ok(Fetched::NotModified) => Err(format!("{url}: no content")),
+            Err(error) => Err(format!("{url}: {error}")),
+        }
+    }
+}
+
+/// A connection to a server. Dropping it closes the connection.
+struct Connection {
+    sender: http1::SendRequest<Full<Bytes>>,
+    _task: JoinSet<()>,
+}
+
+fn client_config(roots: RootCertStore) -> Result<Arc<ClientConfig>, rustls::Error> {
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let mut config = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    Ok(Arc::new(config))
+}
+
+fn path(url: &url::Url) -> &str {
+    &url[Position::BeforePath..Position::AfterQuery]
+}
+
+/// Adds the fields that all requests have.
+fn head(request: request::Builder, url: &url::Url) -> request::Builder {
+    request
+        .header(header::HOST, &url[Position::BeforeHost..Position::AfterPort])
+        .header(header::USER_AGENT, concat!("ppswitch/", env!("CARGO_PKG_VERSION")))
+        .header(header::ACCEPT_ENCODING, "identity")
+        .header(header::CONNECTION, "close")
+}
+
+fn request(
+    url: &url::Url,
+    source: &Source,
+    known: Option<&Validators>,
+) -> Result<Request<Full<Bytes>>, FetchError> {
+    let mut request =
+        head(Request::get(path(url)), url).header(header::ACCEPT, "text/plain, */*;q=0.5");
+    if !source.user.is_empty() {
+        let pair = Zeroizing::new(format!("{}:{}", source.user, source.password.expose()));
+        let basic = Zeroizing::new(format!("Basic {}", BASE64_STANDARD.encode(pair.as_bytes())));
+        let mut authorisation = HeaderValue::from_str(&basic).map_err(|_| {
+            FetchError::Unusable("the password is not valid in an HTTP header".to_owned())
+        })?;
+        authorisation.set_sensitive(true);
+        request = request.header(header::AUTHORIZATION, authorisation);
+    }
+    if let Some(known) = known {
+        if !known.etag.is_empty() {
+            request = request.header(header::IF_NONE_MATCH, &known.etag);
+        }
+        if !known.last_modified.is_empty() {
+            request = request.header(header::IF_MODIFIED_SINCE, &known.last_modified);
+        }
+    }
+    request.body(Full::default()).map_err(|error| FetchError::Unusable(format!("the URL: {error}")))
+}
+
+/// Returns the target of a redirection, if it may be followed.
+fn redirection(from: &url::Url, headers: &HeaderMap) -> Result<url::Url, FetchError> {
+    let location = headers.get(header::LOCATION).and_then(|location| location.to_str().ok());
+    let Some(location) = location else {
+        return Err(FetchError::Protocol("redirect without a Location header".to_owned()));
+    };
+    let away = || FetchError::RedirectedAway(shown(location));
+    let to = from.join(location).map_err(|_| away())?;
+    let same = to.scheme() == from.scheme()
+        && to.host() == from.host()
+        && to.port_or_known_default() == from.port_or_known_default();
+    let plain = to.username().is_empty() && to.password().is_none();
+    if same && plain { Ok(to) } else { Err(away()) }
+}
+
+fn validator(headers: &HeaderMap, name: &HeaderName) -> String {
+    let value = headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    if value.len() > FETCH_VALIDATOR_BYTES_MAX { String::new() } else { value.to_owned() }
+}
+
+fn tls_error(host: &str, error: &io::Error) -> FetchError {
+    let host = host.to_owned();
+    let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
+    let Some(rustls::Error::InvalidCertificate(certificate)) = tls else {
+        return FetchError::NoTls { host, why: deepest(error) };
+    };
+    let fault = match certificate {
+        CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
+            "has expired".to_owned()
+        }
+        CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
+            "is not valid yet".to_owned()
+        }
+        CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
+            "is for another name".to_owned()
+        }
+        CertificateError::UnknownIssuer => "is self-signed, or signed by an unknown CA".to_owned(),
+        CertificateError::BadSignature => "has an invalid signature".to_owned(),
+        other => format!("cannot be used: {other}"),
+    };
+    FetchError::Certificate { host, fault }
+}
+
+fn protocol(error: hyper::Error) -> FetchError {
+    FetchError::Protocol(deepest(&error))
+}
+
+/// Whether the server has closed the connection.
+fn ends(error: &hyper::Error) -> bool {
+    let mut cause = error.source();
+    while let Some(next) = cause {
+        let error = next.downcast_ref::<io::Error>();
+        if error.is_some_and(|error| error.kind() == io::ErrorKind::UnexpectedEof) {
+            return true;
+        }
+        cause = next.source();
+    }
+    false
+}
+
+/// Returns the innermost cause, which says most.
+fn deepest(error: &dyn std::error::Error) -> String {
+    let mut cause = error;
+    while let Some(next) = cause.source() {
+        cause = next;
+    }
+    shown_plain(&cause.to_string())
+}
+
+fn shown_plain(text: &str) -> String {
+    text.chars().take(DOMAIN_TEXT_SHOWN * 2).map(|c| if c.is_control() { ' ' } else { c }).collect()
+}

@@ -1,0 +1,337 @@
+//! MTA-STS (RFC 8461): domains publish by which names and certificates their servers are recognized, so
+//! that nobody can read or redirect mail on its way.
+//!
+//! Policies stay valid for weeks, whatever happens to the DNS. So they survive restarts, and nodes tell
+//! each other about them.
+
+mod policy;
+mod refresh;
+
+use std::{
+    collections::HashMap,
+    path::PathBuf,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use ppsw_control::{
+    Plane,
+    https::{Password, Url},
+};
+use ppsw_policy::dns::Dns;
+use ppsw_proto::control as pb;
+use ppsw_spool::env::{Clock, UnixMs};
+use prost::Message as _;
+use tokio::time::sleep;
+
+use crate::{
+    client::{
+        https::{Allowance, Fetch, FetchError, Fetched, Source},
+        tls_failure::Failure,
+    },
+    shared::cache::{Learned, Record},
+    sys::{files, limits::HOSTS_KNOWN_MAX},
+};
+use policy::{Mode, Policy};
+
+/// Limits for the fetch of a policy. A delivery waits for it.
+pub(crate) const FETCH: Allowance = Allowance {
+    connect: Duration::from_secs(10),
+    whole: Duration::from_secs(30),
+    bytes: 64 * 1024,
+};
+
+/// How long a policy that could not be fetched is left alone (RFC 8461 §3.3).
+const FETCH_PAUSE: Duration = Duration::from_secs(300);
+
+/// How often a node tells the others about new policies.
+const TELL_PERIOD: Duration = Duration::from_secs(5);
+
+/// Largest file of CAs.
+const CA_BYTES_MAX: u64 = 4 << 20;
+
+/// The policies of other domains. Clones share them.
+#[derive(Clone)]
+pub struct StsPolicies(Arc<Shared>);
+
+struct Shared {
+    dns: Arc<dyn Dns>,
+    fetcher: Arc<dyn Fetch>,
+    clock: Arc<dyn Clock>,
+    /// CAs to trust instead of the public ones.
+    ca_file: Option<PathBuf>,
+    known: Mutex<HashMap<String, Known>>,
+    /// Domains whose policies other nodes do not know yet.
+    news: Mutex<Vec<String>>,
+}
+
+#[derive(Clone, Default)]
+struct Known {
+    /// The last policy, with its id and the text of its file.
+    policy: Option<(Arc<Policy>, pb::StsPolicy)>,
+    failed: Option<Failed>,
+    /// Time at which this node last needed the policy.
+    used: Option<UnixMs>,
+    /// Taken during a fetch, so that a domain has one at a time.
+    fetching: Arc<tokio::sync::Mutex<()>>,
+}
+
+/// The last fetch of a policy, which failed.
+#[derive(Clone)]
+struct Failed {
+    id: String,
+    at: UnixMs,
+    /// The failure for reports; `None` if the fault is ours.
+    failure: Option<Failure>,
+}
+
+/// The policy of a domain for its hosts.
+#[derive(Clone, Debug)]
+pub(crate) struct Published {
+    policy: Arc<Policy>,
+    /// See [`ppsw_policy::route::ClientOptions::tls_ca_file`].
+    pub(crate) ca_file: Option<PathBuf>,
+}
+
+impl Published {
+    /// Whether the domain wants no mail over connections that break its policy.
+    pub(crate) fn is_enforced(&self) -> bool {
+        self.policy.mode == Mode::Enforce
+    }
+
+    pub(crate) fn hosts(&self) -> &[String] {
+        &self.policy.hosts
+    }
+
+    /// The mode, as in the policy's file.
+    pub(crate) fn mode(&self) -> &'static str {
+        match self.policy.mode {
+            Mode::Enforce => "enforce",
+            Mode::Testing => "testing",
+            Mode::None => "none",
+        }
+    }
+
+    pub(crate) fn allows(&self, host: &str) -> bool {
+        self.policy.allows(host)
+    }
+}
+
+impl std::fmt::Debug for StsPolicies {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("StsPolicies").finish_non_exhaustive()
+    }
+}
+
+impl StsPolicies {
+    pub(crate) fn new(
+        dns: Arc<dyn Dns>,
+        fetcher: Arc<dyn Fetch>,
+        clock: Arc<dyn Clock>,
+        ca_file: Option<PathBuf>,
+    ) -> Self {
+        let (known, news) = (Mutex::default(), Mutex::default());
+        Self(Arc::new(Shared { dns, fetcher, clock, ca_file, known, news }))
+    }
+
+    /// Returns the policy of a domain, also if the domain only tests it.
+    pub(crate) async fn published(&self, domain: &str) -> Option<Published> {
+        self.look_up(domain).await.unwrap_or_default()
+    }
+
+    /// Like [`Self::published`], but fails if the domain announces a policy and none is available.
+    pub(crate) async fn look_up(&self, domain: &str) -> Result<Option<Published>, Failure> {
+        let records = self.0.dns.texts(&format!("_mta-sts.{domain}")).await.unwrap_or_default();
+        let id = policy::id(&records);
+        if let Some(id) = &id
+            && self.is_new(domain, id)
+            && let Some(fetching) = self.change(domain, |known| Arc::clone(&known.fetching))
+        {
+            let _one = fetching.lock().await;
+            if self.is_new(domain, id)
+                && let Err(why) = self.fetch(domain, id).await
+            {
+                tracing::info!(domain, why, "cannot fetch an MTA-STS policy");
+            }
+        }
+        let now = self.now();
+        let mut known = self.lock();
+        let Some(known) = known.get_mut(domain) else { return Ok(None) };
+        known.used = Some(now);
+        // Without an answer, the last policy counts until it expires (RFC 8461 §5.1).
+        match known.policy.as_ref().filter(|(_, file)| now.0 < file.expires_ms) {
+            Some((policy, _)) if policy.mode == Mode::None => Ok(None),
+            Some((policy, _)) => {
+                Ok(Some(Published { policy: Arc::clone(policy), ca_file: self.0.ca_file.clone() }))
+            }
+            None => {
+                let failed = known.failed.as_ref().filter(|failed| Some(&failed.id) == id.as_ref());
+                failed.and_then(|failed| failed.failure).map_or(Ok(None), Err)
+            }
+        }
+    }
+
+    pub(crate) fn now(&self) -> UnixMs {
+        self.0.clock.now()
+    }
+
+    /// Returns the lines of a domain's policy file, for reports.
+    pub(crate) fn text(&self, domain: &str) -> Vec<String> {
+        let known = self.lock();
+        let file = known.get(domain).and_then(|known| known.policy.as_ref());
+        let lines = file.into_iter().flat_map(|(_, file)| file.text.lines());
+        lines.filter(|line| !line.trim().is_empty()).map(str::to_owned).collect()
+    }
+
+    /// Whether the policy with this id should be fetched.
+    fn is_new(&self, domain: &str, id: &str) -> bool {
+        let now = self.0.clock.now();
+        let known = self.lock();
+        let Some(known) = known.get(domain) else { return true };
+        let has = known.policy.as_ref().is_some_and(|(_, p)| p.id == id && now.0 < p.expires_ms);
+        let failed = known.failed.as_ref();
+        let failed = failed.is_some_and(|it| it.id == id && now.since(it.at) < FETCH_PAUSE);
+        !has && !failed
+    }
+
+    /// Fetches a policy and keeps it, or notes the failure and returns its reason.
+    async fn fetch(&self, domain: &str, id: &str) -> Result<(), String> {
+        let id = id.to_owned();
+        match self.file(domain).await {
+            Ok((policy, text)) => {
+                let expires_ms = self.now().plus(policy.max_age).0;
+                self.keep(
+                    policy,
+                    pb::StsPolicy { domain: domain.to_owned(), id, text, expires_ms },
+                );
+                self.0.news.lock().unwrap_or_else(PoisonError::into_inner).push(domain.to_owned());
+                Ok(())
+            }
+            Err((failure, why)) => {
+                let failed = Failed { id, at: self.now(), failure };
+                self.change(domain, |known| known.failed = Some(failed));
+                Err(why)
+            }
+        }
+    }
+
+    /// Returns a policy with its text, or the failure for reports and the reason for the log.
+    async fn file(&self, domain: &str) -> Result<(Policy, String), (Option<Failure>, String)> {
+        let source = self.source(domain).map_err(|why| (None, why))?;
+        let content = match self.0.fetcher.fetch(&source, None).await {
+            Ok(Fetched::File { content, .. }) => content,
+            Ok(Fetched::NotModified) => {
+                return Err((Some(Failure::StsFetch), "the server sent no file".to_owned()));
+            }
+            Err(error) => {
+                let failure = match error {
+                    FetchError::Certificate { .. } => Some(Failure::StsCertificate),
+                    FetchError::Unusable(_) => None,
+                    _ => Some(Failure::StsFetch),
+                };
+                return Err((failure, error.to_string()));
+            }
+        };
+        let text = String::from_utf8(content).ok();
+        let parsed = text.and_then(|text| Some((Policy::parse(&text)?, text)));
+        parsed.ok_or_else(|| (Some(Failure::StsInvalid), "the file is not valid".to_owned()))
+    }
+
+    fn source(&self, domain: &str) -> Result<Source, String> {
+        let unread = |error: &dyn std::fmt::Display| format!("the CA file: {error}");
+        let ca_pem = match &self.0.ca_file {
+            Some(file) => {
+                let pem = files::read(file, CA_BYTES_MAX).map_err(|error| unread(&error))?;
+                String::from_utf8(pem).map_err(|error| unread(&error))?
+            }
+            None => String::new(),
+        };
+        let url = Url::parse(&format!("https://mta-sts.{domain}/.well-known/mta-sts.txt"))?;
+        Ok(Source { url, user: String::new(), password: Password::new(String::new()), ca_pem })
+    }
+
+    fn keep(&self, policy: Policy, file: pb::StsPolicy) {
+        let domain = file.domain.clone();
+        self.change(&domain, |known| {
+            (known.policy, known.failed) = (Some((Arc::new(policy), file)), None);
+        });
+    }
+
+    /// Changes what is known about a domain. `None`: there is no room for another one, and its policy
+    /// is ignored.
+    fn change<T>(&self, domain: &str, change: impl FnOnce(&mut Known) -> T) -> Option<T> {
+        let now = self.0.clock.now();
+        let mut known = self.lock();
+        if known.len() >= HOSTS_KNOWN_MAX && !known.contains_key(domain) {
+            let is_valid = |known: &Known| Some(now.0 < known.policy.as_ref()?.1.expires_ms);
+            known.retain(|_, known| is_valid(known).unwrap_or(false));
+            if known.len() >= HOSTS_KNOWN_MAX {
+                return None;
+            }
+        }
+        Some(change(known.entry(domain.to_owned()).or_default()))
+    }
+
+    /// Takes a policy that another node has fetched, or that was known before a restart.
+    pub(crate) fn learn(&self, file: pb::StsPolicy) {
+        let Some(policy) = Policy::parse(&file.text) else { return };
+        let is_older = {
+            let known = self.lock();
+            let known = known.get(&file.domain).and_then(|known| known.policy.as_ref());
+            known.is_some_and(|(ours, of)| fetched(ours, of) >= fetched(&policy, &file))
+        };
+        if !is_older {
+            self.keep(policy, file);
+        }
+    }
+
+    /// Tells other nodes about new policies. Never returns.
+    pub(crate) async fn share(self, plane: Plane) {
+        loop {
+            sleep(TELL_PERIOD).await;
+            let news =
+                std::mem::take(&mut *self.0.news.lock().unwrap_or_else(PoisonError::into_inner));
+            if news.is_empty() {
+                continue;
+            }
+            let policies = {
+                let known = self.lock();
+                let file = |domain| Some(known.get(domain)?.policy.as_ref()?.1.clone());
+                news.iter().filter_map(file).collect()
+            };
+            plane.tell_clients(pb::ClientNews { policies, ..pb::ClientNews::default() }).await;
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HashMap<String, Known>> {
+        self.0.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Returns the time at which a policy was fetched.
+fn fetched(policy: &Policy, file: &pb::StsPolicy) -> UnixMs {
+    let max_age = u64::try_from(policy.max_age.as_millis()).unwrap_or(u64::MAX);
+    UnixMs(file.expires_ms.saturating_sub(max_age))
+}
+
+impl Learned for StsPolicies {
+    fn name(&self) -> &'static str {
+        "sts"
+    }
+
+    fn dump(&self, clock: &dyn Clock) -> Vec<Record> {
+        let now = clock.now();
+        let known = self.lock();
+        let files = known.values().filter_map(|known| Some(&known.policy.as_ref()?.1));
+        let valid = files.filter(|file| now.0 < file.expires_ms);
+        valid.map(|file| (file.domain.clone().into_bytes(), file.encode_to_vec())).collect()
+    }
+
+    fn load(&self, records: Vec<Record>, _: &dyn Clock) {
+        let files = records.iter().filter_map(|(_, file)| pb::StsPolicy::decode(&**file).ok());
+        files.for_each(|file| self.learn(file));
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,197 @@
+//! Checks held messages that a filter could not check when they arrived. The node that leads a
+//! message does it, and the log keeps the result, so that no other node has to repeat it.
+
+use std::{pin::pin, sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::{StreamExt as _, stream};
+use ppsw_control::{Verb, Wanted};
+use ppsw_filter::{Facts, Filters, NewBodies};
+use ppsw_policy::{Configuration, Edit, Filter, Opinion, Verdict};
+use ppsw_spool::queue::{MessageState, Origin, Partition, Quarantine, QueuedMessage, Spool};
+use tokio::{sync::watch, time::sleep};
+
+use crate::{
+    deliver::{self, Deliverer},
+    observe::maillog::{MailLog, OperatorEvent},
+    sys::limits::OPERATE_TIMEOUT,
+};
+
+/// Pause between two rounds.
+const PERIOD: Duration = Duration::from_secs(15);
+
+/// Messages that are checked at once, so that filters have time for new mail.
+const CHECKED_AT_ONCE: usize = 4;
+
+/// The name under which the mail log shows releases and verdicts.
+const BY: &str = "ppswd";
+
+pub(crate) struct Rechecker {
+    pub(crate) host_name: String,
+    pub(crate) spool: Spool,
+    pub(crate) deliverer: Deliverer,
+    pub(crate) configuration: watch::Receiver<Arc<Configuration>>,
+    pub(crate) filters: Filters,
+    pub(crate) log: MailLog,
+}
+
+/// The result of a new check by the filters.
+enum Result {
+    /// All accept the message.
+    Clean(String),
+    /// People have to decide.
+    Suspicious(Quarantine),
+    /// A filter is still not available.
+    Later,
+}
+
+impl Rechecker {
+    /// Never returns.
+    pub(crate) async fn run(self) {
+        loop {
+            sleep(PERIOD).await;
+            for partition in self.spool.partitions() {
+                if partition.may_deliver() {
+                    self.round(&partition).await;
+                }
+            }
+        }
+    }
+
+    /// Checks all messages of a partition, until a filter is not available.
+    async fn round(&self, partition: &Partition) {
+        let waiting = partition.held().filter(|message| !unchecked(message).is_empty());
+        let checked = stream::iter(waiting)
+            .map(|message| async move { self.recheck(partition, &message).await })
+            .buffer_unordered(CHECKED_AT_ONCE);
+        let mut checked = pin!(checked);
+        while checked.next().await == Some(true) {}
+    }
+
+    /// Returns false if a filter is not available.
+    async fn recheck(&self, partition: &Partition, message: &QueuedMessage) -> bool {
+        let check = pin!(self.check(partition, message));
+        let Some(checked) = self.deliverer.contain(partition, message.id, check).await else {
+            return true;
+        };
+        let result = match checked {
+            Result::Clean(reason) => {
+                let wanted = Wanted { verb: Verb::Release, by: BY.to_owned(), reason };
+                self.deliverer.operate(partition, message.id, &[], &wanted).await
+            }
+            Result::Suspicious(quarantine) => {
+                let reason = quarantine.reason.clone();
+                let judged = partition.judge(message.id, &quarantine, OPERATE_TIMEOUT).await;
+                deliver::done(judged).map(|()| {
+                    self.log.operated(&OperatorEvent {
+                        id: message.id,
+                        verb: Verb::Hold.past(),
+                        by: BY,
+                        reason: &reason,
+                        addresses: &[],
+                        to: None,
+                    });
+                })
+            }
+            Result::Later => return false,
+        };
+        if let Err(error) = result {
+            // The next round tries it again.
+            tracing::warn!(id = %message.id, "cannot record the result of a check: {error}");
+        }
+        true
+    }
+
+    async fn check(&self, partition: &Partition, message: &QueuedMessage) -> Result {
+        let configuration = Arc::clone(&self.configuration.borrow());
+        let needs = configuration.inspects_content(&message.envelope.origin.personality);
+        let filters = needs.unwrap_or_default().filters;
+        let facts = Arc::new(self.facts(message));
+        let mut results = Vec::new();
+        for name in unchecked(message) {
+            let Some(filter) = filters.iter().find(|filter| filter.name == *name) else {
+                let reason = format!("{name}: not checked, and the policy has no such filter now");
+                return Result::Suspicious(Quarantine { reason, ..Quarantine::default() });
+            };
+            let Some(opinion) = self.ask(filter, &facts, partition, message).await else {
+                return Result::Later;
+            };
+            let waits = |edit: &Edit| matches!(edit, Edit::Hold { recheck: Some(_), .. });
+            if matches!(opinion.verdict, Verdict::Defer(_)) || opinion.edits.iter().any(waits) {
+                return Result::Later;
+            }
+            let held = opinion.edits.iter().any(|edit| matches!(edit, Edit::Hold { .. }));
+            if opinion.verdict != Verdict::Accept || opinion.spam || held {
+                let (reason, score) = (opinion.why, opinion.score);
+                return Result::Suspicious(Quarantine { reason, score, unchecked: Vec::new() });
+            }
+            results.push(opinion.why);
+        }
+        Result::Clean(results.join("; "))
+    }
+
+    /// Returns `None` if the message cannot be read now.
+    async fn ask(
+        &self,
+        filter: &Arc<Filter>,
+        facts: &Arc<Facts>,
+        partition: &Partition,
+        message: &QueuedMessage,
+    ) -> Option<Opinion> {
+        let mut scan = self.filters.begin(filter, facts, &message.envelope.prepend);
+        let mut body = partition.body(message);
+        loop {
+            match body.next().await {
+                Ok(Some(bytes)) if scan.add(&bytes).await => {}
+                Ok(_) => break,
+                Err(error) => {
+                    tracing::warn!(id = %message.id, %error, "cannot read a held message");
+                    return None;
+                }
+            }
+        }
+        scan.end().await;
+        Some(scan.opinion().await)
+    }
+
+    fn facts(&self, message: &QueuedMessage) -> Facts {
+        let envelope = &message.envelope;
+        let Origin { client, client_name, helo, server, authenticated, tls, .. } = &envelope.origin;
+        let nobody = || std::net::SocketAddr::from(([0, 0, 0, 0], 0));
+        let known = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
+        Facts {
+            host_name: self.host_name.clone(),
+            service_name: self.host_name.clone(),
+            id: message.id.to_string(),
+            client: client.parse().unwrap_or_else(|_| nobody()),
+            client_name: known(client_name),
+            helo: helo.clone(),
+            server: server.parse().unwrap_or_else(|_| nobody()),
+            user: known(authenticated).map(|user| (user, "PLAIN")),
+            tls: known(tls),
+            sender: envelope.sender.clone(),
+            recipients: envelope.recipients.iter().map(|to| to.address.clone()).collect(),
+            new_bodies: Arc::new(Unchanged),
+        }
+    }
+}
+
+/// Returns the filters that have to check a message before it is delivered.
+fn unchecked(message: &QueuedMessage) -> &[String] {
+    match &message.envelope.quarantine {
+        Some(quarantine) if message.state == MessageState::Held => &quarantine.unchecked,
+        _ => &[],
+    }
+}
+
+/// Filters cannot change a message any more.
+#[derive(Debug)]
+struct Unchanged;
+
+#[async_trait]
+impl NewBodies for Unchanged {
+    async fn add(&self, _: &str, _: Bytes) -> std::result::Result<(), String> {
+        Err("the message has been accepted already".to_owned())
+    }
+}

@@ -1,0 +1,256 @@
+//! Applies what domains publish about TLS with their servers: MTA-STS (RFC 8461) and DANE (RFC 7672).
+//! Each domain decides for its own mail only, also if others have the same hosts. A sender may demand
+//! more (RFC 8689).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::{StreamExt as _, stream};
+use ppsw_mail::message::Status;
+use ppsw_policy::{
+    dns::{Dane, Dns, DnsError},
+    route::{Destination, Host, Protocol, RouteResult, Sts, Target, Tls},
+};
+
+use crate::client::{
+    dane::names_authority,
+    sts::{Published, StsPolicies},
+    tls_failure::{Failure, PolicyFailure},
+};
+
+/// Domains or hosts of one message about which the DNS is asked at the same time.
+const AT_ONCE: usize = 32;
+
+/// Where domains publish their requirements.
+#[derive(Clone, Copy)]
+pub(crate) struct Publications<'a> {
+    pub(crate) dns: &'a dyn Dns,
+    pub(crate) sts: &'a StsPolicies,
+}
+
+/// Publications of one domain.
+struct Known {
+    /// An error: the domain announces a policy, but none is available.
+    policy: Result<Option<Published>, Failure>,
+    /// See [`Dns::signed_mx`]. Only asked if it matters.
+    signed: Result<Option<String>, DnsError>,
+}
+
+/// TLSA records by name and port of a host.
+type Records = BTreeMap<(String, u16), Result<Dane, DnsError>>;
+
+/// Reasons why a host gets no mail.
+enum Unfit {
+    /// Its TLSA records cannot be read now (RFC 7672 §2.1.2).
+    Unread(String),
+    /// The MTA-STS policy does not list it.
+    Unlisted,
+    /// The sender requires TLS, and nothing proves that the host belongs to the domain.
+    Unproven,
+    /// The same, but the DNS may prove it later.
+    Unknown(DnsError),
+}
+
+impl Publications<'_> {
+    /// Restricts destinations to the hosts and certificates that their domains allow. `required`:
+    /// the message must not be sent without verified TLS (RFC 8689 §4.2.1). Returns the failures
+    /// that the domains should hear of.
+    pub(crate) async fn secure(
+        self,
+        routed: &mut [Vec<Target>],
+        required: bool,
+    ) -> BTreeSet<PolicyFailure> {
+        let records = self.records(routed).await;
+        let known = self.domains(routed, &records, required).await;
+        let mut failures = BTreeSet::new();
+        for (domain, known) in &known {
+            if let Err(failure) = known.policy {
+                let (domain, host) = (domain.clone(), String::new());
+                failures.insert(PolicyFailure { domain, host, failure });
+            }
+        }
+        let mut judge = Judge { records, known, required, failures };
+        for target in routed.iter_mut().flatten() {
+            if let RouteResult::Deliver(to) = &mut target.result
+                && let Err(result) = judge.restrict(to, domain(&target.address))
+            {
+                target.result = result;
+            }
+        }
+        judge.failures
+    }
+
+    async fn records(self, routed: &[Vec<Target>]) -> Records {
+        let hosts = public_hosts(routed).map(|(_, host)| (host.name.clone(), host.port));
+        stream::iter(hosts.collect::<BTreeSet<_>>())
+            .map(|host| async move {
+                let found = self.dns.tlsa(&host.0, host.1).await;
+                (host, found)
+            })
+            .buffer_unordered(AT_ONCE)
+            .collect()
+            .await
+    }
+
+    async fn domains(
+        self,
+        routed: &[Vec<Target>],
+        records: &Records,
+        required: bool,
+    ) -> BTreeMap<String, Known> {
+        let mut domains = BTreeMap::new();
+        for (domain, host) in public_hosts(routed) {
+            let dane = records.get(&(host.name.clone(), host.port));
+            let has_names = matches!(dane, Some(Ok(dane)) if names_count(dane));
+            *domains.entry(domain.to_owned()).or_insert(required) |= has_names;
+        }
+        stream::iter(domains)
+            .map(|(domain, needs_signed)| async move {
+                let signed = async {
+                    if needs_signed { self.dns.signed_mx(&domain).await } else { Ok(None) }
+                };
+                let (policy, signed) = tokio::join!(self.sts.look_up(&domain), signed);
+                (domain, Known { policy, signed })
+            })
+            .buffer_unordered(AT_ONCE)
+            .collect()
+            .await
+    }
+}
+
+/// Applies the publications to the destinations of one message.
+struct Judge {
+    records: Records,
+    known: BTreeMap<String, Known>,
+    required: bool,
+    failures: BTreeSet<PolicyFailure>,
+}
+
+impl Judge {
+    /// Removes the hosts that may get no mail. If none is left, returns the result for the address.
+    fn restrict(&mut self, to: &mut Destination, recipient: &str) -> Result<(), RouteResult> {
+        let domains = to.hosts.iter().map(|host| policy_domain(to, host, recipient));
+        let domains: Vec<Option<String>> = domains.map(|it| it.map(str::to_owned)).collect();
+        if self.required && to.protocol == Protocol::Smtp {
+            to.tls = Tls::Verify;
+        }
+        let mut reason = None;
+        for (mut host, domain) in std::mem::take(&mut to.hosts).into_iter().zip(domains) {
+            let Some((domain, known)) = domain.and_then(|it| self.known.get_key_value(&it)) else {
+                to.hosts.push(host);
+                continue;
+            };
+            if let (Ok(Some(policy)), None) = (&known.policy, &to.client.tls_ca_file) {
+                to.client.tls_ca_file.clone_from(&policy.ca_file);
+            }
+            let Err(unfit) = self.add_demands(&mut host, domain, known) else {
+                to.hosts.push(host);
+                continue;
+            };
+            // A host is not missed if a better one remains.
+            let is_missed = to.hosts.first().is_none_or(|best| best.preference >= host.preference);
+            if let Some(failure) = unfit.failure().filter(|_| is_missed) {
+                let (domain, host) = (domain.clone(), host.name);
+                self.failures.insert(PolicyFailure { domain, host, failure });
+            }
+            // Mail fails only if no host may become fit.
+            if matches!(reason, None | Some(Unfit::Unproven)) {
+                reason = Some(unfit);
+            }
+        }
+        reason.filter(|_| to.hosts.is_empty()).map_or(Ok(()), |unfit| Err(unfit.into_result()))
+    }
+
+    fn add_demands(&self, host: &mut Host, domain: &str, known: &Known) -> Result<(), Unfit> {
+        host.demands.sts = match &known.policy {
+            // A policy that is only tested counts if the sender wants protection.
+            Ok(Some(policy)) if policy.is_enforced() || self.required => {
+                if !policy.allows(&host.name) {
+                    return Err(Unfit::Unlisted);
+                }
+                Sts::Enforced
+            }
+            Ok(Some(_)) => Sts::Tested,
+            _ if !self.required => Sts::None,
+            _ => match &known.signed {
+                Ok(Some(_)) => Sts::None,
+                Ok(None) => return Err(Unfit::Unproven),
+                Err(error) => return Err(Unfit::Unknown(error.clone())),
+            },
+        };
+        let mut dane = match self.records.get(&(host.name.clone(), host.port)) {
+            Some(Ok(dane)) => dane.clone(),
+            Some(Err(error)) => {
+                return Err(Unfit::Unread(format!("TLSA records of {}: {error}", host.name)));
+            }
+            None => Dane::default(),
+        };
+        // Only then do domains differ here, so that others can share transactions and connections.
+        if names_count(&dane) {
+            dane.domains = match &known.signed {
+                _ if !host.mx => vec![domain.to_owned()],
+                Ok(Some(owner)) => vec![domain.to_owned(), owner.clone()],
+                Ok(None) | Err(_) => Vec::new(),
+            };
+        }
+        host.demands.dane = dane;
+        Ok(())
+    }
+}
+
+impl Unfit {
+    const fn failure(&self) -> Option<Failure> {
+        match self {
+            Self::Unread(_) => Some(Failure::Dnssec),
+            Self::Unlisted => Some(Failure::Validation),
+            Self::Unproven | Self::Unknown(_) => None,
+        }
+    }
+
+    fn into_result(self) -> RouteResult {
+        let defer = |why: &str| RouteResult::Defer(format!("{} {why}", Status::NO_TLS));
+        match self {
+            Self::Unread(why) => defer(&why),
+            Self::Unlisted => {
+                defer("the MTA-STS policy of the domain lists none of its mail servers")
+            }
+            Self::Unknown(error) => defer(&format!("is the domain signed? {error}")),
+            Self::Unproven => {
+                let why = "the sender requires TLS, but neither DNSSEC nor MTA-STS tells which \
+                           servers the domain has";
+                RouteResult::Fail(format!("{} {why}", Status::NO_REQUIRETLS))
+            }
+        }
+    }
+}
+
+/// Whether the names in a server's certificate may decide (RFC 7672 §3.2.2).
+fn names_count(dane: &Dane) -> bool {
+    dane.records.iter().any(names_authority)
+}
+
+/// Returns the hosts that come from the DNS, each with the domain whose publications apply.
+fn public_hosts(routed: &[Vec<Target>]) -> impl Iterator<Item = (&str, &Host)> {
+    let destinations = routed.iter().flatten().filter_map(|target| match &target.result {
+        RouteResult::Deliver(to) => Some((domain(&target.address), &**to)),
+        _ => None,
+    });
+    destinations.flat_map(|(recipient, to)| {
+        to.hosts.iter().filter_map(move |host| Some((policy_domain(to, host, recipient)?, host)))
+    })
+}
+
+/// Returns the domain whose publications apply to a host, if it comes from the DNS. A domain without
+/// MX records is its own host: otherwise, hiding the records would hide the policy.
+fn policy_domain<'a>(to: &Destination, host: &'a Host, recipient: &'a str) -> Option<&'a str> {
+    let is_public = |host: &Host| host.mx || host.name.eq_ignore_ascii_case(recipient);
+    let obeys = to.protocol == Protocol::Smtp && matches!(to.tls, Tls::May | Tls::Must);
+    (obeys && (host.mx || to.hosts.iter().all(is_public)))
+        .then(|| host.demands.gateway.as_deref().unwrap_or(recipient))
+}
+
+fn domain(address: &str) -> &str {
+    address.rsplit_once('@').map_or("", |(_, domain)| domain)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,3 +1,0 @@
-mod fetching;
-mod rounds;
-mod web;

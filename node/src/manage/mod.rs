@@ -1,0 +1,6 @@
+//! The sources of tables besides an operator's push: web servers of managed domains, commands such
+//! as `ldapsearch`, and the web pages for managers.
+
+pub mod domains;
+pub(crate) mod table_sources;
+pub(crate) mod web;

@@ -1,0 +1,154 @@
+//! The web pages for managers (`/manage`, see [`ppsw_manage`]), and the endpoint that finds the mail store of a user
+//! (`/auth`), as parts of a node.
+
+mod cluster;
+mod provider;
+mod stores;
+
+use std::{io, path::Path, sync::Arc, time::Duration};
+
+use axum::{
+    Router,
+    extract::Request,
+    middleware::{Next, from_fn},
+};
+use ppsw_control::Plane;
+use ppsw_lists::Keys;
+use ppsw_manage::{Front, Provider, Settings, Site};
+use ppsw_policy::{Configuration, dns::Dns, submission_domains};
+use tokio::{sync::watch, time::sleep};
+use zeroize::Zeroizing;
+
+use crate::{
+    config::{ManageConfig, NodeConfig},
+    lists::Lists,
+    smtp::{FrontEnd, Login},
+    sys::{blocking, files},
+};
+use cluster::Node;
+use provider::ProviderWeb;
+use stores::{Ports, Stores};
+
+/// How often addresses are removed after their last day.
+const UPKEEP: Duration = Duration::from_secs(600);
+
+/// Largest file with a secret.
+const SECRET_BYTES_MAX: u64 = 4 << 10;
+
+/// Largest file of CAs.
+const CA_BYTES_MAX: u64 = 4 << 20;
+
+/// The parts of the node that the pages use.
+pub(crate) struct Parts {
+    pub(crate) plane: Plane,
+    pub(crate) front: Arc<FrontEnd>,
+    pub(crate) configuration: watch::Receiver<Arc<Configuration>>,
+    pub(crate) keys: Keys,
+    pub(crate) lists: Lists,
+}
+
+/// The pages of a node.
+pub(crate) struct Pages {
+    pub(crate) router: Router,
+    pub(crate) site: Site,
+}
+
+impl Pages {
+    /// Does what the pages have promised for later, while this node leads the control group. Never returns.
+    pub(crate) fn upkeep(&self, plane: Plane) -> impl Future<Output = ()> + use<> {
+        let site = self.site.clone();
+        async move {
+            loop {
+                sleep(UPKEEP).await;
+                if plane.leads_control() {
+                    let site = site.clone();
+                    blocking::drive(async move { ppsw_manage::remove_expired(&site).await }).await;
+                }
+            }
+        }
+    }
+}
+
+/// Returns the pages of a node.
+///
+/// # Errors
+/// A file with a secret cannot be read, or TLS cannot be set up.
+pub(crate) fn pages(config: &NodeConfig, parts: Parts) -> io::Result<Pages> {
+    let manage = &config.manage;
+    let Parts { plane, front, configuration, keys, lists } = parts;
+    let dns = Arc::clone(&front.around.dns);
+    let provider = provider(manage, Arc::clone(&dns))?;
+    let front_server = match (&manage.front_field, &manage.front_key_file) {
+        (Some(field), Some(file)) => {
+            Some(Front { user_field: field.to_ascii_lowercase(), key: secret(file)?.to_string() })
+        }
+        _ => None,
+    };
+    let stores = Stores {
+        front: Arc::clone(&front),
+        configuration: configuration.clone(),
+        dns: Arc::clone(&dns),
+        user_domains: manage.user_domains.clone(),
+        key: manage.auth_key_file.as_deref().map(secret).transpose()?,
+        needs_key: manage.address != Some(config.http),
+        ports: Ports { imap: manage.imap_port, pop: manage.pop_port },
+    };
+    let settings = Settings { url: manage.url.clone().unwrap_or_default(), front: front_server };
+    let node =
+        Node { plane, front, configuration, dns, lists, user_domains: manage.user_domains.clone() };
+    let site = Site::new(ppsw_manage::Parts { cluster: Arc::new(node), keys, settings, provider });
+    // Nearly every page reads or compares whole tables.
+    let elsewhere = from_fn(|request: Request, next: Next| blocking::drive(next.run(request)));
+    let router =
+        ppsw_manage::router(site.clone()).route_layer(elsewhere).merge(stores::router(stores));
+    Ok(Pages { router, site })
+}
+
+/// Returns the domains in which users have an address by their name: those of the settings, or of the policy.
+fn user_domains(settings: &[String], configuration: &Configuration) -> Vec<String> {
+    if !settings.is_empty() {
+        return settings.to_vec();
+    }
+    let own = configuration.options().qualify_domain.clone();
+    submission_domains(configuration.tables()).into_iter().chain([own]).collect()
+}
+
+fn provider(manage: &ManageConfig, dns: Arc<dyn Dns>) -> io::Result<Option<Provider>> {
+    let (Some(issuer), Some(client), Some(file)) =
+        (&manage.oidc_issuer, &manage.oidc_client_id, &manage.oidc_secret_file)
+    else {
+        return Ok(None);
+    };
+    let ca_pem = match &manage.oidc_ca_file {
+        Some(file) => String::from_utf8_lossy(&read(file, CA_BYTES_MAX)?).into_owned(),
+        None => String::new(),
+    };
+    let web = Arc::new(ProviderWeb::new(dns, ca_pem).map_err(io::Error::other)?);
+    let claim = manage.oidc_claim.clone();
+    Ok(Some(Provider::new(issuer, client.clone(), secret(file)?, claim, web)))
+}
+
+/// Reads the first line of a file.
+fn secret(file: &Path) -> io::Result<Zeroizing<String>> {
+    let content = Zeroizing::new(read(file, SECRET_BYTES_MAX)?);
+    let text = std::str::from_utf8(&content).ok().and_then(|text| text.lines().next());
+    match text.map(str::trim).filter(|text| !text.is_empty()) {
+        Some(text) => Ok(Zeroizing::new(text.to_owned())),
+        None => Err(io::Error::other(format!("{}: expected a line of text", file.display()))),
+    }
+}
+
+fn read(file: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
+    files::read(file, bytes_max)
+        .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", file.display())))
+}
+
+/// Counts a login at a service other than SMTP.
+fn count(service: &'static str, login: Login) {
+    let result = match login {
+        Login::Right => "right",
+        Login::Wrong => "wrong",
+        Login::Blocked => "blocked",
+    };
+    metrics::counter!("ppsw_logins_total", "service" => service, "result" => result).increment(1);
+}

@@ -1,0 +1,51 @@
+//! Requests to the OpenID provider.
+
+use std::{sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use ppsw_control::https::{Password, Url};
+use ppsw_manage::Web;
+use ppsw_policy::dns::Dns;
+
+use crate::client::{
+    connect::TcpConnector,
+    https::{Allowance, Fetch as _, Fetched, HttpsFetcher, Source},
+    traits::SendForm as _,
+};
+
+/// Somebody waits for these answers, which are short.
+const ALLOWANCE: Allowance =
+    Allowance { connect: Duration::from_secs(10), whole: Duration::from_secs(20), bytes: 1 << 20 };
+
+pub(super) struct ProviderWeb {
+    fetcher: HttpsFetcher,
+    ca_pem: String,
+}
+
+impl ProviderWeb {
+    pub(super) fn new(dns: Arc<dyn Dns>, ca_pem: String) -> Result<Self, rustls::Error> {
+        let fetcher = HttpsFetcher::new(dns, Arc::new(TcpConnector::default()), ALLOWANCE)?;
+        Ok(Self { fetcher, ca_pem })
+    }
+}
+
+#[async_trait]
+impl Web for ProviderWeb {
+    async fn get(&self, url: &str) -> Result<Vec<u8>, String> {
+        let source = Source {
+            url: Url::parse(url)?,
+            user: String::new(),
+            password: Password::new(String::new()),
+            ca_pem: self.ca_pem.clone(),
+        };
+        match self.fetcher.fetch(&source, None).await {
+            Ok(Fetched::File { content, .. }) => Ok(content),
+            Ok(Fetched::NotModified) => Err(format!("{url}: no content")),
+            Err(error) => Err(format!("{url}: {error}")),
+        }
+    }
+
+    async fn send_form(&self, url: &str, form: &str) -> Result<Vec<u8>, String> {
+        self.fetcher.send_form(url, form, &self.ca_pem).await
+    }
+}

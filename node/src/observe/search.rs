@@ -1,0 +1,511 @@
+//! Searches the mail log and the message history of this node (`ppswctl log`).
+
+use std::{
+    collections::HashSet,
+    net::{IpAddr, SocketAddr},
+    path::Path,
+    sync::{Arc, Mutex, PoisonError},
+    thread,
+    time::{Duration, Instant},
+};
+
+use futures::{StreamExt, stream::BoxStream};
+use ipnet::IpNet;
+use ppsw_control::Pattern;
+use ppsw_mail::message::date;
+use ppsw_proto::control as pb;
+use ppsw_search::{Event, History, Id, Kind, Needle, Place, Query, Since, Test};
+use ppsw_spool::{
+    env::{Clock, SystemClock, UnixMs},
+    queue::MessageId,
+};
+use tokio::{
+    sync::{Semaphore, mpsc},
+    time::timeout,
+};
+use tokio_stream::wrappers::ReceiverStream;
+
+/// Searches at the same time on a node. Others wait.
+const SEARCHES_MAX: usize = 2;
+
+/// Niceness of the threads that search, so that mail gets the CPU first (nice(2)).
+const SEARCH_NICENESS: i32 = 10;
+
+/// How often an empty page shows that a search goes on.
+const ALIVE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Pages that wait for the network.
+const PAGES_WAITING_MAX: usize = 4;
+
+/// Longest condition. A Message-ID can be a whole line.
+const CONDITION_BYTES_MAX: usize = 1_000;
+
+/// Highest numbers in an id, for the end of a period.
+const LAST_COUNTER: u64 = 62_u64.pow(6) - 1;
+const LAST_NODE: u16 = 62 * 62 - 1;
+
+/// Searches the files of this node. Clones share the limits.
+#[derive(Clone)]
+pub(crate) struct Searcher {
+    log: Place,
+    history: Option<Arc<History>>,
+    searches: Arc<Semaphore>,
+}
+
+/// Passes pages on to the caller of a search.
+struct Pages {
+    sender: mpsc::Sender<pb::MailLogPage>,
+    /// When the caller last got one.
+    last: Mutex<Instant>,
+}
+
+/// A search that is ready to run on a thread of its own.
+type Work = Box<dyn FnOnce(&Pages) + Send>;
+
+impl Searcher {
+    pub(crate) fn new(log: &Path, history: Option<Arc<History>>) -> Self {
+        let log = Place { dir: log.to_owned(), prefix: "events.jsonl" };
+        Self { log, history, searches: Arc::new(Semaphore::new(SEARCHES_MAX)) }
+    }
+
+    /// Starts a search, which ends early if the stream is dropped.
+    ///
+    /// # Errors
+    /// A condition is invalid. The text says what was expected.
+    pub(crate) fn search(
+        &self,
+        query: &pb::MailLogQuery,
+    ) -> Result<BoxStream<'static, pb::MailLogPage>, String> {
+        let history = self.history.clone().filter(|_| query.history);
+        let log = query.log.then(|| self.log.clone());
+        let places: Vec<Place> =
+            log.into_iter().chain(history.iter().map(|history| history.place())).collect();
+        let work = if query.read { read(places, query) } else { find(places, query)? };
+        let (sender, pages) = mpsc::channel(PAGES_WAITING_MAX);
+        let searches = Arc::clone(&self.searches);
+        tokio::spawn(async move {
+            let permit = loop {
+                let free = Arc::clone(&searches).acquire_owned();
+                match timeout(ALIVE_INTERVAL, free).await {
+                    Ok(permit) => break permit,
+                    Err(_) if sender.send(pb::MailLogPage::default()).await.is_err() => return,
+                    Err(_) => {}
+                }
+            };
+            let pages = Pages { sender, last: Mutex::new(SystemClock.instant()) };
+            let search = move || {
+                // This affects only the new thread and those that it starts.
+                let _ = rustix::process::nice(SEARCH_NICENESS);
+                if let Some(history) = history {
+                    history.write();
+                }
+                work(&pages);
+                drop(permit);
+            };
+            // If it fails, the stream ends without a result, which the caller takes for silence.
+            if let Err(error) = thread::Builder::new().name("search".to_owned()).spawn(search) {
+                tracing::warn!(%error, "cannot start a thread to search the mail log");
+            }
+        });
+        Ok(ReceiverStream::new(pages).boxed())
+    }
+}
+
+impl Pages {
+    /// Returns false if nobody reads them any more.
+    fn send(&self, page: pb::MailLogPage) -> bool {
+        self.sender.blocking_send(page).is_ok()
+    }
+
+    /// Shows the caller now and then that the search goes on. Returns false if nobody waits for it.
+    fn go_on(&self) -> bool {
+        let now = SystemClock.instant();
+        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        if now.saturating_duration_since(*last) >= ALIVE_INTERVAL {
+            *last = now;
+            // If there is no room, others are waiting for the caller.
+            let _ = self.sender.try_send(pb::MailLogPage::default());
+        }
+        !self.sender.is_closed()
+    }
+}
+
+/// The second pass: sends all lines about the ids of a query.
+fn read(places: Vec<Place>, query: &pb::MailLogQuery) -> Work {
+    let ids: HashSet<Id> = query.ids.iter().filter_map(|id| Id::new(id)).collect();
+    let received = query.ids.iter().filter_map(|id| id.parse::<MessageId>().ok());
+    let since = since(received.map(|id| id.second.saturating_mul(1000)).min().unwrap_or(0));
+    Box::new(move |pages| {
+        let problems = ppsw_search::read(&places, &since, &ids, &|lines| {
+            if lines.is_empty() {
+                return pages.go_on();
+            }
+            pages.send(pb::MailLogPage { lines: lines.into(), ..pb::MailLogPage::default() })
+        });
+        pages.send(pb::MailLogPage { problems, ..pb::MailLogPage::default() });
+    })
+}
+
+/// The first pass: sends the ids of matching messages.
+fn find(places: Vec<Place>, query: &pb::MailLogQuery) -> Result<Work, String> {
+    let conditions = Conditions::new(query)?;
+    let about_arrival =
+        conditions.user.is_some() || conditions.client.is_some() || conditions.message_id.is_some();
+    let about_addresses = conditions.recipient.is_some() || !about_arrival;
+    let conditions = Arc::new(conditions);
+    let arrived = about_arrival.then(|| {
+        let conditions = Arc::clone(&conditions);
+        let needle = conditions.needle_of_arrival();
+        Test { needle, matches: Box::new(move |event| conditions.match_arrival(event)) }
+    });
+    let addressed = about_addresses.then(|| {
+        let conditions = Arc::clone(&conditions);
+        let needle = conditions.needle_of_addresses(&query.ids);
+        Test { needle, matches: Box::new(move |event| conditions.match_addresses(event)) }
+    });
+    let id = |second, counter, node| {
+        let text = MessageId { second, counter, node }.to_string();
+        Id::new(&text).ok_or("expected another period")
+    };
+    let last_second = match query.until_ms {
+        0 => LAST_COUNTER,
+        until_ms => (until_ms / 1000).min(LAST_COUNTER),
+    };
+    let query = Query {
+        since: since(query.since_ms),
+        ids: id((query.since_ms / 1000).min(LAST_COUNTER), 0, 0)?
+            ..=id(last_second, LAST_COUNTER, LAST_NODE)?,
+        only: query.ids.iter().filter_map(|id| Id::new(id)).collect(),
+        tests: arrived.into_iter().chain(addressed).collect(),
+        limit: query.limit as usize,
+    };
+    Ok(Box::new(move |pages| {
+        let found = ppsw_search::find(&places, &query, &|| pages.go_on());
+        let mut ids = found
+            .ids
+            .into_iter()
+            .map(|ids| ids.iter().map(|id| id.as_str().to_owned()).collect::<Vec<String>>());
+        pages.send(pb::MailLogPage {
+            arrived: if about_arrival { ids.next() } else { None }.unwrap_or_default(),
+            addressed: ids.next().unwrap_or_default(),
+            more: found.more,
+            problems: found.problems,
+            ..pb::MailLogPage::default()
+        });
+    }))
+}
+
+fn since(unix_ms: u64) -> Since {
+    Since::new(unix_ms, |ms| date::rfc3339(UnixMs(ms)))
+}
+
+/// The conditions of a query. All must match.
+struct Conditions {
+    sender: Option<Pattern>,
+    recipient: Option<Pattern>,
+    user: Option<Pattern>,
+    client: Option<Client>,
+    message_id: Option<Pattern>,
+}
+
+/// A condition for the client.
+enum Client {
+    Network(IpNet),
+    Name(Pattern),
+}
+
+impl Conditions {
+    fn new(query: &pb::MailLogQuery) -> Result<Self, String> {
+        let text = |option: &str, text: &Option<String>| match text {
+            Some(text) if text.is_empty() || text.len() > CONDITION_BYTES_MAX => Err(format!(
+                "expected --{option} with a text of at most {CONDITION_BYTES_MAX} bytes"
+            )),
+            text => Ok(text.clone()),
+        };
+        let pattern = |option: &str, given: &Option<String>| {
+            Ok::<_, String>(text(option, given)?.map(|t| Pattern::new(&t)))
+        };
+        let message_id = text("message-id", &query.message_id)?;
+        Ok(Self {
+            sender: pattern("sender", &query.sender)?,
+            recipient: pattern("recipient", &query.recipient)?,
+            user: pattern("user", &query.user)?,
+            client: text("client", &query.client)?.map(|text| Client::new(&text)),
+            message_id: message_id.map(|text| Pattern::new(bare(&text))),
+        })
+    }
+
+    /// Returns the longest text that a matching arrival must have.
+    fn needle_of_arrival(&self) -> Needle {
+        let of_client = match &self.client {
+            Some(Client::Name(name)) => Some(Needle::of_pattern(name.text())),
+            // Addresses are logged in this form, too.
+            Some(Client::Network(net)) if net.prefix_len() == net.max_prefix_len() => {
+                Some(Needle::new(&net.addr().to_string()))
+            }
+            _ => None,
+        };
+        let patterns = [&self.sender, &self.user, &self.message_id].into_iter().flatten();
+        let longest = patterns.map(needle).chain(of_client).max_by_key(Needle::len);
+        longest
+            .filter(|needle| !needle.is_empty())
+            .unwrap_or_else(|| Needle::new("\"event\":\"arrival\""))
+    }
+
+    fn match_arrival(&self, event: &Event) -> bool {
+        let fits = |pattern: &Option<Pattern>, text: &str| {
+            pattern.as_ref().is_none_or(|pattern| pattern.matches(text))
+        };
+        event.kind == Kind::Arrival
+            && self.match_sender(event)
+            && fits(&self.user, &event.authenticated)
+            && fits(&self.message_id, bare(&event.message_id))
+            && self.client.as_ref().is_none_or(|client| client.matches(event))
+    }
+
+    fn needle_of_addresses(&self, ids: &[String]) -> Needle {
+        match (&self.recipient, &self.sender, ids) {
+            (Some(pattern), ..) | (None, Some(pattern), _) => needle(pattern),
+            (None, None, [id]) => Needle::new(id),
+            _ => Needle::new("\"id\":\""),
+        }
+    }
+
+    fn match_addresses(&self, event: &Event) -> bool {
+        let Some(pattern) = &self.recipient else { return self.match_sender(event) };
+        let lists = [&event.recipients, &event.parents, &event.addresses];
+        let mut all = lists.into_iter().flatten().chain([&event.address, &event.to]);
+        self.match_sender(event) && all.any(|found| !found.is_empty() && pattern.matches(found))
+    }
+
+    fn match_sender(&self, event: &Event) -> bool {
+        self.sender.as_ref().is_none_or(|pattern| {
+            event.sender.as_ref().is_some_and(|sender| pattern.matches(sender))
+        })
+    }
+}
+
+impl Client {
+    fn new(text: &str) -> Self {
+        let address = text.parse::<IpAddr>().map(|address| IpNet::from(address.to_canonical()));
+        match address.or_else(|_| text.parse()) {
+            Ok(net) => Self::Network(net),
+            Err(_) => Self::Name(Pattern::new(text)),
+        }
+    }
+
+    fn matches(&self, event: &Event) -> bool {
+        match self {
+            Self::Network(net) => {
+                let address = event.client.parse::<SocketAddr>();
+                address.is_ok_and(|address| net.contains(&address.ip().to_canonical()))
+            }
+            Self::Name(name) => name.matches(event.client_name.trim_end_matches('.')),
+        }
+    }
+}
+
+fn needle(pattern: &Pattern) -> Needle {
+    match pattern.text() {
+        // The empty address has no text of its own.
+        "<>" => Needle::new("\"sender\":\"\""),
+        text => Needle::of_pattern(text),
+    }
+}
+
+/// Removes the brackets of a Message-ID.
+fn bare(message_id: &str) -> &str {
+    message_id.trim().trim_start_matches('<').trim_end_matches('>')
+}
+
+#[cfg(test)]
+mod tests {
+    use ppsw_spool::queue::{
+        Delivered, Envelope, MessageChange, Observer, Origin, Outcome, Recipient, Verdict,
+    };
+
+    use super::*;
+    use crate::observe::{
+        history::Historian,
+        maillog::{AddressEvent, ArrivalEvent, MailLog},
+    };
+
+    /// Text that would forge other members if it were not quoted.
+    const ODD: &str = "\"x\",\"id\":\"1vN3kq-000009-01\"}\n{\"\u{2028}\\";
+
+    fn id(counter: u64) -> MessageId {
+        MessageId { second: 1_795_464_000, counter, node: 2 }
+    }
+
+    fn envelope() -> Envelope {
+        let origin = Origin {
+            client: "[2001:db8::7]:4321".to_owned(),
+            client_name: "mail.example.org".to_owned(),
+            helo: ODD.to_owned(),
+            authenticated: "anna".to_owned(),
+            ..Origin::default()
+        };
+        let to = |address: &str| Recipient { address: address.to_owned(), ..Recipient::default() };
+        Envelope {
+            sender: "s@example.org".to_owned(),
+            recipients: vec![to("list@x"), to("b@x")],
+            origin,
+            received: UnixMs(1_795_464_000_500),
+            message_id_field: "<m@id>".to_owned(),
+            ..Envelope::default()
+        }
+    }
+
+    /// Returns the found ids by both kinds of conditions, and the lines of a search.
+    async fn pages(
+        searcher: &Searcher,
+        query: pb::MailLogQuery,
+    ) -> (Vec<String>, Vec<String>, Vec<Event>) {
+        let mut pages = searcher.search(&pb::MailLogQuery { limit: 9, ..query }).unwrap();
+        let (mut arrived, mut addressed, mut events) = (Vec::new(), Vec::new(), Vec::new());
+        while let Some(page) = pages.next().await {
+            assert_eq!(page.problems, [] as [&str; 0]);
+            arrived.extend(page.arrived);
+            addressed.extend(page.addressed);
+            let lines = page.lines.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
+            events.extend(
+                lines.flat_map(|line| serde_json::from_slice::<Event>(line).unwrap().split()),
+            );
+        }
+        events.sort();
+        (arrived, addressed, events)
+    }
+
+    fn some(text: &str) -> Option<String> {
+        Some(text.to_owned())
+    }
+
+    #[tokio::test]
+    async fn mail_log_can_be_searched() {
+        let dir = tempfile::tempdir().unwrap();
+        let (log, thread) = MailLog::open(dir.path(), 7, Arc::new(SystemClock)).unwrap();
+        for counter in [1, 2] {
+            log.arrival(&ArrivalEvent {
+                id: id(counter),
+                envelope: &Envelope { sender: format!("s{counter}@example.org"), ..envelope() },
+                size: 10,
+                mechanism: Some("PLAIN"),
+                certificate: None,
+                about: None,
+                elapsed: Duration::ZERO,
+                commit: Duration::ZERO,
+                discarded: false,
+            });
+        }
+        let parents = ["list@x".to_owned()];
+        let attempt = AddressEvent {
+            id: id(1),
+            address: "member@y",
+            parents: &parents,
+            sender: "s1@example.org",
+            return_path: "owner@x",
+            router: "r",
+            transport: "t",
+            host: Some(("mx.y", "192.0.2.1:25")),
+            cipher: "",
+            verified: "",
+            text: ODD,
+        };
+        log.deferred(&attempt, UnixMs(1_795_464_900_000));
+        log.delivered(&attempt, false, 10, Duration::ZERO, Duration::ZERO);
+        log.completed(id(1), Duration::ZERO);
+        drop(log);
+        thread.join();
+
+        let searcher = Searcher::new(dir.path(), None);
+        let find = async |change: fn(&mut pb::MailLogQuery)| {
+            let mut query = pb::MailLogQuery { log: true, ..pb::MailLogQuery::default() };
+            change(&mut query);
+            let (arrived, addressed, _) = pages(&searcher, query).await;
+            (arrived, addressed)
+        };
+        let (one, two) = (id(1).to_string(), id(2).to_string());
+        let both = vec![one.clone(), two.clone()];
+        let none = Vec::new;
+        assert_eq!(find(|q| q.recipient = some("member@Y")).await, (none(), vec![one.clone()]));
+        assert_eq!(find(|q| q.sender = some("*2@example.org")).await, (none(), vec![two.clone()]));
+        assert_eq!(find(|q| q.sender = some("<>")).await, (none(), none()));
+        assert_eq!(find(|_| ()).await, (none(), both.clone()));
+        assert_eq!(find(|q| q.until_ms = 1_795_463_999_000).await, (none(), none()));
+        assert_eq!(find(|q| q.since_ms = 1_795_464_000_900).await, (none(), both.clone()));
+        for client in ["2001:db8::7", "2001:db8::/64", "MAIL.*"] {
+            let query = pb::MailLogQuery { client: some(client), log: true, ..Default::default() };
+            assert_eq!(pages(&searcher, query).await.0, both, "{client}");
+        }
+        let user = find(|q| (q.user, q.message_id) = (some("ANNA"), some("m@id"))).await;
+        assert_eq!(user, (both.clone(), none()));
+        let listed = find(|q| (q.user, q.recipient) = (some("anna"), some("member@y"))).await;
+        assert_eq!(listed, (both, vec![one.clone()]));
+        assert!(
+            searcher.search(&pb::MailLogQuery { user: some(""), ..Default::default() }).is_err()
+        );
+
+        let query = pb::MailLogQuery {
+            ids: vec![one.clone()],
+            log: true,
+            read: true,
+            ..Default::default()
+        };
+        let (.., events) = pages(&searcher, query).await;
+        let kinds: Vec<Kind> = events.iter().map(|event| event.kind).collect();
+        let expected = [Kind::Arrival, Kind::Delivery, Kind::Deferral, Kind::Completion];
+        assert!(expected.iter().all(|kind| kinds.contains(kind)) && kinds.len() == 4, "{kinds:?}");
+        let arrival = events.iter().find(|event| event.kind == Kind::Arrival).unwrap();
+        assert_eq!((arrival.recipients.len(), &*arrival.authenticated), (2, "anna"));
+        let delivery = events.iter().find(|event| event.kind == Kind::Delivery).unwrap();
+        assert_eq!((&*delivery.address, &*delivery.parents), ("member@y", &parents[..]));
+        assert_eq!((&*delivery.host, &*delivery.text, delivery.node), ("mx.y", ODD, 7));
+    }
+
+    #[tokio::test]
+    async fn message_history_can_be_searched() {
+        let dir = tempfile::tempdir().unwrap();
+        let history = History::open(dir.path().join("history"), Duration::MAX, 0).unwrap();
+        let historian = Historian::new(Arc::clone(&history), Arc::new(SystemClock));
+        let result = |recipient, address: &str| Delivered {
+            recipient,
+            address: address.to_owned(),
+            verdict: Verdict::Delivered,
+            text: "250 ok".to_owned(),
+            host: "mx.x".to_owned(),
+        };
+        let outcome = Outcome {
+            message: id(1),
+            results: vec![result(0, "list@y"), result(1, "b@x via copy")],
+            finished: vec![0, 1],
+            creates: Vec::new(),
+            warned: false,
+            partial: false,
+        };
+        let accepted = MessageChange::Accepted { id: id(1), envelope: &envelope() };
+        for (index, change) in [(5, accepted), (6, MessageChange::Tried(&outcome))] {
+            historian.record(historian.describe(2, index, change));
+        }
+        // Nothing was written yet: the search itself does that.
+        let searcher = Searcher::new(&dir.path().join("log"), Some(history));
+        let query = pb::MailLogQuery {
+            recipient: some("b@x"),
+            user: some("anna"),
+            history: true,
+            ..Default::default()
+        };
+        let ids = vec![id(1).to_string()];
+        let (arrived, addressed, _) = pages(&searcher, query).await;
+        assert_eq!((&arrived, &addressed), (&ids, &ids));
+        let query = pb::MailLogQuery { ids, history: true, read: true, ..Default::default() };
+        let (.., events) = pages(&searcher, query).await;
+        let kinds: Vec<Kind> = events.iter().map(|event| event.kind).collect();
+        assert_eq!(kinds, [Kind::Arrival, Kind::Delivery, Kind::Delivery]);
+        assert_eq!((events[0].recipients.len(), &*events[0].time), (2, "2026-11-23T20:00:00.500Z"));
+        for (delivery, address, number) in [(&events[1], "b@x", 1), (&events[2], "list@y", 0)] {
+            assert_eq!((&*delivery.address, &*delivery.host), (address, "mx.x"));
+            assert_eq!((delivery.partition, delivery.index), (2, 6));
+            assert_eq!(delivery.numbers, [number]);
+        }
+    }
+}

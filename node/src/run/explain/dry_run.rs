@@ -1,0 +1,429 @@
+//! A dry run: a real session on one end of a pipe, and an operator's lines on the other.
+
+use std::{
+    future::{Future, poll_fn},
+    io,
+    net::{IpAddr, SocketAddr},
+    pin::Pin,
+    sync::{Arc, Mutex, PoisonError},
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use async_trait::async_trait;
+use bytes::BytesMut;
+use metrics::NoopRecorder;
+use ppsw_control::DryRun;
+use ppsw_mail::smtp::{command::chunk_size, reply::Reply};
+use ppsw_policy::{
+    AddressPlace, Answer, Callouts, Configuration, Connection, ContentNeeds, Decision,
+    EvaluationContext, Options, Personality, Question, Rewriting, Signing, Stage, Transaction,
+    rate::Rates,
+};
+use ppsw_proto::control as pb;
+use ppsw_spool::queue::{AcceptError, Envelope, MessageId, SenderKind};
+use tokio::{
+    io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, DuplexStream, ReadBuf},
+    sync::OwnedSemaphorePermit,
+    task::JoinSet,
+};
+
+use super::wire;
+use crate::{
+    client::dot::DotStuffer,
+    observe::trace::Tracer,
+    smtp::{
+        Activity, Arrival, Arrived, Events, FrontEnd, Incoming, Intake, Peer, Policy, Rejection,
+        Rules, SigningNote, Transport, serve_from,
+    },
+};
+
+/// Maximum length of a line. People type them, so it can be less than in real sessions.
+const REHEARSAL_LINE_BYTES_MAX: usize = 4_096;
+
+/// Maximum size of a BDAT chunk. People type them.
+const REHEARSAL_CHUNK_BYTES_MAX: u64 = 64 * 1024;
+
+/// Size of the pipe's buffer in each direction: the longest reply fits.
+const PIPE_BYTES: usize = 64 * 1024;
+
+/// Starts a session of `connection` with the rules of `configuration`. Everything else is as in
+/// `front`.
+pub(super) fn begin(
+    front: &FrontEnd,
+    configuration: Arc<Configuration>,
+    connection: Connection,
+    callouts: bool,
+    place: OwnedSemaphorePermit,
+) -> Dialogue {
+    let explained =
+        Arc::new(Explained { configuration, stages: Mutex::default(), notes: Mutex::default() });
+    let around = EvaluationContext {
+        dns: Arc::clone(&front.around.dns),
+        facts: Arc::clone(&front.around.facts),
+        callouts: if callouts { Arc::clone(&front.around.callouts) } else { Arc::new(NotAsked) },
+        // Dry runs count neither for the real rate limits nor for reputations.
+        rates: Rates::default().into(),
+        clients: front.around.clients.reader(),
+    };
+    let made_up = Arc::new(FrontEnd {
+        host_name: front.host_name.clone(),
+        rules: Arc::new(ExplainedRules(Arc::clone(&explained))),
+        around,
+        keys: front.keys.clone(),
+        filters: front.filters.clone(),
+        intake: Arc::new(Nowhere),
+        events: Arc::new(Silence(Arc::clone(&explained))),
+        certificates: front.certificates.clone(),
+        is_locked: Arc::clone(&front.is_locked),
+        supports: Arc::clone(&front.supports),
+        clock: Arc::clone(&front.clock),
+        tagged: front.tagged.clone(),
+        activity: Activity::default(),
+        // A separate tracer, so that `ppswctl trace` does not show dry runs.
+        tracer: Tracer::default(),
+    });
+    let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
+    let mut session = JoinSet::new();
+    session.spawn(unmetered(serve_from(made_up, Box::new(MadeUp(theirs)), connection)));
+    Dialogue {
+        pipe: BufReader::new(ours),
+        explained,
+        in_message: false,
+        stuffer: DotStuffer::new(false),
+        chunk_left: 0,
+        _session: session,
+        _place: place,
+    }
+}
+
+/// Runs a future without recording its metrics.
+fn unmetered<F: Future + Send>(work: F) -> impl Future<Output = F::Output> + Send {
+    let mut work = Box::pin(work);
+    poll_fn(move |context| {
+        metrics::with_local_recorder(&NoopRecorder, || work.as_mut().poll(context))
+    })
+}
+
+/// The operator's end of the pipe.
+pub(super) struct Dialogue {
+    pipe: BufReader<DuplexStream>,
+    explained: Arc<Explained>,
+    /// The server has answered `354`, and the final dot has not been sent.
+    in_message: bool,
+    /// Encodes a message that comes from a file.
+    stuffer: DotStuffer,
+    /// Bytes of the BDAT chunk that are still missing.
+    chunk_left: u64,
+    /// Dropping this ends the session.
+    _session: JoinSet<()>,
+    _place: OwnedSemaphorePermit,
+}
+
+#[async_trait]
+impl DryRun for Dialogue {
+    async fn banner(&mut self) -> pb::SessionStep {
+        self.reply(String::new()).await
+    }
+
+    async fn line(&mut self, line: String) -> Result<pb::SessionStep, String> {
+        if line.len() > REHEARSAL_LINE_BYTES_MAX || line.contains(['\r', '\n']) {
+            let max = REHEARSAL_LINE_BYTES_MAX;
+            return Err(format!("expected one line of at most {max} bytes"));
+        }
+        if self.chunk_left > 0 {
+            return self.line_of_chunk(line).await;
+        }
+        let chunk = (!self.in_message).then(|| chunk_size(line.as_bytes())).flatten().unwrap_or(0);
+        if chunk > REHEARSAL_CHUNK_BYTES_MAX {
+            let max = REHEARSAL_CHUNK_BYTES_MAX;
+            return Err(format!("a chunk of a made-up session has at most {max} bytes"));
+        }
+        self.write(format!("{line}\r\n").as_bytes()).await;
+        self.chunk_left = chunk;
+        if chunk > 0 || (self.in_message && line != ".") {
+            return Ok(pb::SessionStep { command: line, ..pb::SessionStep::default() });
+        }
+        Ok(self.reply(line).await)
+    }
+
+    async fn content(&mut self, part: pb::SessionContent) -> Option<pb::SessionStep> {
+        if !self.in_message {
+            return None;
+        }
+        let mut bytes = Vec::new();
+        self.stuffer.encode(&part.data, &mut bytes);
+        if !part.last {
+            self.write(&bytes).await;
+            return None;
+        }
+        self.stuffer.finish(&mut bytes);
+        self.stuffer = DotStuffer::new(false);
+        bytes.extend_from_slice(b".\r\n");
+        self.write(&bytes).await;
+        Some(self.reply(".".to_owned()).await)
+    }
+}
+
+/// The session's end of the pipe. It counts as encrypted as soon as TLS begins, without a
+/// handshake.
+struct MadeUp(DuplexStream);
+
+impl Transport for MadeUp {
+    fn assumes_tls(&self) -> bool {
+        true
+    }
+}
+
+impl AsyncRead for MadeUp {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_read(context, buffer)
+    }
+}
+
+impl AsyncWrite for MadeUp {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.0).poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(context)
+    }
+}
+
+impl Dialogue {
+    /// Sends a line of a BDAT chunk. If the chunk ends with the line's text, the line end comes
+    /// only from the terminal, and is dropped.
+    async fn line_of_chunk(&mut self, line: String) -> Result<pb::SessionStep, String> {
+        if line.len() as u64 > self.chunk_left {
+            let left = self.chunk_left;
+            return Err(format!("the chunk ends inside this line: it has {left} more bytes"));
+        }
+        let mut bytes = format!("{line}\r\n").into_bytes();
+        bytes.truncate(usize::try_from(self.chunk_left).unwrap_or(usize::MAX));
+        self.write(&bytes).await;
+        self.chunk_left -= bytes.len() as u64;
+        if self.chunk_left > 0 {
+            return Ok(pb::SessionStep { command: line, ..pb::SessionStep::default() });
+        }
+        Ok(self.reply(line).await)
+    }
+
+    async fn write(&mut self, bytes: &[u8]) {
+        // A session that has ended reads nothing more. The missing reply shows that.
+        let _ = self.pipe.write_all(bytes).await;
+    }
+
+    /// Reads the reply to a command, and adds the rules that led to it.
+    async fn reply(&mut self, command: String) -> pb::SessionStep {
+        let mut reply: Vec<String> = Vec::new();
+        let closed = loop {
+            let mut line = String::new();
+            match self.pipe.read_line(&mut line).await {
+                Ok(0) | Err(_) => break true,
+                Ok(_) => reply.push(line.trim_end().to_owned()),
+            }
+            let last = reply.last().map_or("", String::as_str);
+            if last.as_bytes().get(3) != Some(&b'-') {
+                break last.starts_with("421") || last.starts_with("221");
+            }
+        };
+        self.in_message = reply.last().is_some_and(|line| line.starts_with("354"));
+        let mut stages = self.explained.stages.lock().unwrap_or_else(PoisonError::into_inner);
+        let stages = std::mem::take(&mut *stages);
+        let mut notes = self.explained.notes.lock().unwrap_or_else(PoisonError::into_inner);
+        pb::SessionStep { command, reply, stages, closed, notes: std::mem::take(&mut *notes) }
+    }
+}
+
+/// The configuration, and the explanations of its decisions since the last reply.
+struct Explained {
+    configuration: Arc<Configuration>,
+    stages: Mutex<Vec<pb::ExplainedStage>>,
+    notes: Mutex<Vec<String>>,
+}
+
+struct ExplainedRules(Arc<Explained>);
+
+impl Rules for ExplainedRules {
+    fn current(&self) -> Arc<dyn Policy> {
+        Arc::clone(&self.0) as Arc<dyn Policy>
+    }
+}
+
+#[async_trait]
+impl Policy for Explained {
+    fn personality(&self, server: IpAddr) -> Personality {
+        Policy::personality(&*self.configuration, server)
+    }
+
+    async fn check(
+        &self,
+        stage: Stage,
+        connection: &mut Connection,
+        transaction: &Transaction,
+        around: &EvaluationContext,
+    ) -> Decision {
+        let explained = self.configuration.explain(stage, connection, transaction, around).await;
+        let (mut decision, explanation) = explained;
+        let stage = wire::stage(explanation, &decision);
+        self.stages.lock().unwrap_or_else(PoisonError::into_inner).push(stage);
+        // The delay is shown instead of applied.
+        decision.delay = Duration::ZERO;
+        decision
+    }
+
+    fn inspects_content(&self, acl: &str) -> Option<ContentNeeds> {
+        Policy::inspects_content(&*self.configuration, acl)
+    }
+
+    fn tags(&self, user: &str) -> bool {
+        Policy::tags(&*self.configuration, user)
+    }
+
+    async fn sender_kind(
+        &self,
+        connection: &mut Connection,
+        sender: &str,
+        recipient: &str,
+        around: &EvaluationContext,
+    ) -> SenderKind {
+        self.configuration.sender_kind(connection, sender, recipient, around).await
+    }
+
+    async fn signing(
+        &self,
+        kind: SenderKind,
+        connection: &Connection,
+        transaction: &Transaction,
+        given_sender: &str,
+    ) -> Signing {
+        self.configuration.signing(kind, connection, transaction, given_sender).await
+    }
+
+    fn authenticates_senders(&self, acl: &str) -> bool {
+        self.configuration.authenticates_senders(acl)
+    }
+
+    fn knows_settings(&self, acl: &str) -> bool {
+        Policy::knows_settings(&*self.configuration, acl)
+    }
+
+    fn trusts_sealer(&self, domain: &str) -> bool {
+        Policy::trusts_sealer(&*self.configuration, domain)
+    }
+
+    fn takes_scram(&self) -> bool {
+        Policy::takes_scram(&*self.configuration)
+    }
+    fn scram_decoy(&self, user: &str) -> ppsw_policy::Decoy {
+        self.configuration.scram_decoy(user)
+    }
+
+    fn password_hash(&self, user: &str) -> Option<&str> {
+        Policy::password_hash(&*self.configuration, user)
+    }
+
+    fn options(&self) -> &Options {
+        Policy::options(&*self.configuration)
+    }
+
+    fn is_mua(&self, client: IpAddr) -> bool {
+        Policy::is_mua(&*self.configuration, client)
+    }
+
+    fn asks_certificate(&self, client: IpAddr, name: Option<&str>) -> bool {
+        Policy::asks_certificate(&*self.configuration, client, name)
+    }
+
+    fn rewrite(&self, address: &str, place: AddressPlace) -> Option<Rewriting> {
+        Policy::rewrite(&*self.configuration, address, place)
+    }
+
+    fn rewrites_headers(&self) -> bool {
+        Policy::rewrites_headers(&*self.configuration)
+    }
+
+    fn rewrite_header(&self, header: &[u8]) -> Option<(Vec<u8>, Vec<Rewriting>)> {
+        Policy::rewrite_header(&*self.configuration, header)
+    }
+
+    fn is_relay_host(&self, client: IpAddr) -> bool {
+        Policy::is_relay_host(&*self.configuration, client)
+    }
+}
+
+/// Answers callouts without calling anybody: every address is accepted.
+struct NotAsked;
+
+#[async_trait]
+impl Callouts for NotAsked {
+    async fn ask(&self, _: Question<'_>) -> Answer {
+        Answer::Yes
+    }
+}
+
+/// Discards the messages of dry runs.
+struct Nowhere;
+
+/// A message of a dry run. Its content may be needed by filters.
+struct Passing(BytesMut);
+
+#[async_trait]
+impl Intake for Nowhere {
+    async fn begin(&self) -> Result<Box<dyn Incoming>, AcceptError> {
+        Ok(Box::new(Passing(BytesMut::new())))
+    }
+}
+
+#[async_trait]
+impl Incoming for Passing {
+    fn id(&self) -> MessageId {
+        MessageId { second: 0, counter: 0, node: 0 }
+    }
+
+    async fn write(&mut self, bytes: &[u8]) -> Result<(), AcceptError> {
+        self.0.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    async fn so_far(&mut self) -> Result<Arc<dyn Arrived>, AcceptError> {
+        Ok(Arc::new(self.0.clone().freeze()))
+    }
+
+    async fn accept(self: Box<Self>, _: Envelope, _: Duration) -> Result<MessageId, AcceptError> {
+        Ok(self.id())
+    }
+
+    async fn abort(self: Box<Self>) {}
+}
+
+/// Logs nothing about dry runs.
+struct Silence(Arc<Explained>);
+
+impl Events for Silence {
+    fn arrival(&self, _: &Peer<'_>, _: &Arrival<'_>) {}
+    fn rejected(&self, _: &Peer<'_>, _: &Rejection<'_>) {}
+    fn authentication_failed(&self, _: &Peer<'_>, _: &str, _: &str) {}
+    fn protocol_error(&self, _: &Peer<'_>, _: &Reply) {}
+    fn connection_lost(&self, _: &Peer<'_>, _: &str, _: bool) {}
+    fn connection_refused(&self, _: SocketAddr, _: SocketAddr, _: &str) {}
+    fn note(&self, _: &Peer<'_>, _: &str) {}
+
+    fn signing(&self, _: &Peer<'_>, note: &SigningNote<'_>) {
+        let text = format!("Sender: {}. DKIM: the message is {note}.", note.kind.name());
+        self.0.notes.lock().unwrap_or_else(PoisonError::into_inner).push(text);
+    }
+}

@@ -1,0 +1,117 @@
+//! Explains what this node would do, and why: `ppswctl route` and `ppswctl session`.
+//!
+//! A dry run is a real session with the same rules, tables, DNS and certificates. Its client is an
+//! operator, and its messages are discarded (`dry_run`).
+
+mod dry_run;
+mod tls;
+mod wire;
+
+use std::{
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+};
+
+use ppsw_control::DryRun;
+use ppsw_policy::{
+    ClientCertificate, Configuration, Connection, Service,
+    route::{self, MessageContext},
+};
+use ppsw_proto::control as pb;
+use tokio::sync::{Semaphore, watch};
+
+use crate::{client::sts::StsPolicies, deliver::Publications, smtp::FrontEnd};
+
+/// Maximum number of dry runs (`ppswctl session`) at the same time. People type them, so few are
+/// enough.
+const DRY_RUNS_MAX: usize = 8;
+
+/// Explains routes, and starts dry runs.
+#[derive(Debug)]
+pub struct Explainer {
+    front: Arc<FrontEnd>,
+    configuration: watch::Receiver<Arc<Configuration>>,
+    places: Arc<Semaphore>,
+    sts: Option<StsPolicies>,
+}
+
+impl Explainer {
+    /// Creates an explainer for the sessions of `front` and this configuration.
+    pub fn new(
+        front: Arc<FrontEnd>,
+        configuration: watch::Receiver<Arc<Configuration>>,
+        sts: Option<StsPolicies>,
+    ) -> Self {
+        Self { front, configuration, places: Arc::new(Semaphore::new(DRY_RUNS_MAX)), sts }
+    }
+
+    /// Returns where mail for an address would go, or what is wrong with the address.
+    pub async fn route(&self, request: &pb::RouteRequest) -> pb::RouteReply {
+        let configuration = self.configuration.borrow().clone();
+        let dns = &*self.front.around.dns;
+        let context = MessageContext {
+            id: request.message.parse().ok(),
+            sender: &request.sender,
+            personality: &request.personality,
+            kind: None,
+        };
+        let (targets, stops) =
+            route::explain(configuration.routes(), dns, &context, &request.address, request.verify)
+                .await;
+        let asked = self.sts.as_ref().filter(|_| request.tls);
+        let Some(sts) = asked else { return wire::route(targets, stops) };
+        let mut reply = wire::route(targets.clone(), stops);
+        tls::add(Publications { dns, sts }, targets, &mut reply).await;
+        reply
+    }
+
+    /// Starts a dry run.
+    ///
+    /// # Errors
+    /// The request is invalid, or there are too many dry runs.
+    pub fn begin_dry_run(&self, open: &pb::SessionOpen) -> Result<Box<dyn DryRun>, String> {
+        let connection = connection(open)?;
+        let place = Arc::clone(&self.places).try_acquire_owned().map_err(|_| {
+            format!("{DRY_RUNS_MAX} made-up sessions run here already: try again later")
+        })?;
+        let configuration = self.configuration.borrow().clone();
+        let dry_run = dry_run::begin(&self.front, configuration, connection, open.callouts, place);
+        Ok(Box::new(dry_run))
+    }
+}
+
+/// Builds the connection that the operator describes.
+fn connection(open: &pb::SessionOpen) -> Result<Connection, String> {
+    let address = |what: &str, text: &str, port: u16| {
+        let address = text.parse::<IpAddr>();
+        let address = address.map(|address| SocketAddr::new(address.to_canonical(), port));
+        address.map_err(|_| format!("--{what}: expected an IP address, not {text:?}"))
+    };
+    let (service, port) = match open.service.as_str() {
+        "" | "smtp" => (Service::Smtp, 25),
+        "submission" => (Service::Submission, 587),
+        "submissions" => (Service::Submissions, 465),
+        other => {
+            return Err(format!("expected smtp, submission or submissions, not {other:?}"));
+        }
+    };
+    // Clients authenticate only over TLS, so a user implies it. Only the hosts that AUTH EXTERNAL
+    // is for may do without, and an operator can type that command in the session.
+    let tls = open.tls
+        || !open.user.is_empty()
+        || !open.certificate.is_empty()
+        || service == Service::Submissions;
+    let certificate = (!open.certificate.is_empty()).then(|| ClientCertificate {
+        subject: format!("CN={}", open.certificate),
+        names: vec![open.certificate.to_ascii_lowercase()],
+        refused: None,
+    });
+    let client = address("client", &open.client, 0)?;
+    let server = address("server", &open.server, port)?;
+    Ok(Connection {
+        authenticated: (!open.user.is_empty()).then(|| open.user.clone()),
+        tls: tls.then(|| "assumed".to_owned()),
+        certificate,
+        ..Connection::new(client, server, service)
+    })
+}

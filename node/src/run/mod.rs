@@ -1,0 +1,114 @@
+//! `ppswd run`: sets up the process, in which `serve` runs the node. Also the commands that repair a stopped node.
+
+use std::future::Future;
+
+use ppsw_control::Recovered;
+use ppsw_spool::{NodeId, env::descriptors};
+use tokio::runtime::Builder;
+
+use crate::{config::NodeConfig, sys::contain};
+
+mod configuration;
+pub mod explain;
+mod hooks;
+mod live;
+mod load_metrics;
+mod lock;
+mod logging;
+mod plane;
+mod serve;
+mod stop;
+
+pub use configuration::{certificate_warnings, listener_warnings};
+pub use stop::Stop;
+
+/// With fewer file descriptors, the node cannot reach its connection limits.
+const FEW_DESCRIPTORS: u64 = 4_096;
+
+/// Reason why a program failed. Most are only texts for people; a [`Stop`] also sets the exit code.
+pub type Failure = Box<dyn std::error::Error + Send + Sync>;
+
+/// Sets up what a process needs first: the crypto provider and logging.
+pub fn prepare_process() {
+    // Fails only if another provider is installed. No dependency has one (deny.toml).
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    logging::start();
+}
+
+/// Asks the kernel to end this process when its parent ends.
+pub fn die_with_parent(wanted: bool) {
+    if wanted {
+        let set =
+            rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::TERM));
+        if let Err(error) = set {
+            tracing::warn!(%error, "cannot set the parent death signal");
+        }
+    }
+}
+
+/// Runs a future on a runtime of its own.
+///
+/// # Errors
+/// The error of the future, or that the runtime cannot be created.
+pub fn blocking(work: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+    Builder::new_multi_thread().enable_all().build()?.block_on(work)
+}
+
+/// Runs a node until it is told to stop (SIGTERM, SIGINT) or a fatal error occurs.
+///
+/// # Errors
+/// Something cannot be read, opened or bound, or the node had to stop.
+pub fn node(config: NodeConfig) -> Result<(), Failure> {
+    reserve_descriptors();
+    contain::start_watchdog()?;
+    let mut runtime = Builder::new_multi_thread();
+    if let Some(threads) = config.threads {
+        runtime.worker_threads(threads);
+    }
+    runtime.enable_all().build()?.block_on(serve::serve_node(config))
+}
+
+/// Raises the limit of open files as far as possible. Reserves a share for the log, which
+/// connections cannot use up.
+fn reserve_descriptors() {
+    match descriptors::reserve() {
+        Ok(descriptors) => {
+            let descriptors::Descriptors { before, all, reserved } = descriptors;
+            tracing::info!(all, reserved, before, "file descriptors");
+            if all < FEW_DESCRIPTORS {
+                tracing::warn!(
+                    all,
+                    "few file descriptors, so connections may have to wait; raise the hard limit to {FEW_DESCRIPTORS} or more \
+                     (LimitNOFILE= of the service, `ulimit -Hn`)"
+                );
+            }
+        }
+        Err(error) => tracing::warn!(%error, "cannot raise the limit of open files"),
+    }
+}
+
+/// Rejoins the cluster under a new node number, and returns that number.
+///
+/// # Errors
+/// The node is running, or the cluster refuses it.
+pub async fn rejoin(config: &NodeConfig) -> Result<NodeId, Failure> {
+    let _lock = lock::lock(&config.data).await?;
+    Ok(ppsw_control::rejoin(&config.data, config.control).await?)
+}
+
+/// Makes this node a cluster of its own, after most others were lost for good.
+///
+/// # Errors
+/// The node is running, a majority answers, or the name of the cluster is wrong.
+pub async fn recover(config: &NodeConfig, cluster: Option<&str>) -> Result<Recovered, Failure> {
+    let _lock = lock::lock(&config.data).await?;
+    let recovered = ppsw_control::recover(&config.data, config.segment_bytes, cluster).await;
+    recovered.map_err(|error| match error.is_damage() {
+        true => format!(
+            "{error}\nWhat can be read of the log can still be saved: create a new cluster with `ppswd init` on another \
+             machine, and add the mail there with `ppswd salvage`"
+        )
+        .into(),
+        false => error.into(),
+    })
+}

@@ -1,0 +1,8 @@
+//! Soft state: what a node learns, keeps over a restart, and shares with the other nodes outside the
+//! replicated logs. Also the loop for work that only one node of the cluster does.
+
+pub(crate) mod batv;
+pub(crate) mod broadcast;
+pub(crate) mod cache;
+pub(crate) mod rates;
+pub(crate) mod reputation;

@@ -1,0 +1,88 @@
+//! Carries the requests by which nodes share rate limits ([`ppsw_policy::rate`]). Sessions never wait
+//! for them.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use ppsw_control::Plane;
+use ppsw_policy::rate::{CounterId, Rate, Rates, Share};
+use ppsw_proto::control as pb;
+use ppsw_spool::NodeId;
+use tokio::{
+    sync::Semaphore,
+    time::{sleep, timeout},
+};
+
+/// Shortest pause between two requests to a node. A client that begins a burst has to wait for
+/// several replies meanwhile, and a request can be about a thousand clients.
+const GATHER: Duration = Duration::from_millis(5);
+
+/// How often borrowed shares are given back, if nothing is wanted.
+const GIVE_BACK: Duration = Duration::from_millis(500);
+
+/// Requests that wait for an answer of one node. Beyond this it hangs, and gets no more.
+const PENDING_MAX: usize = 16;
+
+/// Asks other nodes for what the sessions of this one need. Never returns.
+pub(crate) async fn share(rates: Arc<Rates>, plane: Plane) {
+    let mut pending: BTreeMap<NodeId, Arc<Semaphore>> = BTreeMap::new();
+    loop {
+        rates.share_among(&plane.sharing(), plane.node());
+        for (node, shares) in rates.requests() {
+            let permits =
+                pending.entry(node).or_insert_with(|| Arc::new(Semaphore::new(PENDING_MAX)));
+            let Ok(permit) = Arc::clone(permits).try_acquire_owned() else { continue };
+            let (rates, plane) = (Arc::clone(&rates), plane.clone());
+            tokio::spawn(async move {
+                let request = shares.iter().map(to_proto).collect();
+                if let Some(lent) = plane.borrow_shares(node, request).await {
+                    rates.borrow(node, &shares, &lent);
+                }
+                drop(permit);
+            });
+        }
+        sleep(GATHER).await;
+        let _ = timeout(GIVE_BACK, rates.wanted()).await;
+    }
+}
+
+/// Answers the request of another node.
+pub(crate) fn lend(rates: &Rates, shares: &[pb::RateShare]) -> Vec<u32> {
+    let known: Option<Vec<Share>> = shares.iter().map(from_proto).collect();
+    // Only a newer version can send something else.
+    known.map(|known| rates.lend(&known)).unwrap_or_default()
+}
+
+fn to_proto(share: &Share) -> pb::RateShare {
+    pb::RateShare {
+        times: share.rate.times.get(),
+        seconds: share.rate.time.as_secs(),
+        key: share.id.to_vec().into(),
+        back: share.back,
+        wants: share.wants,
+    }
+}
+
+fn from_proto(share: &pb::RateShare) -> Option<Share> {
+    Some(Share {
+        rate: Rate::new(share.times, Duration::from_secs(share.seconds))?,
+        id: CounterId::try_from(&*share.key).ok()?,
+        back: share.back,
+        wants: share.wants,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shares_survive_the_wire() {
+        let rate = Rate::new(60, Duration::from_secs(3600)).unwrap();
+        let share = Share { rate, id: [7; 16], back: 3, wants: true };
+        assert_eq!(from_proto(&to_proto(&share)), Some(share));
+        assert_eq!(from_proto(&pb::RateShare::default()), None);
+        let rates = Rates::default();
+        assert_eq!(lend(&rates, &[to_proto(&share)]), [30], "half of what a lone node has");
+        assert!(lend(&rates, &[pb::RateShare::default()]).is_empty());
+    }
+}

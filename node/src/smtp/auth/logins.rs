@@ -1,0 +1,87 @@
+//! Sessions that have authenticated. They end when their user is locked, or gets another password.
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use tokio_util::sync::CancellationToken;
+
+use crate::smtp::front_end::FrontEnd;
+
+/// The open logins of a node.
+#[derive(Default)]
+pub(in crate::smtp) struct Logins(Mutex<Open>);
+
+#[derive(Default)]
+struct Open {
+    /// Number of the last login.
+    last: u64,
+    accounts: HashMap<u64, Account>,
+}
+
+struct Account {
+    user: String,
+    /// Hash of the password that was used. `None`: another machine has checked the user.
+    hash: Option<String>,
+    revoked: CancellationToken,
+}
+
+/// The login of one session. Dropping it logs out.
+pub(in crate::smtp) struct Login {
+    front: Arc<FrontEnd>,
+    number: u64,
+}
+
+impl Login {
+    /// Begins a login. The token is cancelled when the session has to end.
+    pub(in crate::smtp) fn new(
+        front: &Arc<FrontEnd>,
+        user: String,
+        hash: Option<String>,
+    ) -> (Self, CancellationToken) {
+        let revoked = CancellationToken::new();
+        let account = Account { user, hash, revoked: revoked.clone() };
+        let mut open = front.activity.logins.open();
+        open.last += 1;
+        let number = open.last;
+        // Also checked now, because lock or password may have changed during the authentication.
+        front.end_if_revoked(open.accounts.entry(number).insert_entry(account).get());
+        (Self { front: Arc::clone(front), number }, revoked)
+    }
+}
+
+impl Drop for Login {
+    fn drop(&mut self) {
+        self.front.activity.logins.open().accounts.remove(&self.number);
+    }
+}
+
+impl Logins {
+    fn open(&self) -> MutexGuard<'_, Open> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl std::fmt::Debug for Logins {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Logins").finish_non_exhaustive()
+    }
+}
+
+impl FrontEnd {
+    /// Ends the sessions of users that are locked, or whose password differs from the one that was
+    /// used. Call it after each change of locks and passwords.
+    pub fn end_revoked(&self) {
+        let open = self.activity.logins.open();
+        open.accounts.values().for_each(|account| self.end_if_revoked(account));
+    }
+
+    fn end_if_revoked(&self, account: &Account) {
+        let policy = self.rules.current();
+        let changed = |hash: &String| policy.password_hash(&account.user) != Some(hash.as_str());
+        if account.hash.as_ref().is_some_and(changed) || (self.is_locked)(&account.user) {
+            account.revoked.cancel();
+        }
+    }
+}

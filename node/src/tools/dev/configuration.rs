@@ -1,0 +1,70 @@
+//! The configuration of a `dev` cluster: the Cambridge example, with all remote mail routed to the
+//! sink.
+
+use std::{io, net::SocketAddr, path::Path};
+
+use ppsw_policy::example;
+
+use crate::sys::files;
+
+/// Writes `policy.kdl` and its tables below `dir/config`.
+///
+/// `sink` receives all remote mail, and `lmtp` replaces every message store. Node N, from 1 to
+/// `nodes`, has the addresses 127.10.N.1 (mx), 127.10.N.2 (smart) and 127.10.N.3 (submit).
+/// `accounts` are users and their crypt(3) hashes, `filters` kinds of content filters with their servers.
+pub fn dev_configuration(
+    dir: &Path,
+    sink: SocketAddr,
+    lmtp: SocketAddr,
+    nodes: u16,
+    accounts: &[(String, String)],
+    filters: &[(&str, &str)],
+) -> io::Result<()> {
+    let dir = dir.join("config");
+    // The path may contain spaces, but no quotation marks.
+    let program = format!("\"{}\" explode-list", std::env::current_exe()?.display());
+    // If root starts a dev cluster, root also runs the list program, which is this same executable.
+    let user = rustix::process::geteuid().is_root().then_some("root");
+    for (name, content) in example::content(sink, lmtp, nodes, accounts, filters, &program, user)? {
+        files::write(&dir.join(name), content.as_bytes())?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use std::{collections::BTreeMap, sync::Arc};
+
+    use ppsw_policy::Configuration;
+
+    use super::*;
+
+    /// Loads the configuration of a cluster with three nodes.
+    pub(crate) fn loaded() -> Arc<Configuration> {
+        loaded_with(&[])
+    }
+
+    /// Loads the same configuration with other tables, given by path and content.
+    pub(crate) fn loaded_with(tables: &[(&str, &str)]) -> Arc<Configuration> {
+        let accounts: Vec<_> =
+            (1..=9).map(|n| (format!("spqr{n}"), format!("$6$rounds=5000$x${n}"))).collect();
+        let (sink, lmtp) = ("127.10.0.1:2525".parse(), "127.10.0.1:2424".parse());
+        let program = "/usr/sbin/ppswd explode-list";
+        let files =
+            example::content(sink.unwrap(), lmtp.unwrap(), 3, &accounts, &[], program, None)
+                .unwrap();
+        let files = files.into_iter().map(|(name, text)| (name.to_owned(), text.into_bytes()));
+        let mut files: BTreeMap<_, _> = files.collect();
+        let other = |(name, text): &(&str, &str)| ((*name).to_owned(), text.as_bytes().to_vec());
+        files.extend(tables.iter().map(other));
+        Configuration::from_files(&files).unwrap_or_else(|errors| panic!("{errors:?}"))
+    }
+
+    #[test]
+    fn configuration_loads_from_its_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        let sink = "127.10.0.1:2525".parse().unwrap();
+        dev_configuration(dir.path(), sink, sink, 3, &[], &[]).unwrap();
+        Configuration::load(&dir.path().join("config")).unwrap();
+    }
+}

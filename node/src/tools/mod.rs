@@ -1,0 +1,6 @@
+//! The commands of `ppswd` that do not run a node.
+
+pub mod dev;
+pub mod explode;
+pub mod salvage;
+pub mod sendmail;
