@@ -9,8 +9,11 @@
 )]
 
 mod crashes;
+mod dane;
 mod dsn;
 mod https_domains;
 mod next_hops;
 mod relay;
+mod return_paths;
 mod routes;
+mod sts;

@@ -16,7 +16,6 @@ mod kubernetes;
 mod mailboxes;
 mod monitoring;
 mod package;
-mod pages;
 mod service;
 
 use std::{

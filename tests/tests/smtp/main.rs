@@ -20,6 +20,7 @@ mod dmarc;
 mod filters;
 mod garbage;
 mod peers;
+mod reputation;
 mod satellite;
 mod senders;
 mod sendmail;

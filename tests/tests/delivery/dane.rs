@@ -1,14 +1,6 @@
 //! DANE and REQUIRETLS: a signed zone on knot, a validating unbound, and Postfix and another cluster as
 //! next hops.
 
-#![allow(clippy::disallowed_methods, reason = "tests use the machine as it is")]
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    reason = "a test fails by panicking"
-)]
-
 use std::{fs, net::SocketAddr, path::Path, process::Command};
 
 use ppsw_tests::{

@@ -1,13 +1,5 @@
 //! MTA-STS: domains that publish how their servers are recognized, with Postfix as their server.
 
-#![allow(clippy::disallowed_methods, reason = "tests use the machine as it is")]
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    reason = "a test fails by panicking"
-)]
-
 use std::{fmt::Write as _, fs, net::TcpStream, path::Path, process::Command};
 
 use ppsw_tests::{
@@ -84,7 +76,7 @@ fn domains_decide_which_servers_get_their_mail() {
         )
         .unwrap();
     }
-    let program = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/sts/web.py");
+    let program = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/delivery/sts/web.py");
     let mut server = Command::new("/usr/bin/python3");
     let _web = Guard::spawn(server.arg(program).arg(WEB).arg(web.path()), &path("log"));
     wait_for("the web server", PATIENCE, || TcpStream::connect((WEB, 443)).ok());

@@ -1,14 +1,6 @@
 //! Return paths that the cluster marks: SRS for forwarded mail, BATV for users who want it. Bounces
 //! come back through another node.
 
-#![allow(clippy::disallowed_methods, reason = "tests use the machine as it is")]
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    reason = "a test fails by panicking"
-)]
-
 use std::{fs, net::SocketAddr, process::Command};
 
 use ppsw_proto::control::TaggedSender;

@@ -1,13 +1,5 @@
 //! Tests the knowledge of nodes about clients: greylisting, reputations, and their state after a restart.
 
-#![allow(clippy::disallowed_methods, reason = "tests use the machine as it is")]
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    reason = "a test fails by panicking"
-)]
-
 use std::{net::IpAddr, thread::sleep, time::Duration};
 
 use ppsw_tests::{
