@@ -2,10 +2,7 @@
 
 use ring::digest::{Context, Digest, SHA256};
 
-use crate::{
-    dkim::signature::forms,
-    header::{self, ARC_SIGNATURE, DKIM_SIGNATURE, Form},
-};
+use crate::header::{self, ARC_SIGNATURE, DKIM_SIGNATURE, Form, forms};
 
 /// Input is canonicalized in blocks of this size, which bounds the memory.
 const BLOCK_BYTES: usize = 8 * 1024;

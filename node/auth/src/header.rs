@@ -134,3 +134,15 @@ fn compare(one: &[u8], other: &[u8]) -> Ordering {
     let lower = u8::to_ascii_lowercase;
     one.len().cmp(&other.len()).then_with(|| one.iter().map(lower).cmp(other.iter().map(lower)))
 }
+
+/// Returns the canonical forms of the header and the body, unless `c=` is invalid.
+pub(crate) fn forms(tags: &Tags<'_>) -> Option<(Form, Form)> {
+    let form = |word: Option<&[u8]>| match word {
+        Some(word) if tags::is(word, "relaxed") => Some(Form::Relaxed),
+        Some(word) if !tags::is(word, "simple") => None,
+        _ => Some(Form::Simple),
+    };
+    let mut words = tags.get("c").into_iter().flat_map(|both| both.splitn(2, |byte| *byte == b'/'));
+    Some((form(words.next())?, form(words.next())?))
+}
+

@@ -5,7 +5,7 @@ use std::ops::Range;
 use super::fault::Fault;
 use crate::{
     Hashes,
-    header::{Field, Form, Index},
+    header::{Field, Form, Index, forms},
     name,
     tags::{self, Tags},
 };
@@ -119,17 +119,6 @@ impl<'a> MessageSignature<'a> {
         self.field.write_unsigned(self.signer.place.clone(), self.header_form, &mut text);
         text
     }
-}
-
-/// Returns the canonical forms of the header and the body, unless `c=` is invalid.
-pub(crate) fn forms(tags: &Tags<'_>) -> Option<(Form, Form)> {
-    let form = |word: Option<&[u8]>| match word {
-        Some(word) if tags::is(word, "relaxed") => Some(Form::Relaxed),
-        Some(word) if !tags::is(word, "simple") => None,
-        _ => Some(Form::Simple),
-    };
-    let mut words = tags.get("c").into_iter().flat_map(|both| both.splitn(2, |byte| *byte == b'/'));
-    Some((form(words.next())?, form(words.next())?))
 }
 
 fn required<'a>(tags: &Tags<'a>, name: &'static str) -> Result<&'a [u8], Fault> {
