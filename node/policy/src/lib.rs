@@ -52,6 +52,6 @@ pub use language::{
     diagnostic::{Place, PlainError, PolicyError, Problem},
     filter::{Fallback, Filter, Protocol, check_server},
     options::Options,
-    personality::{Personality, submission_domains, submission_names},
+    personality::{Personality, Role, submission_domains, submission_names},
 };
 pub use rewrite::{AddressPlace, Rewriting};

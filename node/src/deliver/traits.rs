@@ -311,13 +311,8 @@ impl Routing for Configured {
         if let Some(rule) = rule.or_else(|| self.configuration.retry_rule(address, error)) {
             return rule.clone();
         }
-        // Our domains: those that we host or relay for, and our own names.
-        let domain = address.rsplit_once('@').map_or("", |(_, domain)| domain).to_lowercase();
-        let tables = self.configuration.tables();
-        let ours = ["domainlist", "longshort", "special_routes", "ppswnames"]
-            .iter()
-            .any(|table| tables.get(table, &domain).is_some())
-            || tables.get_partial("relay_domains", &domain).is_some();
+        let domain = address.rsplit_once('@').map_or("", |(_, domain)| domain);
+        let ours = self.configuration.retries_longer(domain);
         if ours { self.rules.ours.clone() } else { self.rules.others.clone() }
     }
     fn marked_sender(

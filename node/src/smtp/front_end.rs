@@ -9,7 +9,7 @@ use std::{
 };
 
 use ppsw_filter::Filters;
-use ppsw_policy::{EvaluationContext, Options};
+use ppsw_policy::{EvaluationContext, Options, Personality};
 use ppsw_proto::control as pb;
 use ppsw_spool::env::Clock;
 use tokio::{
@@ -75,9 +75,9 @@ pub struct FrontEnd {
 impl FrontEnd {
     /// Percentage of new sessions of a personality to refuse, because of `ppswctl shed` or because
     /// this node is overloaded.
-    pub(super) fn shed_percent(&self, personality: &str, options: &Options) -> u8 {
+    pub(super) fn shed_percent(&self, personality: &Personality, options: &Options) -> u8 {
         let level = self.pressure(options);
-        level.percent(personality).max(self.around.facts.shed_percent(personality))
+        level.percent(personality.role).max(self.around.facts.shed_percent(&personality.acl))
     }
 
     fn pressure(&self, options: &Options) -> Level {

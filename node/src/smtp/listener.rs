@@ -9,7 +9,7 @@ use std::{
 };
 
 use ipnet::IpNet;
-use ppsw_policy::Service;
+use ppsw_policy::{Personality, Service};
 use tokio::{
     net::{TcpListener, TcpStream},
     time::{sleep, timeout},
@@ -163,10 +163,10 @@ impl Connected {
             // The load is read only if the policy has a limit for it.
             front.around.facts.load().is_some_and(|load| load > most)
         });
-        let acl = policy.personality(self.server.ip().to_canonical()).acl;
+        let personality = policy.personality(self.server.ip().to_canonical());
         // Our own hosts are never shed: they would keep their mail, and be as many tomorrow.
         let shed =
-            !relay && front.shed_percent(&acl, policy.options()) > rand::random_range(0..100);
+            !relay && front.shed_percent(&personality, policy.options()) > rand::random_range(0..100);
         let admitted = if busy && !relay {
             Err(Refusal::Busy)
         } else if shed {
@@ -181,7 +181,7 @@ impl Connected {
                 return self.turn_away(front, refusal.label(), &text);
             }
         };
-        count(&acl, "accepted");
+        count(&personality, "accepted");
         let _ = self.stream.set_nodelay(true);
         let task = session::serve(
             Arc::clone(front),
@@ -201,7 +201,7 @@ impl Connected {
 
     fn turn_away(self, front: &FrontEnd, result: &'static str, text: &str) {
         let personality = front.rules.current().personality(self.server.ip().to_canonical());
-        count(&personality.acl, result);
+        count(&personality, result);
         if !self.is_check {
             front.events.connection_refused(self.client, self.server, text.trim_end());
         }
@@ -211,9 +211,9 @@ impl Connected {
     }
 }
 
-fn count(personality: &str, result: &'static str) {
+fn count(personality: &Personality, result: &'static str) {
     metrics::counter!("ppsw_smtp_connections_total",
-        "personality" => session::personality_label(personality), "result" => result)
+        "personality" => personality.label(), "result" => result)
     .increment(1);
 }
 

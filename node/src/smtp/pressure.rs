@@ -11,14 +11,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ppsw_policy::{LoadMetrics, Options};
+use ppsw_policy::{LoadMetrics, Options, Role};
 use ppsw_proto::control as pb;
 
 /// How long load metrics are cached, because asking the queue takes time.
 const PRESSURE_AGE_MAX: Duration = Duration::from_secs(1);
-
-/// Name of the personality that strangers use.
-const STRANGERS: &str = "mx";
 
 /// Caches the level of overload.
 #[derive(Debug, Default)]
@@ -52,9 +49,9 @@ pub(super) struct Level {
 impl Level {
     const NONE: Self = Self { beyond: 0.0, signal: "none" };
 
-    /// Percentage of the sessions of a personality to refuse.
-    pub(super) fn percent(self, personality: &str) -> u8 {
-        let beyond = if personality == STRANGERS { self.beyond } else { self.beyond - 1.0 };
+    /// Percentage of the sessions to refuse at an address with this role.
+    pub(super) fn percent(self, role: Role) -> u8 {
+        let beyond = if role == Role::Mx { self.beyond } else { self.beyond - 1.0 };
         // Between 0 and 100 by the clamp.
         (beyond.clamp(0.0, 1.0) * 100.0).round() as u8
     }
@@ -62,7 +59,7 @@ impl Level {
 
 impl Level {
     pub(super) fn report(self) -> Option<pb::Shedding> {
-        let percent = self.percent(STRANGERS).into();
+        let percent = self.percent(Role::Mx).into();
         (self.beyond > 0.0).then(|| pb::Shedding { signal: self.signal.to_owned(), percent })
     }
 }
@@ -130,14 +127,14 @@ fn level(signals: &Signals, options: &Options) -> Level {
 
 /// Updates the gauges, and logs when shedding begins and ends.
 fn tell(before: Level, now: Level) {
-    for personality in [STRANGERS, "smart", "submit"] {
-        metrics::gauge!("ppsw_shed_ratio", "personality" => personality)
-            .set(f64::from(now.percent(personality)) / 100.0);
+    for role in [Role::Mx, Role::Smarthost, Role::Submission] {
+        metrics::gauge!("ppsw_shed_ratio", "personality" => role.label())
+            .set(f64::from(now.percent(role)) / 100.0);
     }
     match (before.beyond > 0.0, now.beyond > 0.0) {
         (false, true) => tracing::warn!(
             signal = now.signal,
-            percent = now.percent(STRANGERS),
+            percent = now.percent(Role::Mx),
             "overloaded: shedding a share of new mx sessions"
         ),
         (true, false) => {
@@ -167,7 +164,7 @@ mod tests {
     fn share_grows_with_the_worst_metric() {
         let of = |signals: Signals| {
             let level = level(&signals, &pressed());
-            (level.signal, level.percent("mx"), level.percent("submit"))
+            (level.signal, level.percent(Role::Mx), level.percent(Role::Submission))
         };
         let calm = Signals { room_bytes: Some(5_000), ..Signals::default() };
         assert_eq!(of(calm), ("none", 0, 0));

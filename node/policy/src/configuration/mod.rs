@@ -318,6 +318,18 @@ impl Configuration {
         self.retry.rule(&self.definitions, address, error)
     }
 
+    /// Whether a domain gets the longer of the built-in retry schedules (`retry_own_domains`).
+    #[must_use]
+    pub fn retries_longer(&self, domain: &str) -> bool {
+        const TABLES: [&str; 4] = ["domainlist", "longshort", "special_routes", "ppswnames"];
+        let domain = canonical(domain);
+        if let Some(list) = &self.definitions.option_lists.retry_own_domains {
+            return self.definitions.holds(list, Subject::Domain(&domain));
+        }
+        TABLES.iter().any(|table| self.tables().get(table, &domain).is_some())
+            || self.tables().get_partial("relay_domains", &domain).is_some()
+    }
+
     pub fn tables(&self) -> &Tables {
         &self.definitions.tables
     }

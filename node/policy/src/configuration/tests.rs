@@ -1,6 +1,7 @@
 use std::{net::SocketAddr, time::Duration};
 
 use super::*;
+use crate::Role;
 use crate::{
     acl::{condition, connection::Service, decision::Verdict, rule},
     example,
@@ -255,10 +256,10 @@ fn example_policy_loads() {
         (mx.name.as_str(), mx.acl.as_str(), mx.size_limit),
         ("mx.cam.ac.uk", "mx", 100 << 20)
     );
-    assert!(mx.pipelining && !mx.normalise_line_ends);
+    assert!(mx.role == Role::Mx && !mx.normalises_line_ends(true));
     let submit = personality("::ffff:131.111.8.156");
     assert_eq!(submit.size_limit, 25 << 20);
-    assert!(!submit.pipelining && submit.normalise_line_ends);
+    assert!(submit.role == Role::Submission && submit.normalises_line_ends(false));
     assert_eq!(submit.domain.as_deref(), Some("hermes.cam.ac.uk"));
     assert_eq!(personality("131.111.8.51").acl, "local");
     assert_eq!(configuration.parameter("131.111.8.51".parse().unwrap(), "mua"), Some("yes"));
@@ -429,4 +430,41 @@ async fn wrong_code_in_a_message_is_only_a_warning() {
     let told: Vec<_> = problems.iter().map(|problem| (problem.line, &*problem.what)).collect();
     let what = "codes of deny begin with 5, unlike \"450 4.7.1 Greylisted\"";
     assert_eq!(told, [(Some(2), what)]);
+}
+
+fn with_tables(policy: &str, tables: &[(&str, &str)]) -> Result<Arc<Configuration>, String> {
+    let files = tables.iter().chain([&(POLICY, policy)]);
+    let files = files.map(|(path, text)| ((*path).to_owned(), text.as_bytes().to_vec())).collect();
+    Configuration::from_files(&files).map_err(|errors| format!("{errors:?}"))
+}
+
+#[test]
+fn role_replaces_the_meaning_of_names() {
+    let policy = r#"acl "people" { rcpt { deny } }; acl "submit" { rcpt { deny } }"#;
+    let addresses = "192.0.2.1 name=a.example acl=people role=submission\n\
+                     192.0.2.2 name=b.example acl=submit role=mx\n";
+    let configuration = with_tables(policy, &[("tables/addrparams", addresses)]).unwrap();
+    let at = |last| configuration.personality(IpAddr::from([192, 0, 2, last]));
+    assert_eq!([1, 2, 3].map(|last| at(last).label()), ["submit", "mx", "local"]);
+    assert!(at(1).takes_bare_addresses(false) && !at(2).takes_bare_addresses(false));
+    assert!(crate::submission_names(configuration.tables()).iter().eq(["a.example"]));
+    let wrong = with_tables(policy, &[("tables/addrparams", &addresses.replace("=mx", "=relay"))]);
+    assert!(wrong.unwrap_err().contains("role=relay: expected mx, smarthost"));
+}
+
+#[test]
+fn own_domains_for_retries_default_to_the_released_tables() {
+    let tables = [("tables/domainlist", "a.example\n"), ("tables/relay_domains", "*.b.example\n")];
+    let ours = |policy: &str| {
+        let configuration = with_tables(policy, &tables).unwrap();
+        ["A.example", "x.b.example", "c.example"].map(|domain| configuration.retries_longer(domain))
+    };
+    assert_eq!(ours(""), [true, true, false]);
+    assert_eq!(ours(r#"retry_own_domains "c.example""#), [false, false, true]);
+}
+
+#[test]
+fn error_in_a_lists_router_is_reported_once_at_its_line() {
+    let found = errors("\n\nrouters {\n    lists \"l\" domains=\"+nosuch\"\n}", &[]);
+    assert!(matches!(&found[..], [only] if only.contains("policy.kdl:4:")), "{found:?}");
 }

@@ -76,8 +76,7 @@ impl Configuration {
         recipient: &str,
         around: &EvaluationContext,
     ) -> bool {
-        let acl = &self.definitions.personalities.at(connection.server.ip()).acl;
-        self.options().is_for_own_hosts(acl)
+        self.options().is_for_own_hosts(self.definitions.personalities.at(connection.server.ip()))
             && !recipient.is_empty()
             && self.refuses_strangers(connection, sender, recipient, around).await
     }

@@ -8,6 +8,7 @@ use super::{
     compiler::Compiler,
     diagnostic::Errors,
     list::{Kind, List},
+    personality::{Personality, Role},
     source::{Setting, duration, flag, load, number, size, text},
 };
 use crate::tables::canonical;
@@ -83,6 +84,8 @@ pub(crate) struct OptionLists {
     pub(crate) relay_signed_domains: Option<List>,
     /// `own_domains`
     pub(crate) own_domains: List,
+    /// `retry_own_domains`. `None`: the entries of the tables that released versions looked at.
+    pub(crate) retry_own_domains: Option<List>,
     /// `batv_exempt`
     pub(crate) batv_exempt: List,
     /// `lists_staff`. `None`: everybody in `own_domains`.
@@ -90,7 +93,7 @@ pub(crate) struct OptionLists {
 }
 
 /// The names of all options.
-pub(crate) const NAMES: [&str; 38] = [
+pub(crate) const NAMES: [&str; 39] = [
     "qualify_domain",
     "arc_trusted_sealers",
     "dkim_domains",
@@ -98,6 +101,7 @@ pub(crate) const NAMES: [&str; 38] = [
     "dkim_relay_domains",
     "srs_domain",
     "own_domains",
+    "retry_own_domains",
     "batv_exempt",
     "lists_domain",
     "lists_staff",
@@ -175,11 +179,11 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Whether an ACL is meant for the site's own hosts, so that it admits only those by name.
-    pub(crate) fn is_for_own_hosts(&self, acl: &str) -> bool {
+    /// Whether a personality is meant for the site's own hosts, so that it admits only those by name.
+    pub(crate) fn is_for_own_hosts(&self, personality: &Personality) -> bool {
         match &self.dkim_personalities {
-            Some(names) => names.iter().any(|name| name == acl),
-            None => matches!(acl, "smart" | "submit"),
+            Some(names) => names.contains(&personality.acl),
+            None => matches!(personality.role, Role::Smarthost | Role::Submission),
         }
     }
 }
@@ -211,6 +215,10 @@ pub(crate) fn compile(
         }
         "own_domains" => {
             lists.own_domains = compiler.list_of(Kind::Domains, setting);
+            return;
+        }
+        "retry_own_domains" => {
+            lists.retry_own_domains = Some(compiler.list_of(Kind::Domains, setting));
             return;
         }
         "batv_exempt" => {

@@ -14,25 +14,63 @@ use crate::tables::{TableError, Tables};
 /// The table with parameters of server and client addresses.
 const TABLE: &str = "addrparams";
 /// The parameters that an entry may have.
-const KNOWN: [&str; 6] = ["name", "acl", "domain", "msgsizelim", "benice", "mua"];
+const KNOWN: [&str; 7] = ["name", "acl", "role", "domain", "msgsizelim", "benice", "mua"];
+
+/// The kind of clients that an address is meant for (`role` in `addrparams`).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Role {
+    /// Servers on the Internet. They are the first to be refused under load.
+    Mx,
+    /// The site's own hosts, which may end lines with a bare CR or LF.
+    Smarthost,
+    /// Mail programs, which get no PIPELINING, and whose mistakes in SMTP are tolerated.
+    Submission,
+    #[default]
+    Other,
+}
+
+impl Role {
+    /// Each role with its keyword, and with the name of the ACL that has it by default.
+    const ALL: [(Self, &str, &str); 4] = [
+        (Self::Mx, "mx", "mx"),
+        (Self::Smarthost, "smarthost", "smart"),
+        (Self::Submission, "submission", "submit"),
+        (Self::Other, "other", "other"),
+    ];
+
+    /// Returns the role of an address whose entry names none.
+    #[must_use]
+    pub fn of_acl(acl: &str) -> Self {
+        Self::ALL.iter().find(|(.., name)| *name == acl).map_or(Self::Other, |(role, ..)| *role)
+    }
+
+    /// Returns the value of the label `personality` in metrics.
+    #[must_use]
+    pub fn label(self) -> &'static str {
+        Self::ALL.iter().find(|(role, ..)| *role == self).map_or("other", |(.., name)| name)
+    }
+
+    fn of_entry(role: Option<&str>, acl: &str) -> Result<Self, String> {
+        let Some(word) = role else { return Ok(Self::of_acl(acl)) };
+        let found = Self::ALL.iter().find(|(_, keyword, _)| *keyword == word);
+        found.map(|(role, ..)| *role).ok_or_else(|| {
+            format!("role={word}: expected mx, smarthost, submission or other")
+        })
+    }
+}
 
 /// The behaviour of the server at one of its addresses (`addrparams`).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Personality {
     /// Host name for the banner and the certificate.
     pub name: String,
-    /// Name of the ACL: `mx`, `smart` or `submit`; `local` for an address without an entry.
+    /// Name of the ACL; `local` for an address without an entry.
     pub acl: String,
+    pub role: Role,
     /// Domain that completes the addresses of submitted messages.
     pub domain: Option<String>,
     /// Maximum size of a message in bytes.
     pub size_limit: u64,
-    /// Whether PIPELINING is offered. `submit` does not offer it.
-    pub pipelining: bool,
-    /// Whether a bare CR or LF is converted to CRLF (`submit`) instead of refused.
-    pub normalise_line_ends: bool,
-    /// Like `normalise_line_ends`, but only for relay hosts (`smart`).
-    pub normalise_for_relay_hosts: bool,
 }
 
 /// The parsed table `addrparams`.
@@ -118,34 +156,41 @@ impl Personalities {
 /// Returns the domains that `Sender` fields get at the submission service: there, users have their own
 /// addresses.
 pub fn submission_domains(tables: &Tables) -> BTreeSet<String> {
-    let of_entry = |value: &str| {
-        let mut words = value.split_whitespace();
-        let domain = words.clone().find_map(|word| word.strip_prefix("domain="));
-        domain.filter(|_| words.any(|word| word == "acl=submit")).map(str::to_owned)
-    };
-    tables.entries(TABLE).filter_map(|(_, value, _)| of_entry(value)).collect()
+    of_submission(tables, "domain")
 }
 
 /// Returns the names at which users log in: those of addresses for submission in the table `addrparams`.
 pub fn submission_names(tables: &Tables) -> BTreeSet<String> {
-    let of_entry = |value: &str| {
-        let has = |wanted: &str| value.split_whitespace().any(|word| word == wanted);
-        let name = value.split_whitespace().find_map(|word| word.strip_prefix("name="));
-        name.filter(|_| has("acl=submit")).map(str::to_owned)
+    of_submission(tables, "name")
+}
+
+/// Returns the values of a parameter at all addresses for submission.
+fn of_submission(tables: &Tables, wanted: &str) -> BTreeSet<String> {
+    let of_entry = |entry: &str| {
+        let words = || entry.split_whitespace().filter_map(|word| word.split_once('='));
+        let get = |name: &str| words().find(|(found, _)| *found == name).map(|(_, value)| value);
+        let is_submission = Role::of_entry(get("role"), get("acl")?) == Ok(Role::Submission);
+        get(wanted).filter(|_| is_submission).map(str::to_owned)
     };
-    tables.entries(TABLE).filter_map(|(_, value, _)| of_entry(value)).collect()
+    tables.entries(TABLE).filter_map(|(_, entry, _)| of_entry(entry)).collect()
 }
 
 impl Personality {
     /// Whether a bare CR or LF from this client is converted to CRLF. Otherwise it is refused: if
     /// two servers disagree about line ends, a sender can smuggle a message past the first one.
     pub fn normalises_line_ends(&self, is_relay_host: bool) -> bool {
-        self.normalise_line_ends || (is_relay_host && self.normalise_for_relay_hosts)
+        self.role == Role::Submission || (is_relay_host && self.role == Role::Smarthost)
     }
 
     /// Whether this client may write addresses as `a@example.org` or `Name <a@example.org>`.
     pub fn takes_bare_addresses(&self, is_relay_host: bool) -> bool {
-        self.normalise_line_ends || is_relay_host
+        self.role == Role::Submission || is_relay_host
+    }
+
+    /// Returns the value of the label `personality` in metrics: one of a closed set.
+    #[must_use]
+    pub fn label(&self) -> &'static str {
+        if self.role == Role::Other && self.acl == "local" { "local" } else { self.role.label() }
     }
 }
 
@@ -155,7 +200,7 @@ fn personality(
 ) -> Result<Option<Personality>, String> {
     let get = |name: &str| parameters.get(name).map(|value| value.to_string());
     let Some(acl) = get("acl") else {
-        return match get("name").or_else(|| get("domain")).or_else(|| get("msgsizelim")) {
+        return match ["name", "role", "domain", "msgsizelim"].into_iter().find_map(get) {
             Some(_) => Err("a server address needs acl=".to_owned()),
             None => Ok(None),
         };
@@ -165,14 +210,11 @@ fn personality(
             .ok_or_else(|| format!("msgsizelim={text}: expected a size like 25M"))?,
         None => size_limit,
     };
-    let submit = acl == "submit";
     Ok(Some(Personality {
         name: get("name").ok_or("a server address needs name=")?,
         domain: get("domain"),
         size_limit,
-        pipelining: !submit,
-        normalise_line_ends: submit,
-        normalise_for_relay_hosts: acl == "smart",
+        role: Role::of_entry(get("role").as_deref(), &acl)?,
         acl,
     }))
 }
@@ -184,8 +226,6 @@ fn local(size_limit: u64) -> Personality {
         acl: "local".to_owned(),
         domain: None,
         size_limit,
-        pipelining: true,
-        normalise_line_ends: false,
-        normalise_for_relay_hosts: false,
+        role: Role::Other,
     }
 }

@@ -111,16 +111,13 @@ pub(crate) fn compile(
     let mut passes = Vec::new();
     for written in inner(routers) {
         let made = match written.name().value() {
-            LISTS => lists::expand(written, compiler),
-            _ => vec![written.clone()],
+            LISTS => lists::routers(written, names.get(lists::TRANSPORT).copied(), compiler),
+            _ => router(written, &names, &routing.transports, compiler).map(|(router, pass)| {
+                passes.extend(pass.map(|pass| (routing.routers.len(), pass)));
+                vec![router]
+            }),
         };
-        for node in &made {
-            let Some((router, pass)) = router(node, &names, &routing.transports, compiler) else {
-                continue;
-            };
-            // A router that was not written by itself stands where the policy has its `lists`.
-            let router = Router { place: place(written, &compiler.errors), ..router };
-            passes.extend(pass.map(|pass| (routing.routers.len(), pass)));
+        for router in made.into_iter().flatten() {
             if routing.routers.iter().any(|known| known.name == router.name) {
                 let what = format!("router {:?} is defined twice", router.name);
                 compiler.errors.at(written.name().span(), what);
@@ -241,23 +238,8 @@ fn router(
             return None;
         }
     };
-    let mut router = Router {
-        place: place(node, &compiler.errors),
-        name: compiler.name(node)?.to_owned(),
-        conditions: Vec::new(),
-        affix: None,
-        verify_only: false,
-        no_verify: false,
-        no_more: false,
-        unseen: false,
-        repeat_use: true,
-        pass_router: None,
-        pass_on_timeout: false,
-        own_host: OwnHost::Defer,
-        errors_to: None,
-        cannot_route: None,
-        action: Action::Accept { transport: None },
-    };
+    let (name, place) = (compiler.name(node)?.to_owned(), place(node, &compiler.errors));
+    let mut router = Router::new(name, place, Action::Accept { transport: None });
     let mut parts = Parts::default();
     for setting in Setting::inner(node, &mut compiler.errors) {
         setting.only(&[], &mut compiler.errors);
@@ -369,20 +351,10 @@ fn common(
             }
         }
         "local-part-prefix" => {
-            for word in affixes(setting, compiler) {
-                parts.prefixes.push(match word.strip_prefix('*') {
-                    Some(end) => Prefix::UpTo(end.to_owned()),
-                    None => Prefix::Exact(word),
-                });
-            }
+            parts.prefixes.extend(affixes(setting, compiler).iter().map(|word| Prefix::parse(word)));
         }
         "local-part-suffix" => {
-            for word in affixes(setting, compiler) {
-                parts.suffixes.push(match word.strip_suffix('*') {
-                    Some(start) => Suffix::From(start.to_owned()),
-                    None => Suffix::Exact(word),
-                });
-            }
+            parts.suffixes.extend(affixes(setting, compiler).iter().map(|word| Suffix::parse(word)));
         }
         "affix-optional" => parts.affix_optional = setting.flag(&mut compiler.errors),
         "verify-only" => router.verify_only = setting.flag(&mut compiler.errors),

@@ -62,6 +62,27 @@ pub(crate) struct Router {
 }
 
 impl Router {
+    /// Creates a router without conditions, whose options have their defaults.
+    pub(crate) const fn new(name: String, place: Place, action: Action) -> Self {
+        Self {
+            place,
+            name,
+            conditions: Vec::new(),
+            affix: None,
+            verify_only: false,
+            no_verify: false,
+            no_more: false,
+            unseen: false,
+            repeat_use: true,
+            pass_router: None,
+            pass_on_timeout: false,
+            own_host: OwnHost::Defer,
+            errors_to: None,
+            cannot_route: None,
+            action,
+        }
+    }
+
     /// Whether this is a redirection whose result is recorded with the message.
     pub(crate) fn expands_once(&self) -> bool {
         matches!(self.action, Action::Redirect { one_time: true, .. })
@@ -129,6 +150,24 @@ pub(crate) enum Suffix {
     Exact(String),
     /// Everything from the first occurrence of a text. `+*` in the policy.
     From(String),
+}
+
+impl Prefix {
+    pub(crate) fn parse(pattern: &str) -> Self {
+        match pattern.strip_prefix('*') {
+            Some(end) => Self::UpTo(end.to_owned()),
+            None => Self::Exact(pattern.to_owned()),
+        }
+    }
+}
+
+impl Suffix {
+    pub(crate) fn parse(pattern: &str) -> Self {
+        match pattern.strip_suffix('*') {
+            Some(start) => Self::From(start.to_owned()),
+            None => Self::Exact(pattern.to_owned()),
+        }
+    }
 }
 
 /// The action of a router.

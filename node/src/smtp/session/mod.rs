@@ -29,7 +29,7 @@ use ppsw_mail::smtp::{
     line::Line,
     reply::{self, Reply},
 };
-use ppsw_policy::{Connection, Decision, Personality, Service, Stage, Transaction, Verdict};
+use ppsw_policy::{Connection, Decision, Personality, Role, Service, Stage, Transaction, Verdict};
 use tokio::time::{sleep, timeout};
 use zeroize::Zeroize;
 
@@ -204,11 +204,6 @@ async fn serve_connection(
     if session.wire.flush().await.is_ok() {
         session.wire.close().await;
     }
-}
-
-/// Returns the personality as a metric label: one of a closed set, whatever the tables say.
-pub(super) fn personality_label(acl: &str) -> &'static str {
-    ["mx", "smart", "submit", "local"].into_iter().find(|l| *l == acl).unwrap_or("other")
 }
 
 impl Session {
@@ -523,12 +518,12 @@ impl Session {
     }
 
     fn offers_pipelining(&self) -> bool {
-        self.personality.pipelining && !self.pipelining_off
+        self.personality.role != Role::Submission && !self.pipelining_off
     }
 
     /// Whether clients that do not wait for replies are refused. Submission forgives them.
     fn enforces_sync(&self) -> bool {
-        !self.personality.normalise_line_ends && !self.sync_off
+        self.personality.role != Role::Submission && !self.sync_off
     }
 
     /// Whether bare line ends are refused instead of normalised.

@@ -118,9 +118,7 @@ pub(in crate::smtp) fn personality(acl: &str) -> Personality {
         acl: acl.into(),
         domain: Some("users.example".into()),
         size_limit: 10_000,
-        pipelining: acl != "submit",
-        normalise_line_ends: acl == "submit",
-        normalise_for_relay_hosts: acl == "smart",
+        role: ppsw_policy::Role::of_acl(acl),
     }
 }
 

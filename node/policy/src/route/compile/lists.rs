@@ -1,80 +1,145 @@
-//! Compiles a `lists` router, which stands for the routers of all addresses of mailing lists.
+//! Builds the routers for all addresses of mailing lists, which one `lists` router stands for.
 
-use kdl::{KdlDocument, KdlNode};
+use kdl::KdlNode;
+use miette::SourceSpan;
 
-use crate::language::{compiler::Compiler, source::Setting};
+use crate::{
+    language::{
+        compiler::Compiler,
+        diagnostic::Place,
+        list::{Kind, List},
+        source::{Setting, place},
+        template::{Scope, Template},
+    },
+    route::router::{Action, Affix, Precondition, Prefix, Router, Suffix, To},
+};
 
 /// Name of the transport that gives messages to the node's own list program.
 pub(super) const TRANSPORT: &str = "lists";
 
-/// Returns the routers that a `lists` router stands for, from the first to the last one.
-pub(super) fn expand(node: &KdlNode, compiler: &mut Compiler<'_>) -> Vec<KdlNode> {
-    let Some(name) = compiler.name(node).map(str::to_owned) else { return Vec::new() };
+const MEMBERS: &str = "lists/{local_part}/members";
+const MODERATORS: &str = "lists/{local_part}/moderators";
+const MANAGERS: &str = "lists/{local_part}/managers";
+const OWNER: &str = "{local_part}-owner@{domain}";
+
+/// Suffixes of the addresses at which the list program takes commands and bounces.
+const COMMANDS: [&str; 9] = [
+    "-request",
+    "-subscribe",
+    "-unsubscribe",
+    "-join",
+    "-leave",
+    "-confirm+*",
+    "-moderate+*",
+    "-bounces",
+    "-bounces+*",
+];
+
+/// Returns the routers that a `lists` router stands for, in order. `transport` is the index of
+/// [`TRANSPORT`]. Returns `None` after it has reported an error.
+pub(super) fn routers(
+    node: &KdlNode,
+    transport: Option<usize>,
+    compiler: &mut Compiler<'_>,
+) -> Option<Vec<Router>> {
+    let (name, span) = (compiler.name(node)?.to_owned(), node.name().span());
     let mut domains = None;
     for setting in Setting::inner(node, &mut compiler.errors) {
         setting.only(&[], &mut compiler.errors);
         match setting.name {
-            "domains" => domains = setting.text("domains", &mut compiler.errors),
+            "domains" => {
+                let list = compiler.list_of(Kind::Domains, &setting);
+                domains = Some((list, setting.place(&compiler.errors).text));
+            }
             other => compiler.errors.unknown(setting.span, "option of lists", other, ["domains"]),
         }
     }
     let Some(domains) = domains else {
-        compiler.errors.at(node.name().span(), "lists needs domains=");
-        return Vec::new();
+        compiler.errors.at(span, "lists needs domains=");
+        return None;
     };
-    let made = KdlDocument::parse_v2(&text(&name, domains));
-    // Names and domains are quoted, so they cannot break the text.
-    made.map(|document| document.nodes().to_vec()).unwrap_or_default()
+    let place = place(node, &compiler.errors);
+    Builder { name, place, span, domains, transport, compiler }.all()
 }
 
-/// Writes the routers. A list whose managers cannot be reached takes no mail, because its bounces must have somewhere to go.
-fn text(name: &str, domains: &str) -> String {
-    let quoted = |text: &str| kdl::KdlValue::String(text.to_owned()).to_string();
-    let router = |kind: &str, part: &str, options: &str| {
-        let (name, domains) = (quoted(&format!("{name}{part}")), quoted(domains));
-        format!("{kind} {name} domains={domains} {options}\n")
-    };
-    let program = format!("has-table=\"lists/{{local_part}}/members\" transport=\"{TRANSPORT}\"");
-    [
-        router(
-            "redirect",
-            "_members",
-            "local-part-suffix=\"-outgoing\" list-approved=#true to-lines=\"lists/{local_part}/members\" \
-             check-ancestor=#true one-time=#true errors-to=\"{local_part}-bounces@{domain}\"",
-        ),
-        router(
-            "redirect",
-            "_moderators",
-            "local-part-suffix=\"-moderators\" has-lines=\"lists/{local_part}/moderators\" \
-             to-lines=\"lists/{local_part}/moderators\" check-ancestor=#true one-time=#true \
-             errors-to=\"{local_part}-owner@{domain}\"",
-        ),
-        router(
-            "redirect",
-            "_owner",
-            "local-part-prefix=\"owner-\" to=\"{local_part}-owner@{domain}\" check-ancestor=#true",
-        ),
-        router(
-            "redirect",
-            "_managers",
-            "local-part-suffix=\"-owner -managers -moderators\" to-lines=\"lists/{local_part}/managers\" \
-             check-ancestor=#true one-time=#true errors-to=\"postmaster@{domain}\"",
-        ),
-        router(
-            "accept",
-            "_commands",
-            &format!(
-                "local-part-suffix=\"-request -subscribe -unsubscribe -join -leave -confirm+* -moderate+* -bounces \
-                 -bounces+*\" {program}"
-            ),
-        ),
-        router(
-            "redirect",
-            "_verify",
-            "verify-only=#true has-table=\"lists/{local_part}/members\" to=\"{local_part}-owner@{domain}\" \
-             check-ancestor=#true",
-        ),
-        router("accept", "", &program),
-    ]
-    .concat()
+struct Builder<'a, 'b> {
+    name: String,
+    place: Place,
+    span: SourceSpan,
+    /// The list of domains, and its text in the policy.
+    domains: (List, Box<str>),
+    transport: Option<usize>,
+    compiler: &'a mut Compiler<'b>,
+}
+
+impl Builder<'_, '_> {
+    fn all(&mut self) -> Option<Vec<Router>> {
+        let bounces = "{local_part}-bounces@{domain}";
+        let mut members = self.expansion("_members", &["-outgoing"], MEMBERS, bounces)?;
+        members.conditions.push((Precondition::ListApproved(true), "list-approved=#true".into()));
+
+        let mut moderators = self.expansion("_moderators", &["-moderators"], MODERATORS, OWNER)?;
+        let has_moderators =
+            Precondition::HasLines { negated: false, name: self.template(MODERATORS)? };
+        moderators.conditions.push((has_moderators, format!("has-lines={MODERATORS:?}").into()));
+
+        let mut owner = self.owner("_owner")?;
+        let prefixes = vec![Prefix::parse("owner-")];
+        owner.affix = Some(Affix { prefixes, suffixes: Vec::new(), optional: false });
+
+        let suffixes = ["-owner", "-managers", "-moderators"];
+        let managers = self.expansion("_managers", &suffixes, MANAGERS, "postmaster@{domain}")?;
+
+        let mut commands = self.router("_commands", self.program());
+        commands.affix = Some(with_suffixes(&COMMANDS));
+
+        // A list takes no mail unless its managers can be reached: its bounces must go somewhere.
+        let mut verify = Router { verify_only: true, ..self.owner("_verify")? };
+        let mut posts = self.router("", self.program());
+        for router in [&mut commands, &mut verify, &mut posts] {
+            let exists = Precondition::HasTable { negated: false, name: self.template(MEMBERS)? };
+            router.conditions.push((exists, format!("has-table={MEMBERS:?}").into()));
+        }
+        Some(vec![members, moderators, owner, managers, commands, verify, posts])
+    }
+
+    /// Builds a router that replaces an address, once, by the lines of a table.
+    fn expansion(
+        &mut self,
+        part: &str,
+        suffixes: &[&str],
+        table: &str,
+        errors_to: &str,
+    ) -> Option<Router> {
+        let to = To::Lines(self.template(table)?);
+        let action = Action::Redirect { to, allow_fail: false, check_ancestor: true, one_time: true };
+        let (affix, errors_to) = (Some(with_suffixes(suffixes)), Some(self.template(errors_to)?));
+        Some(Router { affix, errors_to, ..self.router(part, action) })
+    }
+
+    fn owner(&mut self, part: &str) -> Option<Router> {
+        let to = To::Text(self.template(OWNER)?);
+        let action =
+            Action::Redirect { to, allow_fail: false, check_ancestor: true, one_time: false };
+        Some(self.router(part, action))
+    }
+
+    const fn program(&self) -> Action {
+        Action::Accept { transport: self.transport }
+    }
+
+    fn router(&self, part: &str, action: Action) -> Router {
+        let (list, text) = self.domains.clone();
+        let router = Router::new(format!("{}{part}", self.name), self.place.clone(), action);
+        Router { conditions: vec![(Precondition::Domains(list), text)], ..router }
+    }
+
+    fn template(&mut self, text: &str) -> Option<Template> {
+        self.compiler.template(self.span, text, Scope::Router)
+    }
+}
+
+fn with_suffixes(patterns: &[&str]) -> Affix {
+    let suffixes = patterns.iter().map(|pattern| Suffix::parse(pattern)).collect();
+    Affix { prefixes: Vec::new(), suffixes, optional: false }
 }
