@@ -14,12 +14,22 @@ use ppsw_spool::{
 use crate::{state::operate::Wanted, versions::Files};
 
 /// The functions of the node that the control plane calls.
-#[async_trait]
-pub trait NodeHooks: Send + Sync + 'static {
+pub trait NodeHooks: DrainHooks + StatusHooks + SharedStateHooks + QueueHooks + ConfigurationHooks + DiagnosticHooks {}
+
+impl<T> NodeHooks for T where T: DrainHooks + StatusHooks + SharedStateHooks + QueueHooks + ConfigurationHooks + DiagnosticHooks {}
+
+/// The functions by which the control plane drains a node.
+pub trait DrainHooks: Send + Sync + 'static {
     /// Starts or ends a drain. A draining node is not ready, refuses new sessions, and finishes running transactions.
     fn set_draining(&self, draining: bool);
     /// Returns the number of SMTP sessions with an open transaction.
     fn open_transactions(&self) -> usize;
+    /// Returns the number of delivery attempts that are running for a partition.
+    fn attempts_in_flight(&self, partition: PartitionId) -> usize;
+}
+
+/// The facts that a node reports about itself.
+pub trait StatusHooks: Send + Sync + 'static {
     /// Returns what the node refuses because of its load, if anything.
     fn shedding(&self) -> Option<pb::Shedding>;
     /// Returns what the running configuration lacks for the listeners of the node.
@@ -36,6 +46,11 @@ pub trait NodeHooks: Send + Sync + 'static {
     fn busy_senders(&self) -> pb::BusySenders {
         pb::BusySenders::default()
     }
+}
+
+/// The soft state that nodes share outside the replicated logs.
+#[async_trait]
+pub trait SharedStateHooks: Send + Sync + 'static {
     /// Lends events of shared rate limits to another node. Returns how many, for each share.
     fn lend(&self, shares: &[pb::RateShare]) -> Vec<u32> {
         vec![0; shares.len()]
@@ -66,13 +81,16 @@ pub trait NodeHooks: Send + Sync + 'static {
     fn forget_clients(&self, _network: &str) -> Result<pb::ForgetClientsReply, String> {
         Ok(pb::ForgetClientsReply::default())
     }
+}
+
+/// The operations on queued messages that need the deliverer or the mail log.
+#[async_trait]
+pub trait QueueHooks: Send + Sync + 'static {
     /// Returns when a message will be given up, if that is known.
     fn expiry(&self, message: &QueuedMessage) -> Option<UnixMs> {
         let _ = message;
         None
     }
-    /// Returns the number of delivery attempts that are running for a partition.
-    fn attempts_in_flight(&self, partition: PartitionId) -> usize;
     /// Applies an operator's verb to these recipients of a message. This node leads the partition.
     ///
     /// # Errors
@@ -88,8 +106,64 @@ pub trait NodeHooks: Send + Sync + 'static {
     fn imported(&self, message: MessageId, import: &Import);
     /// Forgets which hosts were unreachable, because an operator wants to retry.
     fn forget_hosts(&self);
+    /// Runs a program on this machine for another node.
+    ///
+    /// # Errors
+    /// Why it did not run.
+    async fn run_program(
+        &self,
+        _pieces: BoxStream<'static, pb::ProgramPiece>,
+    ) -> Result<pb::ProgramEnd, String> {
+        Err("this node runs no programs".to_owned())
+    }
+    /// Returns who records what happens to the messages of all partitions.
+    fn observer(&self) -> Option<Arc<dyn Observer>> {
+        None
+    }
+}
+
+/// The policy, the tables and the managed domains of a node.
+#[async_trait]
+pub trait ConfigurationHooks: Send + Sync + 'static {
     /// Returns the names of all personalities in the policy.
     fn personalities(&self) -> Vec<String>;
+    /// Compiles the files of a version into a configuration, on a thread of its own because large tables take
+    /// seconds. Unchanged tables are shared with other configurations.
+    ///
+    /// # Errors
+    /// The errors in the files, or why they cannot be read.
+    async fn compile(&self, files: Files) -> Result<Arc<dyn Compiled>, CompileError>;
+    /// Returns the running configuration. `None` while the node starts.
+    fn running(&self) -> Option<Arc<dyn Compiled>>;
+    /// Compares two contents of a file, with at most `limit` changed entries. `None` stands for a missing file.
+    fn diff(
+        &self,
+        path: &str,
+        before: Option<&[u8]>,
+        after: Option<&[u8]>,
+        limit: usize,
+    ) -> pb::FileDiff;
+    /// Returns the managed domains, or only the one with this name.
+    ///
+    /// # Errors
+    /// A text for the operator.
+    fn domains(&self, only: &str) -> Result<Vec<pb::DomainInfo>, String>;
+    /// Fetches the file of a domain now. `force` accepts it even if it has shrunk.
+    ///
+    /// # Errors
+    /// A text for the operator. A file with errors is a result, not an error.
+    async fn fetch_domain(&self, domain: &str, force: bool)
+    -> Result<pb::FetchDomainReply, String>;
+    /// Checks a domain in detail. `mail` sends the result to its managers as well.
+    ///
+    /// # Errors
+    /// A text for the operator.
+    async fn check_domain(&self, domain: &str, mail: bool) -> Result<pb::CheckDomainReply, String>;
+}
+
+/// The explanations, traces and searches that operators ask for.
+#[async_trait]
+pub trait DiagnosticHooks: Send + Sync + 'static {
     /// Explains where mail for an address would go.
     ///
     /// # Errors
@@ -113,57 +187,11 @@ pub trait NodeHooks: Send + Sync + 'static {
     ) -> Result<BoxStream<'static, pb::MailLogPage>, String> {
         Err("this node has no mail log".to_owned())
     }
-    /// Runs a program on this machine for another node.
-    ///
-    /// # Errors
-    /// Why it did not run.
-    async fn run_program(
-        &self,
-        _pieces: BoxStream<'static, pb::ProgramPiece>,
-    ) -> Result<pb::ProgramEnd, String> {
-        Err("this node runs no programs".to_owned())
-    }
-    /// Returns who records what happens to the messages of all partitions.
-    fn observer(&self) -> Option<Arc<dyn Observer>> {
-        None
-    }
     /// Starts a dry run of an SMTP session.
     ///
     /// # Errors
     /// A text for the operator.
     fn begin_dry_run(&self, open: pb::SessionOpen) -> Result<Box<dyn DryRun>, String>;
-    /// Returns the managed domains, or only the one with this name.
-    ///
-    /// # Errors
-    /// A text for the operator.
-    fn domains(&self, only: &str) -> Result<Vec<pb::DomainInfo>, String>;
-    /// Fetches the file of a domain now. `force` accepts it even if it has shrunk.
-    ///
-    /// # Errors
-    /// A text for the operator. A file with errors is a result, not an error.
-    async fn fetch_domain(&self, domain: &str, force: bool)
-    -> Result<pb::FetchDomainReply, String>;
-    /// Checks a domain in detail. `mail` sends the result to its managers as well.
-    ///
-    /// # Errors
-    /// A text for the operator.
-    async fn check_domain(&self, domain: &str, mail: bool) -> Result<pb::CheckDomainReply, String>;
-    /// Compiles the files of a version into a configuration, on a thread of its own because large tables take
-    /// seconds. Unchanged tables are shared with other configurations.
-    ///
-    /// # Errors
-    /// The errors in the files, or why they cannot be read.
-    async fn compile(&self, files: Files) -> Result<Arc<dyn Compiled>, CompileError>;
-    /// Returns the running configuration. `None` while the node starts.
-    fn running(&self) -> Option<Arc<dyn Compiled>>;
-    /// Compares two contents of a file, with at most `limit` changed entries. `None` stands for a missing file.
-    fn diff(
-        &self,
-        path: &str,
-        before: Option<&[u8]>,
-        after: Option<&[u8]>,
-        limit: usize,
-    ) -> pb::FileDiff;
 }
 
 /// The gaps in the configuration of a node's listeners. The node is not ready until they are filled.

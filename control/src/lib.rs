@@ -47,7 +47,7 @@ pub use context::PlaneOptions;
 pub use credential::{NewCredential, make_credential};
 pub use enrol::{init, join};
 pub use error::PlaneError;
-pub use hooks::{CompileError, Compiled, DryRun, NodeHooks, Unconfigured};
+pub use hooks::{CompileError, Compiled, DryRun, NodeHooks, DrainHooks, StatusHooks, SharedStateHooks, QueueHooks, ConfigurationHooks, DiagnosticHooks, Unconfigured};
 pub use plane::Plane;
 pub use recover::{Recovered, recover};
 pub use rejoin::{QuarantinedLogs, finish_rejoin, rejoin, set_aside};

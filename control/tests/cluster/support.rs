@@ -14,7 +14,7 @@ use std::{
 use async_trait::async_trait;
 use futures::stream::BoxStream;
 use ppsw_control::{
-    CompileError, Compiled, DryRun, NodeHooks, Plane, PlaneError, PlaneOptions, Wanted,
+    CompileError, Compiled, DryRun, DrainHooks, StatusHooks, SharedStateHooks, QueueHooks, ConfigurationHooks, DiagnosticHooks, Plane, PlaneError, PlaneOptions, Wanted,
     client::{Credentials, Operator},
     init, join,
     versions::Files,
@@ -78,18 +78,9 @@ impl Compiled for Tables {
     }
 }
 
-#[async_trait]
-impl NodeHooks for Hooks {
+impl DrainHooks for Hooks {
     fn set_draining(&self, draining: bool) {
         self.draining.store(draining, Ordering::SeqCst);
-    }
-
-    fn shedding(&self) -> Option<pb::Shedding> {
-        None
-    }
-
-    fn delivered(&self) -> pb::Totals {
-        pb::Totals::default()
     }
 
     fn open_transactions(&self) -> usize {
@@ -99,7 +90,23 @@ impl NodeHooks for Hooks {
     fn attempts_in_flight(&self, _: PartitionId) -> usize {
         self.attempts.load(Ordering::SeqCst)
     }
+}
 
+impl StatusHooks for Hooks {
+    fn shedding(&self) -> Option<pb::Shedding> {
+        None
+    }
+
+    fn delivered(&self) -> pb::Totals {
+        pb::Totals::default()
+    }
+}
+
+impl SharedStateHooks for Hooks {
+}
+
+#[async_trait]
+impl QueueHooks for Hooks {
     async fn operate(
         &self,
         _: Partition,
@@ -113,33 +120,12 @@ impl NodeHooks for Hooks {
     fn imported(&self, _: MessageId, _: &Import) {}
 
     fn forget_hosts(&self) {}
+}
 
+#[async_trait]
+impl ConfigurationHooks for Hooks {
     fn personalities(&self) -> Vec<String> {
         vec!["mx".to_owned()]
-    }
-
-    async fn route(&self, _: pb::RouteRequest) -> Result<pb::RouteReply, String> {
-        Err("this node has no policy".to_owned())
-    }
-
-    fn trace(&self, _: &pb::TraceRequest) -> Result<BoxStream<'static, pb::TracePage>, String> {
-        Err("this node has no sessions".to_owned())
-    }
-
-    fn begin_dry_run(&self, _: pb::SessionOpen) -> Result<Box<dyn DryRun>, String> {
-        Err("this node has no policy".to_owned())
-    }
-
-    fn domains(&self, _: &str) -> Result<Vec<pb::DomainInfo>, String> {
-        Ok(Vec::new())
-    }
-
-    async fn fetch_domain(&self, _: &str, _: bool) -> Result<pb::FetchDomainReply, String> {
-        Err("this node has no policy".to_owned())
-    }
-
-    async fn check_domain(&self, _: &str, _: bool) -> Result<pb::CheckDomainReply, String> {
-        Err("this node has no policy".to_owned())
     }
 
     async fn compile(&self, files: Files) -> Result<Arc<dyn Compiled>, CompileError> {
@@ -176,6 +162,33 @@ impl NodeHooks for Hooks {
             removed: lines(before).saturating_sub(lines(after)),
             ..Default::default()
         }
+    }
+
+    fn domains(&self, _: &str) -> Result<Vec<pb::DomainInfo>, String> {
+        Ok(Vec::new())
+    }
+
+    async fn fetch_domain(&self, _: &str, _: bool) -> Result<pb::FetchDomainReply, String> {
+        Err("this node has no policy".to_owned())
+    }
+
+    async fn check_domain(&self, _: &str, _: bool) -> Result<pb::CheckDomainReply, String> {
+        Err("this node has no policy".to_owned())
+    }
+}
+
+#[async_trait]
+impl DiagnosticHooks for Hooks {
+    async fn route(&self, _: pb::RouteRequest) -> Result<pb::RouteReply, String> {
+        Err("this node has no policy".to_owned())
+    }
+
+    fn trace(&self, _: &pb::TraceRequest) -> Result<BoxStream<'static, pb::TracePage>, String> {
+        Err("this node has no sessions".to_owned())
+    }
+
+    fn begin_dry_run(&self, _: pb::SessionOpen) -> Result<Box<dyn DryRun>, String> {
+        Err("this node has no policy".to_owned())
     }
 }
 

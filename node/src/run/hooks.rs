@@ -8,7 +8,7 @@ use std::sync::{
 use async_trait::async_trait;
 use futures::stream::BoxStream;
 use ppsw_control::{
-    CompileError, Compiled, DryRun, NodeHooks, Unconfigured, Wanted, versions::Files,
+    CompileError, Compiled, DryRun, DrainHooks, StatusHooks, SharedStateHooks, QueueHooks, ConfigurationHooks, DiagnosticHooks, Unconfigured, Wanted, versions::Files,
 };
 use ppsw_policy::{Configuration, submission_names};
 use ppsw_proto::control as pb;
@@ -78,8 +78,7 @@ impl Hooks {
     }
 }
 
-#[async_trait]
-impl NodeHooks for Hooks {
+impl DrainHooks for Hooks {
     fn set_draining(&self, draining: bool) {
         self.draining.store(draining, Ordering::Release);
         if let Some((front, _)) = self.parts.get() {
@@ -91,6 +90,12 @@ impl NodeHooks for Hooks {
         self.parts.get().map_or(0, |(front, _)| front.activity.open_transactions())
     }
 
+    fn attempts_in_flight(&self, partition: PartitionId) -> usize {
+        self.parts.get().map_or(0, |(_, deliverer)| deliverer.attempts_in_flight(partition))
+    }
+}
+
+impl StatusHooks for Hooks {
     fn shedding(&self) -> Option<pb::Shedding> {
         self.parts.get().and_then(|(front, _)| front.shedding())
     }
@@ -114,7 +119,10 @@ impl NodeHooks for Hooks {
         let busiest = |front: &Arc<FrontEnd>| front.activity.senders.busiest(front.clock.now());
         self.parts.get().map(|(front, _)| busiest(front)).unwrap_or_default()
     }
+}
 
+#[async_trait]
+impl SharedStateHooks for Hooks {
     fn lend(&self, shares: &[pb::RateShare]) -> Vec<u32> {
         self.parts
             .get()
@@ -153,13 +161,12 @@ impl NodeHooks for Hooks {
         let (front, _) = self.parts.get().ok_or(STARTING)?;
         reputation::forget(&front.around.clients, network, front.clock.now())
     }
+}
 
+#[async_trait]
+impl QueueHooks for Hooks {
     fn expiry(&self, message: &QueuedMessage) -> Option<UnixMs> {
         self.parts.get().and_then(|(_, deliverer)| deliverer.expiry(message))
-    }
-
-    fn attempts_in_flight(&self, partition: PartitionId) -> usize {
-        self.parts.get().map_or(0, |(_, deliverer)| deliverer.attempts_in_flight(partition))
     }
 
     async fn operate(
@@ -173,39 +180,10 @@ impl NodeHooks for Hooks {
         deliverer.operate(&partition, message, recipients, wanted).await
     }
 
-    async fn run_program(
-        &self,
-        pieces: BoxStream<'static, pb::ProgramPiece>,
-    ) -> Result<pb::ProgramEnd, String> {
-        self.programs.get().ok_or(STARTING)?.serve(pieces).await
-    }
-
     fn imported(&self, message: MessageId, import: &Import) {
         if let Some(log) = self.log.get() {
             log.imported(message, import);
         }
-    }
-
-    fn personalities(&self) -> Vec<String> {
-        self.live.running().map(|running| running.personality_names()).unwrap_or_default()
-    }
-
-    fn trace(
-        &self,
-        request: &pb::TraceRequest,
-    ) -> Result<BoxStream<'static, pb::TracePage>, String> {
-        self.tracer.watch(request)
-    }
-
-    fn search_mail_log(
-        &self,
-        query: &pb::MailLogQuery,
-    ) -> Result<BoxStream<'static, pb::MailLogPage>, String> {
-        self.searcher.get().ok_or(STARTING)?.search(query)
-    }
-
-    fn observer(&self) -> Option<Arc<dyn Observer>> {
-        self.historian.get().map(|historian| Arc::clone(historian) as _)
     }
 
     fn forget_hosts(&self) {
@@ -214,29 +192,22 @@ impl NodeHooks for Hooks {
         }
     }
 
-    async fn route(&self, request: pb::RouteRequest) -> Result<pb::RouteReply, String> {
-        let explainer = self.explainer.get().ok_or(STARTING)?;
-        Ok(explainer.route(&request).await)
-    }
-
-    fn begin_dry_run(&self, open: pb::SessionOpen) -> Result<Box<dyn DryRun>, String> {
-        self.explainer.get().ok_or(STARTING)?.begin_dry_run(&open)
-    }
-
-    fn domains(&self, only: &str) -> Result<Vec<pb::DomainInfo>, String> {
-        Ok(self.domains.get().ok_or(STARTING)?.list(only))
-    }
-
-    async fn fetch_domain(
+    async fn run_program(
         &self,
-        domain: &str,
-        force: bool,
-    ) -> Result<pb::FetchDomainReply, String> {
-        self.domains.get().ok_or(STARTING)?.fetch(domain, force).await
+        pieces: BoxStream<'static, pb::ProgramPiece>,
+    ) -> Result<pb::ProgramEnd, String> {
+        self.programs.get().ok_or(STARTING)?.serve(pieces).await
     }
 
-    async fn check_domain(&self, domain: &str, mail: bool) -> Result<pb::CheckDomainReply, String> {
-        self.domains.get().ok_or(STARTING)?.check(domain, mail).await
+    fn observer(&self) -> Option<Arc<dyn Observer>> {
+        self.historian.get().map(|historian| Arc::clone(historian) as _)
+    }
+}
+
+#[async_trait]
+impl ConfigurationHooks for Hooks {
+    fn personalities(&self) -> Vec<String> {
+        self.live.running().map(|running| running.personality_names()).unwrap_or_default()
     }
 
     async fn compile(&self, files: Files) -> Result<Arc<dyn Compiled>, CompileError> {
@@ -255,6 +226,48 @@ impl NodeHooks for Hooks {
         limit: usize,
     ) -> pb::FileDiff {
         live::diff(path, before, after, limit)
+    }
+
+    fn domains(&self, only: &str) -> Result<Vec<pb::DomainInfo>, String> {
+        Ok(self.domains.get().ok_or(STARTING)?.list(only))
+    }
+
+    async fn fetch_domain(
+        &self,
+        domain: &str,
+        force: bool,
+    ) -> Result<pb::FetchDomainReply, String> {
+        self.domains.get().ok_or(STARTING)?.fetch(domain, force).await
+    }
+
+    async fn check_domain(&self, domain: &str, mail: bool) -> Result<pb::CheckDomainReply, String> {
+        self.domains.get().ok_or(STARTING)?.check(domain, mail).await
+    }
+}
+
+#[async_trait]
+impl DiagnosticHooks for Hooks {
+    async fn route(&self, request: pb::RouteRequest) -> Result<pb::RouteReply, String> {
+        let explainer = self.explainer.get().ok_or(STARTING)?;
+        Ok(explainer.route(&request).await)
+    }
+
+    fn trace(
+        &self,
+        request: &pb::TraceRequest,
+    ) -> Result<BoxStream<'static, pb::TracePage>, String> {
+        self.tracer.watch(request)
+    }
+
+    fn search_mail_log(
+        &self,
+        query: &pb::MailLogQuery,
+    ) -> Result<BoxStream<'static, pb::MailLogPage>, String> {
+        self.searcher.get().ok_or(STARTING)?.search(query)
+    }
+
+    fn begin_dry_run(&self, open: pb::SessionOpen) -> Result<Box<dyn DryRun>, String> {
+        self.explainer.get().ok_or(STARTING)?.begin_dry_run(&open)
     }
 }
 

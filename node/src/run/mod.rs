@@ -17,6 +17,7 @@ mod lock;
 mod logging;
 mod plane;
 mod serve;
+mod start;
 mod stop;
 
 pub use configuration::{certificate_warnings, listener_warnings};

@@ -4,5 +4,6 @@
 pub(crate) mod batv;
 pub(crate) mod broadcast;
 pub(crate) mod cache;
+pub(crate) mod leader;
 pub(crate) mod rates;
 pub(crate) mod reputation;

@@ -6,18 +6,17 @@ use ppsw_control::{Plane, dkim::is_published};
 use ppsw_policy::dns::Dns;
 use ppsw_proto::control::{StartDkimKey, command::Change};
 use ppsw_spool::env::{Clock as _, SystemClock};
-use tokio::time::sleep;
+
+use crate::shared::leader::OnLeader;
 
 /// Pause between two looks at the DNS for the records of new keys.
 const RECORDS_PERIOD: Duration = Duration::from_secs(5);
 
 /// Lets new keys sign when the DNS has their records. One node does this for all. Never returns.
 pub(crate) async fn watch_records(plane: Plane, dns: Arc<dyn Dns>) {
+    let mut job = OnLeader::every(RECORDS_PERIOD, || plane.leads_control());
     loop {
-        sleep(RECORDS_PERIOD).await;
-        if !plane.leads_control() {
-            continue;
-        }
+        job.turn().await;
         let state = plane.state();
         for key in state.dkim_keys.values().filter(|key| key.signing_ms == 0) {
             let record = format!("{}._domainkey.{}", key.selector, key.domain);

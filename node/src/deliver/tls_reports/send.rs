@@ -6,21 +6,13 @@ use ppsw_control::Plane;
 use ppsw_policy::{Configuration, dns::Dns};
 use ppsw_proto::control as pb;
 use ppsw_spool::env::Clock;
-use tokio::{sync::watch, time::sleep};
+use tokio::sync::watch;
 
 use super::{
     DAY_MS, Failure, Subject, TlsSessions,
     report::{Policy, Report, destinations},
 };
-use crate::{
-    client::{
-        connect::TcpConnector,
-        https::HttpsFetcher,
-        public::PublicOnly,
-        sts::{self, StsPolicies},
-    },
-    deliver::own_mail::OwnMail,
-};
+use crate::{client::{connect::TcpConnector, https::HttpsFetcher, public::PublicOnly, sts::{self, StsPolicies}}, deliver::own_mail::OwnMail, shared::leader::OnLeader};
 
 /// How often the leader looks whether a day has ended.
 const CHECK_PERIOD: Duration = Duration::from_secs(60);
@@ -53,16 +45,14 @@ impl Reporter {
 
     /// Never returns.
     pub(crate) async fn run(&self) {
+        let mut job = OnLeader::every(CHECK_PERIOD, || self.plane.leads_control());
         loop {
-            sleep(CHECK_PERIOD).await;
+            job.turn().await;
             let now = self.clock.now();
             // By then, all nodes have told their last counts of the day.
             let today = now.0.saturating_sub(CHECK_PERIOD.as_millis() as u64) / DAY_MS;
             let finished = self.sessions.finished(today);
             let Some(last) = finished.last().map(|(subject, _)| subject.day) else { continue };
-            if !self.plane.leads_control() {
-                continue;
-            }
             let from = self.configuration.borrow().options().tls_report_sender.clone();
             if let Some(from) = from {
                 let same = |a: &(Subject, u32), b: &(Subject, u32)| {

@@ -9,13 +9,14 @@ use std::{
 
 use ppsw_proto::control::{self as pb, record_letter::About};
 use ppsw_spool::env::UnixMs;
-use tokio::{task::JoinSet, time::sleep};
+use tokio::task::JoinSet;
 
 use super::{
     Domains,
     notification::Notification,
     schedule::{self, Notification as Due},
 };
+use crate::shared::leader::OnLeader;
 
 /// Maximum number of fetches at the same time. Each holds a connection and a file of up to
 /// `size_max`.
@@ -56,9 +57,11 @@ struct Pause {
 impl Rounds {
     /// Looks for work regularly. Never returns.
     pub(crate) async fn run(mut self, domains: Domains) {
+        let mut job = OnLeader::every(FETCH_LOOK, || domains.registry.leads()).starting_now();
         loop {
+            // A former leader still has results to collect, and metrics to withdraw.
+            job.turn_or(|| self.look(&domains)).await;
             self.look(&domains);
-            sleep(FETCH_LOOK).await;
         }
     }
 

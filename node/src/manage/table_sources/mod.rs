@@ -15,17 +15,9 @@ use ppsw_mail::message::bounce::{plain, wrap};
 use ppsw_policy::Configuration;
 use ppsw_proto::control as pb;
 use ppsw_spool::env::{Clock, UnixMs};
-use tokio::{sync::watch, time::sleep};
+use tokio::sync::watch;
 
-use crate::{
-    config::TableSourceConfig,
-    deliver::own_mail::OwnMail,
-    manage::domains::{Notification, Writer},
-    sys::blocking,
-};
-
-/// How often a node looks whether it leads the control group.
-const LOOK: Duration = Duration::from_secs(1);
+use crate::{config::TableSourceConfig, deliver::own_mail::OwnMail, manage::domains::{Notification, Writer}, sys::blocking, shared::leader::OnLeader};
 
 /// Time between two messages about the same table.
 const REMIND: Duration = Duration::from_secs(24 * 3_600);
@@ -52,12 +44,9 @@ impl Sources {
 
     async fn follow_one(&self, source: &TableSourceConfig) {
         let mut told: Option<UnixMs> = None;
+        let mut job = OnLeader::every(source.every, || self.plane.leads_control()).starting_now();
         loop {
-            if !self.plane.leads_control() {
-                told = None;
-                sleep(LOOK).await;
-                continue;
-            }
+            job.turn_or(|| told = None).await;
             match self.update(source).await {
                 Ok(()) => told = None,
                 Err(why) => {
@@ -71,7 +60,6 @@ impl Sources {
                     }
                 }
             }
-            sleep(source.every).await;
         }
     }
 

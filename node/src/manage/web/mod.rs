@@ -16,15 +16,10 @@ use ppsw_control::Plane;
 use ppsw_lists::Keys;
 use ppsw_manage::{Front, Provider, Settings, Site};
 use ppsw_policy::{Configuration, dns::Dns, submission_domains};
-use tokio::{sync::watch, time::sleep};
+use tokio::sync::watch;
 use zeroize::Zeroizing;
 
-use crate::{
-    config::{ManageConfig, NodeConfig},
-    lists::Lists,
-    smtp::{FrontEnd, Login},
-    sys::{blocking, files},
-};
+use crate::{config::{ManageConfig, NodeConfig}, lists::Lists, smtp::{FrontEnd, Login}, sys::{blocking, files}, shared::leader::OnLeader};
 use cluster::Node;
 use provider::ProviderWeb;
 use stores::{Ports, Stores};
@@ -58,12 +53,11 @@ impl Pages {
     pub(crate) fn upkeep(&self, plane: Plane) -> impl Future<Output = ()> + use<> {
         let site = self.site.clone();
         async move {
+            let mut job = OnLeader::every(UPKEEP, || plane.leads_control());
             loop {
-                sleep(UPKEEP).await;
-                if plane.leads_control() {
-                    let site = site.clone();
-                    blocking::drive(async move { ppsw_manage::remove_expired(&site).await }).await;
-                }
+                job.turn().await;
+                let site = site.clone();
+                blocking::drive(async move { ppsw_manage::remove_expired(&site).await }).await;
             }
         }
     }

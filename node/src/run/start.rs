@@ -1,0 +1,480 @@
+//! Starts the parts of a node, one folder of this crate after another.
+
+use std::{future::Future, io, net::SocketAddr, sync::Arc};
+
+use metrics_exporter_prometheus::PrometheusHandle;
+use ppsw_control::{Plane, limits::HISTORY_AGE_MAX, state::State};
+use ppsw_filter::Filters;
+use ppsw_policy::{Configuration, EvaluationContext, clients::Clients};
+use ppsw_search::History;
+use ppsw_spool::env::{Clock as _, SystemClock};
+use tokio::{sync::watch, task::JoinSet};
+
+use super::{
+    Failure,
+    configuration::{CurrentRules, warn_of_certificates},
+    hooks::Hooks,
+    load_metrics::NodeLoad,
+};
+use crate::{
+    auth::{secrets, sign},
+    client::{
+        callout::Caller,
+        connect::TcpConnector,
+        https::HttpsFetcher,
+        sts::{self, StsPolicies},
+        via::ClusterConnector,
+    },
+    config::NodeConfig,
+    deliver::{
+        Deliverer, Parts, Programs, own_mail::OwnMail, recheck::Rechecker, tls_reports::Reporter,
+        traits::ConfiguredRouter,
+    },
+    dns::{self, Resolver},
+    lists::{self, expiry::Expiry},
+    manage::{
+        domains::{self, Domains},
+        table_sources::Sources,
+        web,
+    },
+    observe::{
+        agent_check,
+        history::Historian,
+        http,
+        maillog::MailLog,
+        otlp::{self, Spans},
+        search::Searcher,
+    },
+    shared::{
+        broadcast::{Broadcast, Topic},
+        cache::{Knowledge, Learned},
+        rates,
+    },
+    smtp::{Activity, Certificates, FrontEnd, Listener},
+    sys::{contain, load::Load},
+};
+
+/// Directory of the state cache, below `data`.
+const LEARNED_DIR: &str = "learned";
+
+/// File with cached results of callouts that earlier versions wrote, below `data`.
+const CALLOUTS_FILE: &str = "callouts";
+
+/// Directory for the message history, below `data`.
+const HISTORY_DIR: &str = "history";
+
+/// Directory for messages that are piped to programs, below `data`.
+const PROGRAMS_DIR: &str = "programs";
+
+/// The tasks of a node. If one fails, the node stops.
+#[derive(Default)]
+pub(super) struct Tasks(pub(super) JoinSet<Result<(), Failure>>);
+
+impl Tasks {
+    /// Starts a task that cannot fail.
+    pub(super) fn spawn(&mut self, work: impl Future<Output = ()> + Send + 'static) {
+        self.0.spawn(async move {
+            work.await;
+            Ok(())
+        });
+    }
+
+    fn serve(&mut self, server: impl Future<Output = io::Result<()>> + Send + 'static) {
+        self.0.spawn(async move { Ok(server.await?) });
+    }
+}
+
+/// The services that exist before any part starts, and that most parts use.
+pub(super) struct Node<'a> {
+    pub(super) config: &'a NodeConfig,
+    pub(super) hooks: &'a Arc<Hooks>,
+    pub(super) plane: &'a Plane,
+    pub(super) configuration: watch::Receiver<Arc<Configuration>>,
+    pub(super) dns: Arc<Resolver>,
+    pub(super) log: MailLog,
+    pub(super) metrics: PrometheusHandle,
+}
+
+/// The parts that must be stopped in order.
+pub(super) struct Running {
+    pub(super) front: Arc<FrontEnd>,
+    pub(super) deliverer: Deliverer,
+    pub(super) cache: Knowledge,
+}
+
+/// The connections to other servers, and what is known about these.
+struct Outgoing {
+    connector: Arc<ClusterConnector>,
+    web: Arc<HttpsFetcher>,
+    sts: StsPolicies,
+    callouts: Arc<Caller>,
+}
+
+pub(super) fn resolver(config: &NodeConfig) -> Result<Arc<Resolver>, Failure> {
+    let servers = match config.dns.as_slice() {
+        [] => dns::system_servers()?,
+        servers => servers.to_vec(),
+    };
+    Ok(Arc::new(Resolver::new(&servers)?))
+}
+
+/// Starts the message history, and the search in it and in the mail log. Without a history, the node
+/// only knows less about the messages of others.
+pub(super) fn history(config: &NodeConfig, hooks: &Hooks) {
+    let dir = config.data.join(HISTORY_DIR);
+    let history = History::open(dir, HISTORY_AGE_MAX, config.check_spool_space)
+        .inspect_err(|error| tracing::error!("there is no message history: {error}"))
+        .ok();
+    // Each is set once, by this function.
+    let _ = hooks.searcher.set(Searcher::new(&config.log, history.clone()));
+    if let Some(history) = history {
+        let _ = hooks.historian.set(Arc::new(Historian::new(history, Arc::new(SystemClock))));
+    }
+}
+
+/// Starts the export to an OpenTelemetry collector, if there is one.
+pub(super) fn telemetry(
+    config: &NodeConfig,
+    plane: &Plane,
+    metrics: &PrometheusHandle,
+) -> Result<Spans, Failure> {
+    let Some(collector) = &config.otlp else { return Ok(Spans::default()) };
+    let node = otlp::Node { number: plane.node(), name: &config.name };
+    let metrics = metrics.clone();
+    let read = Box::new(move || http::metrics_text(&metrics));
+    Ok(otlp::start(collector, node, Arc::new(SystemClock), read)?)
+}
+
+impl Node<'_> {
+    /// Starts everything. The listeners open only when the control plane can reach all other parts.
+    pub(super) fn start(&self, tasks: &mut Tasks) -> Result<Running, Failure> {
+        let load = Arc::new(Load::of_machine());
+        let outgoing = self.client(tasks)?;
+        let (keys, page_keys) = self.auth(tasks);
+        let deliverer = self.deliverer(&outgoing, &keys, &load);
+        let front = self.front_end(&outgoing, &keys, load)?;
+        let domains = self.table_updates(tasks)?;
+        let (configuration, log) = (self.configuration.clone(), self.log.clone());
+        self.hooks.attach(front.clone(), deliverer.clone(), domains, configuration, log);
+        self.plane.spool().reset_outage();
+        self.smtp(&front, tasks)?;
+        let cache = self.shared(&front, &deliverer, &outgoing, tasks);
+        self.queue_upkeep(&front, &deliverer, outgoing.sts, tasks)?;
+        let pages = self.lists_and_pages(&front, keys, page_keys, tasks)?;
+        self.http(pages, &front.certificates, tasks)?;
+        Ok(Running { front, deliverer, cache })
+    }
+
+    fn client(&self, tasks: &mut Tasks) -> Result<Outgoing, Failure> {
+        let direct = Arc::new(TcpConnector::default());
+        let web = Arc::new(HttpsFetcher::new(self.dns.clone(), direct, sts::FETCH)?.for_policies());
+        let ca_file = self.config.sts_ca_file.clone();
+        let sts = StsPolicies::new(self.dns.clone(), web.clone(), Arc::new(SystemClock), ca_file);
+        let _ = self.hooks.sts.set(sts.clone());
+        tasks.spawn(sts.clone().refresh());
+        let connector = Arc::new(ClusterConnector::new(self.plane.clone()));
+        let callouts = Caller::new(connector.clone(), Arc::new(SystemClock), self.name())
+            .watched(self.hooks.tracer.clone());
+        callouts.take_file(&self.config.data.join(CALLOUTS_FILE));
+        let callouts = Arc::new(callouts);
+        let cached = Arc::clone(&callouts);
+        tasks.spawn(async move { cached.upkeep().await });
+        Ok(Outgoing { connector, web, sts, callouts })
+    }
+
+    /// Returns the keys that sign mail, and those that sign links and sessions.
+    fn auth(&self, tasks: &mut Tasks) -> (sign::Keys, ppsw_lists::Keys) {
+        let ((keys, sender), page_keys) = (sign::Keys::new(), ppsw_lists::Keys::default());
+        let return_paths = self.hooks.live.return_paths();
+        tasks.spawn(secrets::follow(self.plane.clone(), sender, return_paths, page_keys.clone()));
+        tasks.spawn(sign::watch_records(self.plane.clone(), self.dns.clone()));
+        (keys, page_keys)
+    }
+
+    fn deliverer(&self, outgoing: &Outgoing, keys: &sign::Keys, load: &Arc<Load>) -> Deliverer {
+        let Self { config, hooks, plane, .. } = *self;
+        let router = ConfiguredRouter::new(self.configuration.clone(), self.dns.clone())
+            .with_retry(config.retry.as_ref())
+            .with_sts(outgoing.sts.clone(), hooks.tls_sessions.clone())
+            .with_tagged(hooks.tagged.clone());
+        let dir = config.data.join(PROGRAMS_DIR);
+        let programs = Programs { host: self.name(), dir, smtp: config.local_smtp };
+        let _ = hooks.programs.set(programs.clone());
+        let parts = Parts {
+            name: self.name(),
+            queues: Arc::new(plane.spool()),
+            router: Arc::new(router),
+            connector: outgoing.connector.clone(),
+            forward: Arc::new(plane.clone()),
+            clock: Arc::new(SystemClock),
+            log: self.log.clone(),
+            programs,
+            sources: config.sources(),
+            load: Arc::clone(load),
+            orders: {
+                let plane = plane.clone();
+                Arc::new(move || plane.orders())
+            },
+            keys: keys.clone(),
+            tls_sessions: hooks.tls_sessions.clone(),
+            web: outgoing.web.clone(),
+            tracer: hooks.tracer.clone(),
+            lists: Arc::new(hooks.lists.clone()),
+        };
+        Deliverer::start(parts, hooks.suspects.clone())
+    }
+
+    fn front_end(
+        &self,
+        outgoing: &Outgoing,
+        keys: &sign::Keys,
+        load: Arc<Load>,
+    ) -> Result<Arc<FrontEnd>, Failure> {
+        let plane = self.plane;
+        let certificates = Certificates::load(&self.config.certificates)?;
+        warn_of_certificates(&self.configuration.borrow(), &certificates);
+        Ok(Arc::new(FrontEnd {
+            host_name: self.name(),
+            rules: Arc::new(CurrentRules(self.configuration.clone())),
+            around: EvaluationContext {
+                dns: self.dns.clone(),
+                facts: Arc::new(NodeLoad { spool: plane.spool(), plane: plane.clone(), load }),
+                callouts: outgoing.callouts.clone(),
+                rates: Arc::default(),
+                clients: Clients::default(),
+            },
+            keys: keys.clone(),
+            filters: Filters::default().with_tasks(contain::inherit),
+            intake: Arc::new(plane.spool()),
+            events: Arc::new(self.log.clone()),
+            certificates,
+            is_locked: {
+                let plane = plane.clone();
+                Arc::new(move |user| plane.orders().locks.of(user, SystemClock.now()).is_some())
+            },
+            supports: {
+                let plane = plane.clone();
+                Arc::new(move |level| plane.supports(level))
+            },
+            clock: Arc::new(SystemClock),
+            tagged: self.hooks.tagged.clone(),
+            activity: Activity::default(),
+            tracer: self.hooks.tracer.clone(),
+        }))
+    }
+
+    /// Starts the updates of tables from web servers and commands.
+    fn table_updates(&self, tasks: &mut Tasks) -> Result<Domains, Failure> {
+        let domains = Domains::new(domains::Parts {
+            plane: self.plane.clone(),
+            configuration: self.configuration.clone(),
+            dns: self.dns.clone(),
+            clock: Arc::new(SystemClock),
+            log: self.log.clone(),
+            host_name: self.name(),
+            settings: self.config.https_domains,
+        })?;
+        let fetched = domains.clone();
+        tasks.spawn(async move { fetched.run().await });
+        let sources = Sources {
+            sources: self.config.table_source.clone(),
+            plane: self.plane.clone(),
+            configuration: self.configuration.clone(),
+            own: self.own_mail(),
+            clock: Arc::new(SystemClock),
+            host_name: self.name(),
+        };
+        tasks.spawn(async move { sources.follow().await });
+        Ok(domains)
+    }
+
+    fn smtp(&self, front: &Arc<FrontEnd>, tasks: &mut Tasks) -> Result<(), Failure> {
+        for listener in &self.config.listener {
+            let socket = Listener::open(listener.address, listener.service)?;
+            let listener = match listener.proxy_from.as_slice() {
+                [] => socket,
+                balancers => socket.behind(balancers.to_vec()),
+            };
+            let front = front.clone();
+            tasks.spawn(async move { listener.run(front).await });
+        }
+        let (states, configuration) = (self.plane.watch_state(), self.configuration.clone());
+        tasks.spawn(follow_logins(front.clone(), states, configuration));
+        Ok(())
+    }
+
+    /// Loads the state cache, and then exchanges soft state with the other nodes.
+    fn shared(
+        &self,
+        front: &FrontEnd,
+        deliverer: &Deliverer,
+        outgoing: &Outgoing,
+        tasks: &mut Tasks,
+    ) -> Knowledge {
+        let (hooks, clients) = (self.hooks, &front.around.clients);
+        let topics: Vec<Arc<dyn Topic>> =
+            vec![Arc::new(clients.clone()), Arc::new(hooks.tagged.clone())];
+        let broadcast = Broadcast::new(self.plane.node(), Arc::new(SystemClock), topics);
+        let broadcast = Arc::clone(hooks.broadcast.get_or_init(|| Arc::new(broadcast)));
+        let kept: Vec<Arc<dyn Learned>> = vec![
+            Arc::new(clients.clone()),
+            Arc::new(deliverer.clone()),
+            outgoing.callouts.clone(),
+            front.activity.guessing(),
+            Arc::new(outgoing.sts.clone()),
+            Arc::new(hooks.tagged.clone()),
+            Arc::new(hooks.tls_sessions.clone()),
+        ];
+        let cache = Knowledge::new(self.config.data.join(LEARNED_DIR), Arc::new(SystemClock), kept);
+        let (loaded, plane) = (cache.clone(), self.plane.clone());
+        tasks.spawn(async move {
+            loaded.load().await;
+            tokio::join!(loaded.upkeep(), broadcast.run(&plane));
+        });
+        tasks.spawn(outgoing.sts.clone().share(self.plane.clone()));
+        tasks.spawn(hooks.tls_sessions.clone().share(self.plane.clone()));
+        tasks.spawn(rates::share(front.around.rates.clone(), self.plane.clone()));
+        cache
+    }
+
+    /// Starts the TLS reports, and the expiry and rechecks of held mail.
+    fn queue_upkeep(
+        &self,
+        front: &FrontEnd,
+        deliverer: &Deliverer,
+        sts: StsPolicies,
+        tasks: &mut Tasks,
+    ) -> Result<(), Failure> {
+        let reporter = Reporter {
+            sessions: self.hooks.tls_sessions.clone(),
+            plane: self.plane.clone(),
+            configuration: self.configuration.clone(),
+            dns: self.dns.clone(),
+            sts,
+            web: Reporter::web(self.dns.clone())?,
+            mail: self.own_mail(),
+            clock: Arc::new(SystemClock),
+        };
+        tasks.spawn(async move { reporter.run().await });
+        let expiry = Expiry {
+            spool: self.plane.spool(),
+            deliverer: deliverer.clone(),
+            configuration: self.configuration.clone(),
+            clock: Arc::new(SystemClock),
+        };
+        tasks.spawn(expiry.run());
+        let rechecker = Rechecker {
+            host_name: self.name(),
+            spool: self.plane.spool(),
+            deliverer: deliverer.clone(),
+            configuration: self.configuration.clone(),
+            filters: front.filters.clone(),
+            log: self.log.clone(),
+        };
+        tasks.spawn(async move { rechecker.run().await });
+        Ok(())
+    }
+
+    /// Starts the list program, and returns the pages for managers.
+    fn lists_and_pages(
+        &self,
+        front: &Arc<FrontEnd>,
+        keys: sign::Keys,
+        page_keys: ppsw_lists::Keys,
+        tasks: &mut Tasks,
+    ) -> Result<axum::Router, Failure> {
+        let pages = web::Parts {
+            plane: self.plane.clone(),
+            front: front.clone(),
+            configuration: self.configuration.clone(),
+            keys: page_keys,
+            lists: self.hooks.lists.clone(),
+        };
+        let pages = web::pages(self.config, pages)?;
+        tasks.spawn(pages.upkeep(self.plane.clone()));
+        self.hooks.lists.start(lists::Parts {
+            plane: self.plane.clone(),
+            site: pages.site,
+            configuration: self.configuration.clone(),
+            dns: self.dns.clone(),
+            clock: Arc::new(SystemClock),
+            spool: self.plane.spool(),
+            keys,
+            host_name: self.name(),
+        });
+        Ok(pages.router)
+    }
+
+    /// Starts the servers for balancers and monitoring, and that with the pages for managers.
+    fn http(
+        &self,
+        pages: axum::Router,
+        certificates: &Certificates,
+        tasks: &mut Tasks,
+    ) -> Result<(), Failure> {
+        let (config, plane) = (self.config, self.plane.clone());
+        let ready: http::Readiness = Arc::new(move || plane.not_ready());
+        if let Some(address) = config.agent {
+            tasks.serve(agent_check::serve(address, ready.clone()));
+        }
+        let plane = self.plane.clone();
+        let views: http::Views = Arc::new(move || {
+            let plane = plane.clone();
+            Box::pin(async move { plane.view().await })
+        });
+        let mut router = http::router(self.metrics.clone(), ready, views);
+        match config.manage.address {
+            Some(address) if address == config.http => router = router.merge(pages),
+            Some(address) => self.pages_with_tls(address, pages, certificates.clone(), tasks)?,
+            None => {}
+        }
+        tasks.serve(http::serve(config.http, None, router));
+        tasks.spawn(http::upkeep(self.metrics.clone()));
+        Ok(())
+    }
+
+    fn pages_with_tls(
+        &self,
+        address: SocketAddr,
+        pages: axum::Router,
+        certificates: Certificates,
+        tasks: &mut Tasks,
+    ) -> Result<(), Failure> {
+        let name = self.config.manage.host()?;
+        if certificates.web(&name).is_none() {
+            tracing::warn!(
+                "nobody can open the pages for managers: `certificates` has no {name}.pem with its {name}.key"
+            );
+        }
+        let tls: http::Tls = Arc::new(move || certificates.web(&name));
+        tasks.serve(http::serve(address, Some(tls), pages));
+        Ok(())
+    }
+
+    fn own_mail(&self) -> OwnMail {
+        OwnMail { spool: self.plane.spool(), log: self.log.clone(), clock: Arc::new(SystemClock) }
+    }
+
+    fn name(&self) -> String {
+        self.config.name.clone()
+    }
+}
+
+/// Ends the sessions of users that are locked, or get another password.
+async fn follow_logins(
+    front: Arc<FrontEnd>,
+    mut states: watch::Receiver<Arc<State>>,
+    mut configuration: watch::Receiver<Arc<Configuration>>,
+) {
+    loop {
+        front.end_revoked();
+        let changed = tokio::select! {
+            changed = states.changed() => changed,
+            changed = configuration.changed() => changed,
+        };
+        if changed.is_err() {
+            // The node stops.
+            std::future::pending::<()>().await;
+        }
+    }
+}
