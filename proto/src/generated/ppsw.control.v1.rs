@@ -251,7 +251,7 @@ pub struct LiveFile {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Problem {
-    /// One of a closed vocabulary (docs/managed-domains.md).
+    /// One of a closed vocabulary (docs/users/managed-domains.md).
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
     /// For people; several lines.
@@ -491,7 +491,7 @@ pub struct MailLogPage {
     pub arrived: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "2")]
     pub addressed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Events, as JSON lines (docs/logs.md).
+    /// Events, as JSON lines (docs/reference/logs.md).
     #[prost(bytes = "bytes", tag = "3")]
     pub lines: ::prost::bytes::Bytes,
     /// Older messages were left out.
@@ -3512,7 +3512,7 @@ pub struct EventsPage {
     #[prost(string, tag = "4")]
     pub trouble: ::prost::alloc::string::String,
 }
-/// One event; what it has besides is by its name (docs/logs.md).
+/// One event; what it has besides is by its name (docs/reference/logs.md).
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Event {
     #[prost(uint64, tag = "1")]

@@ -1,4 +1,4 @@
-//! The relay itself: a cluster of one node, set up as in docs/install.md.
+//! The relay itself: a cluster of one node, set up as in docs/guides/install.md.
 
 use std::{
     fmt::Write as _,

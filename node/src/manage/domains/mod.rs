@@ -1,4 +1,4 @@
-//! Managed mail domains (docs/managed-domains.md). Fetches the aliases of some from web servers,
+//! Managed mail domains (docs/guides/managed-domains.md). Fetches the aliases of some from web servers,
 //! and checks any of them in detail.
 //!
 //! [`crate::client::https`] gets a file, [`ppsw_policy::aliases`] parses it, and [`review`] decides whether it may become the
