@@ -137,7 +137,7 @@ impl Guard {
         };
         if caller.cluster != self.cluster {
             return Err(Status::permission_denied(format!(
-                "the certificate is of cluster {}, this is cluster {}: use --credentials with those of this cluster",
+                "the certificate belongs to cluster {}, but this is cluster {}: choose others with --credentials",
                 caller.cluster, self.cluster
             )));
         }
@@ -174,7 +174,7 @@ impl Guard {
     fn still_valid(&self, caller: &Peer, state: &State) -> Result<(), Status> {
         if !state.trusts(&caller.issuer) {
             return Err(Status::unauthenticated(format!(
-                "the certificate of {} is of a CA that was replaced: use a newer one",
+                "the certificate of {} was issued by a CA that has been replaced: use a newer one",
                 caller.name
             )));
         }

@@ -5,7 +5,7 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use ppsw_proto::control::node_client::NodeClient;
@@ -25,6 +25,7 @@ use crate::{
     identity::Identity,
     limits,
     pki::{self, PkiError},
+    sync::MutexExt as _,
 };
 
 /// Opens channels to members by their number.
@@ -53,14 +54,14 @@ impl Dialer {
 
     /// Uses other certificates for new requests.
     pub(crate) fn adopt(&self, identity: &Identity) {
-        let mut book = self.book.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut book = self.book.locked();
         book.tls = client_tls(identity);
         book.channels.clear();
     }
 
     /// Replaces the addresses of the members, and closes channels to old addresses.
     pub(crate) fn update(&self, addresses: BTreeMap<NodeId, String>) {
-        let mut book = self.book.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut book = self.book.locked();
         let Book { addresses: known, channels, .. } = &mut *book;
         channels.retain(|(node, _), _| known.get(node) == addresses.get(node));
         *known = addresses;
@@ -86,12 +87,13 @@ impl Dialer {
     #[must_use]
     pub(crate) fn transfer(&self, node: NodeId) -> Option<NodeClient<Channel>> {
         let (address, tls) = {
-            let book = self.book.lock().unwrap_or_else(PoisonError::into_inner);
+            let book = self.book.locked();
             (book.addresses.get(&node)?.clone(), book.tls.clone())
         };
         let channel = self.open(node, &address, tls);
-        let channel = channel
-            .inspect_err(|error| tracing::warn!(node, address, %error, "cannot dial this address"));
+        let channel = channel.inspect_err(
+            |error| tracing::warn!(node, address, %error, "cannot connect to this address"),
+        );
         Some(
             NodeClient::new(channel.ok()?)
                 .max_decoding_message_size(limits::MESSAGE_BYTES_MAX)
@@ -102,7 +104,7 @@ impl Dialer {
     /// Returns all nodes with a known address.
     #[must_use]
     pub(crate) fn known(&self) -> Vec<NodeId> {
-        let book = self.book.lock().unwrap_or_else(PoisonError::into_inner);
+        let book = self.book.locked();
         book.addresses.keys().copied().collect()
     }
 
@@ -124,7 +126,7 @@ impl Dial for Dialer {
     }
 
     fn channel(&self, node: NodeId, which: PeerChannel) -> Option<Channel> {
-        let mut book = self.book.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut book = self.book.locked();
         if let Some(channel) = book.channels.get(&(node, which)) {
             return Some(channel.clone());
         }
@@ -135,7 +137,7 @@ impl Dial for Dialer {
                 Some(channel)
             }
             Err(error) => {
-                tracing::warn!(node, address, %error, "cannot dial this address");
+                tracing::warn!(node, address, %error, "cannot connect to this address");
                 None
             }
         }

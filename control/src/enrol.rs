@@ -89,7 +89,7 @@ pub async fn join(
     let reply = timeout(limits::JOIN_TIMEOUT, tries).await.unwrap_or_else(|_| {
         Err(PlaneError::Peer(format!(
             "{peer} has not let this machine join within {:?}: is the cluster without a majority? \
-             `ppswctl status` tells; then run join again",
+             Check `ppswctl status`, then run join again",
             limits::JOIN_TIMEOUT
         )))
     })?;
@@ -121,7 +121,7 @@ fn refuse_member(data: &Path) -> Result<(), PlaneError> {
     let dir = identity::dir(data);
     if files::exists(&dir) {
         return Err(PlaneError::Refused(format!(
-            "{} exists: this machine is a node already. Start it with `ppswd run`, or give it an empty data directory",
+            "{} exists: this machine is already a node. Start it with `ppswd run`, or give it an empty data directory",
             dir.display()
         )));
     }
@@ -175,7 +175,7 @@ fn not_connected(peer: &str, error: &tonic::transport::Error) -> tonic::Status {
     if is_foreign(error) {
         return tonic::Status::permission_denied(format!(
             "{peer} does not belong to the cluster of this token ({why}): the secret was not sent. \
-             Check the address, and that the token is of this cluster"
+             Check the address, and that the token belongs to this cluster"
         ));
     }
     tonic::Status::unavailable(format!("{peer} does not answer: {why}"))

@@ -1,24 +1,12 @@
-//! Managed domains whose aliases are fetched from a web server: checks of their settings, and encryption of their
-//! passwords.
-//!
-//! The key for the passwords is derived from that of the cluster's first CA. When a CA is replaced, this key is stored
-//! under the new one, and so is the new CA's key under this one: nodes that have the old CA's key learn the new one.
+//! Checks the settings of managed domains whose aliases are fetched from a web server.
 
 use std::fmt;
 
 use ppsw_proto::control as pb;
-use ring::{
-    aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey},
-    hkdf::{HKDF_SHA256, Salt},
-    rand::{SecureRandom, SystemRandom},
-};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
+use rustls::pki_types::{CertificateDer, pem::PemObject};
 use zeroize::Zeroizing;
 
 use crate::limits;
-
-/// Format of an encrypted password: this byte, the nonce, and the output of AES-256-GCM.
-const SEALED_VERSION: u8 = 1;
 
 /// A password. It is never logged, and its memory is wiped.
 pub struct Password(Zeroizing<String>);
@@ -26,12 +14,6 @@ pub struct Password(Zeroizing<String>);
 /// An `https://` URL without user and password.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Url(url::Url);
-
-/// Encrypts secrets for the state of the control group, with a key that every member derives from the CA's key.
-pub(crate) struct Vault {
-    key: LessSafeKey,
-    bytes: Zeroizing<[u8; 32]>,
-}
 
 impl Password {
     /// Wraps a password.
@@ -81,7 +63,7 @@ impl Url {
         })?;
         if url.scheme() != "https" {
             return Err(format!(
-                "expected a URL that begins with https://, not {}: the password must be encrypted on its way",
+                "expected a URL that begins with https://, not {}: the password must be encrypted in transit",
                 url.scheme()
             ));
         }
@@ -114,175 +96,6 @@ impl fmt::Debug for Url {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
-}
-
-impl Vault {
-    /// Creates the vault of a cluster.
-    ///
-    /// # Errors
-    /// If the key is not a valid private key.
-    pub(crate) fn new(ca_key: &str, cluster: &str) -> Result<Self, String> {
-        let unusable = || "the CA's key cannot be used to encrypt passwords".to_owned();
-        let secret = PrivateKeyDer::from_pem_slice(ca_key.as_bytes()).map_err(|_| unusable())?;
-        let salt = Salt::new(HKDF_SHA256, b"ppswitch vault 1");
-        let info = [b"https domain passwords of cluster ".as_slice(), cluster.as_bytes()];
-        let key = salt.extract(secret.secret_der());
-        let key = key.expand(&info, &AES_256_GCM).map_err(|_| unusable())?;
-        let mut bytes = Zeroizing::new([0; 32]);
-        key.fill(&mut *bytes).map_err(|_| unusable())?;
-        Self::from_bytes(bytes).ok_or_else(unusable)
-    }
-
-    fn from_bytes(bytes: Zeroizing<[u8; 32]>) -> Option<Self> {
-        let key = LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &*bytes).ok()?);
-        Some(Self { key, bytes })
-    }
-
-    /// Encrypts the key of another vault, so that it can be opened with the CA's key of this one.
-    ///
-    /// # Errors
-    /// If the system has no random bytes.
-    pub(crate) fn seal_vault(&self, other: &Self) -> Result<Vec<u8>, String> {
-        self.encrypt(b"vault", &*other.bytes)
-    }
-
-    /// Opens a vault from [`Vault::seal_vault`].
-    ///
-    /// # Errors
-    /// If it was encrypted with another key.
-    pub(crate) fn open_vault(&self, sealed: &[u8]) -> Result<Self, String> {
-        let wrong = |why: &str| format!("the key for stored passwords cannot be read: {why}");
-        let bytes = self.decrypt(b"vault", sealed).map_err(|why| wrong(&why))?;
-        let bytes = <[u8; 32]>::try_from(&**bytes).map_err(|_| wrong("cut short"))?;
-        Self::from_bytes(Zeroizing::new(bytes)).ok_or_else(|| wrong("it is not valid"))
-    }
-
-    /// Encrypts the key of a new CA, PEM.
-    ///
-    /// # Errors
-    /// If the system has no random bytes.
-    pub(crate) fn seal_ca_key(&self, ca: &str, key: &str) -> Result<Vec<u8>, String> {
-        self.encrypt(format!("ca key\0{ca}").as_bytes(), key.as_bytes())
-    }
-
-    /// Decrypts the key of a new CA.
-    ///
-    /// # Errors
-    /// If it was encrypted with another key, or for another CA.
-    pub(crate) fn open_ca_key(&self, ca: &str, sealed: &[u8]) -> Result<String, String> {
-        let wrong = |why: &str| format!("the key of the new CA cannot be read: {why}");
-        let key = self.decrypt(format!("ca key\0{ca}").as_bytes(), sealed);
-        let key = key.map_err(|why| wrong(&why))?;
-        String::from_utf8(key.to_vec()).map_err(|_| wrong("it is not valid UTF-8"))
-    }
-
-    /// Encrypts a private key that signs mail.
-    ///
-    /// # Errors
-    /// If the system has no random bytes.
-    pub(crate) fn seal_dkim_key(
-        &self,
-        domain: &str,
-        selector: &str,
-        key: &[u8],
-    ) -> Result<Vec<u8>, String> {
-        self.encrypt(format!("dkim key\0{domain}\0{selector}").as_bytes(), key)
-    }
-
-    /// Decrypts a key from [`Vault::seal_dkim_key`].
-    ///
-    /// # Errors
-    /// If it was encrypted with another key, or for another domain.
-    pub(crate) fn open_dkim_key(
-        &self,
-        domain: &str,
-        selector: &str,
-        sealed: &[u8],
-    ) -> Result<Zeroizing<Vec<u8>>, String> {
-        self.decrypt(format!("dkim key\0{domain}\0{selector}").as_bytes(), sealed)
-            .map_err(|why| format!("the DKIM key {selector} of {domain} cannot be read: {why}"))
-    }
-
-    /// Encrypts a secret that marks return paths.
-    ///
-    /// # Errors
-    /// If the system has no random bytes.
-    pub(crate) fn seal_path_secret(&self, number: u32, secret: &[u8]) -> Result<Vec<u8>, String> {
-        self.encrypt(format!("path secret\0{number}").as_bytes(), secret)
-    }
-
-    /// Decrypts a secret from [`Vault::seal_path_secret`].
-    ///
-    /// # Errors
-    /// If it was encrypted with another key, or for another number.
-    pub(crate) fn open_path_secret(
-        &self,
-        number: u32,
-        sealed: &[u8],
-    ) -> Result<Zeroizing<Vec<u8>>, String> {
-        self.decrypt(format!("path secret\0{number}").as_bytes(), sealed)
-            .map_err(|why| format!("the secret {number} for return paths cannot be read: {why}"))
-    }
-
-    /// Encrypts the password of a domain.
-    ///
-    /// # Errors
-    /// If the system has no random bytes.
-    pub(crate) fn seal(&self, domain: &str, password: &Password) -> Result<Vec<u8>, String> {
-        self.encrypt(&context(domain), password.expose().as_bytes())
-    }
-
-    /// Decrypts a password from [`Vault::seal`].
-    ///
-    /// # Errors
-    /// If it was encrypted for another domain or cluster, or by a newer version.
-    pub(crate) fn open(&self, domain: &str, sealed: &[u8]) -> Result<Password, String> {
-        let wrong = |why: &str| {
-            format!(
-                "the password of {domain} cannot be read ({why}): set it again with `ppswctl domains set`"
-            )
-        };
-        let opened = self.decrypt(&context(domain), sealed).map_err(|why| wrong(&why))?;
-        let text = std::str::from_utf8(&opened).map_err(|_| wrong("it is not valid UTF-8"))?;
-        Ok(Password::new(text.to_owned()))
-    }
-
-    /// Encrypts a secret for one purpose.
-    fn encrypt(&self, purpose: &[u8], plain: &[u8]) -> Result<Vec<u8>, String> {
-        let failed = || "the system has no random bytes for an encryption".to_owned();
-        let mut nonce = [0; NONCE_LEN];
-        SystemRandom::new().fill(&mut nonce).map_err(|_| failed())?;
-        // With room for the tag, the secret is encrypted in place, and no copy of it stays in memory.
-        let mut secret = Vec::with_capacity(plain.len() + AES_256_GCM.tag_len());
-        secret.extend_from_slice(plain);
-        let nonce_used = Nonce::assume_unique_for_key(nonce);
-        self.key
-            .seal_in_place_append_tag(nonce_used, Aad::from(purpose), &mut secret)
-            .map_err(|_| failed())?;
-        Ok([&[SEALED_VERSION], nonce.as_slice(), &secret].concat())
-    }
-
-    fn decrypt(&self, purpose: &[u8], sealed: &[u8]) -> Result<Zeroizing<Vec<u8>>, String> {
-        let (version, rest) = sealed.split_first().ok_or("there is none")?;
-        if *version != SEALED_VERSION {
-            return Err(format!("format {version}, this version reads {SEALED_VERSION}"));
-        }
-        let (nonce, secret) = rest.split_at_checked(NONCE_LEN).ok_or("cut short")?;
-        let nonce = Nonce::try_assume_unique_for_key(nonce).map_err(|_| "cut short")?;
-        let mut secret = Zeroizing::new(secret.to_vec());
-        let length = self
-            .key
-            .open_in_place(nonce, Aad::from(purpose), &mut secret)
-            .map_err(|_| "it was encrypted with another key or for another purpose")?
-            .len();
-        secret.truncate(length);
-        Ok(secret)
-    }
-}
-
-/// Binds an encrypted password to its domain.
-fn context(domain: &str) -> Vec<u8> {
-    format!("https password\0{domain}").into_bytes()
 }
 
 /// Checks the settings of a domain, except the password.
@@ -343,55 +156,6 @@ pub(crate) fn check_domain(domain: &str) -> Result<(), String> {
 mod tests {
     use super::*;
     use crate::pki;
-
-    fn vault(key: &str) -> Vault {
-        Vault::new(key, "c0ffee").unwrap()
-    }
-
-    #[test]
-    fn passwords_are_bound_to_their_domain_and_cluster() {
-        let key = pki::new_key().unwrap();
-        let password = Password::new("pass:wörd".to_owned());
-        let sealed = vault(&key).seal("d.example", &password).unwrap();
-        assert!(!sealed.windows(4).any(|window| window == b"pass"));
-        assert_eq!(vault(&key).open("d.example", &sealed).unwrap().expose(), "pass:wörd");
-        // On a member that joined, the key's file has other line ends.
-        assert!(vault(&format!("{}\n\n", key.trim())).open("d.example", &sealed).is_ok());
-        let again = vault(&key).seal("d.example", &password).unwrap();
-        assert_ne!(sealed, again, "two seals of one password have nothing in common");
-        let refused = |vault: &Vault, domain: &str, sealed: &[u8]| {
-            let why = vault.open(domain, sealed).err().unwrap();
-            assert!(why.contains("set it again") && !why.contains("wörd"), "{why}");
-        };
-        refused(&vault(&key), "e.example", &sealed);
-        refused(&vault(&pki::new_key().unwrap()), "d.example", &sealed);
-        refused(&Vault::new(&key, "dead").unwrap(), "d.example", &sealed);
-        for cut in 0..sealed.len() {
-            refused(&vault(&key), "d.example", &sealed[..cut]);
-        }
-        for byte in 0..sealed.len() {
-            let mut changed = sealed.clone();
-            changed[byte] ^= 1;
-            refused(&vault(&key), "d.example", &changed);
-        }
-        assert!(Vault::new("no key", "c0ffee").is_err());
-    }
-
-    #[test]
-    fn passwords_survive_a_new_ca() {
-        let (old, new) = (pki::new_key().unwrap(), pki::new_key().unwrap());
-        let sealed = vault(&old).seal("d.example", &Password::new("secret".to_owned())).unwrap();
-        // What a node with the old key finds.
-        let key = vault(&old).seal_ca_key("two", &new).unwrap();
-        assert_eq!(vault(&old).open_ca_key("two", &key).unwrap(), new);
-        assert!(vault(&old).open_ca_key("three", &key).is_err());
-        assert!(vault(&new).open_ca_key("two", &key).is_err());
-        // What is left when only the new key exists.
-        let kept = vault(&new).seal_vault(&vault(&old)).unwrap();
-        let opened = vault(&new).open_vault(&kept).unwrap();
-        assert_eq!(opened.open("d.example", &sealed).unwrap().expose(), "secret");
-        assert!(vault(&old).open_vault(&kept).is_err());
-    }
 
     #[test]
     fn passwords_are_never_shown() {

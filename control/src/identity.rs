@@ -91,7 +91,7 @@ impl Identity {
             return Err(io::Error::new(
                 io::ErrorKind::NotFound,
                 format!(
-                    "{} does not exist: this machine is in no cluster yet; run `ppswd init` for a new cluster, \
+                    "{} does not exist: this machine does not belong to a cluster yet; run `ppswd init` for a new cluster, \
                      or `ppswd join` with a token of an existing one",
                     path.display()
                 ),

@@ -138,7 +138,7 @@ fn check_name(identity: &Identity, given: Option<&str>) -> Result<(), PlaneError
         Some(given) if given == cluster => return Ok(()),
         Some(given) => format!("node {node} belongs to the cluster {cluster}, not to `{given}`"),
         None => format!(
-            "this removes all nodes but node {node} from the cluster, for good. Do it only if most of them never come back"
+            "this removes all nodes but node {node} from the cluster, permanently. Do it only if most of them will never come back"
         ),
     };
     Err(PlaneError::Refused(format!("{why}. To go on, add: --cluster {cluster}")))

@@ -41,7 +41,7 @@ pub(crate) fn active(fault: Fault) -> bool {
         ];
         let found = known.into_iter().find(|(known, _)| *known == name).map(|(_, fault)| fault);
         match found {
-            Some(fault) => tracing::error!(?fault, "this program has a bug on purpose"),
+            Some(fault) => tracing::error!(?fault, "fault injection is enabled"),
             None => tracing::error!(name, "no such fault: PPSW_FAULT is ignored"),
         }
         found

@@ -384,7 +384,7 @@ pub const LEADER_SILENT_MAX: Duration = Duration::from_secs(2);
 /// Payload bytes of one append request. A slow peer gets pieces that it can answer soon.
 pub const APPEND_BYTES_MAX: usize = 1024 * 1024;
 
-/// Largest message between nodes: an append request with one entry of the largest size.
+/// Maximum message size between nodes: an append request with one entry of the largest size.
 pub const RPC_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// An append stream with requests in flight is given up after this long without an answer: the peer

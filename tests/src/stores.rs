@@ -22,13 +22,12 @@ use crate::{
 
 const CYRUS: &str = "/usr/lib/cyrus/bin/master";
 const IMAP_PORT: u16 = 1_143;
-const SMTP_SINK: &str = "/usr/sbin/smtp-sink";
 /// Numbers of the users `spqr1` to `spqr9`.
 const USERS: std::ops::RangeInclusive<u8> = 1..=9;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Returns the path of Exim. `tests/run` only unpacks it, because installing the package would
-/// remove Postfix.
+/// replace the machine's mail server.
 pub fn exim() -> PathBuf {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/exim/usr/sbin/exim4");
     assert!(path.exists(), "{} is missing: tests/run unpacks it", path.display());
@@ -155,15 +154,11 @@ impl PostfixSink {
 
     /// Like [`Self::start`], with more options (smtp-sink(1)).
     pub fn start_with(address: SocketAddr, options: &[&str]) -> Self {
-        assert!(
-            Path::new(SMTP_SINK).exists(),
-            "{SMTP_SINK} is missing: tests/run installs postfix"
-        );
         let dir = tempfile::Builder::new().prefix("ppswitch-postfix-").tempdir().unwrap();
         // smtp-sink gives up root, and creates its files as the user nobody.
         std::fs::set_permissions(dir.path(), PermissionsExt::from_mode(0o777)).unwrap();
         let log = dir.path().join("log");
-        let mut command = Command::new(SMTP_SINK);
+        let mut command = crate::postfix::command("smtp-sink");
         command.args(["-v", "-u", "nobody", "-d"]).arg(dir.path().join("message."));
         command.args(options).arg(address.to_string()).arg("100");
         let mut process = Guard::spawn(&mut command, &log);
@@ -209,7 +204,7 @@ impl PostfixSink {
 
 /// Whether a server listens on an IPv4 address (proc_net_tcp(5)).
 pub(crate) fn listens(address: SocketAddr) -> bool {
-    let IpAddr::V4(ip) = address.ip() else { panic!("{address} is no IPv4 address") };
+    let IpAddr::V4(ip) = address.ip() else { panic!("{address} is not an IPv4 address") };
     let wanted = format!("{:08X}:{:04X}", u32::from_le_bytes(ip.octets()), address.port());
     let table = std::fs::read_to_string("/proc/net/tcp").unwrap();
     table.lines().any(|line| {

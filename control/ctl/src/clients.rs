@@ -73,7 +73,10 @@ pub(crate) async fn forget(
     if as_json {
         say!("{}", json!({ "client": reply.network }));
     } else {
-        say!("{} has no reputation any more; all nodes know in a few seconds", reply.network);
+        say!(
+            "{} has no reputation any more; this reaches all nodes in a few seconds",
+            reply.network
+        );
     }
     Ok(())
 }

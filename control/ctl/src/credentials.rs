@@ -112,7 +112,7 @@ pub(crate) async fn ca(
             } else {
                 say!("new CA: {ca}");
                 say!(
-                    "Now create new credentials for those in use. `ppswctl ca retire` ends the old CA, or says what still needs it."
+                    "Now create new credentials for those in use. `ppswctl ca retire` retires the old CA, or says what still needs it."
                 );
             }
         }

@@ -65,7 +65,7 @@ pub(crate) async fn rotate_secret(admin: &mut Admin, as_json: bool) -> Result<()
         let created = rfc3339(secret.created_ms);
         say!("{}", json!({ "number": secret.number, "by": secret.by, "created": created }));
     } else {
-        say!("secret {} marks return paths now", secret.number);
+        say!("secret {} is now used for SRS and BATV tags", secret.number);
     }
     Ok(())
 }

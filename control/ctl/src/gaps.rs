@@ -100,7 +100,9 @@ impl Gaps {
 
     fn warn_of_nodes(&self) {
         for node in &self.nodes {
-            eprintln!("ppswctl: node {node} did not answer: what it leads is missing");
+            eprintln!(
+                "ppswctl: node {node} did not answer: the partitions that it leads are missing"
+            );
         }
     }
 }

@@ -94,7 +94,7 @@ impl Failure {
             return Ok(());
         }
         Err(Self::Incomplete(format!(
-            "{}\nWhat they contain is unknown: start nodes that are down, try again, and delete no data",
+            "{}\nTheir contents are unknown: start nodes that are down, try again, and delete no data",
             reasons.join("\n")
         )))
     }

@@ -131,7 +131,7 @@ fn print_tls(tls: &RouteTls) {
         "optional" => "TLS with any certificate if the host offers it, otherwise none",
         "required" => "TLS with any certificate",
         "verified" => "TLS with a certificate for the host's name from a trusted CA",
-        "dane" => "TLS with a certificate that fits a TLSA record",
+        "dane" => "TLS with a certificate that matches a TLSA record",
         "refused" => "nothing: the host gets no mail",
         other => other,
     };

@@ -26,7 +26,7 @@ pub(crate) async fn lock(
     let reply = admin.lock_user(LockUserRequest { user, reason, duration_ms }).await?.into_inner();
     if reply.stranger {
         let user = reply.lock.as_ref().map_or("", |lock| lock.user.as_str());
-        eprintln!("ppswctl: users/passwd has no user {user}: is this the name that was meant?");
+        eprintln!("ppswctl: users/passwd has no user {user}: check the spelling");
     }
     show(admin, reply.lock.into_iter().collect(), as_json).await
 }

@@ -34,7 +34,7 @@ pub(crate) enum CommandError {
     #[error("{0}")]
     Refused(String),
     /// There was no leader or no majority in time, with the reason. The command may still be applied later.
-    #[error("{0}. What was asked for may still be done then: look before asking again")]
+    #[error("{0}. The request may still take effect: check before you repeat it")]
     NoMajority(String),
 }
 

@@ -1,4 +1,4 @@
-//! Events of the cluster, for `ppswctl events`. `docs/logs.md` lists all of them. This file keeps and distributes
+//! Events of the cluster, for `ppswctl events`. `docs/reference/logs.md` lists all of them. This file keeps and distributes
 //! events; [`observe`] finds them.
 
 mod changes;
@@ -6,7 +6,7 @@ pub(crate) mod observe;
 
 use std::{
     collections::VecDeque,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -25,7 +25,7 @@ use tokio::{
 };
 use tonic::Status;
 
-use crate::limits;
+use crate::{limits, sync::MutexExt as _};
 
 /// Past events that a node keeps in memory: some days of a quiet cluster, or one bad night.
 const EVENTS_MAX: usize = 1_000;
@@ -137,7 +137,7 @@ impl EventLog {
     pub(crate) fn push(&self, mut event: pb::Event) {
         truncate(&mut event.text);
         event.reasons.iter_mut().for_each(truncate);
-        let mut past = self.past.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut past = self.past.locked();
         if past.len() == EVENTS_MAX {
             past.pop_front();
         }
@@ -154,9 +154,11 @@ impl EventLog {
         let time = duration(request.for_ms)?;
         let permit = Arc::clone(&self.watchers).try_acquire_owned().map_err(|_| {
             let max = WATCHERS_MAX;
-            Status::resource_exhausted(format!("{max} watch the events of this node already"))
+            Status::resource_exhausted(format!(
+                "{max} clients are already watching the events of this node"
+            ))
         })?;
-        let past = self.past.lock().unwrap_or_else(PoisonError::into_inner);
+        let past = self.past.locked();
         let live = self.live.subscribe();
         let events = match request.since_ms {
             0 => {
@@ -243,7 +245,7 @@ mod tests {
 
     #[test]
     fn documentation_lists_all_events() {
-        let text = include_str!("../../../docs/logs.md");
+        let text = include_str!("../../../docs/reference/logs.md");
         let section = text.split("## Events of the cluster").nth(1).unwrap();
         let section = section.split("\n## ").next().unwrap();
         let rows = section.lines().filter_map(|line| line.strip_prefix("| `")?.split_once('`'));

@@ -54,7 +54,8 @@ fn unfit(error: Error) -> String {
             "cert.pem is not valid yet, by the clock of this machine".to_owned()
         }
         Wrong::UnknownIssuer | Wrong::BadSignature => {
-            "cert.pem was not signed by the CA in ca.pem: they are of different clusters".to_owned()
+            "cert.pem was not signed by the CA in ca.pem: they belong to different clusters"
+                .to_owned()
         }
         wrong => format!("cert.pem cannot be used: {wrong}"),
     }

@@ -1,16 +1,17 @@
 //! Keeps the certificates of this node up to date: renews its own in time, and follows a replacement of the CA. Every step
 //! can be repeated, and all nodes can take it at any time: while a CA is replaced, peers trust both.
 
-use std::{sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use ppsw_proto::control::{self as pb, command::Change};
 use tokio::{sync::mpsc, task::spawn_blocking, time::sleep};
 
 use crate::{
     context::Context,
+    error::PlaneError,
     identity::Identity,
-    pki::{self, Peer},
-    secrets, signing,
+    pki::{self, Peer, issue},
+    secrets::{self, vault::Purpose},
     state::{MADE_ON_A_NODE, State},
 };
 
@@ -22,7 +23,7 @@ pub(crate) async fn run(context: Arc<Context>, mut strangers: mpsc::Receiver<Pee
     let (stop, mut changes) = (context.stop.clone(), context.state.subscribe());
     let mut last = None;
     loop {
-        let trouble = tend(&context).await.err();
+        let trouble = tend(&context).await.err().map(|error| error.to_string());
         if let Some(why) = trouble.as_ref().filter(|_| trouble != last) {
             tracing::warn!(why, "cannot update the certificates of this node, trying again");
         }
@@ -38,15 +39,16 @@ pub(crate) async fn run(context: Arc<Context>, mut strangers: mpsc::Receiver<Pee
 }
 
 /// Takes the next step.
-async fn tend(context: &Context) -> Result<(), String> {
+async fn tend(context: &Context) -> Result<(), PlaneError> {
     let (state, before) = (context.state(), context.identity());
     let mut identity = Identity::clone(&before);
     let newest = state.authorities.last();
     if let Some(newest) = newest {
         identity.ca = trusted(&state);
         if identity.ca_key.is_some() && signs_for(&identity)? != newest.name {
-            let key = context.vault()?.open_ca_key(&newest.name, &newest.sealed_key)?;
-            identity.ca_key = Some(key);
+            let purpose = Purpose::CaKey(&newest.name);
+            let key = context.vault().and_then(|it| it.decrypt_text(purpose, &newest.sealed_key));
+            identity.ca_key = Some(key.map_err(PlaneError::Refused)?);
         }
     }
     // Several nodes may do this at the same time. The control group accepts one.
@@ -55,18 +57,18 @@ async fn tend(context: &Context) -> Result<(), String> {
         && before.ca_key.is_some()
         && let Err(why) = secrets::add_path_secret(context, MADE_ON_A_NODE.to_owned()).await
     {
-        tracing::debug!(why = why.message(), "no secret for return paths yet");
+        tracing::debug!(why = why.message(), "no SRS secret yet");
     }
     let ca = newest.map(|ca| ca.name.as_str());
-    let due = |certificate: &str| {
-        pki::is_due(certificate, ca, context.now()).map_err(|error| error.to_string())
-    };
+    let due = |certificate: &str| pki::is_due(certificate, ca, context.now());
     // The CA is older than all certificates, so before it the clock is wrong.
     let clock_is_behind = pki::begins(&identity.ca).is_ok_and(|begins| context.now() < begins);
     if due(&identity.certificate)? && !clock_is_behind {
-        let certificate = signing::renewed(context, &identity).await?;
+        let certificate = issue::renewed(context, &identity).await?;
         if due(&certificate)? {
-            return Err("the node that signs does not have the new CA yet".to_owned());
+            return Err(PlaneError::Peer(
+                "the node that signs does not have the new CA yet".to_owned(),
+            ));
         }
         identity.certificate = certificate;
     }
@@ -83,7 +85,7 @@ async fn tend(context: &Context) -> Result<(), String> {
     {
         let adopt = pb::AdoptAuthority { node: context.node, authority: newest.name.clone() };
         let adopted = context.command(Change::AdoptAuthority(adopt)).await;
-        adopted.map_err(|error| error.to_string())?;
+        adopted.map_err(|error| PlaneError::Peer(error.to_string()))?;
     }
     Ok(())
 }
@@ -97,18 +99,19 @@ fn trusted(state: &State) -> String {
 }
 
 /// Returns the name of the CA whose key this node has.
-fn signs_for(identity: &Identity) -> Result<String, String> {
-    let authority = identity.authority().map_err(|error| error.to_string())?;
-    let name = authority.map(|ca| pki::ca_name(ca.certificate())).transpose();
-    name.map(Option::unwrap_or_default).map_err(|error| error.to_string())
+fn signs_for(identity: &Identity) -> Result<String, pki::PkiError> {
+    identity.authority()?.map_or(Ok(String::new()), |ca| pki::ca_name(ca.certificate()))
 }
 
 /// Stores the files first: after a crash, the node starts with them.
-async fn install(context: &Context, new: Identity, before: Arc<Identity>) -> Result<(), String> {
+async fn install(
+    context: &Context,
+    new: Identity,
+    before: Arc<Identity>,
+) -> Result<(), PlaneError> {
     let (data, copy) = (context.options.data.clone(), new.clone());
-    let stored = spawn_blocking(move || copy.replace(&before, &data)).await;
-    stored.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
-    context.adopt(new).map_err(|error| error.to_string())
+    spawn_blocking(move || copy.replace(&before, &data)).await.map_err(io::Error::other)??;
+    Ok(context.adopt(new)?)
 }
 
 /// Tells the control group about a credential that was made without it, so that operators can see and revoke it.

@@ -169,17 +169,15 @@ impl Admin for Service {
         &self,
         request: Request<pb::ListClientsRequest>,
     ) -> Result<Response<pb::ListClientsReply>, Status> {
-        let found = self.0.hooks.list_clients(request.get_ref());
-        found.map(Response::new).map_err(Status::invalid_argument)
+        Ok(Response::new(self.0.hooks.list_clients(request.get_ref())?))
     }
 
     async fn forget_clients(
         &self,
         request: Request<pb::ForgetClientsRequest>,
     ) -> Result<Response<pb::ForgetClientsReply>, Status> {
-        let forgotten = self.0.hooks.forget_clients(&request.get_ref().network);
-        let forgotten = forgotten.map_err(Status::invalid_argument)?;
-        tracing::info!(network = forgotten.network, by = caller(&request), "reputation forgotten");
+        let forgotten = self.0.hooks.forget_clients(&request.get_ref().network)?;
+        tracing::info!(network = forgotten.network, by = caller(&request), "reputation reset");
         Ok(Response::new(forgotten))
     }
 
@@ -211,7 +209,7 @@ impl Admin for Service {
         request: Request<pb::RotateSecretRequest>,
     ) -> Result<Response<pb::RotateSecretReply>, Status> {
         let by = caller(&request);
-        tracing::info!(by, "new secret for return paths");
+        tracing::info!(by, "new SRS secret");
         let mut secret = secrets::add_path_secret(&self.0, by).await?;
         secret.sealed.clear();
         Ok(Response::new(pb::RotateSecretReply { secret: Some(secret) }))
@@ -264,7 +262,7 @@ impl Admin for Service {
             return Err(unknown(node));
         }
         if reason.trim().is_empty() {
-            return Err(Status::invalid_argument("expected a --reason, for the records"));
+            return Err(Status::invalid_argument("expected a --reason, for the audit trail"));
         }
         if !state.removals.contains_key(&node) {
             let reports = context.ask_all(&state).await;
@@ -385,8 +383,7 @@ impl Admin for Service {
         let by = caller(&request);
         let pb::FetchDomainRequest { domain, force } = request.into_inner();
         tracing::info!(domain, by, force, "fetch of a domain requested");
-        let fetched = self.0.hooks.fetch_domain(&domain, force).await;
-        fetched.map(Response::new).map_err(Status::failed_precondition)
+        Ok(Response::new(self.0.hooks.fetch_domain(&domain, force).await?))
     }
 
     async fn check_domain(
@@ -398,8 +395,7 @@ impl Admin for Service {
         if mail && role != Some(pki::Role::Admin) {
             return Err(Status::permission_denied("--mail needs admin credentials"));
         }
-        let checked = self.0.hooks.check_domain(&domain, mail).await;
-        checked.map(Response::new).map_err(Status::failed_precondition)
+        Ok(Response::new(self.0.hooks.check_domain(&domain, mail).await?))
     }
 
     async fn offer(

@@ -8,9 +8,8 @@ use tonic::Status;
 use crate::{
     context::Context,
     credential::{self, LIFETIME},
-    https::Vault,
-    pki::{self, Role},
-    signing,
+    pki::{self, Role, issue},
+    secrets::vault::{Purpose, Vault},
 };
 
 /// Feature level of the commands here.
@@ -32,7 +31,7 @@ pub(super) async fn create(
     let revoked = state.revoked_at(&name);
     let wanted = credential::wanted(&name, role, context.now(), lifetime, revoked);
     let request = pb::SignRequest { node: 0, csr, credential: Some(wanted) };
-    let signed = signing::anywhere(context, request).await?;
+    let signed = issue::anywhere(context, request).await?;
     let peer = pki::peer_pem(&signed.certificate);
     let peer = peer.map_err(|error| Status::internal(error.to_string()))?;
     let credential = pb::Credential { by: by.clone(), ..pki::credential(&peer) };
@@ -74,9 +73,10 @@ pub(super) async fn rotate_ca(context: &Context, by: String) -> Result<String, S
     };
     let next = current.successor(context.now()).map_err(internal)?;
     let vault = context.vault().map_err(Status::failed_precondition)?;
-    let sealed_key = vault.seal_ca_key(&next.name, &next.key).map_err(Status::internal)?;
+    let sealed_key =
+        vault.encrypt(Purpose::CaKey(&next.name), next.key.as_bytes()).map_err(Status::internal)?;
     let sealed_vault = Vault::new(&next.key, &identity.cluster)
-        .and_then(|of_next| of_next.seal_vault(&vault))
+        .and_then(|of_next| of_next.encrypt_vault(&vault))
         .map_err(Status::internal)?;
     let old = pb::Authority {
         name: pki::ca_name(current.certificate()).map_err(internal)?,
@@ -107,7 +107,7 @@ pub(super) async fn retire_ca(context: &Context, by: &str, force: bool) -> Resul
         ));
     };
     let authority = old.name.clone();
-    tracing::warn!(authority, by, force, "end of the old CA requested");
+    tracing::warn!(authority, by, force, "retirement of the old CA requested");
     let retire =
         pb::RetireAuthority { authority: authority.clone(), at_ms: context.now().0, force };
     context.command_and_wait(Change::RetireAuthority(retire)).await?;

@@ -8,7 +8,10 @@ use tonic::Status;
 
 use crate::{
     context::Context,
-    dkim::{self, NewKey},
+    secrets::{
+        dkim::{self, NewKey},
+        vault::Purpose,
+    },
     state::{State, canonical, dkim::is_selector},
 };
 
@@ -50,7 +53,8 @@ pub(super) async fn add(
     for NewKey { algorithm, private, value } in made {
         // Both belong to the same rotation, so their names show it.
         let selector = if keys.is_empty() { first.clone() } else { format!("{first}-{algorithm}") };
-        let sealed = vault.seal_dkim_key(&domain, &selector, &private).map_err(Status::internal)?;
+        let purpose = Purpose::DkimKey { domain: &domain, selector: &selector };
+        let sealed = vault.encrypt(purpose, &private).map_err(Status::internal)?;
         keys.push(pb::DkimKey {
             domain: domain.clone(),
             selector,
@@ -62,7 +66,7 @@ pub(super) async fn add(
             ..pb::DkimKey::default()
         });
     }
-    tracing::info!(domain, by, selector = first, rotate, "key for signatures added");
+    tracing::info!(domain, by, selector = first, rotate, "DKIM key added");
     let command = pb::AddDkimKeys { keys: keys.clone(), rotate };
     context.command_and_wait(Change::AddDkimKeys(command)).await?;
     Ok(reply(keys))
@@ -72,7 +76,7 @@ fn make(pem: &str, ed25519: bool) -> Result<Vec<NewKey>, String> {
     let first = if pem.is_empty() { dkim::new_rsa() } else { dkim::import(pem) }?;
     let second = ed25519.then(dkim::new_ed25519).transpose()?;
     if second.is_some() && first.algorithm == dkim::ED25519 {
-        return Err("the key is an ed25519 key already: leave out --ed25519".to_owned());
+        return Err("the key is already an ed25519 key: omit --ed25519".to_owned());
     }
     Ok([Some(first), second].into_iter().flatten().collect())
 }
@@ -107,7 +111,7 @@ pub(super) async fn remove(
             "{domain} has no such key: `ppswctl dkim list` shows all"
         )));
     }
-    tracing::info!(domain, by, selector, "keys for signatures removed");
+    tracing::info!(domain, by, selector, "DKIM keys removed");
     let command = pb::RemoveDkimKeys { domain, selector };
     context.command_and_wait(Change::RemoveDkimKeys(command)).await?;
     Ok(reply(keys))

@@ -165,7 +165,8 @@ pub(super) async fn head(
 
 async fn next(pieces: &mut Streaming<pb::ImportPiece>) -> Result<Option<pb::ImportPiece>, Status> {
     let piece = timeout(CHUNK_TIMEOUT, pieces.message()).await;
-    piece.unwrap_or_else(|_| Err(Status::deadline_exceeded("the message has stopped coming")))
+    piece
+        .unwrap_or_else(|_| Err(Status::deadline_exceeded("the upload of the message has stalled")))
 }
 
 /// Adds a message to a partition that this node leads.

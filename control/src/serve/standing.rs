@@ -70,7 +70,7 @@ pub(super) async fn add(
     let reason = order.as_ref().map_or(reason, |order| order.reason.clone()).trim().to_owned();
     if reason.is_empty() || reason.len() > limits::REASON_BYTES_MAX {
         return Err(Status::invalid_argument(format!(
-            "expected a --reason of up to {} bytes, for the records",
+            "expected a --reason of up to {} bytes, for the audit trail",
             limits::REASON_BYTES_MAX
         )));
     }

@@ -122,7 +122,7 @@ pub(super) async fn change(
         let path = canonical_path(&file.path).into_owned();
         new.push(NewContent { path, content, expected: Expected::Anything });
     }
-    tracing::info!(by, reason, tables = new.len(), "change of users' tables");
+    tracing::info!(by, reason, tables = new.len(), "user tables changed");
     let source = pb::Source::Edit;
     let new = NewContents { files: new, by: by.clone(), author, reason, source, force };
     reply(context, ("change", by), push::change(context, new).await)

@@ -35,7 +35,7 @@ pub(super) async fn lock(
         || reason.chars().any(char::is_control)
     {
         return Err(Status::invalid_argument(format!(
-            "expected a --reason of up to {} bytes in one line, for the records",
+            "expected a --reason of up to {} bytes in one line, for the audit trail",
             limits::REASON_BYTES_MAX
         )));
     }

@@ -197,7 +197,7 @@ impl State {
         }
         if self.authorities.len() > 1 {
             return Err(
-                "the CA is being replaced already: `ppswctl ca retire` completes that, or says what is missing"
+                "the CA is already being replaced: `ppswctl ca retire` completes that, or says what is missing"
                     .to_owned(),
             );
         }
@@ -245,8 +245,7 @@ impl State {
         if !missing.is_empty() {
             let nodes = missing.join(", ");
             return Err(format!(
-                "node {nodes} has no certificate of the new CA yet, and could not come back without it: start it and try again some \
-                 seconds later, or remove it (`ppswctl node remove N --force`)"
+                "node {nodes} has no certificate of the new CA yet, and could not come back without it: start it and try again in a few seconds, or remove it (`ppswctl node remove N --force`)"
             ));
         }
         let (of_new, of_old): (Vec<_>, Vec<_>) = self
@@ -260,8 +259,8 @@ impl State {
         ending.dedup();
         if !ending.is_empty() && !retire.force {
             return Err(format!(
-                "these credentials would end with the old CA: {}. Create new ones with the same names for those in use \
-                 (`ppswctl credentials create`), and use --force to end the others",
+                "these credentials would stop working with the old CA: {}. Create new ones with the same names for those in use \
+                 (`ppswctl credentials create`), and use --force to invalidate the others",
                 ending.join(", ")
             ));
         }

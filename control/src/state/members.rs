@@ -91,7 +91,9 @@ impl State {
         check_text("name", &removal.by)?;
         check_text("reason", &removal.reason)?;
         if self.staying().all(|other| other == node) {
-            return Err(format!("node {node} is the last one: stop it, if the cluster is to end"));
+            return Err(format!(
+                "node {node} is the last one: stop it, if you want to shut the cluster down"
+            ));
         }
         let (started, host_name) = (member.started, member.host_name.clone());
         let entry = pb::Removal {

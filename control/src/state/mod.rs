@@ -150,7 +150,7 @@ pub fn require_level(settings: &pb::Settings, level: u32) -> Result<(), String> 
         return Ok(());
     }
     Err("expected a newer ppswd on every node: update the nodes whose `version` is older in `ppswctl --json status`, \
-         start or remove those that are down, and try again some seconds later"
+         start or remove those that are down, and try again in a few seconds"
         .to_owned())
 }
 
@@ -432,7 +432,7 @@ impl State {
             && !drain.force
         {
             return Err(format!(
-                "node {other} is drained already, and one node at a time keeps the cluster safe: \
+                "node {other} is already drained, and only one node at a time is safe: \
                  `ppswctl undrain {other}` first, or use --force"
             ));
         }

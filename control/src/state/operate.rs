@@ -67,7 +67,7 @@ impl Wanted {
         };
         // Changes of recipients cannot be undone.
         if verb.is_about_recipients() && reason.trim().is_empty() {
-            return Err(Status::invalid_argument("expected a --reason, for the records"));
+            return Err(Status::invalid_argument("expected a --reason, for the audit trail"));
         }
         if reason.len() > limits::REASON_BYTES_MAX {
             return Err(Status::invalid_argument(format!(

@@ -123,7 +123,7 @@ impl Versions {
             }
             Some(Which::Rollback(version)) => {
                 if version == self.active {
-                    return Err(format!("version {version} is active already"));
+                    return Err(format!("version {version} is already active"));
                 }
                 if !self.kept.contains_key(&version) {
                     return Err(not_kept(version));
@@ -328,7 +328,7 @@ pub(crate) fn check_credit(credit: &pb::Credit) -> Result<(), String> {
         ));
     }
     if credit.reason.trim().is_empty() {
-        return Err("expected a --reason, for the records".to_owned());
+        return Err("expected a --reason, for the audit trail".to_owned());
     }
     Ok(())
 }

@@ -51,7 +51,7 @@ pub(crate) fn check_expected(
             let who = state.versions.changes.get(&file.path).and_then(|c| c.credit.as_ref());
             let who = who.map(|credit| format!(", by {}: {}", credit.by, credit.reason));
             return Err(VersionError::refused(format!(
-                "{} was changed meanwhile{}: look at it, and try again",
+                "{} was changed meanwhile{}: review the change and try again",
                 file.path,
                 who.unwrap_or_default()
             )));

@@ -40,7 +40,7 @@ impl Manifest {
             };
             if !is_path(&path) {
                 errors.push(format!(
-                    "{path:?}: names of tables, domains and lists are of a-z, 0-9, `.`, `_` and `-`"
+                    "{path:?}: names of tables, domains and lists may contain only a-z, 0-9, `.`, `_` and `-`"
                 ));
             }
             if bytes > limits::BLOB_BYTES_MAX {

@@ -136,7 +136,7 @@ async fn ask(context: &Arc<Context>, node: NodeId, file_set: &FileSet) -> Answer
     match timeout(deadline, client.prepare(request)).await {
         Err(_) => Answer::Unable(format!("was not prepared within {deadline:?}")),
         Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
-            Answer::Unable("runs a version without this function: update it".to_owned())
+            Answer::Unable("runs a version without this feature: update it".to_owned())
         }
         Ok(Err(status)) if status.code() == tonic::Code::Unavailable => {
             Answer::Unable("does not answer".to_owned())

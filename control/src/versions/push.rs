@@ -157,7 +157,7 @@ pub(crate) async fn change(
         }
     }
     Err(VersionError::Unable(format!(
-        "another change was faster {} times: try again",
+        "conflicted with another change {} times: try again",
         CHANGE_TRIES
     )))
 }
@@ -236,7 +236,7 @@ async fn up_to_date_state(context: &Arc<Context>) -> Result<Arc<State>, VersionE
         let why = if state.known() {
             match context.store.behind(&state) {
                 None => return Ok(state),
-                Some(behind) => behind,
+                Some(behind) => behind.to_string(),
             }
         } else {
             "does not know the state of the cluster yet".to_owned()
@@ -270,8 +270,7 @@ async fn activate_everywhere(
         Err(CommandError::Refused(why)) => return Err(VersionError::refused(why)),
         Err(error) => {
             return Err(VersionError::Unable(format!(
-                "{error}. It may have become active: `ppswctl tables versions` shows it, and it is safe to try the \
-                 same again is safe"
+                "{error}. It may have become active: `ppswctl tables versions` shows it, and it is safe to try again"
             )));
         }
     };

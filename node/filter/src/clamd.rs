@@ -67,7 +67,7 @@ fn read(answer: &[u8], filter: &Filter) -> Result<Opinion, Failure> {
     }
     let virus = result.strip_suffix(" FOUND").ok_or_else(|| Failure::answer(answer))?;
     if UNCHECKED.iter().any(|unchecked| virus.starts_with(unchecked)) {
-        return Err(Failure::TooLarge(format!("the scanner cannot look into all of it ({virus})")));
+        return Err(Failure::TooLarge(format!("the scanner cannot scan all of it ({virus})")));
     }
     let why = format!("{name}: {virus}");
     if SUSPICIOUS.iter().any(|suspicious| virus.starts_with(suspicious)) {

@@ -18,11 +18,11 @@ pub(crate) enum Failure {
     #[error("no answer in time")]
     Late,
     /// The server did not keep to the protocol, or reports an error of its own.
-    #[error("expected an answer of its protocol, found {0}")]
+    #[error("invalid response from the filter: {0}")]
     Answer(String),
     #[error("all connections are in use")]
     Busy,
-    #[error("it has failed several times and is left alone for some seconds")]
+    #[error("it has failed repeatedly and is skipped for a few seconds")]
     Resting,
     #[error("{0}")]
     TooLarge(String),

@@ -238,6 +238,6 @@ async fn hanging_server_is_left_alone_for_a_while() {
     }
     let begun = Instant::now();
     let opinion = check(&filters, &filter, 10).await;
-    assert!(opinion.why.contains("left alone"), "{opinion:?}");
+    assert!(opinion.why.contains("is skipped"), "{opinion:?}");
     assert!(begun.elapsed() < Duration::from_millis(100));
 }

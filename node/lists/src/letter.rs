@@ -54,10 +54,10 @@ impl Letter {
     ) -> Self {
         let address = list.address();
         let mut body =
-            paragraph(&format!("A message to {address} waits for a moderator, because {why}."));
+            paragraph(&format!("A post to {address} needs your approval, because {why}."));
         body += &paragraph(
-            "To approve it, answer this mail with a text that begins with \"approve\". To return it to its author, begin with \
-             \"reject\". To remove it without a word, begin with \"discard\". The first answer counts.",
+            "Reply with the first word \"approve\" to send it to the list, \"reject\" to return it \
+             to its author, or \"discard\" to delete it silently. The first reply decides.",
         );
         if let Some(page) = page {
             let _ = write!(body, "All held messages: {}\r\n\r\n", plain(page));
@@ -68,7 +68,7 @@ impl Letter {
             body += &wrap(&plain(line), "> ", "> ");
         }
         let subject =
-            format!("{address}: message from {} waits", plain(&message.authors.join(", ")));
+            format!("{address}: post from {} needs approval", plain(&message.authors.join(", ")));
         Self { to: list.other("moderators"), answer_to: decide, subject, body }
     }
 
@@ -83,8 +83,8 @@ impl Letter {
     ) -> Self {
         let address = list.address();
         let text = format!(
-            "Your message \"{}\" to {address} would go to {members} people. To send it, answer this mail with a text that begins \
-             with \"approve\". Without an answer it is not sent.",
+            "Your message \"{}\" to {address} would go to {members} people. To send it, \
+             reply with the first word \"approve\". If you do not reply, it will not be sent.",
             message.subject
         );
         let subject = format!("{address}: send this to {members} people?");
@@ -95,10 +95,10 @@ impl Letter {
     #[must_use]
     pub fn rejected(list: &List<'_>, to: &str, subject: &str, reason: &str) -> Self {
         let address = list.address();
-        let text = format!("A moderator of {address} has not approved your message \"{subject}\".");
+        let text = format!("A moderator of {address} has rejected your message \"{subject}\".");
         let mut body = paragraph(&text);
         if !reason.trim().is_empty() {
-            body += &paragraph(&format!("The reason: {reason}"));
+            body += &paragraph(&format!("Reason: {reason}"));
         }
         let subject = format!("{address}: your message was not approved");
         Self { to: to.to_owned(), answer_to: list.other("owner"), subject, body }
@@ -127,12 +127,13 @@ impl Letter {
         url: Option<&str>,
     ) -> Self {
         let address = list.address();
-        let what = if joins { "subscribe to" } else { "leave" };
+        let what = if joins { "subscribe to" } else { "unsubscribe from" };
         let mut body = paragraph(&format!(
-            "Somebody, probably you, has asked that {to} should {what} the list {address}. If that is right, answer this mail. If not, do nothing."
+            "We have received a request for {to} to {what} the list {address}. To confirm, \
+             reply to this message. If you did not make this request, ignore it."
         ));
         if let Some(url) = url {
-            let _ = write!(body, "Or open this page:\r\n{}\r\n", plain(url));
+            let _ = write!(body, "You can also confirm on this page:\r\n{}\r\n", plain(url));
         }
         let subject = format!("Confirm: {what} {address}");
         Self { to: to.to_owned(), answer_to, subject, body }
@@ -150,12 +151,13 @@ impl Letter {
     #[must_use]
     pub fn help(list: &List<'_>, to: &str) -> Self {
         let text = format!(
-            "To join this list, write to {}.\n\nTo leave it, write to {}.\n\nTo reach its managers, write to {}.",
+            "To subscribe, write to {}.\n\nTo unsubscribe, write to {}.\n\n\
+             To contact the list's managers, write to {}.",
             list.other("subscribe"),
             list.other("unsubscribe"),
             list.other("owner")
         );
-        Self::note(list, to, "how it works", &text)
+        Self::note(list, to, "help", &text)
     }
 
     /// Creates the envelope and the content. Nobody is told if it cannot be delivered.

@@ -41,13 +41,13 @@ impl Posting {
 
 impl Subscription {
     pub const ALL: [(Self, &str, &str); 3] = [
-        (Self::Open, "open", "Everybody, after they have confirmed their address"),
-        (Self::Approved, "approved", "Everybody whom a moderator approves"),
+        (Self::Open, "open", "Anyone who confirms their address"),
+        (Self::Approved, "approved", "Anyone, with a moderator's approval"),
         (Self::Closed, "closed", "Nobody: managers add members"),
     ];
 }
 
-/// Largest message in KiB, if the managers set no other limit.
+/// Maximum message size in KiB, if the managers set no other limit.
 const SIZE_KIB: u64 = 10 << 10;
 
 /// Largest limit that managers can set.
@@ -68,7 +68,7 @@ pub struct Settings {
     pub footer: String,
     /// Whether answers go to the list.
     pub replies_to_list: bool,
-    /// Largest message.
+    /// Maximum message size.
     pub size_kib: u64,
 }
 

@@ -36,7 +36,7 @@ pub fn judge_envelope(
     (size > settings.size_kib << 10).then(|| {
         let (list, size) = (list.address(), settings.size_kib);
         Verdict::Refuse(format!(
-            "5.3.4 {list} takes messages of at most {size} KiB: put large files elsewhere, and send a link"
+            "5.3.4 {list} accepts messages of at most {size} KiB; send a link instead of a large attachment"
         ))
     })
 }
@@ -53,7 +53,7 @@ pub fn judge(
     if message.has_been_through(list) {
         let list = list.address();
         return Verdict::Refuse(format!(
-            "5.4.6 this message has been through the list {list} already"
+            "5.4.6 mail loop: this message has been through the list {list} already"
         ));
     }
     if message.is_automatic_reply {
@@ -81,7 +81,7 @@ pub fn judge(
     if !may_post {
         return Verdict::Moderate(match settings.posting {
             Posting::Moderated => "this list is moderated".to_owned(),
-            _ if message.authors.is_empty() => "its From field names no author".to_owned(),
+            _ if message.authors.is_empty() => "its From header has no address".to_owned(),
             _ => format!("{} may not post without approval", message.authors.join(", ")),
         });
     }

@@ -103,6 +103,6 @@ pub enum WriteError {
 pub enum SignInError {
     #[error("The user name or the password is wrong.")]
     Wrong,
-    #[error("There were too many wrong passwords from your network. Try again in ten minutes.")]
+    #[error("Too many failed sign-ins from your network. Try again in ten minutes.")]
     Blocked,
 }

@@ -109,7 +109,7 @@ fn apply(form: &Form, subject: &Subject, document: &mut Document) -> Result<(), 
     let entry = typed(form, subject)?;
     if !was.is_empty() && was != entry.alias {
         if document.get(&entry.alias).is_some() {
-            let text = format!("there is another address {} already", entry.alias);
+            let text = format!("the address {} already exists", entry.alias);
             return Err(vec![Problem::new("alias", text)]);
         }
         document.set(&was, None);

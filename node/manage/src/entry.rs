@@ -95,7 +95,7 @@ impl Entry {
         }
         let note = note.trim();
         if let Some(odd) = control(note) {
-            problems.push(Problem::new("note", format!("cannot have the character {odd:?}")));
+            problems.push(Problem::new("note", format!("must not contain {odd:?}")));
         }
         if note.chars().count() > NOTE_CHARS_MAX {
             let text = format!("expected at most {NOTE_CHARS_MAX} characters");

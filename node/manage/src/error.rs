@@ -33,13 +33,13 @@ impl IntoResponse for PageError {
         let (status, title, text) = match self {
             Self::NotFound => (
                 StatusCode::NOT_FOUND,
-                "There is nothing here",
+                "Page not found",
                 "This page does not exist, or you are not a manager of this domain or list."
                     .to_owned(),
             ),
-            Self::Form(text) => (StatusCode::BAD_REQUEST, "This did not work", text),
+            Self::Form(text) => (StatusCode::BAD_REQUEST, "Request failed", text),
             Self::Unavailable(text) => {
-                (StatusCode::SERVICE_UNAVAILABLE, "This is not possible now", text)
+                (StatusCode::SERVICE_UNAVAILABLE, "Temporarily unavailable", text)
             }
         };
         let body = html! {

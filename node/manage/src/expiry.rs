@@ -38,7 +38,7 @@ pub async fn remove_expired(site: &Site) {
         over.iter().for_each(|key| document.set(key, None));
         if let Err(error) = draft.save(site, &User::program(NAME.to_owned()), None).await {
             // Tried again the next time.
-            tracing::warn!(domain = subject.name, %error, "cannot remove addresses after their last day");
+            tracing::warn!(domain = subject.name, %error, "cannot remove expired addresses");
         }
     }
 }

@@ -128,7 +128,7 @@ pub(crate) async fn put(
 }
 
 fn refused() -> Response {
-    let text = "expected the field Authorization with a valid token of this domain or list\n";
+    let text = "expected an Authorization header with a valid API token for this domain or list\n";
     (StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, "Bearer")], text).into_response()
 }
 

@@ -78,8 +78,9 @@ impl Form {
 
     fn complete(self) -> Result<Self, PageError> {
         if self.0.len() > FIELDS_MAX {
-            let text =
-                format!("Expected at most {FIELDS_MAX} fields in the form. Change less at once.");
+            let text = format!(
+                "The form has more than {FIELDS_MAX} fields. Make fewer changes at a time."
+            );
             return Err(PageError::Form(text));
         }
         Ok(self)
@@ -119,7 +120,7 @@ impl FromRequest<Site> for Posted {
         let form = Form::read(Request::from_parts(parts, body), site).await;
         let form = form.map_err(PageError::into_response)?;
         if !user.owns_form(site, form.get("key")) {
-            let text = "You have signed in again since this page was opened. Open it again.";
+            let text = "This page belongs to an earlier session. Reload it and try again.";
             return Err(PageError::Form(text.to_owned()).into_response());
         }
         Ok(Self { user, form })

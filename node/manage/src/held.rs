@@ -55,9 +55,8 @@ pub(crate) async fn decide(
             Ok(true) => {
                 return Ok(Redirect::to(&format!("{}/held", subject.page())).into_response());
             }
-            Ok(false) => "Somebody else has already decided about this message, or it has expired."
-                .to_owned(),
-            Err(why) => format!("This did not work: {why}"),
+            Ok(false) => "This message has already been moderated, or it has expired.".to_owned(),
+            Err(why) => format!("The request failed: {why}"),
         };
     debug_assert_eq!(subject.kind, Kind::List);
     Ok(show(&site, &posted.user, &subject, Some(&problem)).await)

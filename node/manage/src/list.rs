@@ -125,6 +125,6 @@ pub(crate) async fn confirm(
 
 fn old_link() -> PageError {
     PageError::Form(
-        "This link is not complete, or too old. Ask the list for another one.".to_owned(),
+        "This link is incomplete or has expired. Ask the list for a new one.".to_owned(),
     )
 }

@@ -1,9 +1,10 @@
 //! Signs users in at an OpenID provider (OpenID Connect Core 1.0, authorization code flow with PKCE).
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, RwLock};
 
 use async_trait::async_trait;
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD as BASE64};
+use ppsw_control::sync::RwLockExt as _;
 use serde::Deserialize;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
@@ -171,10 +172,12 @@ impl Provider {
         let expires = claims.get("exp").and_then(Value::as_f64).unwrap_or_default();
         // The precision of a double is enough for dates.
         if text("iss") != description.issuer || !is_for_us || text("nonce") != nonce {
-            return Err("the provider's id_token is for somebody else".to_owned());
+            return Err(
+                "the provider's id_token has the wrong issuer, audience or nonce".to_owned()
+            );
         }
         if expires * 1_000.0 <= now_ms as f64 {
-            return Err("the provider's id_token has expired: compare the clocks".to_owned());
+            return Err("the provider's id_token has expired: check for clock skew".to_owned());
         }
         if self.claim == "email" && claims.get("email_verified") == Some(&Value::Bool(false)) {
             return Err("the provider has not verified the mail address".to_owned());
@@ -187,8 +190,7 @@ impl Provider {
     }
 
     async fn describe(&self, now_ms: u64) -> Result<Description, String> {
-        if let Some((known, until)) =
-            &*self.description.read().unwrap_or_else(PoisonError::into_inner)
+        if let Some((known, until)) = &*self.description.read_locked()
             && now_ms < *until
         {
             return Ok(known.clone());
@@ -203,7 +205,7 @@ impl Provider {
                 self.issuer, new.issuer
             ));
         }
-        let mut known = self.description.write().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.description.write_locked();
         *known = Some((new.clone(), now_ms + DESCRIPTION_MS));
         Ok(new)
     }

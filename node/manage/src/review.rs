@@ -32,9 +32,12 @@ pub(crate) async fn review(
     let mut notices = Vec::new();
     if form.get("action") == "save" {
         if form.get("seen") != seen {
-            notices.push("Somebody else has changed this meanwhile. Look at it again.".to_owned());
+            notices.push(
+                "Somebody else has changed this in the meantime. Review your change again."
+                    .to_owned(),
+            );
         } else if removes_much && !form.has("confirm") {
-            notices.push("Confirm that so much is removed.".to_owned());
+            notices.push("Confirm that you want to remove this many entries.".to_owned());
         } else {
             match draft.save(site, user, None).await {
                 Ok(number) => {

@@ -27,7 +27,7 @@ const VISIT: &str = "ppswitch-visit";
 /// Time to sign in at the provider.
 const VISIT_SECONDS: u64 = 900;
 
-const STARTING: &str = "This server is starting. Try again in some seconds.";
+const STARTING: &str = "This server is starting. Try again in a few seconds.";
 
 pub(crate) async fn page(
     State(site): State<Site>,
@@ -94,7 +94,7 @@ pub(crate) async fn from_provider(
 ) -> Result<Response, PageError> {
     let provider = site.provider.as_ref().ok_or(PageError::NotFound)?;
     let query = Form::parse(query.unwrap_or_default().as_bytes());
-    let kept = session::cookie(&headers, VISIT).and_then(|kept| site.keys.open(VISIT, kept));
+    let kept = session::cookie(&headers, VISIT).and_then(|kept| site.keys.verify(VISIT, kept));
     let visit = kept.as_deref().and_then(Visit::from_text);
     let visit = visit.filter(|visit| visit.state == query.get("state"));
     let Some((visit, kept)) = visit.zip(kept) else {
@@ -111,9 +111,9 @@ pub(crate) async fn from_provider(
 }
 
 fn unreachable_provider(why: String) -> PageError {
-    tracing::warn!(why, "a manager cannot sign in by OpenID Connect");
+    tracing::warn!(why, "OpenID Connect sign-in failed");
     PageError::Unavailable(
-        "The sign-in service does not work. The administrators find the reason in the log."
+        "The sign-in service is unavailable. An administrator can find the reason in the log."
             .to_owned(),
     )
 }

@@ -15,7 +15,8 @@ use axum::{
 };
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
-use ppsw_lists::{Join, Keys, List};
+use ppsw_control::secrets::TokenKeys;
+use ppsw_lists::{Join, List};
 use ppsw_policy::Configuration;
 use sha2::{Digest as _, Sha256};
 use tower::ServiceExt as _;
@@ -144,7 +145,7 @@ impl World {
         memory.set("lists/punting/members", "carl@x.example\n");
         let rest = "postmaster: p@x.example\nfellows: f@x.example # all\nporters: g@x.example\n";
         memory.set(ALIASES, &format!("# Ours\n{rest}"));
-        let keys = Keys::default();
+        let keys = TokenKeys::default();
         keys.set([&b"secret"[..]].into_iter());
         let front = Front { user_field: "remote-user".to_owned(), key: "front".to_owned() };
         let settings = Settings { url: "https://mail.example".to_owned(), front: Some(front) };
@@ -252,7 +253,7 @@ async fn only_what_a_preview_has_shown_is_saved() {
     let seen = preview.field("seen");
     let save = [&typed[..], &[("action", "save"), ("seen", &seen)]].concat();
     let answer = world.post(&anna, path, &save).await;
-    assert!(answer.text.contains("Confirm that so much is removed"), "{}", answer.text);
+    assert!(answer.text.contains("Confirm that you want to remove"), "{}", answer.text);
     let confirmed = [&save[..], &[("confirm", "yes")]].concat();
     world.memory.set(ALIASES, &format!("{many}new: z@x.example\n"));
     let answer = world.post(&anna, path, &confirmed).await;
@@ -432,7 +433,7 @@ async fn members_leave_by_a_signed_link() {
     assert!(world.get("", &path).await.text.contains("Unsubscribe"));
     assert_eq!(world.memory.text("lists/punting/members"), "carl@x.example\n", "nothing yet");
     let one_click = [("List-Unsubscribe", "One-Click")];
-    assert!(world.post("", &path, &one_click).await.text.contains("gets no more mail"));
+    assert!(world.post("", &path, &one_click).await.text.contains("has been unsubscribed"));
     assert_eq!(world.memory.text("lists/punting/members"), "");
     let forged = world.post("", &path.replace("carl", "dora"), &one_click).await;
     assert_eq!(forged.status, StatusCode::BAD_REQUEST);

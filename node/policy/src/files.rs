@@ -105,7 +105,7 @@ impl Tree {
         if self.files.insert(key.to_string(), content).is_some() {
             self.error(
                 path,
-                format!("{key} is there twice, by two names of one domain; remove one"),
+                format!("{key} appears twice, under two spellings of one domain; remove one"),
             );
         }
     }

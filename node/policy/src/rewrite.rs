@@ -192,10 +192,18 @@ impl Rewrites {
         &self,
         definitions: &Definitions,
         header: &[u8],
+        keeps_author: bool,
     ) -> Option<(Vec<u8>, Vec<Rewriting>)> {
         let mut done = Vec::new();
         let new = replace_addresses(header, |field, address| {
             let rewriting = self.apply(definitions, address, AddressPlace::Header(field))?;
+            let domain = |address: &str| address.rsplit('@').next().map(str::to_lowercase);
+            if keeps_author
+                && field == AddressField::From
+                && domain(address) != domain(&rewriting.new)
+            {
+                return None;
+            }
             let replacement =
                 Replacement { address: rewriting.new.clone(), whole: rewriting.whole };
             done.push(rewriting);
@@ -372,7 +380,7 @@ fn rule(node: &KdlNode, compiler: &mut Compiler<'_>) -> Option<Rule> {
     let written = text(entry, "a pattern like \"*@cam\"", &mut compiler.errors)?;
     let pattern = pattern(written, entry.span(), compiler)?;
     let Some(to) = setting.option("to") else {
-        compiler.errors.at(setting.span, "expected to=\"ADDRESS\": what stands instead");
+        compiler.errors.at(setting.span, "expected to=\"ADDRESS\": the replacement");
         return None;
     };
     let to = match text(to, "an address", &mut compiler.errors)? {
@@ -432,10 +440,10 @@ fn replacement(
         Pattern::Whole(regex) => regex.captures_len() - 1,
     };
     if let Some(most) = template.wildcards().filter(|most| *most > known) {
-        compiler.errors.at(span, format!("{{{most}}}: the pattern remembers only {known} texts"));
+        compiler.errors.at(span, format!("{{{most}}}: the pattern has only {known} captures"));
     }
     if template.literal().is_some_and(|text| mailbox_fault(text).is_some()) {
-        compiler.errors.at(span, format!("{text:?} is no address; expected local-part@domain"));
+        compiler.errors.at(span, format!("{text:?} is not an address; expected local-part@domain"));
     }
     Some(template)
 }

@@ -170,7 +170,7 @@ impl History {
             tidy(files, current.as_deref(), now, self.age_max)
         };
         if let Err(error) = tidy() {
-            warn!(dir = %self.dir.display(), "cannot tidy the message history: {error}");
+            warn!(dir = %self.dir.display(), "cannot prune the message history: {error}");
         }
     }
 }

@@ -2,7 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use ppsw_control::{Plane, secrets::Secrets};
+use ppsw_control::{
+    Plane,
+    secrets::{Secrets, TokenKeys},
+};
 use ppsw_policy::return_path::{ESCAPING_LEVEL, PathSecret, ReturnPaths};
 use tokio::{sync::watch, time::sleep};
 
@@ -16,7 +19,7 @@ pub(crate) async fn follow(
     plane: Plane,
     keys: watch::Sender<Option<Arc<KeyRing>>>,
     return_paths: ReturnPaths,
-    pages: ppsw_lists::Keys,
+    pages: TokenKeys,
 ) {
     let mut states = plane.watch_state();
     let mut last = None;
@@ -34,7 +37,9 @@ pub(crate) async fn follow(
                     keys.send_replace(Some(Arc::new(KeyRing::new(signing_keys))));
                 }
                 Err(error) => {
-                    tracing::warn!("cannot read the secrets of mail, trying again: {error}");
+                    tracing::warn!(
+                        "cannot decrypt DKIM keys and SRS secrets, trying again: {error}"
+                    );
                     sleep(RETRY).await;
                     continue;
                 }

@@ -92,7 +92,7 @@ async fn send_all(
     fence: &dyn Fence,
 ) -> Outcome {
     if mail.require_tls == RequireTls::Always && !session.extensions.requiretls {
-        let text = "5.7.30 the sender requires TLS for the whole way, and the remote mail server \
+        let text = "5.7.30 the sender requires TLS on every hop, and the remote mail server \
                     does not offer REQUIRETLS";
         let (text, cause) = (text.to_owned(), Cause::RequireTls);
         let answers = vec![Answer::Deferred { text, elsewhere: true, cause }; recipients.len()];
@@ -162,7 +162,7 @@ async fn send_fitting(
     if mail.eight_bit && client.eight_bit_strict && !offered.eight_bit {
         // RFC 6152 §3. It also allows a conversion, which would break signatures.
         run.settle(&Answer::Failed(
-            "5.6.3 the message has 8-bit content, which the remote mail server does not take"
+            "5.6.3 the message has 8-bit content, which the remote mail server does not accept"
                 .into(),
         ));
         return run.outcome(After::Reusable);

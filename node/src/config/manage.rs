@@ -9,38 +9,38 @@ use serde::{Deserialize, Serialize};
 use url::{Host, Url};
 
 documented! {
-/// Web pages on which managers look after their domains and lists (`/manage`), and the endpoint that tells
-/// nginx where the mailbox of a user is (`/auth`). Use the same values on all nodes, except `address`.
+/// Web interface for the managers of domains and lists (`/manage`), and the `auth_http` endpoint
+    /// for nginx's mail proxy (`/auth`). Use the same values on all nodes, except `address`.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ManageConfig {
-    /// Address and port of the HTTPS server. It can be that of `http` if that is a loopback address; there
-    /// is no TLS then.
+    /// Address and port of the HTTPS server. It may be the same as `http` if that is a loopback
+        /// address, in which case TLS is off.
     pub address: Option<SocketAddr>,
-    /// URL at which people reach the pages, of this node or of a load balancer. `certificates` must contain
+    /// Public URL of the pages, on this node or a load balancer. `certificates` must contain
     /// a certificate for its host name.
     pub url: Option<String>,
-    /// Domains in which the user `anna` has the address `anna@DOMAIN`. Managers are known by these
-    /// addresses. If empty: the `domain` of the submission service in `addrparams`, and `qualify_domain`.
+    /// Domains in which the user `anna` has the address `anna@DOMAIN`. Managers are identified
+        /// by these addresses. If empty: the `domain` of the submission service in `addrparams`, and `qualify_domain`.
     pub user_domains: Vec<String>,
-    /// URL of an OpenID provider at which managers can sign in. Register there the URL of the pages followed
-    /// by `/manage/oidc/return`.
+    /// Issuer URL of an OpenID Connect provider for signing in. The redirect URI to register there
+        /// is `url` followed by `/manage/oidc/return`.
     pub oidc_issuer: Option<String>,
-    /// Name of this cluster at the OpenID provider.
+    /// OpenID Connect client ID.
     pub oidc_client_id: Option<String>,
-    /// File with the secret for the OpenID provider.
+    /// File with the OpenID Connect client secret.
     pub oidc_secret_file: Option<PathBuf>,
-    /// CA certificates (PEM) to trust for the OpenID provider. If not set, the CAs of the public web.
+    /// CA certificates (PEM) to trust for the OpenID provider. Defaults to the public web CAs.
     pub oidc_ca_file: Option<PathBuf>,
-    /// Claim of the OpenID provider that contains the user name or the mail address.
+    /// ID token claim that contains the user name or the mail address.
     pub oidc_claim: String,
-    /// Field of a request in which a trusted web server in front of this one names the user, for example
-    /// Apache with Shibboleth. It must remove this field from the requests of others.
+    /// HTTP header in which a trusted reverse proxy, such as Apache with Shibboleth, passes the user
+        /// name. The proxy must strip this header from incoming requests.
     pub front_field: Option<String>,
-    /// File with the key that the trusted web server sends in the field `X-Ppsw-Key`.
+    /// File with the key that the reverse proxy sends in the `X-Ppsw-Key` header.
     pub front_key_file: Option<PathBuf>,
-    /// File with the key that nginx sends in the field `X-Auth-Key`. Without it, `/auth` answers only where
-    /// there is no TLS.
+    /// File with the key that nginx sends in the `X-Auth-Key` header. Without it, `/auth` is served
+        /// only on the loopback address without TLS.
     pub auth_key_file: Option<PathBuf>,
     /// IMAP port of the mail stores.
     pub imap_port: u16,
@@ -75,7 +75,7 @@ impl ManageConfig {
         let Some(address) = self.address else { return Ok(()) };
         if address == http && !http.ip().is_loopback() {
             return Err(format!(
-                "manage: address = \"{address}\": expected another port than that of `http`, because passwords need TLS"
+                "manage: address = \"{address}\": expected a different port from that of `http`, because passwords need TLS"
             ));
         }
         self.host()?;

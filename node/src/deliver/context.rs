@@ -2,12 +2,12 @@
 
 use std::{
     collections::{BTreeSet, HashSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::AtomicBool},
+    sync::{Arc, Mutex, MutexGuard, atomic::AtomicBool},
     time::Duration,
 };
 
 use metrics::counter;
-use ppsw_control::{Orders, lock_text};
+use ppsw_control::{Orders, lock_text, sync::MutexExt as _};
 use ppsw_mail::message::bounce::{BOUNCE_RETURN_BYTES_MAX, Excerpt};
 use ppsw_spool::{
     env::{Clock, UnixMs},
@@ -238,7 +238,7 @@ impl DeliveryContext {
                 }
                 Ok(None) => break,
                 Err(error) => {
-                    warn!(id = %message.id, "cannot read the original message, so the report goes without it: {error}");
+                    warn!(id = %message.id, "cannot read the original message, so the DSN omits it: {error}");
                     break;
                 }
             }
@@ -262,12 +262,12 @@ impl DeliveryContext {
 
     /// Locks the numbers of the standing rules that keep mail waiting here.
     pub(super) fn suspended_by(&self) -> MutexGuard<'_, BTreeSet<u64>> {
-        self.suspended_by.lock().unwrap_or_else(PoisonError::into_inner)
+        self.suspended_by.locked()
     }
 
     /// Locks the names of the users whose locks keep mail waiting here.
     pub(super) fn locked(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.locked.lock().unwrap_or_else(PoisonError::into_inner)
+        self.locked.locked()
     }
 }
 
@@ -286,7 +286,7 @@ pub(super) struct Told(Mutex<HashSet<(MessageId, String)>>);
 
 impl Told {
     pub(super) fn lock(&self) -> MutexGuard<'_, HashSet<(MessageId, String)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.locked()
     }
 
     /// Removes an address, and returns whether its delivery was already logged.

@@ -80,7 +80,7 @@ async fn queue(
     let outcome = attempted.outcome(&Plan::default(), &results, &Early::default());
     let mut outcome = Outcome { creates: made, partial: true, ..outcome };
     let refused = |why: String| {
-        error!(%id, "cannot queue what a list has made of a message: {why}");
+        error!(%id, "cannot queue the messages that a list generated: {why}");
         Answer::Unread(why)
     };
     if let Err(why) = context.add_reports(replica, attempted, &results, &mut outcome).await {

@@ -19,7 +19,7 @@ use tokio::task::coop::consume_budget;
 use super::traits::Routing;
 use crate::client::{commands::is_sendable, envelope::Rcpt};
 
-/// Largest message of a list of which each member gets an own copy, so that bounces name the member and one click ends a
+/// Maximum message size of a list of which each member gets an own copy, so that bounces name the member and one click ends a
 /// subscription. Larger ones go to many members at once.
 const PERSONAL_BYTES_MAX: u64 = 256 << 10;
 
@@ -123,6 +123,7 @@ pub(crate) async fn plan(message: &QueuedMessage, routing: &dyn Routing, now: Un
                             parents: from.parents,
                             errors_to: from.errors_to,
                             result: RouteResult::Defer(format!("{} {why}", Status::LIST)),
+                            status: Some(Status::LIST),
                         },
                     }
                 }

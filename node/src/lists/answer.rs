@@ -60,17 +60,17 @@ impl Job<'_> {
             self.configuration.tables().find(&members, &who).is_some_and(|found| !found.is_empty());
         let letter = if joins && settings.subscription == Subscription::Closed {
             let text = format!(
-                "Only the managers add members to this list. Write to {}.",
+                "This list is closed. To subscribe, ask its managers at {}.",
                 self.list.other("owner")
             );
-            Letter::note(&self.list, &who, "you cannot subscribe", &text)
+            Letter::note(&self.list, &who, "subscription is closed", &text)
         } else if joins == is_member {
-            let text = if joins { "is a member already" } else { "is not a member" };
-            Letter::note(&self.list, &who, "nothing to do", &format!("{who} {text}."))
+            let text = if joins { "is already subscribed" } else { "is not subscribed" };
+            Letter::note(&self.list, &who, "subscription unchanged", &format!("{who} {text}."))
         } else {
             let join = Join { joins, list: self.list.name.to_owned(), address: who.clone() };
             let key = join.sign(&self.parts().site.keys, self.parts().clock.now().0);
-            let key = key.ok_or("this node does not know the keys of the cluster yet")?;
+            let key = key.ok_or("this node has not loaded the cluster's secrets yet")?;
             let url = self
                 .parts()
                 .link(&join)
@@ -91,7 +91,8 @@ impl Job<'_> {
         let joins = Join::kind(key).unwrap_or_default();
         let join = Join { joins, list: self.list.name.to_owned(), address: who.clone() };
         if !join.is_signed(&self.parts().site.keys, key, self.parts().clock.now().0) {
-            let text = "5.7.1 answer from the address that was asked, within seven days";
+            let text = "5.7.1 invalid or expired confirmation; reply within seven days, from the \
+                        address that received the request";
             return Ok(Answer::Failed(text.to_owned()));
         }
         let settings = Settings::of(self.configuration.tables(), &self.list);
@@ -103,8 +104,8 @@ impl Job<'_> {
         let member = who.clone();
         crate::sys::blocking::drive(async move { set_member(&site, &list, &member, joins).await })
             .await?;
-        let text = if joins { "is a member now" } else { "gets no more mail of this list" };
-        let note = Letter::note(&self.list, &who, "done", &format!("{who} {text}."));
+        let text = if joins { "has been subscribed" } else { "has been unsubscribed" };
+        let note = Letter::note(&self.list, &who, "request confirmed", &format!("{who} {text}."));
         self.send(&note).await?;
         DONE
     }
@@ -112,7 +113,7 @@ impl Job<'_> {
     /// Holds the wish to join like a message. If a moderator approves it, it comes to [`Self::confirm`] again.
     async fn ask_to_join(&mut self, who: &str, key: &str) -> Result<Answer, String> {
         let id = self.parts().new_id()?;
-        let why = format!("{who} wants to join");
+        let why = format!("{who} wants to subscribe");
         let envelope = Envelope {
             sender: who.to_owned(),
             recipients: vec![Recipient {
@@ -125,7 +126,7 @@ impl Job<'_> {
             provenance: Some(Provenance { kind: SenderKind::ListPost, ..Provenance::default() }),
             ..Envelope::default()
         };
-        let content = format!("From: {who}\r\nSubject: I want to join\r\n\r\n");
+        let content = format!("From: {who}\r\nSubject: Subscription request\r\n\r\n");
         self.made.push(derive(self.replica, id, envelope, &mut Whole(Some(content.into()))).await?);
         let decide = self.decision_address(id)?;
         self.send(&Letter::held(&self.list, &self.received, &why, decide, None)).await?;
@@ -138,7 +139,7 @@ impl Job<'_> {
             return DONE;
         }
         let Some(id) = self.decided(key) else {
-            return Ok(Answer::Failed("5.7.1 this address has no meaning".to_owned()));
+            return Ok(Answer::Failed("5.7.1 invalid moderation address".to_owned()));
         };
         let word = self.received.first_word();
         let decision = match word.as_str() {
@@ -146,7 +147,7 @@ impl Job<'_> {
             word if word.starts_with("reject") => Decision::Reject,
             word if word.starts_with("discard") => Decision::Discard,
             _ => {
-                let text = "5.6.0 expected an answer that begins with approve, reject or discard";
+                let text = "5.6.0 the first word of your reply must be approve, reject or discard";
                 return Ok(Answer::Failed(text.to_owned()));
             }
         };
@@ -157,8 +158,9 @@ impl Job<'_> {
         };
         let decided = self.parts().decide(&self.list, id, decision, &by, &reason).await?;
         if !decided {
-            let text = "This message is no longer held: somebody has already decided about it, or it has expired.";
-            self.send(&Letter::note(&self.list, &by, "too late", text)).await?;
+            let text =
+                "This message is no longer held: it has already been moderated, or it has expired.";
+            self.send(&Letter::note(&self.list, &by, "message no longer held", text)).await?;
         }
         DONE
     }

@@ -2,9 +2,10 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Mutex, PoisonError},
+    sync::Mutex,
 };
 
+use ppsw_control::sync::MutexExt as _;
 use ppsw_lists::{Letter, failed_members};
 use ppsw_manage::count_bounces;
 
@@ -22,12 +23,12 @@ pub(super) struct Bounces {
 
 impl Bounces {
     fn add(&self, list: &str, members: impl IntoIterator<Item = String>) {
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.waiting.locked();
         waiting.entry(list.to_owned()).or_default().extend(members);
     }
 
     fn take(&self, list: &str) -> Vec<String> {
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.waiting.locked();
         waiting.remove(list).unwrap_or_default().into_iter().collect()
     }
 }
@@ -59,12 +60,12 @@ impl Job<'_> {
         };
         if !suspended.is_empty() {
             let text = format!(
-                "Mail to these members has come back again and again, so they get no more of it:\n\n{}\n\nTo try again, add them to \
-                 the members.",
+                "Delivery to these members has been disabled, because their mail keeps bouncing:\n\n{}\n\nTo enable it again, \
+                 add them back as members.",
                 suspended.join(", ")
             );
             let owner = self.list.other("owner");
-            self.send(&Letter::note(&self.list, &owner, "members who cannot be reached", &text))
+            self.send(&Letter::note(&self.list, &owner, "members disabled by bounces", &text))
                 .await?;
         }
         DONE

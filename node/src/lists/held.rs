@@ -36,8 +36,9 @@ impl Job<'_> {
     /// Returns the address at which somebody decides about a held message. Only those who got it know it.
     pub(super) fn decision_address(&self, id: MessageId) -> Result<String, String> {
         let number = format!("{:x}.{:x}.{:x}", id.second, id.counter, id.node);
-        let key = self.parts().site.keys.short(MODERATE, &format!("{} {number}", self.list.name));
-        let key = key.ok_or("this node does not know the keys of the cluster yet")?;
+        let key =
+            self.parts().site.keys.truncated_mac(MODERATE, &format!("{} {number}", self.list.name));
+        let key = key.ok_or("this node has not loaded the cluster's secrets yet")?;
         Ok(self.list.other(&format!("moderate+{number}.{key}")))
     }
 
@@ -46,7 +47,7 @@ impl Job<'_> {
         let (number, short) = key.rsplit_once('.')?;
         let number = number.to_ascii_lowercase();
         let text = format!("{} {number}", self.list.name);
-        if !self.parts().site.keys.is_short(MODERATE, &text, short) {
+        if !self.parts().site.keys.verify_truncated(MODERATE, &text, short) {
             return None;
         }
         let mut parts = number.split('.').map(|part| u64::from_str_radix(part, 16).ok());
@@ -70,7 +71,7 @@ impl Parts {
             Decision::Discard => Verb::Drop,
             Decision::Reject => Verb::Reject { explanation: explanation.to_owned() },
         };
-        let reason = format!("a moderator of {} has decided so", list.address());
+        let reason = format!("rejected by a moderator of {}", list.address());
         let wanted = Wanted { verb, by: format!("moderator {by}"), reason };
         for recipient in [list.other("outgoing"), list.other("confirm+*")] {
             if self.plane.decide(id.to_string(), recipient, &wanted).await? {

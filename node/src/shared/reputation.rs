@@ -114,7 +114,7 @@ pub(crate) fn list(
 }
 
 /// # Errors
-/// The text is no network.
+/// The text is not a network.
 pub(crate) fn forget(
     clients: &Clients,
     text: &str,

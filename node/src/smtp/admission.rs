@@ -4,9 +4,10 @@
 use std::{
     collections::HashMap,
     net::{IpAddr, Ipv6Addr},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 
+use ppsw_control::sync::MutexExt as _;
 use ppsw_policy::Options;
 
 /// Why a connection is turned away.
@@ -20,7 +21,7 @@ pub(super) enum Refusal {
     #[error("This host is too busy, try again later")]
     Busy,
     /// `ppswctl shed`.
-    #[error("This service takes only a part of its mail now, try again later")]
+    #[error("This service is throttled, try again later")]
     Shed,
 }
 
@@ -70,7 +71,7 @@ impl Admission {
             let room = options.smtp_accept_max.saturating_sub(options.smtp_accept_reserve);
             (room, options.smtp_accept_max_per_host)
         };
-        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.counts.locked();
         if counts.total >= room {
             return Err(Refusal::Full);
         }
@@ -86,13 +87,13 @@ impl Admission {
 
     /// Number of sessions now.
     pub(super) fn sessions(&self) -> usize {
-        self.counts.lock().unwrap_or_else(PoisonError::into_inner).total
+        self.counts.locked().total
     }
 }
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        let mut counts = self.admission.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.admission.counts.locked();
         counts.total -= 1;
         metrics::gauge!("ppsw_smtp_sessions").set(counts.total as f64);
         if let Some(here) = counts.hosts.get_mut(&self.host) {

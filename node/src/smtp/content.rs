@@ -66,9 +66,7 @@ pub(super) enum Failure {
 impl Failure {
     pub(super) fn reply(&self) -> Reply {
         match self {
-            Self::TooBig => {
-                Reply::new(552, reply::TOO_BIG, "Message is larger than this service takes")
-            }
+            Self::TooBig => Reply::new(552, reply::TOO_BIG, "Message exceeds the size limit"),
             Self::HeaderTooLong => Reply::new(552, reply::TOO_BIG, "Message header is too long"),
             Self::TooManyHops(hops) => Reply::new(
                 550,
@@ -132,6 +130,9 @@ pub(super) struct Rewriter {
     pub(super) policy: Arc<dyn Policy>,
     /// Leave a header with a DKIM signature unchanged. We could not sign the message again.
     pub(super) spares_signed: bool,
+    /// Leave the domain in `From` unchanged, because DMARC is checked for that one. A forger could
+    /// otherwise name a domain without a policy that is rewritten to ours.
+    pub(super) keeps_author: bool,
 }
 
 /// The work on a complete header. It owns its inputs, so that another thread can do it.
@@ -166,7 +167,8 @@ impl HeaderWork {
         });
         let mut rewritten = Vec::new();
         let rewriter = rewriter.filter(|rewriter| !(rewriter.spares_signed && facts.has_dkim));
-        if let Some(new) = rewriter.and_then(|rewriter| rewriter.policy.rewrite_header(&fields)) {
+        let rewrite = |by: Rewriter| by.policy.rewrite_header(&fields, by.keeps_author);
+        if let Some(new) = rewriter.and_then(rewrite) {
             (fields, rewritten) = new;
             facts = scan_header(&fields);
         }

@@ -153,7 +153,7 @@ impl Connected {
     /// Gives the client a session, if it may have one.
     fn begin(self, front: &Arc<FrontEnd>) {
         if front.activity.is_draining() {
-            let text = "421 4.3.2 This host takes no mail now, try another\r\n";
+            let text = "421 4.3.2 This host is not accepting mail now, try another\r\n";
             return self.turn_away(front, "draining", text);
         }
         let policy = front.rules.current();
@@ -165,8 +165,8 @@ impl Connected {
         });
         let personality = policy.personality(self.server.ip().to_canonical());
         // Our own hosts are never shed: they would keep their mail, and be as many tomorrow.
-        let shed =
-            !relay && front.shed_percent(&personality, policy.options()) > rand::random_range(0..100);
+        let shed = !relay
+            && front.shed_percent(&personality, policy.options()) > rand::random_range(0..100);
         let admitted = if busy && !relay {
             Err(Refusal::Busy)
         } else if shed {

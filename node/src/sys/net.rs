@@ -30,7 +30,9 @@ pub struct BindError {
 
 fn advice(error: &io::Error) -> &'static str {
     match error.kind() {
-        io::ErrorKind::AddrInUse => "another process has it: stop that one or choose another port",
+        io::ErrorKind::AddrInUse => {
+            "another process is using it: stop that one or choose another port"
+        }
         io::ErrorKind::AddrNotAvailable => {
             "no interface has this address: add it, or correct the configuration"
         }

@@ -95,7 +95,7 @@ impl Posting {
     /// Hands the message in `input` back to the node.
     pub async fn pass_on<R: AsyncRead + Send + Unpin>(&self, mut input: R) -> Ended {
         let Some(smtp) = self.smtp else {
-            let text = "nowhere to hand it back: give ppswd.toml a local_smtp, or --smtp";
+            let text = "no server to submit it to: set local_smtp in ppswd.toml, or use --smtp";
             return Ended::new(EX_TEMPFAIL, text);
         };
         let head = match head(&mut input).await {

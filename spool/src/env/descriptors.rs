@@ -75,7 +75,7 @@ pub(super) fn open<T>(open: impl Fn() -> io::Result<T>) -> io::Result<T> {
             done => return done,
         };
         if waited.is_zero() {
-            tracing::error!(%error, "the log waits for a file descriptor");
+            tracing::error!(%error, "the log is waiting for a free file descriptor");
         }
         sleep(PAUSE);
         waited += PAUSE;

@@ -53,7 +53,7 @@ async fn repair(groups: &Groups) {
         let Some(group) = groups.get(id) else { continue };
         match group.store().repair(index).await {
             Ok(Repair::Done) => {}
-            Ok(other) => tracing::warn!(group = id, index, ?other, "an entry stays damaged"),
+            Ok(other) => tracing::warn!(group = id, index, ?other, "cannot repair a damaged entry"),
             // The log has ended.
             Err(_) => return,
         }

@@ -82,7 +82,7 @@ impl LogEnds {
         }
         match self.own.store_peers(&peers) {
             Ok(()) => self.state().stored = peers,
-            Err(error) => tracing::warn!(%error, "cannot store how far other nodes' logs have got"),
+            Err(error) => tracing::warn!(%error, "cannot store the log positions of other nodes"),
         }
     }
 

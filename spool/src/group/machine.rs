@@ -144,7 +144,7 @@ impl Adapter {
             let checked = Local::read(note, begin, &self.store);
             if let Err(why) = &checked {
                 let group = self.store.group();
-                tracing::warn!(group, "the kept state is not used, the log is replayed: {why}");
+                tracing::warn!(group, "cannot use the saved state; replaying the log: {why}");
             }
             known = checked.ok();
             known.is_some()

@@ -118,7 +118,7 @@ impl raft_server::Raft for Service {
                     let request = request.ok().filter(|request| request.target == target)?;
                     append_from_wire(&request)
                         .inspect_err(
-                            |error| tracing::warn!(%error, "entries that are not understood"),
+                            |error| tracing::warn!(%error, "cannot decode replicated entries"),
                         )
                         .ok()
                 })

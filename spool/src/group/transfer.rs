@@ -99,7 +99,7 @@ impl Group {
                 group = self.id(),
                 to,
                 other,
-                "a transfer is stuck; another voter is asked"
+                "a transfer is stuck; trying another voter"
             );
             self.ask_to_take_over(other).await?;
         }

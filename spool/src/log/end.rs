@@ -53,7 +53,7 @@ impl LogReach {
             what: format!("this is an old copy of the log: node {node} has seen later parts of it"),
         };
         if let Err(error) = mark::set(&*self.shared.disk, &self.shared.dir, &damage) {
-            tracing::error!(%error, "the old copy of the log could not be marked as such");
+            tracing::error!(%error, "cannot write the marker file for a stale log");
         }
         self.shared.fail(&error)
     }

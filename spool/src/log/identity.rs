@@ -31,7 +31,7 @@ pub(super) fn identity(disk: &dyn Disk, dir: &Path) -> [u8; 16] {
         disk.sync_dir(dir)
     });
     if let Err(error) = written {
-        tracing::warn!(file = %path.display(), "the log stays without a number: {error}");
+        tracing::warn!(file = %path.display(), "cannot write the ID of the log: {error}");
     }
     new
 }

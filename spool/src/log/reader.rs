@@ -145,7 +145,7 @@ impl Shared {
         };
         let marked = mark::set(&*self.disk, &self.dir, &damage);
         if let Err(error) = &marked {
-            tracing::error!(%error, "the damaged log could not be marked as such");
+            tracing::error!(%error, "cannot write the marker file for a damaged log");
         }
         let error = match (fault, marked) {
             (ReadFault::Unreadable(error), Err(_)) => LogError::Disk(format!(
@@ -165,7 +165,7 @@ impl Shared {
         if let Some(first) = &state.failed {
             return first.clone();
         }
-        tracing::error!(%error, "the log has failed; the process must end");
+        tracing::error!(%error, "the log has failed; the process must exit");
         state.failed = Some(error.clone());
         self.ended.store(true, Ordering::Release);
         let waiting = state.queue.drain();

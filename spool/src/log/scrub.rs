@@ -156,7 +156,7 @@ impl Scrub {
     /// Stores the date. Failures are only logged: the next scrub comes too early or too late.
     fn remember(&self, date: ScrubDate) {
         if let Err(error) = date.write(&*self.shared.disk, &self.shared.dir) {
-            tracing::warn!(%error, "the date of the log's scrub was not written");
+            tracing::warn!(%error, "cannot record the time of the last scrub");
         }
     }
 

@@ -246,7 +246,7 @@ impl Image {
             let bytes = self.bytes.get(range.clone()).unwrap_or_default();
             self.file.write_at(range.start as u64, &[bytes]).map_err(failed)?;
             let (file, offset) = (self.path.display(), range.start);
-            tracing::warn!(%file, offset, "a wrong bit of the log was corrected");
+            tracing::warn!(%file, offset, "corrected a flipped bit in the log");
             count += 1;
         }
         if count > 0 {

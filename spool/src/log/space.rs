@@ -190,7 +190,7 @@ impl Leaving {
 }
 
 fn stays(path: &Path, error: &io::Error) {
-    tracing::warn!(path = %path.display(), %error, "a file that is not needed stays until the next start");
+    tracing::warn!(path = %path.display(), %error, "cannot remove an obsolete file; retrying at the next start");
 }
 
 impl SpareMaker {
@@ -290,7 +290,7 @@ impl SpareMaker {
                     return Made::Full;
                 }
                 if !std::mem::replace(&mut self.complained, true) {
-                    tracing::warn!(path = %path.display(), %error, "no spare segment can be made");
+                    tracing::warn!(path = %path.display(), %error, "cannot create a spare segment");
                 }
                 Made::Failed
             }

@@ -484,7 +484,7 @@ pub(super) fn put_away(
     }
     match disk.remove(&path) {
         Err(error) if is_full(&error) => {
-            tracing::warn!(path = %path.display(), %error, "a segment stays until the next start");
+            tracing::warn!(path = %path.display(), %error, "cannot remove a segment; retrying at the next start");
         }
         done => done.map_err(failed)?,
     }
@@ -508,7 +508,7 @@ impl<'a> Waiting<'a> {
             return false;
         }
         if self.next.get() == LOG_FULL_RETRY_MIN {
-            tracing::error!(dir = %self.shared.dir.display(), %error, "the log waits for space");
+            tracing::error!(dir = %self.shared.dir.display(), %error, "the log is waiting for disk space");
             metrics::counter!("ppsw_log_full_waits_total").increment(1);
         }
         self.shared.disk_space.wake();
@@ -521,7 +521,7 @@ impl<'a> Waiting<'a> {
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
         if self.next.get() != LOG_FULL_RETRY_MIN {
-            tracing::info!(dir = %self.shared.dir.display(), "the log's wait for space has ended");
+            tracing::info!(dir = %self.shared.dir.display(), "the log is no longer waiting for disk space");
         }
     }
 }

@@ -59,7 +59,7 @@ pub(super) async fn run(replica: Weak<Replica>) {
         if let Some(upto) = upto
             && let Err(error) = give_up(&replica, upto, &ages, &rate).await
         {
-            info!(partition = replica.machine.partition(), upto, "rewriting stops: {error}");
+            info!(partition = replica.machine.partition(), upto, "log compaction stopped: {error}");
         }
         drop(replica);
         if let Ok(Err(_)) = tokio::time::timeout(CARRY_RETRY, wanted.changed()).await {
@@ -145,12 +145,12 @@ async fn carry_one(
     match Arc::clone(replica).carry(id, CARRY_COMMIT_MAX, Some(rate)).await {
         Ok(Reply::Done | Reply::Value(_)) => Ok(()),
         Ok(Reply::Refused(why)) => {
-            debug!(%id, "not carried, later perhaps: {why}");
+            debug!(%id, "compaction skipped a message for now: {why}");
             Ok(())
         }
         // An unreadable message does not prevent the rewrite of others.
         Err(CarryError::Read(error)) => {
-            warn!(%id, "not carried, so its part of the log stays: {error}");
+            warn!(%id, "compaction cannot read a message, so its segment is kept: {error}");
             Ok(())
         }
         Err(error) => Err(error),
@@ -162,7 +162,7 @@ async fn abort_uploads(replica: &Replica, upto: Option<u64>) -> Result<(), Propo
     let Some(upto) = upto else { return Ok(()) };
     let uploads = replica.machine.lock().index.uploads_upto(upto);
     for id in uploads {
-        info!(%id, "aborted: it has been coming in for too long, and keeps the log");
+        info!(%id, "aborted a slow upload that blocks log trimming");
         replica.raft.propose(entry::abort(id, true), CARRY_COMMIT_MAX).await?;
     }
     Ok(())
@@ -241,7 +241,7 @@ impl Replica {
             return Ok(Ok(whole));
         }
         if !self.may_write(DERIVE_VERSION) {
-            warn!(%id, "not carried, so its part of the log stays until all nodes are upgraded");
+            warn!(%id, "compaction skipped a message, so its segment is kept until all nodes are upgraded");
             return Ok(Err(format!("the record of {id} is too long for older nodes")));
         }
         let rest = entry::carried_rest(&message);

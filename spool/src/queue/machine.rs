@@ -222,7 +222,7 @@ impl QueueMachine {
             // Only in the very next term can no other node have led and delivered in between.
             .is_some_and(|handover| handover.to == self.node && handover.term + 1 == term);
         if planned {
-            info!(partition = self.partition, term, "leading, as planned");
+            info!(partition = self.partition, term, "became leader after a handover");
         } else {
             let now = self.clock.now();
             let due = [Turn::First, Turn::Again]
@@ -232,7 +232,7 @@ impl QueueMachine {
             counter!("ppsw_possible_duplicates_total").increment(waiting as u64);
             info!(
                 partition = self.partition,
-                term, waiting, "leading; what may be in flight waits"
+                term, waiting, "became leader; delaying messages that may be in flight"
             );
         }
         state.leading = Some(term);

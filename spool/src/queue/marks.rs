@@ -92,7 +92,10 @@ async fn write(replica: Arc<Replica>) {
         let entry = entry::begin(&ids);
         let proposed = replica.raft.propose_within(entry, MARKS_MAX_DELAY, MARK_COMMIT_MAX).await;
         if let Err(error) = proposed {
-            debug!(partition = replica.machine.partition(), "attempts wait: {error}");
+            debug!(
+                partition = replica.machine.partition(),
+                "cannot commit attempt markers yet: {error}"
+            );
         }
     }
 }

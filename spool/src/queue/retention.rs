@@ -130,7 +130,7 @@ impl Spool {
         if start < Some(upto)
             && let Err(why) = self.groups().ask_trim(hold.group, upto).await
         {
-            debug!(partition = hold.group, upto, "nobody to ask for a shorter log: {why}");
+            debug!(partition = hold.group, upto, "cannot ask the leader to trim the log: {why}");
         }
     }
 

@@ -26,7 +26,7 @@ pub(super) async fn run(replica: Weak<Replica>) {
         let Some(replica) = replica.upgrade() else { return };
         replica.copy.forget_idle(replica.clock.instant());
         if let Err(error) = settle(&replica).await {
-            debug!(partition = replica.machine.partition(), "aborts wait: {error}");
+            debug!(partition = replica.machine.partition(), "cannot commit aborts yet: {error}");
         }
         if !wanted && let Err(error) = trim(&replica).await {
             warn!(partition = replica.machine.partition(), "the log was not trimmed: {error}");

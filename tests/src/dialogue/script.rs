@@ -89,7 +89,7 @@ fn parse_action(text: &str) -> Result<Step, String> {
             Ok(Step::Connect { personality: (*personality).to_owned(), from: None })
         }
         ["connect", personality, "from", address] => {
-            let from = address.parse().map_err(|_| format!("{address:?} is no IP address"))?;
+            let from = address.parse().map_err(|_| format!("{address:?} is not an IP address"))?;
             Ok(Step::Connect { personality: (*personality).to_owned(), from: Some(from) })
         }
         ["starttls"] => Ok(Step::StartTls),

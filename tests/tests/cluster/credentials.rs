@@ -41,7 +41,7 @@ fn run(cluster: &Cluster, credentials: &Path, arguments: &[&str]) -> (Option<i32
 
 #[test]
 fn credentials_are_created_used_and_revoked() {
-    let mut cluster = Cluster::start(5_200);
+    let mut cluster = Cluster::start();
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name);
     let admin = cluster.dir().join("admin");
@@ -182,7 +182,7 @@ impl Clock {
 fn certificates_and_the_ca_are_replaced_while_mail_flows() {
     let clock = Clock::new();
     let environment = clock.environment().map(|(name, path)| (name, path.display().to_string()));
-    let mut cluster = Cluster::start_under(5_300, &[], &environment);
+    let mut cluster = Cluster::start_under(&[], &environment);
     let dir = tempfile::tempdir().unwrap();
     let admin = cluster.dir().join("admin");
     let identity = |cluster: &Cluster, id: u64, name: &str| {
@@ -244,7 +244,7 @@ fn certificates_and_the_ca_are_replaced_while_mail_flows() {
         wait_for("all nodes to use the new CA", PATIENCE, || {
             let (code, text) = run(&cluster, &new, &["ca", "retire"]);
             assert_eq!(code, Some(1), "{text}");
-            text.contains("would end with the old CA: viewer.").then_some(())
+            text.contains("would stop working with the old CA: viewer.").then_some(())
         });
         let (code, text) = run(&cluster, &new, &["ca", "retire", "--force"]);
         assert!(code == Some(0) && text.contains("no longer trusted"), "{text}");

@@ -116,7 +116,7 @@ fn nginx(dir: &Path, nodes: &[String]) -> Guard {
 
 #[test]
 fn nginx_finds_the_mailboxes() {
-    let mut cluster = Cluster::start(5_400);
+    let mut cluster = Cluster::start();
     let dir = tempfile::Builder::new().prefix("ppswitch-mailboxes-").tempdir().unwrap();
     let ca = Authority::new("ca of the test");
     ca.store(&dir.path().join("ca.pem"));
@@ -198,5 +198,5 @@ fn nginx_finds_the_mailboxes() {
     let expected = format!("spqr1:::::::proxy=y nopassword=y host={}\n", STORES[0]);
     let found = list(KEY);
     assert!(found.contains(&expected) && !found.contains("spqr3"), "{found}");
-    assert!(list("wrong").contains("expected the field X-Auth-Key"));
+    assert!(list("wrong").contains("expected an X-Auth-Key header"));
 }

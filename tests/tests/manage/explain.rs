@@ -7,7 +7,7 @@ use serde_json::Value;
 
 #[test]
 fn dry_runs_explain_decisions() {
-    let cluster = Cluster::start(3_500);
+    let cluster = Cluster::start();
     let before = cluster.figure(1, "ppsw_smtp_commands_total", "").unwrap_or(0.0);
 
     // A stranger tries to relay, and then sends to a local recipient.
@@ -152,9 +152,9 @@ acl "b" { deny acl="a"; accept }
         "policy.kdl:4:5: unknown verb \"requre\"",
         "did you mean \"require\"?",
         "policy.kdl:5:10: no regular expression",
-        "a bracket that stands for itself has a backslash before it",
+        "escape a literal bracket with a backslash",
         "policy.kdl:8:5: this acl calls itself",
-        "take one of these calls out: a → b → a",
+        "remove one of these calls: a → b → a",
         "4 errors in",
     ] {
         let words = text.split_whitespace().collect::<Vec<_>>().join(" ");

@@ -24,7 +24,7 @@ fn errors(cluster: &Cluster) -> Vec<String> {
 
 #[test]
 fn destinations_can_be_suspended_and_rules_apply() {
-    let mut cluster = Cluster::start(5_200);
+    let mut cluster = Cluster::start();
     refusals(&cluster);
 
     // All nodes hold mail for a suspended domain, even after a restart.
@@ -125,8 +125,7 @@ fn sessions_are_shed(cluster: &Cluster) {
         (1..=3)
             .all(|node| {
                 let refused = greeted(node).err().map(|error| error.to_string());
-                refused
-                    .is_some_and(|text| text.contains("421 4.7.0 This service takes only a part"))
+                refused.is_some_and(|text| text.contains("421 4.7.0 This service is throttled"))
             })
             .then_some(())
     });
@@ -159,7 +158,7 @@ fn nodes_shed_by_themselves(cluster: &Cluster) {
     for node in 1..=3 {
         let stranger = Client::connect_from([127, 200, 0, 1].into(), cluster.node(node).mx);
         let refused = stranger.err().map(|error| error.to_string()).unwrap_or_default();
-        assert!(refused.contains("421 4.7.0 This service takes only a part"), "{refused}");
+        assert!(refused.contains("421 4.7.0 This service is throttled"), "{refused}");
         Client::connect(cluster.node(node).mx).unwrap();
         let figure = cluster.figure(node, "ppsw_shed_ratio", "personality=\"mx\"");
         assert_eq!(figure, Some(1.0));

@@ -98,7 +98,7 @@ fn picture(browser: &Browser, name: &str, url: &str) {
 
 #[test]
 fn status_page_fits_on_phone_and_desktop() {
-    let mut cluster = Cluster::start(3_900);
+    let mut cluster = Cluster::start();
     // Later views show the rates since this one.
     http_get(cluster.node(1).http, "/").expect("the page");
     fill(&mut cluster);
@@ -147,7 +147,7 @@ fn status_page_fits_on_phone_and_desktop() {
     let health = texts(&browser, "#health").concat();
     assert!(health.contains("node 2 is drained"), "{health}");
     assert!(health.contains("123 of 124 messages are deferred"), "{health}");
-    assert!(texts(&browser, "#certificates").concat().contains("First to expire: the "));
+    assert!(texts(&browser, "#certificates").concat().contains("Next to expire: the "));
     assert!(nodes.iter().all(|node| node.contains("iB")), "no free space: {nodes:?}");
 
     let rules = texts(&browser, "#rules li");
@@ -179,7 +179,7 @@ fn status_page_fits_on_phone_and_desktop() {
 
 #[test]
 fn status_page_reports_a_hanging_node_without_delay() {
-    let cluster = Cluster::start(3_900);
+    let cluster = Cluster::start();
     let address = cluster.node(1).http;
     let page = || {
         let start = Instant::now();

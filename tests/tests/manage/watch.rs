@@ -81,7 +81,7 @@ fn has(texts: &[String], start: &str) -> bool {
 
 #[test]
 fn dialogue_is_traced_live_for_administrators() {
-    let cluster = Cluster::start(5_500);
+    let cluster = Cluster::start();
     refusals(&cluster);
     let trace = |name: &str, arguments: &[&str]| Watcher::trace(&cluster, name, arguments, 3);
     // Start as many traces as may run at the same time.
@@ -93,7 +93,7 @@ fn dialogue_is_traced_live_for_administrators() {
     let two = trace("two", &["--recipient", "spqr2@*", "--count", "12", "--for", "5m"]);
     let third = Watcher::trace(&cluster, "third", &["--node", "3", "--in"], 1);
     let error = cluster_full(&cluster);
-    assert!(error.contains("8 traces run on this node already"), "{error}");
+    assert!(error.contains("8 traces are already running on this node"), "{error}");
 
     // Node 1 serves the traces. The mail enters and leaves through other nodes.
     send(&cluster, 2, [127, 77, 0, 1], "anna@example.org", "wanted@example.org");
@@ -207,7 +207,7 @@ fn refusals(cluster: &Cluster) {
 
 #[test]
 fn events_are_reported_once_and_to_viewers() {
-    let mut cluster = Cluster::start(5_600);
+    let mut cluster = Cluster::start();
     let live = Watcher::start(&cluster, "live", &["--viewer", "events", "--since", "10m"]);
     for node in 1..=3 {
         live.wait_event("ready", |event| event["node"] == node);

@@ -17,9 +17,9 @@ use ppsw_tests::{
 
 /// Minimum number of messages that come from installed packages.
 const SHIPPED_MIN: usize = 40;
-/// Largest message for `mx` and `smart`, which accept up to 100M.
+/// Maximum message size for `mx` and `smart`, which accept up to 100M.
 const HUGE: usize = 50 * 1024 * 1024;
-/// Largest message for `submit`, which accepts up to 25M.
+/// Maximum message size for `submit`, which accepts up to 25M.
 const HUGE_SUBMITTED: usize = 20 * 1024 * 1024;
 /// An outside client whose address has a host name.
 const FOREIGNER: [u8; 4] = [127, 200, 1, 1];
@@ -90,7 +90,7 @@ fn unusual_messages_arrive_unchanged() {
         "only {} messages from packages: tests/run installs them",
         shipped.len()
     );
-    let mut cluster = Cluster::start(2_600);
+    let mut cluster = Cluster::start();
     cluster.kill_sink();
     let cyrus = Cyrus::start(cluster.file.sink.lmtp);
     let postfix = PostfixSink::start(cluster.file.sink.smtp);

@@ -39,7 +39,7 @@ fn problem_of_node(node: &NodeStatus, excused: &BTreeSet<u64>) -> Option<String>
             Some(format!("node {id} is not ready: {}", reasons.join("; ")))
         }
         Some(_) if node.state != "up" => Some(format!("node {id} is {}", node.state)),
-        Some(_) if node.away.is_some() => Some(format!("node {id} has not got its votes back")),
+        Some(_) if node.away.is_some() => Some(format!("node {id} has not regained its votes")),
         Some(_) => None,
     }
 }
@@ -116,7 +116,7 @@ mod tests {
                 s.nodes[0].report.as_mut().unwrap().not_ready = vec!["disk low".to_owned()];
             }),
             ("node 1 is drained", |s| s.nodes[0].state = "drained".to_owned()),
-            ("node 2 has not got its votes back", |s| s.nodes[1].away = Some(Away::default())),
+            ("node 2 has not regained its votes", |s| s.nodes[1].away = Some(Away::default())),
             ("partition 2 has no leader", |s| s.partitions[1].leader = 0),
             ("the control group has no leader", |s| s.control.as_mut().unwrap().leader = 0),
             ("partition 1 is changing its voters", |s| s.partitions[0].voters = vec![1]),

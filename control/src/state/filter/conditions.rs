@@ -86,22 +86,17 @@ impl Pattern {
     /// A text that names the mistake and the expected form.
     pub fn client(text: &str) -> Result<Self, String> {
         let text = text.trim();
-        let wrong = match text.contains('/') {
-            _ if network(text).is_some() => None,
-            true => Some("it is no network".to_owned()),
-            false => Self::destination(text)
-                .err()
-                .and_then(|why| why.split_once(';').map(|(why, _)| why.to_owned())),
+        let name = match text.contains('/') {
+            _ if network(text).is_some() => Ok(text),
+            true => Err("it is not a network"),
+            false => host(text).map(|_| text),
         };
-        wrong.map_or_else(
-            || Ok(Self::new(text)),
-            |why| {
-                Err(format!(
-                    "{why}; expected an address like 192.0.2.7, a network like 192.0.2.0/24, or a host name, with * for any \
-                     characters"
-                ))
-            },
-        )
+        name.map(Self::new).map_err(|why| {
+            format!(
+                "{why}; expected an address like 192.0.2.7, a network like 192.0.2.0/24, or a host name, with * for any \
+                 characters"
+            )
+        })
     }
 
     /// Parses a destination to suspend: a domain, or the name or address of hosts.
@@ -109,13 +104,7 @@ impl Pattern {
     /// # Errors
     /// A text that names the mistake and the expected form.
     pub fn destination(text: &str) -> Result<Self, String> {
-        let text = text.trim();
-        // Characters of IPv6 addresses and of patterns for them.
-        let hexadecimal = |c: char| c.is_ascii_hexdigit() || ":.*".contains(c);
-        let by_address = text.parse::<IpAddr>().is_ok()
-            || text.contains(':') && text.contains('*') && text.chars().all(hexadecimal);
-        let name = if by_address { Ok(text) } else { domain(text) };
-        name.map(Self::new).map_err(|why| {
+        host(text.trim()).map(Self::new).map_err(|why| {
             format!(
                 "{why}; expected a domain like example.org, or the name or address of a host, with * for any characters"
             )
@@ -159,7 +148,7 @@ fn address(text: &str) -> Result<Pattern, &'static str> {
     let is_foreign =
         |c: char| c.is_control() || !quoted && (c.is_whitespace() || "<>(),;".contains(c));
     if text.chars().any(is_foreign) {
-        return Err("it has characters that no address has");
+        return Err("it contains characters that are invalid in an address");
     }
     match text.rsplit_once('@') {
         Some(("", _)) => Err("it has nothing before the @"),
@@ -168,6 +157,15 @@ fn address(text: &str) -> Result<Pattern, &'static str> {
         None if text.contains('*') => Ok(Pattern::new(&text)),
         None => Err("it has no @"),
     }
+}
+
+/// Parses a pattern for the name or the address of a host.
+fn host(text: &str) -> Result<&str, &'static str> {
+    // Characters of IPv6 addresses and of patterns for them.
+    let hexadecimal = |c: char| c.is_ascii_hexdigit() || ":.*".contains(c);
+    let by_address = text.parse::<IpAddr>().is_ok()
+        || text.contains(':') && text.contains('*') && text.chars().all(hexadecimal);
+    if by_address { Ok(text) } else { domain(text) }
 }
 
 /// Parses a pattern for domains, and removes a final dot.
@@ -181,15 +179,17 @@ fn domain(text: &str) -> Result<&str, &'static str> {
     if name.is_empty() {
         Err(if text.is_empty() { EMPTY } else { "it has no domain" })
     } else if name.contains('@') {
-        Err("it is an address, and no domain")
+        Err("it is an address, not a domain")
     } else if name.len() > DOMAIN_BYTES_MAX {
         Err("it is longer than any domain")
     } else if name.starts_with('.') {
-        Err("a domain does not begin with a dot: *.example.org is all that is below example.org")
+        Err(
+            "a domain does not begin with a dot: *.example.org matches the subdomains of example.org",
+        )
     } else if name.contains("..") {
         Err("it has two dots in a row")
     } else if name.chars().any(is_foreign) {
-        Err("it has characters that no domain has")
+        Err("it contains characters that are invalid in a domain")
     } else {
         Ok(name)
     }

@@ -84,7 +84,7 @@ fn rollback_creates_a_new_generation() {
     let mut state = cluster(1);
     apply(&mut state, push(1, 0)).unwrap();
     apply(&mut state, push(2, 1)).unwrap();
-    assert!(apply(&mut state, roll_back(3, 2, 2)).unwrap_err().contains("active already"));
+    assert!(apply(&mut state, roll_back(3, 2, 2)).unwrap_err().contains("already active"));
     assert!(apply(&mut state, roll_back(3, 2, 7)).unwrap_err().contains("is not available"));
     let done = apply(&mut state, roll_back(3, 2, 1)).unwrap();
     assert_eq!((done.generation, done.version), (3, 1));

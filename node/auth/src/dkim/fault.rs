@@ -12,7 +12,7 @@ pub(crate) enum Fault {
     InvalidTag(&'static str),
     #[error("rsa-sha1 is not secure")]
     Sha1,
-    #[error("the signature names too many fields")]
+    #[error("the signature lists too many headers")]
     TooManyFields,
     #[error("the signature does not cover From")]
     FromNotSigned,

@@ -218,7 +218,7 @@ async fn is_confirmed<'a>(
         match is_aligned {
             Ok(true) if has_passed => return Ok(true),
             Ok(true) => {
-                return Err(LookupError::Temporary(format!("the DNS of {domain} has failed")));
+                return Err(LookupError::Temporary(format!("the DNS lookup for {domain} failed")));
             }
             Ok(false) => {}
             Err(error) => outcome = Err(error),

@@ -40,7 +40,7 @@ pub(super) enum Failure {
     MissingRecord(String),
     #[error("the SPF records need more than {TERMS_MAX} DNS lookups")]
     TooManyTerms,
-    #[error("more than {VOID_TERMS_MAX} DNS lookups of the SPF records find nothing")]
+    #[error("the SPF records cause more than {VOID_TERMS_MAX} void lookups")]
     TooManyVoidTerms,
     #[error("{0} has more than {HOSTS_MAX} MX records")]
     TooManyHosts(String),

@@ -274,12 +274,12 @@ impl Report<'_> {
             }
             Kind::Delayed { .. } => {
                 "A message that you sent has not yet been delivered to one or more of its\r\n\
-                 recipients. You need not do anything: we keep trying. The message has not\r\n\
+                 recipients. No action is needed: we will keep trying. The message has not\r\n\
                  been delivered to the following address(es):\r\n"
             }
             Kind::Relayed => {
                 "A message that you sent has been delivered to a server that does not report\r\n\
-                 what becomes of it, for the following address(es):\r\n"
+                 successful delivery, for the following address(es):\r\n"
             }
             Kind::Delivered => {
                 "A message that you sent has been delivered to the following address(es):\r\n"
@@ -305,7 +305,7 @@ impl Report<'_> {
         if let Kind::Delayed { until } = self.kind {
             let _ = write!(
                 out,
-                "\r\nWe give up on {}; then you will be told.\r\n",
+                "\r\nWe will keep trying until {}, and tell you if delivery fails.\r\n",
                 rfc5322_date(until)
             );
         }

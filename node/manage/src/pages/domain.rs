@@ -65,7 +65,7 @@ pub(crate) fn domain(visitor: &Visitor, what: &Domain<'_>) -> Response {
                 }
                 thead {
                     tr {
-                        th scope="col" { "Address" } th scope="col" { "Leads to" } th scope="col" { "Note" }
+                        th scope="col" { "Address" } th scope="col" { "Forwards to" } th scope="col" { "Note" }
                         td {}
                     }
                 }
@@ -73,7 +73,7 @@ pub(crate) fn domain(visitor: &Visitor, what: &Domain<'_>) -> Response {
                     @for entry in what.entries {
                         tr {
                             th scope="row" { bdi { (entry.alias) } }
-                            td data-label="Leads to" { bdi { (entry.targets) } }
+                            td data-label="Forwards to" { bdi { (entry.targets) } }
                             td data-label=[(!entry.note.is_empty() || entry.until.is_some()).then_some("Note")] {
                                 bdi { (entry.note) }
                                 @if let Some(until) = entry.until { span.soft { " until " (until) } }
@@ -128,7 +128,7 @@ fn form(visitor: &Visitor, subject: &Subject, typed: &Typed<'_>) -> Markup {
                         span { "@" (subject.name) }
                     }
                 }))
-                (field("targets", "Leads to", "Mail addresses, separated by commas or on lines of their own.", typed.problems, |ids| html! {
+                (field("targets", "Forwards to", "Mail addresses, separated by commas or line breaks.", typed.problems, |ids| html! {
                     textarea #targets name="targets" rows="3" aria-describedby=(ids) autocapitalize="none" spellcheck="false" required {
                         "\n" (typed.targets)
                     }
@@ -136,7 +136,7 @@ fn form(visitor: &Visitor, subject: &Subject, typed: &Typed<'_>) -> Markup {
                 (field("note", "Note", "For managers only. Optional.", typed.problems, |ids| html! {
                     input #note name="note" value=(typed.note) aria-describedby=(ids) maxlength="200";
                 }))
-                (field("until", "Last day", "The address is removed after this day. Optional.", typed.problems, |ids| html! {
+                (field("until", "Expiry date", "The address is removed after this day. Optional.", typed.problems, |ids| html! {
                     input #until name="until" type="date" value=(typed.until) aria-describedby=(ids);
                 }))
                 p.soft data-told="" role="status" {}

@@ -16,7 +16,7 @@ pub(crate) fn home(
     let body = html! {
         h1 { "Your mail domains and lists" }
         @if subjects.is_empty() && moderated.is_empty() {
-            p { "You are not a manager of any domain or list. Their managers can add you, and so can the administrators." }
+            p { "You are not a manager of any domain or list. Ask one of its managers, or an administrator, to add you." }
         }
         @for (kind, title) in [(Kind::Domain, "Domains"), (Kind::List, "Mailing lists")] {
             @if of(kind).next().is_some() {

@@ -12,7 +12,7 @@ pub(crate) fn import(
     text: &str,
     problems: &[Problem],
 ) -> Response {
-    let hint = "One address on each line, such as \"office: anna@example.org, ben@example.org\".";
+    let hint = "One address per line, such as \"office: anna@example.org, ben@example.org\".";
     let body = html! {
         (heading(subject, &subject.name, "Import and export"))
         section {
@@ -32,7 +32,7 @@ pub(crate) fn import(
                     }
                 }))
                 div.field {
-                    label for="file" { "Or a file" }
+                    label for="file" { "Or upload a file" }
                     div.hint #file-hint { "Text or CSV, as exported here." }
                     input #file type="file" name="text" accept=".txt,.csv,text/plain,text/csv" aria-describedby="file-hint";
                 }
@@ -48,9 +48,9 @@ pub(crate) fn import(
 pub(crate) fn mode(what: &str) -> maud::Markup {
     html! {
         fieldset {
-            legend { "The other " (what) }
-            div { label { input type="radio" name="mode" value="add" checked; "stay" } }
-            div { label { input type="radio" name="mode" value="replace"; "are removed" } }
+            legend { "Existing " (what) " that are not in the import" }
+            div { label { input type="radio" name="mode" value="add" checked; "Keep them" } }
+            div { label { input type="radio" name="mode" value="replace"; "Remove them" } }
         }
     }
 }

@@ -19,8 +19,8 @@ pub(crate) fn settings(
     let subscription =
         Subscription::ALL.map(|(value, word, text)| (value == settings.subscription, word, text));
     let replies = [
-        (!settings.replies_to_list, "author", "To the author"),
-        (settings.replies_to_list, "list", "To the list"),
+        (!settings.replies_to_list, "author", "The author"),
+        (settings.replies_to_list, "list", "The list"),
     ];
     let text = |name: &'static str, label: &str, hint: &str, value: &str| {
         field(
@@ -37,15 +37,15 @@ pub(crate) fn settings(
         section {
             form method="post" action=(subject.page()) {
                 (visitor.key_field())
-                (choice("posting", "Who may post?", "Mail of others waits for a moderator.", problems, &posting))
-                (choice("subscription", "Who may subscribe?", "By mail to the address with -subscribe.", problems, &subscription))
-                (choice("replies", "Where do answers go?", "What mail programs suggest.", problems, &replies))
+                (choice("posting", "Who may post?", "Posts from anyone else are held for moderation.", problems, &posting))
+                (choice("subscription", "Who may subscribe?", "People subscribe by writing to the list's -subscribe address.", problems, &subscription))
+                (choice("replies", "Reply to", "The address that mail clients use for replies.", problems, &replies))
                 (text("description", "Description", "A few words.", &settings.description))
-                (text("prefix", "Start of each subject", "For example [punting]. Optional.", &settings.prefix))
-                (field("footer", "End of each message", "Optional.", problems, |ids| html! {
+                (text("prefix", "Subject prefix", "For example [punting]. Optional.", &settings.prefix))
+                (field("footer", "Footer", "Optional.", problems, |ids| html! {
                     textarea #footer name="footer" rows="3" aria-describedby=(ids) { "\n" (settings.footer) }
                 }))
-                (text("size", "Largest message", "In KiB.", &settings.size_kib.to_string()))
+                (text("size", "Maximum message size", "In KiB.", &settings.size_kib.to_string()))
                 button name="action" value="save" { "Save" }
             }
         }
@@ -84,7 +84,7 @@ pub(crate) fn held(
             h1 { bdi { (subject.name) } }
         }
         @if let Some(problem) = problem { div.notice.warn role="alert" { p { (problem) } } }
-        @if messages.is_empty() { p { "No message waits for a moderator." } }
+        @if messages.is_empty() { p { "No messages are waiting for moderation." } }
         @for (held, message) in messages {
             section {
                 h2 { bdi { (if message.subject.is_empty() { "(no subject)" } else { &message.subject }) } }
@@ -98,7 +98,7 @@ pub(crate) fn held(
                     (visitor.key_field())
                     input type="hidden" name="id" value=(held.id);
                     button name="decision" value="approve" { "Approve" }
-                    button.quiet name="decision" value="reject" { "Return to the author" }
+                    button.quiet name="decision" value="reject" { "Reject" }
                     button.quiet name="decision" value="discard" { "Discard" }
                 }
             }
@@ -112,7 +112,7 @@ pub(crate) fn confirm(join: &Join, list: &str) -> Response {
     let (title, button) = if join.joins {
         ("Subscribe to a list", "Subscribe")
     } else {
-        ("Leave a list", "Unsubscribe")
+        ("Unsubscribe from a list", "Unsubscribe")
     };
     let body = html! {
         h1 { (title) }
@@ -125,7 +125,7 @@ pub(crate) fn confirm(join: &Join, list: &str) -> Response {
 
 /// Says that it is done.
 pub(crate) fn confirmed(join: &Join, list: &str) -> Response {
-    let done = if join.joins { "gets mail of" } else { "gets no more mail of" };
+    let done = if join.joins { "has been subscribed to" } else { "has been unsubscribed from" };
     page(
         "Done",
         None,

@@ -75,7 +75,7 @@ pub(crate) fn page(title: &str, visitor: Option<&Visitor>, content: Markup) -> R
                 style { (PreEscaped(STYLE)) }
             }
             body {
-                a.skip href="#content" { "Skip to the content" }
+                a.skip href="#content" { "Skip to content" }
                 header {
                     a.home href="/manage" { "Mail domains and lists" }
                     @if let Some(visitor) = visitor {
@@ -109,7 +109,7 @@ pub(crate) fn heading(subject: &Subject, title: &str, here: &str) -> Markup {
             ("Import and export", "/import"),
             ("Managers", "/managers"),
             ("History", "/history"),
-            ("Scripts", "/scripts"),
+            ("API tokens", "/scripts"),
         ],
         Kind::List => &[
             ("Settings", ""),
@@ -118,7 +118,7 @@ pub(crate) fn heading(subject: &Subject, title: &str, here: &str) -> Markup {
             ("Managers", "/managers"),
             ("Moderators", "/moderators"),
             ("History", "/history"),
-            ("Scripts", "/scripts"),
+            ("API tokens", "/scripts"),
         ],
     };
     html! {

@@ -34,7 +34,9 @@ pub(crate) fn people(visitor: &Visitor, what: &People<'_>) -> Response {
     };
     let about = match table {
         "members" => "Mail to the list goes to these addresses.",
-        "moderators" => "They decide about mail that is held. If there are none, the managers do.",
+        "moderators" => {
+            "Moderators approve or reject held messages. If there are none, the managers do."
+        }
         _ => "They can use these pages.",
     };
     let body = html! {
@@ -44,15 +46,15 @@ pub(crate) fn people(visitor: &Visitor, what: &People<'_>) -> Response {
             h2 { "Add " (table) }
             form method="post" action=(path) enctype="multipart/form-data" {
                 (visitor.key_field())
-                (field("text", "Mail addresses", "One on each line.", what.problems, |ids| html! {
+                (field("text", "Mail addresses", "One per line.", what.problems, |ids| html! {
                     textarea #text name="text" rows="4" aria-describedby=(ids) autocapitalize="none" spellcheck="false" {
                         "\n" (what.text)
                     }
                 }))
                 @if table == "members" {
                     div.field {
-                        label for="file" { "Or a file" }
-                        div.hint #file-hint { "Text or CSV. In a row, the first mail address counts." }
+                        label for="file" { "Or upload a file" }
+                        div.hint #file-hint { "Text or CSV. The first mail address in each row is used." }
                         input #file type="file" name="text" accept=".txt,.csv,text/plain,text/csv" aria-describedby="file-hint";
                     }
                     (mode(table))

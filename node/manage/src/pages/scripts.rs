@@ -20,10 +20,10 @@ pub(crate) fn scripts(
     };
     let file = format!("{url}{}/{table}.txt", subject.page());
     let body = html! {
-        (heading(subject, &subject.name, "Scripts"))
+        (heading(subject, &subject.name, "API tokens"))
         @if let Some(token) = new {
             div.notice.good role="status" {
-                p { "This is the new token. Copy it now: it is not shown again." }
+                p { "Copy your new token now. It will not be shown again." }
                 p { code { (token) } }
             }
         }
@@ -34,7 +34,7 @@ pub(crate) fn scripts(
         }
         section {
             h2 { "Tokens" }
-            @if tokens.is_empty() { p { "There are none." } }
+            @if tokens.is_empty() { p { "No tokens yet." } }
             table {
                 tbody {
                     @for (id, about) in tokens {
@@ -56,12 +56,12 @@ pub(crate) fn scripts(
             form method="post" action={ (subject.page()) "/scripts" } {
                 (visitor.key_field())
                 div.field {
-                    label for="name" { "What is it for?" }
+                    label for="name" { "Purpose" }
                     input #name name="name" maxlength="80" required;
                 }
                 button { "Create" }
             }
         }
     };
-    page("Scripts", Some(visitor), body)
+    page("API tokens", Some(visitor), body)
 }

@@ -45,6 +45,8 @@ pub(crate) enum Condition {
     Authors(List),
     /// There is one `From` field, and the authenticated user may use every address in it.
     AuthorIsUser,
+    /// The authenticated user may use the envelope sender. That is always true of the null sender.
+    SenderIsUser,
     Encrypted,
     /// A name of the client's verified certificate is in the list.
     Certificate(List),
@@ -115,6 +117,7 @@ impl Condition {
                 | Self::All(_)
                 | Self::Acl(_)
                 | Self::AuthorIsUser
+                | Self::SenderIsUser
                 | Self::Verify(..)
                 | Self::DnsLists(_)
                 | Self::QueueOver(_)
@@ -164,7 +167,7 @@ pub(crate) enum Verify {
 }
 
 /// Names of all conditions.
-pub(crate) const CONDITIONS: [&str; 42] = [
+pub(crate) const CONDITIONS: [&str; 43] = [
     "hosts",
     "senders",
     "sender-domains",
@@ -174,6 +177,7 @@ pub(crate) const CONDITIONS: [&str; 42] = [
     "authenticated",
     "authors",
     "author-is-user",
+    "sender-is-user",
     "encrypted",
     "certificate",
     "acl",
@@ -279,11 +283,12 @@ fn test(
         "helo-domains" => plain(Condition::HeloDomains(list(Kind::Domains))),
         "authenticated" => authenticated(setting, compiler),
         "authors" => plain(Condition::Authors(list(Kind::Addresses))),
-        "encrypted" | "helo-is-address" | "author-is-user" => {
+        "encrypted" | "helo-is-address" | "author-is-user" | "sender-is-user" => {
             let negated = !setting.flag(&mut compiler.errors);
             let condition = match setting.name {
                 "encrypted" => Condition::Encrypted,
                 "author-is-user" => Condition::AuthorIsUser,
+                "sender-is-user" => Condition::SenderIsUser,
                 _ => Condition::HeloIsAddress,
             };
             Some(Test::new(negated, condition))
@@ -373,7 +378,8 @@ fn check_stage(setting: &Setting<'_>, stage: Option<Stage>, compiler: &mut Compi
     let value = value.map(|value| opposite(value).1);
     let needs = match (setting.name, value) {
         ("domains" | "local-parts", _) | ("verify", Some("recipient")) => Stage::Rcpt,
-        ("senders" | "sender-domains" | "size-over", _) | ("verify", Some("sender")) => Stage::Mail,
+        ("senders" | "sender-domains" | "sender-is-user" | "size-over", _)
+        | ("verify", Some("sender")) => Stage::Mail,
         ("recipients-over" | "greylist", _) => Stage::Rcpt,
         (
             "spf" | "dkim" | "dmarc" | "header" | "attachments" | "broken-mime" | "passes"
@@ -456,7 +462,7 @@ fn verify(
     let mut callout = None;
     if let Some(entry) = setting.option("callout") {
         if !matches!(verify, Verify::Sender | Verify::Recipient) {
-            compiler.errors.at(entry.span(), "only a sender or a recipient has a callout");
+            compiler.errors.at(entry.span(), "callouts apply only to a sender or a recipient");
         }
         let words = text(entry, "options of the callout", &mut compiler.errors)?;
         let mut options = CalloutOptions::default();
@@ -464,8 +470,7 @@ fn verify(
             callout_word(word, &mut options, entry.span(), compiler);
         }
         if *verify == Verify::Sender && options.reverse_path == ReversePath::Sender {
-            let what =
-                "a sender is called back as <>: else both sides could ask each other for ever";
+            let what = "sender callouts always use <>, because two servers could otherwise call each other in a loop";
             compiler.errors.at(entry.span(), what);
         }
         callout = Some(options);
@@ -574,7 +579,7 @@ fn variable(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> 
     };
     let (negated, name) = opposite(text(name, "a variable's name", &mut compiler.errors)?);
     if !is_name(name) {
-        compiler.errors.at(setting.span, format!("{name:?} is no name of a variable"));
+        compiler.errors.at(setting.span, format!("{name:?} is not a valid variable name"));
     }
     let value = match value {
         Some(entry) => {

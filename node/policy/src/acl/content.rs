@@ -63,7 +63,7 @@ fn header(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
     };
     let (negated, name) = opposite(text(name, "a field's name", &mut compiler.errors)?);
     if name.is_empty() || !name.bytes().all(|byte| matches!(byte, b'!'..=b'~') && byte != b':') {
-        compiler.errors.at(setting.span, format!("{name:?} is no name of a header field"));
+        compiler.errors.at(setting.span, format!("{name:?} is not a valid header name"));
     }
     let text = match pattern {
         Some(entry) => {
@@ -83,8 +83,7 @@ pub(super) fn regex(
     let compiled = Regex::new(pattern);
     if let Err(error) = &compiled {
         let what = format!("no regular expression: {error}");
-        let help = "a bracket that stands for itself has a backslash before it; \
-                    https://docs.rs/regex/#syntax has all of the syntax";
+        let help = "escape a literal bracket with a backslash; see https://docs.rs/regex/#syntax";
         compiler.errors.help(span, what, help);
     }
     compiled.ok()

@@ -114,7 +114,7 @@ fn filter_of(text: &str, span: miette::SourceSpan, compiler: &mut Compiler<'_>) 
     for address in addresses.split(',') {
         match address.parse() {
             Ok(address) => named.push(address),
-            Err(_) => compiler.errors.at(span, format!("{address:?} is no IPv4 address")),
+            Err(_) => compiler.errors.at(span, format!("{address:?} is not an IPv4 address")),
         }
     }
     kind(named)

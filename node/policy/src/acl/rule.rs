@@ -163,6 +163,16 @@ const MODIFIERS: [&str; 12] = [
     "endpass",
 ];
 
+/// Values of the modifier `control`.
+pub(crate) const CONTROLS: [&str; 6] = [
+    "submission",
+    "enforce-sync off",
+    "pipelining off",
+    "authentication-results",
+    "dkim on",
+    "dkim off",
+];
+
 /// Modifiers that change a message.
 const EDITS: [&str; 4] = ["add-header", "remove-header", "hold", "redirect"];
 
@@ -203,7 +213,7 @@ fn stages(children: &[KdlNode], compiler: &mut Compiler<'_>) -> BTreeMap<Stage, 
             compiler.errors.at(span, format!("{word:?} takes only a block of rules"));
         }
         if found.insert(stage, rules(inner, Some(stage), compiler)).is_some() {
-            compiler.errors.at(span, format!("stage {word:?} stands here twice; join the two"));
+            compiler.errors.at(span, format!("stage {word:?} appears twice; merge the two"));
         }
     }
     found
@@ -215,7 +225,7 @@ fn rules(nodes: &[KdlNode], stage: Option<Stage>, compiler: &mut Compiler<'_>) -
     for node in nodes {
         if decided && !said {
             let help = "remove it, or put `/-` before it";
-            let what = "this rule is never tried: the one before it always decides";
+            let what = "this rule is unreachable: the one before it always decides";
             compiler.errors.help(node.name().span(), what, help);
             said = true;
         }
@@ -247,7 +257,7 @@ fn rule(node: &KdlNode, stage: Option<Stage>, compiler: &mut Compiler<'_>) -> Op
             let text = setting.text("a text", &mut compiler.errors);
             let parsed = text.and_then(|t| compiler.template(setting.span, t, Scope::Rule));
             if rule.message.is_some() {
-                compiler.errors.at(setting.span, "a rule has one message");
+                compiler.errors.at(setting.span, "a rule can have only one message");
             }
             rule.message = parsed;
             if let Some(text) = text {
@@ -255,7 +265,7 @@ fn rule(node: &KdlNode, stage: Option<Stage>, compiler: &mut Compiler<'_>) -> Op
             }
         } else if setting.name == "code" {
             if code.replace(setting.span).is_some() {
-                compiler.errors.at(setting.span, "a rule has one code");
+                compiler.errors.at(setting.span, "a rule can have only one code");
             }
             rule.codes = codes_of(&setting, *verb, compiler).unwrap_or_default();
         } else if MODIFIERS.contains(&setting.name) {
@@ -268,7 +278,8 @@ fn rule(node: &KdlNode, stage: Option<Stage>, compiler: &mut Compiler<'_>) -> Op
     let accepts = matches!(verb, Verb::Accept | Verb::Discard | Verb::Warn);
     let endpass = rule.steps.iter().any(|step| matches!(step, Step::Endpass));
     if let Some(span) = code.filter(|_| accepts && !endpass) {
-        let help = "it belongs to deny, require, drop and defer, and to accept with endpass";
+        let help =
+            "it is valid only with deny, require, drop and defer, and with accept and endpass";
         compiler.errors.help(span, "this rule refuses nothing, so it has no code", help);
     }
     Some(rule)
@@ -324,11 +335,14 @@ fn modifier(
         setting.only(&[], &mut compiler.errors);
     }
     if EDITS.contains(&setting.name) && stage.is_some_and(|stage| stage != Stage::Data) {
-        let what = format!("{:?} needs a message, which only the stage data has", setting.name);
+        let what = format!(
+            "{:?} needs a message, which is available only in the data stage",
+            setting.name
+        );
         compiler.errors.at(setting.span, what);
     }
     if setting.name == "settings" && stage.is_some_and(|stage| stage != Stage::Rcpt) {
-        let what = "\"settings\" needs a recipient, which only the stage rcpt has";
+        let what = "\"settings\" needs a recipient, which is available only in the rcpt stage";
         compiler.errors.at(setting.span, what);
     }
     match setting.name {
@@ -338,7 +352,7 @@ fn modifier(
         }
         "endpass" => {
             if !matches!(verb, Verb::Accept | Verb::Discard) {
-                compiler.errors.at(setting.span, "endpass belongs to accept and discard");
+                compiler.errors.at(setting.span, "endpass is valid only with accept and discard");
             }
             setting.flag(&mut compiler.errors).then_some(Step::Endpass)
         }
@@ -349,7 +363,7 @@ fn modifier(
             };
             let name = text(name, "a variable's name", &mut compiler.errors)?;
             if !is_name(name) {
-                compiler.errors.at(setting.span, format!("{name:?} is no name of a variable"));
+                compiler.errors.at(setting.span, format!("{name:?} is not a valid variable name"));
             }
             let value = text(value, "its value", &mut compiler.errors)?;
             let value = compiler.template(setting.span, value, Scope::Rule)?;
@@ -368,10 +382,10 @@ fn modifier(
             Some(Step::Delay(delay))
         }
         "add-header" => {
-            let text = setting.text("a field like \"X-Spam: Yes\"", &mut compiler.errors)?;
+            let text = setting.text("a header like \"X-Spam: Yes\"", &mut compiler.errors)?;
             let (name, value) = text.split_once(':').unwrap_or((text, ""));
             if value.trim().is_empty() {
-                compiler.errors.at(setting.span, "expected a field like \"X-Spam: Yes\"");
+                compiler.errors.at(setting.span, "expected a header like \"X-Spam: Yes\"");
             }
             let name = field_name(name, setting, compiler)?;
             let value = compiler.template(setting.span, value.trim(), Scope::Rule)?;
@@ -400,7 +414,7 @@ fn modifier(
 fn field_name(name: &str, setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Box<str>> {
     let is_valid = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_graphic());
     if !is_valid || name.contains(':') {
-        compiler.errors.at(setting.span, format!("{name:?} is no name of a header field"));
+        compiler.errors.at(setting.span, format!("{name:?} is not a valid header name"));
         return None;
     }
     Some(name.into())
@@ -411,14 +425,6 @@ fn control(
     stage: Option<Stage>,
     compiler: &mut Compiler<'_>,
 ) -> Option<Control> {
-    const KNOWN: [&str; 6] = [
-        "submission",
-        "enforce-sync off",
-        "pipelining off",
-        "authentication-results",
-        "dkim on",
-        "dkim off",
-    ];
     let word = setting.text("what to switch", &mut compiler.errors)?;
     if word != "submission" {
         setting.only(&[], &mut compiler.errors);
@@ -439,19 +445,21 @@ fn control(
         "pipelining off" => Some(Control::PipeliningOff),
         "authentication-results" => {
             if stage.is_some_and(|stage| stage != Stage::Data) {
-                compiler.errors.at(setting.span, format!("{word:?} belongs to the stage data"));
+                compiler
+                    .errors
+                    .at(setting.span, format!("{word:?} is valid only in the data stage"));
             }
             Some(Control::AuthenticationResults)
         }
         "dkim on" | "dkim off" => {
             if stage.is_some_and(|stage| !(Stage::Mail..=Stage::Data).contains(&stage)) {
-                let what = format!("{word:?} belongs to the stages from mail to data");
+                let what = format!("{word:?} is valid only in the stages from mail to data");
                 compiler.errors.at(setting.span, what);
             }
             Some(Control::Dkim(word == "dkim on"))
         }
         other => {
-            compiler.errors.unknown(setting.span, "control", other, KNOWN);
+            compiler.errors.unknown(setting.span, "control", other, CONTROLS);
             None
         }
     }
@@ -470,7 +478,7 @@ pub(crate) fn refuse_cycles(acls: &[Acl], errors: &mut Errors) {
                     let cycle = way(caller, start, &callers);
                     let names = cycle.iter().chain([&start]).map(|i| acls[*i].name.as_str());
                     let names = names.collect::<Vec<_>>().join(" → ");
-                    let help = format!("take one of these calls out: {names}");
+                    let help = format!("remove one of these calls: {names}");
                     errors.help(acl.span, "this acl calls itself", &help);
                     cycle.into_iter().for_each(|index| reported[index] = true);
                 }
@@ -481,8 +489,10 @@ pub(crate) fn refuse_cycles(acls: &[Acl], errors: &mut Errors) {
             {
                 callers[index] = Some(caller);
                 if matches!(called.body, Body::Stages(_)) {
-                    let what =
-                        format!("{:?} has stages; only an acl of rules is called", called.name);
+                    let what = format!(
+                        "{:?} has stages; only an acl without stages can be called",
+                        called.name
+                    );
                     errors.at(acl.span, what);
                 }
                 waiting.extend(calls(called).into_iter().map(|i| (index, i)));

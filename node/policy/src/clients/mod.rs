@@ -14,11 +14,12 @@ mod tests;
 
 use std::{
     net::IpAddr,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use ipnet::IpNet;
+use ppsw_control::sync::MutexExt as _;
 use ppsw_spool::env::UnixMs;
 
 pub use counts::{ACTS, Act, Counts, History, Period};
@@ -115,7 +116,10 @@ impl Clients {
                 }
             }
             let network = reputation::network_of(client);
-            (Reputation::Unknown, format!("{network} has sent too little to tell"))
+            (
+                Reputation::Unknown,
+                format!("{network} has sent too little mail to have a reputation"),
+            )
         })
     }
 
@@ -250,7 +254,7 @@ impl Clients {
     }
 
     fn with<T>(&self, act: impl FnOnce(&mut Known) -> T) -> T {
-        act(&mut self.known.lock().unwrap_or_else(PoisonError::into_inner))
+        act(&mut self.known.locked())
     }
 }
 

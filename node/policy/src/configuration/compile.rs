@@ -69,7 +69,7 @@ pub(super) fn compile(
         Ok(document) => document,
         Err(error) => {
             for diagnostic in &error.diagnostics {
-                let what = diagnostic.message.as_deref().unwrap_or("this is no KDL");
+                let what = diagnostic.message.as_deref().unwrap_or("this is not valid KDL");
                 match diagnostic.help.as_deref() {
                     Some(help) => errors.help(diagnostic.span, what, help),
                     None => errors.at(diagnostic.span, what),
@@ -149,7 +149,7 @@ fn statements(document: &KdlDocument, compiler: &mut Compiler<'_>) -> Compiled {
 
 fn once<'a>(slot: &mut Option<&'a KdlNode>, node: &'a KdlNode, errors: &mut Errors) {
     if slot.replace(node).is_some() {
-        let what = format!("{:?} stands here twice; join the two", node.name().value());
+        let what = format!("{:?} appears twice; merge the two", node.name().value());
         errors.at(node.name().span(), what);
     }
 }

@@ -53,7 +53,7 @@ pub fn review(configuration: &Configuration, files: &Files) -> Result<(), Vec<St
         return Err(faults.iter().map(ToString::to_string).collect());
     }
     for fault in faults.iter().take(LOGGED_MAX) {
-        tracing::warn!("a stored version has what mail cannot use: {fault}");
+        tracing::warn!("stored table has an invalid entry: {fault}");
     }
     if let Some(more) = faults.len().checked_sub(LOGGED_MAX).filter(|more| *more > 0) {
         tracing::warn!(more, "`ppswctl policy check DIR` shows all of them");

@@ -92,7 +92,7 @@ fn conditions_are_refused_in_stages_without_their_address() {
     for expected in [
         "\"domains\" needs a recipient",
         "\"senders\" needs a sender",
-        "endpass belongs to accept",
+        "endpass is valid only with accept",
         "\"hosts\" is given twice",
     ] {
         assert!(found.iter().any(|error| error.contains(expected)), "{expected}: {found:?}");
@@ -113,8 +113,8 @@ acl "b" { require; warn; accept senders="" endpass=#true; deny }"#,
         &[],
     );
     assert_eq!(found.len(), 2, "{found:?}");
-    assert!(found[0].starts_with("policy.kdl:4:5: this rule is never tried"), "{found:?}");
-    assert!(found[1].starts_with("policy.kdl:7:17: this rule is never tried"), "{found:?}");
+    assert!(found[0].starts_with("policy.kdl:4:5: this rule is unreachable"), "{found:?}");
+    assert!(found[1].starts_with("policy.kdl:7:17: this rule is unreachable"), "{found:?}");
 }
 
 /// Runs these rules for a recipient from an outside client.
@@ -163,7 +163,7 @@ async fn rules_may_refuse_under_high_load() {
     }
 }
 
-/// The words of the policy language that docs/policy.md describes.
+/// The words of the policy language that docs/reference/policy.md describes.
 fn policy_words() -> impl Iterator<Item = &'static str> {
     let stages = crate::acl::decision::STAGES.map(|(word, _)| word);
     let words = rule::words().chain(rule::verbs()).chain(stages).chain(options::NAMES);
@@ -171,25 +171,53 @@ fn policy_words() -> impl Iterator<Item = &'static str> {
     words.chain(rewrite::WORDS).chain(template::fields())
 }
 
-/// The words of the policy language that docs/routing.md describes.
+/// The words of the policy language that docs/reference/routing.md describes.
 fn routing_words() -> impl Iterator<Item = &'static str> {
     crate::route::compile::words().chain(retry::rules::WORDS)
 }
 
-/// The reference pages must mention every word of the policy language.
+/// Every keyword needs an entry in the reference. Stages, placeholders and the words within values
+/// are described in tables, so a mention is enough for them.
 #[test]
 fn reference_has_every_word() {
-    let text = include_str!("../../../../docs/policy.md");
-    let missing: Vec<&str> = policy_words().filter(|word| !is_word_in(text, word)).collect();
-    assert!(missing.is_empty(), "docs/policy.md lacks {missing:?}");
-    for flag in rewrite::flag_letters() {
-        assert!(text.contains(&format!("`{flag}`")), "docs/policy.md lacks the flag {flag}");
-    }
-    assert!(!is_word_in(text, "no-such-word"));
+    let policy = include_str!("../../../../docs/reference/policy.md");
+    let routing = include_str!("../../../../docs/reference/routing.md");
+    let filters = include_str!("../../../../docs/reference/filters.md");
+    let of_rules = rule::words().chain(rule::verbs()).chain(rule::CONTROLS);
+    let entries = (of_rules.map(|word| (policy, word, "Stages")))
+        .chain(options::NAMES.into_iter().chain(rewrite::WORDS).map(|w| (policy, w, "Applies to")))
+        .chain(routing_words().map(|word| (routing, word, "Applies to")))
+        .chain(crate::acl::filter::words().map(|word| (filters, word, "Applies to")));
+    let faults: Vec<String> = entries
+        .filter_map(|(page, word, place)| Some(format!("{word}: {}", lack(page, word, place)?)))
+        .collect();
+    assert!(faults.is_empty(), "entries in docs/reference lack these parts: {faults:#?}");
+    assert_eq!(lack(policy, "rcpt", "Stages"), Some("a heading with its own anchor"));
 
-    let text = include_str!("../../../../docs/routing.md");
-    let missing: Vec<&str> = routing_words().filter(|word| !is_word_in(text, word)).collect();
-    assert!(missing.is_empty(), "docs/routing.md lacks {missing:?}");
+    let missing: Vec<&str> = policy_words().filter(|word| !is_word_in(policy, word)).collect();
+    assert!(missing.is_empty(), "docs/reference/policy.md lacks {missing:?}");
+    for flag in rewrite::flag_letters() {
+        assert!(policy.contains(&format!("`{flag}`")), "docs/reference/policy.md lacks `{flag}`");
+    }
+    assert!(!is_word_in(policy, "no-such-word"));
+}
+
+/// Returns the first part that the entry of a keyword lacks. `place` is the label of the line that
+/// says where the keyword can be used.
+fn lack(page: &str, word: &str, place: &'static str) -> Option<&'static str> {
+    // Of two headings with the same text, only the first gets the plain anchor.
+    let is_named = |section: &&str| {
+        let heading = section.lines().next().unwrap_or_default();
+        heading.trim_matches(['#', ' ', '`']).eq_ignore_ascii_case(word)
+    };
+    let entry = page.split("\n#").find(is_named);
+    let Some(entry) = entry.filter(|entry| entry.starts_with(&format!("## `{word}`\n"))) else {
+        return Some("a heading with its own anchor");
+    };
+    let has_line = |label: &&str| entry.contains(&format!("* **{label}:** "));
+    let has_example = entry.split("```kdl").skip(1).any(|example| example.contains(word));
+    let line = [place, "Value", "Default"].into_iter().find(|label| !has_line(label));
+    line.or_else(|| (!has_example).then_some("an example that uses it"))
 }
 
 /// Policies of released versions must work, so no word may disappear.
@@ -228,7 +256,7 @@ fn addrparams_is_checked() {
     for expected in [
         "tables/addrparams:2: a server address needs name=",
         "tables/addrparams:3: unknown parameter \"nmae\"",
-        "tables/addrparams:4: \"x\" is no IP address",
+        "tables/addrparams:4: \"x\" is not an IP address",
         "tables/addrparams:5: msgsizelim=big",
     ] {
         assert!(found.iter().any(|error| error.contains(expected)), "{expected}: {found:?}");
@@ -433,8 +461,8 @@ async fn wrong_code_in_a_message_is_only_a_warning() {
 }
 
 fn with_tables(policy: &str, tables: &[(&str, &str)]) -> Result<Arc<Configuration>, String> {
-    let files = tables.iter().chain([&(POLICY, policy)]);
-    let files = files.map(|(path, text)| ((*path).to_owned(), text.as_bytes().to_vec())).collect();
+    let files = tables.iter().copied().chain([(POLICY, policy)]);
+    let files = files.map(|(path, text)| (path.to_owned(), text.as_bytes().to_vec())).collect();
     Configuration::from_files(&files).map_err(|errors| format!("{errors:?}"))
 }
 

@@ -39,7 +39,7 @@ impl Callouts for Hosts {
         if text.starts_with('5') {
             return Answer::No(format!("Callout verification failed:\n{text}"));
         }
-        Answer::Later(format!("Could not ask whether <{}> takes mail: {text}", question.address))
+        Answer::Later(format!("Could not complete the callout for <{}>: {text}", question.address))
     }
 }
 

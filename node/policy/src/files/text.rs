@@ -111,7 +111,7 @@ fn utf16(content: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, NoText> {
     for c in char::decode_utf16(pairs.iter().map(|pair| unit(*pair))) {
         text.push(c.map_err(|_| broken(&text, "this is damaged UTF-16"))?);
     }
-    if rest.is_empty() { Ok(text) } else { Err(broken(&text, "this UTF-16 is cut off")) }
+    if rest.is_empty() { Ok(text) } else { Err(broken(&text, "this UTF-16 file is truncated")) }
 }
 
 /// Finds a quotation mark that a word processor has put in place of `"` or `'`.
@@ -127,10 +127,10 @@ pub fn typographic_quote(text: &str) -> Option<char> {
 pub fn control_character(c: char) -> String {
     match c {
         '\0' => {
-            "holds the control character \"\\0\", as files in UTF-16 do; save the file as UTF-8"
+            "contains the control character \"\\0\", as files in UTF-16 do; save the file as UTF-8"
                 .into()
         }
-        _ => format!("holds the control character {:?}; remove it", c.to_string()),
+        _ => format!("contains the control character {:?}; remove it", c.to_string()),
     }
 }
 

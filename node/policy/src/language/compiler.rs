@@ -65,7 +65,7 @@ impl<'t> Compiler<'t> {
         let first = node.entries().iter().find(|entry| entry.name().is_none());
         let name = first.and_then(|entry| entry.value().as_string());
         if name.is_none() {
-            let what = format!("{:?} needs a name: a text in quotes", node.name().value());
+            let what = format!("{:?} needs a name in quotes", node.name().value());
             self.errors.at(node.name().span(), what);
         }
         name
@@ -195,7 +195,7 @@ impl<'t> Compiler<'t> {
                 let net = word.parse::<IpNet>().ok();
                 let net = net.or_else(|| word.parse::<std::net::IpAddr>().ok().map(IpNet::from));
                 if net.is_none() && word.contains('/') {
-                    self.errors.at(entry.span(), format!("{word:?} is no network"));
+                    self.errors.at(entry.span(), format!("{word:?} is not a network"));
                 }
                 Some(net.map_or_else(|| Matcher::Glob(Glob::new(word)), Matcher::Net))
             }

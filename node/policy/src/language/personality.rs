@@ -53,9 +53,9 @@ impl Role {
     fn of_entry(role: Option<&str>, acl: &str) -> Result<Self, String> {
         let Some(word) = role else { return Ok(Self::of_acl(acl)) };
         let found = Self::ALL.iter().find(|(_, keyword, _)| *keyword == word);
-        found.map(|(role, ..)| *role).ok_or_else(|| {
-            format!("role={word}: expected mx, smarthost, submission or other")
-        })
+        found
+            .map(|(role, ..)| *role)
+            .ok_or_else(|| format!("role={word}: expected mx, smarthost, submission or other"))
     }
 }
 
@@ -130,8 +130,7 @@ impl Personalities {
     }
 
     fn entry(&mut self, key: &str, value: &str, size_limit: u64) -> Result<(), String> {
-        let address: IpAddr =
-            key.parse().map_err(|_| format!("{key:?} is no IP address; expected one"))?;
+        let address: IpAddr = key.parse().map_err(|_| format!("{key:?} is not an IP address"))?;
         let mut parameters = BTreeMap::new();
         for word in value.split_whitespace() {
             let (name, value) = word

@@ -241,14 +241,14 @@ impl Parser<'_> {
     /// Parses up to `end`, which is consumed, or up to the end of the text.
     fn pieces(&mut self, depth: usize, end: Option<char>) -> Result<Template, BadTemplate> {
         if depth > limits::POLICY_DEPTH_MAX {
-            return Err(bad("fields are nested too deeply"));
+            return Err(bad("placeholders are nested too deeply"));
         }
         let mut pieces = Vec::new();
         let mut text = String::new();
         loop {
             let Some(c) = self.rest.chars().next() else {
                 if let Some(end) = end {
-                    return Err(bad(format!("a field is not closed: expected {end:?}")));
+                    return Err(bad(format!("a placeholder is not closed: expected {end:?}")));
                 }
                 break;
             };
@@ -268,7 +268,7 @@ impl Parser<'_> {
                     }
                     pieces.push(self.field(depth)?);
                 }
-                '}' => return Err(bad("a \"}\" closes nothing; a plain brace is written \"}}\"")),
+                '}' => return Err(bad("a \"}\" is unmatched; a literal brace is written \"}}\"")),
                 c => text.push(c),
             }
         }
@@ -286,7 +286,7 @@ impl Parser<'_> {
             return Ok(Piece::Table { table, key });
         }
         let Some((word, rest)) = self.rest.split_once('}') else {
-            return Err(bad("a field is not closed: expected '}'"));
+            return Err(bad("a placeholder is not closed: expected '}'"));
         };
         self.rest = rest;
         if self.scope == Scope::Rewrite
@@ -319,7 +319,7 @@ impl Parser<'_> {
             return Ok(*field);
         }
         let known = known.map(|(name, ..)| *name).chain(["table:NAME:KEY"]).collect();
-        let what = format!("unknown field {word:?}");
+        let what = format!("unknown placeholder {word:?}");
         Err(BadTemplate { what, unknown: Some((word.to_owned(), known)) })
     }
 }
@@ -381,12 +381,12 @@ mod tests {
     #[test]
     fn errors_are_found() {
         for (text, what) in [
-            ("{domian}", "unknown field"),
+            ("{domian}", "unknown placeholder"),
             ("{domain", "not closed"),
             ("a } b", "closes nothing"),
             ("{table:x}", "closes nothing"),
             ("{table:x:y", "not closed"),
-            ("{helo}", "unknown field"),
+            ("{helo}", "unknown placeholder"),
         ] {
             let error = Template::parse(text, Scope::Router).unwrap_err();
             assert!(error.what.contains(what), "{text}: {error:?}");

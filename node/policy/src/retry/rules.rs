@@ -73,7 +73,7 @@ pub(crate) fn compile(node: Option<&KdlNode>, compiler: &mut Compiler<'_>) -> Re
         line.domains.is_none() && line.addresses.is_none() && line.errors.is_empty()
     });
     if !for_all && compiler.errors.is_empty() {
-        let what = "expected a last rule without domains, addresses and errors: what fits none would fail at once";
+        let what = "expected a last rule without domains, addresses and errors: without a catch-all, other mail would fail at once";
         compiler.errors.at(node.name().span(), what);
     }
     if lines.len() > RETRY_RULES_MAX {

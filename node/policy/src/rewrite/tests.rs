@@ -117,7 +117,7 @@ fn headers_are_rewritten_by_their_flags() {
     );
     let header =
         b"From: A <a@cam>\r\nTo: B <b@cam>, The Boss <secret@cam> (x)\r\nReply-To: c@cam\r\n";
-    let (new, done) = configuration.unwrap().rewrite_header(header).unwrap();
+    let (new, done) = configuration.unwrap().rewrite_header(header, false).unwrap();
     let expected =
         "From: A <a@cam.ac.uk>\r\nTo: B <b@cam>, hidden@cam\r\nReply-To: c@cam.ac.uk\r\n";
     assert_eq!(String::from_utf8(new).unwrap(), expected);
@@ -130,17 +130,17 @@ fn errors_are_found() {
     for (rules, expected) in [
         ("", "expected rewrite"),
         (r#"adress "*@x" to="a@x""#, "did you mean \"address\""),
-        (r#"address "*@x""#, "what stands instead"),
+        (r#"address "*@x""#, "the replacement"),
         (r#"address "*@x" to="a@x" flags="hX""#, "unknown flag 'X'"),
         (r#"address "*@x" too="a@x""#, "unknown option \"too\""),
         (r#"address "x" to="a@x""#, "expected an address"),
         (r#"address "^(@x" to="a@x""#, "no regular expression"),
-        (r#"address "*@x" to="{2}@x""#, "{2}: the pattern remembers only 1"),
+        (r#"address "*@x" to="{2}@x""#, "{2}: the pattern has only 1"),
         (r#"address "*@x" to="{sender}@x""#, "unknown field \"sender\""),
         (r#"address "*@x" to="{table:nmaes:{1}}@x""#, "did you mean \"names\""),
-        (r#"address "*@x" to="nobody""#, "\"nobody\" is no address"),
+        (r#"address "*@x" to="nobody""#, "\"nobody\" is not an address"),
         (r#"address "*@+our" to="a@x""#, "did you mean \"ours\""),
-        ("}\nrewrite { address \"*@x\" to=\"a@x\"", "stands here twice"),
+        ("}\nrewrite { address \"*@x\" to=\"a@x\"", "appears twice"),
     ] {
         let error = loaded(rules).unwrap_err();
         assert!(error.contains(expected), "{rules}: {expected}: {error}");

@@ -61,9 +61,9 @@ impl AddressResolver<'_> {
     ) -> Result<View<'b>, &'b str> {
         if whole.address.skip.contains(&index) {
             return Err(if router.repeat_use {
-                "it took this address before"
+                "it has already handled this address"
             } else {
-                "it took this address, or what that was made from, before"
+                "it has already handled this address or one of its ancestors"
             });
         }
         let view = whole.without(router.affix.as_ref());
@@ -208,7 +208,7 @@ impl AddressResolver<'_> {
         data: &[Cow<'_, str>],
     ) -> Outcome {
         let Action::Redirect { allow_fail, check_ancestor, .. } = router.action else {
-            return declines("it is no redirection");
+            return declines("it is not a redirection");
         };
         let (name, routers) = (&router.name, &self.routes.routing.routers);
         let from = view.address.ancestor(taken);

@@ -180,8 +180,9 @@ impl Routes<'_> {
             let rest = value.split_whitespace().next().filter(|word| word.contains("::"));
             let whole = rest.map_or_else(|| key.to_owned(), |rest| format!("{key}:{rest}"));
             if looks_like_net(&whole) && net(key).is_none() {
-                let what =
-                    format!("{whole} is no network; write one like 192.0.2.0/24 or 2001:db8::/32");
+                let what = format!(
+                    "{whole} is not a network; expected one like 192.0.2.0/24 or 2001:db8::/32"
+                );
                 faults.add(line, what);
             }
         }
@@ -398,7 +399,10 @@ transports { smtp "smtp" port=25; }
             (
                 "tables/other",
                 "10.0.0.0/8\n10.1.0.0/33 x\n2001:db8::/129\n",
-                &["other:2: 10.1.0.0/33 is no network", "other:3: 2001:db8::/129 is no network"],
+                &[
+                    "other:2: 10.1.0.0/33 is not a network",
+                    "other:3: 2001:db8::/129 is not a network",
+                ],
             ),
         ] {
             let found = refused(path, text);

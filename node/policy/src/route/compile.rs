@@ -260,7 +260,7 @@ fn router(
     }
     if parts.one_time && router.unseen {
         // The expansion would replace the address, but `unseen` must leave it unchanged.
-        compiler.errors.at(span, "one-time and unseen exclude each other");
+        compiler.errors.at(span, "one-time and unseen are mutually exclusive");
     }
     let pass_router = parts.pass_router.take();
     let verify_only = router.verify_only;
@@ -343,7 +343,7 @@ fn common(
             let entry = setting.value("a number", &mut compiler.errors);
             let of = entry.and_then(|entry| number(entry, FRACTION_MAX, &mut compiler.errors));
             match of {
-                Some(0) => compiler.errors.at(setting.span, "expected a number from 1 on"),
+                Some(0) => compiler.errors.at(setting.span, "expected a number of at least 1"),
                 of => {
                     let test = of.map(|of| (Precondition::Fraction(of), said));
                     router.conditions.extend(test);
@@ -351,10 +351,14 @@ fn common(
             }
         }
         "local-part-prefix" => {
-            parts.prefixes.extend(affixes(setting, compiler).iter().map(|word| Prefix::parse(word)));
+            parts
+                .prefixes
+                .extend(affixes(setting, compiler).iter().map(|word| Prefix::parse(word)));
         }
         "local-part-suffix" => {
-            parts.suffixes.extend(affixes(setting, compiler).iter().map(|word| Suffix::parse(word)));
+            parts
+                .suffixes
+                .extend(affixes(setting, compiler).iter().map(|word| Suffix::parse(word)));
         }
         "affix-optional" => parts.affix_optional = setting.flag(&mut compiler.errors),
         "verify-only" => router.verify_only = setting.flag(&mut compiler.errors),
@@ -402,7 +406,8 @@ fn affixes(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Vec<String> {
         };
         let inner = inner.unwrap_or(&word);
         if inner.is_empty() || inner.contains('*') {
-            let what = "expected a text; a prefix may begin, a suffix end with one \"*\"";
+            let what =
+                "expected a string; a prefix may begin, and a suffix may end, with one \"*\"";
             compiler.errors.at(setting.span, what);
         } else {
             good.push(word);

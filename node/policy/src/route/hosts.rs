@@ -129,7 +129,7 @@ impl Search<'_> {
             },
             None => {
                 let Some((host, port)) = host_port(word) else {
-                    return Piece::Later(format!("5.3.5 {word:?} in a route is no host"));
+                    return Piece::Later(format!("5.3.5 {word:?} in a route is not a host"));
                 };
                 let wanted = vec![Mx { preference: 0, host }];
                 (wanted, port.unwrap_or(self.transport.port), word)

@@ -93,14 +93,14 @@ impl Item<'_> {
 fn forbidden(text: &str) -> &'static str {
     match text.trim_start_matches('"').as_bytes() {
         [b'|', ..] => {
-            "would run a program; write an address, or use a pipe transport (docs/routing.md)"
+            "would run a program; write an address, or use a pipe transport (docs/reference/routing.md)"
         }
         [b'/' | b'.', ..] => "would write to a file; write an address",
         [b':', ..] if text.to_ascii_lowercase().contains(":include:") => {
             "would read a file; write its addresses here, separated by commas"
         }
         [b':', ..] => "is not possible here; write an address",
-        _ => "is no address; separate addresses by commas",
+        _ => "is not an address; separate addresses by commas",
     }
 }
 

@@ -3,10 +3,11 @@
 use std::{
     collections::{HashMap, HashSet},
     future::Future,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use futures::{StreamExt, stream};
+use ppsw_control::sync::MutexExt as _;
 use ppsw_mail::message::Status;
 use ppsw_spool::queue::MessageId;
 use sha2::{Digest, Sha256};
@@ -144,7 +145,7 @@ impl<'a> AddressResolver<'a> {
     pub(super) async fn verify(&self, address: &str) -> Verified {
         let qualify = &self.routes.definitions.options.qualify_domain;
         let Some(mut address) = Address::new(address, qualify) else {
-            return Verified::No(format!("{address:?} is no address"));
+            return Verified::No(format!("{address:?} is not an address"));
         };
         for _ in 0..=limits::ROUTE_DEPTH_MAX {
             let parts = self.step(&address, None).await;
@@ -188,12 +189,15 @@ impl<'a> AddressResolver<'a> {
         let routing = &self.routes.routing;
         let qualify = &self.routes.definitions.options.qualify_domain;
         let Some(address) = Address::new(asked.address, qualify) else {
-            let why = self.coded(Status::BAD_SYNTAX, format!("{:?} is no address", asked.address));
+            let why =
+                self.coded(Status::BAD_SYNTAX, format!("{:?} is not an address", asked.address));
             return vec![alone(asked.address, RouteResult::Fail(why))];
         };
         let address = address.expanded(&asked.ancestors, &routing.routers);
-        let whole =
-            |status, why| vec![alone(asked.address, RouteResult::Defer(self.coded(status, why)))];
+        let whole = |status, why| {
+            let result = RouteResult::Defer(self.coded(status, why));
+            vec![Target { status: Some(status), ..alone(asked.address, result) }]
+        };
         let mut targets = Targets::default();
         let mut seen: HashSet<(String, Vec<usize>)> = HashSet::new();
         let (mut level, explains) = (vec![address], steps.is_some());
@@ -244,6 +248,7 @@ impl<'a> AddressResolver<'a> {
                                 parents: address.parents(),
                                 errors_to: errors_to.map(|text| text.to_string()),
                                 result,
+                                status: Some(status).filter(|status| *status != Status::SUCCESS),
                             });
                         }
                         Product::Children(children) => {
@@ -411,7 +416,7 @@ impl<'a> AddressResolver<'a> {
 impl<K: std::hash::Hash + Eq, V: Clone> Shared<K, V> {
     async fn get(&self, key: K, find: impl Future<Output = V>) -> V {
         let cell = {
-            let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut known = self.0.locked();
             Arc::clone(known.entry(key).or_default())
         };
         cell.get_or_init(|| find).await.clone()
@@ -463,7 +468,7 @@ impl Targets {
 
 fn alone(address: &str, result: RouteResult) -> Target {
     let address = address.to_owned();
-    Target { address, copy: None, parents: Vec::new(), errors_to: None, result }
+    Target { address, copy: None, parents: Vec::new(), errors_to: None, result, status: None }
 }
 
 /// Records the routers that are asked, if a route trace was requested.

@@ -58,7 +58,7 @@ async fn reasons_begin_with_their_status_code() {
         ("x@nosuch.example", "5.1.2 bad domain"),
         ("x@void.example", "5.4.4 all relevant MX records point to non-existent hosts"),
         ("x@broken.example", "4.4.3 host lookup: SERVFAIL"),
-        ("@d.example", r#"5.1.3 "@d.example" is no address"#),
+        ("@d.example", r#"5.1.3 "@d.example" is not an address"#),
     ] {
         assert_eq!(reason(&c, address).await, expected, "{address}");
     }

@@ -80,8 +80,8 @@ async fn redirect_follows_aliases() {
         ("empty@d.example", "empty@d.example ** Unrouteable address"),
         ("bad@d.example", r#"bad@d.example == "x@" in the data of router aliases"#),
         ("none@d.example", "none@d.example ** Unrouteable address"),
-        ("@d.example", r#"@d.example ** "@d.example" is no address"#),
-        ("", r#" ** "" is no address"#),
+        ("@d.example", r#"@d.example ** "@d.example" is not an address"#),
+        ("", r#" ** "" is not an address"#),
     ] {
         assert_eq!(routed(&c, address).await, expected, "{address}");
     }
@@ -217,7 +217,7 @@ async fn manualroute_accepts_hosts_and_ports() {
         ("dead@d.example", r#"dead@d.example == lookup of host "gone.example" failed"#),
         ("later@d.example", "later@d.example == broken.example.org: SERVFAIL"),
         ("both@d.example", "both@d.example == broken.example.org: SERVFAIL"),
-        ("bad@d.example", r#"bad@d.example == "a/b" in a route is no host"#),
+        ("bad@d.example", r#"bad@d.example == "a/b" in a route is not a host"#),
         ("None@d.example", "None@d.example ** no route for None@d.example"),
     ] {
         assert_eq!(routed(&c, address).await, expected, "{address}");
@@ -691,10 +691,10 @@ async fn pipe_gets_its_command_and_the_address() {
 #[test]
 fn invalid_routers_and_transports_are_reported() {
     for (line, expected) in [
-        (r#"redirect "r" to="x" one-time=#true unseen=#true"#, "exclude each other"),
+        (r#"redirect "r" to="x" one-time=#true unseen=#true"#, "mutually exclusive"),
         (r#"redirect "r" to="x" pass-router="q""#, "unknown router below this one"),
-        (r#"redirect "r" to="x" local-part-suffix="a*b""#, "expected a text"),
-        (r#"redirect "r" to="x" local-part-prefix="x-*""#, "expected a text"),
+        (r#"redirect "r" to="x" local-part-suffix="a*b""#, "expected a string"),
+        (r#"redirect "r" to="x" local-part-prefix="x-*""#, "expected a string"),
         (r#"redirect "r" to="x" fraction=0"#, "expected a number"),
         (r#"redirect "r" to="x" route="y""#, "unknown option of redirect"),
         (r#"manualroute "r" route="x" transport="t" host-find-failed="freeze""#, "unknown way"),
@@ -707,7 +707,7 @@ fn invalid_routers_and_transports_are_reported() {
     for (line, expected) in [
         (r#"pipe "p""#, "pipe needs command="),
         (r#"pipe "p" command="prog""#, "expected the full path"),
-        (r#"pipe "p" command="/p 'x""#, "not closed"),
+        (r#"pipe "p" command="/p 'x""#, "unclosed quote"),
         (r#"pipe "p" command="/p" timeout="2h""#, "up to 60 minutes"),
         (r#"pipe "p" command="/p" temp-errors="256""#, "expected exit codes"),
         (r#"pipe "p" command="/p" port=25"#, "unknown option of pipe"),

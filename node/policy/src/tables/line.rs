@@ -65,7 +65,7 @@ pub fn content(line: &str, kind: Kind) -> Result<&str, &'static str> {
         Kind::List | Kind::History => false,
     };
     if text.starts_with([' ', '\t']) && continues {
-        return Err("begins with a blank; an entry is one line and is not continued");
+        return Err("begins with a space; continuation lines are not supported");
     }
     Ok(inner)
 }

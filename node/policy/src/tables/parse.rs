@@ -116,14 +116,17 @@ impl<'a> File<'a> {
             }) && !part.starts_with('.')
         };
         if !self.path.split('/').all(good) {
-            self.error(0, "names of tables, domains and lists are of a-z, 0-9, `.`, `_` and `-`");
+            self.error(
+                0,
+                "names of tables, domains and lists may contain only a-z, 0-9, `.`, `_` and `-`",
+            );
             return None;
         }
         let place = place(self.path);
         if place.is_none() {
             self.error(
                 0,
-                "no place for a table; expected tables/NAME, users/NAME, \
+                "not a valid path for a table; expected tables/NAME, users/NAME, \
                  domains/DOMAIN/{aliases,managers} or lists/NAME/{members,moderators,managers,settings}",
             );
         }
@@ -151,7 +154,7 @@ impl<'a> File<'a> {
             // The number of lines is less than 2^32, because the size of the file is.
             let number = u32::try_from(line).unwrap_or(u32::MAX);
             if let Err(twice) = map.insert(key, value, number) {
-                let what = format!("{key:?} is in line {} already; remove one", twice.first);
+                let what = format!("{key:?} is already in line {}; remove one", twice.first);
                 // A stored table may contain both lines. Keep the one that earlier versions have
                 // used.
                 let odd_first = self.is_odd || !raw.is_plain(twice.first as usize);
@@ -187,7 +190,7 @@ impl<'a> File<'a> {
         for entry in map.entries() {
             if let Some(net) = net(entry.key).filter(|net| net.trunc() != *net) {
                 let (key, good) = (entry.key, net.trunc());
-                let what = format!("{key} has bits after its prefix; write {good}");
+                let what = format!("{key} has host bits set; write {good}");
                 let line = entry.line as usize;
                 if raw.is_plain(line) {
                     self.unread(line, what);

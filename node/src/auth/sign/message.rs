@@ -8,7 +8,7 @@ use ppsw_auth::{
     arc::{self, ChainResult},
     dkim,
 };
-use ppsw_control::dkim::SigningKey;
+use ppsw_control::secrets::dkim::SigningKey;
 use ppsw_mail::message::{HeaderScan, LineFolder};
 use ppsw_spool::{
     env::UnixMs,
@@ -66,7 +66,7 @@ pub(crate) async fn sign(
     }
     let mut wire = Wire::new(form);
     let Some((header, rest)) = wire.header(body).await? else {
-        tracing::warn!("a message goes on without a signature: its header is too long");
+        tracing::warn!("message sent without a DKIM signature: its header is too long");
         return Ok(Bytes::new());
     };
     let mut hashes = BodyHashes::for_signing();
@@ -86,7 +86,7 @@ pub(crate) async fn sign(
     match made.await {
         Ok(fields) => Ok(fields.into()),
         Err(error) => {
-            tracing::warn!("a message goes on without a signature: {error}");
+            tracing::warn!("message sent without a DKIM signature: {error}");
             Ok(Bytes::new())
         }
     }

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use ppsw_control::{Plane, dkim::is_published};
+use ppsw_control::{Plane, secrets::dkim::is_published};
 use ppsw_policy::dns::Dns;
 use ppsw_proto::control::{StartDkimKey, command::Change};
 use ppsw_spool::env::{Clock as _, SystemClock};
@@ -30,8 +30,8 @@ pub(crate) async fn watch_records(plane: Plane, dns: Arc<dyn Dns>) {
                 at_ms: SystemClock.now().0,
             };
             match plane.command(Change::StartDkimKey(start)).await {
-                Ok(_) => tracing::info!(record, "the DNS has the record of a key, which signs now"),
-                Err(error) => tracing::warn!(record, "cannot begin to use a key: {error}"),
+                Ok(_) => tracing::info!(record, "DKIM record found in DNS; the key is now active"),
+                Err(error) => tracing::warn!(record, "cannot activate a DKIM key: {error}"),
             }
         }
     }

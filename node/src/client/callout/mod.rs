@@ -139,13 +139,13 @@ impl Caller {
     /// Takes the answers in a file that earlier versions wrote, and removes it.
     pub fn take_file(&self, path: &Path) {
         match self.cache.read_file(path, self.clock.now()) {
-            Ok(known) => tracing::debug!(known, "callouts of an earlier version read"),
+            Ok(known) => tracing::debug!(known, "imported the callout cache of an earlier version"),
             Err(error) if error.kind() == io::ErrorKind::NotFound => return,
             Err(error) => tracing::warn!(path = %path.display(), %error,
-                "cannot read the callouts of an earlier version"),
+                "cannot read the callout cache of an earlier version"),
         }
         if let Err(error) = files::remove(path) {
-            tracing::warn!(path = %path.display(), %error, "cannot remove this file: nobody needs it");
+            tracing::warn!(path = %path.display(), %error, "cannot remove an obsolete file");
         }
     }
 
@@ -296,7 +296,7 @@ impl Said {
                 Answer::No(format!("Callout verification failed:\n{text}"))
             }
             Self::Later(why) => {
-                Answer::Later(format!("Could not ask whether <{address}> takes mail: {why}"))
+                Answer::Later(format!("Could not complete the callout for <{address}>: {why}"))
             }
         }
     }

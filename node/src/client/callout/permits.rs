@@ -3,10 +3,11 @@
 use std::{
     collections::HashMap,
     net::IpAddr,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 
+use ppsw_control::sync::MutexExt as _;
 use ppsw_spool::env::Clock;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -73,11 +74,11 @@ impl Permits {
     fn semaphore(&self, host: IpAddr, calls_back: bool) -> Result<Arc<Semaphore>, &'static str> {
         let now = self.clock.instant();
         let fresh = |host: &Host| now.saturating_duration_since(host.since) < CALLBACK_WINDOW;
-        let mut hosts = self.hosts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut hosts = self.hosts.locked();
         if hosts.len() >= CALLOUT_HOSTS_MAX && !hosts.contains_key(&host) {
             hosts.retain(|_, host| fresh(host) || Arc::strong_count(&host.semaphore) > 1);
             if hosts.len() >= CALLOUT_HOSTS_MAX {
-                return Err("too many hosts have been asked");
+                return Err("too many callouts to different hosts");
             }
         }
         let host = hosts.entry(host).or_insert_with(|| Host {
@@ -90,7 +91,7 @@ impl Permits {
         }
         if calls_back {
             if host.called_back >= CALLBACKS_PER_HOST_MAX {
-                return Err("it has been asked often enough in the last minute");
+                return Err("its limit of callouts per minute has been reached");
             }
             host.called_back += 1;
         }

@@ -70,7 +70,7 @@ impl StsPolicies {
             tracing::warn!(
                 domain,
                 why,
-                "cannot refresh an MTA-STS policy; it counts until it expires"
+                "cannot refresh an MTA-STS policy; using the cached one until it expires"
             );
         }
     }

@@ -215,8 +215,8 @@ impl Unfit {
             }
             Self::Unknown(error) => defer(&format!("is the domain signed? {error}")),
             Self::Unproven => {
-                let why = "the sender requires TLS, but neither DNSSEC nor MTA-STS tells which \
-                           servers the domain has";
+                let why = "the sender requires TLS, but neither DNSSEC nor MTA-STS authenticates \
+                           the domain's MX records";
                 RouteResult::Fail(format!("{} {why}", Status::NO_REQUIRETLS))
             }
         }

@@ -59,8 +59,8 @@ impl Notification {
         };
         let rest = format!("Mail is delivered with the aliases from before the problem. {live}");
         let next = format!(
-            "The next fetch is on {}. While the problem lasts, we remind you once a day; about a new problem we tell you at \
-             once. As soon as the file is correct, it becomes active without another message.",
+            "The next fetch is on {}. You will get a daily reminder until the problem is fixed, and \
+             immediate notice of any new problem. A corrected file becomes active without further notice.",
             rfc5322_date(UnixMs(domain.next_due_ms))
         );
         let _ = write!(body, "\r\n{}\r\n{}", wrap(&rest, "", ""), wrap(&next, "", ""));

@@ -17,7 +17,13 @@ use ppsw_proto::control as pb;
 use ppsw_spool::env::{Clock, UnixMs};
 use tokio::sync::watch;
 
-use crate::{config::TableSourceConfig, deliver::own_mail::OwnMail, manage::domains::{Notification, Writer}, sys::blocking, shared::leader::OnLeader};
+use crate::{
+    config::TableSourceConfig,
+    deliver::own_mail::OwnMail,
+    manage::domains::{Notification, Writer},
+    shared::leader::OnLeader,
+    sys::blocking,
+};
 
 /// Time between two messages about the same table.
 const REMIND: Duration = Duration::from_secs(24 * 3_600);
@@ -55,7 +61,7 @@ impl Sources {
                     if told.is_none_or(|told| now.since(told) >= REMIND) {
                         match self.tell(source, &why).await {
                             Ok(()) => told = Some(now),
-                            Err(why) => tracing::warn!(why, "cannot send a message about it"),
+                            Err(why) => tracing::warn!(why, "cannot notify the postmaster"),
                         }
                     }
                 }
@@ -114,8 +120,8 @@ impl Sources {
         for line in why.lines() {
             let _ = write!(body, "{}", wrap(&plain(line), "    ", "      "));
         }
-        let rest = "The table stays as it was. While the problem lasts, we remind you once a day. When it is solved, there is no \
-                    message.";
+        let rest = "The table is unchanged. You will get a daily reminder until the problem is fixed, \
+                    and no further notice after that.";
         let _ = write!(body, "\r\n{}", wrap(rest, "", ""));
         let notification = Notification {
             from: "Mail tables",

@@ -128,7 +128,7 @@ async fn nginx(State(stores): State<Arc<Stores>>, headers: HeaderMap) -> Respons
         _ => return no("This service is only for IMAP and POP", None),
     };
     if text("auth-method") != "plain" {
-        return no("Expected a password in clear, over TLS", None);
+        return no("Use plaintext authentication over TLS", None);
     }
     let (user, client) = (text("auth-user"), text("client-ip").parse::<IpAddr>());
     let Ok(client) = client else { return no("Unknown client", None) };
@@ -138,7 +138,9 @@ async fn nginx(State(stores): State<Arc<Stores>>, headers: HeaderMap) -> Respons
     super::count(service, login);
     match login {
         Login::Right => {}
-        Login::Blocked => return no("Too many wrong passwords from your network, try later", None),
+        Login::Blocked => {
+            return no("Too many failed logins from your network, try again later", None);
+        }
         Login::Wrong => {
             let again =
                 text("auth-login-attempt").parse().is_ok_and(|tries: u32| tries < TRIES_MAX);
@@ -185,8 +187,7 @@ async fn dovecot(State(stores): State<Arc<Stores>>, headers: HeaderMap) -> Respo
 }
 
 fn refused() -> Response {
-    let text =
-        "expected the field X-Auth-Key with the key in the file auth_key_file of ppswd.toml\n";
+    let text = "expected an X-Auth-Key header with the key from auth_key_file (ppswd.toml)\n";
     (StatusCode::FORBIDDEN, text).into_response()
 }
 

@@ -53,7 +53,7 @@ pub(super) async fn serve(listener: TcpListener, tls: Option<Tls>, router: Route
             }
         };
         if let Err(error) = rustix::net::sockopt::set_tcp_user_timeout(&stream, WRITE_TIME_MS) {
-            tracing::debug!(%error, "cannot limit the time for answers of an HTTP connection");
+            tracing::debug!(%error, "cannot set the write timeout of an HTTP connection");
         }
         let (router, tls) = (router.clone(), tls.clone());
         tokio::spawn(async move {

@@ -188,7 +188,7 @@ impl LogFile {
 
     fn complain(&mut self, why: &io::Error) {
         if !std::mem::replace(&mut self.failing, true) {
-            error!(path = %self.path.display(), "cannot write the log, mail goes on without: {why}");
+            error!(path = %self.path.display(), "cannot write the mail log; mail is still processed: {why}");
         }
     }
 }

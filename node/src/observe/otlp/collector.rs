@@ -58,11 +58,13 @@ impl Collector {
     pub(super) async fn send<M: Message + 'static>(&mut self, path: &'static str, what: M) -> bool {
         let result = self.try_send(path, what).await;
         match &result {
-            Ok(()) if self.is_failing => info!("the collector takes metrics and traces again"),
+            Ok(()) if self.is_failing => {
+                info!("the OTLP collector accepts metrics and traces again")
+            }
             Err(error) if !self.is_failing => {
                 let why = error.message();
                 warn!(
-                    "the collector of metrics and traces (otlp in ppswd.toml) fails: {why}; still trying"
+                    "cannot export to the OTLP collector (otlp in ppswd.toml): {why}; still trying"
                 );
             }
             _ => {}

@@ -61,7 +61,8 @@ impl Filter {
         let both = request.incoming == request.outgoing;
         let outgoing = both || request.outgoing;
         if client.is_some() && request.outgoing && !request.incoming {
-            return Err("--client is about sessions in: expected no --out with it".to_owned());
+            return Err("--client selects incoming sessions, so it cannot be combined with --out"
+                .to_owned());
         }
         Ok(Self {
             incoming: both || request.incoming,

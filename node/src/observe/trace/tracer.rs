@@ -2,7 +2,7 @@
 
 use std::{
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -12,6 +12,7 @@ use futures::{
     StreamExt,
     stream::{self, BoxStream},
 };
+use ppsw_control::sync::MutexExt as _;
 use ppsw_proto::control as pb;
 use tokio::{sync::mpsc, time::sleep};
 
@@ -83,7 +84,7 @@ impl Tracer {
             let mut board = self.board();
             if board.watches.len() >= TRACES_MAX {
                 return Err(format!(
-                    "{TRACES_MAX} traces run on this node already, more would cost too much: wait for the end of one"
+                    "{TRACES_MAX} traces are already running on this node, which is the limit: wait for one to end"
                 ));
             }
             board.given += 1;
@@ -122,7 +123,7 @@ impl Tracer {
     }
 
     fn board(&self) -> std::sync::MutexGuard<'_, Board> {
-        self.0.board.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.board.locked()
     }
 }
 

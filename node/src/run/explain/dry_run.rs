@@ -5,7 +5,7 @@ use std::{
     io,
     net::{IpAddr, SocketAddr},
     pin::Pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     task::{Context, Poll},
     time::Duration,
 };
@@ -13,7 +13,7 @@ use std::{
 use async_trait::async_trait;
 use bytes::BytesMut;
 use metrics::NoopRecorder;
-use ppsw_control::DryRun;
+use ppsw_control::{DryRun, sync::MutexExt as _};
 use ppsw_mail::smtp::{command::chunk_size, reply::Reply};
 use ppsw_policy::{
     AddressPlace, Answer, Callouts, Configuration, Connection, ContentNeeds, Decision,
@@ -137,7 +137,7 @@ impl DryRun for Dialogue {
         let chunk = (!self.in_message).then(|| chunk_size(line.as_bytes())).flatten().unwrap_or(0);
         if chunk > REHEARSAL_CHUNK_BYTES_MAX {
             let max = REHEARSAL_CHUNK_BYTES_MAX;
-            return Err(format!("a chunk of a made-up session has at most {max} bytes"));
+            return Err(format!("a chunk of a simulated session has at most {max} bytes"));
         }
         self.write(format!("{line}\r\n").as_bytes()).await;
         self.chunk_left = chunk;
@@ -241,9 +241,9 @@ impl Dialogue {
             }
         };
         self.in_message = reply.last().is_some_and(|line| line.starts_with("354"));
-        let mut stages = self.explained.stages.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut stages = self.explained.stages.locked();
         let stages = std::mem::take(&mut *stages);
-        let mut notes = self.explained.notes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut notes = self.explained.notes.locked();
         pb::SessionStep { command, reply, stages, closed, notes: std::mem::take(&mut *notes) }
     }
 }
@@ -279,7 +279,7 @@ impl Policy for Explained {
         let explained = self.configuration.explain(stage, connection, transaction, around).await;
         let (mut decision, explanation) = explained;
         let stage = wire::stage(explanation, &decision);
-        self.stages.lock().unwrap_or_else(PoisonError::into_inner).push(stage);
+        self.stages.locked().push(stage);
         // The delay is shown instead of applied.
         decision.delay = Duration::ZERO;
         decision
@@ -356,8 +356,12 @@ impl Policy for Explained {
         Policy::rewrites_headers(&*self.configuration)
     }
 
-    fn rewrite_header(&self, header: &[u8]) -> Option<(Vec<u8>, Vec<Rewriting>)> {
-        Policy::rewrite_header(&*self.configuration, header)
+    fn rewrite_header(
+        &self,
+        header: &[u8],
+        keeps_author: bool,
+    ) -> Option<(Vec<u8>, Vec<Rewriting>)> {
+        Policy::rewrite_header(&*self.configuration, header, keeps_author)
     }
 
     fn is_relay_host(&self, client: IpAddr) -> bool {
@@ -424,6 +428,6 @@ impl Events for Silence {
 
     fn signing(&self, _: &Peer<'_>, note: &SigningNote<'_>) {
         let text = format!("Sender: {}. DKIM: the message is {note}.", note.kind.name());
-        self.0.notes.lock().unwrap_or_else(PoisonError::into_inner).push(text);
+        self.0.notes.locked().push(text);
     }
 }

@@ -72,7 +72,7 @@ impl Explainer {
     pub fn begin_dry_run(&self, open: &pb::SessionOpen) -> Result<Box<dyn DryRun>, String> {
         let connection = connection(open)?;
         let place = Arc::clone(&self.places).try_acquire_owned().map_err(|_| {
-            format!("{DRY_RUNS_MAX} made-up sessions run here already: try again later")
+            format!("{DRY_RUNS_MAX} simulated sessions are already running here: try again later")
         })?;
         let configuration = self.configuration.borrow().clone();
         let dry_run = dry_run::begin(&self.front, configuration, connection, open.callouts, place);

@@ -6,7 +6,7 @@
 
 mod store;
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use ppsw_spool::env::Clock;
 use tokio::{task::spawn_blocking, time::sleep};
@@ -47,7 +47,7 @@ impl Knowledge {
     pub(crate) async fn load(&self) {
         let Self { parts, store, clock } = self.clone();
         let read = spawn_blocking(move || store.load(&parts, &*clock)).await;
-        self.report("read", read.map_err(|error| error.to_string()).flatten());
+        self.report("read", read.map_err(io::Error::other).flatten());
     }
 
     /// Updates the copy periodically. Never returns.
@@ -62,14 +62,14 @@ impl Knowledge {
     pub(crate) async fn save(&self) {
         let Self { parts, store, clock } = self.clone();
         let saved = spawn_blocking(move || store.save(&parts, &*clock)).await;
-        self.report("save", saved.map_err(|error| error.to_string()).flatten());
+        self.report("save", saved.map_err(io::Error::other).flatten());
     }
 
-    fn report(&self, what: &str, done: Result<usize, String>) {
+    fn report(&self, what: &str, done: io::Result<usize>) {
         let path = self.store.dir().display();
         match done {
-            Ok(records) => tracing::debug!(records, "{what} what this node has learned"),
-            Err(error) => tracing::warn!(%path, error, "cannot {what} what this node has learned"),
+            Ok(records) => tracing::debug!(records, "{what} the state cache"),
+            Err(error) => tracing::warn!(%path, %error, "cannot {what} the state cache"),
         }
     }
 }

@@ -5,7 +5,7 @@
 //! the whole store is deleted. It is open only while it is read or written, so this is rare.
 
 use std::{
-    fmt::Display,
+    io,
     path::{Path, PathBuf},
     sync::{Arc, Mutex},
 };
@@ -45,11 +45,7 @@ impl Store {
     ///
     /// # Errors
     /// The store cannot be read. The next use deletes it.
-    pub(super) fn load(
-        &self,
-        parts: &[Arc<dyn Learned>],
-        clock: &dyn Clock,
-    ) -> Result<usize, String> {
+    pub(super) fn load(&self, parts: &[Arc<dyn Learned>], clock: &dyn Clock) -> io::Result<usize> {
         if !self.dir.exists() {
             return Ok(0);
         }
@@ -72,11 +68,7 @@ impl Store {
     ///
     /// # Errors
     /// The store cannot be written. The next use deletes it.
-    pub(super) fn save(
-        &self,
-        parts: &[Arc<dyn Learned>],
-        clock: &dyn Clock,
-    ) -> Result<usize, String> {
+    pub(super) fn save(&self, parts: &[Arc<dyn Learned>], clock: &dyn Clock) -> io::Result<usize> {
         self.with_open(|store| {
             let mut number = 0;
             for part in parts {
@@ -88,30 +80,30 @@ impl Store {
         })
     }
 
-    fn with_open<T>(&self, work: impl FnOnce(&sled::Db) -> sled::Result<T>) -> Result<T, String> {
-        let _using = self.using.lock().map_err(|_| "an earlier use has failed".to_owned())?;
-        let text = |error: &dyn Display| error.to_string();
+    fn with_open<T>(&self, work: impl FnOnce(&sled::Db) -> sled::Result<T>) -> io::Result<T> {
+        let _using =
+            self.using.lock().map_err(|_| io::Error::other("an earlier use has failed"))?;
         let mark = self.dir.join(MARK);
         if mark.exists() {
             tracing::warn!(path = %self.dir.display(),
-                "this node was stopped while it wrote down what it had learned; beginning anew");
-            files::remove_dir(&self.dir).map_err(|error| text(&error))?;
+                "state cache was not closed cleanly; discarding it");
+            files::remove_dir(&self.dir)?;
         }
-        files::create_marker(&mark).map_err(|error| text(&error))?;
+        files::create_marker(&mark)?;
         let config = sled::Config::new()
             .path(self.dir.join("store"))
             .cache_capacity(CACHE_BYTES)
             .mode(sled::Mode::LowSpace)
             .flush_every_ms(None);
-        let store = config.open().map_err(|error| text(&error))?;
-        let result = work(&store).map_err(|error| text(&error))?;
-        store.flush().map_err(|error| text(&error))?;
-        let bytes = store.size_on_disk().map_err(|error| text(&error))?;
+        let store = config.open()?;
+        let result = work(&store)?;
+        store.flush()?;
+        let bytes = store.size_on_disk()?;
         drop(store);
         if bytes > STORE_BYTES_MAX {
-            files::remove_dir(&self.dir).map_err(|error| text(&error))?;
+            files::remove_dir(&self.dir)?;
         } else {
-            files::remove(&mark).map_err(|error| text(&error))?;
+            files::remove(&mark)?;
         }
         Ok(result)
     }

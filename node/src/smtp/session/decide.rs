@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use ppsw_mail::{
     message::{
-        Status,
+        AddressField, Status,
         bounce::{Excerpt, Kind, Report, Reported},
     },
     smtp::reply::{self, Reply},
 };
-use ppsw_policy::{Edit, Stage, Verdict};
+use ppsw_policy::{AddressPlace, Edit, Rewriting, Stage, Verdict};
 use ppsw_spool::queue::{AcceptError, Recipient};
 use tokio::time::timeout;
 
@@ -44,6 +44,10 @@ impl Session {
     pub(super) async fn decide(&mut self, receiving: &mut Receiving) -> Result<Answer, Reply> {
         let Receiving { mail, content, .. } = &mut *receiving;
         mail.transaction.authors = std::mem::take(&mut content.facts.authors);
+        let of_author =
+            |change: &&Rewriting| change.place == AddressPlace::Header(AddressField::From);
+        mail.transaction.rewritten_authors =
+            content.rewritten.iter().filter(of_author).cloned().collect();
         let body = content.body_for_milters().await;
         let inspection = self.inspect(mail, content, body);
         receiving.mail.transaction.checks = inspection.as_ref().map(Inspection::checks);
@@ -195,7 +199,7 @@ impl Session {
         };
         let stored = timeout(COMMIT_DEADLINE * 2, store).await;
         stored.unwrap_or(Err(AcceptError::NoMajority)).map(|_| ()).map_err(|error| {
-            tracing::warn!(%error, id = %receiving.id, "cannot store a report for the sender");
+            tracing::warn!(%error, id = %receiving.id, "cannot store a DSN for the sender");
             Failure::from(error).reply()
         })
     }

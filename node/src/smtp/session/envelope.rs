@@ -59,7 +59,7 @@ impl Session {
         match state {
             State::Ready => {}
             State::Fresh => return self.out_of_sequence("Say HELO or EHLO first", state).await,
-            _ => return self.out_of_sequence("Sender has been given already", state).await,
+            _ => return self.out_of_sequence("Sender already given", state).await,
         }
         self.look_up_ends();
         if self.tally.messages >= SESSION_MESSAGES_MAX {
@@ -234,7 +234,8 @@ impl Session {
             // Mail programs show 452 as an error.
             let submits = mail.submission.is_some() || self.connection.service != Service::Smtp;
             if !mail.groups.add(decision.settings, mail.parameters.prdr || submits) {
-                let text = "Recipient has other settings; send to it in another transaction";
+                let text =
+                    "Recipient has different filter settings; send to it in another transaction";
                 return Reply::new(452, reply::TOO_MANY_RECIPIENTS, text);
             }
             mail.recipients.push(Recipient {

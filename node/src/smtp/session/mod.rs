@@ -257,7 +257,7 @@ impl Session {
                 let line = tokio::select! {
                     biased;
                     _ = drained => {
-                        let text = "This host takes no more mail now, try another";
+                        let text = "This host is no longer accepting mail, try another";
                         let reply = Reply::new(421, reply::NOT_ACCEPTING, text).closing();
                         return self.say(reply, State::Closed).await;
                     }
@@ -335,7 +335,7 @@ impl Session {
             }
             Command::Help => {
                 let text = "Commands: AUTH BDAT DATA EHLO HELO HELP MAIL NOOP QUIT RCPT RSET \
-                            STARTTLS VRFY\nWrite to postmaster for help from people";
+                            STARTTLS VRFY\nFor further help, write to postmaster";
                 self.say(Reply::new(214, reply::OK, text), state).await
             }
             Command::Quit => {
@@ -417,7 +417,7 @@ impl Session {
         let front = &self.front;
         let check = policy.check(stage, &mut self.connection, transaction, &front.around);
         let decision = timeout(RULES_DEADLINE, check).await.unwrap_or_else(|_| Decision {
-            verdict: Verdict::Defer("Checks take too long, try again later".into()),
+            verdict: Verdict::Defer("Checks timed out, try again later".into()),
             codes: Codes { reply: None, enhanced: Some(reply::SYSTEM_LATER) },
             log: vec![format!("rules of {stage:?} took too long")],
             ..Decision::default()
@@ -458,8 +458,10 @@ impl Session {
         self.tap.end_of_content(names(&self.connection));
         self.note(&lost.to_string());
         let (status, text) = match lost {
-            Lost::TimedOut => (reply::TIMED_OUT, "Nothing heard for too long, closing connection"),
-            Lost::Revoked => (reply::POLICY_LATER, "Your login has ended, authenticate again"),
+            Lost::TimedOut => (reply::TIMED_OUT, "Idle timeout, closing connection"),
+            Lost::Revoked => {
+                (reply::POLICY_LATER, "Your login is no longer valid, authenticate again")
+            }
             Lost::Closed | Lost::Io(_) | Lost::Tls(_) => return,
         };
         let reply = Reply::new(421, status, text);

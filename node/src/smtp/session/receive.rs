@@ -224,7 +224,7 @@ impl Session {
             user.is_some_and(|user| self.policy().tags(&user))
         })?;
         let text = format!(
-            "{} did not send the message that bounced: its return path would have a tag",
+            "{} did not send the message that bounced: the BATV tag is missing",
             forged.address
         );
         Some(Reply::new(550, reply::POLICY, text))
@@ -271,7 +271,9 @@ impl Session {
         let id = writer.id();
         let needs = policy.inspects_content(&mail.personality.acl);
         let spares_signed = kind == SenderKind::Stranger;
-        let rewriter = policy.rewrites_headers().then_some(Rewriter { policy, spares_signed });
+        let keeps_author = spares_signed && needs.as_ref().is_some_and(|needs| needs.sender);
+        let rewriter =
+            policy.rewrites_headers().then_some(Rewriter { policy, spares_signed, keeps_author });
         let limit = mail.personality.size_limit;
         let filtering = needs.map(|needs| {
             let new_bodies = Arc::new(NewMessages::new(Arc::clone(&self.front.intake), limit));

@@ -13,7 +13,7 @@ pub(crate) fn active() -> bool {
     static WANTED: LazyLock<bool> = LazyLock::new(|| {
         let wanted = std::env::var_os("PPSW_BUGS").is_some();
         if wanted {
-            tracing::error!("this program has bugs on purpose");
+            tracing::error!("fault injection is enabled");
         }
         wanted
     });

@@ -10,11 +10,12 @@ use std::{
     os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
 };
 
+use ppsw_control::sync::MutexExt as _;
 use ppsw_proto::control::{self as pb, suspicion::Role};
 use ppsw_spool::{env::UnixMs, queue::MessageId};
 use prost::Message as _;
@@ -122,7 +123,7 @@ impl Journal {
 
 /// Mail must flow without the journal too, for example if the disk is full.
 pub(super) fn warn_of(dir: &Path, error: &io::Error) {
-    tracing::warn!(dir = %dir.display(), %error, "cannot write which messages are in flight, so a crash may not be attributed to one");
+    tracing::warn!(dir = %dir.display(), %error, "cannot record the messages in flight, so a crash cannot be traced to one");
 }
 
 fn save(dir: &Path, suspicions: Vec<pb::Suspicion>) -> io::Result<()> {
@@ -152,7 +153,7 @@ fn blame(trials: &[(MessageId, char)], rebooted: bool) -> Vec<(MessageId, Role)>
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.locked()
 }
 
 /// The messages in flight, as the lines of their file.

@@ -3,11 +3,11 @@
 use std::{
     collections::BTreeMap,
     path::Path,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 
-use ppsw_control::{HOLD_LEVEL, Plane};
+use ppsw_control::{HOLD_LEVEL, Plane, sync::MutexExt as _};
 use ppsw_proto::control::{self as pb, suspicion::Role};
 use ppsw_spool::{NodeId, env::Clock, queue::MessageId};
 use tokio::{task::spawn_blocking, time::sleep};
@@ -101,12 +101,12 @@ impl Suspects {
         // Without a boot id, a power failure looks like a crash.
         let boot = files::read_proc("sys/kernel/random/boot_id").unwrap_or_default();
         self.open_in(dir, &boot, clock);
-        CleanEnd(self.lock().journal.clone())
+        CleanEnd(self.0.locked().journal.clone())
     }
 
     fn open_in(&self, dir: &Path, boot: &str, clock: &dyn Clock) {
         let (saved, crash) = Journal::read(dir, boot);
-        let mut state = self.lock();
+        let mut state = self.0.locked();
         state.evidence = Evidence::new(clock.now());
         state.reasons = Reasons::Unknown;
         state.evidence.learn(&saved);
@@ -126,6 +126,9 @@ impl Suspects {
     }
 
     /// Exchanges evidence with the other nodes, and saves it. Never returns.
+    ///
+    /// This is no topic of `shared::broadcast`, which starts only after delivery has begun: a trial
+    /// must wait for this evidence, and its repetition shows which witnesses are alive.
     pub(crate) async fn share(self, plane: Plane, clock: Arc<dyn Clock>) {
         let started = clock.instant();
         loop {
@@ -139,7 +142,7 @@ impl Suspects {
             // With a lease, this node has applied all changes of the membership.
             let is_only_node = plane.leads_control() && plane.state().members.len() == 1;
             let (suspicions, unsaved) = {
-                let mut state = self.lock();
+                let mut state = self.0.locked();
                 (state.others, state.reasons) = (others, reasons);
                 if is_only_node {
                     state.evidence.do_without_witness();
@@ -166,7 +169,7 @@ impl Suspects {
 
     /// Takes what another node knows.
     pub(crate) fn learn(&self, news: &pb::CrashNews, now: Instant) {
-        let mut state = self.lock();
+        let mut state = self.0.locked();
         if state.evidence.learn(&news.suspicions) {
             state.alert(now);
         }
@@ -180,38 +183,38 @@ impl Suspects {
             return;
         }
         let (crash, now) = (rand::random(), clock.now());
-        let mut state = self.lock();
+        let mut state = self.0.locked();
         ids.into_iter().for_each(|id| state.evidence.suspect(id, crash, Role::InFlight, now));
         state.alert(clock.instant());
     }
 
     pub(crate) fn is_suspect(&self, id: MessageId) -> bool {
-        self.lock().evidence.role(id).is_some()
+        self.0.locked().evidence.role(id).is_some()
     }
 
     /// Whether code or a program is executing for a message at this moment.
     pub(crate) fn is_executing(&self, id: MessageId) -> bool {
-        self.lock().in_flight.is_executing(id)
+        self.0.locked().in_flight.is_executing(id)
     }
 
     /// The messages that were tried alone during two crashes. They are not tried again.
     pub(crate) fn convicted(&self) -> Vec<MessageId> {
-        self.lock().evidence.convicted()
+        self.0.locked().evidence.convicted()
     }
 
     pub(crate) fn reasons(&self) -> Reasons {
-        self.lock().reasons
+        self.0.locked().reasons
     }
 
     /// Gives a message a fresh start: no earlier crash counts against it any more.
     pub(crate) fn settle(&self, id: MessageId) {
-        self.lock().evidence.settle(id);
+        self.0.locked().evidence.settle(id);
     }
 
     /// Begins work on a message. Returns `None` if it is a suspect that has to wait. Await
     /// [`Self::write_journal`] before the work itself.
     pub(crate) fn begin(&self, id: MessageId, now: Instant) -> Option<Work> {
-        let mut state = self.lock();
+        let mut state = self.0.locked();
         let role = state.evidence.role(id);
         let activity = match role {
             None => state.in_flight.add(id, None),
@@ -222,15 +225,11 @@ impl Suspects {
 
     /// Writes down all work that has begun. One call serves any number of messages.
     pub(crate) async fn write_journal(&self) {
-        let Some(journal) = self.lock().journal.clone() else { return };
+        let Some(journal) = self.0.locked().journal.clone() else { return };
         let suspects = self.clone();
-        let write = move || journal.write_in_flight(|| suspects.lock().in_flight.lines());
+        let write = move || journal.write_in_flight(|| suspects.0.locked().in_flight.lines());
         // Fails only while the runtime shuts down.
         let _ = spawn_blocking(write).await;
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -296,7 +295,7 @@ impl Work {
 
 impl Drop for Work {
     fn drop(&mut self) {
-        let mut state = self.suspects.lock();
+        let mut state = self.suspects.0.locked();
         state.turn.take_if(|turn| Arc::ptr_eq(&turn.activity, &self.activity));
         state.in_flight.remove(&self.activity);
     }
@@ -317,7 +316,10 @@ fn report(crash: &Crash) {
     if crash.rebooted {
         return warn!(in_flight, "the machine went down while this node was running");
     }
-    warn!(in_flight, "this node has crashed; what it was working on is tried one at a time");
+    warn!(
+        in_flight,
+        "this node has crashed; the messages that were in flight are retried one at a time"
+    );
     for (id, _) in crash.messages.iter().filter(|(_, role)| is_accused(*role)) {
         error!(%id, "this message was being tried alone during the crash");
     }
@@ -418,7 +420,7 @@ mod tests {
     fn message_that_was_alone_in_a_crash_waits_for_nodes_that_are_down() {
         let suspects = Suspects::default();
         let now = SystemClock.instant();
-        let mut state = suspects.lock();
+        let mut state = suspects.0.locked();
         state.others = vec![2, 3];
         state.evidence.suspect(id(1), 1, Role::Alone, SystemClock.now());
         state.alert(now);

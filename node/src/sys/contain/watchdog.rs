@@ -7,12 +7,14 @@
 use std::{
     io,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, Weak,
+        Arc, Mutex, MutexGuard, Weak,
         atomic::{AtomicU64, Ordering},
     },
     thread,
     time::Duration,
 };
+
+use ppsw_control::sync::MutexExt as _;
 
 use super::faults;
 use crate::sys::files;
@@ -109,7 +111,7 @@ fn register() -> Arc<AtomicU64> {
 }
 
 fn watched() -> MutexGuard<'static, Vec<Watched>> {
-    WATCHED.lock().unwrap_or_else(PoisonError::into_inner)
+    WATCHED.locked()
 }
 
 /// Starts the thread that watches the others.
@@ -134,7 +136,7 @@ fn check(watched: &mut Watched) {
         tracing::error!(
             thread = watched.thread,
             "one step of a task has used {used:?} of CPU time, so it must be in an endless loop; \
-             this is a bug in ppswd, which ends now"
+             this is a bug in ppswd; exiting"
         );
         std::process::abort();
     }

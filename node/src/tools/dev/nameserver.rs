@@ -4,7 +4,7 @@ use std::{
     io,
     net::SocketAddr,
     path::{Path, PathBuf},
-    sync::{Arc, PoisonError, RwLock},
+    sync::{Arc, RwLock},
     time::Duration,
 };
 
@@ -19,6 +19,7 @@ use hickory_server::{
     server::{Request, RequestHandler, ResponseHandler, ResponseInfo},
     zone_handler::MessageResponseBuilder,
 };
+use ppsw_control::sync::RwLockExt as _;
 
 use super::{
     listen,
@@ -70,7 +71,7 @@ impl RequestHandler for Answerer {
         request: &Request,
         mut respond: R,
     ) -> ResponseInfo {
-        let zones = Arc::clone(&self.zones.read().unwrap_or_else(PoisonError::into_inner));
+        let zones = Arc::clone(&self.zones.read_locked());
         let (code, answers, soa) = outcome(&zones, request);
         let mut metadata = Metadata::response_from_request(&request.metadata);
         metadata.authoritative = true;
@@ -110,14 +111,14 @@ fn outcome(zones: &Zones, request: &Request) -> (ResponseCode, Vec<Record>, Vec<
 async fn reload(dir: PathBuf, zones: Arc<RwLock<Arc<Zones>>>) {
     loop {
         tokio::time::sleep(ZONE_POLL).await;
-        let now = Arc::clone(&zones.read().unwrap_or_else(PoisonError::into_inner));
+        let now = Arc::clone(&zones.read_locked());
         if !now.stale(&dir) {
             continue;
         }
         match load(&dir) {
-            Ok(fresh) => *zones.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(fresh),
+            Ok(fresh) => *zones.write_locked() = Arc::new(fresh),
             Err(error) => {
-                tracing::warn!(%error, dir = %dir.display(), "zone files can't be read: the old ones stay")
+                tracing::warn!(%error, dir = %dir.display(), "cannot read the zone files; keeping the old ones")
             }
         }
     }

@@ -36,7 +36,7 @@ const CONFIG: &str = "PPSW_SENDMAIL";
 const CONFIG_FILE: &str = "/etc/ppswd/sendmail.toml";
 const CONFIG_BYTES_MAX: u64 = 64 << 10;
 
-/// Largest message. Nodes have limits of their own.
+/// Maximum message size. Nodes have limits of their own.
 const MESSAGE_BYTES_MAX: usize = 256 << 20;
 
 /// How often a process in the background tries again.
@@ -180,7 +180,7 @@ impl Program {
                 let Answers { waiting, why, refused } = self.ask(&letter);
                 if !waiting.is_empty() {
                     let dir = dir.display();
-                    let why = format!("{why}; the message cannot wait in {dir}: {error}");
+                    let why = format!("{why}; cannot queue the message in {dir}: {error}");
                     return Err((EX_TEMPFAIL, why));
                 }
                 refused

@@ -126,7 +126,7 @@ impl Checkpoints {
                 Err(why) => warn!(
                     partition,
                     file = %path.display(),
-                    "the local checkpoint is not used, the log is replayed: {why}"
+                    "cannot use the local checkpoint; replaying the log: {why}"
                 ),
             }
         }

@@ -45,7 +45,7 @@ fn wait_empty(cluster: &Cluster) {
 
 #[test]
 fn large_posts_reach_every_list_once() {
-    let mut cluster = Cluster::start(5_550);
+    let mut cluster = Cluster::start();
     for list in ["one", "two"] {
         write_list(&cluster, list, &[format!("{list}@example.org")], "footer: bye\n");
     }
@@ -92,7 +92,7 @@ fn large_posts_reach_every_list_once() {
 
 #[test]
 fn held_mail_expires_and_its_author_is_told() {
-    let cluster = Cluster::start(5_650);
+    let cluster = Cluster::start();
     add_records(&cluster, "_dmarc.strict TXT \"v=DMARC1; p=reject\"\n");
     let settings = "posting: moderated\nprefix: [tea]\n";
     write_list(&cluster, "tea", &["anna@example.org".to_owned()], settings);
@@ -104,14 +104,14 @@ fn held_mail_expires_and_its_author_is_told() {
     // The held copy names the list instead of its author, who must hear of the rejection all the same.
     let content = b"From: ben@strict.example.org\r\nSubject: scones\r\n\r\nHello.\r\n";
     send_message(cluster.node(1).smart, AUTHOR, &["tea@lists.cam.ac.uk"], content).unwrap();
-    let question = arrived(&cluster, MANAGER, "waits");
+    let question = arrived(&cluster, MANAGER, "needs approval");
     let log = cluster.node_dir(1).join("log/mainlog");
     wait_for("the hold in the mail log", PATIENCE, || {
         fs::read_to_string(&log).unwrap().contains("held by list").then_some(())
     });
     let decide = address(&field(&question.content, "Reply-To").unwrap());
     send(&cluster, 2, MANAGER, &decide, "Re: waits", "Reject: too dry");
-    assert!(text_of(AUTHOR, "was not approved").contains("The reason: too dry"));
+    assert!(text_of(AUTHOR, "was not approved").contains("Reason: too dry"));
 
     send(&cluster, 1, AUTHOR, "tea@lists.cam.ac.uk", "biscuits", "Who has some?");
     let rule = ["queue", "hold", "--sender", "carl@example.org", "--standing", "1h", "--yes"];

@@ -46,7 +46,7 @@ fn address(text: &str) -> String {
 
 #[test]
 fn list_takes_posts_and_members() {
-    let cluster = Cluster::start(5_500);
+    let cluster = Cluster::start();
     let member = |name: &str| format!("{name}@example.org");
     let settings =
         "posting: members\nsubscription: open\nprefix: [tea]\nfooter: -- \\nThe tea list\n";
@@ -83,7 +83,7 @@ fn list_takes_posts_and_members() {
         .args(["-s", "-d", "List-Unsubscribe=One-Click", &url])
         .output();
     let answer = String::from_utf8(answer.unwrap().stdout).unwrap();
-    assert!(answer.contains("gets no more mail"), "{answer}");
+    assert!(answer.contains("has been unsubscribed"), "{answer}");
     let members = || cluster.ctl(&["tables", "get", "lists/tea/members", "ben@example.org"]).1;
     assert!(members().contains("not found"), "{}", members());
 
@@ -93,12 +93,12 @@ fn list_takes_posts_and_members() {
     let answer_to = address(&field(&question.content, "Reply-To").unwrap());
     send(&cluster, 3, &member("dora"), &answer_to, "Re: Confirm", "I am somebody else");
     send(&cluster, 3, &member("carl"), &answer_to, "Re: Confirm", "yes");
-    arrived(&cluster, &member("carl"), "done");
+    arrived(&cluster, &member("carl"), "request confirmed");
     arrived(&cluster, &member("dora"), "Mail delivery failed");
 
     // Strangers need a moderator, who can return the message.
     send(&cluster, 2, AUTHOR, "tea@lists.cam.ac.uk", "buy this", "cheap tea");
-    let question = arrived(&cluster, "spqr5@hermes.cam.ac.uk", "waits");
+    let question = arrived(&cluster, "spqr5@hermes.cam.ac.uk", "needs approval");
     let decide = address(&field(&question.content, "Reply-To").unwrap());
     send(
         &cluster,
@@ -111,9 +111,9 @@ fn list_takes_posts_and_members() {
     let returned = arrived(&cluster, AUTHOR, "was not approved");
     let text = String::from_utf8_lossy(&returned.content).into_owned();
     let words: Vec<&str> = text.split_whitespace().collect();
-    assert!(words.join(" ").contains("The reason: no advertisements, please"), "{text}");
+    assert!(words.join(" ").contains("Reason: no advertisements, please"), "{text}");
     send(&cluster, 1, "spqr5@hermes.cam.ac.uk", &decide, "Re: waits", "Approve");
-    arrived(&cluster, "spqr5@hermes.cam.ac.uk", "too late");
+    arrived(&cluster, "spqr5@hermes.cam.ac.uk", "no longer held");
 
     // Mail for people goes to them.
     send(&cluster, 1, AUTHOR, "tea-request@lists.cam.ac.uk", "a question", "Is it hot?");
@@ -131,18 +131,20 @@ const MEMBERS: usize = 20_000;
 
 #[test]
 fn moderated_list_reaches_everybody_once() {
-    let mut cluster = Cluster::start(5_600);
+    let mut cluster = Cluster::start();
     let members: Vec<String> = (0..MEMBERS).map(|n| format!("member{n}@example.org")).collect();
     write_list(&cluster, "all", &members, "posting: moderated\n");
     send(&cluster, 1, AUTHOR, "all@lists.cam.ac.uk", "to everybody", "Fire drill at noon.");
-    let question = arrived(&cluster, "spqr5@hermes.cam.ac.uk", "waits");
+    let question = arrived(&cluster, "spqr5@hermes.cam.ac.uk", "needs approval");
     let decide = address(&field(&question.content, "Reply-To").unwrap());
     // Anybody can write to other addresses of the list, but only this one approves.
     for other in ["all-moderate", "all-moderate+1.2.3.aaaaaaaaaaaaaaaa", "all-request", "all-owner"]
     {
         send(&cluster, 2, AUTHOR, &format!("{other}@lists.cam.ac.uk"), "approve", "approve");
     }
-    std::thread::sleep(Duration::from_secs(2));
+    wait_for("these messages to leave the queue", PATIENCE, || {
+        (cluster.ctl_json(&["queue", "list"]).as_array()?.len() <= 1).then_some(())
+    });
     let list = cluster.ctl_json(&["queue", "list", "--state", "held"]);
     assert_eq!(list.as_array().unwrap().len(), 1, "{list}");
     // The node that has the message dies, and another one continues.

@@ -100,7 +100,7 @@ pub(crate) fn rotate_secret(stage: &mut Stage) {
     if stage.is_mixed() {
         return;
     }
-    stage.human(0, &["secrets", "rotate"], &["marks return paths now"]);
+    stage.human(0, &["secrets", "rotate"], &["is now used for SRS and BATV tags"]);
     stage.json(0, &["secrets", "rotate"], &["number", "by", "created"]);
 }
 
@@ -109,7 +109,7 @@ pub(crate) fn rotate(stage: &mut Stage) {
         return;
     }
     stage.human(0, &["ca", "rotate"], &["new CA: ppswitch cluster", "ppswctl ca retire"]);
-    stage.failure(1, &["ca", "rotate"], "the CA is being replaced already");
+    stage.failure(1, &["ca", "rotate"], "the CA is already being replaced");
     // Replaces the credentials that the other cases use.
     for role in ["admin", "viewer"] {
         let (new, old) = (stage.path(&format!("new-{role}")), stage.cluster.dir().join(role));

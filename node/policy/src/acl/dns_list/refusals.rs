@@ -3,10 +3,11 @@
 use std::{
     collections::BTreeMap,
     net::Ipv4Addr,
-    sync::{Mutex, PoisonError},
+    sync::Mutex,
     time::{Duration, Instant},
 };
 
+use ppsw_control::sync::MutexExt as _;
 use ppsw_spool::env::{Clock as _, SystemClock};
 
 /// Each list is reported once in this period.
@@ -30,15 +31,15 @@ pub(super) const fn is_refusal(answer: Ipv4Addr) -> bool {
 /// Counts and logs a refusal, unless the list was reported recently.
 pub(super) fn note(list: &str, answer: Ipv4Addr) {
     let now = SystemClock.instant();
-    if !NOTED.lock().unwrap_or_else(PoisonError::into_inner).is_due(list, now) {
+    if !NOTED.locked().is_due(list, now) {
         return;
     }
     metrics::counter!("ppsw_dns_list_refusals_total").increment(1);
     tracing::warn!(
         list,
         %answer,
-        "this DNS list refuses to answer, so it lists nobody: ask it through a resolver of your own, not a public one, \
-         or use its paid service"
+        "this DNSBL refuses our queries, so nobody counts as listed; query it through your own \
+         resolver instead of a public one, or use its paid service"
     );
 }
 

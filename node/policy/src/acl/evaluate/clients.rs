@@ -20,7 +20,7 @@ impl Evaluation<'_> {
     pub(super) fn greylist(&mut self, time: Duration) -> Truth {
         self.codes = Codes::default();
         if let Some(user) = &self.connection.authenticated {
-            self.reason = Some(format!("{user} is no stranger"));
+            self.reason = Some(format!("{user} is authenticated"));
             return Truth::No;
         }
         let (reputation, why) = self.reputation();

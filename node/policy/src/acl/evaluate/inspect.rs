@@ -105,7 +105,7 @@ impl Evaluation<'_> {
         };
         let score = text.trim().parse().ok().and_then(hundredths);
         if score.is_none() {
-            self.opinions = format!("the recipient's limit {text:?} is no score");
+            self.opinions = format!("the recipient's limit {text:?} is not a score");
         }
         score
     }

@@ -46,7 +46,7 @@ impl Said {
                 let entry = setting.value("a number", errors)?;
                 let most = number(entry, u64::from(MESSAGES_PER_CONNECTION_MAX), errors)?;
                 if most == 0 {
-                    errors.at(setting.span, "expected a number from 1 on");
+                    errors.at(setting.span, "expected a number of at least 1");
                     return None;
                 }
                 self.options.connection_max_messages = u32::try_from(most).ok()?;
@@ -55,7 +55,7 @@ impl Said {
                 let entry = setting.value("a number", errors)?;
                 let most = number(entry, u64::from(RECIPIENTS_PER_TRANSACTION_MAX), errors)?;
                 if most == 0 {
-                    errors.at(setting.span, "expected a number from 1 on");
+                    errors.at(setting.span, "expected a number of at least 1");
                     return None;
                 }
                 self.options.max_recipients = u16::try_from(most).ok()?;
@@ -124,7 +124,7 @@ impl Said {
             }
             (Some("plain" | "xoauth2"), Some(_), Some(_)) => {
                 return wrong(
-                    "auth needs tls=\"must\" or tls=\"verify\": passwords and tokens are not sent in plain",
+                    "auth needs tls=\"must\" or tls=\"verify\": passwords and tokens are never sent in plaintext",
                 );
             }
             (Some("plain" | "xoauth2"), ..) => {
@@ -153,7 +153,7 @@ const USER_BYTES_MAX: usize = 1_000;
 fn path(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<PathBuf> {
     let path = PathBuf::from(setting.text("a full path", &mut compiler.errors)?);
     if !path.is_absolute() {
-        compiler.errors.at(setting.span, "expected a full path: it is a file of each node");
+        compiler.errors.at(setting.span, "expected an absolute path; each node reads its own file");
         return None;
     }
     Some(path)

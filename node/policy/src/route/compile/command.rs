@@ -103,11 +103,11 @@ fn time(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Duration> 
 /// Splits a command at blanks, except inside `"…"` and `'…'`. No shell is involved.
 fn words(source: &str, span: SourceSpan, compiler: &mut Compiler<'_>) -> Vec<Template> {
     let Some(words) = split(source) else {
-        compiler.errors.at(span, "a quote of this command is not closed");
+        compiler.errors.at(span, "this command has an unclosed quote");
         return Vec::new();
     };
     if words.first().is_none_or(|program| !program.starts_with('/')) {
-        compiler.errors.at(span, "expected the full path of a program: it is not searched for");
+        compiler.errors.at(span, "expected the full path of a program: PATH is not searched");
     }
     let templates = words.iter().map(|word| compiler.template(span, word, Scope::Router));
     templates.collect::<Option<Vec<_>>>().unwrap_or_default()

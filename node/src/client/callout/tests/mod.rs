@@ -211,7 +211,7 @@ async fn callbacks_to_one_host_are_limited() {
         assert_eq!(bench.ask(&to, &format!("a{number}@y.example")).await, Answer::Yes);
     }
     let answer = bench.ask(&to, "one-more@y.example").await;
-    assert!(is_later(&answer, "often enough"), "{answer:?}");
+    assert!(is_later(&answer, "callouts per minute"), "{answer:?}");
     assert_eq!(bench.ask(&to, "a1@y.example").await, Answer::Yes, "known");
     // Call-forwards are not limited: the host would get this mail anyway.
     let options = options();

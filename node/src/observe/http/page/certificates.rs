@@ -40,7 +40,7 @@ pub(super) fn markup(view: &ClusterView) -> Markup {
             (words::more(warnings.len(), PAGE_CERTIFICATES_MAX))
         } @else if let Some(first) = expiring.min_by_key(|info| info.expires_ms) {
             p {
-                "First to expire: " (words::name(&expiry::subject(&first))) ", in "
+                "Next to expire: " (words::name(&expiry::subject(&first))) ", in "
                 (words::count(UnixMs(first.expires_ms).since(view.taken).as_secs() / (24 * 3600)))
                 " days."
             }

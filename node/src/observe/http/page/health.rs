@@ -40,8 +40,7 @@ impl Health {
         problems.extend(control.map(|text| (Severity::Critical, text)));
         let unknown = unknown_partitions(&view.status).into_iter();
         problems.extend(
-            unknown
-                .map(|text| (Severity::Critical, format!("{text}. What it contains is unknown"))),
+            unknown.map(|text| (Severity::Critical, format!("{text}. Its contents are unknown"))),
         );
         for node in &view.status.nodes {
             let id = node.member.as_ref().map_or(0, |member| member.id);

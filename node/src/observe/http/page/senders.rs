@@ -35,7 +35,7 @@ pub(super) fn table(view: &ClusterView) -> Markup {
                     }
                 }
             }
-            p.note { "Recipients in the last hour. Whole names: " code { "ppswctl top" } }
+            p.note { "Recipients in the last hour. For full names, run " code { "ppswctl top" } }
         }
     }
 }

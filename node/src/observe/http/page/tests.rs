@@ -111,7 +111,7 @@ fn problems_are_sorted_by_severity() {
     let page = render(&["this node is drained".to_owned()], &view);
     let at = |text: &str| page.find(text).unwrap_or_else(|| panic!("{text} is not in {page}"));
     // Two of three voters answer.
-    let unknown = at("partition 3 has no leader at the moment. What it contains is unknown");
+    let unknown = at("partition 3 has no leader at the moment. Its contents are unknown");
     assert!(unknown < at("node 3 is down"));
     assert!(at("node 3 is down") < at("node 1 is drained"));
     assert!(at("node 1 is drained") < at("node 2 did not report its queue"));
@@ -200,7 +200,7 @@ fn certificates_that_expire_first_are_shown() {
     report(&mut view, 0, info("node", "node-1", 300));
     view.status.certificates = vec![info("ca", "x", 3_000), info("credential", "anna", 299)];
     let page = render(&[], &view);
-    let first = "First to expire: the credential of an operator, in 299 days.";
+    let first = "Next to expire: the credential of an operator, in 299 days.";
     assert!(page.contains(first) && page.contains("healthy"), "{page}");
     view.status.certificates[1] = info("credential", "anna", 20);
     report(&mut view, 0, info("smtp", "mx.example", 5));
@@ -247,7 +247,7 @@ fn unknown_partitions_are_not_shown_as_empty() {
     let page = render(&[], &view);
     for text in [
         "<li>the control group has no majority: nodes 1, 2 are down</li>",
-        "partition 2 has no majority: nodes 1, 2 are down. What it contains is unknown",
+        "partition 2 has no majority: nodes 1, 2 are down. Its contents are unknown",
         "31 of these messages are unconfirmed, and there may be more",
         "Unknown.",
     ] {

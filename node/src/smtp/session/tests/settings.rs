@@ -43,7 +43,7 @@ fn accepted(bench: &Bench) -> Vec<(Vec<String>, bool)> {
 #[tokio::test]
 async fn recipient_with_other_settings_gets_its_own_transaction() {
     let bench = Bench::configured(POLICY);
-    let other = "452 4.5.3 Recipient has other settings";
+    let other = "452 4.5.3 Recipient has different filter settings";
     let recipients = [("marks", "250"), ("strict", other), ("marks2", "250"), ("plain", other)];
     let mut client = begin(&bench, "", &recipients).await;
     client.expect("250 2.0.0 OK id=").await;

@@ -75,7 +75,7 @@ impl Zones {
         for (path, _) in &stamps {
             let stem = path.file_stem().unwrap_or_default().to_string_lossy();
             let Some(origin) = dns::name::parse(&stem) else {
-                faults.push(format!("{}: its name is no domain", path.display()));
+                faults.push(format!("{}: its name is not a domain", path.display()));
                 continue;
             };
             let zone = match read_zone(path, &origin) {
