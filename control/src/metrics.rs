@@ -1,4 +1,4 @@
-//! Descriptions of the metrics of the control plane. `docs/metrics.md` repeats them word for word.
+//! Descriptions of the metrics of the control plane. `docs/reference/metrics.md` repeats them word for word.
 
 pub(crate) mod gauges;
 

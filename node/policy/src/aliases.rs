@@ -106,7 +106,7 @@ impl Aliases {
         Size { aliases: self.entries.len(), addresses }
     }
 
-    /// Formats the aliases as a table `domains/DOMAIN/aliases` (docs/tables.md). They are sorted,
+    /// Formats the aliases as a table `domains/DOMAIN/aliases` (docs/reference/tables.md). They are sorted,
     /// so that equivalent files give the same text.
     pub fn to_table(&self) -> String {
         let mut text = String::new();

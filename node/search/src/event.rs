@@ -101,7 +101,7 @@ impl Event {
     }
 }
 
-/// Kind of an event. Those before `Expansion` are described in docs/logs.md. Within a millisecond,
+/// Kind of an event. Those before `Expansion` are described in docs/reference/logs.md. Within a millisecond,
 /// events happen in this order.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize, Serialize,

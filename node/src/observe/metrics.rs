@@ -1,4 +1,4 @@
-//! Descriptions of the metrics of SMTP, DNS and the mail log. `docs/metrics.md` repeats them word for word.
+//! Descriptions of the metrics of SMTP, DNS and the mail log. `docs/reference/metrics.md` repeats them word for word.
 
 use metrics::{Unit, describe_counter, describe_gauge, describe_histogram};
 

@@ -30,7 +30,7 @@ fn metrics_in(text: &str) -> BTreeSet<String> {
     name.find_iter(text).map(|found| base(found.as_str())).collect()
 }
 
-/// A row of `docs/metrics.md`.
+/// A row of `docs/reference/metrics.md`.
 struct Documented {
     kind: String,
     labels: BTreeSet<String>,
@@ -44,7 +44,7 @@ fn documented() -> BTreeMap<String, Documented> {
     let row = |line: &str| {
         let cells: Vec<&str> = line.trim_matches('|').split(" | ").map(str::trim).collect();
         let name = cells[0].trim_matches('`').to_owned();
-        assert_eq!(cells.len(), 5, "docs/metrics.md: {line}");
+        assert_eq!(cells.len(), 5, "docs/reference/metrics.md: {line}");
         let [_, kind, labels, meaning, appears] = cells.as_slice() else { unreachable!() };
         let labels = values.replace_all(labels, "");
         let row = Documented {
@@ -56,7 +56,7 @@ fn documented() -> BTreeMap<String, Documented> {
         (name, row)
     };
     // An empty cell contains only one space.
-    let page = text("docs/metrics.md").replace("| | ", "|  | ");
+    let page = text("docs/reference/metrics.md").replace("| | ", "|  | ");
     page.lines().filter(|line| line.starts_with("| `ppsw_")).map(row).collect()
 }
 
@@ -163,7 +163,10 @@ fn page_matches_the_metrics_in_the_code() {
     let in_code: BTreeSet<_> = in_code.collect();
     let in_page = page.iter().map(|(name, row)| (name.as_str(), &*row.kind, &*row.meaning));
     let differ: Vec<_> = in_code.symmetric_difference(&in_page.collect()).copied().collect();
-    assert!(differ.is_empty(), "docs/metrics.md and the code describe differently: {differ:#?}");
+    assert!(
+        differ.is_empty(),
+        "docs/reference/metrics.md and the code describe differently: {differ:#?}"
+    );
 
     let record = r#"\b(counter|gauge|histogram)!\(\s*"(\w+)"((?:,\s*"\w+"\s*=>[^,;]*)*)"#;
     let (record, label) = (Regex::new(record).unwrap(), Regex::new(r#""(\w+)"\s*=>"#).unwrap());
@@ -178,7 +181,10 @@ fn page_matches_the_metrics_in_the_code() {
     let in_page = page.iter().map(|(name, row)| (name.as_str(), &*row.kind, row.labels.clone()));
     let in_page = in_page.collect();
     let differ: Vec<_> = in_code.symmetric_difference(&in_page).collect();
-    assert!(differ.is_empty(), "docs/metrics.md and the code differ in labels: {differ:#?}");
+    assert!(
+        differ.is_empty(),
+        "docs/reference/metrics.md and the code differ in labels: {differ:#?}"
+    );
 }
 
 /// Produces metrics: accepted, refused and delivered mail, and a command without permission.
@@ -199,7 +205,7 @@ fn use_it(cluster: &Cluster) {
 
 #[test]
 fn scrape_matches_the_documentation() {
-    let cluster = Cluster::start(3_400);
+    let cluster = Cluster::start();
     use_it(&cluster);
     let documented = documented();
     let kinds = Regex::new(r"(?m)^# TYPE (ppsw_\w+) (\w+)$").unwrap();
@@ -222,7 +228,8 @@ fn scrape_matches_the_documentation() {
     for (node, scrape) in scrapes.iter().enumerate() {
         for found in kinds.captures_iter(scrape) {
             let row = documented.get(&found[1]);
-            let row = row.unwrap_or_else(|| panic!("docs/metrics.md does not have {}", &found[1]));
+            let row = row
+                .unwrap_or_else(|| panic!("docs/reference/metrics.md does not have {}", &found[1]));
             assert_eq!(row.kind, found[2], "{}", &found[1]);
             seen.insert(found[1].to_owned());
         }
@@ -270,7 +277,7 @@ fn scrape_matches_the_documentation() {
 /// Remaining series would look like a group without a leader.
 #[test]
 fn removed_group_has_no_series() {
-    let cluster = Cluster::start(3_500);
+    let cluster = Cluster::start();
     let scrape = |id: u64| http_get(cluster.node(id).http, "/metrics").unwrap().1;
     for id in [1, 2] {
         wait_for("the replica of partition 3", PATIENCE, || {

@@ -31,6 +31,12 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(120);
 /// Maximum number of connections to a server.
 const CONNECTIONS_MAX: u64 = 1_000;
 
+/// All words of the block `filters`.
+#[cfg(test)]
+pub(crate) fn words() -> impl Iterator<Item = &'static str> {
+    PROTOCOLS.into_iter().map(|(word, _)| word).chain(SETTINGS)
+}
+
 /// Compiles the block `filters`.
 pub(crate) fn compile(block: Option<&KdlNode>, compiler: &mut Compiler<'_>) -> Vec<Arc<Filter>> {
     let nodes = block.and_then(KdlNode::children).map_or(&[][..], KdlDocument::nodes);

@@ -1,4 +1,4 @@
-//! All events that the mail log can contain. `docs/logs.md` explains each event and field.
+//! All events that the mail log can contain. `docs/reference/logs.md` explains each event and field.
 
 use ppsw_spool::{env::UnixMs, queue::Envelope};
 use serde::Serialize;

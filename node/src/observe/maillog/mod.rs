@@ -1,5 +1,5 @@
 //! The mail log: `mainlog` in Exim's line format, for `exigrep` and `eximstats`, and the same
-//! events as JSON lines in `events.jsonl`. `docs/logs.md` describes all events.
+//! events as JSON lines in `events.jsonl`. `docs/reference/logs.md` describes all events.
 //!
 //! Each event has its own function and type, so only documented events can be logged. Logging never
 //! blocks: events go through a bounded queue to one writer thread. Events that do not fit are

@@ -40,7 +40,7 @@ fn add_fields(path: &str, value: &Value, found: &mut BTreeSet<String>) {
 }
 
 /// The metrics of a node, with the names of their labels, and its HTTP paths. Not every metric has a
-/// value, but docs/metrics.md describes all, as another test checks.
+/// value, but docs/reference/metrics.md describes all, as another test checks.
 fn pages(stage: &Stage) -> BTreeSet<String> {
     let node = stage.cluster.node(1).http;
     let mut found = BTreeSet::new();
@@ -48,7 +48,7 @@ fn pages(stage: &Stage) -> BTreeSet<String> {
         let (status, _) = http_get(node, path).unwrap();
         found.insert(format!("http {path} {status}"));
     }
-    let reference = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/metrics.md");
+    let reference = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/metrics.md");
     let reference = fs::read_to_string(reference).unwrap();
     let quoted = reference.split('`').skip(1).step_by(2);
     let words =
