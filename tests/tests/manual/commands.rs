@@ -101,7 +101,7 @@ fn documented_commands_run() {
             && !command.words.iter().any(|word| foreign.is_match(word))
     });
     let runnable: BTreeSet<_> = runnable.map(|command| command.words).collect();
-    let cluster = Cluster::start(3_300);
+    let cluster = Cluster::start();
     let (mut faults, mut succeeded) = (Vec::new(), 0);
     for words in &runnable {
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
