@@ -140,7 +140,7 @@ fn lengths(files: &[PathBuf]) -> u64 {
 
 /// Starts an `smtp-sink` of Postfix for up to a thousand connections.
 pub fn smtp_sink(address: std::net::SocketAddr, dir: &Path) -> Guard {
-    let mut command = std::process::Command::new("/usr/sbin/smtp-sink");
+    let mut command = crate::postfix::command("smtp-sink");
     command.args(["-u", "nobody", &address.to_string(), "1000"]);
     let sink = Guard::spawn(&mut command, &dir.join("smtp-sink.log"));
     listens(address);

@@ -28,6 +28,12 @@ pub const PATIENCE: Duration = Duration::from_secs(120);
 /// nodes need a while to join.
 const START_PATIENCE: Duration = Duration::from_secs(600);
 
+/// The `--base-port` of a cluster. It is not the default, so that a developer's `ppswd dev` can stay up.
+pub const BASE_PORT: u16 = 3_500;
+
+/// Distance between the ports of clusters that run side by side.
+const PORTS: u16 = 100;
+
 /// Exit code of `ppswctl` if partitions are unknown.
 pub const UNKNOWN: i32 = 5;
 
@@ -86,76 +92,62 @@ pub struct Cluster {
     again: Vec<Guard>,
     /// Numbers in the directory names of nodes whose own number is different, by node.
     places: HashMap<u64, u64>,
-    /// Allows only one cluster on a machine, because they share loopback addresses.
-    lock: File,
+    base_port: u16,
+    /// See [`claim_loopback`].
+    loopback: File,
 }
 
 impl Cluster {
     /// Starts three nodes, and waits until all are ready.
-    pub fn start(base_port: u16) -> Self {
-        Self::start_with(base_port, &[])
+    pub fn start() -> Self {
+        Self::start_with(&[])
     }
 
     /// Like [`Self::start`], with more arguments for `ppswd dev`.
-    pub fn start_with(base_port: u16, arguments: &[&str]) -> Self {
-        Self::start_under(base_port, arguments, &[])
+    pub fn start_with(arguments: &[&str]) -> Self {
+        Self::start_under(arguments, &[])
     }
 
     /// Like [`Self::start_with`], with more environment variables for all processes.
-    pub fn start_under(
-        base_port: u16,
-        arguments: &[&str],
-        environment: &[(&'static str, String)],
-    ) -> Self {
-        Self::start_program(&program("ppswd"), base_port, arguments, environment)
+    pub fn start_under(arguments: &[&str], environment: &[(&'static str, String)]) -> Self {
+        Self::start_on(claim_loopback(), BASE_PORT, &program("ppswd"), arguments, environment)
     }
 
     /// Like [`Self::start`], with the programs of a released version. [`Self::restart`] starts a
     /// node with the current program.
-    pub fn start_released(base_port: u16, programs: &Path) -> Self {
-        Self::start_program(&programs.join("ppswd"), base_port, &[], &[])
+    pub fn start_released(programs: &Path) -> Self {
+        Self::start_on(claim_loopback(), BASE_PORT, &programs.join("ppswd"), &[], &[])
     }
 
-    fn start_program(
-        ppswd: &Path,
-        base_port: u16,
-        arguments: &[&str],
-        environment: &[(&'static str, String)],
-    ) -> Self {
-        let lock = File::create(std::env::temp_dir().join("ppswitch-test-cluster.lock")).unwrap();
-        lock.lock().unwrap();
-        Self::start_locked(lock, ppswd, base_port, arguments, environment)
-    }
-
-    /// Starts another cluster while this one runs. Its ports must be others.
-    pub fn start_beside(&self, base_port: u16, arguments: &[&str]) -> Self {
-        self.start_program_beside(&program("ppswd"), base_port, arguments, &[])
+    /// Starts another cluster while this one runs, on the ports after those of this one.
+    pub fn start_beside(&self, arguments: &[&str]) -> Self {
+        self.start_program_beside(&program("ppswd"), arguments, &[])
     }
 
     /// Like [`Self::start_beside`], with any build of `ppswd` and more environment variables.
     pub fn start_program_beside(
         &self,
         ppswd: &Path,
-        base_port: u16,
         arguments: &[&str],
         environment: &[(&'static str, String)],
     ) -> Self {
-        let lock = self.lock.try_clone().unwrap();
-        Self::start_locked(lock, ppswd, base_port, arguments, environment)
+        let loopback = self.loopback.try_clone().unwrap();
+        Self::start_on(loopback, self.base_port + PORTS, ppswd, arguments, environment)
     }
 
-    fn start_locked(
-        lock: File,
-        ppswd: &Path,
+    fn start_on(
+        loopback: File,
         base_port: u16,
+        ppswd: &Path,
         arguments: &[&str],
         environment: &[(&'static str, String)],
     ) -> Self {
         let dir = tempfile::Builder::new().prefix("ppswitch-test-").tempdir().unwrap();
-        let base_port = base_port.to_string();
-        let arguments = [&["--base-port", &base_port], arguments].concat();
+        let port = base_port.to_string();
+        let arguments = [&["--base-port", &port], arguments].concat();
         let (dev, file) = dev(ppswd, &dir, &arguments, environment);
-        Self { file, dir: Some(dir), dev, again: Vec::new(), places: HashMap::new(), lock }
+        let (again, places) = (Vec::new(), HashMap::new());
+        Self { file, dir: Some(dir), dev, again, places, base_port, loopback }
     }
 
     /// Stops everything as Ctrl-C does, and starts the cluster again with `--resume`.
@@ -490,6 +482,16 @@ impl Drop for Cluster {
             eprintln!("kept for a look: {}", dir.keep().display());
         }
     }
+}
+
+/// Waits until no other cluster uses the loopback addresses of this network namespace.
+///
+/// `tests/run` gives each test a namespace, so nothing waits there. Under a plain `cargo test`, or
+/// where namespaces are not permitted, clusters take turns.
+fn claim_loopback() -> File {
+    let namespace = File::open("/proc/thread-self/ns/net").unwrap();
+    namespace.lock().unwrap();
+    namespace
 }
 
 /// Turns the text of node 1 into that of another machine.

@@ -17,9 +17,6 @@ use crate::{
 
 /// Domain of the messages that fill the queue.
 const FULL: &str = "full.example.org";
-const BASE_PORT: u16 = 5_500;
-/// Distance between the base ports of clusters that run at the same time.
-const PORTS: u16 = 100;
 /// Bytes that a node has written when its log, which has 1 GiB of files (`log_floor`), has used all
 /// of them.
 const AGED_BYTES: f64 = 1.5 * (1 << 30) as f64;
@@ -35,7 +32,6 @@ const SETTLED: Duration = Duration::from_secs(5);
 pub struct Nodes {
     cluster: Cluster,
     name: String,
-    base_port: u16,
     count: usize,
     delivers: bool,
     /// Delivered recipients and accepted messages when the run began.
@@ -47,27 +43,27 @@ impl Nodes {
     pub fn start(count: usize, syncs: &Syncs) -> Self {
         let environment = syncs.environment();
         let nodes = count.to_string();
-        let cluster = Cluster::start_under(BASE_PORT, &["--nodes", &nodes], &environment);
+        let cluster = Cluster::start_under(&["--nodes", &nodes], &environment);
         let name = match count {
             1 => "ppswitch, one node alone".to_owned(),
             count => format!("ppswitch, {count} nodes"),
         };
-        Self::new(cluster, name, BASE_PORT)
+        Self::new(cluster, name)
     }
 
     /// Starts as many nodes of another build, on the ports after those of this cluster.
     pub fn start_beside(&self, ppswd: &Path, syncs: &Syncs) -> Self {
-        let (base_port, environment) = (self.base_port + PORTS, syncs.environment());
+        let environment = syncs.environment();
         let arguments = ["--nodes", &self.count.to_string()];
-        let cluster = self.cluster.start_program_beside(ppswd, base_port, &arguments, &environment);
-        Self::new(cluster, ppswd.display().to_string(), base_port)
+        let cluster = self.cluster.start_program_beside(ppswd, &arguments, &environment);
+        Self::new(cluster, ppswd.display().to_string())
     }
 
-    fn new(mut cluster: Cluster, name: String, base_port: u16) -> Self {
+    fn new(mut cluster: Cluster, name: String) -> Self {
         cluster.kill_sink();
         offer_tls(&cluster);
         let count = cluster.file.nodes.len();
-        Self { cluster, name, base_port, count, delivers: true, before: (0.0, 0.0) }
+        Self { cluster, name, count, delivers: true, before: (0.0, 0.0) }
     }
 
     /// Puts `messages` of `bytes` each into the queue, for a suspended destination.

@@ -3,7 +3,7 @@
 use std::{
     net::SocketAddr,
     ops::Range,
-    process::{Child, Command, Stdio},
+    process::{Child, Stdio},
     sync::atomic::{AtomicU64, Ordering},
     time::{Duration, Instant},
 };
@@ -11,7 +11,7 @@ use std::{
 use super::closed::{Message, closed};
 use crate::client::Client;
 
-const SOURCE: &str = "/usr/sbin/smtp-source";
+const SOURCE: &str = "smtp-source";
 /// Number of messages on a connection of our own client, if it may send many.
 pub(super) const MANY: usize = 100;
 /// Number of refused or broken connections in a row after which a client gives up, and the run
@@ -153,7 +153,7 @@ impl Load {
     }
 
     fn smtp_source(&self, address: SocketAddr, sessions: usize, messages: usize) -> Child {
-        let mut command = Command::new(SOURCE);
+        let mut command = crate::postfix::command(SOURCE);
         if self.many {
             command.arg("-d");
         }

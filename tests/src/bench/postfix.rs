@@ -4,15 +4,12 @@
 use std::{
     fs,
     net::SocketAddr,
-    os::unix::fs::chown,
     path::{Path, PathBuf},
     process::Command,
 };
 
 use super::{Server, Syncs, listens, meter::family, no_files};
-use crate::{hops::make_certificate, process::Guard, stores::id_of};
-
-const PROGRAMS: &str = "/usr/lib/postfix/sbin";
+use crate::{hops::make_certificate, postfix, process::Guard};
 
 /// All services except smtpd, as in Debian's master.cf, without chroot.
 const SERVICES: &str = "\
@@ -64,11 +61,8 @@ impl Postfix {
 
     fn configure(&self, hold: bool) {
         let (etc, data) = (self.dir.join("etc"), self.dir.join("data"));
-        for dir in [&etc, &data, &self.queue()] {
-            fs::create_dir_all(dir).unwrap();
-        }
+        fs::create_dir_all(&etc).unwrap();
         make_certificate(&etc);
-        chown(&data, Some(id_of("/etc/passwd", "postfix")), None).unwrap();
         let environment: Vec<String> = self
             .syncs
             .environment()
@@ -76,15 +70,12 @@ impl Postfix {
             .map(|(name, value)| format!("{name}={value}"))
             .collect();
         let hold = if hold { "check_client_access static:hold, " } else { "" };
+        let common = postfix::prepare(&self.queue(), &data, &environment.join(" "));
         let here = self.dir.display();
         let configuration = format!(
-            "compatibility_level = 3.6\n\
-             queue_directory = {}\n\
-             data_directory = {}\n\
-             daemon_directory = {PROGRAMS}\n\
+            "{common}\
              maillog_file = {here}/mail.log\n\
              maillog_file_prefixes = {here}\n\
-             import_environment = MAIL_CONFIG MAIL_LOGTAG {}\n\
              myhostname = peer.example.org\n\
              mydestination = localhost\n\
              inet_protocols = ipv4\n\
@@ -105,9 +96,6 @@ impl Postfix {
              alias_database =\n\
              local_recipient_maps =\n\
              in_flow_delay = 0\n",
-            self.queue().display(),
-            data.display(),
-            environment.join(" "),
             self.sink.ip(),
             self.sink.port(),
         );
@@ -119,7 +107,7 @@ impl Postfix {
 
 impl Server for Postfix {
     fn name(&self) -> String {
-        let version = Command::new("/usr/sbin/postconf").args(["-dh", "mail_version"]).output();
+        let version = postfix::command("postconf").args(["-dh", "mail_version"]).output();
         format!("Postfix {}", String::from_utf8_lossy(&version.unwrap().stdout).trim())
     }
 
@@ -129,15 +117,8 @@ impl Server for Postfix {
         self.runs += 1;
         self.configure(hold);
         let etc = self.dir.join("etc");
-        let check = Command::new("/usr/sbin/postfix").arg("-c").arg(&etc).arg("check").output();
-        assert!(check.as_ref().is_ok_and(|check| check.status.success()), "{check:?}");
-        let mut command = Command::new(Path::new(PROGRAMS).join("master"));
-        command
-            .arg("-c")
-            .arg(&etc)
-            .arg("-d")
-            .env("MAIL_CONFIG", &etc)
-            .envs(self.syncs.environment());
+        let mut command = postfix::master(&etc, |program| Command::new(program));
+        command.envs(self.syncs.environment());
         self.master = Some(Guard::spawn(&mut command, &self.dir.join("master.log")));
         listens(self.address);
     }

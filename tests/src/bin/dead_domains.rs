@@ -19,7 +19,6 @@ use std::{
     fmt::Write as _,
     fs,
     net::TcpListener,
-    process::Command,
     time::{Duration, Instant},
 };
 
@@ -27,7 +26,6 @@ use ppsw_tests::{client::Client, cluster::Cluster, hops, process::Guard, wait_fo
 
 const MESSAGES: usize = 100_000;
 const RUNS: usize = 3;
-const BASE_PORT: u16 = 5_400;
 const DOMAINS: usize = 1_000;
 const DEAD: usize = 10;
 const SINKS: usize = 10;
@@ -38,7 +36,7 @@ fn main() {
     let mut arguments = std::env::args().skip(1).map(|n| n.parse().expect("a number"));
     let messages = arguments.next().unwrap_or(MESSAGES);
     let runs = arguments.next().unwrap_or(RUNS);
-    let mut cluster = Cluster::start(BASE_PORT);
+    let mut cluster = Cluster::start();
     cluster.kill_sink();
     write_zone(&cluster);
     let port = cluster.node(1).smart.port();
@@ -88,7 +86,7 @@ fn write_zone(cluster: &Cluster) {
 }
 
 fn sink(cluster: &Cluster, number: usize, port: u16) -> Guard {
-    let mut command = Command::new("/usr/sbin/smtp-sink");
+    let mut command = ppsw_tests::postfix::command("smtp-sink");
     command.args(["-u", "nobody", &format!("127.11.0.{number}:{port}"), "1000"]);
     Guard::spawn(&mut command, &cluster.dir().join(format!("smtp-sink-{number}.log")))
 }

@@ -53,7 +53,7 @@ struct Round {
 
 fn main() {
     let kills = std::env::args().nth(1).map_or(KILLS, |n| n.parse().expect("a number of kills"));
-    let mut cluster = Cluster::start(3_500);
+    let mut cluster = Cluster::start();
     let mut rounds = Vec::new();
     let mut promised = Tally::default();
     for round in 0..kills {

@@ -27,7 +27,7 @@ fn main() {
     let mut arguments = std::env::args().skip(1).map(|n| n.parse().expect("a number"));
     let messages = arguments.next().unwrap_or(MESSAGES);
     let drains = arguments.next().unwrap_or(DRAINS);
-    let mut cluster = Cluster::start(3_500);
+    let mut cluster = Cluster::start();
     cluster.kill_sink();
     let begun = Instant::now();
     fill(&cluster, messages);

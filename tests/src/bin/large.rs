@@ -76,7 +76,7 @@ fn run_slowly(slower: u8) {
 fn measure(nodes: u64) {
     println!("\n{nodes} nodes");
     let begun = Instant::now();
-    let mut cluster = Cluster::start_with(5_800, &["--nodes", &nodes.to_string()]);
+    let mut cluster = Cluster::start_with(&["--nodes", &nodes.to_string()]);
     println!("  start: {:.1} s", begun.elapsed().as_secs_f64());
     sleep(SETTLE);
     idle(&cluster);

@@ -8,9 +8,8 @@ use std::{
 };
 
 use super::{ANSWERS, Network, maildir, read, subdirectory, submit};
-use crate::{process::Guard, stores::id_of};
+use crate::{postfix, process::Guard};
 
-const POSTFIX: &str = "/usr/sbin/postfix";
 /// `mx.example.org`, `www.example.com`.
 pub(super) const ADDRESSES: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1)), IpAddr::V4(Ipv4Addr::new(203, 0, 113, 2))];
@@ -46,20 +45,18 @@ pub struct Outside {
 
 impl Outside {
     pub(super) fn start(network: &Network, dir: &Path) -> Self {
-        assert!(Path::new(POSTFIX).exists(), "{POSTFIX} is missing: tests/run installs postfix");
-        for folder in ["etc", "queue", "data", "mail"] {
+        for folder in ["etc", "mail"] {
             subdirectory(dir, folder);
         }
-        chown(dir.join("data"), Some(id_of("/etc/passwd", "postfix")), None).unwrap();
         chown(dir.join("mail"), Some(OWNER), None).unwrap();
         let etc = dir.join("etc");
         std::fs::write(etc.join("main.cf"), configuration(dir)).unwrap();
         std::fs::write(etc.join("master.cf"), SERVICES).unwrap();
         std::fs::write(etc.join("answers"), ANSWERS).unwrap();
         std::fs::write(etc.join("mailboxes"), "/^/ all/\n").unwrap();
-        let mut command = network.command(POSTFIX);
+        let mut command = postfix::master(&etc, |program| network.command(program));
         let log = dir.join("log");
-        let postfix = Guard::spawn(command.arg("-c").arg(&etc).arg("start-fg"), &log);
+        let postfix = Guard::spawn(&mut command, &log);
         for address in ADDRESSES {
             network.wait_for_listener(SocketAddr::new(address, 25), &log);
         }
@@ -68,7 +65,7 @@ impl Outside {
 
     /// Sends a message (lines end with LF) from this host.
     pub fn send(&self, network: &Network, from: &str, to: &str, message: &str) {
-        let mut command = network.command("/usr/sbin/sendmail");
+        let mut command = postfix::command_in("sendmail", |program| network.command(program));
         command.arg("-C").arg(self.dir.join("etc")).args(["-f", from, to]);
         submit(&mut command, message);
     }
@@ -86,12 +83,12 @@ impl Outside {
 
 fn configuration(dir: &Path) -> String {
     let [mx, www] = ADDRESSES;
+    let common = postfix::prepare(&dir.join("queue"), &dir.join("data"), "");
     let here = dir.display();
     format!(
-        "compatibility_level = 3.6\n\
-         queue_directory = {here}/queue\n\
-         data_directory = {here}/data\n\
-         maillog_file = /dev/stdout\n\
+        "{common}\
+         maillog_file = {here}/log\n\
+         maillog_file_prefixes = {here}\n\
          myhostname = mx.example.org\n\
          mydestination =\n\
          alias_maps =\n\

@@ -11,9 +11,8 @@ use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 use tempfile::TempDir;
 
 use super::{directory_of, maildir, open_directory, wait_for_listener};
-use crate::{process::GroupGuard, stores::id_of};
+use crate::{postfix, process::GroupGuard};
 
-const PROGRAMS: &str = "/usr/lib/postfix/sbin";
 /// User without privileges that matter.
 const OWNER: u32 = 65_534;
 
@@ -49,15 +48,8 @@ pub struct Postfix {
 
 impl Postfix {
     pub fn start(services: &[Service<'_>]) -> Self {
-        let program = Path::new(PROGRAMS).join("master");
-        assert!(program.exists(), "{} is missing: tests/run installs postfix", program.display());
         let dir = open_directory("postfix");
-        for (name, owner) in [
-            ("etc", None),
-            ("queue", None),
-            ("data", Some(id_of("/etc/passwd", "postfix"))),
-            ("mail", Some(OWNER)),
-        ] {
+        for (name, owner) in [("etc", None), ("mail", Some(OWNER))] {
             directory_of(&dir, name, owner);
         }
         let etc = dir.path().join("etc");
@@ -76,11 +68,7 @@ impl Postfix {
         }
         std::fs::write(etc.join("master.cf"), master + SERVICES).unwrap();
         let log = dir.path().join("log");
-        // This creates the directories of the queue.
-        let check = Command::new("/usr/sbin/postfix").arg("-c").arg(&etc).arg("check").output();
-        assert!(check.as_ref().is_ok_and(|check| check.status.success()), "{check:?}");
-        let mut command = Command::new(program);
-        command.arg("-c").arg(&etc).arg("-d").env("MAIL_CONFIG", &etc);
+        let mut command = postfix::master(&etc, |program| Command::new(program));
         let master = GroupGuard::spawn(&mut command, &log);
         for service in services {
             wait_for_listener(service.address, &log);
@@ -91,6 +79,13 @@ impl Postfix {
     /// Returns the messages in a mailbox, with CRLF line ends.
     pub fn mail(&self, user: &str) -> Vec<Vec<u8>> {
         maildir(&self.dir.path().join("mail").join(user))
+    }
+
+    /// Whether every message that Postfix has queued has left its queue again.
+    pub fn is_idle(&self) -> bool {
+        let log = self.log();
+        let queued = log.matches(": message-id=").count();
+        queued > 0 && queued == log.matches(": removed").count()
     }
 
     /// Returns Postfix's log.
@@ -116,12 +111,10 @@ pub fn make_certificate(dir: &Path) {
 }
 
 fn configuration(dir: &Path) -> String {
+    let common = postfix::prepare(&dir.join("queue"), &dir.join("data"), "");
     let here = dir.display();
     format!(
-        "compatibility_level = 3.6\n\
-         queue_directory = {here}/queue\n\
-         data_directory = {here}/data\n\
-         daemon_directory = {PROGRAMS}\n\
+        "{common}\
          maillog_file = {here}/mail.log\n\
          maillog_file_prefixes = {here}\n\
          myhostname = mx.example.org\n\

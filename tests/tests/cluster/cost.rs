@@ -99,7 +99,7 @@ struct Watched {
 
 impl Watched {
     fn start() -> Self {
-        let mut cluster = Cluster::start_with(6_300, &["--nodes", "1"]);
+        let mut cluster = Cluster::start_with(&["--nodes", "1"]);
         let out = cluster.dir().join("callgrind");
         cluster.kill(1);
         lengthen_ttls(&cluster);

@@ -40,7 +40,7 @@ fn damage(log: &Path, id: &str) {
 /// Each node has wrong bits in other messages, and one disk is lost at the same time.
 #[test]
 fn wrong_bits_everywhere_and_a_lost_log_lose_nothing() {
-    let mut cluster = Cluster::start(3_600);
+    let mut cluster = Cluster::start();
     // Each node asks the sink about the sender once, so do that before the sink stops.
     for node in 1..=3 {
         send(&cluster, node, &format!("first-{node}"));
@@ -100,7 +100,7 @@ fn damage_control_entry(log: &Path, index: u64) {
 /// No node can start its control group before another one has sent it an entry.
 #[test]
 fn nodes_that_all_wait_for_an_entry_repair_each_other() {
-    let mut cluster = Cluster::start(3_650);
+    let mut cluster = Cluster::start();
     // A wrong end of the log could be a torn write. An idle log confirms its end after a second.
     std::thread::sleep(Duration::from_secs(2));
     (1..=3).for_each(|node| cluster.kill(node));
@@ -117,7 +117,7 @@ fn nodes_that_all_wait_for_an_entry_repair_each_other() {
 
 #[test]
 fn old_copy_of_the_data_ends_the_node() {
-    let mut cluster = Cluster::start(3_700);
+    let mut cluster = Cluster::start();
     let (data, old) = (cluster.node_dir(2).join("data"), cluster.dir().join("old"));
     let copy = |from: &Path, to: &Path| {
         let _ = fs::remove_dir_all(to);

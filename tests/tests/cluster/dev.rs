@@ -36,7 +36,7 @@ fn send(cluster: &Cluster, node: u64, id: &str) {
 
 #[test]
 fn dev_restarts_nodes_and_resumes_clusters() {
-    let mut cluster = Cluster::start_with(3_300, &["--restart"]);
+    let mut cluster = Cluster::start_with(&["--restart"]);
     cluster.kill_sink();
     for node in 1..=3 {
         send(&cluster, node, &format!("dev-{node}"));

@@ -83,7 +83,7 @@ fn runs(cluster: &Cluster, node: u64) -> bool {
 
 #[test]
 fn full_disk_of_one_node_does_not_stop_the_others() {
-    let mut cluster = Cluster::start(3_100);
+    let mut cluster = Cluster::start();
     let disk = small_disk(&mut cluster, 2);
     let others = [cluster.node(1).smart, cluster.node(3).smart];
     let load = Load::start(&others, 3, Duration::from_millis(20), RECIPIENTS);
@@ -126,7 +126,7 @@ fn full_disk_of_one_node_does_not_stop_the_others() {
 
 #[test]
 fn full_disks_refuse_mail_but_deliver_the_queue() {
-    let mut cluster = Cluster::start(3_200);
+    let mut cluster = Cluster::start();
     let disks = [small_disk(&mut cluster, 2), small_disk(&mut cluster, 3)];
     cluster.wait_ready(1);
     let first = cluster.node(1).smart;
@@ -206,7 +206,7 @@ fn last_line(cluster: &Cluster, node: u64) -> String {
 
 #[test]
 fn broken_disk_ends_the_node_with_a_reason() {
-    let mut cluster = Cluster::start(3_300);
+    let mut cluster = Cluster::start();
     let shim = shimmed(&mut cluster, 3);
     let others = [cluster.node(1).smart, cluster.node(2).smart];
     let load = Load::start(&others, 3, Duration::from_millis(20), RECIPIENTS);
@@ -252,7 +252,7 @@ fn terms(cluster: &Cluster) -> Vec<u64> {
 
 #[test]
 fn slow_disk_does_not_delay_others_or_cause_elections() {
-    let mut cluster = Cluster::start(3_400);
+    let mut cluster = Cluster::start();
     let shim = shimmed(&mut cluster, 2);
     let others = [cluster.node(1).smart, cluster.node(3).smart];
     let load = Load::start(&others, 3, Duration::from_millis(20), RECIPIENTS);
@@ -294,7 +294,7 @@ fn newest_segment(cluster: &Cluster, node: u64) -> u64 {
 
 #[test]
 fn connections_leave_file_descriptors_for_the_log() {
-    let mut cluster = Cluster::start(3_500);
+    let mut cluster = Cluster::start();
     cluster.kill(2);
     cluster.configure(2, "segment_bytes = 8388608");
     // The first segment has 64M, and so has the spare one for the next. Delete the spare one, so
@@ -312,9 +312,8 @@ fn connections_leave_file_descriptors_for_the_log() {
     // More connections than the limit allows. The last ones get no answer.
     let own = cluster.node(2).smart;
     let idle: Vec<TcpStream> = (0..180).map(|_| TcpStream::connect(own).unwrap()).collect();
-    std::thread::sleep(Duration::from_secs(1));
     let files = || std::fs::read_dir(format!("/proc/{}/fd", limited.pid())).unwrap().count();
-    println!("{} descriptors of 160 are open", files());
+    wait_for("all descriptors to be in use", PATIENCE, || (files() >= 160).then_some(()));
     assert_eq!(http_status(cluster.node(2).http, "/livez"), None, "there is a descriptor left");
 
     let before = newest_segment(&cluster, 2);

@@ -22,7 +22,7 @@ fn arrivals(maildir: &mut Maildir) -> HashMap<String, SystemTime> {
 
 #[test]
 fn drained_node_leads_nothing_and_no_message_waits() {
-    let cluster = Cluster::start(3_000);
+    let cluster = Cluster::start();
     let addresses: Vec<_> = cluster.file.nodes.iter().map(|node| node.smart).collect();
     let load = Load::start(
         &addresses,

@@ -42,7 +42,7 @@ fn wait_taken(load: &Load, count: usize) {
 
 #[test]
 fn killed_nodes_lose_no_mail() {
-    let mut cluster = Cluster::start(2_700);
+    let mut cluster = Cluster::start();
     let mut maildir = cluster.maildir();
     let addresses: Vec<_> = cluster.file.nodes.iter().map(|node| node.smart).collect();
     let load = Load::start(&addresses, 4, Duration::from_millis(30), RECIPIENTS);
@@ -80,7 +80,7 @@ fn killed_nodes_lose_no_mail() {
 
 #[test]
 fn node_without_a_majority_refuses_mail_and_recovers() {
-    let mut cluster = Cluster::start(2_800);
+    let mut cluster = Cluster::start();
     let smart = cluster.node(1).smart;
     let send = |client: &mut Client| {
         client.send(
@@ -146,7 +146,7 @@ fn settled(queue: &BTreeMap<String, [Value; 4]>, messages: usize) -> bool {
 #[test]
 fn queue_survives_a_kill_of_all_nodes() {
     const MESSAGES: usize = 150;
-    let mut cluster = Cluster::start(2_900);
+    let mut cluster = Cluster::start();
     cluster.kill_sink();
     for number in 0..MESSAGES {
         let node = u64::try_from(number).unwrap() % 3 + 1;
@@ -189,7 +189,7 @@ fn new_lines(cluster: &Cluster, node: u64, since: usize) -> Vec<String> {
 
 #[test]
 fn lost_node_and_its_return_are_logged_once() {
-    let mut cluster = Cluster::start(3_000);
+    let mut cluster = Cluster::start();
     let others = [1, 3];
     let before = others.map(|node| new_lines(&cluster, node, 0).len());
     cluster.kill(2);

@@ -31,7 +31,7 @@ fn wait_taken(load: &Load, more: usize) {
 
 #[test]
 fn stopped_leaders_lose_no_mail() {
-    let cluster = Cluster::start(3_300);
+    let cluster = Cluster::start();
     let mut maildir = cluster.maildir();
     let addresses: Vec<_> = cluster.file.nodes.iter().map(|node| node.smart).collect();
     let load = Load::start(&addresses, 3, Duration::from_millis(30), RECIPIENTS);
@@ -89,7 +89,7 @@ fn stopped_leaders_lose_no_mail() {
 
 #[test]
 fn drain_does_not_wait_for_a_stopped_node() {
-    let cluster = Cluster::start(3_400);
+    let cluster = Cluster::start();
     let load = Load::start(
         &[cluster.node(1).smart, cluster.node(2).smart],
         2,

@@ -94,7 +94,7 @@ fn all_arrived(cluster: &Cluster, load: Load) -> usize {
 
 #[test]
 fn cluster_grows_to_five_and_shrinks_to_one_under_load() {
-    let mut cluster = Cluster::start_with(3_300, &["--nodes", "1"]);
+    let mut cluster = Cluster::start_with(&["--nodes", "1"]);
     let first = [cluster.node(1).smart];
     let load = Load::start(&first, 3, Duration::from_millis(30), RECIPIENTS);
     more(&load, 50);
@@ -141,7 +141,7 @@ fn cluster_grows_to_five_and_shrinks_to_one_under_load() {
 
 #[test]
 fn dead_machines_are_replaced_under_load() {
-    let mut cluster = Cluster::start(3_400);
+    let mut cluster = Cluster::start();
     cluster.ctl_json(&["placement", "set", "--replace-after", "10s"]);
     let addresses: Vec<_> = cluster.file.nodes.iter().map(|node| node.smart).collect();
     let load = Load::start(&addresses, 2, Duration::from_millis(30), RECIPIENTS);
@@ -225,7 +225,7 @@ fn rename(cluster: &mut Cluster, node: u64, name: &str) {
 #[test]
 fn replacement_takes_over_the_name_of_a_dead_machine() {
     const NAME: &str = "ppsw-3.example.edu";
-    let mut cluster = Cluster::start(3_500);
+    let mut cluster = Cluster::start();
     rename(&mut cluster, 3, NAME);
     cluster.wait_ready(3);
     let (code, text) = cluster.ctl(&["drain", "PPSW-3.example.edu"]);

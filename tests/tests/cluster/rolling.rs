@@ -14,7 +14,7 @@ use ppsw_tests::{
 
 #[test]
 fn rolling_restart_loses_no_mail() {
-    let mut cluster = Cluster::start(5_300);
+    let mut cluster = Cluster::start();
     let refused = |cluster: &Cluster, arguments: &[&str], expected: &str| {
         let (code, text) = cluster.ctl(&[&["rolling-restart"], arguments].concat());
         assert!(code == 1 && text.contains(expected), "{arguments:?}: {code} {text}");

@@ -89,7 +89,7 @@ fn all_arrive_once(cluster: &Cluster) {
 
 #[test]
 fn last_node_goes_on_alone() {
-    let mut cluster = Cluster::start(6_000);
+    let mut cluster = Cluster::start();
     let before = fill(&mut cluster);
     let config = text(&cluster.node_dir(1).join("ppswd.toml"));
     cluster.kill(1);
@@ -202,7 +202,7 @@ fn filed(dir: &Path) -> BTreeSet<(String, Vec<String>)> {
 
 #[test]
 fn mail_of_a_lost_cluster_goes_into_another() {
-    let mut cluster = Cluster::start(6_100);
+    let mut cluster = Cluster::start();
     let before = fill(&mut cluster);
     for node in 1..=3 {
         cluster.kill(node);

@@ -93,7 +93,7 @@ impl Drop for Slapd {
 #[test]
 fn tables_follow_their_sources() {
     assert!(Path::new("/usr/sbin/slapd").exists(), "install slapd");
-    let mut cluster = Cluster::start(6_100);
+    let mut cluster = Cluster::start();
     let slapd = Slapd::start(&["anna", "ben", "carl", "dora", "emil", "fred"]);
     let printed = cluster.dir().join("staff");
     fs::write(&printed, "a@example.org\nb@example.org\nc@example.org\nd@example.org\n").unwrap();

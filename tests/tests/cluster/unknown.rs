@@ -58,7 +58,7 @@ fn fill(cluster: &mut Cluster) -> Vec<String> {
 
 #[test]
 fn node_that_starts_alone_shows_its_copy_of_the_queue_as_unconfirmed() {
-    let mut cluster = Cluster::start(5_400);
+    let mut cluster = Cluster::start();
     let ids = fill(&mut cluster);
     (1..=3).for_each(|node| cluster.kill(node));
     // The node then has to read everything from its log.
@@ -129,14 +129,20 @@ fn node_that_starts_alone_shows_its_copy_of_the_queue_as_unconfirmed() {
 
 #[test]
 fn node_without_a_majority_refuses_mail_at_once() {
-    let mut cluster = Cluster::start(5_500);
+    let mut cluster = Cluster::start();
     let mut open = Client::connect(cluster.node(1).smart).unwrap();
     open.ehlo().unwrap();
     cluster.kill(2);
     cluster.kill(3);
-    std::thread::sleep(Duration::from_secs(2));
-    let mut new = Client::connect(cluster.node(1).smart).unwrap();
-    new.ehlo().unwrap();
+    let connect = || {
+        let mut client = Client::connect(cluster.node(1).smart).unwrap();
+        client.ehlo().unwrap();
+        client
+    };
+    wait_for("node 1 to miss the others", PATIENCE, || {
+        (connect().command("MAIL FROM:<a@example.org>").unwrap().code == 451).then_some(())
+    });
+    let mut new = connect();
     for client in [&mut open, &mut new] {
         let begun = Instant::now();
         let reply = client.command("MAIL FROM:<a@example.org>").unwrap();

@@ -74,7 +74,7 @@ fn answer(cluster: &Cluster, node: u64, recipient: &str) -> u16 {
 
 #[test]
 fn push_runs_everywhere_and_can_be_rolled_back() {
-    let cluster = Cluster::start(3_600);
+    let cluster = Cluster::start();
     let ours = "doorkeepers@botolph.cam.ac.uk";
     assert_eq!(cluster.ctl_json(&["tables", "versions"])["active"], 1);
     let (code, text) = push(&cluster, &cluster.dir().join("config"), &["--json"]);
@@ -142,7 +142,7 @@ fn push_runs_everywhere_and_can_be_rolled_back() {
 /// Files from other editors or mail systems are either understood, or refused with line and reason.
 #[test]
 fn push_accepts_only_files_that_mail_can_use() {
-    let cluster = Cluster::start(3_600);
+    let cluster = Cluster::start();
     let dir = copy(&cluster, "second");
     let clean = fs::read_to_string(dir.join(ALIASES)).unwrap();
     let of_windows = format!("\u{feff}doorkeepers :spqr3@hermes.cam.ac.uk\n{clean}");
@@ -170,7 +170,7 @@ fn push_accepts_only_files_that_mail_can_use() {
 
 #[test]
 fn tables_of_users_can_be_changed_separately() {
-    let cluster = Cluster::start(3_600);
+    let cluster = Cluster::start();
     let members = cluster.dir().join("members");
     fs::write(&members, "spqr3@hermes.cam.ac.uk\nspqr4@hermes.cam.ac.uk\nspqr6@hermes.cam.ac.uk\n")
         .unwrap();
@@ -200,7 +200,7 @@ fn tables_of_users_can_be_changed_separately() {
 
 #[test]
 fn concurrent_pushes_never_share_a_generation() {
-    let cluster = Cluster::start(3_600);
+    let cluster = Cluster::start();
     let mut winners = 0;
     for round in 0..5 {
         let dirs = [1, 2].map(|node| {
@@ -234,7 +234,7 @@ fn concurrent_pushes_never_share_a_generation() {
 
 #[test]
 fn nodes_that_die_during_a_push_agree_on_a_version() {
-    let mut cluster = Cluster::start(3_600);
+    let mut cluster = Cluster::start();
     for round in 0..9_u64 {
         let dir = copy(&cluster, &format!("round-{round}"));
         append(&dir, ALIASES, &format!("round-{round}: spqr1@hermes.cam.ac.uk"));
@@ -323,7 +323,7 @@ fn figures(times: &[f64]) -> String {
 
 #[test]
 fn million_entries_are_pushed_while_mail_flows() {
-    let mut cluster = Cluster::start(3_600);
+    let mut cluster = Cluster::start();
     let dir = copy(&cluster, "million");
     let many: String = (0..1_000_000)
         .map(|n| format!("user{n:07}: user{n:07}@store-{}.example\n", n % 10))

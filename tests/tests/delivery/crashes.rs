@@ -16,8 +16,8 @@ const CONTENT: &[u8] = b"Subject: poison\r\n\r\nx\r\n";
 
 /// Starts a cluster with deliberate bugs, whose nodes are restarted when they end. Mail for
 /// `killer@lists.cam.ac.uk` goes to a program that kills its node.
-fn start(base_port: u16) -> Cluster {
-    let cluster = Cluster::start_under(base_port, &["--restart"], &[("PPSW_BUGS", "1".to_owned())]);
+fn start() -> Cluster {
+    let cluster = Cluster::start_under(&["--restart"], &[("PPSW_BUGS", "1".to_owned())]);
     let program = cluster.dir().join("killer");
     fs::write(&program, "#!/bin/sh\nkill -9 $PPID\n").unwrap();
     fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
@@ -76,7 +76,7 @@ fn wait_held(cluster: &Cluster, sender: &str, deaths_before: usize) -> String {
 
 #[test]
 fn message_that_ends_nodes_is_held_and_other_mail_is_delivered() {
-    let cluster = start(8_100);
+    let cluster = start();
     let addresses: Vec<_> = cluster.file.nodes.iter().map(|node| node.smart).collect();
     let recipients = ["one@example.org", "spqr1@hermes.cam.ac.uk"];
     let load = Load::start(&addresses, 1, Duration::from_millis(100), &recipients);
@@ -118,7 +118,7 @@ fn message_that_ends_nodes_is_held_and_other_mail_is_delivered() {
 
 #[test]
 fn panic_ends_only_its_session_request_or_attempt() {
-    let cluster = start(8_200);
+    let cluster = start();
     let node = cluster.node(1);
     let mut client = Client::connect(node.smart).unwrap();
     client.ehlo().unwrap();
@@ -142,7 +142,7 @@ fn panic_ends_only_its_session_request_or_attempt() {
 
 #[test]
 fn death_of_all_nodes_holds_nothing() {
-    let mut cluster = Cluster::start(8_300);
+    let mut cluster = Cluster::start();
     let smart = cluster.node(1).smart;
     let send = || send_message(smart, "anna@example.org", &["one@example.org"], CONTENT).unwrap();
     // The node remembers the result of its callout.

@@ -120,8 +120,8 @@ fn send_protected(server: SocketAddr, from: &str, to: &str) {
 #[test]
 fn records_and_senders_decide_about_tls() {
     let dir = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start_with(7_700, &["--nodes", "1"]);
-    let next = cluster.start_beside(7_800, &["--nodes", "1"]);
+    let mut cluster = Cluster::start_with(&["--nodes", "1"]);
+    let next = cluster.start_beside(&["--nodes", "1"]);
     let authority = Authority::new("the CA of the test");
     authority.store(&dir.path().join("ca.pem"));
     for host in ["mx1", "mx2", "mx3"] {

@@ -8,7 +8,7 @@ use ppsw_tests::{
 
 #[test]
 fn success_is_reported_if_requested() {
-    let cluster = Cluster::start(3_500);
+    let cluster = Cluster::start();
     let mut client = Client::connect(cluster.node(2).smart).unwrap();
     client.ehlo().unwrap();
     for (line, code) in [

@@ -50,7 +50,7 @@ fn aliases(count: usize) -> String {
 
 impl World {
     fn start() -> Self {
-        let mut cluster = Cluster::start(4_700);
+        let mut cluster = Cluster::start();
         let dir = tempfile::tempdir().unwrap();
         let at = dir.path();
         let ca = Authority::new("ca of the test");

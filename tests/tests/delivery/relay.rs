@@ -8,14 +8,15 @@ use std::{
 
 use ppsw_tests::{
     client::{Client, send_message},
-    cluster::{Cluster, PATIENCE},
+    cluster::{BASE_PORT, Cluster, PATIENCE},
     corpus::{Likeness, compare},
     hops::{self, Postfix, SENDER, Service, address, change_policy, lead, wait_for_queue},
     sink::{ID_FIELD, field},
     wait_for,
 };
 
-const PORT: u16 = 5_900;
+/// The port of next hops.
+const PORT: u16 = BASE_PORT + 25;
 
 fn message(id: &str) -> Vec<u8> {
     format!("{ID_FIELD}: {id}\r\nFrom: {SENDER}\r\nSubject: {id}\r\n\r\n.\r\nA line.\r\n")
@@ -28,7 +29,7 @@ fn send(cluster: &Cluster, node: u64, id: &str) {
 
 #[test]
 fn mail_of_a_dead_node_reaches_postfix_once() {
-    let mut cluster = Cluster::start(PORT - 25);
+    let mut cluster = Cluster::start();
     let next = address(9, 1, PORT);
     lead(&cluster, &[("next".to_owned(), vec![next.ip()])]);
 
@@ -47,8 +48,8 @@ fn mail_of_a_dead_node_reaches_postfix_once() {
         cluster.ctl(&["queue", "retry", "--all"]);
         hops::queue(&cluster).is_empty().then_some(())
     });
-    // Wait for a possible second copy.
-    std::thread::sleep(Duration::from_secs(1));
+    // A second copy would still be in the queue of Postfix.
+    wait_for("Postfix to deliver", PATIENCE, || postfix.is_idle().then_some(()));
     let mail = postfix.mail("a");
     for id in ["relay-1", "relay-2"] {
         let kept: Vec<_> =
@@ -72,7 +73,7 @@ fn rcpt(client: &mut Client, recipient: &str) -> u16 {
 
 #[test]
 fn routes_in_local_parts_are_refused_as_by_postfix() {
-    let cluster = Cluster::start_with(PORT - 25, &["--nodes", "1"]);
+    let cluster = Cluster::start_with(&["--nodes", "1"]);
     let (behind, beside) = (address(9, 2, PORT), address(9, 3, PORT));
     // The first server trusts the relay, so it confirms every callout. The second is for comparison.
     let unlisted = "smtpd_reject_unlisted_recipient=no";
@@ -116,7 +117,7 @@ fn routes_in_local_parts_are_refused_as_by_postfix() {
 fn held_mail_and_a_dead_server_are_no_load() {
     /// More than may wait for one destination, so that some are postponed without an outcome.
     const STUCK: usize = 120;
-    let cluster = Cluster::start_with(PORT - 25, &["--nodes", "1"]);
+    let cluster = Cluster::start_with(&["--nodes", "1"]);
     let (silent, refusing) = (address(9, 4, PORT), address(9, 5, PORT));
     let _never_greets = TcpListener::bind(silent).unwrap();
     let hosts = [("silent", silent), ("refusing", refusing)];

@@ -57,7 +57,7 @@ fn spf(cluster: &Cluster, sender: &str) -> String {
 
 #[test]
 fn bounces_find_their_way_back_through_any_node() {
-    let cluster = Cluster::start(7_500);
+    let cluster = Cluster::start();
     let zone = "$TTL 5\n@ SOA ns postmaster 1 60 60 60 5\n@ NS ns\n@ MX 10 sink.example.org.\n";
     let foreign = format!("{zone}@ TXT \"v=spf1 ip4:192.0.2.1 -all\"\n");
     fs::write(cluster.dir().join("dns/foreign.example.zone"), foreign).unwrap();
@@ -133,7 +133,7 @@ fn untagged_bounce(cluster: &Cluster, node: u64, user: &str) -> Option<u16> {
 
 #[test]
 fn node_that_was_down_learns_of_untagged_mail() {
-    let mut cluster = Cluster::start(7_500);
+    let mut cluster = Cluster::start();
     let settings = "spqr1: tag-sender=yes\nspqr2: tag-sender=yes\n";
     fs::write(cluster.dir().join("config/users/settings"), settings).unwrap();
     cluster.apply_config();

@@ -76,7 +76,7 @@ fn repeat_readiness(address: SocketAddr, node: SocketAddr) {
 
 #[test]
 fn announcement_follows_readiness() {
-    let cluster = Cluster::start(3_300);
+    let cluster = Cluster::start();
     let dir = tempfile::tempdir().unwrap();
     let at = |name: &str| dir.path().join(name);
     let _namespaces = Namespaces::make(&["ppswdeploy-node", "ppswdeploy-router"]);

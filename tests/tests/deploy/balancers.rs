@@ -110,7 +110,7 @@ fn greeting(from: [u8; 4], to: SocketAddr) -> String {
 
 #[test]
 fn haproxy_avoids_nodes_that_drain_or_restart() {
-    let mut cluster = Cluster::start(3_500);
+    let mut cluster = Cluster::start();
     let dir = tempfile::tempdir().unwrap();
     let config = dir.path().join("haproxy.cfg");
     std::fs::write(&config, haproxy_for(&cluster, dir.path())).unwrap();

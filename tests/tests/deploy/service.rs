@@ -96,7 +96,7 @@ pub(crate) fn with_programs(command: &mut Command) -> &mut Command {
 
 #[test]
 fn service_drains_on_stop_and_undrains_on_start() {
-    let mut cluster = Cluster::start(3_600);
+    let mut cluster = Cluster::start();
     let credentials = cluster.dir().join("admin");
     let drain = |cluster: &Cluster, verb: &str| {
         let output =

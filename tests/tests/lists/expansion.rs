@@ -30,8 +30,8 @@ fn write_list(cluster: &Cluster, list: &str, members: &[String]) {
 }
 
 /// Starts a cluster that leaves its lists to a program, with the routers of Cambridge.
-fn start(base_port: u16) -> Cluster {
-    let cluster = Cluster::start(base_port);
+fn start() -> Cluster {
+    let cluster = Cluster::start();
     let cambridge = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/cambridge/policy.kdl");
     let cambridge = fs::read_to_string(cambridge).unwrap();
     let begin = cambridge.find("redirect \"lists_outgoing\"").unwrap();
@@ -62,7 +62,7 @@ fn counts(cluster: &Cluster, subject: &str) -> BTreeMap<String, usize> {
 
 #[test]
 fn cambridge_lists_work() {
-    let mut cluster = start(4600);
+    let mut cluster = start();
 
     // The list address runs the list program, which sends the message to the members. Errors go to
     // the list.
@@ -170,7 +170,7 @@ const SIZES: [usize; 2] = [1_000, 10_000];
 
 #[test]
 fn long_list_stores_one_body() {
-    let mut cluster = start(4700);
+    let mut cluster = start();
     let list = |size: usize| format!("of{size}");
     for size in SIZES {
         let members: Vec<String> = (0..size).map(|n| format!("member{n}@example.org")).collect();
@@ -230,7 +230,7 @@ const MANY: (usize, usize) = (20_000, 500);
 
 #[test]
 fn list_delivery_survives_its_deliverer() {
-    let mut cluster = start(4800);
+    let mut cluster = start();
     hops::add_to_zone(&cluster, "*.many MX 10 sink.example.org.\n", "d0.many");
     let (size, domains) = MANY;
     let members: Vec<String> =

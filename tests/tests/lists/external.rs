@@ -86,6 +86,8 @@ impl Mailman {
             ("smtp_host", smtp.ip().to_string()),
             ("smtp_port", smtp.port().to_string()),
             ("port", "8931".to_owned()),
+            // By default it writes tables for Postfix, with the `postmap` of an installed one.
+            ("incoming", "mailman.mta.null.NullMTA".to_owned()),
         ];
         let debian = fs::read_to_string("/etc/mailman3/mailman.cfg").unwrap();
         let line = |line: &str| {
@@ -145,7 +147,7 @@ impl Drop for Mailman {
 #[test]
 fn mailman_of_debian_works_on_the_machine_of_one_node() {
     assert!(Path::new("/usr/lib/mailman3/bin/master").exists(), "install mailman3");
-    let mut cluster = Cluster::start(5_700);
+    let mut cluster = Cluster::start();
     extend_policy(
         &cluster,
         "manualroute \"mailman\" domains=\"lists.example.edu\" route=\"127.10.1.30\" transport=\"mailman\"",
@@ -281,7 +283,7 @@ impl Drop for Sympa {
 fn sympa_of_debian_works_on_the_machine_of_one_node() {
     const LIST: &str = "ppsw-tea@lists.example.org";
     assert!(Path::new(SYMPA).exists(), "install sympa");
-    let mut cluster = Cluster::start(5_900);
+    let mut cluster = Cluster::start();
     extend_policy(
         &cluster,
         "accept \"sympa_bounces\" domains=\"lists.example.org\" local-part-suffix=\"-owner\" transport=\"sympa_bounces\"\n\

@@ -9,8 +9,8 @@ use serde_json::Value;
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/terminal/run.py");
 
 /// Starts a cluster and queues these messages. They stay there, because the sink is down.
-fn with_mail(base_port: u16, mail: &[(&str, &str)]) -> Cluster {
-    let mut cluster = Cluster::start(base_port);
+fn with_mail(mail: &[(&str, &str)]) -> Cluster {
+    let mut cluster = Cluster::start();
     cluster.kill_sink();
     for (sender, recipient) in mail {
         send_message(cluster.node(1).smart, sender, &[recipient], b"Subject: x\r\n\r\nx\r\n")
@@ -36,7 +36,7 @@ fn empty_conditions_match_nothing_and_printed_ones_work() {
         ("B@Sink.example.org", "x@example.org"),
         ("c@example.org", "y@sink.example.org"),
     ];
-    let cluster = with_mail(3_150, &mail);
+    let cluster = with_mail(&mail);
     // A script passes such arguments if its variable is not set.
     for verb in ["drop", "bounce", "hold"] {
         for (option, rest) in [("--sender", "example.org"), ("--recipient", "example.org")] {
@@ -107,7 +107,7 @@ fn irreversible_commands_ask_on_a_terminal() {
         ("b@example.org", "z@example.org"),
         ("c@example.org", "x@sink.example.org"),
     ];
-    let cluster = with_mail(3_160, &mail);
+    let cluster = with_mail(&mail);
     let waiting = || senders(&cluster, &[]).len();
     let figures = "3 messages from 2 senders (3 recipients)";
     let about = ["--domain", "example.org", "--reason", "x"];

@@ -44,7 +44,7 @@ fn id_of(message: &Value) -> String {
 
 #[test]
 fn log_tells_what_became_of_messages() {
-    let mut cluster = Cluster::start(5_350);
+    let mut cluster = Cluster::start();
     all_ends_are_told(&cluster);
     rotated_logs_are_searched(&cluster);
     failover_in_the_middle(&mut cluster);

@@ -110,7 +110,7 @@ fn led_to(cluster: &Cluster, node: u64, address: &str, subject: &str) -> String 
 
 #[test]
 fn managers_change_addresses_in_a_browser() {
-    let mut cluster = Cluster::start(5_300);
+    let mut cluster = Cluster::start();
     let dir = tempfile::tempdir().unwrap();
     let ca = Authority::new("ca of the test");
     ca.store(&dir.path().join("ca.pem"));

@@ -33,7 +33,7 @@ fn states(cluster: &Cluster) -> BTreeMap<String, String> {
 
 #[test]
 fn operators_can_change_queued_messages() {
-    let mut cluster = Cluster::start(3_600);
+    let mut cluster = Cluster::start();
     cluster.kill_sink();
     let ids: Vec<String> = (1..=3).map(|node| send(&cluster, node)).collect();
     wait_for("all to be tried", PATIENCE, || {

@@ -25,7 +25,7 @@ fn on_terminal(cluster: &Cluster, expected: &str, keys: &str) -> Value {
 
 #[test]
 fn top_shows_the_cluster_and_restores_the_terminal() {
-    let cluster = Cluster::start(3_950);
+    let cluster = Cluster::start();
     for keys in ["q", "\u{3}"] {
         let seen = on_terminal(&cluster, "node-3", keys);
         assert_eq!(seen["code"], 0, "{seen}");

@@ -57,7 +57,7 @@ fn change(cluster: &Cluster, file: &str, change: impl FnOnce(String) -> String) 
 
 #[test]
 fn stolen_accounts_are_stopped() {
-    let mut cluster = Cluster::start(5_800);
+    let mut cluster = Cluster::start();
     change(&cluster, "policy.kdl", |policy| {
         let (before, acl) = policy.split_once("acl \"submit\"").unwrap();
         let limit = format!("rcpt {{\n defer rate-over=\"{LIMIT}/1h\" per=\"{{user}}\"\n");

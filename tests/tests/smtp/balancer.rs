@@ -50,7 +50,7 @@ fn agent(address: SocketAddr) -> String {
 
 #[test]
 fn balancer_passes_client_addresses_and_follows_readiness() {
-    let cluster = Cluster::start(3_400);
+    let cluster = Cluster::start();
     let node = cluster.node(1).clone();
     let service = cluster.file.service.clone();
 

@@ -10,7 +10,7 @@ use ppsw_tests::{
 
 #[test]
 fn dev_clients_have_their_documented_names() {
-    let cluster = Cluster::start_with(4_000, &["--nodes", "1"]);
+    let cluster = Cluster::start_with(&["--nodes", "1"]);
     for (address, name) in [
         ([127, 0, 0, 1], "127-0-0-1.host.example "),
         ([127, 100, 7, 8], "127-100-7-8.host.example "),

@@ -14,7 +14,7 @@ const AT_ONCE: usize = 40;
 fn dialogues_go_as_written() {
     let scripts = dialogue::load(&Path::new(env!("CARGO_MANIFEST_DIR")).join("dialogues")).unwrap();
     assert!(!scripts.is_empty(), "no scripts");
-    let cluster = Cluster::start(3_200);
+    let cluster = Cluster::start();
     let json = std::fs::read(cluster.dir().join("cluster.json")).unwrap();
     let targets = Targets::from_cluster(&serde_json::from_slice(&json).unwrap()).unwrap();
 

@@ -74,7 +74,7 @@ fn viruses_are_refused_and_spam_is_refused_or_marked() {
     });
     let filters =
         ["--clamd", &clamd.address, "--rspamd", &rspamd.address, "--spamd", &spamd.address];
-    let cluster = Cluster::start_with(6_200, &[&["--nodes", "1"], &filters[..]].concat());
+    let cluster = Cluster::start_with(&[&["--nodes", "1"], &filters[..]].concat());
     assert_eq!(send(&cluster, "clean", "hello").code, 250);
     assert!(!is_marked(&delivered(&cluster, "clean")));
 
@@ -143,7 +143,7 @@ fn failing_filters_lose_nothing_and_let_no_virus_pass() {
     let flags = ["--clamd", "--rspamd", "--spamd", "--milter"];
     let addresses = filters.iter().map(|filter| filter.address.clone()).collect::<Vec<_>>();
     let arguments = flags.iter().zip(&addresses).flat_map(|(flag, address)| [*flag, address]);
-    let cluster = Cluster::start_with(6_400, &arguments.collect::<Vec<_>>());
+    let cluster = Cluster::start_with(&arguments.collect::<Vec<_>>());
     let (seen, done) = (Seen::default(), AtomicBool::new(false));
     thread::scope(|scope| {
         for session in 0..SESSIONS {
@@ -219,7 +219,7 @@ fn failing_filters_lose_nothing_and_let_no_virus_pass() {
 #[test]
 fn next_leader_delivers_without_a_second_check() {
     let clamd = Filter::clamd();
-    let mut cluster = Cluster::start_with(6_700, &["--clamd", &clamd.address]);
+    let mut cluster = Cluster::start_with(&["--clamd", &clamd.address]);
     cluster.kill_sink();
     let mut client = Client::connect(cluster.node(2).mx).unwrap();
     client.ehlo().unwrap();
@@ -238,7 +238,7 @@ fn next_leader_delivers_without_a_second_check() {
 #[test]
 fn next_leader_checks_what_could_not_be_checked() {
     let mut clamd = Filter::clamd();
-    let cluster = Cluster::start_with(7_100, &["--clamd", &clamd.address]);
+    let cluster = Cluster::start_with(&["--clamd", &clamd.address]);
     change_policy(&cluster, &[("timeout=\"10s\"", "timeout=\"10s\" unavailable=\"hold\"")]);
     clamd.kill();
     for (subject, body) in [("clean", "hello"), ("virus", EICAR)] {
@@ -273,7 +273,7 @@ fn with_file(name: &str) -> String {
 
 #[test]
 fn rules_decide_by_header_and_files() {
-    let cluster = Cluster::start_with(6_500, &["--nodes", "1"]);
+    let cluster = Cluster::start_with(&["--nodes", "1"]);
     let rules = r#"
         deny attachments="*.exe application/x-sh" message="No programs: {reason}"
         deny broken-mime=#true message="Cannot be read: {reason}"
@@ -369,7 +369,7 @@ fn changing_milter() -> SocketAddr {
 #[test]
 fn milter_changes_body_header_and_envelope() {
     let milter = changing_milter().to_string();
-    let cluster = Cluster::start_with(6_800, &["--nodes", "1", "--milter", &milter]);
+    let cluster = Cluster::start_with(&["--nodes", "1", "--milter", &milter]);
     for (subject, body) in [("short", "old".to_owned()), ("long", "old\r\n".repeat(100_000))] {
         let reply = send(&cluster, subject, &body);
         assert_eq!(reply.code, 250, "{reply:?}");

@@ -88,7 +88,7 @@ fn step(node: &Node, name: &str, before: u64, abuse: impl FnOnce()) {
 fn garbage_uses_bounded_memory() {
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum }).unwrap();
-    let cluster = Cluster::start(3_100);
+    let cluster = Cluster::start();
     let node = cluster.node(1).clone();
     serves(&node);
     let before = resident_bytes(node.pid);

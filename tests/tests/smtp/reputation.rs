@@ -48,7 +48,7 @@ fn record(cluster: &Cluster, network: &str) -> Option<Value> {
 
 #[test]
 fn all_nodes_know_what_one_has_seen() {
-    let cluster = Cluster::start(6_900);
+    let cluster = Cluster::start();
     change_policy(&cluster, &CHANGES);
     let reply = send(&cluster, 1, "127.201.0.1", TO);
     assert!(reply.code == 451 && reply.text.contains("Greylisted"), "{reply:?}");
@@ -79,7 +79,7 @@ fn all_nodes_know_what_one_has_seen() {
 
 #[test]
 fn node_that_was_down_catches_up() {
-    let mut cluster = Cluster::start(6_900);
+    let mut cluster = Cluster::start();
     let rule = "        deny reputation=\"bad\" message=\"Known to be bad\"\n";
     change_policy(&cluster, &[(CHANGES[0].0, rule), CHANGES[1], CHANGES[2]]);
     cluster.terminate(3);
@@ -102,7 +102,7 @@ fn node_that_was_down_catches_up() {
 
 #[test]
 fn knowledge_survives_a_restart_but_not_damage() {
-    let mut cluster = Cluster::start_with(7_000, &["--nodes", "1"]);
+    let mut cluster = Cluster::start_with(&["--nodes", "1"]);
     change_policy(&cluster, &CHANGES);
     let start = |cluster: &mut Cluster| {
         cluster.restart(1);

@@ -47,7 +47,7 @@ fn configure(dir: &Path, submission: SocketAddr) -> PathBuf {
 
 #[test]
 fn webmail_server_names_the_submitter() {
-    let cluster = Cluster::start(3_500);
+    let cluster = Cluster::start();
     let config = cluster.dir().join("config/tables/addrparams");
     let mut table = std::fs::File::options().append(true).open(&config).unwrap();
     writeln!(table, "{SATELLITE} mua=yes").unwrap();

@@ -29,7 +29,7 @@ fn sendmail(config: &Path, user: u32, arguments: &[&str], input: &str) -> Output
 #[test]
 fn mail_of_programs_survives_a_cluster_that_is_down() {
     const NOBODY: u32 = 65_534;
-    let mut cluster = Cluster::start_with(7_900, &["--nodes", "1"]);
+    let mut cluster = Cluster::start_with(&["--nodes", "1"]);
     let dir = tempfile::tempdir().unwrap();
     fs::set_permissions(dir.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
     let (config, spool) = (dir.path().join("sendmail.toml"), dir.path().join("spool"));
@@ -59,8 +59,7 @@ fn mail_of_programs_survives_a_cluster_that_is_down() {
     };
     let (_, text) = wait_for("mail of cron", PATIENCE, || arrived("cron"));
     assert!(
-        text.contains("From: \"CronDaemon\" <root@example.org>")
-            && text.contains("\r\n.\r\nand more")
+        text.contains("From: CronDaemon <root@example.org>") && text.contains("\r\n.\r\nand more")
     );
     let (recipients, text) = wait_for("mail of PHP", PATIENCE, || arrived("php"));
     assert!(recipients == 2 && !text.contains("b@example.org\r\nSubject"), "{text}");

@@ -99,7 +99,7 @@ const PROGRAMS: [Program; 3] = [("msmtp", msmtp), ("swaks", swaks), ("smtplib", 
 
 #[test]
 fn common_programs_can_submit_mail() {
-    let cluster = Cluster::start(3_500);
+    let cluster = Cluster::start();
     let node = cluster.node(1);
     let mut expected = BTreeSet::new();
     for (name, program) in PROGRAMS {
@@ -142,7 +142,7 @@ fn common_programs_can_submit_mail() {
 
 #[test]
 fn passwords_need_not_be_sent() {
-    let cluster = Cluster::start_with(7_700, &["--nodes", "1"]);
+    let cluster = Cluster::start_with(&["--nodes", "1"]);
     let hash = Command::new("doveadm").args(["pw", "-s", "SCRAM-SHA-256", "-p", "secret"]).output();
     let hash = String::from_utf8(hash.unwrap().stdout).unwrap();
     assert!(hash.starts_with("{SCRAM-SHA-256}"), "{hash}");

@@ -52,7 +52,7 @@ struct Site {
 
 impl Site {
     fn start() -> Self {
-        let cluster = Cluster::start_with(7_800, &["--nodes", "1"]);
+        let cluster = Cluster::start_with(&["--nodes", "1"]);
         let (config, sink) = (cluster.dir().join("config"), cluster.file.sink.smtp);
         let policy = format!(
             r#"

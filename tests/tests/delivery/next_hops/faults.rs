@@ -132,7 +132,7 @@ fn counts<'a>(sinks: impl Iterator<Item = &'a PostfixSink>) -> BTreeMap<String, 
 }
 
 fn start() -> (Cluster, Vec<Case>, PostfixSink) {
-    let cluster = Cluster::start(5_300);
+    let cluster = Cluster::start();
     let port = cluster.file.sink.smtp.port();
     let other = address(2, 1, port);
     let mut domains = Vec::new();
@@ -268,7 +268,7 @@ fn mended(cluster: &Cluster, cases: Vec<Case>, other: &PostfixSink) {
 /// A 5xx reply counts, however much of the message was sent before it arrived.
 #[test]
 fn refusal_during_the_data_is_final() {
-    let cluster = Cluster::start(5_400);
+    let cluster = Cluster::start();
     let at = address(1, 100, cluster.file.sink.smtp.port());
     lead(&cluster, &[("refusing".to_owned(), vec![at.ip()])]);
     let sink = PostfixSink::start_with(at, &["-A", "0"]);

@@ -43,7 +43,7 @@ impl Hops {
 }
 
 fn start() -> (Cluster, Hops) {
-    let mut cluster = Cluster::start_with(5_700, &["--no-smtputf8"]);
+    let mut cluster = Cluster::start_with(&["--no-smtputf8"]);
     the_sink_takes_ascii(&cluster);
     let (smtp, lmtp) = (cluster.file.sink.smtp.port(), cluster.file.sink.lmtp.port());
     let (postfix, exim, cyrus) = (address(3, 1, smtp), address(3, 2, smtp), address(3, 3, lmtp));

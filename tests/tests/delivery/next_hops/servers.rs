@@ -109,7 +109,7 @@ const DOMAINS: [(&str, u8); 15] = [
 ];
 
 fn start() -> (Cluster, Hops) {
-    let cluster = Cluster::start(5_100);
+    let cluster = Cluster::start();
     let port = cluster.file.sink.smtp.port();
     let host = |number: u8| vec![SocketAddr::ip(&address(0, number, port))];
     lead(&cluster, &DOMAINS.map(|(name, number)| (name.to_owned(), host(number))));

@@ -79,7 +79,7 @@ fn set_quota(dovecot: &Dovecot, bytes: u64) {
 }
 
 fn start() -> (Cluster, Stores) {
-    let cluster = Cluster::start(5_200);
+    let cluster = Cluster::start();
     let port = cluster.file.sink.lmtp.port();
     let store = |number: &u8| -> SocketAddr { address(0, *number, port) };
     let table: String =

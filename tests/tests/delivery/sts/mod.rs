@@ -37,7 +37,7 @@ const CASES: [Case; 7] = [
 
 #[test]
 fn domains_decide_which_servers_get_their_mail() {
-    let cluster = Cluster::start(7_600);
+    let cluster = Cluster::start();
     let web = tempfile::tempdir().unwrap();
     let authority = Authority::new("the CA of the test");
     authority.store(&cluster.dir().join("certs/ca.pem"));

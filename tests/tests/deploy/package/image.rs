@@ -15,7 +15,7 @@ use ppsw_tests::{
 };
 use tempfile::TempDir;
 
-use super::{root::DEBIAN, said, wait_for_tools};
+use super::{root::DEBIAN, said};
 
 /// Address of the node. The container shares the network of this machine.
 const ADDRESS: &str = "127.20.9.1";
@@ -49,7 +49,6 @@ impl Buildah {
 
 #[test]
 fn image_builds_and_runs_a_node() {
-    wait_for_tools();
     let buildah = Buildah(tempfile::tempdir().unwrap());
     let path = |name: &str| buildah.0.path().join(name);
     // The Debian system of these tests is the base, and the programs under test are the first stage.

@@ -15,6 +15,7 @@ use std::{
 
 use ppsw_tests::{
     cluster::PATIENCE,
+    postfix,
     process::{self, Guard, program},
     wait_for,
 };
@@ -42,15 +43,6 @@ routers {
 }
 "#;
 
-/// Waits until `tests/run` has prepared the tools for this test. It does so in the background while
-/// it holds a lock.
-fn wait_for_tools() {
-    let lock = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/packaging.lock");
-    if let Ok(lock) = fs::File::open(lock) {
-        lock.lock().unwrap();
-    }
-}
-
 /// Builds a package from the programs under test.
 fn build(dir: &Path, name: &str, options: &[&str]) -> PathBuf {
     let programs = program("ppswd").parent().unwrap().to_owned();
@@ -72,7 +64,6 @@ fn build(dir: &Path, name: &str, options: &[&str]) -> PathBuf {
 fn package_installs_serves_and_purges_all_but_the_queue() {
     let begun = Instant::now();
     let lap = |what: &str| println!("{what}: {:.1} s", begun.elapsed().as_secs_f64());
-    wait_for_tools();
     let dir = tempfile::tempdir().unwrap();
     let package = build(dir.path(), "ppswitch", &[]);
     lap("made");
@@ -127,7 +118,7 @@ fn pages_render(root: &Root) {
     }
 }
 
-/// Creates a cluster as docs/install.md describes: edits the settings, runs `ppswd init`, and
+/// Creates a cluster as docs/guides/install.md describes: edits the settings, runs `ppswd init`, and
 /// installs a credential for the drain at a stop.
 fn make_a_cluster(root: &Root) {
     let path = root.path("etc/ppswd/ppswd.toml");
@@ -238,7 +229,9 @@ fn a_mail_passes(root: &Root) {
     let taken = tempfile::tempdir().unwrap();
     let template = taken.path().join("message").display().to_string();
     let sink = ["-u", "root", "-d", &format!("{template}."), &format!("{NEXT}:25"), "10"];
-    let _sink = Guard::spawn(&mut root.outside("smtp-sink", &sink), &taken.path().join("log"));
+    let mut sink =
+        postfix::command_in("smtp-sink", |program| root.outside(program.to_str().unwrap(), &sink));
+    let _sink = Guard::spawn(&mut sink, &taken.path().join("log"));
     let swaks = [
         ["--server", NODE, "--local-interface", CLIENT, "--helo", "client.example"],
         ["--from", "a@example.org", "--to", "b@example.net", "--header", "Subject: packaged"],

@@ -37,7 +37,7 @@ const FAILS_WITHIN: Duration = Duration::from_secs(25);
 
 #[test]
 fn verbs_have_output_for_people_and_scripts() {
-    let mut stage = Stage::new(Cluster::start(4_600));
+    let mut stage = Stage::new(Cluster::start());
     let cased: BTreeSet<String> = cases::CASES.iter().map(|(verb, _)| (*verb).to_owned()).collect();
     assert_eq!(cased, stage.verbs, "each verb of ppswctl needs its case in verbs/cases.rs");
     for (verb, case) in cases::CASES {
@@ -55,7 +55,7 @@ fn verbs_have_output_for_people_and_scripts() {
 
 #[test]
 fn verbs_fail_with_a_reason() {
-    let mut stage = Stage::new(Cluster::start(4_700));
+    let mut stage = Stage::new(Cluster::start());
     let tried: BTreeSet<String> = TRIALS.iter().map(Trial::name).collect();
     assert_eq!(tried, stage.verbs, "each verb of ppswctl needs its line in verbs/trials.rs");
     trials::prepare(&mut stage);

@@ -22,7 +22,7 @@ const SETTLE_AGE: Duration = Duration::from_secs(120);
 #[test]
 #[ignore = "needs the programs of a released version: tests/run upgrade"]
 fn verbs_work_while_a_released_version_is_upgraded() {
-    let cluster = Cluster::start_released(4_800, &released());
+    let cluster = Cluster::start_released(&released());
     let mut stage = Stage::mixed(cluster);
     upgrade(&mut stage, 2);
     for node in 1..=3 {
@@ -49,7 +49,7 @@ fn verbs_work_while_a_released_version_is_upgraded() {
 #[ignore = "needs the programs of a released version: tests/run upgrade"]
 fn released_version_shares_rare_entries() {
     let (old, new, third) = (1, 2, 3);
-    let mut cluster = Cluster::start_released(4_900, &released());
+    let mut cluster = Cluster::start_released(&released());
     for id in [old, new, third] {
         cluster
             .configure(id, &format!("segment_bytes = {}\nlog_floor = {LOG_FLOOR}", LOG_FLOOR / 4));

@@ -55,7 +55,7 @@ fn delivered(cluster: &Cluster, subject: &str) -> String {
 
 #[test]
 fn domains_decide_about_mail_in_their_name() {
-    let cluster = Cluster::start_with(6_100, &["--nodes", "1"]);
+    let cluster = Cluster::start_with(&["--nodes", "1"]);
     let keys = tempfile::tempdir().unwrap();
     let (dir, record) = (keys.path(), new_key(keys.path()));
     publish(&cluster, "bank.example", "reject", &record);
@@ -124,7 +124,7 @@ fn domains_decide_about_mail_in_their_name() {
 
 #[test]
 fn trusted_forwarder_excuses_its_changes() {
-    let cluster = Cluster::start_with(7_200, &["--nodes", "1"]);
+    let cluster = Cluster::start_with(&["--nodes", "1"]);
     let keys = tempfile::tempdir().unwrap();
     let (dir, record) = (keys.path(), new_key(keys.path()));
     for domain in ["bank.example", "lists.example", "unknown.example"] {
@@ -164,7 +164,7 @@ fn trusted_forwarder_excuses_its_changes() {
 
 #[test]
 fn milters_of_debian_work_unmodified() {
-    let cluster = Cluster::start_with(6_300, &["--nodes", "1"]);
+    let cluster = Cluster::start_with(&["--nodes", "1"]);
     let keys = tempfile::tempdir().unwrap();
     publish(&cluster, "bank.example", "reject", &new_key(keys.path()));
     let dkim = Filter::opendkim(Some(cluster.file.dns));
@@ -246,7 +246,7 @@ const SAMPLE_ZONES: [(&str, &str); 8] = [
 /// Python's implementations check 200 messages of Debian's packages, and must come to the same results.
 #[test]
 fn other_implementations_agree() {
-    let cluster = Cluster::start_with(6_600, &["--nodes", "1"]);
+    let cluster = Cluster::start_with(&["--nodes", "1"]);
     let keys = tempfile::tempdir().unwrap();
     let key = new_key(keys.path());
     for (domain, records) in SAMPLE_ZONES {

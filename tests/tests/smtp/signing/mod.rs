@@ -106,7 +106,7 @@ fn messages(node: u64) -> Vec<(String, Vec<u8>)> {
 
 #[test]
 fn others_verify_what_each_node_signs() {
-    let cluster = Cluster::start(7_300);
+    let cluster = Cluster::start();
     let dir = tempfile::tempdir().unwrap();
     let added = cluster.ctl_json(&["dkim", "add", DOMAIN, "--selector", "one", "--ed25519"]);
     assert_eq!(added[0]["record"], format!("one._domainkey.{DOMAIN}"));
@@ -189,7 +189,7 @@ fn others_verify_what_each_node_signs() {
 
 #[test]
 fn rotation_leaves_no_message_without_a_valid_signature() {
-    let cluster = Cluster::start(7_400);
+    let cluster = Cluster::start();
     let dir = tempfile::tempdir().unwrap();
     cluster.ctl_json(&["dkim", "add", DOMAIN, "--selector", "old"]);
     publish(&cluster);
