@@ -5,6 +5,7 @@ use std::{borrow::Cow, fmt};
 use kdl::{KdlDocument, KdlNode};
 use miette::SourceSpan;
 use ppsw_mail::{
+    AddrSpec,
     message::{AddressField, Replacement, replace_addresses},
     smtp::mailbox_fault,
 };
@@ -229,7 +230,7 @@ impl Rule {
     /// `None`: the pattern does not match. `Some(None)`: it matches, but the address does not
     /// change.
     fn apply(&self, address: &str, definitions: &Definitions) -> Option<Option<String>> {
-        let (local, domain) = address.rsplit_once('@')?;
+        let (local, domain) = AddrSpec::new(address).parts()?;
         // Patterns contain the canonical form of domains, and ignore case.
         let canonical = if domain.is_ascii() { Cow::Borrowed(domain) } else { canonical(domain) };
         let domain = &*canonical;
@@ -409,8 +410,9 @@ fn pattern(text: &str, span: SourceSpan, compiler: &mut Compiler<'_>) -> Option<
             }
         };
     }
-    let Some((local, domain)) =
-        text.rsplit_once('@').filter(|(local, domain)| !local.is_empty() && !domain.is_empty())
+    let Some((local, domain)) = AddrSpec::new(text)
+        .parts()
+        .filter(|(local, domain)| !local.is_empty() && !domain.is_empty())
     else {
         let what = "expected an address with * for anything, like \"*@*.example\", or ^ and a regular expression";
         compiler.errors.at(span, what);

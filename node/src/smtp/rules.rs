@@ -105,7 +105,11 @@ pub trait Policy: Send + Sync {
     fn rewrites_headers(&self) -> bool;
     /// Rewrites the addresses in a header (fields only), and returns it with the changes; `None`:
     /// there are none.
-    fn rewrite_header(&self, header: &[u8]) -> Option<(Vec<u8>, Vec<Rewriting>)>;
+    fn rewrite_header(
+        &self,
+        header: &[u8],
+        keeps_author: bool,
+    ) -> Option<(Vec<u8>, Vec<Rewriting>)>;
     /// Whether the client is one of our hosts, which have their own limits and the reserve
     /// (`smtp_reserve_hosts`).
     fn is_relay_host(&self, client: IpAddr) -> bool;
@@ -207,8 +211,12 @@ impl Policy for Configuration {
         Self::rewrites_headers(self)
     }
 
-    fn rewrite_header(&self, header: &[u8]) -> Option<(Vec<u8>, Vec<Rewriting>)> {
-        Self::rewrite_header(self, header)
+    fn rewrite_header(
+        &self,
+        header: &[u8],
+        keeps_author: bool,
+    ) -> Option<(Vec<u8>, Vec<Rewriting>)> {
+        Self::rewrite_header(self, header, keeps_author)
     }
 
     fn is_relay_host(&self, client: IpAddr) -> bool {

@@ -1,11 +1,14 @@
 //! Decides whether an address in `From` belongs to an authenticated user.
 
+use ppsw_mail::AddrSpec;
+
 use super::{
     connection::{Connection, Transaction},
     context::{Request, Verifier},
 };
 use crate::{
-    language::{definitions::Definitions, list::Glob},
+    language::{definitions::Definitions, list::Glob, listing::unquoted},
+    rewrite::Rewriting,
     tables::{canonical, canonical_address},
 };
 
@@ -30,6 +33,7 @@ pub(crate) struct User<'a> {
     /// In canonical form.
     address: String,
     personality: &'a str,
+    rewritten: &'a [Rewriting],
 }
 
 impl<'a> User<'a> {
@@ -37,7 +41,7 @@ impl<'a> User<'a> {
     pub(crate) fn of(
         definitions: &'a Definitions,
         connection: &'a Connection,
-        transaction: &Transaction,
+        transaction: &'a Transaction,
     ) -> Option<Self> {
         let name = connection.authenticated.as_deref()?;
         let personality = definitions.personalities.at(connection.server.ip());
@@ -47,13 +51,32 @@ impl<'a> User<'a> {
             let domain = transaction.user_domain.as_ref().or(personality.domain.as_ref());
             format!("{name}@{}", canonical(domain.unwrap_or(&definitions.options.qualify_domain)))
         };
-        Some(Self { definitions, name, address, personality: &personality.acl })
+        Some(Self {
+            definitions,
+            name,
+            address,
+            personality: &personality.acl,
+            rewritten: &transaction.rewritten_authors,
+        })
     }
 
-    /// Returns the reason why the user may write as `author`, if there is one.
+    /// Returns the reason why the user may write as `author`, if there is one. An address that the
+    /// policy has made from one of theirs is theirs too.
     pub(crate) async fn owns(&self, author: &str, routes: &dyn Verifier) -> Option<Ownership> {
+        let change = self.rewritten.iter().find(|change| change.new.eq_ignore_ascii_case(author));
+        for address in change.map(|change| change.old.as_str()).into_iter().chain([author]) {
+            if let Some(ownership) = self.owns_as_given(address, routes).await {
+                return Some(ownership);
+            }
+        }
+        None
+    }
+
+    async fn owns_as_given(&self, author: &str, routes: &dyn Verifier) -> Option<Ownership> {
         let author = canonical_address(author);
-        let (local, domain) = author.rsplit_once('@')?;
+        let (local, domain) = AddrSpec::new(&author).parts()?;
+        let local = unquoted(local);
+        let author = format!("{local}@{domain}");
         let base = local.split_once('+').map(|(base, _)| format!("{base}@{domain}"));
         let forms = || [&*author].into_iter().chain(base.as_deref());
         if forms().any(|form| form.to_lowercase() == self.address.to_lowercase()) {
@@ -80,8 +103,8 @@ impl<'a> User<'a> {
     /// Whether the user's line in the table has the address, `@DOMAIN`, or a pattern for it.
     fn is_granted(&self, author: &str) -> bool {
         let Some(line) = self.definitions.tables.get(SEND_AS, self.name) else { return false };
-        let Some((local, domain)) = author.rsplit_once('@') else { return false };
-        let items = line.split([',', ' ', '\t']).filter_map(|item| item.rsplit_once('@'));
+        let Some((local, domain)) = AddrSpec::new(author).parts() else { return false };
+        let items = line.split([',', ' ', '\t']).filter_map(|item| AddrSpec::new(item).parts());
         items.into_iter().any(|(locals, domains)| {
             (locals.is_empty() || Glob::new(locals).matches(&local.to_lowercase()))
                 && Glob::new(domains).matches_domain(domain)

@@ -9,6 +9,7 @@ use std::{
 use ppsw_mail::message::Authors;
 
 use super::{check::Checks, settings::Settings};
+use crate::rewrite::Rewriting;
 
 /// Addresses that stand for unknown clients in simulations. Most are documentation addresses (RFC
 /// 5737, RFC 3849), but lists of bad networks contain those, so one is not.
@@ -122,6 +123,8 @@ pub struct Transaction {
     pub settings: Settings,
     /// The authors in the header, after rewriting and fix-ups (`data` only).
     pub authors: Authors,
+    /// The addresses in `From` that rewriting has changed (`data` only).
+    pub rewritten_authors: Vec<Rewriting>,
     /// The domain that `control="submission"` gives users whose names have none (`data` only).
     pub user_domain: Option<String>,
     /// Checks of the content (`data` only).

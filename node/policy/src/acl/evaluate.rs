@@ -15,7 +15,10 @@ pub(crate) use inspect::{host_lists, inspects_content, knows_settings, switches_
 use std::{borrow::Cow, net::IpAddr, time::Duration};
 
 use futures::{FutureExt, future::BoxFuture};
-use ppsw_mail::smtp::codes::{Class, Codes};
+use ppsw_mail::{
+    AddrSpec,
+    smtp::codes::{Class, Codes},
+};
 
 use super::{
     condition::{Condition, Verify},
@@ -336,6 +339,7 @@ impl Evaluation<'_> {
             Condition::QueueOver(_) if self.context.is_simulation => Truth::No,
             // Boxed, so that this rare case does not enlarge the future of every condition.
             Condition::AuthorIsUser => Box::pin(self.author_is_user()).await,
+            Condition::SenderIsUser => Box::pin(self.sender_is_user()).await,
             Condition::Any(tests) => self.group(tests, Truth::Yes).await,
             Condition::All(tests) => self.group(tests, Truth::No).await,
             Condition::Acl(index) => self.acl(*index).await,
@@ -417,7 +421,7 @@ impl Evaluation<'_> {
                 self.holds(list, Subject::Address(&self.transaction.sender))
             }
             Condition::SenderDomains(list) => {
-                self.holds(list, Subject::Domain(parts(&self.transaction.sender).1))
+                self.holds(list, Subject::Domain(AddrSpec::new(&self.transaction.sender).domain()))
             }
             Condition::Domains(list) => self
                 .recipient()
@@ -465,6 +469,7 @@ impl Evaluation<'_> {
             | Condition::All(_)
             | Condition::Acl(_)
             | Condition::AuthorIsUser
+            | Condition::SenderIsUser
             | Condition::Verify(..)
             | Condition::DnsLists(_)
             | Condition::QueueOver(_)
@@ -493,7 +498,7 @@ impl Evaluation<'_> {
 
     fn recipient(&self) -> Option<(&str, &str)> {
         let recipient = self.transaction.recipient.as_deref()?;
-        match recipient.rsplit_once('@') {
+        match AddrSpec::new(recipient).parts() {
             Some(parts) => Some(parts),
             // Only the address `postmaster` may lack a domain (RFC 5321 §4.1.1.3).
             None => Some((recipient, &self.acls.definitions.options.qualify_domain)),
@@ -531,7 +536,7 @@ impl Facts for Evaluation<'_> {
     fn field(&self, field: Field) -> Cow<'_, str> {
         let connection = &*self.connection;
         let owned = |address: IpAddr| Cow::Owned(address.to_canonical().to_string());
-        let sender = parts(&self.transaction.sender);
+        let sender = AddrSpec::new(&self.transaction.sender).parts_or("");
         let recipient = self.recipient().unwrap_or(("", ""));
         match field {
             Field::Domain => canonical(recipient.1),
@@ -548,7 +553,7 @@ impl Facts for Evaluation<'_> {
             Field::Server => owned(connection.server.ip()),
             Field::User => connection.authenticated.as_deref().unwrap_or("").into(),
             Field::Author => self.author().into(),
-            Field::AuthorDomain => canonical(parts(self.author()).1),
+            Field::AuthorDomain => AddrSpec::new(self.author()).canonical_domain(),
             Field::TlsPeer => {
                 connection.verified_certificate().map_or("", |own| &own.subject).into()
             }
@@ -582,9 +587,4 @@ impl Facts for Evaluation<'_> {
             listing.note(key, local, domain, false);
         }
     }
-}
-
-/// Splits an address into local part and domain. The domain may be empty.
-fn parts(address: &str) -> (&str, &str) {
-    address.rsplit_once('@').unwrap_or((address, ""))
 }

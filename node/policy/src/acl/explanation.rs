@@ -38,13 +38,6 @@ pub struct AskedCondition {
     pub rules: Vec<TriedRule>,
 }
 
-impl Explanation {
-    /// The rule that decided, which is the last one that ran.
-    pub fn speaker(&self) -> Option<&TriedRule> {
-        self.rules.last()
-    }
-}
-
 /// Notes about the current rule or condition.
 #[derive(Debug, Default)]
 pub(crate) struct Notes {

@@ -51,6 +51,7 @@ use crate::{
 };
 use callouts::Callouts;
 use compile::Compiled;
+use ppsw_mail::AddrSpec;
 use verifier::RouteVerifier;
 
 /// Maximum size of `policy.kdl`, about a hundred times the size of a large policy.
@@ -308,8 +309,13 @@ impl Configuration {
 
     /// Rewrites the addresses in a header block, which must not include the body. Returns the new
     /// header and the changes, or `None` if nothing changes.
-    pub fn rewrite_header(&self, header: &[u8]) -> Option<(Vec<u8>, Vec<Rewriting>)> {
-        self.rewrites.apply_to_header(&self.definitions, header)
+    /// `keeps_author`: no address in `From` moves to another domain.
+    pub fn rewrite_header(
+        &self,
+        header: &[u8],
+        keeps_author: bool,
+    ) -> Option<(Vec<u8>, Vec<Rewriting>)> {
+        self.rewrites.apply_to_header(&self.definitions, header, keeps_author)
     }
 
     /// The retry rule for an address after a delivery error. `None`: the policy defines no retry
@@ -425,14 +431,14 @@ impl Configuration {
         if let Some(list) = &lists.lists_staff {
             return definitions.holds(list, Subject::Address(address));
         }
-        let domain = address.rsplit_once('@').map_or("", |(_, domain)| domain);
+        let domain = AddrSpec::new(address).domain();
         definitions.holds(&lists.own_domains, Subject::Domain(&canonical(domain)))
     }
 
     /// Returns the mailing list whose bounces come to this address.
     #[must_use]
     pub fn list_of_bounces<'a>(&self, address: &'a str) -> Option<&'a str> {
-        let (local, domain) = address.rsplit_once('@')?;
+        let (local, domain) = AddrSpec::new(address).parts()?;
         let name = local.strip_suffix(LIST_BOUNCES)?;
         let own = self.definitions.options.lists_domain.as_deref()?;
         let is_list = || self.definitions.tables.has(&format!("lists/{name}/members"));

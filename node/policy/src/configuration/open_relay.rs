@@ -29,6 +29,9 @@ const FORWARD_PATHS: [&str; 3] = [
 
 const SENDERS: [&str; 2] = ["stranger@sender-test.example", ""];
 
+/// Senders in our own domains that are tried as well.
+const OWN_SENDERS_MAX: usize = 3;
+
 /// The domain that a route in the local part names.
 const FOREIGN: &str = "relay-test.example";
 
@@ -86,10 +89,15 @@ impl Configuration {
     }
 
     async fn open_relay(&self, personality: &str, server: IpAddr) -> Option<OpenRelay> {
+        // Anybody can give a sender in one of our domains.
+        let own = self.named_domains().into_iter().take(OWN_SENDERS_MAX);
+        let senders = SENDERS.map(str::to_owned).into_iter();
+        let senders: Vec<String> =
+            senders.chain(own.map(|domain| format!("postmaster@{domain}"))).collect();
         for client in STRANGERS {
             for service in [Service::Smtp, Service::Submission, Service::Submissions] {
                 for (sender, recipient) in
-                    SENDERS.iter().flat_map(|sender| FORWARD_PATHS.map(|to| (*sender, to)))
+                    senders.iter().flat_map(|sender| FORWARD_PATHS.map(|to| (sender.as_str(), to)))
                 {
                     if self.takes(client, server, service, sender, recipient).await {
                         return Some(OpenRelay {
@@ -156,7 +164,9 @@ impl Configuration {
         let mut domains = vec![self.options().qualify_domain.clone()];
         while let Some(test) = tests.pop() {
             match &test.condition {
-                Condition::Domains(list) => self.add_domains(list, &mut domains),
+                Condition::Domains(list) | Condition::SenderDomains(list) => {
+                    self.add_domains(list, &mut domains)
+                }
                 Condition::Any(inner) | Condition::All(inner) => tests.extend(inner),
                 _ => {}
             }
@@ -254,6 +264,7 @@ mod tests {
             (r#"deny hosts="!0.0.0.0/0"; accept"#, vec!["mx"]),
             (r#"accept hosts="9.0.0.0/8""#, vec!["mx"]),
             (r#"accept senders="" "#, vec!["mx"]),
+            (r#"accept sender-domains="ours.example" verify="reverse-host""#, vec!["mx"]),
             (r#"accept service="submission""#, vec!["mx"]),
             (r#"accept service="submissions""#, vec!["mx"]),
             (r#"accept domains="relay-test.example""#, vec!["mx"]),

@@ -1,5 +1,7 @@
 //! Chooses the sender that the next hop gets, for deliveries and for callouts alike.
 
+use ppsw_mail::AddrSpec;
+
 use crate::{
     acl::settings::Settings,
     language::{
@@ -35,7 +37,7 @@ pub(super) fn marked(
 ) -> Option<String> {
     let (paths, lists) = (definitions.return_paths.get()?, &definitions.option_lists);
     let holds = |list: &List, address: &str| {
-        let domain = address.rsplit_once('@').map_or("", |(_, domain)| domain);
+        let domain = AddrSpec::new(address).domain();
         definitions.holds(list, Subject::Domain(&canonical(domain)))
     };
     // Bounces to other domains do not come here, so nobody would remove a tag.

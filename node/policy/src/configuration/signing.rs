@@ -5,7 +5,10 @@ use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
 };
 
-use ppsw_mail::message::{Authors, FromForm};
+use ppsw_mail::{
+    AddrSpec,
+    message::{Authors, FromForm},
+};
 use ppsw_spool::queue::{Envelope, SenderKind};
 
 use super::{Configuration, LOOPBACK, simulated::everybody_is_good};
@@ -13,10 +16,10 @@ use crate::{
     acl::{
         author::{Ownership, SEND_AS, User},
         connection::{Connection, DkimSwitch, Service, Transaction},
+        decision::Stage,
         evaluate,
     },
     language::list::{List, Matcher, Subject},
-    tables::canonical,
 };
 
 /// Addresses from each table of hosts that `policy check` tries.
@@ -98,7 +101,7 @@ impl Configuration {
         if transaction.authors.form() != FromForm::Valid {
             return Signing::NoClearAuthor;
         }
-        let domains = || authors.iter().map(|author| canonical(domain_of(author)));
+        let domains = || authors.iter().map(|author| AddrSpec::new(author).canonical_domain());
         if !domains().all(|domain| self.signs_for(&domain)) {
             return Signing::OtherDomain;
         }
@@ -121,7 +124,7 @@ impl Configuration {
         };
         let (verifier, mut first) = (self.simulated_verifier(), None);
         for (author, domain) in authors.iter().zip(domains()) {
-            let is_senders = |sender: &str| canonical(domain_of(sender)) == domain;
+            let is_senders = |sender: &str| AddrSpec::new(sender).canonical_domain() == domain;
             let reason = match user.owns(author, &verifier).await {
                 Some(ownership) => Signing::UsersAddress(ownership),
                 None if is_senders(given_sender) || is_senders(&transaction.sender) => {
@@ -217,8 +220,12 @@ impl Configuration {
         for client in clients {
             for (service, port) in [(Service::Smtp, 25), (Service::Submission, 587)] {
                 let ends = (SocketAddr::new(client, 40_000), SocketAddr::new(server, port));
-                let connection = Connection::new(ends.0, ends.1, service);
-                if self.is_relay_host(&connection, &sender, &everybody_is_good(client)).await {
+                let mut connection = Connection::new(ends.0, ends.1, service);
+                let (around, mut is_admitted) = (everybody_is_good(client), true);
+                for stage in [Stage::Connect, Stage::Helo, Stage::Mail] {
+                    is_admitted &= self.accepts(stage, &mut connection, &sender, "", &around).await;
+                }
+                if is_admitted && self.is_relay_host(&connection, &sender, &around).await {
                     return Some(client);
                 }
             }
@@ -249,10 +256,6 @@ impl Configuration {
             }
         }
     }
-}
-
-fn domain_of(address: &str) -> &str {
-    address.rsplit_once('@').map_or("", |(_, domain)| domain)
 }
 
 /// Guesses the service by its port, because envelopes do not record it.

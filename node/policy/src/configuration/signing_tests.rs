@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use ppsw_spool::queue::{Origin, Recipient};
 
 use super::*;
-use crate::{Stage, Verdict, files::POLICY, route};
+use crate::{Verdict, files::POLICY, route};
 
 const ROUTERS: &str = r#"
     qualify_domain "ours.example"
@@ -52,10 +52,14 @@ async fn send(policy: &Configuration, who: &str, sender: &str, from: &str) -> (V
     let mut connection = Connection::new(SocketAddr::new(client, 4000), server, Service::Smtp);
     connection.authenticated = who.parse::<IpAddr>().is_err().then(|| who.to_owned());
     let (around, to) = (everybody_is_good(client), "postmaster@ours.example");
+    let header = format!("From: {from}\r\n").into_bytes();
+    let (header, rewritten_authors) =
+        policy.rewrite_header(&header, false).unwrap_or((header, vec![]));
     let transaction = Transaction {
         sender: sender.to_owned(),
         recipient: Some(to.to_owned()),
-        authors: Authors::of(format!("From: {from}\r\n").as_bytes()),
+        authors: Authors::of(&header),
+        rewritten_authors,
         ..Transaction::default()
     };
     for stage in [Stage::Connect, Stage::Rcpt] {
@@ -86,10 +90,12 @@ async fn relay_hosts_are_known_by_the_rules() {
     for stages in [
         r#"connect { accept hosts="+inside" }; rcpt { accept }"#,
         r#"connect { warn hosts="+inside" { set "ok" "yes" }; accept }; rcpt { accept var="ok" }"#,
+        r#"rcpt { accept hosts="+inside"; accept sender-domains="+local" }"#,
         r#"rcpt { require hosts="+inside"; defer rate-over="1/1h"; accept }"#,
     ] {
         let policy = configuration("mx", stages, "");
         assert_eq!(signing(&policy, INSIDE).await, Signing::RelayHost, "{stages}");
+        assert!(policy.signing_summary().await[1].contains("such as 198.51.100.1"), "{stages}");
     }
 }
 
@@ -121,6 +127,7 @@ async fn users_get_signatures_only_for_addresses_that_they_may_use() {
     let theirs = Signing::UsersAddress;
     for (sender, from, expected) in [
         ("", "Anna <ANNA@Ours.Example>", theirs(Ownership::Own)),
+        ("", "\"anna\"@ours.example", theirs(Ownership::Own)),
         ("", "anna+shop@ours.example", theirs(Ownership::Own)),
         ("", "office@hosted.example", theirs(Ownership::Alias)),
         ("", "director@hosted.example", theirs(Ownership::Granted)),
@@ -235,5 +242,36 @@ async fn only_approved_posts_and_local_programs_reach_the_members() {
         let to =
             route::route(policy.routes(), &*dns, &context, "club-outgoing@lists.example").await;
         assert_eq!(to[0].address == "anna@ours.example", reaches, "{personality} {kind:?}");
+    }
+}
+
+#[tokio::test]
+async fn rewriting_neither_locks_users_out_nor_helps_forgers() {
+    let rewrite = r#"rewrite { address "anna@ours.example" to="Anna.Lee@hosted.example" }"#;
+    let stages = format!("rcpt {{ {ONE_ADDRESS} }}; data {{ accept author-is-user=#true }}");
+    let policy = configuration("mx", &stages, rewrite);
+    let sent = send(&policy, "anna", "", "anna@ours.example").await;
+    assert_eq!(sent, (Verdict::Accept, Signing::UsersAddress(Ownership::Own)));
+    assert_ne!(send(&policy, "ben", "", "anna@ours.example").await.0, Verdict::Accept);
+    let header = b"From: anna@ours.example\r\nTo: anna@ours.example\r\n";
+    let (kept, done) = policy.rewrite_header(header, true).unwrap();
+    assert_eq!(kept, b"From: anna@ours.example\r\nTo: Anna.Lee@hosted.example\r\n");
+    assert_eq!(done.len(), 1);
+}
+
+#[tokio::test]
+async fn rules_compare_the_envelope_sender_with_the_user() {
+    let stages = format!("rcpt {{ {ONE_ADDRESS} }}; data {{ accept sender-is-user=#true }}");
+    let policy = configuration("mx", &stages, "");
+    for (who, sender, is_theirs) in [
+        ("anna", "", true),
+        ("anna", "office@hosted.example", true),
+        ("eva@hosted.example", "eva+x@hosted.example", true),
+        ("eva@hosted.example", "eva@ours.example", false),
+        ("ben", "director@hosted.example", false),
+        (INSIDE, "", false),
+    ] {
+        let verdict = send(&policy, who, sender, "x@y.example").await.0;
+        assert_eq!(verdict == Verdict::Accept, is_theirs, "{who} {sender}");
     }
 }

@@ -496,3 +496,17 @@ fn error_in_a_lists_router_is_reported_once_at_its_line() {
     let found = errors("\n\nrouters {\n    lists \"l\" domains=\"+nosuch\"\n}", &[]);
     assert!(matches!(&found[..], [only] if only.contains("policy.kdl:4:")), "{found:?}");
 }
+
+#[tokio::test]
+async fn unknown_user_of_the_starter_policy_is_not_an_unknown_domain() {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/starter");
+    let configuration = Configuration::load(&dir).unwrap();
+    let server = configuration.definitions.personalities.acls()["mx"];
+    let client = std::net::SocketAddr::from(([9, 9, 9, 9], 4_000));
+    let mut connection = Connection::new(client, (server, 25).into(), crate::Service::Smtp);
+    let recipient = Some("nobody@example.edu".to_owned());
+    let transaction = Transaction { recipient, ..Transaction::default() };
+    let context = simulated::everybody_is_good(client.ip());
+    let decision = configuration.check(Stage::Rcpt, &mut connection, &transaction, &context).await;
+    assert_eq!(decision.codes.enhanced, Some(crate::Enhanced::new("5.1.1")), "{decision:?}");
+}

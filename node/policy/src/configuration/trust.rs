@@ -61,10 +61,15 @@ impl Configuration {
         around: &EvaluationContext,
     ) -> bool {
         let client = connection.client.ip().to_canonical();
-        self.relays_for(connection, sender, around).await
-            && (is_private(client)
-                || self.is_reserve_host(client)
-                || self.refuses_strangers(connection, sender, NOBODYS_ADDRESS, around).await)
+        if !self.relays_for(connection, sender, around).await {
+            return false;
+        }
+        is_private(client)
+            || self.is_reserve_host(client)
+            || self.refuses_strangers(connection, sender, NOBODYS_ADDRESS, around).await
+            // Everybody may relay with this sender, but perhaps only this client may with others.
+            || self.relays_for(connection, NOBODYS_ADDRESS, around).await
+                && self.refuses_strangers(connection, NOBODYS_ADDRESS, NOBODYS_ADDRESS, around).await
     }
 
     /// Whether the client uses a service for the site's own hosts that admits it for this recipient,

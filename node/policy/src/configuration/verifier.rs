@@ -1,6 +1,7 @@
 //! Verifies addresses for rules, by routing them and by callouts to the hosts on the route.
 
 use async_trait::async_trait;
+use ppsw_mail::AddrSpec;
 
 use super::simulated::Good;
 use super::{
@@ -53,13 +54,13 @@ impl Verifier for RouteVerifier<'_> {
         let targets = route::route(self.routes, &Good, &context, request.address).await;
         targets.iter().filter(|target| target.copy.is_none()).any(|target| {
             let mut path = target.parents.iter().chain([&target.address]);
-            path.any(|address| address.eq_ignore_ascii_case(mailbox))
+            path.any(|address| AddrSpec::new(address).is_spelled_like(mailbox))
         })
     }
 
     fn domain_in_dns(&self, request: &Request<'_>) -> Option<String> {
         let address = self.rewritten(request);
-        let domain = address.rsplit_once('@').map_or("", |(_, domain)| domain);
+        let domain = AddrSpec::new(&address).domain();
         let applies = |router: &Router| {
             router.conditions.iter().all(|(condition, _)| match condition {
                 Precondition::Domains(list) => {
@@ -68,9 +69,17 @@ impl Verifier for RouteVerifier<'_> {
                 _ => true,
             })
         };
-        let mut routers = self.routes.routing.routers.iter();
-        let is_looked_up =
-            routers.any(|router| matches!(router.action, Action::Dns(_)) && applies(router));
+        // No address in the domain gets past such a router.
+        let fails_domain = |router: &Router| {
+            let is_of_domain =
+                |(condition, _): &(_, _)| matches!(condition, Precondition::Domains(_));
+            matches!(router.action, Action::Fail { .. })
+                && router.affix.is_none()
+                && router.conditions.iter().all(is_of_domain)
+        };
+        let routers = self.routes.routing.routers.iter().filter(|router| applies(router));
+        let mut reached = routers.take_while(|router| !fails_domain(router));
+        let is_looked_up = reached.any(|router| matches!(router.action, Action::Dns(_)));
         is_looked_up.then(|| domain.to_owned())
     }
 }

@@ -139,6 +139,8 @@ impl SenderCheck {
         let mut found = dmarc::check(&dns, &domains, &spf, &signatures).await;
         let dmarc = match self.authors.form() {
             FromForm::Missing | FromForm::Valid | FromForm::Repeated => self.judge(&found, &chain),
+            // Old servers write `From: MAILER-DAEMON` or `<>` in their bounces.
+            FromForm::Unreadable if domains.is_empty() && spf.is_helo => self.judge(&found, &chain),
             FromForm::Unreadable => {
                 finding::unreadable(dmarc::strictest(&found).map(|claimed| claimed.result))
             }

@@ -3,6 +3,10 @@ use ppsw_policy::dns::FixedDns;
 use super::*;
 
 fn check(header: &str) -> SenderCheck {
+    check_from("x@Own.Example", header)
+}
+
+fn check_from(sender: &str, header: &str) -> SenderCheck {
     let dns: Arc<dyn Dns> = Arc::new(
         FixedDns::default()
             .with_text("_dmarc.bank.example", "v=DMARC1; p=reject")
@@ -15,7 +19,7 @@ fn check(header: &str) -> SenderCheck {
     let sender = Sender {
         client: "::ffff:192.0.2.1".parse().unwrap(),
         helo: "[192.0.2.1]".into(),
-        address: "x@Own.Example".into(),
+        address: sender.into(),
     };
     let spf = SpfCheck::start(Arc::clone(&dns), sender);
     let site = Site { dns, server, trusts: Arc::new(|_| false), now: UnixMs(0) };
@@ -62,4 +66,12 @@ async fn message_without_a_header_has_results() {
     assert!(field.ends_with("dmarc=none\r\n"), "{field}");
     let stored = check.authentication(false).unwrap();
     assert_eq!((stored.spf, stored.results.as_str()), (AuthResult::Pass, ""));
+}
+
+#[tokio::test]
+async fn bounce_needs_no_address_in_from() {
+    for (from, word) in [("MAILER-DAEMON", "none"), ("<>", "none"), ("<a@x.example", "permerror")] {
+        let check = check_from("", &format!("From: {from}\r\n"));
+        assert_eq!(check.finding(Check::Dmarc).await.words, [word], "{from}");
+    }
 }

@@ -1,5 +1,6 @@
 //! Tells which TLS a node would demand from the hosts of an address.
 
+use ppsw_mail::AddrSpec;
 use ppsw_policy::route::{Destination, Host, RouteResult, Target, Tls};
 use ppsw_proto::control::{self as pb, route_target::Fate};
 
@@ -16,7 +17,7 @@ pub(super) async fn add(
     let [secured] = secured;
     for ((target, routed), secured) in reply.targets.iter_mut().zip(&targets).zip(&secured) {
         let Some(Fate::Deliver(to)) = &mut target.fate else { continue };
-        let domain = target.address.rsplit_once('@').map_or("", |(_, domain)| domain);
+        let domain = AddrSpec::new(&target.address).domain();
         for host in &mut to.hosts {
             let gateway =
                 find(routed, &host.name).and_then(|(_, it)| it.demands.gateway.as_deref());

@@ -93,7 +93,9 @@ impl MessageChecks {
             Edit::AuthenticationResults => {
                 // Other programs trust the fields with our name, so only we may write them.
                 let is_forged = |value: &[u8]| {
-                    claimed_server(value).eq_ignore_ascii_case(self.server.as_bytes())
+                    let name = claimed_server(value);
+                    let name = name.strip_suffix(b".").unwrap_or(name);
+                    name.eq_ignore_ascii_case(self.server.as_bytes())
                 };
                 header.remove("Authentication-Results", is_forged);
                 header.add(&self.sender.field().await);

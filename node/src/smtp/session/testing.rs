@@ -166,8 +166,12 @@ impl Policy for TestPolicy {
         PAPER.rewrites_headers()
     }
 
-    fn rewrite_header(&self, header: &[u8]) -> Option<(Vec<u8>, Vec<Rewriting>)> {
-        PAPER.rewrite_header(header)
+    fn rewrite_header(
+        &self,
+        header: &[u8],
+        keeps_author: bool,
+    ) -> Option<(Vec<u8>, Vec<Rewriting>)> {
+        PAPER.rewrite_header(header, keeps_author)
     }
 
     fn is_relay_host(&self, client: IpAddr) -> bool {

@@ -24,6 +24,20 @@ impl Evaluation<'_> {
         Truth::of(self.reason.is_none())
     }
 
+    pub(super) async fn sender_is_user(&mut self) -> Truth {
+        let sender = &self.transaction.sender;
+        self.reason = match User::of(self.acls.definitions, self.connection, self.transaction) {
+            None => Some("The client has not logged in".to_owned()),
+            Some(_) if sender.is_empty() => None,
+            Some(user) if user.owns(sender, self.context.verifier).await.is_some() => None,
+            Some(_) => {
+                let name = self.connection.authenticated.as_deref().unwrap_or_default();
+                Some(format!("{name} may not send as {sender}"))
+            }
+        };
+        Truth::of(self.reason.is_none())
+    }
+
     /// Returns the reason why `From` is not the user's, as a sentence for the client.
     async fn foreign_author(&self) -> Option<String> {
         let Some(user) = User::of(self.acls.definitions, self.connection, self.transaction) else {

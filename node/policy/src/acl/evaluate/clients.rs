@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
-use ppsw_mail::smtp::codes::Codes;
+use ppsw_mail::{AddrSpec, smtp::codes::Codes};
 use ppsw_spool::env::{Clock as _, SystemClock};
 
-use super::{Evaluation, Truth, parts};
+use super::{Evaluation, Truth};
 use crate::clients::Reputation;
 
 impl Evaluation<'_> {
     /// Returns the reputation of the client, with the reason.
     pub(super) fn reputation(&self) -> (Reputation, String) {
-        let (client, domain) = (self.connection.client.ip(), parts(&self.transaction.sender).1);
+        let (client, domain) =
+            (self.connection.client.ip(), AddrSpec::new(&self.transaction.sender).domain());
         self.context.clients.reputation(client, domain, SystemClock.now())
     }
 

@@ -2,13 +2,15 @@
 
 use std::net::IpAddr;
 
+use ppsw_mail::AddrSpec;
+
 use super::{
     super::{
         condition::{Condition, Verify},
         explanation::{AskedCondition, Notes, TriedRule},
         rule::{Control, Rule, Step, Test},
     },
-    Evaluation, Truth, parts,
+    Evaluation, Truth,
 };
 use crate::{
     acl::{connection::Service, decision::Verdict},
@@ -106,7 +108,7 @@ impl Evaluation<'_> {
                 self.place_in(list, Subject::Address(sender), &format!("<{sender}>"))
             }
             Condition::SenderDomains(list) => {
-                let domain = parts(&self.transaction.sender).1;
+                let domain = AddrSpec::new(&self.transaction.sender).domain();
                 self.place_in(list, Subject::Domain(domain), domain)
             }
             Condition::Domains(list) => {
@@ -196,6 +198,7 @@ impl Evaluation<'_> {
             Condition::Verify(..)
             | Condition::Acl(_)
             | Condition::AuthorIsUser
+            | Condition::SenderIsUser
             | Condition::RateOver(..)
             | Condition::Reputation(_)
             | Condition::Greylist(_)
