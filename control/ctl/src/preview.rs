@@ -8,6 +8,7 @@ use std::{
 };
 
 use ppsw_control::{Pattern, Verb};
+use ppsw_mail::AddrSpec;
 use ppsw_proto::control::{QueueFilter, QueueItem, QueueRecipient, QueueRequest};
 use ppsw_spool::env::{Clock as _, SystemClock};
 use serde_json::json;
@@ -195,7 +196,7 @@ impl RecipientFilter {
 
     fn matches(&self, recipient: &QueueRecipient) -> bool {
         let QueueRecipient { address, state, .. } = recipient;
-        let domain = address.rsplit_once('@').map_or("", |(_, domain)| domain);
+        let domain = AddrSpec::new(address).domain();
         PENDING.contains(&state.as_str())
             && self.state.as_ref().is_none_or(|wanted| wanted == state)
             && self.recipient.as_ref().is_none_or(|pattern| pattern.matches(address))

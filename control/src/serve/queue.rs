@@ -4,6 +4,7 @@
 use std::{cmp::Reverse, collections::BTreeMap, future::ready, sync::Arc, time::Duration};
 
 use futures::{Stream, StreamExt, future::join_all, stream};
+use ppsw_mail::AddrSpec;
 use ppsw_proto::control as pb;
 use ppsw_spool::{
     NodeId, PartitionId,
@@ -23,8 +24,7 @@ use crate::{
     limits,
     listing::item,
     state::{
-        Locks, canonical, canonical_user,
-        filter::domain_of,
+        Locks, canonical_user,
         overview::{self, Reports},
     },
 };
@@ -270,7 +270,7 @@ impl Summary {
             self.total.recipients += 1;
             let address = &attempt.recipient.address;
             let mut part = pb::DomainSummary {
-                domain: canonical(domain_of(address)).into_owned(),
+                domain: AddrSpec::new(address).canonical_domain().into_owned(),
                 recipients: 1,
                 oldest_ms: received_ms,
                 ..<_>::default()

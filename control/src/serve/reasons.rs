@@ -1,5 +1,7 @@
 //! Why mail waits: the last errors of recipients in a form that anybody may read, and the most frequent one.
 
+use ppsw_mail::AddrSpec;
+
 /// Characters of an error in a summary. The reason is at the beginning of most replies.
 const ERROR_CHARS: usize = 160;
 
@@ -57,7 +59,7 @@ pub(super) fn public_error(last_error: &str, recipient: &str) -> String {
 
 /// Replaces mail addresses, what stands alone in angle brackets, and the local part of the recipient.
 fn without_addresses(text: &str, recipient: &str) -> String {
-    let own = bare(recipient.rsplit_once('@').map_or(recipient, |(local, _)| local));
+    let own = bare(AddrSpec::new(recipient).local());
     // A quoted local part may contain spaces.
     let has_quoted = text.contains("\"@");
     let mut in_quotes = false;

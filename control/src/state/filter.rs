@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use ppsw_mail::AddrSpec;
 use ppsw_proto::control as pb;
 use ppsw_spool::{
     env::UnixMs,
@@ -154,7 +155,7 @@ impl Filter {
     fn matches_recipient(&self, attempt: &Attempt) -> bool {
         let address = &attempt.recipient.address;
         self.recipient.as_ref().is_none_or(|p| p.matches(address))
-            && self.domain.as_ref().is_none_or(|p| p.matches(domain_of(address)))
+            && self.domain.as_ref().is_none_or(|p| p.matches(AddrSpec::new(address).domain()))
     }
 }
 
@@ -175,7 +176,7 @@ pub(crate) fn read(filter: Option<pb::QueueFilter>) -> Result<pb::QueueFilter, S
     }
     if let (Some(one), Some(all)) = (&recipient, &domain)
         && !one.text().contains('*')
-        && !all.matches(domain_of(one.text()))
+        && !all.matches(AddrSpec::new(one.text()).domain())
     {
         let (one, all) = (one.text(), all.text());
         return wrong(format!(
@@ -214,11 +215,6 @@ pub(crate) fn read(filter: Option<pb::QueueFilter>) -> Result<pb::QueueFilter, S
 pub fn understood(filter: &pb::QueueFilter, settings: &pb::Settings) -> Result<(), String> {
     let newer = filter.user.is_some() || filter.client.is_some();
     if newer { require_level(settings, 1) } else { Ok(()) }
-}
-
-/// Returns the domain of an address. Empty if there is none.
-pub(crate) fn domain_of(address: &str) -> &str {
-    address.rsplit_once('@').map_or("", |(_, domain)| domain)
 }
 
 fn given(

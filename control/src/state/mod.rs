@@ -34,13 +34,14 @@ use prost::Message;
 
 pub use blob::BlobHash;
 pub(crate) use credentials::MADE_ON_A_NODE;
-pub use domain::{canonical, canonical_address, canonical_path, canonical_user};
+pub use domain::{canonical_path, canonical_user};
 pub use file_set::{FileSet, is_table_path};
 pub(crate) use file_set::{is_path, level_of};
 pub use filter::{Pattern, understood};
 pub use locks::{Locks, lock_text};
 pub use machine::ControlMachine;
 pub use operate::{Verb, Wanted};
+pub use ppsw_mail::{canonical, canonical_address};
 pub use rules::{Order, Orders, Suspension};
 pub use unknown::{no_leader, unknown_partitions};
 pub use versions::Versions;

@@ -1,5 +1,6 @@
 //! Verbs that operators apply to queued messages.
 
+use ppsw_mail::AddrSpec;
 use ppsw_proto::control as pb;
 use tonic::Status;
 
@@ -133,7 +134,7 @@ fn check_choice(filter: Option<&pb::QueueFilter>, all: bool) -> Result<(), Statu
 
 /// Checks that a text can be the address of a recipient.
 fn address(text: &str) -> Result<String, Status> {
-    let parts = text.rsplit_once('@').filter(|(local, domain)| {
+    let parts = AddrSpec::new(text).parts().filter(|(local, domain)| {
         !local.is_empty()
             && !domain.is_empty()
             && text.len() <= ADDRESS_BYTES_MAX

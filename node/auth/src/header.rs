@@ -30,7 +30,7 @@ pub(crate) struct Field<'a> {
 
 /// Returns the fields of a header from top to bottom.
 pub(crate) fn split(header: &[u8]) -> impl Iterator<Item = Field<'_>> {
-    fields(header).into_iter().filter_map(|place| Field::parse(&header[place]))
+    fields(header).filter_map(|field| Field::parse(field.bytes))
 }
 
 impl<'a> Field<'a> {
@@ -145,4 +145,3 @@ pub(crate) fn forms(tags: &Tags<'_>) -> Option<(Form, Form)> {
     let mut words = tags.get("c").into_iter().flat_map(|both| both.splitn(2, |byte| *byte == b'/'));
     Some((form(words.next())?, form(words.next())?))
 }
-

@@ -1,12 +1,10 @@
 //! The message that members receive.
 
-use base64::{Engine as _, prelude::BASE64_STANDARD};
-use ppsw_mail::message::{Header, field, verbatim_field};
-
-use crate::{
-    List, Received, Settings, footer,
-    received::{LOOP_FIELD, raw},
+use ppsw_mail::message::{
+    Header, HeaderBuilder, copied_field, field_values, header_and_body, tagged_subject,
 };
+
+use crate::{List, Received, Settings, footer, received::LOOP_FIELD};
 
 /// Fields that a list replaces, or that are not for everybody: each member would send a receipt.
 const REMOVED: [&str; 14] = [
@@ -25,9 +23,6 @@ const REMOVED: [&str; 14] = [
     "X-Confirm-Reading-To",
     "X-Spam",
 ];
-
-/// Bytes of a text in one encoded word (RFC 2047 §2 allows 75 characters with all marks).
-const WORD_BYTES_MAX: usize = 39;
 
 /// Whose name stands in `From`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,17 +71,13 @@ pub fn compose(
     settings: &Settings,
     author: Author,
 ) -> Composed {
-    let (old, body) = footer::split(post.head);
-    let from = raw(old, "From").first().map(|from| from.to_vec()).unwrap_or_default();
+    let (old, body) = header_and_body(post.head);
+    let first = |name| field_values(old, name).next();
     let mut header = Header::new(old.to_vec());
     REMOVED.iter().for_each(|name| header.remove(name, |_| true));
     if !settings.prefix.is_empty() && !received.subject.contains(&settings.prefix) {
-        // The old value stays encoded as it is.
-        let old = raw(old, "Subject").first().map(|old| old.to_vec()).unwrap_or_default();
-        let old = String::from_utf8_lossy(&old).into_owned();
-        let subject = format!("Subject: {} {}\r\n", encoded(&settings.prefix), old.trim());
         header.remove("Subject", |_| true);
-        header.add(&subject);
+        header.add(&tagged_subject(&settings.prefix, first("Subject").unwrap_or_default()));
     }
     if author == Author::List {
         let name = match received.name.as_str() {
@@ -94,22 +85,14 @@ pub fn compose(
             name => name,
         };
         header.remove("From", |_| true);
-        header.add(&format!(
-            "From: {} <{}>\r\n",
-            phrase(&format!("{name} via {}", list.name)),
-            list.address()
-        ));
+        let name = format!("{name} via {}", list.name);
+        header.add(&HeaderBuilder::default().mailbox("From", &name, &list.address()).finish());
     }
-    let replies = match (settings.replies_to_list, author) {
-        (true, _) => Some(list.address()),
-        (false, Author::List) if raw(old, "Reply-To").is_empty() => {
-            Some(String::from_utf8_lossy(&from).trim().to_owned())
-        }
-        _ => None,
-    };
-    if let Some(replies) = replies {
+    if settings.replies_to_list {
         header.remove("Reply-To", |_| true);
-        header.add(&format!("Reply-To: {replies}\r\n"));
+        header.add(&HeaderBuilder::default().field("Reply-To", &list.address()).finish());
+    } else if author == Author::List && first("Reply-To").is_none() {
+        header.add(&copied_field("Reply-To", first("From").unwrap_or_default()));
     }
     header.add(&own_fields(list, settings));
     let (before, after) = match settings.footer.as_str() {
@@ -122,66 +105,29 @@ pub fn compose(
 /// The fields of a list that are the same for all members (RFC 2369, RFC 2919).
 fn own_fields(list: &List<'_>, settings: &Settings) -> String {
     let (request, address) = (list.other("request"), list.address());
-    let id = format!("<{}.{}>", list.name, list.domain);
-    let id = match settings.description.as_str() {
-        "" => id,
-        description => format!("{} {id}", phrase(description)),
-    };
-    [
-        verbatim_field(LOOP_FIELD, &address),
-        format!("List-Id: {id}\r\n"),
-        verbatim_field("List-Post", &format!("<mailto:{address}>")),
-        verbatim_field("List-Help", &format!("<mailto:{request}?subject=help>")),
-        verbatim_field("List-Owner", &format!("<mailto:{}>", list.other("owner"))),
-        verbatim_field("List-Subscribe", &format!("<mailto:{}>", list.other("subscribe"))),
-        verbatim_field("Precedence", "list"),
-    ]
-    .concat()
+    HeaderBuilder::default()
+        .field(LOOP_FIELD, &address)
+        .mailbox("List-Id", &settings.description, &format!("{}.{}", list.name, list.domain))
+        .field("List-Post", &format!("<mailto:{address}>"))
+        .field("List-Help", &format!("<mailto:{request}?subject=help>"))
+        .field("List-Owner", &format!("<mailto:{}>", list.other("owner")))
+        .field("List-Subscribe", &format!("<mailto:{}>", list.other("subscribe")))
+        .field("Precedence", "list")
+        .finish()
 }
 
 /// Returns the fields by which a member leaves the list. `url` leaves it at once when a program posts to it (RFC 8058).
 #[must_use]
 pub fn personal_fields(list: &List<'_>, url: Option<&str>) -> String {
     let mail = format!("<mailto:{}>", list.other("unsubscribe"));
+    let mut header = HeaderBuilder::default();
     match url {
-        Some(url) => {
-            format!(
-                "List-Unsubscribe: <{url}>,\r\n\t{mail}\r\nList-Unsubscribe-Post: List-Unsubscribe=One-Click\r\n"
-            )
-        }
-        None => format!("List-Unsubscribe: {mail}\r\n"),
+        Some(url) => header
+            .items("List-Unsubscribe", &[&format!("<{url}>,"), &mail])
+            .field("List-Unsubscribe-Post", "List-Unsubscribe=One-Click"),
+        None => header.field("List-Unsubscribe", &mail),
     }
-}
-
-/// A name before an address, in quotes or encoded.
-pub(crate) fn phrase(text: &str) -> String {
-    match text.is_ascii() {
-        true => format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\"")),
-        false => encoded(text),
-    }
-}
-
-/// A text for a header field (RFC 2047).
-pub(crate) fn encoded(text: &str) -> String {
-    if text.is_ascii() {
-        return text.to_owned();
-    }
-    let mut words: Vec<String> = vec![String::new()];
-    for c in text.chars() {
-        if words.last().is_some_and(|word| word.len() + c.len_utf8() > WORD_BYTES_MAX) {
-            words.push(String::new());
-        }
-        if let Some(word) = words.last_mut() {
-            word.push(c);
-        }
-    }
-    let word = |word: &String| format!("=?utf-8?B?{}?=", BASE64_STANDARD.encode(word));
-    words.iter().map(word).collect::<Vec<_>>().join("\r\n ")
-}
-
-/// A field of our own mails.
-pub(crate) fn text_field(name: &str, text: &str) -> String {
-    if text.is_ascii() { field(name, text) } else { format!("{name}: {}\r\n", encoded(text)) }
+    .finish()
 }
 
 #[cfg(test)]
@@ -232,13 +178,14 @@ mod tests {
     }
 
     #[test]
-    fn long_texts_are_encoded_in_pieces() {
-        let text = "ü".repeat(60);
-        let field = text_field("Subject", &text);
-        assert!(field.lines().all(|line| line.len() <= 76), "{field}");
-        let whole = format!("{field}\r\n");
-        let message = MessageParser::default().parse(whole.as_bytes()).unwrap();
-        assert_eq!(message.subject(), Some(text.as_str()));
-        assert_eq!(phrase("a \"b\""), "\"a \\\"b\\\"\"");
+    fn subject_keeps_its_bytes_and_name_adds_no_field() {
+        let head =
+            b"From: =?utf-8?Q?A=0D=0AX-Added:_yes?= <a@x.example>\r\nSubject: \xf0\xd2\r\n\r\n";
+        let settings = Settings { prefix: "[p]".to_owned(), ..Settings::default() };
+        let received = Received { name: "A\r\nX-Added: yes".to_owned(), ..Received::read(head) };
+        let post = Post { head, eight_bit: true, id: "1" };
+        let header = compose(post, &received, &LIST, &settings, Author::List).before;
+        assert!(field_values(&header, "Subject").eq([b"[p] \xf0\xd2"]));
+        assert_eq!(field_values(&header, "X-Added").count(), 0);
     }
 }

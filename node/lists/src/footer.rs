@@ -1,8 +1,6 @@
 //! Adds a footer to a message: to its text, or as a part of its own.
 
-use ppsw_mail::message::{MediaType, fields, name_and_value};
-
-use crate::received::{header_end, raw};
+use ppsw_mail::message::{HeaderBuilder, MediaType, field_values, fields, name_and_value};
 
 /// Returns what comes before and after the body of a message without a footer.
 pub(crate) fn unchanged(mut header: Vec<u8>) -> (Vec<u8>, Vec<u8>) {
@@ -18,10 +16,8 @@ pub(crate) fn add(
     footer: &str,
     boundary: &str,
 ) -> (Vec<u8>, Vec<u8>) {
-    let kind = raw(&header, "Content-Type").first().map(|kind| kind.to_vec()).unwrap_or_default();
-    let encoding =
-        raw(&header, "Content-Transfer-Encoding").first().map(|e| e.to_vec()).unwrap_or_default();
-    let encoding = String::from_utf8_lossy(&encoding).trim().to_ascii_lowercase();
+    let encoding = field_values(&header, "Content-Transfer-Encoding").next().unwrap_or_default();
+    let encoding = String::from_utf8_lossy(encoding).to_ascii_lowercase();
     let media = MediaType::of(&header);
     if media.main == "multipart" && matches!(&*media.sub, "signed" | "encrypted") {
         return unchanged(header);
@@ -37,8 +33,7 @@ pub(crate) fn add(
     // The message becomes the first part of a new one.
     let moved = |name: &[u8]| name.len() > 8 && name[..8].eq_ignore_ascii_case(b"Content-");
     let (mut outer, mut inner) = (Vec::new(), Vec::new());
-    for range in fields(&header) {
-        let field = &header[range];
+    for field in fields(&header).map(|field| field.bytes) {
         let to = match name_and_value(field) {
             Some((name, _)) if moved(name) => &mut inner,
             Some((name, _)) if name.eq_ignore_ascii_case(b"MIME-Version") => continue,
@@ -47,25 +42,18 @@ pub(crate) fn add(
         to.extend_from_slice(field);
     }
     let eight_bit = if footer.is_ascii() && !eight_bit { "7bit" } else { "8bit" };
-    let fields = format!(
-        "MIME-Version: 1.0\r\nContent-Type: multipart/mixed; boundary=\"{boundary}\"\r\nContent-Transfer-Encoding: {eight_bit}\r\n"
-    );
-    outer.extend_from_slice(fields.as_bytes());
-    if kind.is_empty() {
-        inner.extend_from_slice(b"Content-Type: text/plain; charset=us-ascii\r\n");
+    let mut added = HeaderBuilder::default();
+    let kind = format!("multipart/mixed; boundary=\"{boundary}\"");
+    outer.extend(added.field("MIME-Version", "1.0").content(&[&kind], eight_bit).finish().bytes());
+    if field_values(&header, "Content-Type").next().is_none_or(<[u8]>::is_empty) {
+        inner.extend(added.field("Content-Type", "text/plain; charset=us-ascii").finish().bytes());
     }
-    let end = format!(
-        "\r\n--{boundary}\r\nContent-Type: text/plain; charset=utf-8\r\nContent-Transfer-Encoding: 8bit\r\n\
-         Content-Disposition: inline\r\n\r\n{footer}--{boundary}--\r\n"
-    );
+    let end = HeaderBuilder::part(boundary)
+        .text_content()
+        .field("Content-Disposition", "inline")
+        .body(&format!("{footer}--{boundary}--\r\n"));
     let begin = format!("--{boundary}\r\n");
     ([&outer[..], b"\r\n", begin.as_bytes(), &inner, b"\r\n"].concat(), end.into_bytes())
-}
-
-/// Splits a message into its header and its body.
-pub(crate) fn split(content: &[u8]) -> (&[u8], &[u8]) {
-    let (header, rest) = content.split_at(header_end(content));
-    (header, rest.strip_prefix(b"\r\n").unwrap_or(rest))
 }
 
 #[cfg(test)]
@@ -75,7 +63,7 @@ mod tests {
     use super::*;
 
     fn with_footer(content: &str, footer: &str) -> String {
-        let (header, body) = split(content.as_bytes());
+        let (header, body) = ppsw_mail::message::header_and_body(content.as_bytes());
         let (before, after) = add(header.to_vec(), false, footer, "=_b");
         String::from_utf8([&before, body, &after].concat()).unwrap()
     }

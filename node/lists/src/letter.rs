@@ -2,19 +2,13 @@
 
 use std::fmt::Write as _;
 
-use ppsw_mail::message::{
-    bounce::{plain, wrap},
-    rfc5322_date,
-};
+use ppsw_mail::message::{OwnMessage, bounce::wrap, plain};
 use ppsw_spool::{
     env::UnixMs,
-    queue::{Envelope, MessageId, Origin, Provenance, Recipient},
+    queue::{Envelope, MessageId},
 };
 
-use crate::{
-    List, Received,
-    compose::{phrase, text_field},
-};
+use crate::{List, Received};
 
 /// Lines of a held message that a moderator sees.
 const LINES_SHOWN: usize = 30;
@@ -164,33 +158,10 @@ impl Letter {
     #[must_use]
     pub fn to_message(&self, list: &List<'_>, writer: &Writer<'_>) -> (Envelope, Vec<u8>) {
         let Writer { host_name, id, now } = *writer;
-        let message_id = format!("<E{id}@{}>", plain(host_name));
-        let mut text = format!("Date: {}\r\n", rfc5322_date(now));
-        let _ = write!(text, "From: {} <{}>\r\n", phrase(list.name), list.other("request"));
-        let _ = write!(text, "To: <{}>\r\nReply-To: <{}>\r\n", plain(&self.to), self.answer_to);
-        text += &text_field("Subject", &plain(&self.subject));
-        let _ = write!(
-            text,
-            "Message-ID: {message_id}\r\nAuto-Submitted: auto-generated\r\nMIME-Version: 1.0\r\n"
-        );
-        text +=
-            "Content-Type: text/plain; charset=utf-8\r\nContent-Transfer-Encoding: 8bit\r\n\r\n";
-        text += &self.body;
-        let envelope = Envelope {
-            recipients: vec![Recipient { address: self.to.clone(), ..Recipient::default() }],
-            origin: Origin {
-                personality: "local".into(),
-                protocol: "local".into(),
-                helo: host_name.to_owned(),
-                ..Origin::default()
-            },
-            received: now,
-            eight_bit: !text.is_ascii(),
-            message_id_field: message_id,
-            provenance: Some(Provenance::notice(list.other("request"))),
-            ..Envelope::default()
-        };
-        (envelope, text.into_bytes())
+        let (from, reply_to) = (list.other("request"), format!("<{}>", self.answer_to));
+        let (from, reply_to) = ((list.name, from.as_str()), Some(reply_to.as_str()));
+        OwnMessage { id, now, host_name, from, to: &self.to, reply_to, subject: &self.subject }
+            .with_text(&self.body)
     }
 }
 

@@ -21,7 +21,7 @@ pub use keys::Keys;
 pub use letter::{Letter, Writer};
 pub use member::{Score, failed_members, return_path};
 pub use purpose::{Purpose, purpose};
-pub use received::{Received, header_and_body};
+pub use received::Received;
 pub use settings::{Posting, Settings, Subscription};
 pub use verdict::{Verdict, judge, judge_envelope};
 

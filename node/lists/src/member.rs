@@ -1,9 +1,11 @@
 //! Bounces: which member cannot be reached, and how often that may happen.
 
-use ppsw_mail::message::delivery_status;
-use ppsw_policy::tables::canonical_address;
+use ppsw_mail::{
+    AddrSpec,
+    message::{delivery_status, header_and_body},
+};
 
-use crate::{List, received::header_and_body};
+use crate::List;
 
 /// Longest local part that servers have to accept (RFC 5321 §4.5.3.1.1).
 const LOCAL_PART_BYTES_MAX: usize = 64;
@@ -20,7 +22,7 @@ const FAILED_MAX: usize = 100;
 /// Returns the sender of mail to one member, so that a bounce names the member (VERP). `None`: it does not fit into an address.
 #[must_use]
 pub fn return_path(list: &List<'_>, member: &str) -> Option<String> {
-    let (local, domain) = member.rsplit_once('@')?;
+    let (local, domain) = AddrSpec::new(member).parts()?;
     let path = format!("{}-bounces+{local}={domain}", list.name);
     let is_plain =
         path.len() <= LOCAL_PART_BYTES_MAX && !path.contains(['"', ' ']) && path.is_ascii();
@@ -69,7 +71,7 @@ fn reported(content: &[u8]) -> Vec<(String, bool)> {
 }
 
 fn normal(address: &str) -> String {
-    canonical_address(address.trim().trim_matches(['<', '>'])).to_lowercase()
+    AddrSpec::new(address.trim().trim_matches(['<', '>'])).key()
 }
 
 /// How often mail to a member has failed recently.

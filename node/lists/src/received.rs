@@ -1,7 +1,9 @@
 //! Facts about a message that a list needs.
 
-use ppsw_mail::message::{Authors, field_texts, field_values, first_text, mailboxes};
-use ppsw_policy::tables::canonical_address;
+use ppsw_mail::{
+    AddrSpec,
+    message::{Authors, field_texts, field_values, first_text, header_and_body, mailboxes},
+};
 
 use crate::List;
 
@@ -50,17 +52,14 @@ impl Received {
         let subject = texts("Subject").pop().unwrap_or_default();
         let auto = |text: &str| text.to_ascii_lowercase().starts_with("auto-replied");
         Self {
-            authors: authors.map(|address| canonical_address(address).to_lowercase()).collect(),
+            authors: authors.map(|address| AddrSpec::new(address).key()).collect(),
             name: one_line(name),
             subject: one_line(&subject),
             is_automatic_reply: is("Auto-Submitted", &auto)
                 || is("X-Autoreply", &|text| text.eq_ignore_ascii_case("yes")),
             is_spam: is("X-Spam", &|text| text.eq_ignore_ascii_case("yes"))
                 || is("X-Spam-Flag", &|text| text.eq_ignore_ascii_case("yes")),
-            lists: texts(LOOP_FIELD)
-                .iter()
-                .map(|text| canonical_address(text.trim()).to_lowercase())
-                .collect(),
+            lists: texts(LOOP_FIELD).iter().map(|text| AddrSpec::new(text.trim()).key()).collect(),
             text: first_text(header, body).chars().take(TEXT_CHARS_MAX).collect(),
             size: content.len(),
         }
@@ -69,7 +68,7 @@ impl Received {
     /// Whether the list has sent this message before.
     #[must_use]
     pub fn has_been_through(&self, list: &List<'_>) -> bool {
-        self.lists.contains(&canonical_address(&list.address()).to_lowercase())
+        self.lists.contains(&AddrSpec::new(&list.address()).key())
     }
 
     /// Returns the first word of the text, in lower case.
@@ -83,26 +82,6 @@ impl Received {
 /// Makes a decoded text safe for other fields. An encoded word can contain line ends.
 fn one_line(text: &str) -> String {
     text.chars().take(LINE_CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect()
-}
-
-/// Returns the length of the header, without the empty line after it.
-pub(crate) fn header_end(content: &[u8]) -> usize {
-    if content.starts_with(b"\r\n") {
-        return 0;
-    }
-    memchr::memmem::find(content, b"\r\n\r\n").map_or(content.len(), |at| at + 2)
-}
-
-/// Splits a message at the empty line after its header.
-#[must_use]
-pub fn header_and_body(content: &[u8]) -> (&[u8], &[u8]) {
-    let (header, rest) = content.split_at(header_end(content));
-    (header, rest.strip_prefix(b"\r\n").unwrap_or(rest))
-}
-
-/// Returns the raw values of the fields with this name.
-pub(crate) fn raw<'a>(header: &'a [u8], name: &str) -> Vec<&'a [u8]> {
-    field_values(header, name).collect()
 }
 
 #[cfg(test)]

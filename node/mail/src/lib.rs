@@ -1,5 +1,8 @@
 //! Formats of mail: headers, addresses, delivery status notifications, and the commands and replies
 //! of SMTP. This crate does no I/O and reads no clock.
 
+mod address;
 pub mod message;
 pub mod smtp;
+
+pub use address::{AddrSpec, canonical, canonical_address};

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 
 use jiff::civil::Date;
+use ppsw_mail::AddrSpec;
 use ppsw_policy::{
     aliases,
     files::control,
@@ -70,7 +71,7 @@ impl Entry {
         until: &str,
     ) -> Result<Self, Vec<Problem>> {
         let mut problems = Vec::new();
-        let alias = match alias.trim().rsplit_once('@') {
+        let alias = match AddrSpec::new(alias.trim()).parts() {
             Some((alias, other)) if other.eq_ignore_ascii_case(domain) => alias,
             _ => alias.trim(),
         };

@@ -1,9 +1,9 @@
 //! Decides which domains and lists a user may change. Pure.
 
+use ppsw_mail::AddrSpec;
 use ppsw_policy::{
     Configuration,
     route::redirect::{Item, items},
-    tables::canonical_address,
 };
 
 /// A managed domain or a mailing list.
@@ -54,7 +54,7 @@ impl Subject {
 /// The addresses by which a user is known in lists of managers.
 pub(crate) fn addresses(user: &str, domains: &[String]) -> Vec<String> {
     match user.contains('@') {
-        true => vec![canonical_address(user).to_lowercase()],
+        true => vec![AddrSpec::new(user).key()],
         false => {
             let at = |domain: &String| format!("{user}@{domain}").to_lowercase();
             domains.iter().map(at).collect()
@@ -98,7 +98,7 @@ fn is_listed(configuration: &Configuration, mine: &[String], table: &str) -> boo
         items(line).into_iter().any(|item| {
             let Item::Address(address) = item else { return false };
             let address = match address.contains('@') {
-                true => canonical_address(address).to_lowercase(),
+                true => AddrSpec::new(address).key(),
                 false => format!("{address}@{own}").to_lowercase(),
             };
             mine.contains(&address)

@@ -9,7 +9,7 @@ use axum::{
     http::{HeaderMap, header},
     response::{AppendHeaders, IntoResponse as _, Redirect, Response},
 };
-use ppsw_policy::tables::canonical_address;
+use ppsw_mail::AddrSpec;
 use zeroize::Zeroizing;
 
 use crate::{
@@ -55,7 +55,7 @@ pub(crate) async fn by_password(
     let form = Form::parse(&body);
     let (to, user) = (own_path(form.get("to")), form.get("user").trim());
     // The tables have users without regard to case, so sessions do, too.
-    let user = canonical_address(user).to_lowercase();
+    let user = AddrSpec::new(user).key();
     let client = client_of(&site, &headers, client);
     let password = Zeroizing::new(form.get("password").to_owned());
     match site.cluster.check_password(client, &user, password).await {
@@ -106,7 +106,7 @@ pub(crate) async fn from_provider(
     }
     let now = site.cluster.now_ms();
     let user = provider.end(&visit, query.get("code"), &return_url(&site), now).await;
-    let user = canonical_address(&user.map_err(unreachable_provider)?).to_lowercase();
+    let user = AddrSpec::new(&user.map_err(unreachable_provider)?).key();
     enter(&site, &user, kept.splitn(4, ' ').last().unwrap_or_default())
 }
 

@@ -1,7 +1,7 @@
 //! The provenance of queued messages, including those that an older version has accepted without
 //! recording it. For those, this is the only place that infers the sender from the origin.
 
-use ppsw_mail::message::Authors;
+use ppsw_mail::{AddrSpec, message::Authors};
 use ppsw_policy::{Configuration, tables::canonical_address};
 use ppsw_spool::queue::{Envelope, Provenance, SenderKind};
 
@@ -50,5 +50,5 @@ pub(crate) fn first_author(authors: &Authors) -> String {
 
 /// Returns the domain whose key signs for the author, if the sender may use it.
 pub(crate) fn signing_domain(provenance: &Provenance) -> Option<&str> {
-    Some(provenance.author.rsplit_once('@').filter(|_| provenance.signs)?.1)
+    Some(AddrSpec::new(&provenance.author).parts().filter(|_| provenance.signs)?.1)
 }

@@ -1,5 +1,7 @@
 //! The commands of a transaction, with parameters for the extensions that the server offers.
 
+use ppsw_mail::AddrSpec;
+
 use super::{
     envelope::{Mail, Rcpt, RequireTls},
     session::Extensions,
@@ -50,7 +52,7 @@ pub(super) fn rcpt(recipient: &Rcpt, offered: Extensions) -> String {
 /// Whether an address can be written in a command: it contains nothing that ends the line or the
 /// brackets.
 pub(crate) fn is_sendable(address: &str) -> bool {
-    let (local, domain) = address.rsplit_once('@').unwrap_or((address, ""));
+    let (local, domain) = AddrSpec::new(address).parts_or("");
     let is_plain = |text: &str| !text.contains(['<', '>', ' ']);
     address.len() <= 1_000
         && !address.chars().any(char::is_control)

@@ -3,6 +3,8 @@
 
 use std::collections::HashSet;
 
+use ppsw_mail::AddrSpec;
+
 use super::{
     envelope::{Answer, Rcpt},
     reply::Reply,
@@ -40,7 +42,7 @@ pub(super) fn room(limits: Limits, recipients: &[Rcpt]) -> usize {
     let most = |limit: Option<u32>| limit.map_or(usize::MAX, |limit| limit as usize);
     let mut domains = HashSet::new();
     let fits = |recipient: &&Rcpt| {
-        let domain = recipient.address.rsplit_once('@').map_or("", |(_, domain)| domain);
+        let domain = AddrSpec::new(&recipient.address).domain();
         domains.insert(domain.to_ascii_lowercase());
         domains.len() <= most(limits.domains)
     };

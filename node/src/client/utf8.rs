@@ -8,6 +8,7 @@ use std::{borrow::Cow, collections::VecDeque};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use ppsw_mail::AddrSpec;
 use ppsw_policy::retry::Cause;
 use ppsw_spool::log::LogError;
 
@@ -38,7 +39,8 @@ pub(crate) fn ascii(address: &str) -> Option<Cow<'_, str>> {
         return Some(Cow::Borrowed(address));
     }
     // `url::Host` takes `%` for the beginning of an encoded byte.
-    let (local, domain) = address.rsplit_once('@').filter(|(_, domain)| !domain.contains('%'))?;
+    let (local, domain) =
+        AddrSpec::new(address).parts().filter(|(_, domain)| !domain.contains('%'))?;
     match url::Host::parse(domain) {
         Ok(url::Host::Domain(domain)) if local.is_ascii() => {
             Some(Cow::Owned(format!("{local}@{domain}")))

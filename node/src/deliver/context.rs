@@ -8,7 +8,13 @@ use std::{
 
 use metrics::counter;
 use ppsw_control::{Orders, lock_text, sync::MutexExt as _};
-use ppsw_mail::message::bounce::{BOUNCE_RETURN_BYTES_MAX, Excerpt};
+use ppsw_mail::{
+    AddrSpec,
+    message::{
+        bounce::{BOUNCE_RETURN_BYTES_MAX, Excerpt},
+        header_and_body,
+    },
+};
 use ppsw_spool::{
     env::{Clock, UnixMs},
     queue::{BodyReader, Created, MessageId, Outcome, QueuedMessage, Replica, TlsDemand, Verdict},
@@ -157,7 +163,7 @@ impl DeliveryContext {
             id: message.id,
             at: self.parts.clock.now(),
             elapsed: results.iter().map(|result| result.time).max().unwrap_or_default(),
-            domain: to.rsplit_once('@').map_or("", |(_, domain)| domain),
+            domain: AddrSpec::new(to).domain(),
             recipients: results.len(),
             router: &first.router,
             transport: &first.transport,
@@ -245,10 +251,8 @@ impl DeliveryContext {
         }
         excerpt.cut = excerpt.bytes.len() > limit;
         excerpt.bytes.truncate(limit);
-        if excerpt.headers_only
-            && let Some(end) = excerpt.bytes.windows(4).position(|w| w == b"\r\n\r\n")
-        {
-            excerpt.bytes.truncate(end + 2);
+        if excerpt.headers_only {
+            excerpt.bytes.truncate(header_and_body(&excerpt.bytes).0.len());
         }
         excerpt
     }

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use ppsw_mail::message::Status;
+use ppsw_mail::{AddrSpec, message::Status};
 use ppsw_policy::{
     limits::ROUTE_CHILDREN_MAX,
     route::{Destination, Protocol, RouteResult, Target},
@@ -164,7 +164,7 @@ pub(crate) async fn plan(message: &QueuedMessage, routing: &dyn Routing, now: Un
 /// come last.
 fn rank(order: &[String], delivery: &Delivery) -> usize {
     let address = delivery.addresses.first().map_or("", |address| address.rcpt.address.as_str());
-    let domain = address.rsplit_once('@').map_or("", |(_, domain)| domain).to_ascii_lowercase();
+    let domain = AddrSpec::new(address).domain().to_ascii_lowercase();
     let fits = |pattern: &String| match pattern.strip_prefix('*') {
         Some(end) => domain.ends_with(end),
         None => domain == *pattern,
@@ -337,8 +337,7 @@ impl<'a> Expanded<'a> {
 /// Canonical form of a key: texts that mean the same address become equal, because a domain has one
 /// canonical form. Text behind the address stays as it is.
 fn same(key: &str) -> String {
-    let end = key.rfind('@').and_then(|at| Some(at + key.get(at..)?.find(' ')?));
-    let (address, rest) = key.split_at(end.unwrap_or(key.len()));
+    let (address, rest) = key.split_at(AddrSpec::leading(key).len());
     [&*canonical_address(address), rest].concat()
 }
 

@@ -5,7 +5,7 @@ use std::{borrow::Cow, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use ppsw_mail::message::Authors;
+use ppsw_mail::{AddrSpec, message::Authors};
 use ppsw_policy::{route::Protocol, tables::canonical};
 use ppsw_spool::{
     log::LogError,
@@ -118,7 +118,7 @@ async fn for_member(
     let fields = Bytes::from(context.parts.lists.member_fields(&first.return_path, member));
     // The list has addressed the post to itself. The return path may still be the poster's.
     let list = message.envelope.recipients.first().map_or("", |list| list.address.as_str());
-    let domain = canonical(list.rsplit_once('@').map_or("", |(_, domain)| domain));
+    let domain = AddrSpec::new(list).canonical_domain();
     let (ring, now) = (context.parts.keys.current().await, context.parts.clock.now());
     let mut body = Signed::new(&fields, replica, message);
     let signature = sign(&ring, Signer::Dkim(&domain), &mut body, form, now).await?;

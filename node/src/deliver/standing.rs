@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures::{StreamExt as _, stream};
 use ppsw_control::{Order, Suspension, Verb, state::canonical_user};
+use ppsw_mail::AddrSpec;
 use ppsw_spool::{
     env::UnixMs,
     queue::{Delivered, MessageId, MessageState, Outcome, QueuedMessage, Replica, Verdict},
@@ -116,7 +117,7 @@ pub(super) fn suspend(context: &DeliveryContext, plan: &mut Plan) {
         let hosts = &delivery.destination.hosts;
         let addresses = std::mem::take(&mut delivery.addresses);
         for address in addresses {
-            let domain = address.rcpt.address.rsplit_once('@').map_or("", |(_, domain)| domain);
+            let domain = AddrSpec::new(&address.rcpt.address).domain();
             let names = hosts.iter().map(|host| host.name.as_str());
             match orders.suspended(domain, names, now) {
                 Some(Suspension { rule, text, until }) => {

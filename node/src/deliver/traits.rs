@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use ppsw_control::Verb;
 use ppsw_lists::List;
-use ppsw_mail::message::Authors;
+use ppsw_mail::{AddrSpec, message::Authors};
 use ppsw_policy::{
     Configuration, Options,
     dns::Dns,
@@ -311,7 +311,7 @@ impl Routing for Configured {
         if let Some(rule) = rule.or_else(|| self.configuration.retry_rule(address, error)) {
             return rule.clone();
         }
-        let domain = address.rsplit_once('@').map_or("", |(_, domain)| domain);
+        let domain = AddrSpec::new(address).domain();
         let ours = self.configuration.retries_longer(domain);
         if ours { self.rules.ours.clone() } else { self.rules.others.clone() }
     }
@@ -329,7 +329,7 @@ impl Routing for Configured {
     }
     fn member_path(&self, return_path: &str, member: &str) -> Option<String> {
         let name = self.configuration.list_of_bounces(return_path)?;
-        let (_, domain) = return_path.rsplit_once('@')?;
+        let (_, domain) = AddrSpec::new(return_path).parts()?;
         ppsw_lists::return_path(&List { name, domain }, member)
     }
     fn signs_for(&self, domain: &str) -> bool {

@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use ppsw_mail::AddrSpec;
 use ppsw_policy::{
     retry::{Cause, DeliveryError, RetryRule},
     route::{Auth, Destination, Protocol, Tls},
@@ -302,7 +303,7 @@ impl Transmitter {
         opened: &Result<Session, SessionError>,
     ) {
         let Some(to) = what.recipients.first() else { return };
-        let domain = to.address.rsplit_once('@').map_or("", |(_, domain)| domain);
+        let domain = AddrSpec::new(&to.address).domain();
         let domain = candidate.demands.gateway.as_deref().unwrap_or(domain);
         let is_public = candidate.mx || candidate.name.eq_ignore_ascii_case(domain);
         let fault = match opened {

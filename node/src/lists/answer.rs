@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use ppsw_lists::{Join, Letter, Settings, Subscription};
+use ppsw_mail::message::HeaderBuilder;
 use ppsw_manage::{Decision, set_member};
 use ppsw_spool::queue::{BodyReader, Envelope, Provenance, Recipient, SenderKind};
 
@@ -126,7 +127,10 @@ impl Job<'_> {
             provenance: Some(Provenance { kind: SenderKind::ListPost, ..Provenance::default() }),
             ..Envelope::default()
         };
-        let content = format!("From: {who}\r\nSubject: Subscription request\r\n\r\n");
+        let content = HeaderBuilder::default()
+            .field("From", who)
+            .text("Subject", "Subscription request")
+            .body("");
         self.made.push(derive(self.replica, id, envelope, &mut Whole(Some(content.into()))).await?);
         let decide = self.decision_address(id)?;
         self.send(&Letter::held(&self.list, &self.received, &why, decide, None)).await?;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use ppsw_control::{Verb, Wanted};
 use ppsw_lists::{Letter, List};
+use ppsw_mail::AddrSpec;
 use ppsw_manage::Decision;
 use ppsw_spool::queue::{Created, MessageId, Quarantine, QueuedMessage, Replica, SenderKind};
 
@@ -23,7 +24,7 @@ fn holder(message: &QueuedMessage) -> Option<(List<'_>, &str)> {
     let envelope =
         Some(&message.envelope).filter(|envelope| kind_of(envelope) == SenderKind::ListPost)?;
     let (address, why) = envelope.quarantine.as_ref()?.reason.split_once(": ")?;
-    let (name, domain) = address.rsplit_once('@')?;
+    let (name, domain) = AddrSpec::new(address).parts()?;
     Some((List { name, domain }, why))
 }
 
@@ -92,7 +93,7 @@ impl Parts {
         let head = Head::read(replica, message).await.map_err(|error| error.to_string())?;
         let post = head.received().await;
         // Because of DMARC, the copy may name the list instead of its author.
-        let is_list = |author: &str| author.eq_ignore_ascii_case(&list.address());
+        let is_list = |author: &str| AddrSpec::new(author).is_spelled_like(&list.address());
         let author = post.authors.first().filter(|author| !is_list(author));
         let to = author.unwrap_or(&message.envelope.sender);
         let letter = match verb {

@@ -22,6 +22,7 @@ use ppsw_lists::{
     Join, Letter, List, PROTOCOL, Purpose, Received, Settings, Writer, judge_envelope,
     personal_fields, purpose,
 };
+use ppsw_mail::{AddrSpec, message::local_origin};
 use ppsw_manage::{Decision, Site};
 use ppsw_policy::{Configuration, dns::Dns, retry::Cause, tables::canonical_address};
 use ppsw_spool::{
@@ -120,7 +121,7 @@ impl ListProgram for Lists {
         };
         let configuration = program.parts.configuration.borrow().clone();
         let address = canonical_address(address);
-        let (local, domain) = address.rsplit_once('@').unwrap_or((&address, ""));
+        let (local, domain) = AddrSpec::new(&address).parts_or("");
         let exists = |name: &str| configuration.tables().has(&format!("lists/{name}/members"));
         let Some((name, purpose)) = purpose(local, exists) else {
             return Processed::from(Answer::Failed(format!("5.1.1 there is no list {local}")));
@@ -177,9 +178,9 @@ impl ListProgram for Lists {
         let Some(Program { parts, .. }) = self.0.get() else { return String::new() };
         let configuration = parts.configuration.borrow().clone();
         let Some(name) = configuration.list_of_bounces(return_path) else { return String::new() };
-        let domain = return_path.rsplit_once('@').map_or("", |(_, domain)| domain);
+        let domain = AddrSpec::new(return_path).domain();
         let url = member.and_then(|member| {
-            let address = canonical_address(member).to_lowercase();
+            let address = AddrSpec::new(member).key();
             let leave = Join { joins: false, list: name.to_lowercase(), address };
             parts.link(&leave)
         });
@@ -195,12 +196,7 @@ impl Parts {
     }
 
     fn origin(&self) -> Origin {
-        Origin {
-            personality: "local".into(),
-            protocol: PROTOCOL.into(),
-            helo: self.host_name.clone(),
-            ..Origin::default()
-        }
+        Origin { protocol: PROTOCOL.into(), ..local_origin(&self.host_name) }
     }
 
     fn new_id(&self) -> Result<MessageId, String> {

@@ -3,10 +3,8 @@
 use std::sync::Arc;
 
 use ppsw_control::HOLD_LEVEL;
-use ppsw_lists::{
-    Author, Composed, Letter, List, Post, Settings, Verdict, compose, header_and_body, judge,
-};
-use ppsw_mail::message::Authors;
+use ppsw_lists::{Author, Composed, Letter, List, Post, Settings, Verdict, compose, judge};
+use ppsw_mail::message::{Authors, header_and_body};
 use ppsw_policy::tables::canonical;
 use ppsw_spool::queue::{AuthResult, Envelope, MessageId, Provenance};
 

@@ -3,7 +3,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use ppsw_mail::message::date::Stamps;
+use ppsw_mail::{AddrSpec, message::date::Stamps};
 use ppsw_search::{History, Kind, Line};
 use ppsw_spool::{
     PartitionId,
@@ -67,9 +67,12 @@ impl Historian {
             };
             let mut line = Line::begin(lines, now, kind, &id, entry);
             if others.is_empty() {
-                line.text("address", address_of(&first.address));
+                line.text("address", AddrSpec::leading(&first.address));
             } else {
-                line.texts("addresses", results.iter().map(|result| address_of(&result.address)));
+                line.texts(
+                    "addresses",
+                    results.iter().map(|result| AddrSpec::leading(&result.address)),
+                );
             }
             line.text("host", &first.host)
                 .text("text", &first.text)
@@ -134,10 +137,4 @@ impl Observer for Historian {
     fn write(&self) {
         self.history.write();
     }
-}
-
-/// Returns the address in a key of an outcome, which may name a router behind it.
-fn address_of(key: &str) -> &str {
-    let end = key.rfind('@').and_then(|at| Some(at + key.get(at..)?.find(' ')?));
-    end.and_then(|end| key.get(..end)).unwrap_or(key)
 }

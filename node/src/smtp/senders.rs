@@ -9,7 +9,8 @@ use std::{
     time::Duration,
 };
 
-use ppsw_control::state::{canonical_address, canonical_user};
+use ppsw_control::state::canonical_user;
+use ppsw_mail::AddrSpec;
 use ppsw_proto::control as pb;
 use ppsw_spool::{env::UnixMs, queue::Envelope};
 
@@ -52,7 +53,7 @@ impl Senders {
             users.add(canonical_user(user), recipients, now);
         }
         if !sender.is_empty() {
-            senders.add(canonical_address(sender).to_lowercase(), recipients, now);
+            senders.add(AddrSpec::new(sender).key(), recipients, now);
         }
         clients.add(name_of(client), recipients, now);
     }

@@ -2,7 +2,10 @@
 
 use std::borrow::Cow;
 
-use ppsw_mail::smtp::{address::is_domain, mailbox_fault};
+use ppsw_mail::{
+    AddrSpec,
+    smtp::{address::is_domain, mailbox_fault},
+};
 
 /// Returns the user as an address for `From` and `Sender`. `domain` is for names without a valid
 /// one.
@@ -10,7 +13,7 @@ pub(super) fn mailbox(user: &str, domain: &str) -> String {
     if user.contains('@') && mailbox_fault(user).is_none() {
         return user.to_owned();
     }
-    let (local, domain) = match user.rsplit_once('@') {
+    let (local, domain) = match AddrSpec::new(user).parts() {
         Some((local, own)) if !local.is_empty() && is_domain(own) => (local, own),
         _ => (user, domain),
     };

@@ -8,11 +8,11 @@ use std::{io, net::SocketAddr, os::fd::AsFd};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use memchr::memchr;
-use ppsw_policy::{
-    route::{ClientOptions, Protocol, Tls},
-    tables::canonical_address,
+use ppsw_mail::{
+    AddrSpec,
+    message::{HeaderScan, field_values, header_and_body},
 };
+use ppsw_policy::route::{ClientOptions, Protocol, Tls};
 use ppsw_spool::log::LogError;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
@@ -162,16 +162,15 @@ pub fn standard_input() -> io::Result<tokio::fs::File> {
 
 /// Reads the header, up to and including the empty line, and perhaps a part of the body.
 async fn head<R: AsyncRead + Send + Unpin>(input: &mut R) -> Result<Vec<u8>, Ended> {
-    let mut head = Vec::new();
+    let (mut head, mut scan) = (Vec::new(), HeaderScan::default());
     loop {
-        let begin = head.len();
         let mut piece = vec![0; PIECE_BYTES];
         let length = input.read(&mut piece).await;
         let length = length.map_err(|error| {
             Ended::new(EX_TEMPFAIL, format!("standard input cannot be read: {error}"))
         })?;
         head.extend_from_slice(piece.get(..length).unwrap_or_default());
-        if length == 0 || header_end(&head, begin.saturating_sub(2)).is_some() {
+        if length == 0 || scan.end(&head).is_some() {
             return Ok(head);
         }
         if head.len() > HEADER_BYTES_MAX {
@@ -181,30 +180,10 @@ async fn head<R: AsyncRead + Send + Unpin>(input: &mut R) -> Result<Vec<u8>, End
     }
 }
 
-/// Returns the end of the empty line after the header, searching from `from`.
-fn header_end(text: &[u8], from: usize) -> Option<usize> {
-    let mut at = from;
-    while let Some(line) = memchr(b'\n', text.get(at..)?) {
-        let begin = at + line + 1;
-        match text.get(begin..)? {
-            [b'\n', ..] => return Some(begin + 1),
-            [b'\r', b'\n', ..] => return Some(begin + 2),
-            _ => at = begin,
-        }
-    }
-    None
-}
-
 /// Whether the header of a message has a field with this value.
 fn has_field(head: &[u8], name: &str, value: &str) -> bool {
-    let header = &head[..header_end(head, 0).unwrap_or(head.len())];
-    header.split(|byte| *byte == b'\n').any(|line| {
-        let line = String::from_utf8_lossy(line);
-        line.split_once(':').is_some_and(|(field, text)| {
-            field.trim().eq_ignore_ascii_case(name)
-                && canonical_address(text.trim()).eq_ignore_ascii_case(&canonical_address(value))
-        })
-    })
+    let mut values = field_values(header_and_body(head).0, name).map(String::from_utf8_lossy);
+    values.any(|found| AddrSpec::new(&found).is_same(value))
 }
 
 /// Message with the line ends of this machine. Converts them to CRLF, as SMTP requires.

@@ -9,6 +9,8 @@
 #![allow(clippy::disallowed_methods, reason = "tests use the machine as it is")]
 #![allow(clippy::panic, reason = "a test fails by panicking")]
 
+mod addresses;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ppsw_policy::tables::canonical_address;
+use ppsw_mail::AddrSpec;
 use ppsw_search::{Event, Kind};
 use ppsw_spool::queue::MessageId;
 
@@ -140,7 +140,7 @@ fn without_repetitions(mut events: Vec<Event>) -> Vec<Event> {
 
 /// The same text for all spellings of an address.
 fn same(address: &str) -> String {
-    canonical_address(address).to_lowercase()
+    AddrSpec::new(address).key()
 }
 
 /// The recipients of a message, up to one of its events.

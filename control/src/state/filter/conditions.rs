@@ -3,6 +3,8 @@
 
 use std::net::IpAddr;
 
+use ppsw_mail::AddrSpec;
+
 use super::{client::network, pattern::Pattern};
 
 /// A local part of 64 bytes and a domain of 255.
@@ -150,7 +152,7 @@ fn address(text: &str) -> Result<Pattern, &'static str> {
     if text.chars().any(is_foreign) {
         return Err("it contains characters that are invalid in an address");
     }
-    match text.rsplit_once('@') {
+    match AddrSpec::new(&text).parts() {
         Some(("", _)) => Err("it has nothing before the @"),
         Some((_, "")) => Err("it has no domain"),
         Some((local, name)) => Ok(Pattern::new(&format!("{local}@{}", domain(name)?))),

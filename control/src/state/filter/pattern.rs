@@ -1,5 +1,7 @@
 //! Patterns for addresses, domains and hosts.
 
+use ppsw_mail::AddrSpec;
+
 use crate::state::canonical;
 
 /// A pattern with `*` for any characters. Upper and lower case, and both forms of an international domain, are equal.
@@ -53,7 +55,7 @@ fn fits(parts: &[String], text: &str) -> bool {
 
 /// Returns the same text for all spellings of an address, domain, host or pattern.
 pub(crate) fn comparable(text: &str) -> String {
-    match text.rsplit_once('@') {
+    match AddrSpec::new(text).parts() {
         Some((local, domain)) => format!("{}@{}", local.to_lowercase(), same_domain(domain)),
         None => same_domain(text),
     }

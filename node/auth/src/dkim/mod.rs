@@ -11,6 +11,7 @@ use std::cmp::Reverse;
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use futures::future::join_all;
+use ppsw_mail::AddrSpec;
 
 pub use sign::{Key, SignError, sign};
 
@@ -151,7 +152,7 @@ async fn check(
 fn is_for_subdomain(tags: &Tags<'_>, domain: &str) -> Result<bool, Fault> {
     let Some(identity) = tags.get("i") else { return Ok(false) };
     let identity = tags::unquoted(identity);
-    let own = identity.rsplit_once('@').map(|(_, own)| name::normalized(own));
+    let own = AddrSpec::new(&identity).parts().map(|(_, own)| name::normalized(own));
     let own = own.filter(|own| name::is_within(own, domain)).ok_or(Fault::InvalidTag("i"))?;
     Ok(own != domain)
 }

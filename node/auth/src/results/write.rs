@@ -3,6 +3,8 @@
 
 use std::fmt::Write as _;
 
+use ppsw_mail::AddrSpec;
+
 use crate::{
     arc::{Chain, ChainResult},
     dkim::Signature,
@@ -78,7 +80,7 @@ fn is_token_char(c: char) -> bool {
 
 /// Tells whether a text is `[local-part]@domain-name`, which needs no quotes.
 fn is_address(text: &str) -> bool {
-    let Some((local, domain)) = text.split_once('@') else { return false };
+    let Some((local, domain)) = AddrSpec::new(text).parts() else { return false };
     let is_atom = |atom: &str| !atom.is_empty() && atom.chars().all(is_token_char);
     let is_label = |label: &str| {
         label.split('-').all(|part| part.chars().all(|c| c.is_ascii_alphanumeric()))

@@ -8,6 +8,7 @@ mod tests;
 
 use std::{net::IpAddr, time::Duration};
 
+use ppsw_mail::AddrSpec;
 use tokio::time::timeout;
 
 use self::evaluate::{Evaluation, Failure};
@@ -69,7 +70,7 @@ pub async fn check(dns: &dyn Lookup, query: Query<'_>) -> Spf {
     let is_helo = query.sender.is_empty();
     let (local, domain) = match is_helo {
         true => ("", query.helo),
-        false => query.sender.rsplit_once('@').unwrap_or(("", query.sender)),
+        false => AddrSpec::new(query.sender).parts().unwrap_or(("", query.sender)),
     };
     let domain = name::normalized(domain);
     // RFC 7208 §4.3. This also excludes address literals.

@@ -2,7 +2,10 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use ppsw_mail::message::fields;
+use ppsw_mail::{
+    AddrSpec,
+    message::{RawField, fields},
+};
 use ppsw_policy::Edit;
 
 use crate::{Facts, bare};
@@ -122,8 +125,7 @@ pub(super) fn client(name: Option<&str>, address: SocketAddr) -> Vec<u8> {
 
 /// The macros that filters expect before a command, as Sendmail and Postfix send them.
 pub(super) fn macros(step: Step, facts: &Facts, recipient: &str) -> Option<Vec<u8>> {
-    let domain =
-        |address: &str| address.rsplit_once('@').map_or("", |(_, domain)| domain).to_owned();
+    let domain = |address: &str| AddrSpec::new(address).domain().to_owned();
     let own = |text: &str| text.to_owned();
     let ip = facts.client.ip().to_canonical();
     let macros: Vec<(&str, String)> = match step {
@@ -169,8 +171,8 @@ pub(super) fn macros(step: Step, facts: &Facts, recipient: &str) -> Option<Vec<u
 
 /// The fields of a header, each as the data of a command. Lines of a field are separated by LF.
 pub(super) fn header(header: &[u8], negotiated: Negotiated) -> Vec<Vec<u8>> {
-    let one = |range: std::ops::Range<usize>| {
-        let field = header[range].trim_ascii_end();
+    let one = |field: RawField<'_>| {
+        let field = field.bytes.trim_ascii_end();
         let colon = memchr_colon(field)?;
         let (name, mut value) = (field[..colon].trim_ascii_end(), &field[colon + 1..]);
         if negotiated.options & LEADING_SPACE == 0 {
@@ -183,7 +185,7 @@ pub(super) fn header(header: &[u8], negotiated: Negotiated) -> Vec<Vec<u8>> {
         data.push(0);
         Some(data)
     };
-    fields(header).into_iter().filter_map(one).collect()
+    fields(header).filter_map(one).collect()
 }
 
 fn memchr_colon(field: &[u8]) -> Option<usize> {

@@ -7,7 +7,7 @@
 
 use std::ops::Range;
 
-use super::fixups::fields;
+use super::reader::{RawField, fields};
 
 /// Limits how many addresses of a header are rewritten; no ordinary message has so many. Fields
 /// beyond the limit stay unchanged.
@@ -55,8 +55,7 @@ pub fn replace_addresses(
 ) -> Option<Vec<u8>> {
     let mut out = Vec::new();
     let (mut copied, mut left) = (0, HEADER_ADDRESSES_MAX);
-    for range in fields(header) {
-        let field = &header[range.clone()];
+    for RawField { bytes: field, range } in fields(header) {
         let Some((kind, value)) = kind_of(field) else { continue };
         let Some(entries) = entries(&field[value..], left) else { continue };
         left -= entries.len();

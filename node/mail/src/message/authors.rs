@@ -5,8 +5,10 @@
 
 use super::{
     addresses::{Entry, entries},
-    values::{decoded, field_values},
+    reader::field_values,
+    values::decoded,
 };
+use crate::AddrSpec;
 
 /// Most authors and most domains of a message. Real mail has one, and each domain costs DNS queries.
 const AUTHORS_MAX: usize = 8;
@@ -84,7 +86,8 @@ impl Authors {
     }
 
     fn all_domains(&self) -> impl Iterator<Item = &str> {
-        let own = self.addresses.iter().filter_map(|address| Some(address.rsplit_once('@')?.1));
+        let own =
+            self.addresses.iter().filter_map(|address| Some(AddrSpec::new(address).parts()?.1));
         own.filter(|domain| !domain.starts_with('[')).chain(self.claimed.iter().map(String::as_str))
     }
 
@@ -114,7 +117,8 @@ impl Authors {
                 Entry::Address(item) => match normalised(item.address) {
                     Some(address) => {
                         found = true;
-                        let is_same = |known: &String| known.eq_ignore_ascii_case(&address);
+                        let is_same =
+                            |known: &String| AddrSpec::new(known).is_spelled_like(&address);
                         if self.addresses.len() <= AUTHORS_MAX
                             && !self.addresses.iter().any(is_same)
                         {
@@ -164,7 +168,7 @@ fn normalised(mut address: String) -> Option<String> {
     if address.ends_with('.') {
         address.pop();
     }
-    let at = address.rfind('@')? + 1;
+    let at = AddrSpec::new(&address).parts()?.0.len() + 1;
     address[at..].make_ascii_lowercase();
     let domain = &address[at..];
     let is_literal = domain.starts_with('[') && domain.ends_with(']');

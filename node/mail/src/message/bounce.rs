@@ -9,10 +9,13 @@ use std::fmt::Write;
 use bytes::Bytes;
 use ppsw_spool::{
     env::UnixMs,
-    queue::{Envelope, MessageId, Origin, Provenance, Recipient},
+    queue::{Envelope, MessageId},
 };
 
-use super::{Status, rfc5322_date, status::reply_in, xtext};
+use super::{
+    HeaderBuilder, OwnMessage, Status, field_values, header_and_body, plain, rfc5322_date,
+    status::reply_in, xtext,
+};
 
 /// Longest bounce or warning. It is part of the log entry of an outcome, which reserves this much
 /// space for it.
@@ -127,61 +130,42 @@ pub fn divide(recipients: &[Reported]) -> Vec<&[Reported]> {
 /// Whether to warn the sender of this message about a delay. Programs and mailing lists get no
 /// warnings.
 #[must_use]
-pub fn wants_warning(header: &[u8]) -> bool {
-    let text = String::from_utf8_lossy(header);
-    for line in text.lines().take_while(|line| !line.is_empty()) {
-        let Some((name, value)) = line.split_once(':') else { continue };
-        let value = value.trim().to_ascii_lowercase();
-        match name.trim().to_ascii_lowercase().as_str() {
-            "precedence" if matches!(value.as_str(), "bulk" | "list" | "junk") => return false,
-            "auto-submitted" if !value.starts_with("no") => return false,
-            "list-id" => return false,
-            _ => {}
-        }
-    }
-    true
+pub fn wants_warning(content: &[u8]) -> bool {
+    let values =
+        |name| field_values(header_and_body(content).0, name).map(<[u8]>::to_ascii_lowercase);
+    !values("Precedence").any(|value| matches!(&*value, b"bulk" | b"list" | b"junk"))
+        && values("Auto-Submitted").all(|value| value.starts_with(b"no"))
+        && values("List-Id").next().is_none()
 }
 
 impl Report<'_> {
     /// Returns the report as envelope and content. The null sender prevents reports about reports.
     #[must_use]
     pub fn to_message(&self) -> (Envelope, Bytes) {
-        let bytes = self.render();
-        let recipient = Recipient { address: self.to.to_owned(), ..Recipient::default() };
-        let origin = Origin {
-            personality: "local".into(),
-            protocol: "local".into(),
-            helo: self.reporter.to_owned(),
-            ..Origin::default()
+        let subject = match self.kind {
+            Kind::Failed => "Mail delivery failed: returning message to sender",
+            Kind::Delayed { .. } => &format!("Warning: message {} is delayed", self.about),
+            Kind::Relayed => "Mail delivered to the next server",
+            Kind::Delivered => "Mail delivered",
         };
-        let envelope = Envelope {
-            recipients: vec![recipient],
-            origin,
-            received: self.now,
-            eight_bit: bytes.iter().any(|b| *b >= 0x80),
-            smtputf8: !self.to.is_ascii(),
-            message_id_field: self.message_id(),
-            provenance: Some(Provenance::notice(format!("Mailer-Daemon@{}", self.domain))),
-            // It quotes the message (RFC 8689 §5).
-            tls: self.envelope.tls,
-            ..Envelope::default()
-        };
-        (envelope, Bytes::from(bytes))
+        let Self { id, now, reporter: host_name, to, reply_to, .. } = *self;
+        let from = ("Mail Delivery System", &*format!("Mailer-Daemon@{}", self.domain));
+        let message = OwnMessage { id, now, host_name, from, to, reply_to, subject };
+        let bytes = self.render(message.header());
+        // It quotes the message (RFC 8689 §5).
+        (Envelope { tls: self.envelope.tls, ..message.envelope(&bytes) }, Bytes::from(bytes))
     }
 
-    fn render(&self) -> Vec<u8> {
+    fn render(&self, mut header: HeaderBuilder) -> Vec<u8> {
         let original: Vec<u8> =
             self.excerpt.bytes.iter().copied().filter(|byte| *byte != 0).collect();
         let mut boundary = format!("report-{}", self.id);
         while contains(&original, boundary.as_bytes()) {
             boundary.push('x');
         }
-        let mut out = self.header(&boundary);
-        let _ = write!(
-            out,
-            "This is a message in MIME format: a delivery report.\r\n\r\n--{boundary}\r\n\
-             Content-Type: text/plain; charset=utf-8\r\nContent-Transfer-Encoding: 8bit\r\n\r\n"
-        );
+        self.add_fields(&mut header, &boundary);
+        let mut out = header.body("This is a message in MIME format: a delivery report.\r\n");
+        out += &HeaderBuilder::part(&boundary).text_content().body("");
         self.explain(&mut out);
         // Addresses that are not ASCII need their own content type (RFC 6533 §4), which few
         // programs understand. Texts do not need it.
@@ -190,17 +174,11 @@ impl Report<'_> {
                 true => ("message/delivery-status", "7bit", ascii),
                 false => ("message/global-delivery-status", "8bit", plain),
             };
-        let status = self.status(shown);
-        let _ = write!(
-            out,
-            "\r\n--{boundary}\r\nContent-Type: {report}\r\n\
-             Content-Transfer-Encoding: {encoding}\r\n\r\n{status}"
-        );
+        out +=
+            &HeaderBuilder::part(&boundary).content(&[report], encoding).body(&self.status(shown));
         // Use the `global` types only if the header needs them: some clients request SMTPUTF8 for
         // every message.
-        let header = original.windows(4).position(|four| four == b"\r\n\r\n");
-        let header = &original[..header.unwrap_or(original.len())];
-        let global = self.envelope.smtputf8 && !header.is_ascii();
+        let global = self.envelope.smtputf8 && !header_and_body(&original).0.is_ascii();
         let part = match (global, self.excerpt.headers_only) {
             (false, false) => "message/rfc822",
             (false, true) => "text/rfc822-headers",
@@ -208,11 +186,7 @@ impl Report<'_> {
             (true, true) => "message/global-headers",
         };
         let encoding = if original.is_ascii() { "7bit" } else { "8bit" };
-        let _ = write!(
-            out,
-            "\r\n--{boundary}\r\nContent-Type: {part}\r\n\
-             Content-Transfer-Encoding: {encoding}\r\n\r\n"
-        );
+        out += &HeaderBuilder::part(&boundary).content(&[part], encoding).body("");
         let mut bytes = out.into_bytes();
         bytes.extend_from_slice(&original);
         if !original.ends_with(b"\n") {
@@ -222,41 +196,22 @@ impl Report<'_> {
         bytes
     }
 
-    fn header(&self, boundary: &str) -> String {
-        let subject = match self.kind {
-            Kind::Failed => "Mail delivery failed: returning message to sender".to_owned(),
-            Kind::Delayed { .. } => format!("Warning: message {} is delayed", self.about),
-            Kind::Relayed => "Mail delivered to the next server".to_owned(),
-            Kind::Delivered => "Mail delivered".to_owned(),
-        };
-        let mut out = String::new();
-        let domain = plain(self.domain);
-        let _ = write!(out, "Date: {}\r\n", rfc5322_date(self.now));
-        let _ = write!(out, "From: Mail Delivery System <Mailer-Daemon@{domain}>\r\n");
-        let _ = write!(out, "To: <{}>\r\n", plain(self.to));
-        if let Some(address) = self.reply_to {
-            let _ = write!(out, "Reply-To: {}\r\n", plain(address));
-        }
-        let _ = write!(out, "Subject: {subject}\r\nMessage-ID: {}\r\n", self.message_id());
+    fn add_fields(&self, header: &mut HeaderBuilder, boundary: &str) {
         if !self.envelope.message_id_field.is_empty() {
-            let id = plain(self.envelope.message_id_field.trim());
-            let _ = write!(out, "References: {id}\r\n");
+            header.field("References", self.envelope.message_id_field.trim());
         }
-        out.push_str("Auto-Submitted: auto-replied\r\n");
+        header.field("Auto-Submitted", "auto-replied");
         if self.kind == Kind::Failed {
             // List an address that is not ASCII only if the sender's own address is not ASCII
             // either: other senders may be unable to read such a header.
             let fits = |reported: &&Reported| reported.recipient.is_ascii() || !self.to.is_ascii();
             for reported in self.recipients.iter().filter(fits).take(50) {
-                let _ = write!(out, "X-Failed-Recipients: {}\r\n", plain(&reported.recipient));
+                header.field("X-Failed-Recipients", &reported.recipient);
             }
         }
-        let _ = write!(
-            out,
-            "MIME-Version: 1.0\r\nContent-Type: multipart/report; report-type=delivery-status;\r\n\
-             \tboundary=\"{boundary}\"\r\nContent-Transfer-Encoding: 8bit\r\n\r\n"
-        );
-        out
+        let kind = "multipart/report; report-type=delivery-status;";
+        let boundary = format!("boundary=\"{boundary}\"");
+        header.field("MIME-Version", "1.0").content(&[kind, &boundary], "8bit");
     }
 
     /// Writes the part for people.
@@ -367,10 +322,6 @@ impl Report<'_> {
             let _ = write!(out, "Will-Retry-Until: {}\r\n", rfc5322_date(until));
         }
     }
-
-    fn message_id(&self) -> String {
-        format!("<E{}@{}>", self.id, plain(self.reporter))
-    }
 }
 
 impl Reported {
@@ -405,11 +356,6 @@ fn ascii(text: &str) -> String {
         out = out.chars().map(|c| if c.is_ascii() { c.into() } else { other(c) }).collect();
     }
     out
-}
-
-/// Replaces control characters by spaces, so that the text stays on one line.
-pub fn plain(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
 /// Wraps a text at spaces. Each line ends with CRLF; `first` and `other` are the indentations.

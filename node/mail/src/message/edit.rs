@@ -1,12 +1,9 @@
-//! Writes fields for messages.
+//! Fields that rules and filters add to a message. They are always ASCII.
 
-use super::received::Field;
+use super::builder::{HeaderBuilder, WORD_BYTES_MAX};
 
 /// Longest value of a field that is added. Longer ones are cut.
 const VALUE_BYTES_MAX: usize = 4_096;
-
-/// Longest piece without white space, far below the limit of a line (RFC 5322 §2.1.1).
-const WORD_BYTES_MAX: usize = 900;
 
 /// Returns a field with its CRLF, wrapped between words. In `value`, characters that a header cannot
 /// have become question marks.
@@ -18,14 +15,15 @@ pub fn field(name: &str, value: &str) -> String {
         _ => '?',
     };
     let value: String = value.chars().take(VALUE_BYTES_MAX).map(shown).collect();
-    let mut field = Field::new(&format!("{name}:"));
+    let mut field = HeaderBuilder::default();
+    field.begin(name);
     for word in value.split(' ').filter(|word| !word.is_empty()) {
         // Only ASCII is left, so each byte is a character.
         for piece in word.as_bytes().chunks(WORD_BYTES_MAX) {
             field.word(&[str::from_utf8(piece).unwrap_or_default()]);
         }
     }
-    field.end()
+    field.end().finish()
 }
 
 /// Longest field that a filter adds, such as a signature or a list of rules.

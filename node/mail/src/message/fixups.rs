@@ -1,36 +1,19 @@
-//! The header block of an incoming message: finds its end, reads the fields that the server needs,
-//! and adds those that a submitted message lacks (RFC 6409 §8).
-//!
-//! This file splits the fields itself, because edits need exact ranges, and the count of `Received`
-//! fields must not depend on a liberal parser.
+//! Reads the fields of an incoming message that the server needs, and adds those that a submitted
+//! message lacks (RFC 6409 §8).
 
 use std::ops::Range;
 
 use ppsw_spool::queue::MessageId;
 
-use super::authors::Authors;
+use super::{
+    authors::Authors,
+    builder::HeaderBuilder,
+    reader::{RawField, fields, name_and_value},
+};
+use crate::AddrSpec;
 
 /// Longest `Message-ID` value that is kept for the log.
 const MESSAGE_ID_FIELD_BYTES_MAX: usize = 256;
-
-/// Searches for the end of a header block that arrives in pieces.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct HeaderScan {
-    /// Start of the first line that is not complete yet.
-    line: usize,
-    /// Bytes that were searched for a line end already, so that a long line in small pieces is not
-    /// searched repeatedly.
-    searched: usize,
-}
-
-/// Where a header block ends.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct HeaderEnd {
-    /// Length of the fields. The empty line follows, or the body if that line is missing.
-    pub fields: usize,
-    /// The empty line before the body is missing and must be inserted.
-    pub separator_missing: bool,
-}
 
 /// The facts that the server reads from a header block.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -63,25 +46,6 @@ pub struct Submitter<'a> {
     pub date: &'a str,
 }
 
-impl HeaderScan {
-    /// Continues the search. `header` must contain everything that has arrived so far.
-    pub fn end(&mut self, header: &[u8]) -> Option<HeaderEnd> {
-        while let Some(length) = memchr::memchr(b'\n', &header[self.searched..]) {
-            let line = &header[self.line..=self.searched + length];
-            if line == b"\r\n" || line == b"\n" {
-                return Some(HeaderEnd { fields: self.line, separator_missing: false });
-            }
-            if !(is_field(line) || (self.line > 0 && is_continuation(line))) {
-                return Some(HeaderEnd { fields: self.line, separator_missing: true });
-            }
-            self.line += line.len();
-            self.searched = self.line;
-        }
-        self.searched = header.len();
-        None
-    }
-}
-
 /// The fields that say who sent a message and when. Resending a message adds a block of such fields
 /// with the prefix `Resent-` and leaves the original ones unchanged (RFC 5322 §3.6.6).
 #[derive(Debug, Default)]
@@ -105,8 +69,8 @@ const RESENT: &str = "Resent-";
 pub fn scan_header(header: &[u8]) -> HeaderFacts {
     let mut facts = HeaderFacts::default();
     let mut has_message_id = false;
-    for range in fields(header) {
-        let Some((name, value)) = name_and_value(&header[range]) else { continue };
+    for field in fields(header) {
+        let Some((name, value)) = name_and_value(field.bytes) else { continue };
         let is = |wanted: &str| name.eq_ignore_ascii_case(wanted.as_bytes());
         if is("Received") {
             facts.received_count = facts.received_count.saturating_add(1);
@@ -139,9 +103,9 @@ pub fn scan_header(header: &[u8]) -> HeaderFacts {
 pub fn fix_up(header: &mut Vec<u8>, by: &Submitter<'_>) -> String {
     let block = Block::last(header);
     let has = |field: usize| !block.fields[field].is_empty();
-    let mut added = String::new();
+    let mut added = HeaderBuilder::default();
     let mut add = |field: usize, value: &str| {
-        added.push_str(&format!("{}{}: {value}\r\n", block.prefix, NAMES[field]));
+        added.field(&[block.prefix, NAMES[field]].concat(), value);
     };
     if !has(DATE) {
         add(DATE, by.date);
@@ -159,6 +123,7 @@ pub fn fix_up(header: &mut Vec<u8>, by: &Submitter<'_>) -> String {
     if let Some(user) = user.filter(|user| has(FROM) && !block.is_only_author(header, user)) {
         add(SENDER, user);
     }
+    let mut added = added.finish();
     if block.prefix.is_empty() && (user.is_none() || !has(SENDER)) {
         return added;
     }
@@ -185,8 +150,8 @@ impl Block {
         let mut own = Self::default();
         let mut resent: Option<Self> = None;
         let mut ended = false;
-        for range in fields(header) {
-            let Some((name, _)) = name_and_value(&header[range.clone()]) else { continue };
+        for RawField { bytes, range } in fields(header) {
+            let Some((name, _)) = name_and_value(bytes) else { continue };
             let (prefix, rest) = name.split_at(name.len().min(RESENT.len()));
             let resends = prefix.eq_ignore_ascii_case(RESENT.as_bytes());
             let name = if resends { rest } else { name };
@@ -220,55 +185,13 @@ impl Block {
         let Some((_, value)) = name_and_value(&header[range.clone()]) else { return false };
         let mut authors = Authors::default();
         authors.add_field(value);
-        matches!(authors.addresses(), [only] if only.eq_ignore_ascii_case(user))
+        matches!(authors.addresses(), [only] if AddrSpec::new(only).is_spelled_like(user))
     }
-}
-
-/// Splits a field into name and value, without the colon and surrounding white space.
-#[must_use]
-pub fn name_and_value(field: &[u8]) -> Option<(&[u8], &[u8])> {
-    let colon = memchr::memchr(b':', field)?;
-    Some((field[..colon].trim_ascii_end(), field[colon + 1..].trim_ascii()))
-}
-
-/// The fields of a header block, each with its continuation lines.
-#[must_use]
-pub fn fields(header: &[u8]) -> Vec<Range<usize>> {
-    let mut out: Vec<Range<usize>> = Vec::new();
-    let mut at = 0;
-    for line in header.split_inclusive(|b| *b == b'\n') {
-        match out.last_mut() {
-            Some(last) if is_continuation(line) => last.end += line.len(),
-            _ => out.push(at..at + line.len()),
-        }
-        at += line.len();
-    }
-    out
-}
-
-fn is_continuation(line: &[u8]) -> bool {
-    matches!(line.first(), Some(b' ' | b'\t'))
-}
-
-/// Whether the line begins with `Name:`, or `Name :` as in old mail (RFC 5322 §4.5).
-fn is_field(line: &[u8]) -> bool {
-    let Some(colon) = memchr::memchr(b':', line) else { return false };
-    let name = line[..colon].trim_ascii_end();
-    !name.is_empty() && name.iter().all(u8::is_ascii_graphic)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn end(text: &str) -> Option<(usize, bool)> {
-        let whole = HeaderScan::default().end(text.as_bytes());
-        // Feeding the text in pieces must give the same result.
-        let mut scan = HeaderScan::default();
-        let pieces = (0..=text.len()).find_map(|n| scan.end(&text.as_bytes()[..n]));
-        assert_eq!(whole, pieces);
-        whole.map(|e| (e.fields, e.separator_missing))
-    }
 
     fn submit(header: &str, user: Option<&str>, sender_retain: bool) -> (String, String) {
         let mut header = header.as_bytes().to_vec();
@@ -282,15 +205,6 @@ mod tests {
         };
         let added = fix_up(&mut header, &by);
         (added, String::from_utf8(header).unwrap())
-    }
-
-    #[test]
-    fn header_ends_at_an_empty_line_or_a_malformed_field() {
-        assert_eq!(end("A: b\r\nC :\r\n d\r\n\r\nbody\r\n"), Some((15, false)));
-        assert_eq!(end("\r\nbody\r\n"), Some((0, false)));
-        assert_eq!(end("A: b\r\nno field\r\n"), Some((6, true)));
-        assert_eq!(end(" starts badly\r\n"), Some((0, true)));
-        assert_eq!(end("A: b\r\nC: d"), None);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::fixups::{fields, name_and_value};
+use super::reader::fields;
 
 /// The fields of a message, without the empty line after them. Those that were added on the way stand
 /// above the others.
@@ -31,48 +31,40 @@ impl Header {
     }
 
     /// Adds a complete field below those that were added before.
-    pub fn add(&mut self, field: &str) {
-        self.splice(self.added..self.added, field);
+    pub fn add(&mut self, field: &(impl AsRef<[u8]> + ?Sized)) {
+        self.splice(self.added..self.added, field.as_ref());
     }
 
     /// Inserts a complete field before the one with the number `at`, from 0, or behind the last one.
     pub fn insert(&mut self, at: usize, field: &str) {
-        let start = fields(&self.text).get(at).map_or(self.text.len(), |range| range.start);
-        self.splice(start..start, field);
+        let start = fields(&self.text).nth(at).map_or(self.text.len(), |found| found.range.start);
+        self.splice(start..start, field.as_bytes());
     }
 
     /// Replaces the field with this name and number, from 1, by a complete field or by nothing. If
     /// there is none, the new field becomes the last one.
     pub fn replace(&mut self, name: &str, number: usize, field: &str) {
-        let has_name = |range: &Range<usize>| {
-            name_and_value(&self.text[range.clone()])
-                .is_some_and(|(found, _)| found.eq_ignore_ascii_case(name.as_bytes()))
-        };
-        let found = number
-            .checked_sub(1)
-            .and_then(|skip| fields(&self.text).into_iter().filter(has_name).nth(skip));
-        self.splice(found.unwrap_or(self.text.len()..self.text.len()), field);
+        let named = fields(&self.text).filter(|found| found.value_of(name).is_some());
+        let mut ranges = named.map(|found| found.range);
+        let found = number.checked_sub(1).and_then(move |skip| ranges.nth(skip));
+        self.splice(found.unwrap_or(self.text.len()..self.text.len()), field.as_bytes());
     }
 
     /// Removes the fields with this name whose value is unwanted, but not those that were added.
     pub fn remove(&mut self, name: &str, is_unwanted: impl Fn(&[u8]) -> bool) {
         let own = self.text.split_off(self.added);
-        for range in fields(&own) {
-            let field = &own[range];
-            let is_removed = name_and_value(field).is_some_and(|(found, value)| {
-                found.eq_ignore_ascii_case(name.as_bytes()) && is_unwanted(value)
-            });
-            if !is_removed {
-                self.text.extend_from_slice(field);
+        for field in fields(&own) {
+            if !field.value_of(name).is_some_and(&is_unwanted) {
+                self.text.extend_from_slice(field.bytes);
             }
         }
     }
 
-    fn splice(&mut self, range: Range<usize>, field: &str) {
+    fn splice(&mut self, range: Range<usize>, field: &[u8]) {
         if range.start <= self.added && range.end <= self.added {
             self.added = self.added - range.len() + field.len();
         }
-        self.text.splice(range, field.bytes());
+        self.text.splice(range, field.iter().copied());
     }
 }
 

@@ -5,7 +5,7 @@
 //! not recurse, and looks at each line once, so time is linear and memory is constant.
 
 use super::{
-    fixups::{fields, name_and_value},
+    reader::{fields, name_and_value},
     values::{MediaType, PARAMETERS_BYTES_MAX, decoded},
 };
 
@@ -250,8 +250,8 @@ impl MimeScan {
     /// Returns the type, disposition and encoding of a part. Of repeated fields, the last one counts.
     fn read(&mut self, header: &[u8]) -> (MediaType, MediaType, Encoding) {
         let (mut kind, mut disposition, mut encoding) = (None, None, None);
-        for range in fields(header) {
-            let Some((name, value)) = name_and_value(&header[range]) else { continue };
+        for field in fields(header) {
+            let Some((name, value)) = name_and_value(field.bytes) else { continue };
             let is = |wanted: &str| name.trim_ascii().eq_ignore_ascii_case(wanted.as_bytes());
             if is("Content-Type") {
                 if kind.replace(value).is_some() {

@@ -3,6 +3,7 @@
 mod addresses;
 mod authors;
 pub mod bounce;
+mod builder;
 mod clean;
 pub mod date;
 mod edit;
@@ -10,6 +11,7 @@ mod fixups;
 mod fold;
 mod header;
 mod mime;
+mod reader;
 mod received;
 mod status;
 mod text;
@@ -18,15 +20,17 @@ mod xtext;
 
 pub use addresses::{AddressField, Replacement, replace_addresses};
 pub use authors::{Authors, FromForm};
+pub use builder::{HeaderBuilder, OwnMessage, copied_field, local_origin, plain, tagged_subject};
 pub use clean::clean;
 pub use edit::{claimed_server, field, verbatim_field};
-pub use fixups::{
-    HeaderEnd, HeaderFacts, HeaderScan, Submitter, fields, fix_up, name_and_value, scan_header,
-};
+pub use fixups::{HeaderFacts, Submitter, fix_up, scan_header};
 pub use fold::LineFolder;
 pub use header::Header;
 pub use mime::{MimeScan, Part, Parts};
+pub use reader::{
+    HeaderEnd, HeaderScan, RawField, field_values, fields, header_and_body, name_and_value,
+};
 pub use received::{Trace, rfc5322_date};
 pub use status::Status;
 pub use text::{delivery_status, first_text};
-pub use values::{Mailbox, MediaType, field_texts, field_values, mailboxes, without_open_words};
+pub use values::{Mailbox, MediaType, field_texts, mailboxes, without_open_words};

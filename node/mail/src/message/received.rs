@@ -9,8 +9,8 @@ use ppsw_spool::{
     queue::{MessageId, Origin},
 };
 
-/// Lines are wrapped at this length without CRLF, if their words allow it (RFC 5322 §2.1.1).
-const LINE_BYTES: usize = 78;
+use super::builder::HeaderBuilder;
+
 /// Initial capacity for a field. Most are shorter.
 const FIELD_BYTES: usize = 512;
 
@@ -40,7 +40,8 @@ impl Trace<'_> {
         let (server, server_port) = address_and_port(&origin.server);
         let name = comment(&origin.client_name);
         let space = if name.is_empty() { "" } else { " " };
-        let mut field = Field::new("Received:");
+        let mut field = HeaderBuilder::with_capacity(FIELD_BYTES);
+        field.begin("Received");
         let helo = domain(&origin.helo);
         field.word(&["from ", helo, " (", &name, space, "[", &client, "]:", port, ")"]);
         let service = comment(self.service_name);
@@ -58,7 +59,7 @@ impl Trace<'_> {
         }
         field.word(&["(return-path <", &comment(self.sender), ">);"]);
         field.word(&[&rfc5322_date(self.received)]);
-        field.end()
+        field.end().finish()
     }
 }
 
@@ -97,41 +98,6 @@ fn comment(text: &str) -> Cow<'_, str> {
         out.push(if c.is_control() { '?' } else { c });
     }
     Cow::Owned(out)
-}
-
-/// Builds a field and wraps it between words.
-pub(super) struct Field {
-    text: String,
-    /// Length of the last line.
-    column: usize,
-}
-
-impl Field {
-    pub(super) fn new(name: &str) -> Self {
-        let mut text = String::with_capacity(FIELD_BYTES);
-        text.push_str(name);
-        Self { column: text.len(), text }
-    }
-
-    /// Adds a word. Its pieces stay on one line.
-    pub(super) fn word(&mut self, pieces: &[&str]) {
-        let length: usize = pieces.iter().map(|piece| piece.len()).sum();
-        if self.column + 1 + length > LINE_BYTES {
-            self.text.push_str("\r\n\t");
-            // The limit counts a tab as one byte, although it looks wider.
-            self.column = 1;
-        } else {
-            self.text.push(' ');
-            self.column += 1;
-        }
-        pieces.iter().for_each(|piece| self.text.push_str(piece));
-        self.column += length;
-    }
-
-    pub(super) fn end(mut self) -> String {
-        self.text.push_str("\r\n");
-        self.text
-    }
 }
 
 #[cfg(test)]
@@ -173,7 +139,7 @@ mod tests {
         assert!(field.contains("for <fellows@botolph.cam.ac.uk>"));
         assert!(field.contains("(return-path <a\\(b@example.org>); "));
         assert!(field.ends_with("00\r\n") && field.contains("Nov 2023"));
-        assert!(field.lines().all(|l| l.len() <= LINE_BYTES));
+        assert!(field.lines().all(|l| l.len() <= 78));
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 
 use mail_parser::{HeaderValue, parsers::MessageStream};
 
-use super::fixups::{fields, name_and_value};
+use super::reader::field_values;
 
 /// Encoded words in a row that may begin without ending. The parser searches the rest of the field for
 /// the end of each.
@@ -62,12 +62,6 @@ impl MediaType {
             parameters: parameters.map(|one| (one.name.into(), one.value.into())).collect(),
         })
     }
-}
-
-/// Returns the values of the fields with this name, as they are written.
-pub fn field_values<'a>(header: &'a [u8], name: &str) -> impl Iterator<Item = &'a [u8]> {
-    let all = fields(header).into_iter().filter_map(|range| name_and_value(&header[range]));
-    all.filter(|(found, _)| found.eq_ignore_ascii_case(name.as_bytes())).map(|(_, value)| value)
 }
 
 /// Returns the values of the fields with this name, decoded and unfolded.

@@ -6,6 +6,7 @@ use std::{collections::HashMap, sync::Arc};
 use ipnet::IpNet;
 use kdl::{KdlDocument, KdlEntry, KdlNode};
 use miette::SourceSpan;
+use ppsw_mail::AddrSpec;
 
 use super::{
     diagnostic::Errors,
@@ -199,7 +200,7 @@ impl<'t> Compiler<'t> {
                 }
                 Some(net.map_or_else(|| Matcher::Glob(Glob::new(word)), Matcher::Net))
             }
-            Kind::Addresses => match word.rsplit_once('@') {
+            Kind::Addresses => match AddrSpec::new(word).parts() {
                 Some((local, domain)) => {
                     Some(Matcher::Address(Glob::new(local), Glob::new(domain)))
                 }

@@ -4,12 +4,13 @@
 use std::{borrow::Cow, net::IpAddr};
 
 use ipnet::IpNet;
+use ppsw_mail::AddrSpec;
 
 use super::{
     personality::Personalities,
     template::{Facts, Field, Template},
 };
-use crate::tables::{Tables, canonical, canonical_address, line::folded};
+use crate::tables::{Tables, canonical, line::folded};
 
 /// The kind of items in a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -138,9 +139,11 @@ impl Matcher {
                 }
             },
             Self::Address(local_glob, domain_glob) => match subject {
-                Subject::Address(text) => text.rsplit_once('@').is_some_and(|(local, domain)| {
-                    local_glob.matches(&folded(local)) && domain_glob.matches_domain(domain)
-                }),
+                Subject::Address(text) => {
+                    AddrSpec::new(text).parts().is_some_and(|(local, domain)| {
+                        local_glob.matches(&folded(local)) && domain_glob.matches_domain(domain)
+                    })
+                }
                 _ => false,
             },
             Self::Net(net) => match subject {
@@ -157,9 +160,7 @@ impl Matcher {
                 let Some(filled) = template.fill(world.facts) else { return false };
                 match subject {
                     Subject::Domain(text) => canonical(&filled) == canonical(text),
-                    Subject::Address(text) => {
-                        canonical_address(&filled).eq_ignore_ascii_case(&canonical_address(text))
-                    }
+                    Subject::Address(text) => AddrSpec::new(&filled).is_same(text),
                     Subject::LocalPart(text) => filled.eq_ignore_ascii_case(text),
                     Subject::Host(..) => false,
                 }
@@ -179,7 +180,7 @@ fn in_table(name: &str, partial: bool, subject: Subject<'_>, tables: &Tables) ->
         Subject::LocalPart(text) => tables.get(name, text).is_some(),
         Subject::Address(text) => {
             tables.get(name, text).is_some()
-                || text.rsplit_once('@').is_some_and(|(_, text)| domain(text))
+                || AddrSpec::new(text).parts().is_some_and(|(_, text)| domain(text))
         }
         Subject::Host(address, ..) => tables.get_net(name, address).is_some(),
     }

@@ -8,12 +8,14 @@ use std::{
     sync::atomic::{AtomicBool, Ordering},
 };
 
+use ppsw_mail::AddrSpec;
+
 use crate::tables::canonical;
 
 /// Whether another server may read the local part of an address as a route. Quotes and backslashes
 /// make no difference, because servers remove them first.
 pub(crate) fn has_route(address: &str) -> bool {
-    let local = address.rsplit_once('@').map_or(address, |(local, _)| local);
+    let local = AddrSpec::new(address).local();
     local.bytes().any(|byte| matches!(byte, b'%' | b'!' | b'@'))
 }
 
@@ -31,7 +33,7 @@ impl Listing {
     pub(crate) fn note(&self, key: &str, local: &str, domain: &str, has_affix: bool) {
         let is_local = |text: &str| unquoted(text).eq_ignore_ascii_case(&unquoted(local));
         let is_address = |(l, d): (&str, &str)| is_local(l) && canonical(d) == canonical(domain);
-        if is_local(key) || key.rsplit_once('@').is_some_and(is_address) {
+        if is_local(key) || AddrSpec::new(key).parts().is_some_and(is_address) {
             let found = if has_affix { &self.mailbox } else { &self.whole };
             found.store(true, Ordering::Relaxed);
         }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use kdl::KdlEntry;
+use ppsw_mail::AddrSpec;
 
 use super::{
     compiler::Compiler,
@@ -332,7 +333,7 @@ fn expiry(entry: &KdlEntry, errors: &mut Errors) -> Option<Option<Duration>> {
 /// Whether a text can stand in a header field and in the name of a file.
 fn is_address(text: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-_+".contains(&byte);
-    let parts = text.split_once('@');
+    let parts = AddrSpec::new(text).parts();
     parts.is_some_and(|(local, domain)| {
         [local, domain].iter().all(|part| !part.is_empty() && part.bytes().all(is_plain))
     })

@@ -2,6 +2,7 @@
 //! matches decides, as in Exim.
 
 use kdl::{KdlDocument, KdlNode};
+use ppsw_mail::AddrSpec;
 
 use crate::{
     language::{
@@ -43,7 +44,7 @@ impl RetryRules {
         address: &str,
         error: &DeliveryError,
     ) -> Option<&RetryRule> {
-        let domain = address.rsplit_once('@').map_or("", |(_, domain)| domain);
+        let domain = AddrSpec::new(address).domain();
         let fits = |line: &&Line| {
             let listed = |list: &Option<List>, subject| {
                 list.as_ref().is_none_or(|list| definitions.holds(list, subject))

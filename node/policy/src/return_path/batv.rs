@@ -3,6 +3,8 @@
 
 use std::fmt::Write as _;
 
+use ppsw_mail::AddrSpec;
+
 use super::PathSecret;
 
 /// How long bounces are accepted.
@@ -23,7 +25,7 @@ fn rest(local: &str) -> Option<&str> {
 }
 
 pub(super) fn encode(secret: &PathSecret, day: u64, sender: &str) -> Option<String> {
-    let (local, _) = sender.rsplit_once('@')?;
+    let (local, _) = AddrSpec::new(sender).parts()?;
     if is_tagged(local) {
         return None;
     }

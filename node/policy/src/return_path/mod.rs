@@ -13,7 +13,7 @@ use std::{
     },
 };
 
-use ppsw_mail::smtp::mailbox_fault;
+use ppsw_mail::{AddrSpec, smtp::mailbox_fault};
 use ppsw_spool::env::{Clock, SystemClock};
 use ring::hmac;
 
@@ -119,7 +119,7 @@ impl ReturnPaths {
     /// so it is not worth a local part that is too long.
     pub(crate) fn tagged(&self, sender: &str) -> Option<String> {
         let tagged = self.mark(|secret, day| batv::encode(secret, day, sender))?;
-        (tagged.rfind('@')? <= LOCAL_PART_BYTES_MAX).then_some(tagged)
+        (AddrSpec::new(&tagged).parts()?.0.len() <= LOCAL_PART_BYTES_MAX).then_some(tagged)
     }
 
     fn mark(&self, encode: impl Fn(&PathSecret, u64) -> Option<String>) -> Option<String> {
@@ -130,7 +130,7 @@ impl ReturnPaths {
 
     /// Returns the kind of mark that an address appears to have, without verifying it.
     pub(crate) fn mark_of(address: &str, srs_domain: Option<&str>) -> Option<Mark> {
-        let (local, domain) = address.rsplit_once('@')?;
+        let (local, domain) = AddrSpec::new(address).parts()?;
         if batv::is_tagged(local) {
             return Some(Mark::Batv);
         }
@@ -142,7 +142,7 @@ impl ReturnPaths {
     pub(crate) fn restore(&self, address: &str, srs_domain: Option<&str>) -> Option<String> {
         // Nearly all addresses end here.
         let mark = Self::mark_of(address, srs_domain)?;
-        let (local, domain) = address.rsplit_once('@')?;
+        let (local, domain) = AddrSpec::new(address).parts()?;
         let secrets = self.0.secrets.read().unwrap_or_else(PoisonError::into_inner);
         let restored = match mark {
             Mark::Batv => batv::decode(&secrets, self.day(), local, domain),

@@ -6,6 +6,7 @@
 
 use std::{borrow::Cow, fmt::Write as _};
 
+use ppsw_mail::AddrSpec;
 use ring::hmac;
 
 use super::PathSecret;
@@ -44,7 +45,7 @@ pub(super) fn encode(
     sender: &str,
     may_escape: bool,
 ) -> Option<String> {
-    let (local, domain) = sender.rsplit_once('@')?;
+    let (local, domain) = AddrSpec::new(sender).parts()?;
     let escapes = may_escape && local.contains(['/', '"']);
     // The last forwarder must not become longer than the one before.
     let earlier = after(local, "SRS0").map(|rest| (domain, rest));

@@ -2,6 +2,8 @@
 
 use std::{borrow::Cow, sync::Arc};
 
+use ppsw_mail::AddrSpec;
+
 use super::{
     notes::Notes,
     router::{Affix, Prefix, Router, Suffix},
@@ -48,10 +50,7 @@ impl Address {
     /// Parses the address of a recipient. A bare local part gets the domain `qualify`. Returns
     /// `None` if the address is invalid.
     pub(super) fn new(text: &str, qualify: &str) -> Option<Self> {
-        let (local, domain) = match text.rsplit_once('@') {
-            Some((local, domain)) => (local, domain),
-            None => (text, qualify),
-        };
+        let (local, domain) = AddrSpec::new(text).parts_or(qualify);
         if local.is_empty() || domain.is_empty() {
             return None;
         }
@@ -258,14 +257,8 @@ impl Facts for View<'_> {
             Field::Address => Cow::Owned(self.address.text()),
             Field::QualifyDomain => (&*self.definitions.options.qualify_domain).into(),
             Field::Sender => Cow::Borrowed(self.context.sender),
-            Field::SenderDomain => {
-                let parts = self.context.sender.rsplit_once('@');
-                parts.map_or(Cow::Borrowed(""), |(_, domain)| canonical(domain))
-            }
-            Field::SenderLocalPart => {
-                let parts = self.context.sender.rsplit_once('@');
-                Cow::Borrowed(parts.map_or(self.context.sender, |(local, _)| local))
-            }
+            Field::SenderDomain => AddrSpec::new(self.context.sender).canonical_domain(),
+            Field::SenderLocalPart => Cow::Borrowed(AddrSpec::new(self.context.sender).local()),
             // Templates of routers cannot contain the fields of rules.
             _ => Cow::Borrowed(""),
         }

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use ppsw_mail::AddrSpec;
 use ppsw_spool::queue::SenderKind;
 
 use super::{
@@ -20,7 +21,6 @@ use crate::{
         template::found,
     },
     limits,
-    tables::canonical_address,
 };
 
 /// Default reason if no router takes an address.
@@ -116,10 +116,7 @@ impl AddressResolver<'_> {
             }
             Precondition::FromParent(parent) => {
                 let (parent, last) = (parent.fill(view), view.address.parent());
-                let same = |a: &str, b: &str| {
-                    canonical_address(a).eq_ignore_ascii_case(&canonical_address(b))
-                };
-                matches!((parent, last), (Some(a), Some(b)) if same(&a, b))
+                matches!((parent, last), (Some(a), Some(b)) if AddrSpec::new(&a).is_same(b))
             }
         }
     }

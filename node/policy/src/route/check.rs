@@ -7,7 +7,7 @@
 use std::{borrow::Cow, cell::RefCell, collections::HashSet};
 
 use futures::FutureExt;
-use ppsw_mail::message::Status;
+use ppsw_mail::{AddrSpec, message::Status};
 
 use super::{
     hosts::{Found, Manner, Search},
@@ -291,7 +291,7 @@ impl<'a> MadeUp<'a> {
     /// A key may be a domain, a local part or an address. Routers that ask for any of these get the
     /// key.
     fn of(tables: &'a Tables, key: &'a str, domain: &'a str) -> Self {
-        let (local, domain) = match key.rsplit_once('@') {
+        let (local, domain) = match AddrSpec::new(key).parts() {
             Some(parts) => parts,
             // The aliases of a domain are looked up by local part, in the table of the domain.
             None if domain == "domain.invalid" => (key, key),

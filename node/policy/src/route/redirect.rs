@@ -1,7 +1,7 @@
 //! Parses the data of redirect routers. It may contain only addresses, and nothing that runs a
 //! program or writes a file.
 
-use ppsw_mail::smtp::mailbox_fault;
+use ppsw_mail::{AddrSpec, smtp::mailbox_fault};
 
 use crate::files;
 
@@ -106,7 +106,7 @@ fn forbidden(text: &str) -> &'static str {
 
 /// Whether an address has a simple form that is certainly valid. Most have.
 pub(crate) fn is_plain(text: &str) -> bool {
-    let Some((local, domain)) = text.split_once('@') else { return false };
+    let Some((local, domain)) = AddrSpec::new(text).parts() else { return false };
     let word = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
     !local.is_empty()
         && local.bytes().all(|byte| word(byte) || matches!(byte, b'.' | b'+'))
@@ -122,7 +122,7 @@ fn address_fault(text: &str) -> Option<String> {
             "has {c} in it; write plain quotation marks and apostrophes, or none"
         ));
     }
-    let (local, domain) = text.rsplit_once('@').unwrap_or((text, "qualified"));
+    let (local, domain) = AddrSpec::new(text).parts_or("qualified");
     if local.is_empty() || domain.is_empty() {
         return odd("lacks a part; write local-part@domain");
     }

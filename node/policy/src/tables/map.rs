@@ -7,6 +7,7 @@ use std::{borrow::Cow, hash::BuildHasher, net::IpAddr};
 use foldhash::quality::RandomState;
 use ipnet::IpNet;
 use ppsw_control::versions::canonical;
+use ppsw_mail::AddrSpec;
 use prefix_trie::joint::JointPrefixMap;
 
 use super::line::folded;
@@ -31,7 +32,7 @@ impl Keys {
         if key.is_ascii() && !key.ends_with('.') {
             return folded(key);
         }
-        match key.rsplit_once('@') {
+        match AddrSpec::new(key).parts() {
             Some((local, domain)) => {
                 Cow::Owned([&folded(local), "@", &*canonical(domain)].concat())
             }

@@ -3,6 +3,7 @@
 use std::{io, path::Path, time::Duration};
 
 use moka::sync::Cache as Bounded;
+use ppsw_mail::AddrSpec;
 use ppsw_spool::env::UnixMs;
 use serde::{Deserialize, Serialize};
 
@@ -66,7 +67,7 @@ struct Line {
 
 impl Key {
     pub(super) fn new(address: &str, reverse_path: &str) -> Self {
-        let (local, domain) = address.rsplit_once('@').unwrap_or((address, ""));
+        let (local, domain) = AddrSpec::new(address).parts_or("");
         let domain = domain.to_lowercase();
         // Tabs separate the parts, because no address that can be asked about contains one.
         Self {

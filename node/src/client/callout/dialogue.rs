@@ -2,6 +2,7 @@
 
 use std::{borrow::Cow, time::Duration};
 
+use ppsw_mail::AddrSpec;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -87,7 +88,7 @@ pub(super) async fn ask(session: &mut Session, envelope: &Envelope<'_>) -> Resul
         };
     }
     if envelope.random
-        && let Some((_, domain)) = address.rsplit_once('@')
+        && let Some((_, domain)) = AddrSpec::new(&address).parts()
     {
         let nobody = format!("RCPT TO:<nobody-{:016x}@{domain}>\r\n", rand::random::<u64>());
         if command(session, "RCPT", &nobody, time).await?.is_positive() {

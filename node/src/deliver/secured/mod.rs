@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt as _, stream};
-use ppsw_mail::message::Status;
+use ppsw_mail::{AddrSpec, message::Status};
 use ppsw_policy::{
     dns::{Dane, Dns, DnsError},
     route::{Destination, Host, Protocol, RouteResult, Sts, Target, Tls},
@@ -71,7 +71,7 @@ impl Publications<'_> {
         let mut judge = Judge { records, known, required, failures };
         for target in routed.iter_mut().flatten() {
             if let RouteResult::Deliver(to) = &mut target.result
-                && let Err(result) = judge.restrict(to, domain(&target.address))
+                && let Err(result) = judge.restrict(to, AddrSpec::new(&target.address).domain())
             {
                 target.result = result;
             }
@@ -231,7 +231,7 @@ fn names_count(dane: &Dane) -> bool {
 /// Returns the hosts that come from the DNS, each with the domain whose publications apply.
 fn public_hosts(routed: &[Vec<Target>]) -> impl Iterator<Item = (&str, &Host)> {
     let destinations = routed.iter().flatten().filter_map(|target| match &target.result {
-        RouteResult::Deliver(to) => Some((domain(&target.address), &**to)),
+        RouteResult::Deliver(to) => Some((AddrSpec::new(&target.address).domain(), &**to)),
         _ => None,
     });
     destinations.flat_map(|(recipient, to)| {
@@ -246,10 +246,6 @@ fn policy_domain<'a>(to: &Destination, host: &'a Host, recipient: &'a str) -> Op
     let obeys = to.protocol == Protocol::Smtp && matches!(to.tls, Tls::May | Tls::Must);
     (obeys && (host.mx || to.hosts.iter().all(is_public)))
         .then(|| host.demands.gateway.as_deref().unwrap_or(recipient))
-}
-
-fn domain(address: &str) -> &str {
-    address.rsplit_once('@').map_or("", |(_, domain)| domain)
 }
 
 #[cfg(test)]

@@ -5,10 +5,13 @@ use std::{collections::BTreeMap, io::Write as _};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use flate2::{Compression, write::GzEncoder};
-use ppsw_mail::message::{date::rfc3339, rfc5322_date};
+use ppsw_mail::{
+    AddrSpec,
+    message::{HeaderBuilder, OwnMessage, date::rfc3339},
+};
 use ppsw_spool::{
     env::UnixMs,
-    queue::{Envelope, MessageId, Origin, Provenance, Recipient, TlsDemand},
+    queue::{Envelope, MessageId, TlsDemand},
 };
 use serde_json::{Value, json};
 
@@ -46,7 +49,7 @@ enum Kind {
 
 impl Report<'_> {
     fn submitter(&self) -> &str {
-        self.from.rsplit_once('@').map_or(self.from, |(_, domain)| domain)
+        AddrSpec::new(self.from).parts_or(self.from).1
     }
 
     /// Every node would give the same report the same name, so that receivers recognize a second one.
@@ -129,45 +132,41 @@ impl Report<'_> {
     }
 
     pub(super) fn to_message(&self, to: &str, id: MessageId, now: UnixMs) -> (Envelope, Bytes) {
-        let (domain, submitter, report, from) =
-            (self.domain, self.submitter(), self.id(), self.from);
+        let (domain, submitter, report) = (self.domain, self.submitter(), self.id());
         let begin = self.day * DAY_MS / 1_000;
         let file = format!("{submitter}!{domain}!{begin}!{}.json.gz", begin + DAY_MS / 1_000 - 1);
-        let message_id = format!("<E{id}@{submitter}>");
         let boundary = format!("report-{id}");
         let encoded = BASE64_STANDARD.encode(self.compressed());
         let lines: Vec<&str> = (0..encoded.len())
             .step_by(BASE64_LINE)
             .filter_map(|at| encoded.get(at..(at + BASE64_LINE).min(encoded.len())))
             .collect();
-        let text = format!(
-            "Date: {}\r\nFrom: <{from}>\r\nTo: <{to}>\r\n\
-             Subject: Report Domain: {domain} Submitter: {submitter}\r\n Report-ID: <{report}>\r\n\
-             Message-ID: {message_id}\r\nTLS-Report-Domain: {domain}\r\n\
-             TLS-Report-Submitter: {submitter}\r\nTLS-Required: No\r\nAuto-Submitted: auto-generated\r\n\
-             MIME-Version: 1.0\r\nContent-Type: multipart/report; report-type=\"tlsrpt\";\r\n \
-             boundary=\"{boundary}\"\r\n\r\n--{boundary}\r\nContent-Type: text/plain; charset=us-ascii\r\n\r\n\
-             This is a report about TLS with the mail servers of {domain} (RFC 8460).\r\n\r\n\
-             --{boundary}\r\nContent-Type: application/tlsrpt+gzip\r\nContent-Transfer-Encoding: base64\r\n\
-             Content-Disposition: attachment;\r\n filename=\"{file}\"\r\n\r\n{}\r\n--{boundary}--\r\n",
-            rfc5322_date(now),
-            lines.join("\r\n")
-        );
-        let envelope = Envelope {
-            recipients: vec![Recipient { address: to.to_owned(), ..Recipient::default() }],
-            origin: Origin {
-                personality: "local".into(),
-                protocol: "local".into(),
-                helo: submitter.to_owned(),
-                ..Origin::default()
-            },
-            received: now,
-            message_id_field: message_id,
-            provenance: Some(Provenance::notice(from.to_owned())),
-            // A report must arrive although TLS fails (RFC 8460 §5.3).
-            tls: TlsDemand::Optional,
-            ..Envelope::default()
-        };
+        let subject =
+            &format!("Report Domain: {domain} Submitter: {submitter} Report-ID: <{report}>");
+        let from = ("", self.from);
+        let message =
+            OwnMessage { id, now, host_name: submitter, from, to, reply_to: None, subject };
+        let kind = "multipart/report; report-type=\"tlsrpt\";";
+        let mut text = message
+            .header()
+            .field("TLS-Report-Domain", domain)
+            .field("TLS-Report-Submitter", submitter)
+            .field("TLS-Required", "No")
+            .field("Auto-Submitted", "auto-generated")
+            .field("MIME-Version", "1.0")
+            .items("Content-Type", &[kind, &format!("boundary=\"{boundary}\"")])
+            .finish();
+        let about =
+            format!("This is a report about TLS with the mail servers of {domain} (RFC 8460).\r\n");
+        text += &HeaderBuilder::part(&boundary)
+            .field("Content-Type", "text/plain; charset=us-ascii")
+            .body(&about);
+        text += &HeaderBuilder::part(&boundary)
+            .content(&["application/tlsrpt+gzip"], "base64")
+            .items("Content-Disposition", &["attachment;", &format!("filename=\"{file}\"")])
+            .body(&format!("{}\r\n--{boundary}--\r\n", lines.join("\r\n")));
+        // A report must arrive although TLS fails (RFC 8460 §5.3).
+        let envelope = Envelope { tls: TlsDemand::Optional, ..message.envelope(text.as_bytes()) };
         (envelope, Bytes::from(text))
     }
 }

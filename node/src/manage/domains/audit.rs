@@ -6,12 +6,12 @@
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
+use ppsw_mail::AddrSpec;
 use ppsw_policy::{
     Configuration,
     aliases::{REQUIRED, addresses_of, table_name},
     dns::Dns,
     route::{self, MessageContext, RouteResult, Target, redirect::items},
-    tables::canonical_address,
 };
 use tokio::time::timeout;
 
@@ -188,19 +188,15 @@ impl Checker<'_> {
     /// Explains why an address failed although it is an alias: returns the loop that it is part of.
     /// No router redirects an address twice on the same way (docs/routing.md).
     fn way_back(&self, target: &Target) -> Option<String> {
-        let (local, domain) = target.address.rsplit_once('@')?;
+        let (local, domain) = AddrSpec::new(&target.address).parts()?;
         let value = self.configuration.tables().get(&table_name(domain), local)?;
         let mut way: Vec<&str> = target.parents.iter().map(String::as_str).collect();
         way.push(&target.address);
         let again = addresses_of(value)
-            .find(|address| way.iter().any(|passed| same_address(passed, address)))?;
+            .find(|address| way.iter().any(|passed| AddrSpec::new(passed).is_same(address)))?;
         way.push(again);
         Some(way.join(" → "))
     }
-}
-
-fn same_address(a: &str, b: &str) -> bool {
-    canonical_address(a).eq_ignore_ascii_case(&canonical_address(b))
 }
 
 /// Puts a text on one line, and limits its length.

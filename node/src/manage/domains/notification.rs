@@ -4,15 +4,12 @@
 use std::fmt::Write as _;
 
 use bytes::Bytes;
-use ppsw_mail::message::{
-    bounce::{plain, wrap},
-    rfc5322_date,
-};
+use ppsw_mail::message::{OwnMessage, bounce::wrap, plain, rfc5322_date};
 use ppsw_policy::Options;
 use ppsw_proto::control as pb;
 use ppsw_spool::{
     env::UnixMs,
-    queue::{Envelope, MessageId, Origin, Provenance, Recipient},
+    queue::{Envelope, MessageId},
 };
 
 use super::audit::Audit;
@@ -129,35 +126,12 @@ impl Notification {
     pub(crate) fn to_message(&self, writer: &Writer<'_>) -> (Envelope, Bytes) {
         let Writer { options, host_name, id, now } = *writer;
         let own = format!("postmaster@{}", options.qualify_domain);
-        let from = plain(options.errors_reply_to.as_ref().unwrap_or(&own));
-        let to = format!("postmaster@{}", self.domain);
-        let message_id = format!("<E{id}@{}>", plain(host_name));
-        let mut text = String::new();
-        let _ = write!(text, "Date: {}\r\n", rfc5322_date(now));
-        let _ = write!(text, "From: {} <{from}>\r\nTo: <{}>\r\n", self.from, plain(&to));
-        let _ = write!(text, "Subject: {}\r\nMessage-ID: {message_id}\r\n", plain(&self.subject));
-        // Keeps automatic responders from answering (RFC 3834 §5).
-        text.push_str("Auto-Submitted: auto-generated\r\nMIME-Version: 1.0\r\n");
-        text.push_str(
-            "Content-Type: text/plain; charset=utf-8\r\nContent-Transfer-Encoding: 8bit\r\n\r\n",
-        );
-        text.push_str(&self.body);
-        let envelope = Envelope {
-            sender: options.errors_reply_to.clone().unwrap_or_default(),
-            recipients: vec![Recipient { address: to, ..Recipient::default() }],
-            origin: Origin {
-                personality: "local".into(),
-                protocol: "local".into(),
-                helo: host_name.to_owned(),
-                ..Origin::default()
-            },
-            received: now,
-            eight_bit: !text.is_ascii(),
-            message_id_field: message_id,
-            provenance: Some(Provenance::notice(from.to_string())),
-            ..Envelope::default()
-        };
-        (envelope, Bytes::from(text))
+        let from = (self.from, options.errors_reply_to.as_deref().unwrap_or(&own));
+        let (to, subject) = (&format!("postmaster@{}", self.domain), &self.subject);
+        let message = OwnMessage { id, now, host_name, from, to, reply_to: None, subject };
+        let (envelope, content) = message.with_text(&self.body);
+        let sender = options.errors_reply_to.clone().unwrap_or_default();
+        (Envelope { sender, ..envelope }, Bytes::from(content))
     }
 }
 

@@ -11,7 +11,7 @@ use ppsw_control::{
     Plane,
     versions::{Expected, NewContent, NewContents, VersionError},
 };
-use ppsw_mail::message::bounce::{plain, wrap};
+use ppsw_mail::message::{bounce::wrap, plain};
 use ppsw_policy::Configuration;
 use ppsw_proto::control as pb;
 use ppsw_spool::env::{Clock, UnixMs};

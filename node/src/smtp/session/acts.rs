@@ -1,6 +1,6 @@
 //! Counts what strangers do, for their reputation.
 
-use ppsw_mail::smtp::reply::Reply;
+use ppsw_mail::{AddrSpec, smtp::reply::Reply};
 use ppsw_policy::clients::Act;
 
 use super::Session;
@@ -18,7 +18,7 @@ impl Session {
         };
         // The users' own accounts tell more about them than their networks.
         if self.connection.authenticated.is_none() {
-            let (_, domain) = sender.rsplit_once('@').unwrap_or_default();
+            let domain = AddrSpec::new(sender).domain();
             let (client, now) = (self.connection.client.ip(), self.front.clock.now());
             self.front.around.clients.count(client, domain, act, now);
         }

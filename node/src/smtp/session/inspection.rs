@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use ppsw_mail::{
+    AddrSpec,
     message::{Authors, Header, MimeScan, clean},
     smtp::address::mailbox_fault,
 };
@@ -154,7 +155,8 @@ impl Inspection {
                     }
                 }
                 Edit::RemoveRecipient(address) => {
-                    mail.recipients.retain(|known| !known.address.eq_ignore_ascii_case(&address));
+                    mail.recipients
+                        .retain(|known| !AddrSpec::new(&known.address).is_spelled_like(&address));
                 }
                 // A change of the header, see above.
                 Edit::AddField { .. }

@@ -10,6 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use ppsw_mail::message::HeaderBuilder;
 use ppsw_spool::queue::{Damage, QueuedMessage};
 
 pub(super) struct Maildir {
@@ -20,13 +21,12 @@ pub(super) struct Maildir {
 
 /// The envelope, as header fields: the sender, and the recipients that are left to deliver.
 pub(super) fn head(message: &QueuedMessage) -> String {
-    // Other programs read this line by line.
-    let clean = |text: &str| text.replace(char::is_control, "?");
-    let mut head = format!("Return-Path: <{}>\r\n", clean(&message.envelope.sender));
+    let mut head = HeaderBuilder::default();
+    head.mailbox("Return-Path", "", &message.envelope.sender);
     for attempt in message.recipients.iter().filter(|attempt| attempt.is_open()) {
-        head += &format!("X-Envelope-To: {}\r\n", clean(&attempt.recipient.address));
+        head.field("X-Envelope-To", &attempt.recipient.address);
     }
-    head
+    head.finish()
 }
 
 impl Maildir {

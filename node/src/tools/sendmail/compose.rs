@@ -1,7 +1,8 @@
 //! Makes a complete message from what a program writes.
 
 use ppsw_mail::message::{
-    Header, HeaderScan, Mailbox, Submitter, field_values, fix_up, mailboxes, rfc5322_date,
+    Header, HeaderBuilder, Mailbox, Submitter, field_values, fix_up, header_and_body, mailboxes,
+    rfc5322_date,
 };
 use ppsw_spool::{env::UnixMs, queue::MessageId};
 
@@ -43,10 +44,7 @@ impl Author<'_> {
         reads_recipients: bool,
     ) -> Letter {
         let text = with_crlf(text);
-        let end = HeaderScan::default().end(&text);
-        let (length, separated) =
-            end.map_or((text.len(), true), |end| (end.fields, !end.separator_missing));
-        let (head, body) = text.split_at(length);
+        let (head, body) = header_and_body(&text);
         let mut all: Vec<String> = recipients.iter().map(|to| self.complete(to)).collect();
         if reads_recipients {
             all.extend(named(head).iter().map(|to| self.complete(to)));
@@ -63,9 +61,7 @@ impl Author<'_> {
         let has_from = field_values(&header, "From").next().is_some();
         let mut content = Vec::new();
         if let Some(name) = self.name.filter(|_| !has_from) {
-            let plain = |c: char| !c.is_control() && !"\"\\<>".contains(c);
-            let name: String = name.chars().filter(|c| plain(*c)).collect();
-            content = format!("From: \"{name}\" <{sender}>\r\n").into_bytes();
+            content = HeaderBuilder::default().mailbox("From", name, &sender).finish().into_bytes();
         }
         let second = self.now.0 / 1_000;
         let id = MessageId { second, counter: u64::from(std::process::id()), node: 0 };
@@ -81,9 +77,7 @@ impl Author<'_> {
         let added = fix_up(&mut header, &by);
         content.extend_from_slice(added.as_bytes());
         content.extend_from_slice(&header);
-        if !separated || body.is_empty() {
-            content.extend_from_slice(b"\r\n");
-        }
+        content.extend_from_slice(b"\r\n");
         content.extend_from_slice(body);
         Letter { sender, recipients: all, content }
     }
@@ -135,17 +129,18 @@ pub(super) fn report(
     if letter.sender.is_empty() {
         return None;
     }
-    let mut text = format!(
-        "From: Mail system <postmaster@{}>\nTo: <{}>\nSubject: Mail could not be delivered\n\
-         Auto-Submitted: auto-replied\n\nYour message was not delivered to:\n\n",
-        by.domain, letter.sender
-    );
+    let mut text = HeaderBuilder::default()
+        .mailbox("From", "Mail system", &format!("postmaster@{}", by.domain))
+        .mailbox("To", "", &letter.sender)
+        .text("Subject", "Mail could not be delivered")
+        .field("Auto-Submitted", "auto-replied")
+        .body("Your message was not delivered to:\n\n");
     for (address, why) in refused {
         text += &format!("  {address}\n    {why}\n");
     }
     text += "\nIts header:\n\n";
-    let end = memchr::memmem::find(&letter.content, b"\r\n\r\n").unwrap_or(letter.content.len());
-    let header = String::from_utf8_lossy(letter.content.get(..end.min(16_384)).unwrap_or_default());
+    let (header, _) = header_and_body(&letter.content);
+    let header = String::from_utf8_lossy(&header[..header.len().min(16_384)]);
     text += &header.replace('\r', "");
     let nobody = Author { sender: "", name: None, ..*by };
     Some(nobody.compose(text.as_bytes(), std::slice::from_ref(&letter.sender), false))
@@ -174,7 +169,10 @@ mod tests {
             ("anna@host.example", &["root@host.example".to_owned()][..])
         );
         let text = text(&letter);
-        assert!(text.starts_with("From: \"Anna A\" <anna@host.example>\r\nDate: "), "{text}");
+        assert!(
+            text.starts_with("From: \"Anna \\\"A\\\"\" <anna@host.example>\r\nDate: "),
+            "{text}"
+        );
         assert!(text.contains("\r\nMessage-ID: <") && text.ends_with("\r\n\r\nhello\r\nthere\r\n"));
     }
 

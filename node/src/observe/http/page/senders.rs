@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use maud::{Markup, html};
 use ppsw_control::ClusterView;
+use ppsw_mail::AddrSpec;
 use ppsw_proto::control::BusySender;
 
 use super::words;
@@ -14,8 +15,8 @@ const PAGE_SENDERS_MAX: usize = 5;
 
 pub(super) fn table(view: &ClusterView) -> Markup {
     let busy = view.status.busy.clone().unwrap_or_default();
-    let user = |name: &str| name.split('@').next().unwrap_or_default().to_owned();
-    let domain = |name: &str| name.rsplit('@').next().unwrap_or_default().to_owned();
+    let user = |name: &str| AddrSpec::new(name).local().to_owned();
+    let domain = |name: &str| AddrSpec::new(name).parts_or(name).1.to_owned();
     let rows: Vec<(&str, String, u64)> = sums("user", &busy.users, user)
         .into_iter()
         .chain(sums("sender's domain", &busy.senders, domain))

@@ -1,0 +1,201 @@
+//! Splits and compares addresses, and gives domains their canonical form: ASCII (RFC 5890) in lower
+//! case, so that `Bücher.example` and `xn--bcher-kva.example` are the same domain.
+
+use std::borrow::Cow;
+
+use url::Host;
+
+/// An address without a name or angle brackets (RFC 5322 §3.4.1). It is not validated, and may lack a
+/// domain. The last `@` separates its parts, because a quoted local part may contain others.
+#[derive(Clone, Copy, Debug)]
+pub struct AddrSpec<'a>(&'a str);
+
+impl<'a> AddrSpec<'a> {
+    #[must_use]
+    pub const fn new(text: &'a str) -> Self {
+        Self(text)
+    }
+
+    /// Returns the address at the start of a text that may go on after a space.
+    #[must_use]
+    pub fn leading(text: &'a str) -> &'a str {
+        let rest = Self(text).domain();
+        rest.find(' ').map_or(text, |end| &text[..text.len() - rest.len() + end])
+    }
+
+    /// Returns the local part and the domain, if there is an `@`.
+    #[inline]
+    #[must_use]
+    pub fn parts(self) -> Option<(&'a str, &'a str)> {
+        self.0.rsplit_once('@')
+    }
+
+    /// Returns the local part and the domain, which is `default` if there is no `@`.
+    #[inline]
+    #[must_use]
+    pub fn parts_or(self, default: &'a str) -> (&'a str, &'a str) {
+        self.parts().unwrap_or((self.0, default))
+    }
+
+    /// Returns the local part, which is the whole text if there is no `@`.
+    #[must_use]
+    pub fn local(self) -> &'a str {
+        self.parts_or("").0
+    }
+
+    /// Returns the domain as it is written. It is empty if there is no `@`.
+    #[must_use]
+    pub fn domain(self) -> &'a str {
+        self.parts_or("").1
+    }
+
+    #[must_use]
+    pub fn canonical_domain(self) -> Cow<'a, str> {
+        canonical(self.domain())
+    }
+
+    /// Returns the canonical address in lower case, by which members and users are looked up.
+    #[must_use]
+    pub fn key(self) -> String {
+        canonical_address(self.0).to_lowercase()
+    }
+
+    /// Compares the canonical forms of two addresses, ignoring the case of ASCII letters.
+    #[must_use]
+    pub fn is_same(self, other: &str) -> bool {
+        canonical_address(self.0).eq_ignore_ascii_case(&canonical_address(other))
+    }
+
+    /// Compares two addresses as they are written, ignoring the case of ASCII letters.
+    #[must_use]
+    pub const fn is_spelled_like(self, other: &str) -> bool {
+        self.0.eq_ignore_ascii_case(other)
+    }
+}
+
+/// Returns the canonical form of a domain. Borrows it if nothing changes, which is the usual case.
+///
+/// Everything that can be in an address stays valid: underscores, address literals, and labels that no registry would
+/// accept only become lower case. In a pattern, labels with `*` are kept.
+#[must_use]
+pub fn canonical(domain: &str) -> Cow<'_, str> {
+    let domain = without_root(domain);
+    if !domain.is_ascii() {
+        let name = to_dns(domain);
+        return Cow::Owned(without_root(&name).to_owned());
+    }
+    if domain.bytes().any(|byte| byte.is_ascii_uppercase()) {
+        return Cow::Owned(domain.to_ascii_lowercase());
+    }
+    Cow::Borrowed(domain)
+}
+
+/// Returns an address with the canonical form of its domain. Only the destination knows the meaning of the local
+/// part, so that is kept.
+#[must_use]
+pub fn canonical_address(address: &str) -> Cow<'_, str> {
+    let Some((local, domain)) = AddrSpec(address).parts() else { return Cow::Borrowed(address) };
+    match canonical(domain) {
+        Cow::Borrowed(same) if same.len() == domain.len() => Cow::Borrowed(address),
+        other => Cow::Owned([local, "@", &other].concat()),
+    }
+}
+
+/// Removes the final dot, which is optional.
+fn without_root(domain: &str) -> &str {
+    match domain.strip_suffix('.') {
+        Some(rest) if !rest.is_empty() && !rest.ends_with('.') => rest,
+        _ => domain,
+    }
+}
+
+fn to_dns(domain: &str) -> String {
+    // Ideographic full stops separate labels too (UTS 46).
+    let labels = domain.split(['.', '\u{3002}', '\u{ff0e}', '\u{ff61}']);
+    labels.map(label_to_dns).collect::<Vec<_>>().join(".")
+}
+
+fn label_to_dns(label: &str) -> String {
+    // `%41` would be decoded to "A", because this is the parser for URLs.
+    if !label.is_ascii() && !label.contains(['*', '%']) {
+        // The suffix keeps a numeric label from being parsed as an IPv4 address.
+        let host = Host::parse(&format!("{label}.x"));
+        if let Ok(Host::Domain(host)) = &host
+            && let Some(label) = host.strip_suffix(".x").filter(|label| !label.is_empty())
+        {
+            return label.to_owned();
+        }
+    }
+    label.to_lowercase()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn domains_have_one_canonical_form() {
+        for (domain, expected) in [
+            ("bücher.example", "xn--bcher-kva.example"),
+            ("BÜCHER.Example.", "xn--bcher-kva.example"),
+            // "u" and a combining diaeresis, as in file names on macOS.
+            ("bu\u{308}cher.example", "xn--bcher-kva.example"),
+            ("XN--BCHER-KVA.example", "xn--bcher-kva.example"),
+            ("*.bücher.example", "*.xn--bcher-kva.example"),
+            ("bü*.bücher.example", "bü*.xn--bcher-kva.example"),
+            ("例え。テスト", "xn--r8jz45g.xn--zckzah"),
+            ("my_dept.bücher.example", "my_dept.xn--bcher-kva.example"),
+            ("bü_cher.example", "xn--b_cher-3ya.example"),
+            ("My_Dept.Example", "my_dept.example"),
+            ("bü%41.example", "bü%41.example"),
+            ("１２.example", "12.example"),
+            ("[IPv6:2001:DB8::1]", "[ipv6:2001:db8::1]"),
+            ("-odd-.example", "-odd-.example"),
+            (".", "."),
+            ("", ""),
+        ] {
+            assert_eq!(canonical(domain), expected, "{domain}");
+            assert_eq!(canonical(expected), expected, "twice is as good as once");
+        }
+    }
+
+    #[test]
+    fn canonical_domains_are_borrowed() {
+        assert!(matches!(canonical("cam.ac.uk"), Cow::Borrowed("cam.ac.uk")));
+        assert!(matches!(canonical("cam.ac.uk."), Cow::Borrowed("cam.ac.uk")));
+        assert!(matches!(canonical_address("A.b@cam.ac.uk"), Cow::Borrowed("A.b@cam.ac.uk")));
+    }
+
+    #[test]
+    fn only_the_domain_becomes_canonical() {
+        assert_eq!(canonical_address("Müller@Bücher.example"), "Müller@xn--bcher-kva.example");
+        assert_eq!(canonical_address("a@b@X.example."), "a@b@x.example");
+        assert_eq!(canonical_address("Postmaster"), "Postmaster");
+    }
+
+    #[test]
+    fn last_at_sign_separates_the_parts() {
+        let quoted = AddrSpec::new("\"a@b\"@X.example");
+        assert_eq!((quoted.local(), quoted.domain()), ("\"a@b\"", "X.example"));
+        assert_eq!(quoted.canonical_domain(), "x.example");
+        let bare = AddrSpec::new("postmaster");
+        assert_eq!((bare.parts(), bare.local(), bare.domain()), (None, "postmaster", ""));
+        assert_eq!(AddrSpec::leading("\"a b\"@x via copy"), "\"a b\"@x");
+        assert_eq!(AddrSpec::leading("no address"), "no address");
+    }
+
+    #[test]
+    fn spellings_of_a_domain_are_the_same_address() {
+        let (one, other) = (AddrSpec::new("Anna@Bücher.example"), "anna@xn--bcher-kva.example");
+        assert!(one.is_same(other) && !one.is_spelled_like(other));
+        assert_eq!(one.key(), other);
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn canonical_form_is_stable(text in "([a-zA-Z0-9._*%-]|[üßÜ例。١]|\\PC){0,20}") {
+            let once = canonical(&text).into_owned();
+            proptest::prop_assert_eq!(canonical(&once), once.as_str());
+        }
+    }
+}

@@ -1,0 +1,266 @@
+//! Writes header fields and our own messages. It encodes (RFC 2047), quotes and folds, so no value can
+//! start a new field or end the header.
+
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use ppsw_spool::{
+    env::UnixMs,
+    queue::{Envelope, MessageId, Origin, Provenance, Recipient},
+};
+
+use super::rfc5322_date;
+
+/// Lines are folded at this length without CRLF, if their words allow it (RFC 5322 §2.1.1).
+const LINE_BYTES: usize = 78;
+
+/// Longest piece without white space, far below the limit of a line (RFC 5322 §2.1.1).
+pub(super) const WORD_BYTES_MAX: usize = 900;
+
+/// Bytes of text in one encoded word. RFC 2047 §2 limits its line to 76 characters.
+const ENCODED_BYTES_MAX: usize = 39;
+
+/// Writes a header, field by field. Names are trusted; in values, control characters become spaces.
+#[derive(Debug, Default)]
+pub struct HeaderBuilder {
+    text: String,
+    /// Length of the last line.
+    column: usize,
+}
+
+impl HeaderBuilder {
+    /// Starts the header of a MIME part, after the delimiter before it.
+    #[must_use]
+    pub fn part(boundary: &str) -> Self {
+        Self { text: format!("\r\n--{boundary}\r\n"), column: 0 }
+    }
+
+    /// Adds a field whose value has a syntax of its own, such as a date or an address.
+    pub fn field(&mut self, name: &str, value: &str) -> &mut Self {
+        self.items(name, &[value])
+    }
+
+    /// Adds a field that may be folded between its items, but not within them.
+    pub fn items(&mut self, name: &str, items: &[&str]) -> &mut Self {
+        self.begin(name);
+        for (number, item) in items.iter().enumerate() {
+            self.push(&[&plain(item)], (number > 0).then_some('\t'));
+        }
+        self.end()
+    }
+
+    /// Adds a field with free text, such as `Subject`.
+    pub fn text(&mut self, name: &str, text: &str) -> &mut Self {
+        self.begin(name).words(&plain(text)).end()
+    }
+
+    /// Adds a field with a display name, which may be empty, and an address in angle brackets.
+    pub fn mailbox(&mut self, name: &str, display: &str, address: &str) -> &mut Self {
+        self.begin(name);
+        let display = plain(display);
+        let display = display.trim();
+        let is_atom = |atom: &str| !atom.is_empty() && atom.chars().all(char::is_alphanumeric);
+        let quoted = format!("\"{}\"", display.replace('\\', "\\\\").replace('"', "\\\""));
+        if needs_encoding(&quoted) {
+            self.encoded(display);
+        } else if !display.is_empty() {
+            self.words(if display.split(' ').all(is_atom) { display } else { &quoted });
+        }
+        self.push(&["<", &plain(address), ">"], (!display.is_empty()).then_some(' '));
+        self.end()
+    }
+
+    /// Adds `Content-Type`, given as the type and its parameters, and `Content-Transfer-Encoding`.
+    pub fn content(&mut self, kind: &[&str], encoding: &str) -> &mut Self {
+        self.items("Content-Type", kind).field("Content-Transfer-Encoding", encoding)
+    }
+
+    /// Declares the body to be plain text in UTF-8.
+    pub fn text_content(&mut self) -> &mut Self {
+        self.content(&["text/plain; charset=utf-8"], "8bit")
+    }
+
+    /// Returns the fields.
+    pub fn finish(&mut self) -> String {
+        std::mem::take(&mut self.text)
+    }
+
+    /// Returns the fields, an empty line and the body.
+    pub fn body(&mut self, body: &str) -> String {
+        self.finish() + "\r\n" + body
+    }
+
+    pub(super) fn with_capacity(bytes: usize) -> Self {
+        Self { text: String::with_capacity(bytes), column: 0 }
+    }
+
+    pub(super) fn begin(&mut self, name: &str) -> &mut Self {
+        self.text.extend([name, ":"]);
+        self.column = name.len() + 1;
+        self
+    }
+
+    /// Adds a word that is known to contain no line break. Its pieces stay on one line.
+    pub(super) fn word(&mut self, pieces: &[&str]) {
+        self.push(pieces, Some('\t'));
+    }
+
+    pub(super) fn end(&mut self) -> &mut Self {
+        self.text.push_str("\r\n");
+        self
+    }
+
+    /// Adds a word. If it does not fit and there is an `indent`, it begins a new line.
+    fn push(&mut self, pieces: &[&str], indent: Option<char>) {
+        let length: usize = pieces.iter().map(|piece| piece.len()).sum();
+        // Some programs take a line with nothing but white space for the end of the header.
+        let indent = indent.filter(|_| self.column + 1 + length > LINE_BYTES && length > 0);
+        if indent.is_some() {
+            self.text.push_str("\r\n");
+            self.column = 0;
+        }
+        self.text.push(indent.unwrap_or(' '));
+        pieces.iter().for_each(|piece| self.text.push_str(piece));
+        self.column += 1 + length;
+    }
+
+    fn words(&mut self, text: &str) -> &mut Self {
+        if needs_encoding(text) {
+            return self.encoded(text);
+        }
+        for (number, word) in text.split(' ').enumerate() {
+            self.push(&[word], (number > 0).then_some(' '));
+        }
+        self
+    }
+
+    fn encoded(&mut self, mut text: &str) -> &mut Self {
+        while !text.is_empty() {
+            let (piece, rest) = text.split_at(text.floor_char_boundary(ENCODED_BYTES_MAX));
+            self.push(&["=?utf-8?B?", &BASE64_STANDARD.encode(piece), "?="], Some(' '));
+            // Nothing else fits on this line for sure.
+            self.column = LINE_BYTES;
+            text = rest;
+        }
+        self
+    }
+}
+
+/// Checks whether a reader would get a different text, or too long a line, if it were not encoded.
+fn needs_encoding(text: &str) -> bool {
+    !text.is_ascii()
+        || text.contains("=?")
+        || text.contains("        ")
+        || text.split(' ').any(|word| word.len() > WORD_BYTES_MAX)
+}
+
+/// Replaces control characters by spaces, so that the text stays on one line.
+#[must_use]
+pub fn plain(text: &str) -> String {
+    text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
+}
+
+/// Returns a field with the value of a received one. Its bytes and its folding stay, so readers can
+/// still guess a character set that was not declared.
+#[must_use]
+pub fn copied_field(name: &str, value: &[u8]) -> Vec<u8> {
+    with_copy(HeaderBuilder::default().begin(name), value)
+}
+
+/// Returns a `Subject` field with a tag before the value of a received one.
+#[must_use]
+pub fn tagged_subject(tag: &str, value: &[u8]) -> Vec<u8> {
+    let mut tag = plain(tag);
+    // Readers drop the white space between two encoded words (RFC 2047 §6.2).
+    if needs_encoding(&tag) && value.trim_ascii().starts_with(b"=?") {
+        tag.push(' ');
+    }
+    with_copy(HeaderBuilder::default().begin("Subject").words(&tag), value)
+}
+
+fn with_copy(begun: &mut HeaderBuilder, value: &[u8]) -> Vec<u8> {
+    let mut field = begun.finish().into_bytes();
+    let lines = value.trim_ascii().split(|byte| matches!(byte, b'\r' | b'\n'));
+    for (number, line) in lines.filter(|line| !line.trim_ascii().is_empty()).enumerate() {
+        if number > 0 {
+            field.extend_from_slice(b"\r\n");
+        }
+        if !matches!(line.first(), Some(b' ' | b'\t')) {
+            field.push(b' ');
+        }
+        field.extend_from_slice(line);
+    }
+    field.extend_from_slice(b"\r\n");
+    field
+}
+
+/// A message that this node writes itself, to one recipient.
+#[derive(Clone, Copy, Debug)]
+pub struct OwnMessage<'a> {
+    pub id: MessageId,
+    pub now: UnixMs,
+    /// Right side of the `Message-ID`.
+    pub host_name: &'a str,
+    /// Display name, which may be empty, and address of the author.
+    pub from: (&'a str, &'a str),
+    pub to: &'a str,
+    pub reply_to: Option<&'a str>,
+    pub subject: &'a str,
+}
+
+impl OwnMessage<'_> {
+    /// Starts the header with the fields that all such messages have.
+    #[must_use]
+    pub fn header(&self) -> HeaderBuilder {
+        let mut header = HeaderBuilder::default();
+        header.field("Date", &rfc5322_date(self.now));
+        header.mailbox("From", self.from.0, self.from.1).mailbox("To", "", self.to);
+        if let Some(address) = self.reply_to {
+            header.field("Reply-To", address);
+        }
+        header.text("Subject", self.subject).field("Message-ID", &self.message_id());
+        header
+    }
+
+    /// Returns the envelope for this content. Its null sender prevents bounces.
+    #[must_use]
+    pub fn envelope(&self, content: &[u8]) -> Envelope {
+        Envelope {
+            recipients: vec![Recipient { address: self.to.to_owned(), ..Recipient::default() }],
+            origin: local_origin(self.host_name),
+            received: self.now,
+            eight_bit: !content.is_ascii(),
+            smtputf8: !self.to.is_ascii(),
+            message_id_field: self.message_id(),
+            provenance: Some(Provenance::notice(self.from.1.to_owned())),
+            ..Envelope::default()
+        }
+    }
+
+    /// Returns the envelope and the content of a notice in plain text, whose lines end with CRLF.
+    #[must_use]
+    pub fn with_text(&self, text: &str) -> (Envelope, Vec<u8>) {
+        let mut header = self.header();
+        // This keeps automatic responders from answering (RFC 3834 §5).
+        header.field("Auto-Submitted", "auto-generated").field("MIME-Version", "1.0");
+        let content = header.text_content().body(text).into_bytes();
+        (self.envelope(&content), content)
+    }
+
+    fn message_id(&self) -> String {
+        format!("<E{}@{}>", self.id, plain(self.host_name))
+    }
+}
+
+/// Returns the origin of a message that this node has made.
+#[must_use]
+pub fn local_origin(host_name: &str) -> Origin {
+    Origin {
+        personality: "local".into(),
+        protocol: "local".into(),
+        helo: host_name.to_owned(),
+        ..Origin::default()
+    }
+}
+
+#[cfg(test)]
+#[path = "builder_tests.rs"]
+mod tests;
