@@ -2300,7 +2300,7 @@ pub struct QueueItem {
     /// The kind of sender, such as "relay host". Empty if an older version has accepted the message.
     #[prost(string, tag = "73")]
     pub sent_by: ::prost::alloc::string::String,
-    /// The address in From, if there is exactly one.
+    /// The first address in From, if it is readable.
     #[prost(string, tag = "74")]
     pub author: ::prost::alloc::string::String,
     /// The author's domain may sign the message.

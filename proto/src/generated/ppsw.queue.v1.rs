@@ -343,7 +343,7 @@ pub struct Envelope {
 pub struct Provenance {
     #[prost(enumeration = "SenderKind", tag = "1")]
     pub kind: i32,
-    /// The address in From, if there is exactly one.
+    /// The first address in From, if it is readable.
     #[prost(string, tag = "2")]
     pub author: ::prost::alloc::string::String,
     /// The author's domain may sign the message.

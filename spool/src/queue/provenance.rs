@@ -60,7 +60,7 @@ pub enum FilterVerdict {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Provenance {
     pub kind: SenderKind,
-    /// The address in `From`, with its domain in lower-case ASCII. Empty unless there is exactly one.
+    /// The first address in `From`, with its domain in lower-case ASCII. Empty if it is unreadable.
     pub author: String,
     /// The sender may use the author's address, so the author's domain signs the message.
     pub signs: bool,
