@@ -3,7 +3,7 @@
 use std::{future::Future, io, net::SocketAddr, sync::Arc};
 
 use metrics_exporter_prometheus::PrometheusHandle;
-use ppsw_control::{Plane, limits::HISTORY_AGE_MAX, state::State};
+use ppsw_control::{Plane, limits::HISTORY_AGE_MAX, secrets::TokenKeys, state::State};
 use ppsw_filter::Filters;
 use ppsw_policy::{Configuration, EvaluationContext, clients::Clients};
 use ppsw_search::History;
@@ -27,8 +27,8 @@ use crate::{
     },
     config::NodeConfig,
     deliver::{
-        Deliverer, Parts, Programs, own_mail::OwnMail, recheck::Rechecker, tls_reports::Reporter,
-        traits::ConfiguredRouter,
+        Deliverer, DeliveryDeps, Programs, own_mail::OwnMail, recheck::Rechecker,
+        tls_reports::Reporter, traits::ConfiguredRouter,
     },
     dns::{self, Resolver},
     lists::{self, expiry::Expiry},
@@ -39,7 +39,7 @@ use crate::{
     },
     observe::{
         agent_check,
-        history::Historian,
+        history::HistoryWriter,
         http,
         maillog::MailLog,
         otlp::{self, Spans},
@@ -47,7 +47,7 @@ use crate::{
     },
     shared::{
         broadcast::{Broadcast, Topic},
-        cache::{Knowledge, Learned},
+        cache::{Persistent, StateCache},
         rates,
     },
     smtp::{Activity, Certificates, FrontEnd, Listener},
@@ -99,7 +99,7 @@ pub(super) struct Node<'a> {
 pub(super) struct Running {
     pub(super) front: Arc<FrontEnd>,
     pub(super) deliverer: Deliverer,
-    pub(super) cache: Knowledge,
+    pub(super) cache: StateCache,
 }
 
 /// The connections to other servers, and what is known about these.
@@ -128,7 +128,8 @@ pub(super) fn history(config: &NodeConfig, hooks: &Hooks) {
     // Each is set once, by this function.
     let _ = hooks.searcher.set(Searcher::new(&config.log, history.clone()));
     if let Some(history) = history {
-        let _ = hooks.historian.set(Arc::new(Historian::new(history, Arc::new(SystemClock))));
+        let _ =
+            hooks.history_writer.set(Arc::new(HistoryWriter::new(history, Arc::new(SystemClock))));
     }
 }
 
@@ -174,6 +175,7 @@ impl Node<'_> {
         tasks.spawn(sts.clone().refresh());
         let connector = Arc::new(ClusterConnector::new(self.plane.clone()));
         let callouts = Caller::new(connector.clone(), Arc::new(SystemClock), self.name())
+            .with_sts(self.dns.clone(), sts.clone())
             .watched(self.hooks.tracer.clone());
         callouts.take_file(&self.config.data.join(CALLOUTS_FILE));
         let callouts = Arc::new(callouts);
@@ -183,8 +185,8 @@ impl Node<'_> {
     }
 
     /// Returns the keys that sign mail, and those that sign links and sessions.
-    fn auth(&self, tasks: &mut Tasks) -> (sign::Keys, ppsw_lists::Keys) {
-        let ((keys, sender), page_keys) = (sign::Keys::new(), ppsw_lists::Keys::default());
+    fn auth(&self, tasks: &mut Tasks) -> (sign::Keys, TokenKeys) {
+        let ((keys, sender), page_keys) = (sign::Keys::new(), TokenKeys::default());
         let return_paths = self.hooks.live.return_paths();
         tasks.spawn(secrets::follow(self.plane.clone(), sender, return_paths, page_keys.clone()));
         tasks.spawn(sign::watch_records(self.plane.clone(), self.dns.clone()));
@@ -200,7 +202,7 @@ impl Node<'_> {
         let dir = config.data.join(PROGRAMS_DIR);
         let programs = Programs { host: self.name(), dir, smtp: config.local_smtp };
         let _ = hooks.programs.set(programs.clone());
-        let parts = Parts {
+        let parts = DeliveryDeps {
             name: self.name(),
             queues: Arc::new(plane.spool()),
             router: Arc::new(router),
@@ -211,9 +213,9 @@ impl Node<'_> {
             programs,
             sources: config.sources(),
             load: Arc::clone(load),
-            orders: {
+            active_rules: {
                 let plane = plane.clone();
-                Arc::new(move || plane.orders())
+                Arc::new(move || plane.active_rules())
             },
             keys: keys.clone(),
             tls_sessions: hooks.tls_sessions.clone(),
@@ -236,7 +238,7 @@ impl Node<'_> {
         Ok(Arc::new(FrontEnd {
             host_name: self.name(),
             rules: Arc::new(CurrentRules(self.configuration.clone())),
-            around: EvaluationContext {
+            eval_context: EvaluationContext {
                 dns: self.dns.clone(),
                 facts: Arc::new(NodeLoad { spool: plane.spool(), plane: plane.clone(), load }),
                 callouts: outgoing.callouts.clone(),
@@ -250,7 +252,9 @@ impl Node<'_> {
             certificates,
             is_locked: {
                 let plane = plane.clone();
-                Arc::new(move |user| plane.orders().locks.of(user, SystemClock.now()).is_some())
+                Arc::new(move |user| {
+                    plane.active_rules().locks.of(user, SystemClock.now()).is_some()
+                })
             },
             supports: {
                 let plane = plane.clone();
@@ -265,7 +269,7 @@ impl Node<'_> {
 
     /// Starts the updates of tables from web servers and commands.
     fn table_updates(&self, tasks: &mut Tasks) -> Result<Domains, Failure> {
-        let domains = Domains::new(domains::Parts {
+        let domains = Domains::new(domains::DomainDeps {
             plane: self.plane.clone(),
             configuration: self.configuration.clone(),
             dns: self.dns.clone(),
@@ -310,13 +314,17 @@ impl Node<'_> {
         deliverer: &Deliverer,
         outgoing: &Outgoing,
         tasks: &mut Tasks,
-    ) -> Knowledge {
-        let (hooks, clients) = (self.hooks, &front.around.clients);
-        let topics: Vec<Arc<dyn Topic>> =
-            vec![Arc::new(clients.clone()), Arc::new(hooks.tagged.clone())];
+    ) -> StateCache {
+        let (hooks, clients) = (self.hooks, &front.eval_context.clients);
+        let topics: Vec<Arc<dyn Topic>> = vec![
+            Arc::new(clients.clone()),
+            Arc::new(hooks.tagged.clone()),
+            Arc::new(outgoing.sts.clone()),
+            Arc::new(hooks.tls_sessions.clone()),
+        ];
         let broadcast = Broadcast::new(self.plane.node(), Arc::new(SystemClock), topics);
         let broadcast = Arc::clone(hooks.broadcast.get_or_init(|| Arc::new(broadcast)));
-        let kept: Vec<Arc<dyn Learned>> = vec![
+        let kept: Vec<Arc<dyn Persistent>> = vec![
             Arc::new(clients.clone()),
             Arc::new(deliverer.clone()),
             outgoing.callouts.clone(),
@@ -325,15 +333,14 @@ impl Node<'_> {
             Arc::new(hooks.tagged.clone()),
             Arc::new(hooks.tls_sessions.clone()),
         ];
-        let cache = Knowledge::new(self.config.data.join(LEARNED_DIR), Arc::new(SystemClock), kept);
+        let cache =
+            StateCache::new(self.config.data.join(LEARNED_DIR), Arc::new(SystemClock), kept);
         let (loaded, plane) = (cache.clone(), self.plane.clone());
         tasks.spawn(async move {
             loaded.load().await;
             tokio::join!(loaded.upkeep(), broadcast.run(&plane));
         });
-        tasks.spawn(outgoing.sts.clone().share(self.plane.clone()));
-        tasks.spawn(hooks.tls_sessions.clone().share(self.plane.clone()));
-        tasks.spawn(rates::share(front.around.rates.clone(), self.plane.clone()));
+        tasks.spawn(rates::share(front.eval_context.rates.clone(), self.plane.clone()));
         cache
     }
 
@@ -380,10 +387,10 @@ impl Node<'_> {
         &self,
         front: &Arc<FrontEnd>,
         keys: sign::Keys,
-        page_keys: ppsw_lists::Keys,
+        page_keys: TokenKeys,
         tasks: &mut Tasks,
     ) -> Result<axum::Router, Failure> {
-        let pages = web::Parts {
+        let pages = web::WebDeps {
             plane: self.plane.clone(),
             front: front.clone(),
             configuration: self.configuration.clone(),
@@ -392,7 +399,7 @@ impl Node<'_> {
         };
         let pages = web::pages(self.config, pages)?;
         tasks.spawn(pages.upkeep(self.plane.clone()));
-        self.hooks.lists.start(lists::Parts {
+        self.hooks.lists.start(lists::ListDeps {
             plane: self.plane.clone(),
             site: pages.site,
             configuration: self.configuration.clone(),

@@ -8,34 +8,36 @@ mod policy;
 mod refresh;
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeMap, HashMap},
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
 use ppsw_control::{
-    Plane,
     https::{Password, Url},
+    sync::MutexExt as _,
 };
-use ppsw_policy::dns::Dns;
+use ppsw_policy::dns::{Dns, DnsError};
 use ppsw_proto::control as pb;
 use ppsw_spool::env::{Clock, UnixMs};
 use prost::Message as _;
-use tokio::time::sleep;
 
 use crate::{
     client::{
-        https::{Allowance, Fetch, FetchError, Fetched, Source},
+        https::{Fetch, FetchError, FetchLimits, Fetched, Source},
         tls_failure::Failure,
     },
-    shared::cache::{Learned, Record},
+    shared::{
+        broadcast::Topic,
+        cache::{Persistent, Record},
+    },
     sys::{files, limits::HOSTS_KNOWN_MAX},
 };
 use policy::{Mode, Policy};
 
 /// Limits for the fetch of a policy. A delivery waits for it.
-pub(crate) const FETCH: Allowance = Allowance {
+pub(crate) const FETCH: FetchLimits = FetchLimits {
     connect: Duration::from_secs(10),
     whole: Duration::from_secs(30),
     bytes: 64 * 1024,
@@ -44,8 +46,11 @@ pub(crate) const FETCH: Allowance = Allowance {
 /// How long a policy that could not be fetched is left alone (RFC 8461 §3.3).
 const FETCH_PAUSE: Duration = Duration::from_secs(300);
 
-/// How often a node tells the others about new policies.
-const TELL_PERIOD: Duration = Duration::from_secs(5);
+/// Pause between two broadcasts of new policies.
+const BROADCAST_PERIOD: Duration = Duration::from_secs(5);
+
+/// Size at which a page of a snapshot is full. Policies differ too much in size to be counted.
+const PAGE_BYTES: usize = 1 << 20;
 
 /// Largest file of CAs.
 const CA_BYTES_MAX: u64 = 4 << 20;
@@ -62,7 +67,7 @@ struct Shared {
     ca_file: Option<PathBuf>,
     known: Mutex<HashMap<String, Known>>,
     /// Domains whose policies other nodes do not know yet.
-    news: Mutex<Vec<String>>,
+    update: Mutex<Vec<String>>,
 }
 
 #[derive(Clone, Default)]
@@ -83,6 +88,16 @@ struct Failed {
     at: UnixMs,
     /// The failure for reports; `None` if the fault is ours.
     failure: Option<Failure>,
+}
+
+/// Reason why the policy of a domain is unknown for now.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum Unavailable {
+    #[error("cannot look up the MTA-STS record of the domain: {0}")]
+    Record(DnsError),
+    /// Has the failure for reports, unless the fault is ours.
+    #[error("cannot fetch the MTA-STS policy that the domain announces")]
+    File(Option<Failure>),
 }
 
 /// The policy of a domain for its hosts.
@@ -130,8 +145,8 @@ impl StsPolicies {
         clock: Arc<dyn Clock>,
         ca_file: Option<PathBuf>,
     ) -> Self {
-        let (known, news) = (Mutex::default(), Mutex::default());
-        Self(Arc::new(Shared { dns, fetcher, clock, ca_file, known, news }))
+        let (known, update) = (Mutex::default(), Mutex::default());
+        Self(Arc::new(Shared { dns, fetcher, clock, ca_file, known, update }))
     }
 
     /// Returns the policy of a domain, also if the domain only tests it.
@@ -139,10 +154,10 @@ impl StsPolicies {
         self.look_up(domain).await.unwrap_or_default()
     }
 
-    /// Like [`Self::published`], but fails if the domain announces a policy and none is available.
-    pub(crate) async fn look_up(&self, domain: &str) -> Result<Option<Published>, Failure> {
-        let records = self.0.dns.texts(&format!("_mta-sts.{domain}")).await.unwrap_or_default();
-        let id = policy::id(&records);
+    /// Like [`Self::published`], but fails if the domain may have a policy and none is available.
+    pub(crate) async fn look_up(&self, domain: &str) -> Result<Option<Published>, Unavailable> {
+        let records = self.0.dns.texts(&format!("_mta-sts.{domain}")).await;
+        let id = records.as_deref().ok().and_then(policy::id);
         if let Some(id) = &id
             && self.is_new(domain, id)
             && let Some(fetching) = self.change(domain, |known| Arc::clone(&known.fetching))
@@ -156,7 +171,14 @@ impl StsPolicies {
         }
         let now = self.now();
         let mut known = self.lock();
-        let Some(known) = known.get_mut(domain) else { return Ok(None) };
+        let without_policy = |failed: Option<&Failed>| match (records, id) {
+            (Err(error @ DnsError::Temporary(_)), _) => Err(Unavailable::Record(error)),
+            (_, None) => Ok(None),
+            (_, Some(id)) => {
+                Err(Unavailable::File(failed.filter(|it| it.id == id).and_then(|it| it.failure)))
+            }
+        };
+        let Some(known) = known.get_mut(domain) else { return without_policy(None) };
         known.used = Some(now);
         // Without an answer, the last policy counts until it expires (RFC 8461 §5.1).
         match known.policy.as_ref().filter(|(_, file)| now.0 < file.expires_ms) {
@@ -164,10 +186,7 @@ impl StsPolicies {
             Some((policy, _)) => {
                 Ok(Some(Published { policy: Arc::clone(policy), ca_file: self.0.ca_file.clone() }))
             }
-            None => {
-                let failed = known.failed.as_ref().filter(|failed| Some(&failed.id) == id.as_ref());
-                failed.and_then(|failed| failed.failure).map_or(Ok(None), Err)
-            }
+            None => without_policy(known.failed.as_ref()),
         }
     }
 
@@ -204,7 +223,7 @@ impl StsPolicies {
                     policy,
                     pb::StsPolicy { domain: domain.to_owned(), id, text, expires_ms },
                 );
-                self.0.news.lock().unwrap_or_else(PoisonError::into_inner).push(domain.to_owned());
+                self.0.update.locked().push(domain.to_owned());
                 Ok(())
             }
             Err((failure, why)) => {
@@ -273,7 +292,7 @@ impl StsPolicies {
     }
 
     /// Takes a policy that another node has fetched, or that was known before a restart.
-    pub(crate) fn learn(&self, file: pb::StsPolicy) {
+    fn adopt(&self, file: pb::StsPolicy) {
         let Some(policy) = Policy::parse(&file.text) else { return };
         let is_older = {
             let known = self.lock();
@@ -285,26 +304,15 @@ impl StsPolicies {
         }
     }
 
-    /// Tells other nodes about new policies. Never returns.
-    pub(crate) async fn share(self, plane: Plane) {
-        loop {
-            sleep(TELL_PERIOD).await;
-            let news =
-                std::mem::take(&mut *self.0.news.lock().unwrap_or_else(PoisonError::into_inner));
-            if news.is_empty() {
-                continue;
-            }
-            let policies = {
-                let known = self.lock();
-                let file = |domain| Some(known.get(domain)?.policy.as_ref()?.1.clone());
-                news.iter().filter_map(file).collect()
-            };
-            plane.tell_clients(pb::ClientNews { policies, ..pb::ClientNews::default() }).await;
-        }
+    /// Returns the policies that have not expired.
+    fn valid(&self, now: UnixMs) -> Vec<pb::StsPolicy> {
+        let known = self.lock();
+        let files = known.values().filter_map(|known| Some(&known.policy.as_ref()?.1));
+        files.filter(|file| now.0 < file.expires_ms).cloned().collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<String, Known>> {
-        self.0.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.known.locked()
     }
 }
 
@@ -314,22 +322,53 @@ fn fetched(policy: &Policy, file: &pb::StsPolicy) -> UnixMs {
     UnixMs(file.expires_ms.saturating_sub(max_age))
 }
 
-impl Learned for StsPolicies {
+impl Topic for StsPolicies {
+    fn name(&self) -> &'static str {
+        "sts"
+    }
+
+    fn period(&self) -> Duration {
+        BROADCAST_PERIOD
+    }
+
+    fn take_update(&self) -> pb::ClientNews {
+        let update = std::mem::take(&mut *self.0.update.locked());
+        let known = self.lock();
+        let file = |domain| Some(known.get(domain)?.policy.as_ref()?.1.clone());
+        pb::ClientNews { policies: update.iter().filter_map(file).collect(), ..<_>::default() }
+    }
+
+    fn learn(&self, update: &mut pb::ClientNews, _: UnixMs) {
+        update.policies.drain(..).for_each(|file| self.adopt(file));
+    }
+
+    fn snapshot(&self) -> Vec<pb::ClientNews> {
+        let (mut pages, mut bytes) = (BTreeMap::<usize, pb::ClientNews>::new(), 0);
+        for file in self.valid(self.now()) {
+            bytes += file.encoded_len();
+            pages.entry(bytes / PAGE_BYTES).or_default().policies.push(file);
+        }
+        pages.into_values().collect()
+    }
+
+    fn merge(&self, mut page: pb::ClientNews, now: UnixMs) {
+        self.learn(&mut page, now);
+    }
+}
+
+impl Persistent for StsPolicies {
     fn name(&self) -> &'static str {
         "sts"
     }
 
     fn dump(&self, clock: &dyn Clock) -> Vec<Record> {
-        let now = clock.now();
-        let known = self.lock();
-        let files = known.values().filter_map(|known| Some(&known.policy.as_ref()?.1));
-        let valid = files.filter(|file| now.0 < file.expires_ms);
+        let valid = self.valid(clock.now()).into_iter();
         valid.map(|file| (file.domain.clone().into_bytes(), file.encode_to_vec())).collect()
     }
 
     fn load(&self, records: Vec<Record>, _: &dyn Clock) {
         let files = records.iter().filter_map(|(_, file)| pb::StsPolicy::decode(&**file).ok());
-        files.for_each(|file| self.learn(file));
+        files.for_each(|file| self.adopt(file));
     }
 }
 

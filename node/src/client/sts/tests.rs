@@ -85,9 +85,12 @@ async fn policy_counts_until_it_expires() {
     record(None);
     assert!(enforced(&policies).await, "the DNS is down");
 
-    // Another node, and this one after a restart.
-    let (other, again) = (make(), make());
-    other.learn(policies.lock()["a.example"].policy.as_ref().unwrap().1.clone());
+    // Another node, one that was down, and this one after a restart.
+    let (other, late, again) = (make(), make(), make());
+    other.learn(&mut policies.take_update(), time.now());
+    assert_eq!(policies.take_update(), pb::ClientNews::default());
+    other.snapshot().into_iter().for_each(|page| late.merge(page, time.now()));
+    assert!(enforced(&late).await);
     again.load(policies.dump(&*time), &*time);
     assert!(enforced(&other).await && enforced(&again).await);
 

@@ -1,41 +1,45 @@
 //! TLS reports (RFC 8460): tells other domains, once a day for the whole cluster, how well TLS with
 //! their mail servers worked.
 //!
-//! Each node counts its sessions, and tells the others. So the leader of the control group can report,
-//! whichever node that is.
+//! Each node counts its sessions and broadcasts the increments, so the leader of the control group can
+//! report, whichever node that is.
 
+mod counts;
 mod report;
 mod send;
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
-use ppsw_control::Plane;
+use ppsw_control::sync::MutexExt as _;
 use ppsw_proto::control as pb;
 use ppsw_spool::env::{Clock, UnixMs};
 use prost::Message as _;
-use tokio::time::sleep;
 
 use crate::{
     client::tls_failure::{Failure, PolicyFailure},
-    shared::cache::{Learned, Record},
+    shared::{
+        broadcast::{PAGE_RECORDS, Topic},
+        cache::{Persistent, Record},
+    },
 };
+use counts::{Counts, SUBJECTS_MAX, UNKNOWN_RUN, to_proto};
 pub(crate) use send::Reporter;
 
-/// How often a node tells the others its new counts. A crash loses those since.
-const TELL_PERIOD: Duration = Duration::from_secs(20);
+/// Pause between two broadcasts of new counts. A crash loses those since the last one.
+const BROADCAST_PERIOD: Duration = Duration::from_secs(2);
 
-/// Different counts of all days. Beyond this number, sessions are not counted.
-const COUNTS_MAX: usize = 100_000;
+/// Begins the key of a saved count that has a stamp. No key of an older version begins with it.
+const STAMPED: &[u8] = b"\0";
 
 const DAY_MS: u64 = 86_400_000;
 
 /// Sessions with the same result.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) struct Subject {
+pub(crate) struct SessionKey {
     /// Since 1970.
     day: u64,
     /// Domain of the recipients.
@@ -55,11 +59,11 @@ pub struct TlsSessions(Arc<Mutex<State>>);
 #[derive(Debug, Default)]
 struct State {
     /// Counts of the whole cluster.
-    counts: HashMap<Subject, u32>,
-    /// Counts of this node that others do not know yet.
-    news: HashMap<Subject, u32>,
-    /// The reports about this day and those before it have been sent.
-    reported: u64,
+    counts: Counts,
+    /// Counts of this node that have not been broadcast, and are not in `counts` yet.
+    update: HashMap<SessionKey, u32>,
+    /// The last reported day that this node has broadcast.
+    announced: u64,
 }
 
 impl TlsSessions {
@@ -79,7 +83,7 @@ impl TlsSessions {
         if !is_plain(domain) || !is_plain(host) {
             return;
         }
-        let subject = Subject {
+        let subject = SessionKey {
             day: now.0 / DAY_MS,
             domain: domain.to_lowercase(),
             host: host.to_lowercase(),
@@ -87,8 +91,10 @@ impl TlsSessions {
             result: failure.map(Failure::name).unwrap_or_default().to_owned(),
         };
         let mut state = self.lock();
-        add(&mut state.news, subject.clone(), 1);
-        add(&mut state.counts, subject, 1);
+        if state.update.len() < SUBJECTS_MAX {
+            let count = state.update.entry(subject).or_default();
+            *count = count.saturating_add(1);
+        }
     }
 
     /// Counts an attempt that a domain's policy has failed before any session.
@@ -97,94 +103,99 @@ impl TlsSessions {
         self.count(domain, host, *failure == Failure::Dnssec, Some(*failure), now);
     }
 
-    /// Takes the counts of another node, or those from before a restart.
-    pub(crate) fn learn(&self, news: pb::TlsSessions) {
-        let pb::TlsSessions { day, domain, host, dane, result, count } = news;
-        let mut state = self.lock();
-        if day > state.reported {
-            add(&mut state.counts, Subject { day, domain, host, dane, result }, count);
-        }
-    }
-
-    /// Removes the counts of a day and of those before it, because they have been reported.
-    pub(crate) fn forget(&self, day: u64) {
-        let mut state = self.lock();
-        if day > state.reported {
-            state.reported = day;
-            state.counts.retain(|subject, _| subject.day > day);
-        }
-    }
-
-    /// Returns the counts of the days before this one, in the order of days and domains.
-    fn finished(&self, today: u64) -> Vec<(Subject, u32)> {
-        let state = self.lock();
-        let finished = state.counts.iter().filter(|(subject, _)| subject.day < today);
-        let mut finished: Vec<_> = finished.map(|(subject, n)| (subject.clone(), *n)).collect();
-        finished.sort();
-        finished
-    }
-
-    /// Tells other nodes about new counts. Never returns.
-    pub(crate) async fn share(self, plane: Plane) {
-        loop {
-            sleep(TELL_PERIOD).await;
-            let (news, tls_reported_day) = {
-                let mut state = self.lock();
-                (std::mem::take(&mut state.news), state.reported)
-            };
-            if !news.is_empty() {
-                let tls_sessions = news.into_iter().map(to_proto).collect();
-                // Again and again, for nodes that were down when the reports were sent.
-                let news = pb::ClientNews { tls_sessions, tls_reported_day, ..<_>::default() };
-                plane.tell_clients(news).await;
-            }
-        }
-    }
-
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.locked()
     }
 }
 
-fn add(counts: &mut HashMap<Subject, u32>, subject: Subject, count: u32) {
-    if counts.len() < COUNTS_MAX || counts.contains_key(&subject) {
-        let sum = counts.entry(subject).or_default();
-        *sum = sum.saturating_add(count);
+impl Topic for TlsSessions {
+    fn name(&self) -> &'static str {
+        "tls-sessions"
+    }
+
+    fn period(&self) -> Duration {
+        BROADCAST_PERIOD
+    }
+
+    fn take_update(&self) -> pb::ClientNews {
+        let mut state = self.lock();
+        let tls_reported_day = state.counts.reported;
+        let announced = std::mem::replace(&mut state.announced, tls_reported_day);
+        if state.update.is_empty() && announced == tls_reported_day {
+            return pb::ClientNews::default();
+        }
+        let tls_sessions = state.update.drain().map(to_proto).collect();
+        pb::ClientNews { tls_sessions, tls_reported_day, ..<_>::default() }
+    }
+
+    fn stamped(&self, update: &pb::ClientNews) {
+        self.lock().counts.add(update.stamp.as_ref(), update.tls_sessions.clone());
+    }
+
+    fn learn(&self, update: &mut pb::ClientNews, _: UnixMs) {
+        let counts = &mut self.lock().counts;
+        counts.forget(update.tls_reported_day);
+        counts.add(update.stamp.as_ref(), std::mem::take(&mut update.tls_sessions));
+    }
+
+    fn snapshot(&self) -> Vec<pb::ClientNews> {
+        let counts = &self.lock().counts;
+        let mut pages =
+            vec![pb::ClientNews { tls_reported_day: counts.reported, ..<_>::default() }];
+        for (stamp, sessions) in counts.by_run().iter().filter(|(it, _)| it.run != UNKNOWN_RUN) {
+            pages.extend(sessions.chunks(PAGE_RECORDS).map(|page| pb::ClientNews {
+                stamp: Some(stamp.clone()),
+                tls_sessions: page.to_vec(),
+                ..<_>::default()
+            }));
+        }
+        pages
+    }
+
+    fn merge(&self, page: pb::ClientNews, _: UnixMs) {
+        let counts = &mut self.lock().counts;
+        counts.forget(page.tls_reported_day);
+        if let Some(stamp) = page.stamp {
+            counts.merge(&stamp, page.tls_sessions);
+        }
     }
 }
 
-fn to_proto((subject, count): (Subject, u32)) -> pb::TlsSessions {
-    let Subject { day, domain, host, dane, result } = subject;
-    pb::TlsSessions { day, domain, host, dane, result, count }
-}
-
-impl Learned for TlsSessions {
+impl Persistent for TlsSessions {
     fn name(&self) -> &'static str {
         "tls-sessions"
     }
 
     fn dump(&self, _: &dyn Clock) -> Vec<Record> {
-        let (counts, reported) = {
-            let state = self.lock();
-            (state.counts.clone(), state.reported)
-        };
-        let record = |counted: (Subject, u32)| {
-            let (count, sessions) = (counted.1, to_proto(counted));
-            // Without its count, a subject is a key.
-            let key = pb::TlsSessions { count: 0, ..sessions.clone() };
-            (key.encode_to_vec(), pb::TlsSessions { count, ..sessions }.encode_to_vec())
-        };
+        let state = self.lock();
         // A record without a domain has the last day that was reported.
-        let reported = pb::TlsSessions { day: reported, ..<_>::default() };
-        let reported = (b"reported".to_vec(), reported.encode_to_vec());
-        counts.into_iter().map(record).chain([reported]).collect()
+        let reported = pb::TlsSessions { day: state.counts.reported, ..<_>::default() };
+        let mut records = vec![(b"reported".to_vec(), reported.encode_to_vec())];
+        let mut save = |prefix: &[u8], sessions: pb::TlsSessions| {
+            // Without its count, a subject is a key.
+            let subject = pb::TlsSessions { count: 0, ..sessions.clone() }.encode_to_vec();
+            records.push(([prefix, &subject].concat(), sessions.encode_to_vec()));
+        };
+        state.update.clone().into_iter().for_each(|unsent| save(&[], to_proto(unsent)));
+        for (stamp, totals) in state.counts.by_run() {
+            let prefix = [STAMPED, &stamp.encode_length_delimited_to_vec()].concat();
+            totals.into_iter().for_each(|total| save(&prefix, total));
+        }
+        records
     }
 
     fn load(&self, records: Vec<Record>, _: &dyn Clock) {
-        let counts = records.iter().filter_map(|(_, n)| pb::TlsSessions::decode(&**n).ok());
-        let (reported, counts): (Vec<_>, Vec<_>) = counts.partition(|n| n.domain.is_empty());
-        reported.iter().for_each(|reported| self.forget(reported.day));
-        counts.into_iter().for_each(|sessions| self.learn(sessions));
+        let (counts, mut unstamped) = (&mut self.lock().counts, Vec::new());
+        for (key, value) in records {
+            let Ok(sessions) = pb::TlsSessions::decode(&*value) else { continue };
+            let stamp = key.strip_prefix(STAMPED).map(pb::NewsStamp::decode_length_delimited);
+            match stamp.and_then(Result::ok).filter(|stamp| stamp.run != UNKNOWN_RUN) {
+                Some(stamp) => counts.merge(&stamp, vec![sessions]),
+                None if sessions.domain.is_empty() => counts.forget(sessions.day),
+                None => unstamped.push(sessions),
+            }
+        }
+        counts.add(None, unstamped);
     }
 }
 
@@ -208,28 +219,73 @@ mod tests {
         }
     }
 
-    #[test]
-    fn counts_of_all_nodes_are_added_and_survive_a_restart() {
-        let (one, now) = (TlsSessions::default(), UnixMs(5 * DAY_MS + 1));
-        for failure in [None, None, Some(Failure::Expired)] {
-            one.count("A.example", "mx.a.example", false, failure, now);
-        }
-        let other = TlsSessions::default();
-        other.count("a.example", "mx.a.example", false, None, now);
-        let news = std::mem::take(&mut one.lock().news);
-        news.into_iter().map(to_proto).for_each(|news| other.learn(news));
+    const NOW: UnixMs = UnixMs(5 * DAY_MS + 1);
+
+    /// Counts sessions, and returns the news about them.
+    fn update(node: &TlsSessions, run: u64, number: u64, sessions: u32) -> pb::ClientNews {
+        (0..sessions).for_each(|_| node.count("A.example", "mx.a.example", false, None, NOW));
+        let stamp = Some(pb::NewsStamp { run, number, ..<_>::default() });
+        let update = pb::ClientNews { stamp, ..node.take_update() };
+        node.stamped(&update);
+        update
+    }
+
+    fn catch_up(node: &TlsSessions, from: &TlsSessions) {
+        from.snapshot().into_iter().for_each(|page| node.merge(page, NOW));
+    }
+
+    fn restarted(node: &TlsSessions) -> TlsSessions {
         let again = TlsSessions::default();
-        again.load(other.dump(&SystemClock), &SystemClock);
-        let counts: Vec<u32> = again.finished(6).into_iter().map(|(_, count)| count).collect();
-        assert_eq!(counts, [3, 1]);
-        assert!(again.finished(5).is_empty(), "the day is not over");
-        again.forget(5);
-        assert!(again.finished(6).is_empty());
-        // The last counts of a node that was cut off come too late, also after a restart.
-        let last = TlsSessions::default();
-        last.load(again.dump(&SystemClock), &SystemClock);
-        last.learn(pb::TlsSessions { day: 5, count: 1, ..<_>::default() });
-        last.learn(pb::TlsSessions { day: 6, count: 1, ..<_>::default() });
-        assert_eq!(last.finished(7).len(), 1);
+        again.load(node.dump(&SystemClock), &SystemClock);
+        again
+    }
+
+    fn sums(node: &TlsSessions) -> Vec<u32> {
+        node.lock().counts.finished(6).into_iter().map(|(_, count)| count).collect()
+    }
+
+    #[test]
+    fn a_node_catches_up_and_counts_each_session_once() {
+        let [one, two, late] = [(); 3].map(|()| TlsSessions::default());
+        two.learn(&mut update(&one, 1, 1, 2), NOW);
+        one.learn(&mut update(&two, 2, 1, 10), NOW);
+        let mut delayed = update(&one, 1, 2, 3);
+        catch_up(&late, &one);
+        catch_up(&late, &two);
+        late.learn(&mut delayed, NOW);
+        assert_eq!(sums(&late), [15]);
+        late.learn(&mut update(&one, 1, 3, 1), NOW);
+        let late = restarted(&late);
+        assert_eq!(sums(&late), [16]);
+        catch_up(&late, &one);
+        assert_eq!(sums(&late), [16]);
+    }
+
+    #[test]
+    fn counts_of_older_versions_are_added_once() {
+        let [new, upgraded] = [(); 2].map(|()| TlsSessions::default());
+        let sessions = update(&new, 1, 1, 2).tls_sessions;
+        let saved = sessions.iter().map(|sessions| (vec![8], sessions.encode_to_vec()));
+        upgraded.load(saved.collect(), &SystemClock);
+        catch_up(&upgraded, &new);
+        assert_eq!(sums(&upgraded), [2]);
+        upgraded.learn(&mut pb::ClientNews { tls_sessions: sessions, ..<_>::default() }, NOW);
+        upgraded.count("a.example", "mx.a.example", false, None, NOW);
+        assert_eq!(sums(&restarted(&upgraded)), [5]);
+    }
+
+    #[test]
+    fn a_reported_day_is_not_counted_again() {
+        let [leader, told, late] = [(); 3].map(|()| TlsSessions::default());
+        let counted = update(&late, 1, 1, 1);
+        assert!(late.lock().counts.finished(5).is_empty(), "the day is not over");
+        leader.lock().counts.forget(5);
+        told.learn(&mut leader.take_update(), NOW);
+        assert_eq!(leader.take_update(), pb::ClientNews::default());
+        catch_up(&late, &leader);
+        for node in [restarted(&leader), told, late] {
+            node.learn(&mut pb::ClientNews { stamp: None, ..counted.clone() }, NOW);
+            assert!(sums(&node).is_empty());
+        }
     }
 }

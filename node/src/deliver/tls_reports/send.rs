@@ -4,15 +4,23 @@ use std::{sync::Arc, time::Duration};
 
 use ppsw_control::Plane;
 use ppsw_policy::{Configuration, dns::Dns};
-use ppsw_proto::control as pb;
 use ppsw_spool::env::Clock;
 use tokio::sync::watch;
 
 use super::{
-    DAY_MS, Failure, Subject, TlsSessions,
+    DAY_MS, Failure, SessionKey, TlsSessions,
     report::{Policy, Report, destinations},
 };
-use crate::{client::{connect::TcpConnector, https::HttpsFetcher, public::PublicOnly, sts::{self, StsPolicies}}, deliver::own_mail::OwnMail, shared::leader::OnLeader};
+use crate::{
+    client::{
+        connect::TcpConnector,
+        https::HttpsFetcher,
+        public::PublicOnly,
+        sts::{self, StsPolicies},
+    },
+    deliver::own_mail::OwnMail,
+    shared::leader::OnLeader,
+};
 
 /// How often the leader looks whether a day has ended.
 const CHECK_PERIOD: Duration = Duration::from_secs(60);
@@ -51,26 +59,24 @@ impl Reporter {
             let now = self.clock.now();
             // By then, all nodes have told their last counts of the day.
             let today = now.0.saturating_sub(CHECK_PERIOD.as_millis() as u64) / DAY_MS;
-            let finished = self.sessions.finished(today);
+            let finished = self.sessions.lock().counts.finished(today);
             let Some(last) = finished.last().map(|(subject, _)| subject.day) else { continue };
             let from = self.configuration.borrow().options().tls_report_sender.clone();
             if let Some(from) = from {
-                let same = |a: &(Subject, u32), b: &(Subject, u32)| {
+                let same = |a: &(SessionKey, u32), b: &(SessionKey, u32)| {
                     (a.0.day, &a.0.domain) == (b.0.day, &b.0.domain)
                 };
                 for sessions in finished.chunk_by(same) {
                     self.report(&from, sessions).await;
                 }
             }
-            self.sessions.forget(last);
-            let news = pb::ClientNews { tls_reported_day: last, ..<_>::default() };
-            self.plane.tell_clients(news).await;
+            self.sessions.lock().counts.forget(last);
         }
     }
 
     /// Reports about one domain and one day, if the domain wants that.
-    async fn report(&self, from: &str, sessions: &[(Subject, u32)]) {
-        let Some((Subject { day, domain, .. }, _)) = sessions.first() else { return };
+    async fn report(&self, from: &str, sessions: &[(SessionKey, u32)]) {
+        let Some((SessionKey { day, domain, .. }, _)) = sessions.first() else { return };
         let records = self.dns.texts(&format!("_smtp._tls.{domain}")).await.unwrap_or_default();
         let to = destinations(&records);
         if to.is_empty() {
@@ -110,10 +116,10 @@ impl Reporter {
         }
     }
 
-    async fn dane(&self, sessions: &[(Subject, u32)]) -> Policy {
+    async fn dane(&self, sessions: &[(SessionKey, u32)]) -> Policy {
         const SMTP: u16 = 25;
         let mut policy = Policy::default();
-        for (Subject { host, .. }, _) in sessions.iter().filter(|(subject, _)| subject.dane) {
+        for (SessionKey { host, .. }, _) in sessions.iter().filter(|(subject, _)| subject.dane) {
             if !policy.hosts.contains(host) {
                 let records = self.dns.tlsa(host, SMTP).await.unwrap_or_default().records;
                 policy.text.extend(records.iter().map(ToString::to_string));

@@ -1,23 +1,22 @@
 //! Shares soft state between nodes: state that each node has in memory, outside the replicated logs.
 //!
-//! Each node broadcasts its changes to a [`Topic`] as numbered news, and a heartbeat while there are
+//! Each node broadcasts its changes to a [`Topic`] as numbered updates, and a heartbeat while there are
 //! none. A node that starts, or that finds a gap in the numbers, fetches a snapshot from the sender
-//! and merges it. Older versions ignore the numbers and have no snapshots, but send and read the
-//! same news.
+//! and merges it. Older versions ignore the numbers and have no snapshots, but send and read the same updates.
 
 mod peers;
 
 use std::{
     pin::pin,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::{Duration, Instant},
 };
 
 use futures::{TryStreamExt as _, future::join_all};
-use ppsw_control::{Plane, PlaneError};
+use ppsw_control::{Plane, PlaneError, sync::MutexExt as _};
 use ppsw_proto::control as pb;
 use ppsw_spool::{
     NodeId,
@@ -51,18 +50,20 @@ const _: () = assert!(2 * HEARTBEAT_PERIOD.as_secs() < SILENCE_MAX.as_secs());
 pub(crate) trait Topic: Send + Sync {
     /// Returns the name on the wire, which never changes.
     fn name(&self) -> &'static str;
-    /// Returns the pause between two calls of [`Self::take_news`], at most five seconds.
+    /// Returns the pause between two calls of [`Self::take_update`], at most five seconds.
     fn period(&self) -> Duration;
     /// Returns the changes since the last call, or an empty message.
-    fn take_news(&self) -> pb::ClientNews;
-    /// Applies the news of another node, and takes this topic's fields out of the message.
-    fn learn(&self, news: &mut pb::ClientNews, now: UnixMs);
+    fn take_update(&self) -> pb::ClientNews;
+    /// Shows the topic its own update, with the stamp under which other nodes get it.
+    fn stamped(&self, _update: &pb::ClientNews) {}
+    /// Applies an update from another node, and takes this topic's fields out of the message.
+    fn learn(&self, update: &mut pb::ClientNews, now: UnixMs);
     /// Returns the whole state, in pages.
     fn snapshot(&self) -> Vec<pb::ClientNews>;
     /// Merges a page of another node's snapshot. Merging it again must change nothing.
     fn merge(&self, page: pb::ClientNews, now: UnixMs);
     /// Returns how many snapshots are enough to catch up. A large topic that can afford to lose
-    /// some news need not ask every node.
+    /// some updates need not ask every node.
     fn snapshots_needed(&self) -> usize {
         usize::MAX
     }
@@ -81,7 +82,7 @@ pub(crate) struct Broadcast {
 
 struct Channel {
     topic: Arc<dyn Topic>,
-    /// The number of the last news of this node.
+    /// The number of the last update of this node.
     number: AtomicU64,
     peers: Mutex<Peers>,
     /// The last time that this node served a snapshot.
@@ -100,27 +101,28 @@ impl Broadcast {
         Self { channels, node, run: rand::random(), clock, is_running: AtomicBool::new(false) }
     }
 
-    /// Sends news and catches up. The topics must have loaded what they knew before a restart,
+    /// Sends updates and catches up. The topics must have loaded what they knew before a restart,
     /// because other nodes rely on snapshots from now on. Never returns.
     pub(crate) async fn run(&self, plane: &Plane) {
         self.is_running.store(true, Ordering::Release);
         let share = |channel| async move {
-            tokio::join!(self.send_news(channel, plane), self.catch_up(channel, plane));
+            tokio::join!(self.send_updates(channel, plane), self.catch_up(channel, plane));
         };
         join_all(self.channels.iter().map(share)).await;
     }
 
-    /// Applies the news of another node.
-    pub(crate) fn receive(&self, mut news: pb::ClientNews) {
-        let stamp = news.stamp.take();
-        let (has_news, now) = (news != pb::ClientNews::default(), self.clock.now());
+    /// Applies an update from another node.
+    pub(crate) fn receive(&self, mut update: pb::ClientNews) {
+        let stamp = update.stamp.take();
+        let (has_update, now) = (update != pb::ClientNews::default(), self.clock.now());
+        update.stamp.clone_from(&stamp);
         for channel in &self.channels {
-            channel.topic.learn(&mut news, now);
+            channel.topic.learn(&mut update, now);
         }
         if let Some(stamp) = stamp
             && let Some(channel) = self.channel(&stamp.topic)
         {
-            channel.update(now, |peers| peers.heard(&stamp, has_news, now));
+            channel.update(now, |peers| peers.heard(&stamp, has_update, now));
         }
     }
 
@@ -129,28 +131,30 @@ impl Broadcast {
     pub(crate) async fn snapshot(&self, topic: &str) -> Option<Vec<pb::ClientNews>> {
         let channel = self.channel(topic).filter(|_| self.is_running.load(Ordering::Acquire))?;
         {
-            let (mut served, now) = (lock(&channel.served), self.clock.instant());
+            let (mut served, now) = (channel.served.locked(), self.clock.instant());
             if served.is_some_and(|served| now < served + SNAPSHOT_PAUSE) {
                 return None;
             }
             *served = Some(now);
         }
-        // The stamp is taken first, so that the pages contain all news up to its number.
+        // The stamp is taken first, so that the pages contain all updates up to its number.
         let first = self.stamped(channel, pb::ClientNews::default());
         let topic = Arc::clone(&channel.topic);
         let pages = spawn_blocking(move || topic.snapshot()).await.ok()?;
         Some([first].into_iter().chain(pages).collect())
     }
 
-    async fn send_news(&self, channel: &Channel, plane: &Plane) {
+    async fn send_updates(&self, channel: &Channel, plane: &Plane) {
         let mut heartbeat = self.clock.instant();
         loop {
-            let (news, state) = (channel.topic.take_news(), plane.state());
-            let has_news = news != pb::ClientNews::default();
-            channel.number.fetch_add(has_news.into(), Ordering::AcqRel);
-            if state.known() && (has_news || self.clock.instant() >= heartbeat) {
+            let (update, state) = (channel.topic.take_update(), plane.state());
+            let has_update = update != pb::ClientNews::default();
+            channel.number.fetch_add(has_update.into(), Ordering::AcqRel);
+            let update = self.stamped(channel, update);
+            channel.topic.stamped(&update);
+            if state.known() && (has_update || self.clock.instant() >= heartbeat) {
                 heartbeat = self.clock.instant() + HEARTBEAT_PERIOD;
-                let answered = plane.tell_clients(self.stamped(channel, news)).await;
+                let answered = plane.broadcast(update).await;
                 let members = state.members.values().filter(|member| member.started);
                 let others: Vec<NodeId> =
                     members.map(|member| member.id).filter(|id| *id != self.node).collect();
@@ -163,7 +167,7 @@ impl Broadcast {
 
     async fn catch_up(&self, channel: &Channel, plane: &Plane) {
         loop {
-            let mut ahead = lock(&channel.peers).ahead(self.clock.now());
+            let mut ahead = channel.peers.locked().ahead(self.clock.now());
             // Nodes that all ask in the same order would wait for each other.
             ahead.shuffle(&mut rand::rng());
             let (topic, mut needed) = (channel.topic.name(), channel.topic.snapshots_needed());
@@ -205,14 +209,14 @@ impl Broadcast {
         Err(PlaneError::Peer(format!("the snapshot has more than {PAGES_MAX} pages")))
     }
 
-    fn stamped(&self, channel: &Channel, news: pb::ClientNews) -> pb::ClientNews {
+    fn stamped(&self, channel: &Channel, update: pb::ClientNews) -> pb::ClientNews {
         let stamp = pb::NewsStamp {
             node: self.node,
             topic: channel.topic.name().to_owned(),
             run: self.run,
             number: channel.number.load(Ordering::Acquire),
         };
-        pb::ClientNews { stamp: Some(stamp), ..news }
+        pb::ClientNews { stamp: Some(stamp), ..update }
     }
 
     fn channel(&self, topic: &str) -> Option<&Channel> {
@@ -223,12 +227,8 @@ impl Broadcast {
 impl Channel {
     /// Changes what is known about the other nodes, and tells the topic whether it is up to date.
     fn update(&self, now: UnixMs, change: impl FnOnce(&mut Peers)) {
-        let mut peers = lock(&self.peers);
+        let mut peers = self.peers.locked();
         change(&mut peers);
         self.topic.set_current_until(peers.current_until(now));
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

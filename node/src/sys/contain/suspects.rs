@@ -149,12 +149,12 @@ impl Suspects {
                 }
                 state.evidence.expire(clock.now());
                 let unsaved = state.evidence.take_unsaved().zip(state.journal.clone());
-                (state.evidence.take_news(), unsaved)
+                (state.evidence.take_update(), unsaved)
             };
             let tell = async {
                 if !suspicions.is_empty() {
                     let crashes = Some(pb::CrashNews { node: plane.node(), suspicions });
-                    plane.tell_clients(pb::ClientNews { crashes, ..Default::default() }).await;
+                    plane.broadcast(pb::ClientNews { crashes, ..Default::default() }).await;
                 }
             };
             let save = async {
@@ -168,12 +168,12 @@ impl Suspects {
     }
 
     /// Takes what another node knows.
-    pub(crate) fn learn(&self, news: &pb::CrashNews, now: Instant) {
+    pub(crate) fn learn(&self, update: &pb::CrashNews, now: Instant) {
         let mut state = self.0.locked();
-        if state.evidence.learn(&news.suspicions) {
+        if state.evidence.learn(&update.suspicions) {
             state.alert(now);
         }
-        state.heard.insert(news.node, now);
+        state.heard.insert(update.node, now);
     }
 
     /// Suspects messages that a former leader may have been working on. It cannot tell before it is

@@ -1,0 +1,108 @@
+//! The numbers of TLS sessions of the whole cluster. Pure.
+//!
+//! News holds increments, because older versions add whatever they receive. Snapshots hold totals. So
+//! that no session counts twice, the totals are kept for each process that counted them, together with
+//! the number of its last news that they may include.
+
+use std::collections::{BTreeMap, HashMap};
+
+use ppsw_proto::control as pb;
+
+use super::SessionKey;
+
+/// Different subjects of all days. Beyond this number, sessions are not counted.
+pub(super) const SUBJECTS_MAX: usize = 100_000;
+
+/// Stands for the process of counts that came without a stamp. Snapshots leave these out.
+pub(super) const UNKNOWN_RUN: u64 = 0;
+
+#[derive(Debug, Default)]
+pub(super) struct Counts {
+    /// The totals of each subject, by process.
+    totals: HashMap<SessionKey, BTreeMap<u64, u32>>,
+    /// The number of the last news of each process.
+    numbers: HashMap<u64, u64>,
+    /// The reports about this day and those before it have been sent.
+    pub(super) reported: u64,
+}
+
+impl Counts {
+    /// Adds increments, unless a snapshot has already brought them.
+    pub(super) fn add(&mut self, stamp: Option<&pb::NewsStamp>, sessions: Vec<pb::TlsSessions>) {
+        if sessions.is_empty() || stamp.is_some_and(|stamp| !self.advance(stamp)) {
+            return;
+        }
+        let run = stamp.map_or(UNKNOWN_RUN, |stamp| stamp.run);
+        self.update(sessions, |totals, count| {
+            let total = totals.entry(run).or_default();
+            *total = total.saturating_add(count);
+        });
+    }
+
+    /// Merges the totals of one process.
+    pub(super) fn merge(&mut self, stamp: &pb::NewsStamp, sessions: Vec<pb::TlsSessions>) {
+        self.advance(stamp);
+        self.update(sessions, |totals, count| {
+            let total = totals.entry(stamp.run).or_default();
+            let gain = count.saturating_sub(*total);
+            *total += gain;
+            // Before its upgrade, this node may have saved the same sessions without their process.
+            totals.entry(UNKNOWN_RUN).and_modify(|total| *total = total.saturating_sub(gain));
+        });
+    }
+
+    /// Records the number of a stamp. Returns whether it is new.
+    fn advance(&mut self, stamp: &pb::NewsStamp) -> bool {
+        let last = self.numbers.entry(stamp.run).or_default();
+        std::mem::replace(last, stamp.number.max(*last)) < stamp.number
+    }
+
+    fn update(&mut self, all: Vec<pb::TlsSessions>, change: impl Fn(&mut BTreeMap<u64, u32>, u32)) {
+        for pb::TlsSessions { day, domain, host, dane, result, count } in all {
+            let subject = SessionKey { day, domain, host, dane, result };
+            let has_room = self.totals.len() < SUBJECTS_MAX || self.totals.contains_key(&subject);
+            if day > self.reported && has_room {
+                change(self.totals.entry(subject).or_default(), count);
+            }
+        }
+    }
+
+    /// Removes the counts of a day and of those before it, because they have been reported.
+    pub(super) fn forget(&mut self, day: u64) {
+        if day > self.reported {
+            self.reported = day;
+            self.totals.retain(|subject, _| subject.day > day);
+            self.numbers.retain(|run, _| self.totals.values().any(|by| by.contains_key(run)));
+        }
+    }
+
+    /// Returns the sums of the days before this one, in the order of days and domains.
+    pub(super) fn finished(&self, today: u64) -> Vec<(SessionKey, u32)> {
+        let sum =
+            |totals: &BTreeMap<u64, u32>| totals.values().copied().fold(0, u32::saturating_add);
+        let finished = self.totals.iter().filter(|(subject, _)| subject.day < today);
+        let mut sums: Vec<_> = finished.map(|(subject, by)| (subject.clone(), sum(by))).collect();
+        sums.sort();
+        sums
+    }
+
+    /// Returns the totals of each process, with the stamp of its last news.
+    pub(super) fn by_run(&self) -> Vec<(pb::NewsStamp, Vec<pb::TlsSessions>)> {
+        let mut runs = BTreeMap::<u64, Vec<_>>::new();
+        for (subject, totals) in &self.totals {
+            for (run, total) in totals {
+                runs.entry(*run).or_default().push(to_proto((subject.clone(), *total)));
+            }
+        }
+        let stamp = |run| {
+            let number = self.numbers.get(&run).copied().unwrap_or_default();
+            pb::NewsStamp { run, number, ..<_>::default() }
+        };
+        runs.into_iter().map(|(run, sessions)| (stamp(run), sessions)).collect()
+    }
+}
+
+pub(super) fn to_proto((subject, count): (SessionKey, u32)) -> pb::TlsSessions {
+    let SessionKey { day, domain, host, dane, result } = subject;
+    pb::TlsSessions { day, domain, host, dane, result, count }
+}
