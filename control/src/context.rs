@@ -31,12 +31,13 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     access,
     dial::{self, Dialer},
+    error::NotReady,
     events::EventLog,
     hooks::{NodeHooks, Unconfigured},
-    https::Vault,
     identity::Identity,
     limits,
     pki::{self, PkiError},
+    secrets::vault::Vault,
     state::{ControlMachine, FEATURE_LEVEL, State, filter::Filter, rules::RuleCache},
     versions::store::VersionStore,
 };
@@ -163,8 +164,9 @@ impl Context {
         self.spool.partitions().into_iter().filter(|p| p.group().leads()).collect()
     }
 
-    pub(crate) fn not_ready(&self) -> Vec<String> {
-        [self.troubles(), self.unconfigured().reasons].concat()
+    pub(crate) fn not_ready(&self) -> Vec<NotReady> {
+        let gaps = self.unconfigured().reasons.into_iter().map(NotReady::Other);
+        self.troubles().into_iter().chain(gaps).collect()
     }
 
     /// Returns what the configuration lacks. A node that is about to run the active version needs no advice on its own directory.
@@ -176,34 +178,34 @@ impl Context {
     }
 
     /// Returns the reasons not to be ready that come from the cluster or the machine.
-    fn troubles(&self) -> Vec<String> {
+    fn troubles(&self) -> Vec<NotReady> {
         let mut reasons = Vec::new();
         if self.draining() {
-            reasons.push("this node is drained".to_owned());
+            reasons.push(NotReady::Other("this node is drained".to_owned()));
         }
         if !self.state().known() {
-            reasons.push("the control group has not answered yet".to_owned());
+            reasons.push(NotReady::Other("the control group has not answered yet".to_owned()));
         }
         reasons.extend(self.store.behind(&self.state()));
         let home = self.home();
         match self.spool.get(home).map(|partition| partition.group()) {
-            None => reasons.push(format!("partition {home} has not started yet")),
+            None => reasons.push(NotReady::Other(format!("partition {home} has not started yet"))),
             Some(group) if !group.leads() => {
                 // A replica remembers its leader when that is gone.
-                reasons.push(group.leader().filter(|_| group.is_led()).map_or_else(
+                reasons.push(NotReady::Other(group.leader().filter(|_| group.is_led()).map_or_else(
                     || format!("partition {home} has no leader"),
                     |leader| format!("partition {home} is led by node {leader}"),
-                ));
+                )));
             }
             Some(group) if !group.has_lease() => {
-                reasons.push(format!("partition {home} has no majority"));
+                reasons.push(NotReady::Other(format!("partition {home} has no majority")));
             }
-            Some(group) if group.headroom() == 0 => reasons.push(format!(
+            Some(group) if group.headroom() == 0 => reasons.push(NotReady::DiskLow(format!(
                 "disk low: fewer than a majority of the voters of partition {home} have space for mail"
-            )),
+            ))),
             Some(_) => {}
         }
-        reasons.extend(self.disk_low());
+        reasons.extend(self.disk_low().map(NotReady::DiskLow));
         reasons
     }
 
@@ -234,7 +236,12 @@ impl Context {
         pb::NodeReport {
             node: self.node,
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            not_ready: [self.troubles(), unconfigured.clone()].concat(),
+            not_ready: self
+                .troubles()
+                .iter()
+                .map(NotReady::to_string)
+                .chain(unconfigured.clone())
+                .collect(),
             unconfigured,
             lacks_policy,
             drain: Some(self.drain_progress.borrow().clone()),
@@ -302,7 +309,7 @@ impl Context {
         }
     }
 
-    /// Returns the vault that encrypts the passwords of fetched domains.
+    /// Returns the vault that encrypts the secrets in the control state.
     pub(crate) fn vault(&self) -> Result<Vault, String> {
         let identity = self.identity();
         let without_key = || {
@@ -318,7 +325,7 @@ impl Context {
         let name = pki::ca_name(ca.certificate()).map_err(|error| error.to_string())?;
         let state = self.newest_state();
         match state.authorities.iter().find(|ca| ca.name == name) {
-            Some(ca) if !ca.sealed_vault.is_empty() => vault.open_vault(&ca.sealed_vault),
+            Some(ca) if !ca.sealed_vault.is_empty() => vault.decrypt_vault(&ca.sealed_vault),
             _ => Ok(vault),
         }
     }

@@ -40,3 +40,16 @@ impl PlaneError {
         matches!(self, Self::Log(LogError::Damaged { .. }) | Self::LogLost(_))
     }
 }
+
+/// A reason why a node is not ready for mail.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum NotReady {
+    /// The node does not run the active version. The error of that version may quote tables.
+    #[error("{difference}{}", error.as_ref().map(|error| format!(": {error}")).unwrap_or_default())]
+    Behind { difference: String, error: Option<String> },
+    /// The text has numbers that change all the time.
+    #[error("{0}")]
+    DiskLow(String),
+    #[error("{0}")]
+    Other(String),
+}

@@ -10,13 +10,25 @@ use ppsw_spool::{
     env::UnixMs,
     queue::{Import, MessageId, Observer, Partition, QueuedMessage},
 };
+use tonic::Status;
 
 use crate::{state::operate::Wanted, versions::Files};
 
 /// The functions of the node that the control plane calls.
-pub trait NodeHooks: DrainHooks + StatusHooks + SharedStateHooks + QueueHooks + ConfigurationHooks + DiagnosticHooks {}
+pub trait NodeHooks:
+    DrainHooks + StatusHooks + SharedStateHooks + QueueHooks + ConfigurationHooks + DiagnosticHooks
+{
+}
 
-impl<T> NodeHooks for T where T: DrainHooks + StatusHooks + SharedStateHooks + QueueHooks + ConfigurationHooks + DiagnosticHooks {}
+impl<T> NodeHooks for T where
+    T: DrainHooks
+        + StatusHooks
+        + SharedStateHooks
+        + QueueHooks
+        + ConfigurationHooks
+        + DiagnosticHooks
+{
+}
 
 /// The functions by which the control plane drains a node.
 pub trait DrainHooks: Send + Sync + 'static {
@@ -56,8 +68,8 @@ pub trait SharedStateHooks: Send + Sync + 'static {
         vec![0; shares.len()]
     }
     /// Takes what clients have done at another node.
-    fn learn_clients(&self, news: pb::ClientNews) {
-        let _ = news;
+    fn apply_update(&self, update: pb::ClientNews) {
+        let _ = update;
     }
     /// Returns everything that the node knows about a topic of shared state, in pages. `None` if the topic is unknown,
     /// or the node is still starting.
@@ -67,18 +79,18 @@ pub trait SharedStateHooks: Send + Sync + 'static {
     /// Returns what is known about clients.
     ///
     /// # Errors
-    /// A text for the operator.
+    /// See [`HookError`].
     fn list_clients(
         &self,
         _request: &pb::ListClientsRequest,
-    ) -> Result<pb::ListClientsReply, String> {
+    ) -> Result<pb::ListClientsReply, HookError> {
         Ok(pb::ListClientsReply::default())
     }
     /// Forgets the reputation of clients, here and soon on the other nodes.
     ///
     /// # Errors
-    /// A text for the operator.
-    fn forget_clients(&self, _network: &str) -> Result<pb::ForgetClientsReply, String> {
+    /// See [`HookError`].
+    fn forget_clients(&self, _network: &str) -> Result<pb::ForgetClientsReply, HookError> {
         Ok(pb::ForgetClientsReply::default())
     }
 }
@@ -146,19 +158,26 @@ pub trait ConfigurationHooks: Send + Sync + 'static {
     /// Returns the managed domains, or only the one with this name.
     ///
     /// # Errors
-    /// A text for the operator.
-    fn domains(&self, only: &str) -> Result<Vec<pb::DomainInfo>, String>;
+    /// See [`HookError`].
+    fn domains(&self, only: &str) -> Result<Vec<pb::DomainInfo>, HookError>;
     /// Fetches the file of a domain now. `force` accepts it even if it has shrunk.
     ///
     /// # Errors
-    /// A text for the operator. A file with errors is a result, not an error.
-    async fn fetch_domain(&self, domain: &str, force: bool)
-    -> Result<pb::FetchDomainReply, String>;
+    /// See [`HookError`]. A file with errors is a result, not an error.
+    async fn fetch_domain(
+        &self,
+        domain: &str,
+        force: bool,
+    ) -> Result<pb::FetchDomainReply, HookError>;
     /// Checks a domain in detail. `mail` sends the result to its managers as well.
     ///
     /// # Errors
-    /// A text for the operator.
-    async fn check_domain(&self, domain: &str, mail: bool) -> Result<pb::CheckDomainReply, String>;
+    /// See [`HookError`].
+    async fn check_domain(
+        &self,
+        domain: &str,
+        mail: bool,
+    ) -> Result<pb::CheckDomainReply, HookError>;
 }
 
 /// The explanations, traces and searches that operators ask for.
@@ -167,16 +186,16 @@ pub trait DiagnosticHooks: Send + Sync + 'static {
     /// Explains where mail for an address would go.
     ///
     /// # Errors
-    /// A text for the operator.
-    async fn route(&self, request: pb::RouteRequest) -> Result<pb::RouteReply, String>;
+    /// See [`HookError`].
+    async fn route(&self, request: pb::RouteRequest) -> Result<pb::RouteReply, HookError>;
     /// Streams the dialogue of matching SMTP sessions, until the stream is dropped or its time is up.
     ///
     /// # Errors
-    /// A text for the operator.
+    /// See [`HookError`].
     fn trace(
         &self,
         request: &pb::TraceRequest,
-    ) -> Result<BoxStream<'static, pb::TracePage>, String>;
+    ) -> Result<BoxStream<'static, pb::TracePage>, HookError>;
     /// Searches the mail log of this node, its message history, or both.
     ///
     /// # Errors
@@ -184,14 +203,14 @@ pub trait DiagnosticHooks: Send + Sync + 'static {
     fn search_mail_log(
         &self,
         _query: &pb::MailLogQuery,
-    ) -> Result<BoxStream<'static, pb::MailLogPage>, String> {
-        Err("this node has no mail log".to_owned())
+    ) -> Result<BoxStream<'static, pb::MailLogPage>, HookError> {
+        Err(HookError::Refused("this node has no mail log".to_owned()))
     }
     /// Starts a dry run of an SMTP session.
     ///
     /// # Errors
-    /// A text for the operator.
-    fn begin_dry_run(&self, open: pb::SessionOpen) -> Result<Box<dyn DryRun>, String>;
+    /// See [`HookError`].
+    fn begin_dry_run(&self, open: pb::SessionOpen) -> Result<Box<dyn DryRun>, HookError>;
 }
 
 /// The gaps in the configuration of a node's listeners. The node is not ready until they are filled.
@@ -201,6 +220,29 @@ pub struct Unconfigured {
     pub lacks_policy: bool,
     /// Texts for operators that name each gap and its remedy.
     pub reasons: Vec<String>,
+}
+
+/// Why a node has not answered an operator's request.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum HookError {
+    #[error("this node is starting: try again in a second")]
+    Starting,
+    /// The request is wrong. The text says what was expected.
+    #[error("{0}")]
+    Invalid(String),
+    /// The request is not possible in the current state.
+    #[error("{0}")]
+    Refused(String),
+}
+
+impl From<HookError> for Status {
+    fn from(error: HookError) -> Self {
+        match error {
+            HookError::Starting => Self::unavailable(error.to_string()),
+            HookError::Invalid(text) => Self::invalid_argument(text),
+            HookError::Refused(text) => Self::failed_precondition(text),
+        }
+    }
 }
 
 /// Why files could not be compiled.

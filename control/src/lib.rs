@@ -17,7 +17,6 @@ pub mod client;
 mod context;
 mod credential;
 mod dial;
-pub mod dkim;
 mod enrol;
 mod error;
 mod events;
@@ -32,27 +31,30 @@ mod metrics;
 mod outcome;
 pub mod pki;
 mod plane;
-mod reach;
 mod reconcile;
 mod recover;
 mod rejoin;
 pub mod secrets;
 mod serve;
-mod signing;
 pub mod state;
+pub mod sync;
 pub mod token;
+mod tunnel;
 pub mod versions;
 
 pub use context::PlaneOptions;
 pub use credential::{NewCredential, make_credential};
 pub use enrol::{init, join};
 pub use error::PlaneError;
-pub use hooks::{CompileError, Compiled, DryRun, NodeHooks, DrainHooks, StatusHooks, SharedStateHooks, QueueHooks, ConfigurationHooks, DiagnosticHooks, Unconfigured};
+pub use hooks::{
+    CompileError, Compiled, ConfigurationHooks, DiagnosticHooks, DrainHooks, DryRun, HookError,
+    NodeHooks, QueueHooks, SharedStateHooks, StatusHooks, Unconfigured,
+};
 pub use plane::Plane;
 pub use recover::{Recovered, recover};
 pub use rejoin::{QuarantinedLogs, finish_rejoin, rejoin, set_aside};
 pub use serve::{rates::MailRates, view::ClusterView};
 pub use state::{
-    HOLD_LEVEL, Locks, Order, Orders, Pattern, Suspension, TLS_DEMAND_LEVEL, Verb, Wanted,
+    ActiveRules, HOLD_LEVEL, Locks, Order, Pattern, Suspension, TLS_DEMAND_LEVEL, Verb, Wanted,
     lock_text, no_leader, unknown_partitions,
 };

@@ -1,10 +1,9 @@
 //! The public handle of a node's control plane. It starts and stops all other parts; none of them imports it.
 
 use std::{
-    collections::BTreeMap,
     io,
     net::SocketAddr,
-    sync::{Arc, Mutex, PoisonError, atomic::AtomicBool},
+    sync::{Arc, Mutex, atomic::AtomicBool},
     time::Duration,
 };
 
@@ -38,19 +37,21 @@ use crate::{
     hooks::NodeHooks,
     https::Password,
     identity::{AddressBook, Identity},
-    limits, metrics, outcome, reach,
+    limits, metrics, outcome,
     reconcile::{agent::Agent, certificates, health},
-    secrets::{self, Secrets},
+    secrets::{self, Secrets, vault::Purpose},
     serve::{
         self, held,
         starting::Starting,
         view::{ClusterView, Views},
     },
     state::{
-        BlobHash, CONTROL_GROUP, ControlMachine, DERIVE_LEVEL, State, Versions,
+        CONTROL_GROUP, ControlMachine, DERIVE_LEVEL, State, Versions,
         operate::Wanted,
-        rules::{Orders, RuleCache},
+        rules::{ActiveRules, RuleCache},
     },
+    sync::MutexExt as _,
+    tunnel,
     versions::{
         self, File, NewContents, VersionError, active, files, follow, push, store::VersionStore,
     },
@@ -207,7 +208,7 @@ impl Plane {
 
     /// Returns the standing rules and locked users, compiled.
     #[must_use]
-    pub fn orders(&self) -> Arc<Orders> {
+    pub fn active_rules(&self) -> Arc<ActiveRules> {
         self.context.rules.compile(&self.context.state())
     }
 
@@ -227,7 +228,7 @@ impl Plane {
     /// home partition. If there are no reasons, the node is ready.
     #[must_use]
     pub fn not_ready(&self) -> Vec<String> {
-        self.context.not_ready()
+        self.context.not_ready().iter().map(ToString::to_string).collect()
     }
 
     /// Returns a view of the whole cluster, which all callers share for some seconds. Nodes that do not answer in
@@ -254,16 +255,16 @@ impl Plane {
 
     /// Tells the other nodes what clients have done here, if all of them can learn that. Nodes that do not answer in
     /// time miss it. Returns those that have answered.
-    pub async fn tell_clients(&self, news: pb::ClientNews) -> Vec<NodeId> {
+    pub async fn broadcast(&self, update: pb::ClientNews) -> Vec<NodeId> {
         if self.context.state().require_level(3).is_err() {
             return Vec::new();
         }
         let others = self.sharing().into_iter().filter(|node| *node != self.context.node);
         let tell = others.map(|node| {
-            let news = news.clone();
+            let update = update.clone();
             async move {
                 let mut client = self.context.dialer.node(node)?;
-                timeout(limits::REPORT_TIMEOUT, client.learn_clients(news)).await.ok()?.ok()?;
+                timeout(limits::REPORT_TIMEOUT, client.learn_clients(update)).await.ok()?.ok()?;
                 Some(node)
             }
         });
@@ -379,7 +380,7 @@ impl Plane {
         self.context.spool.save().await;
         self.context.groups.shutdown().await;
         self.context.closed.cancel();
-        let tasks = std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
+        let tasks = std::mem::take(&mut *self.tasks.locked());
         for mut task in tasks {
             if timeout(STOP_TIMEOUT, &mut task).await.is_err() {
                 task.abort();
@@ -443,14 +444,6 @@ impl Plane {
         self.context.state().versions.any() || self.context.has_run_version
     }
 
-    /// Returns the paths and hashes of all active files. Empty before the first push.
-    ///
-    /// # Errors
-    /// If no node has the manifest.
-    pub async fn active_files(&self) -> Result<BTreeMap<String, BlobHash>, VersionError> {
-        files::active(&self.context).await
-    }
-
     /// Returns an active file. `None` if there is none at this path.
     ///
     /// # Errors
@@ -494,7 +487,7 @@ impl Plane {
     /// Whether a name means this node.
     #[must_use]
     pub fn is_here(&self, node: &str) -> bool {
-        reach::is_here(&self.context, node)
+        tunnel::is_here(&self.context, node)
     }
 
     /// Connects to a server that only the machine of another node can reach.
@@ -507,7 +500,7 @@ impl Plane {
         to: SocketAddr,
         limit: Duration,
     ) -> io::Result<DuplexStream> {
-        reach::open(&self.context, node, to, limit).await
+        tunnel::open(&self.context, node, to, limit).await
     }
 
     /// Runs a program on the machine of another node. It starts when the last piece arrives.
@@ -517,9 +510,9 @@ impl Plane {
     pub async fn run_program(
         &self,
         node: &str,
-        pieces: impl Stream<Item = pb::ProgramPiece> + Send + 'static,
+        chunks: impl Stream<Item = pb::ProgramPiece> + Send + 'static,
     ) -> Result<pb::ProgramEnd, String> {
-        reach::run_program(&self.context, node, pieces).await
+        tunnel::run_program(&self.context, node, chunks).await
     }
 
     /// Returns all fetched domains. On the leader of the control group, this includes everything recorded before the
@@ -542,11 +535,10 @@ impl Plane {
     /// # Errors
     /// If this node has no key, or the password was encrypted by another cluster.
     pub fn https_password(&self, domain: &pb::HttpsDomain) -> Result<Password, PlaneError> {
-        let opened = self
-            .context
-            .vault()
-            .and_then(|vault| vault.open(&domain.domain, &domain.sealed_password));
-        opened.map_err(PlaneError::Refused)
+        let opened = self.context.vault().and_then(|vault| {
+            vault.decrypt_text(Purpose::Password(&domain.domain), &domain.sealed_password)
+        });
+        opened.map(Password::new).map_err(PlaneError::Refused)
     }
 }
 

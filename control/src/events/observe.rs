@@ -9,6 +9,7 @@ use tokio::time::sleep;
 use super::{EventKind, changes};
 use crate::{
     context::Context,
+    error::NotReady,
     state::{CONTROL_GROUP, State},
 };
 
@@ -46,7 +47,7 @@ struct Snapshot {
     /// Partitions that this node leads, with their terms. 0 is the control group.
     led: BTreeMap<PartitionId, u64>,
     phase: Phase,
-    not_ready: Vec<String>,
+    not_ready: Vec<NotReady>,
     /// Why the disk is low, if it is.
     disk: Option<String>,
     /// Version and generation.
@@ -76,20 +77,18 @@ impl Snapshot {
 
     /// Returns why the node is not ready, without numbers that change all the time.
     fn causes(&self) -> Vec<&str> {
-        let cause = |text: &'_ String| match text.split_once(':') {
-            Some((head @ "disk low", _)) => head.len(),
-            _ => text.len(),
-        };
-        self.not_ready.iter().map(|text| &text[..cause(text)]).collect()
+        let causes = self.not_ready.iter().map(|reason| match reason {
+            NotReady::DiskLow(_) => "disk low",
+            NotReady::Behind { difference: text, .. } | NotReady::Other(text) => text,
+        });
+        causes.collect()
     }
 }
 
 /// Removes the error of a version, which may quote tables. Viewers may see events, but no tables.
-fn without_content(mut reason: String) -> String {
-    if reason.starts_with("runs ")
-        && let Some(end) = reason.find(':')
-    {
-        reason.truncate(end);
+fn without_content(mut reason: NotReady) -> NotReady {
+    if let NotReady::Behind { error, .. } = &mut reason {
+        *error = None;
     }
     reason
 }
@@ -125,7 +124,7 @@ impl Observer {
                 .push(pb::Event { phase: phase.to_owned(), ..EventKind::DrainPhase.of(now.node) });
         }
         if first || now.causes() != before.causes() {
-            let reasons = now.not_ready.clone();
+            let reasons: Vec<_> = now.not_ready.iter().map(ToString::to_string).collect();
             let kind = if reasons.is_empty() { EventKind::Ready } else { EventKind::NotReady };
             events.push(pb::Event { reasons, ..kind.of(now.node) });
         }
@@ -190,7 +189,10 @@ mod tests {
     #[test]
     fn changes_are_reported_once() {
         let mut observer = Observer::default();
-        let unknown = Snapshot { not_ready: vec!["nobody is heard".into()], ..Snapshot::default() };
+        let unknown = Snapshot {
+            not_ready: vec![NotReady::Other("nobody is heard".into())],
+            ..Snapshot::default()
+        };
         assert_eq!(told(&mut observer, unknown), ["not_ready"]);
         assert_eq!(
             told(&mut observer, snapshot(|_| ())),
@@ -215,7 +217,9 @@ mod tests {
         assert_eq!(told(&mut observer, snapshot(|_| ())), ["ready"]);
         let low = |free: u32| {
             let why = format!("disk low: {free}M are free");
-            snapshot(|look| (look.disk, look.not_ready) = (Some(why.clone()), vec![why]))
+            snapshot(|look| {
+                (look.disk, look.not_ready) = (Some(why.clone()), vec![NotReady::DiskLow(why)])
+            })
         };
         assert_eq!(told(&mut observer, low(90)), ["not_ready", "disk_low"]);
         assert_eq!(told(&mut observer, low(80)), Vec::<String>::new());

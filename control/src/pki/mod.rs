@@ -9,6 +9,7 @@
 //! a link: the new CA signed by the old one. Every server and node sends this file along with its certificate, so that
 //! peers that trust only one of the two CAs accept certificates of both.
 
+pub(crate) mod issue;
 mod own;
 mod verify;
 
@@ -316,8 +317,8 @@ pub(crate) fn has_fingerprint(pem: &str, wanted: &str) -> bool {
 
 /// Splits a PEM text into its certificates.
 pub(crate) fn split(pem: &str) -> Vec<String> {
-    let pieces = pem.split_inclusive(PEM_END).filter(|piece| piece.ends_with(PEM_END));
-    pieces.map(|piece| format!("{}\n", piece.trim_start())).collect()
+    let chunks = pem.split_inclusive(PEM_END).filter(|chunk| chunk.ends_with(PEM_END));
+    chunks.map(|chunk| format!("{}\n", chunk.trim_start())).collect()
 }
 
 /// Returns the common name of a CA's certificate, PEM.

@@ -6,6 +6,7 @@ use tonic::Status;
 use crate::{
     context::Context,
     https::{self, Password},
+    secrets::vault::Purpose,
     state::{canonical, versions::NOTHING_YET},
 };
 
@@ -15,7 +16,7 @@ pub(super) fn list(
     request: &pb::ListDomainsRequest,
 ) -> Result<pb::ListDomainsReply, Status> {
     let domain = canonical(&request.domain);
-    let domains = context.hooks.domains(&domain).map_err(Status::unavailable)?;
+    let domains = context.hooks.domains(&domain)?;
     if domains.is_empty() && !request.domain.is_empty() {
         return Err(Status::not_found(format!(
             "there is no managed domain {}: `ppswctl domains list` shows all",
@@ -41,7 +42,8 @@ pub(super) async fn set(
         return Err(Status::failed_precondition(NOTHING_YET));
     }
     let vault = context.vault().map_err(Status::failed_precondition)?;
-    let sealed = vault.seal(&request.domain, &password).map_err(Status::internal)?;
+    let sealed = vault.encrypt(Purpose::Password(&request.domain), password.expose().as_bytes());
+    let sealed = sealed.map_err(Status::internal)?;
     let pb::SetHttpsRequest { domain, user, ca_pem, .. } = request;
     let replaced = state.https_domains.contains_key(&domain);
     tracing::info!(domain, %url, user, by, "aliases of a domain are fetched from now on");

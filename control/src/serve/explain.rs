@@ -11,7 +11,7 @@ pub(super) async fn route(
     context: &Context,
     request: pb::RouteRequest,
 ) -> Result<pb::RouteReply, Status> {
-    context.hooks.route(request).await.map_err(Status::invalid_argument)
+    Ok(context.hooks.route(request).await?)
 }
 
 /// Starts a dry run and streams the answer to each line of the operator.
@@ -29,7 +29,7 @@ pub(super) async fn session(
             "--callout needs admin credentials, because it contacts other hosts",
         ));
     }
-    let dry_run = context.hooks.begin_dry_run(open).map_err(Status::invalid_argument)?;
+    let dry_run = context.hooks.begin_dry_run(open)?;
     let dialogue = Dialogue { dry_run, inputs, begun: false };
     let steps = stream::unfold(Some(dialogue), |dialogue| async move {
         let mut dialogue = dialogue?;

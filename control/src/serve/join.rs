@@ -9,7 +9,13 @@ use ppsw_spool::NodeId;
 use prost::Message;
 use tonic::{Request, Response, Status};
 
-use crate::{access, context::Context, pki, signing, state::overview, token};
+use crate::{
+    access,
+    context::Context,
+    pki::{self, issue},
+    state::overview,
+    token,
+};
 
 pub(crate) struct Service(pub(crate) Arc<Context>);
 
@@ -84,7 +90,7 @@ async fn enrolled(
         .map_err(|error| Status::internal(format!("a damaged answer: {error}")))?
         .node;
     let request = pb::SignRequest { node, csr, credential: None };
-    let signed = signing::anywhere(context, request).await?;
+    let signed = issue::anywhere(context, request).await?;
     let identity = context.identity();
     Ok(pb::EnrolReply {
         node,

@@ -10,10 +10,13 @@ use super::{import, join, log, operate, queue, standing, watch};
 use crate::{
     context::Context,
     limits, outcome,
-    pki::{self, Peer},
-    reach, secrets,
-    signing::{self, Caller},
+    pki::{
+        self, Peer,
+        issue::{self, Caller},
+    },
+    secrets,
     state::{BlobHash, operate::Wanted},
+    tunnel,
     versions::{prepare, transfer},
 };
 
@@ -93,7 +96,7 @@ impl Node for Service {
         let node = request.extensions().get::<Peer>().and_then(|peer| peer.node);
         let key = request.peer_certs().and_then(|chain| pki::key_hash(chain.first()?).ok());
         let caller = node.zip(key).map(|(node, key_hash)| Caller { node, key_hash });
-        signing::here(&self.0, request.get_ref(), caller).map(Response::new)
+        issue::here(&self.0, request.get_ref(), caller).map(Response::new)
     }
 
     type ReachStream = BoxStream<'static, Result<pb::ReachPiece, Status>>;
@@ -102,14 +105,14 @@ impl Node for Service {
         &self,
         request: Request<Streaming<pb::ReachPiece>>,
     ) -> Result<Response<Self::ReachStream>, Status> {
-        reach::serve(request.into_inner()).await.map(Response::new)
+        tunnel::serve(request.into_inner()).await.map(Response::new)
     }
 
     async fn run_program(
         &self,
         request: Request<Streaming<pb::ProgramPiece>>,
     ) -> Result<Response<pb::ProgramEnd>, Status> {
-        reach::serve_program(&self.0, request.into_inner()).await.map(Response::new)
+        tunnel::serve_program(&self.0, request.into_inner()).await.map(Response::new)
     }
 
     async fn open_secrets(
@@ -187,8 +190,7 @@ impl Node for Service {
         &self,
         request: Request<pb::MailLogQuery>,
     ) -> Result<Response<Self::SearchMailLogStream>, Status> {
-        let pages = self.0.hooks.search_mail_log(request.get_ref());
-        let pages = pages.map_err(Status::invalid_argument)?;
+        let pages = self.0.hooks.search_mail_log(request.get_ref())?;
         Ok(Response::new(pages.map(Ok).boxed()))
     }
 
@@ -204,7 +206,7 @@ impl Node for Service {
         &self,
         request: Request<pb::ClientNews>,
     ) -> Result<Response<pb::ClientNewsReply>, Status> {
-        self.0.hooks.learn_clients(request.into_inner());
+        self.0.hooks.apply_update(request.into_inner());
         Ok(Response::new(pb::ClientNewsReply {}))
     }
 
@@ -234,9 +236,9 @@ impl Node for Service {
         &self,
         request: Request<Streaming<pb::ImportPiece>>,
     ) -> Result<Response<pb::ImportReply>, Status> {
-        let mut pieces = request.into_inner();
-        let head = import::head(&mut pieces).await?;
-        import::here(&self.0, head, pieces).await.map(Response::new)
+        let mut chunks = request.into_inner();
+        let head = import::head(&mut chunks).await?;
+        import::here(&self.0, head, chunks).await.map(Response::new)
     }
 }
 

@@ -116,7 +116,7 @@ fn ask(
     query: &pb::MailLogQuery,
 ) -> Result<impl Stream<Item = pb::MailLogPage> + Send + use<>, Status> {
     // This node checks the patterns, so that a mistake causes one error.
-    let own = context.hooks.search_mail_log(query).map_err(Status::invalid_argument)?;
+    let own = context.hooks.search_mail_log(query)?;
     let others = clients.iter().map(|(node, client)| {
         let silent = pb::MailLogPage { silent: vec![*node], ..pb::MailLogPage::default() };
         let query = query.clone();

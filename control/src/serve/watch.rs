@@ -27,7 +27,7 @@ pub(super) fn trace_here(
     request: &pb::TraceRequest,
 ) -> Result<BoxStream<'static, pb::TracePage>, Status> {
     let node = context.node;
-    let pages = context.hooks.trace(request).map_err(Status::failed_precondition)?;
+    let pages = context.hooks.trace(request)?;
     // An empty first page shows that the trace has started.
     let begun = stream::once(async { pb::TracePage::default() });
     let pages = begun.chain(pages).map(move |page| pb::TracePage { node, ..page });

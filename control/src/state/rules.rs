@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use ppsw_proto::control as pb;
@@ -14,10 +14,11 @@ use super::{
     locks::Locks,
     operate::{Verb, Wanted},
 };
+use crate::sync::MutexExt as _;
 
-/// The standing orders of operators about mail.
+/// The standing rules and user locks that are in force.
 #[derive(Debug, Default)]
-pub struct Orders {
+pub struct ActiveRules {
     /// The standing rules, oldest first.
     rules: Vec<Rule>,
     pub locks: Locks,
@@ -66,7 +67,7 @@ impl Suspension {
     }
 }
 
-impl Orders {
+impl ActiveRules {
     /// Compiles rules. Ignores those of newer versions that this program does not understand.
     pub fn new(rules: impl Iterator<Item = pb::StandingRule>) -> Self {
         Self { rules: rules.filter_map(Rule::new).collect(), locks: Locks::default() }
@@ -164,25 +165,25 @@ fn start(rule: u64) -> String {
 /// Caches what was compiled from the last state.
 #[derive(Debug, Default)]
 pub(crate) struct RuleCache {
-    last: Mutex<Option<(Rules, Arc<Orders>)>>,
+    last: Mutex<Option<(Rules, Arc<ActiveRules>)>>,
 }
 
 type Rules = Arc<BTreeMap<u64, pb::StandingRule>>;
 
 impl RuleCache {
-    pub(crate) fn compile(&self, state: &State) -> Arc<Orders> {
+    pub(crate) fn compile(&self, state: &State) -> Arc<ActiveRules> {
         let (rules, locks) = (&state.standing, &state.locks);
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((known, orders)) = last.as_ref()
+        let mut last = self.last.locked();
+        if let Some((known, active_rules)) = last.as_ref()
             && (Arc::ptr_eq(known, rules) || known == rules)
-            && orders.locks == *locks
+            && active_rules.locks == *locks
         {
-            return Arc::clone(orders);
+            return Arc::clone(active_rules);
         }
-        let orders = Orders::new(rules.values().cloned()).with_locks(locks.clone());
-        let orders = Arc::new(orders);
-        *last = Some((Arc::clone(rules), Arc::clone(&orders)));
-        orders
+        let active_rules = ActiveRules::new(rules.values().cloned()).with_locks(locks.clone());
+        let active_rules = Arc::new(active_rules);
+        *last = Some((Arc::clone(rules), Arc::clone(&active_rules)));
+        active_rules
     }
 }
 
@@ -227,9 +228,9 @@ mod tests {
             order(3, 11, pb::QueueVerb::Hold, "a.test"),
             order(4, 11, pb::QueueVerb::Hold, "there.example"),
         ];
-        let orders = Orders::new(rules.into_iter());
+        let active_rules = ActiveRules::new(rules.into_iter());
         let about = |to: &[(&str, _)]| {
-            let order = orders.about(&message("s@x", to, 1), NOW)?;
+            let order = active_rules.about(&message("s@x", to, 1), NOW)?;
             Some((order.rule, order.recipients))
         };
         assert_eq!(about(&[("bo@a.test", New), ("cy@c.example", New)]), Some((2, vec![0])));
@@ -238,7 +239,7 @@ mod tests {
         // A redirected message is not redirected again.
         assert_eq!(about(&[("Anna@there.example", New)]), Some((4, vec![0])));
         assert_eq!(about(&[("bo@a.test", Delivered)]), None);
-        assert!(orders.suspending(NOW).is_empty());
+        assert!(active_rules.suspending(NOW).is_empty());
     }
 
     #[test]
@@ -247,10 +248,10 @@ mod tests {
             let mut rule = order(1, 11, pb::QueueVerb::Hold, "a.test");
             let filter = rule.order.as_mut().and_then(|order| order.filter.as_mut());
             filter.unwrap().sender = sender.map(str::to_owned);
-            Orders::new([rule].into_iter())
+            ActiveRules::new([rule].into_iter())
         };
-        let held = |orders: &Orders, from: &str| {
-            orders.about(&message(from, &[("bo@a.test", New)], 1), NOW).is_some()
+        let held = |active_rules: &ActiveRules, from: &str| {
+            active_rules.about(&message(from, &[("bo@a.test", New)], 1), NOW).is_some()
         };
         assert!(held(&with(None), "s@x") && held(&with(None), ""));
         assert!(held(&with(Some("S@x")), "s@X") && !held(&with(Some("s@x")), "t@x"));
@@ -272,17 +273,17 @@ mod tests {
             shed(3, 11, "mx", 40),
             shed(4, 11, "smart", 101),
         ];
-        let orders = Orders::new(rules.into_iter());
-        let percent = |personality| orders.shed_percent(personality, NOW);
+        let active_rules = ActiveRules::new(rules.into_iter());
+        let percent = |personality| active_rules.shed_percent(personality, NOW);
         assert_eq!((percent("mx"), percent("smart"), percent("submit")), (40, 0, 0));
     }
 
     #[test]
     fn destinations_are_domains_or_hosts() {
         let rules = [suspend(7, 11, "*.floods.example"), suspend(8, 11, "mx.there.example")];
-        let orders = Orders::new(rules.into_iter());
+        let active_rules = ActiveRules::new(rules.into_iter());
         let suspended = |domain: &str, hosts: &[&str]| {
-            orders.suspended(domain, hosts.iter().copied(), NOW).map(|s| s.text)
+            active_rules.suspended(domain, hosts.iter().copied(), NOW).map(|s| s.text)
         };
         let text = suspended("a.Floods.example", &[]).unwrap();
         assert_eq!(text, "suspended by rule 7 of root: it floods");
@@ -290,7 +291,7 @@ mod tests {
         assert!(!Suspension::is_by(7, "suspended by rule 70 of root: x"));
         assert!(suspended("b.example", &["mx2.example.", "mx.there.example."]).is_some());
         assert!(suspended("floods.example", &["mx2.example"]).is_none());
-        assert_eq!(orders.suspending(NOW), [7, 8]);
-        assert!(orders.suspended("a.floods.example", [].into_iter(), UnixMs(11)).is_none());
+        assert_eq!(active_rules.suspending(NOW), [7, 8]);
+        assert!(active_rules.suspended("a.floods.example", [].into_iter(), UnixMs(11)).is_none());
     }
 }

@@ -4,7 +4,7 @@ use std::{
     collections::VecDeque,
     io,
     path::Path,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Instant,
 };
 
@@ -13,9 +13,11 @@ use tokio::sync::{Semaphore, watch};
 
 use super::{blobs::Blobs, manifest::Manifest};
 use crate::{
+    error::NotReady,
     hooks::Compiled,
     limits,
     state::{BlobHash, FileSet, State},
+    sync::MutexExt as _,
 };
 
 /// Nodes that fetch blobs from this one at the same time: all others of a usual cluster.
@@ -106,13 +108,13 @@ impl VersionStore {
 
     /// Returns the compiled configuration of a file set, if it is waiting for its activation.
     pub(crate) fn ready(&self, file_set: &FileSet) -> Option<Arc<dyn Compiled>> {
-        let ready = self.ready.lock().unwrap_or_else(PoisonError::into_inner);
+        let ready = self.ready.locked();
         ready.iter().find(|one| one.file_set == *file_set).map(|one| Arc::clone(&one.compiled))
     }
 
     /// Keeps a compiled configuration for a while.
     pub(crate) fn put(&self, file_set: FileSet, compiled: Arc<dyn Compiled>, now: Instant) {
-        let mut ready = self.ready.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ready = self.ready.locked();
         ready.retain(|one| one.file_set != file_set);
         ready.push(Ready { file_set, compiled, since: now });
         if ready.len() > READY_MAX {
@@ -123,7 +125,7 @@ impl VersionStore {
     /// Removes configurations that have expired or are active now.
     pub(crate) fn remove_expired(&self, now: Instant) {
         let running = self.running.borrow().file_set.clone();
-        let mut ready = self.ready.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ready = self.ready.locked();
         ready.retain(|one| {
             let fresh = now.saturating_duration_since(one.since) < limits::PREPARED_LIFETIME;
             fresh && Some(&one.file_set) != running.as_ref()
@@ -136,13 +138,13 @@ impl VersionStore {
 
     /// Returns a manifest if it was read recently.
     pub(crate) fn manifest(&self, hash: &BlobHash) -> Option<Arc<Manifest>> {
-        let known = self.manifests.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = self.manifests.locked();
         known.iter().find(|(name, _)| name == hash).map(|(_, manifest)| Arc::clone(manifest))
     }
 
     pub(crate) fn keep_manifest(&self, hash: BlobHash, manifest: Manifest) -> Arc<Manifest> {
         let manifest = Arc::new(manifest);
-        let mut known = self.manifests.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.manifests.locked();
         known.push_back((hash, Arc::clone(&manifest)));
         if known.len() > MANIFESTS_MAX {
             known.pop_front();
@@ -169,7 +171,7 @@ impl VersionStore {
     /// Returns the size of the tables in the running configuration.
     pub(crate) fn sizes(&self, running: Option<&dyn Compiled>) -> Sizes {
         let generation = self.running.borrow().generation;
-        let mut known = self.sizes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.sizes.locked();
         match *known {
             // Generation 0 is not cached, because the files in the node's own directory can change.
             Some((of, sizes)) if of == generation && generation > 0 => sizes,
@@ -183,15 +185,15 @@ impl VersionStore {
 
     /// Sets why this node does not run the active version.
     pub(crate) fn set_error(&self, trouble: Option<String>) {
-        *self.error.lock().unwrap_or_else(PoisonError::into_inner) = trouble;
+        *self.error.locked() = trouble;
     }
 
     pub(crate) fn error(&self) -> Option<String> {
-        self.error.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.error.locked().clone()
     }
 
     /// Explains the difference if this node does not run the active version.
-    pub(crate) fn behind(&self, state: &State) -> Option<String> {
+    pub(crate) fn behind(&self, state: &State) -> Option<NotReady> {
         let active = &state.versions;
         let running = self.running.borrow();
         if !active.any() || running.generation == active.generation {
@@ -201,10 +203,10 @@ impl VersionStore {
             0 => "its own configuration's directory".to_owned(),
             generation => format!("version {} (generation {generation})", running.version),
         };
-        let why = self.error().map(|why| format!(": {why}")).unwrap_or_default();
-        Some(format!(
-            "runs {own} of policy and tables, but version {} (generation {}) is active{why}",
+        let difference = format!(
+            "runs {own} of policy and tables, but version {} (generation {}) is active",
             active.active, active.generation
-        ))
+        );
+        Some(NotReady::Behind { difference, error: self.error() })
     }
 }

@@ -14,7 +14,8 @@ use std::{
 use async_trait::async_trait;
 use futures::stream::BoxStream;
 use ppsw_control::{
-    CompileError, Compiled, DryRun, DrainHooks, StatusHooks, SharedStateHooks, QueueHooks, ConfigurationHooks, DiagnosticHooks, Plane, PlaneError, PlaneOptions, Wanted,
+    CompileError, Compiled, ConfigurationHooks, DiagnosticHooks, DrainHooks, DryRun, HookError,
+    Plane, PlaneError, PlaneOptions, QueueHooks, SharedStateHooks, StatusHooks, Wanted,
     client::{Credentials, Operator},
     init, join,
     versions::Files,
@@ -102,8 +103,7 @@ impl StatusHooks for Hooks {
     }
 }
 
-impl SharedStateHooks for Hooks {
-}
+impl SharedStateHooks for Hooks {}
 
 #[async_trait]
 impl QueueHooks for Hooks {
@@ -164,31 +164,31 @@ impl ConfigurationHooks for Hooks {
         }
     }
 
-    fn domains(&self, _: &str) -> Result<Vec<pb::DomainInfo>, String> {
+    fn domains(&self, _: &str) -> Result<Vec<pb::DomainInfo>, HookError> {
         Ok(Vec::new())
     }
 
-    async fn fetch_domain(&self, _: &str, _: bool) -> Result<pb::FetchDomainReply, String> {
-        Err("this node has no policy".to_owned())
+    async fn fetch_domain(&self, _: &str, _: bool) -> Result<pb::FetchDomainReply, HookError> {
+        Err(HookError::Refused("this node has no policy".to_owned()))
     }
 
-    async fn check_domain(&self, _: &str, _: bool) -> Result<pb::CheckDomainReply, String> {
-        Err("this node has no policy".to_owned())
+    async fn check_domain(&self, _: &str, _: bool) -> Result<pb::CheckDomainReply, HookError> {
+        Err(HookError::Refused("this node has no policy".to_owned()))
     }
 }
 
 #[async_trait]
 impl DiagnosticHooks for Hooks {
-    async fn route(&self, _: pb::RouteRequest) -> Result<pb::RouteReply, String> {
-        Err("this node has no policy".to_owned())
+    async fn route(&self, _: pb::RouteRequest) -> Result<pb::RouteReply, HookError> {
+        Err(HookError::Refused("this node has no policy".to_owned()))
     }
 
-    fn trace(&self, _: &pb::TraceRequest) -> Result<BoxStream<'static, pb::TracePage>, String> {
-        Err("this node has no sessions".to_owned())
+    fn trace(&self, _: &pb::TraceRequest) -> Result<BoxStream<'static, pb::TracePage>, HookError> {
+        Err(HookError::Refused("this node has no sessions".to_owned()))
     }
 
-    fn begin_dry_run(&self, _: pb::SessionOpen) -> Result<Box<dyn DryRun>, String> {
-        Err("this node has no policy".to_owned())
+    fn begin_dry_run(&self, _: pb::SessionOpen) -> Result<Box<dyn DryRun>, HookError> {
+        Err(HookError::Refused("this node has no policy".to_owned()))
     }
 }
 

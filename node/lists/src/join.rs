@@ -1,16 +1,16 @@
 //! Requests to join or leave a list, which their sender has to confirm.
 
-use crate::Keys;
+use ppsw_control::secrets::TokenKeys;
 
 const DAY_MS: u64 = 24 * 3_600 * 1_000;
 
-/// Days for which a question to join or leave can be answered.
+/// Lifetime of a confirmation token, in days.
 const ANSWER_DAYS: u64 = 7;
 
-/// Days for which the link in each message works. People read old mail, too.
+/// Lifetime of an unsubscribe link, in days. It is long, because people read old mail.
 const LINK_DAYS: u64 = 400;
 
-/// Somebody wants to join or leave a list.
+/// A request to subscribe or unsubscribe.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Join {
     pub joins: bool,
@@ -27,15 +27,15 @@ impl Join {
 
     /// Returns the key that confirms this. It contains the day. `None`: this node does not know the keys yet.
     #[must_use]
-    pub fn sign(&self, keys: &Keys, now_ms: u64) -> Option<String> {
+    pub fn sign(&self, keys: &TokenKeys, now_ms: u64) -> Option<String> {
         let day = now_ms / DAY_MS;
         let what = if self.joins { 'j' } else { 'l' };
-        Some(format!("{what}.{day:x}.{}", keys.short("join", &self.text(day))?))
+        Some(format!("{what}.{day:x}.{}", keys.truncated_mac("join", &self.text(day))?))
     }
 
-    /// Whether a key confirms this.
+    /// Verifies a confirmation token for this request.
     #[must_use]
-    pub fn is_signed(&self, keys: &Keys, key: &str, now_ms: u64) -> bool {
+    pub fn is_signed(&self, keys: &TokenKeys, key: &str, now_ms: u64) -> bool {
         let days = if self.joins { ANSWER_DAYS } else { LINK_DAYS };
         let parts: Vec<&str> = key.split('.').collect();
         let [what, day, short] = *parts.as_slice() else { return false };
@@ -43,7 +43,7 @@ impl Join {
         let today = now_ms / DAY_MS;
         what.eq_ignore_ascii_case(if self.joins { "j" } else { "l" })
             && (day..=day.saturating_add(days)).contains(&today)
-            && keys.is_short("join", &self.text(day), short)
+            && keys.verify_truncated("join", &self.text(day), short)
     }
 
     /// Returns whether a key is for joining. `None`: it is no such key.
@@ -81,7 +81,7 @@ mod tests {
 
     #[test]
     fn keys_are_for_one_address_and_some_days() {
-        let keys = Keys::default();
+        let keys = TokenKeys::default();
         keys.set([&b"secret"[..]].into_iter());
         let join = |joins: bool, address: &str| Join {
             joins,

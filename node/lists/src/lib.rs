@@ -1,4 +1,4 @@
-//! Mailing lists: what the addresses of a list are for, who may post, what members receive, and the mails of the list itself.
+//! Mailing lists: what the addresses of a list are for, who may post, what members receive, and the list's own notices.
 //! Decides and writes texts, but sends nothing.
 //!
 //! A message to `LIST@DOMAIN` becomes a new one for `LIST-outgoing@DOMAIN`, whose router leads to the members. If a
@@ -7,9 +7,9 @@
 mod compose;
 mod footer;
 mod join;
-mod keys;
-mod letter;
 mod member;
+pub mod membership;
+mod notice;
 mod purpose;
 mod received;
 mod settings;
@@ -17,9 +17,8 @@ mod verdict;
 
 pub use compose::{Author, Composed, Post, compose, personal_fields};
 pub use join::Join;
-pub use keys::Keys;
-pub use letter::{Letter, Writer};
-pub use member::{Score, failed_members, return_path};
+pub use member::{failed_members, return_path};
+pub use notice::{Notice, Writer};
 pub use purpose::{Purpose, purpose};
 pub use received::Received;
 pub use settings::{Posting, Settings, Subscription};

@@ -1,4 +1,4 @@
-//! Bounces: which member cannot be reached, and how often that may happen.
+//! Bounce processing: VERP addresses, DSN parsing and bounce scores.
 
 use ppsw_mail::{
     AddrSpec,
@@ -10,7 +10,7 @@ use crate::List;
 /// Longest local part that servers have to accept (RFC 5321 §4.5.3.1.1).
 const LOCAL_PART_BYTES_MAX: usize = 64;
 
-/// Days with a bounce after which a member gets no more mail.
+/// Number of days with a bounce after which a member is suspended.
 const SCORE_MAX: u32 = 5;
 
 /// Days without a bounce after which earlier ones are forgotten.
@@ -19,7 +19,7 @@ const FORGOTTEN_DAYS: u64 = 14;
 /// Members that one bounce can name: all recipients of a transaction.
 const FAILED_MAX: usize = 100;
 
-/// Returns the sender of mail to one member, so that a bounce names the member (VERP). `None`: it does not fit into an address.
+/// Returns the VERP return path for a member. `None`: it does not fit into an address.
 #[must_use]
 pub fn return_path(list: &List<'_>, member: &str) -> Option<String> {
     let (local, domain) = AddrSpec::new(member).parts()?;
@@ -46,7 +46,7 @@ pub fn failed_members(extra: &str, content: &[u8]) -> Vec<String> {
         .collect()
 }
 
-/// Reads the recipients of a delivery status notification (RFC 3464), and whether they failed for good.
+/// Reads the recipients of a delivery status notification (RFC 3464), and whether they failed permanently.
 fn reported(content: &[u8]) -> Vec<(String, bool)> {
     let (header, body) = header_and_body(content);
     let text = delivery_status(header, body).unwrap_or_default().replace("\r\n", "\n");
@@ -74,9 +74,9 @@ fn normal(address: &str) -> String {
     AddrSpec::new(address.trim().trim_matches(['<', '>'])).key()
 }
 
-/// How often mail to a member has failed recently.
+/// The bounce score of a member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Score {
+pub(crate) struct Score {
     /// Days with a bounce.
     days: u32,
     /// The last of them, since 1970.
@@ -85,39 +85,34 @@ pub struct Score {
 
 impl Score {
     /// Reads a value of the table `bounces`: `DAYS LAST`.
-    #[must_use]
-    pub fn read(text: &str) -> Self {
+    pub(crate) fn read(text: &str) -> Self {
         let mut words = text.split_whitespace();
         let days = words.next().and_then(|word| word.parse().ok()).unwrap_or_default();
         Self { days, last: words.next().and_then(|word| word.parse().ok()).unwrap_or_default() }
     }
 
     /// Returns the value for the table.
-    #[must_use]
-    pub fn to_text(self) -> String {
+    pub(crate) fn to_text(self) -> String {
         format!("{} {}", self.days, self.last)
     }
 
     /// Counts a bounce. Several on one day count once, because a list can have many messages a day.
-    #[must_use]
-    pub fn after_bounce(self, today: u64) -> Self {
+    pub(crate) fn after_bounce(self, today: u64) -> Self {
         if self.last == today && self.days > 0 {
             return self;
         }
-        let is_recent = self.days > 0 && self.last + FORGOTTEN_DAYS >= today;
-        Self { days: if is_recent { self.days + 1 } else { 1 }, last: today }
+        let is_recent = self.days > 0 && !self.is_forgotten(today);
+        Self { days: if is_recent { self.days.saturating_add(1) } else { 1 }, last: today }
     }
 
-    /// Whether the member should get no more mail.
-    #[must_use]
-    pub fn is_too_high(self) -> bool {
+    /// Checks if the member has reached the bounce threshold.
+    pub(crate) fn is_too_high(self) -> bool {
         self.days >= SCORE_MAX
     }
 
-    /// Whether the bounces are so old that nobody has to remember them.
-    #[must_use]
-    pub fn is_forgotten(self, today: u64) -> bool {
-        self.last + FORGOTTEN_DAYS < today
+    /// Checks if the score has expired.
+    fn is_forgotten(self, today: u64) -> bool {
+        self.last.saturating_add(FORGOTTEN_DAYS) < today
     }
 }
 

@@ -1,6 +1,7 @@
 //! A change of the tables of a domain or list: what it would do, and how it is saved.
 
 use bytes::Bytes;
+use ppsw_lists::membership;
 use ppsw_policy::tables::line::Kind;
 use sha2::{Digest as _, Sha256};
 
@@ -9,7 +10,7 @@ use crate::{
     document::Document,
     error::PageError,
     history::{self, Changed, Record},
-    rights::Subject,
+    rights::ManagedObject,
     session::User,
     site::Site,
 };
@@ -19,7 +20,7 @@ const REMOVED_MAX: usize = 4;
 
 /// New contents of some tables, which are not saved yet.
 pub(crate) struct Draft {
-    subject: Subject,
+    subject: ManagedObject,
     tables: Vec<Table>,
 }
 
@@ -34,7 +35,7 @@ impl Draft {
     /// Reads tables as they are now.
     pub(crate) async fn open(
         site: &Site,
-        subject: &Subject,
+        subject: &ManagedObject,
         names: &[&str],
     ) -> Result<Self, PageError> {
         let mut tables = Vec::new();
@@ -62,7 +63,7 @@ impl Draft {
         self.tables.iter().flat_map(of).collect()
     }
 
-    /// Whether so much would vanish that the user should confirm it.
+    /// Checks if so many entries would be removed that the user must confirm it.
     pub(crate) fn removes_much(&self) -> bool {
         self.tables.iter().any(|table| {
             let differences = table.old.differences(&table.new);
@@ -95,6 +96,18 @@ impl Draft {
         let files = changed.chain([NewFile { path, before, after: text.into() }]).collect();
         site.cluster.write(files, &user.name, &what).await?;
         Ok(number)
+    }
+}
+
+impl membership::Tables for Draft {
+    fn line(&self, table: &str, key: &str) -> Option<&str> {
+        self.tables.iter().find(|opened| opened.name == table)?.new.get(key)
+    }
+
+    fn set_line(&mut self, table: &str, key: &str, line: Option<&str>) {
+        if let Some(document) = self.table(table) {
+            document.set(key, line);
+        }
     }
 }
 
@@ -131,7 +144,7 @@ fn summary(changes: &[Changed]) -> String {
     }
 }
 
-/// Shortens a key, so that the text fits into the records of the cluster.
+/// Shortens a key, so that the text fits into the cluster's audit trail.
 fn short(key: &str) -> String {
     key.chars().take(80).collect()
 }

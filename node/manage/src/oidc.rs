@@ -13,7 +13,7 @@ use zeroize::Zeroizing;
 
 use crate::random::random;
 
-/// How long the description of a provider is used.
+/// Cache lifetime of the provider's metadata.
 const DESCRIPTION_MS: u64 = 3_600 * 1_000;
 
 /// Sends requests to the provider, by TLS with a verified certificate.
@@ -31,7 +31,7 @@ pub trait Web: Send + Sync + 'static {
     async fn send_form(&self, url: &str, form: &str) -> Result<Vec<u8>, String>;
 }
 
-/// A provider, and how this cluster is known there.
+/// An OpenID provider and this cluster's client credentials.
 pub struct Provider {
     /// URL without a slash at the end.
     pub issuer: String,
@@ -41,12 +41,12 @@ pub struct Provider {
     pub claim: String,
     pub web: Arc<dyn Web>,
     /// With the time until which it is used.
-    description: RwLock<Option<(Description, u64)>>,
+    metadata: RwLock<Option<(ProviderMetadata, u64)>>,
 }
 
 /// The metadata of a provider (OpenID Connect Discovery 1.0).
 #[derive(Clone, Debug, Deserialize)]
-struct Description {
+struct ProviderMetadata {
     issuer: String,
     authorization_endpoint: String,
     token_endpoint: String,
@@ -57,18 +57,18 @@ struct Tokens {
     id_token: String,
 }
 
-/// One visit to the provider. Its secrets wait in a cookie.
+/// One authorization request. Its secrets are kept in a cookie.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Visit {
-    /// Comes back in the URL.
+pub(crate) struct AuthRequest {
+    /// Returned in the redirect URL; prevents login CSRF.
     pub(crate) state: String,
-    /// Comes back in the token.
+    /// Returned in the ID token; prevents replay.
     nonce: String,
-    /// Proves that the same browser comes back (RFC 7636).
+    /// The PKCE code verifier (RFC 7636).
     verifier: String,
 }
 
-impl Visit {
+impl AuthRequest {
     pub(crate) fn new() -> Self {
         // A verifier has at least 43 characters.
         Self { state: random(), nonce: random(), verifier: random() + &random() }
@@ -94,56 +94,56 @@ impl Provider {
         web: Arc<dyn Web>,
     ) -> Self {
         let issuer = issuer.trim_end_matches('/').to_owned();
-        Self { issuer, client_id, client_secret, claim, web, description: RwLock::default() }
+        Self { issuer, client_id, client_secret, claim, web, metadata: RwLock::default() }
     }
 
     /// Returns the URL at the provider where the user signs in.
     pub(crate) async fn begin(
         &self,
-        visit: &Visit,
+        auth_request: &AuthRequest,
         back: &str,
         now_ms: u64,
     ) -> Result<String, String> {
-        let description = self.describe(now_ms).await?;
-        let mut url = Url::parse(&description.authorization_endpoint)
+        let metadata = self.describe(now_ms).await?;
+        let mut url = Url::parse(&metadata.authorization_endpoint)
             .map_err(|error| format!("the provider's authorization_endpoint: {error}"))?;
         url.query_pairs_mut()
             .append_pair("response_type", "code")
             .append_pair("scope", "openid profile email")
             .append_pair("client_id", &self.client_id)
             .append_pair("redirect_uri", back)
-            .append_pair("state", &visit.state)
-            .append_pair("nonce", &visit.nonce)
-            .append_pair("code_challenge", &BASE64.encode(Sha256::digest(&visit.verifier)))
+            .append_pair("state", &auth_request.state)
+            .append_pair("nonce", &auth_request.nonce)
+            .append_pair("code_challenge", &BASE64.encode(Sha256::digest(&auth_request.verifier)))
             .append_pair("code_challenge_method", "S256");
         Ok(url.into())
     }
 
-    /// Exchanges the code that came back for the name of the user.
+    /// Exchanges the authorization code for the user's name.
     pub(crate) async fn end(
         &self,
-        visit: &Visit,
+        auth_request: &AuthRequest,
         code: &str,
         back: &str,
         now_ms: u64,
     ) -> Result<String, String> {
-        let description = self.describe(now_ms).await?;
-        let form = self.form(visit, code, back);
-        let answer = self.web.send_form(&description.token_endpoint, &form).await?;
+        let metadata = self.describe(now_ms).await?;
+        let form = self.form(auth_request, code, back);
+        let answer = self.web.send_form(&metadata.token_endpoint, &form).await?;
         let tokens: Tokens = serde_json::from_slice(&Zeroizing::new(answer))
             .map_err(|error| format!("the provider sent no id_token: {error}"))?;
-        self.user(&description, &tokens.id_token, &visit.nonce, now_ms)
+        self.user(&metadata, &tokens.id_token, &auth_request.nonce, now_ms)
     }
 
     /// Returns the request for a token.
-    fn form(&self, visit: &Visit, code: &str, back: &str) -> Zeroizing<String> {
+    fn form(&self, auth_request: &AuthRequest, code: &str, back: &str) -> Zeroizing<String> {
         let mut form = Serializer::new(String::new());
         form.append_pair("grant_type", "authorization_code")
             .append_pair("code", code)
             .append_pair("redirect_uri", back)
             .append_pair("client_id", &self.client_id)
             .append_pair("client_secret", &self.client_secret)
-            .append_pair("code_verifier", &visit.verifier);
+            .append_pair("code_verifier", &auth_request.verifier);
         Zeroizing::new(form.finish())
     }
 
@@ -151,7 +151,7 @@ impl Provider {
     /// signature would prove nothing more (OpenID Connect Core 1.0 §3.1.3.7, number 6).
     fn user(
         &self,
-        description: &Description,
+        metadata: &ProviderMetadata,
         token: &str,
         nonce: &str,
         now_ms: u64,
@@ -171,7 +171,7 @@ impl Provider {
         };
         let expires = claims.get("exp").and_then(Value::as_f64).unwrap_or_default();
         // The precision of a double is enough for dates.
-        if text("iss") != description.issuer || !is_for_us || text("nonce") != nonce {
+        if text("iss") != metadata.issuer || !is_for_us || text("nonce") != nonce {
             return Err(
                 "the provider's id_token has the wrong issuer, audience or nonce".to_owned()
             );
@@ -189,15 +189,15 @@ impl Provider {
         }
     }
 
-    async fn describe(&self, now_ms: u64) -> Result<Description, String> {
-        if let Some((known, until)) = &*self.description.read_locked()
+    async fn describe(&self, now_ms: u64) -> Result<ProviderMetadata, String> {
+        if let Some((known, until)) = &*self.metadata.read_locked()
             && now_ms < *until
         {
             return Ok(known.clone());
         }
         let url = format!("{}/.well-known/openid-configuration", self.issuer);
         let answer = self.web.get(&url).await?;
-        let new: Description =
+        let new: ProviderMetadata =
             serde_json::from_slice(&answer).map_err(|error| format!("{url}: {error}"))?;
         if new.issuer.trim_end_matches('/') != self.issuer {
             return Err(format!(
@@ -205,7 +205,7 @@ impl Provider {
                 self.issuer, new.issuer
             ));
         }
-        let mut known = self.description.write_locked();
+        let mut known = self.metadata.write_locked();
         *known = Some((new.clone(), now_ms + DESCRIPTION_MS));
         Ok(new)
     }
@@ -227,12 +227,12 @@ mod tests {
     impl Web for Fake {
         async fn get(&self, url: &str) -> Result<Vec<u8>, String> {
             assert_eq!(url, "https://id.example/.well-known/openid-configuration");
-            let description = json!({
+            let metadata = json!({
                 "issuer": "https://id.example/",
                 "authorization_endpoint": "https://id.example/sign-in?tenant=1",
                 "token_endpoint": "https://id.example/token",
             });
-            Ok(description.to_string().into_bytes())
+            Ok(metadata.to_string().into_bytes())
         }
 
         async fn send_form(&self, url: &str, form: &str) -> Result<Vec<u8>, String> {
@@ -257,16 +257,16 @@ mod tests {
             "preferred_username".to_owned(),
             Arc::clone(&web) as _,
         );
-        let visit = Visit::new();
-        assert_eq!(Visit::from_text(&visit.to_text()), Some(visit.clone()));
+        let auth_request = AuthRequest::new();
+        assert_eq!(AuthRequest::from_text(&auth_request.to_text()), Some(auth_request.clone()));
         let back = "https://mail.example/manage/oidc/return";
-        let url = provider.begin(&visit, back, 0).await.unwrap();
+        let url = provider.begin(&auth_request, back, 0).await.unwrap();
         assert!(
             url.starts_with("https://id.example/sign-in?tenant=1&response_type=code&"),
             "{url}"
         );
         let good = json!({
-            "iss": "https://id.example/", "aud": "ppswitch", "exp": 2_000, "nonce": visit.nonce,
+            "iss": "https://id.example/", "aud": "ppswitch", "exp": 2_000, "nonce": auth_request.nonce,
             "preferred_username": "spqr5",
         });
         let with = |name: &str, value: Value| {
@@ -286,7 +286,7 @@ mod tests {
             (with("preferred_username", json!("a\nb")), Err("not valid")),
         ] {
             *web.0.lock().unwrap() = claims.clone();
-            let user = provider.end(&visit, "c&d", back, 1_000_000).await;
+            let user = provider.end(&auth_request, "c&d", back, 1_000_000).await;
             match expected {
                 Ok(name) => assert_eq!(user.as_deref(), Ok(name), "{claims}"),
                 Err(why) => assert!(user.unwrap_err().contains(why), "{claims}"),

@@ -1,4 +1,4 @@
-//! Identifies the user of a request. A signed cookie names the user, so every node knows them, and none has to remember anything.
+//! Identifies the user of a request. A signed cookie names the user, so nodes need no session store.
 
 use axum::{
     extract::FromRequestParts,
@@ -17,8 +17,8 @@ const SESSION_MS: u64 = 12 * 3_600 * 1_000;
 const SESSION: &str = "session";
 const FORM: &str = "form";
 
-/// Field by which a front server proves itself.
-const FRONT_KEY: &str = "x-ppsw-key";
+/// Header that authenticates the reverse proxy.
+const PROXY_KEY: &str = "x-ppsw-key";
 
 /// A user who is signed in.
 #[derive(Clone, Debug)]
@@ -44,10 +44,10 @@ impl User {
 
     /// Identifies the sender of a request. `None`: nobody is signed in.
     pub(crate) fn of(site: &Site, headers: &HeaderMap) -> Option<Self> {
-        if let Some(name) = named_by_front(site, headers) {
+        if let Some(name) = named_by_proxy(site, headers) {
             return Self::new(site, name, format!("front {name}"));
         }
-        let session = site.keys.open(SESSION, cookie(headers, cookie_name(site))?)?;
+        let session = site.keys.verify(SESSION, cookie(headers, cookie_name(site))?)?;
         let (until, rest) = session.split_once(' ')?;
         let (_, name) = rest.split_once(' ')?;
         if until.parse::<u64>().ok()? < site.cluster.now_ms() {
@@ -56,32 +56,34 @@ impl User {
         Self::new(site, name, session.clone())
     }
 
-    /// Returns the key that each form of this session contains, so that no other website can send one.
-    pub(crate) fn form_key(&self, site: &Site) -> String {
+    /// Returns the CSRF token that every form of this session contains.
+    pub(crate) fn csrf_token(&self, site: &Site) -> String {
         site.keys.sign(FORM, &self.session).unwrap_or_default()
     }
 
     pub(crate) fn owns_form(&self, site: &Site, key: &str) -> bool {
-        site.keys.open(FORM, key).is_some_and(|session| session == self.session)
+        site.keys.verify(FORM, key).is_some_and(|session| session == self.session)
     }
 }
 
-/// Returns the user that a trusted server in front of this one has identified.
-fn named_by_front<'h>(site: &Site, headers: &'h HeaderMap) -> Option<&'h str> {
-    let front = site.settings.front.as_ref()?;
-    let key = headers.get(FRONT_KEY)?;
-    // The time that this takes says nothing about the key.
-    if Sha256::digest(key) != Sha256::digest(&front.key) {
+/// Returns the user that the trusted reverse proxy has authenticated.
+fn named_by_proxy<'h>(site: &Site, headers: &'h HeaderMap) -> Option<&'h str> {
+    let reverse_proxy = site.settings.reverse_proxy.as_ref()?;
+    let key = headers.get(PROXY_KEY)?;
+    // Compares in constant time.
+    if Sha256::digest(key) != Sha256::digest(&reverse_proxy.key) {
         return None;
     }
-    let name = headers.get(front.user_field.as_str())?.to_str().ok()?.trim();
+    let name = headers.get(reverse_proxy.user_field.as_str())?.to_str().ok()?.trim();
     (!name.is_empty()).then_some(name)
 }
 
-/// Whether a request comes through the trusted front server.
-pub(crate) fn is_from_front(site: &Site, headers: &HeaderMap) -> bool {
-    let front = site.settings.front.as_ref().zip(headers.get(FRONT_KEY));
-    front.is_some_and(|(front, key)| Sha256::digest(key) == Sha256::digest(&front.key))
+/// Checks if a request comes through the trusted reverse proxy.
+pub(crate) fn is_from_proxy(site: &Site, headers: &HeaderMap) -> bool {
+    let reverse_proxy = site.settings.reverse_proxy.as_ref().zip(headers.get(PROXY_KEY));
+    reverse_proxy.is_some_and(|(reverse_proxy, key)| {
+        Sha256::digest(key) == Sha256::digest(&reverse_proxy.key)
+    })
 }
 
 /// Returns the cookie that signs a user in. `None`: this node does not know the keys yet.
@@ -112,7 +114,7 @@ pub(crate) fn cookie<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> 
     pairs.find(|(key, _)| key.trim() == name).map(|(_, value)| value.trim())
 }
 
-/// Sends people who are not signed in to the page for that, and back afterwards.
+/// Redirects anonymous users to the sign-in page, and back afterwards.
 pub(crate) struct SignedIn(pub(crate) User);
 
 impl FromRequestParts<Site> for SignedIn {

@@ -15,17 +15,17 @@ use zeroize::Zeroizing;
 use crate::{
     error::PageError,
     form::{Form, Posted},
-    oidc::Visit,
+    oidc::AuthRequest,
     pages,
     session::{self, User},
     site::{Client, Site},
 };
 
 /// Purpose of a signature, and the name of the cookie that has it.
-const VISIT: &str = "ppswitch-visit";
+const AUTH_REQUEST: &str = "ppswitch-visit";
 
 /// Time to sign in at the provider.
-const VISIT_SECONDS: u64 = 900;
+const AUTH_REQUEST_SECONDS: u64 = 900;
 
 const STARTING: &str = "This server is starting. Try again in a few seconds.";
 
@@ -48,13 +48,13 @@ pub(crate) async fn by_password(
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, PageError> {
-    // Another website must not sign people in.
+    // Prevents login CSRF.
     if headers.get("sec-fetch-site").is_some_and(|from| from == "cross-site") {
         return Err(PageError::Form("Open the sign-in page, and try again.".to_owned()));
     }
     let form = Form::parse(&body);
     let (to, user) = (own_path(form.get("to")), form.get("user").trim());
-    // The tables have users without regard to case, so sessions do, too.
+    // User names are case-insensitive in the tables, so they are in sessions too.
     let user = AddrSpec::new(user).key();
     let client = client_of(&site, &headers, client);
     let password = Zeroizing::new(form.get("password").to_owned());
@@ -76,13 +76,13 @@ pub(crate) async fn to_provider(
 ) -> Result<Response, PageError> {
     let provider = site.provider.as_ref().ok_or(PageError::NotFound)?;
     let query = Form::parse(query.unwrap_or_default().as_bytes());
-    let visit = Visit::new();
-    let url = provider.begin(&visit, &return_url(&site), site.cluster.now_ms()).await;
+    let auth_request = AuthRequest::new();
+    let url = provider.begin(&auth_request, &return_url(&site), site.cluster.now_ms()).await;
     let url = url.map_err(unreachable_provider)?;
-    let kept = format!("{} {}", visit.to_text(), own_path(query.get("to")));
-    let kept = site.keys.sign(VISIT, &kept);
+    let kept = format!("{} {}", auth_request.to_text(), own_path(query.get("to")));
+    let kept = site.keys.sign(AUTH_REQUEST, &kept);
     let kept = kept.ok_or_else(|| PageError::Unavailable(STARTING.to_owned()))?;
-    let cookie = session::set_cookie(&site, VISIT, &kept, VISIT_SECONDS);
+    let cookie = session::set_cookie(&site, AUTH_REQUEST, &kept, AUTH_REQUEST_SECONDS);
     Ok((AppendHeaders([(header::SET_COOKIE, cookie)]), Redirect::to(&url)).into_response())
 }
 
@@ -94,10 +94,11 @@ pub(crate) async fn from_provider(
 ) -> Result<Response, PageError> {
     let provider = site.provider.as_ref().ok_or(PageError::NotFound)?;
     let query = Form::parse(query.unwrap_or_default().as_bytes());
-    let kept = session::cookie(&headers, VISIT).and_then(|kept| site.keys.verify(VISIT, kept));
-    let visit = kept.as_deref().and_then(Visit::from_text);
-    let visit = visit.filter(|visit| visit.state == query.get("state"));
-    let Some((visit, kept)) = visit.zip(kept) else {
+    let kept = session::cookie(&headers, AUTH_REQUEST)
+        .and_then(|kept| site.keys.verify(AUTH_REQUEST, kept));
+    let auth_request = kept.as_deref().and_then(AuthRequest::from_text);
+    let auth_request = auth_request.filter(|auth_request| auth_request.state == query.get("state"));
+    let Some((auth_request, kept)) = auth_request.zip(kept) else {
         return Err(PageError::Form("Signing in took too long. Try again.".to_owned()));
     };
     if query.get("code").is_empty() {
@@ -105,7 +106,7 @@ pub(crate) async fn from_provider(
         return Err(PageError::Form(why));
     }
     let now = site.cluster.now_ms();
-    let user = provider.end(&visit, query.get("code"), &return_url(&site), now).await;
+    let user = provider.end(&auth_request, query.get("code"), &return_url(&site), now).await;
     let user = AddrSpec::new(&user.map_err(unreachable_provider)?).key();
     enter(&site, &user, kept.splitn(4, ' ').last().unwrap_or_default())
 }
@@ -133,18 +134,18 @@ fn enter(site: &Site, user: &str, to: &str) -> Result<Response, PageError> {
     Ok((cookies, Redirect::to(own_path(to))).into_response())
 }
 
-/// Returns a path of these pages, so that nobody is sent elsewhere.
+/// Returns a local path, which prevents open redirects.
 fn own_path(path: &str) -> &str {
     let inner =
         path.strip_prefix("/manage").filter(|rest| rest.is_empty() || rest.starts_with(['/', '?']));
     if inner.is_some() && !path.contains(['\\', '\r', '\n']) { path } else { "/manage" }
 }
 
-/// Returns the address of the user. Only the front server may name another one than that of the connection.
+/// Returns the address of the user. `X-Forwarded-For` is trusted only from the reverse proxy.
 fn client_of(site: &Site, headers: &HeaderMap, client: Option<Extension<Client>>) -> IpAddr {
     let named = || {
         let field =
-            headers.get("x-forwarded-for").filter(|_| session::is_from_front(site, headers))?;
+            headers.get("x-forwarded-for").filter(|_| session::is_from_proxy(site, headers))?;
         field.to_str().ok()?.rsplit(',').next()?.trim().parse().ok()
     };
     let direct = client.map(|Extension(Client(address))| address);

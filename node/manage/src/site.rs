@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ppsw_lists::Keys;
+use ppsw_control::secrets::TokenKeys;
 
 use crate::{cluster::Cluster, oidc::Provider};
 
@@ -11,27 +11,27 @@ use crate::{cluster::Cluster, oidc::Provider};
 pub struct Settings {
     /// URL at which people reach the node, without a slash at the end.
     pub url: String,
-    /// A web server in front of this one that has identified the user.
-    pub front: Option<Front>,
+    /// The reverse proxy that authenticates users, if there is one.
+    pub reverse_proxy: Option<ReverseProxy>,
 }
 
-/// A web server that users sign in to, such as Apache with Shibboleth.
+/// An authenticating reverse proxy, such as Apache with Shibboleth.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Front {
-    /// Field with the name of the user.
+pub struct ReverseProxy {
+    /// Header with the user name.
     pub user_field: String,
-    /// The server proves itself by this value of the field `X-Ppsw-Key`.
+    /// Shared secret that the proxy sends in the `X-Ppsw-Key` header.
     pub key: String,
 }
 
 /// The pages of a node. Clones share them.
 #[derive(Clone)]
-pub struct Site(Arc<Parts>);
+pub struct Site(Arc<SiteDeps>);
 
-/// Parts of a [`Site`].
-pub struct Parts {
+/// The dependencies of a [`Site`].
+pub struct SiteDeps {
     pub cluster: Arc<dyn Cluster>,
-    pub keys: Keys,
+    pub keys: TokenKeys,
     pub settings: Settings,
     /// Identifies users by OpenID Connect.
     pub provider: Option<Provider>,
@@ -39,7 +39,7 @@ pub struct Parts {
 
 impl Site {
     #[must_use]
-    pub fn new(parts: Parts) -> Self {
+    pub fn new(parts: SiteDeps) -> Self {
         Self(Arc::new(parts))
     }
 
@@ -50,9 +50,9 @@ impl Site {
 }
 
 impl std::ops::Deref for Site {
-    type Target = Parts;
+    type Target = SiteDeps;
 
-    fn deref(&self) -> &Parts {
+    fn deref(&self) -> &SiteDeps {
         &self.0
     }
 }

@@ -147,9 +147,11 @@ impl World {
         memory.set(ALIASES, &format!("# Ours\n{rest}"));
         let keys = TokenKeys::default();
         keys.set([&b"secret"[..]].into_iter());
-        let front = Front { user_field: "remote-user".to_owned(), key: "front".to_owned() };
-        let settings = Settings { url: "https://mail.example".to_owned(), front: Some(front) };
-        let site = Site::new(Parts { cluster: memory.clone(), keys, settings, provider: None });
+        let reverse_proxy =
+            ReverseProxy { user_field: "remote-user".to_owned(), key: "front".to_owned() };
+        let settings =
+            Settings { url: "https://mail.example".to_owned(), reverse_proxy: Some(reverse_proxy) };
+        let site = Site::new(SiteDeps { cluster: memory.clone(), keys, settings, provider: None });
         Self { memory, router: router(site.clone()), site }
     }
 
@@ -304,7 +306,7 @@ async fn others_reach_nothing() {
 }
 
 #[tokio::test]
-async fn front_server_names_the_user() {
+async fn reverse_proxy_names_the_user() {
     let world = World::new();
     let home = |key: &'static str| {
         let request =

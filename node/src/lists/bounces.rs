@@ -6,18 +6,18 @@ use std::{
 };
 
 use ppsw_control::sync::MutexExt as _;
-use ppsw_lists::{Letter, failed_members};
+use ppsw_lists::{Notice, failed_members};
 use ppsw_manage::count_bounces;
 
 use super::{DONE, Job};
-use crate::client::envelope::Answer;
+use crate::client::envelope::RecipientResult;
 
 /// Bounces that are not counted yet.
 #[derive(Default)]
 pub(super) struct Bounces {
     /// Members by list.
     waiting: Mutex<BTreeMap<String, BTreeSet<String>>>,
-    /// Held by whoever writes. Meanwhile, others collect.
+    /// Held by the writer. Meanwhile, new bounces accumulate for the next batch.
     writing: tokio::sync::Mutex<()>,
 }
 
@@ -35,7 +35,7 @@ impl Bounces {
 
 impl Job<'_> {
     /// Counts a bounce. Answers when it is stored.
-    pub(super) async fn bounced(&mut self, member: &str) -> Result<Answer, String> {
+    pub(super) async fn bounced(&mut self, member: &str) -> Result<RecipientResult, String> {
         let (program, list) = (self.program, self.list.name);
         let member = member.to_owned();
         let failed = self.head.parse(move |head| failed_members(&member, head)).await;
@@ -65,7 +65,7 @@ impl Job<'_> {
                 suspended.join(", ")
             );
             let owner = self.list.other("owner");
-            self.send(&Letter::note(&self.list, &owner, "members disabled by bounces", &text))
+            self.send(&Notice::note(&self.list, &owner, "members disabled by bounces", &text))
                 .await?;
         }
         DONE

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use ppsw_control::{Verb, Wanted};
-use ppsw_lists::{Letter, List};
+use ppsw_lists::{List, Notice};
 use ppsw_mail::AddrSpec;
 use ppsw_manage::Decision;
 use ppsw_spool::queue::{Created, MessageId, Quarantine, QueuedMessage, Replica, SenderKind};
 
-use super::{Job, Parts, content::Head};
+use super::{Job, ListDeps, content::Head};
 use crate::auth::provenance::kind_of;
 
-/// Purpose of the keys by which moderators answer.
+/// Purpose of the tokens in moderation addresses.
 const MODERATE: &str = "moderate";
 
 /// Returns the reason with which a list holds a message. [`holder`] reads it again.
@@ -34,7 +34,7 @@ pub(crate) fn is_held_by_list(message: &QueuedMessage) -> bool {
 }
 
 impl Job<'_> {
-    /// Returns the address at which somebody decides about a held message. Only those who got it know it.
+    /// Returns the moderation address of a held message. It contains a secret token.
     pub(super) fn decision_address(&self, id: MessageId) -> Result<String, String> {
         let number = format!("{:x}.{:x}.{:x}", id.second, id.counter, id.node);
         let key =
@@ -57,8 +57,8 @@ impl Job<'_> {
     }
 }
 
-impl Parts {
-    /// Releases, returns or drops what a list holds. Returns false if it holds this message no more.
+impl ListDeps {
+    /// Releases, returns or drops what a list holds. Returns false if the message is no longer held.
     pub(super) async fn decide(
         &self,
         list: &List<'_>,
@@ -96,10 +96,10 @@ impl Parts {
         let is_list = |author: &str| AddrSpec::new(author).is_spelled_like(&list.address());
         let author = post.authors.first().filter(|author| !is_list(author));
         let to = author.unwrap_or(&message.envelope.sender);
-        let letter = match verb {
-            Verb::Reject { explanation } => Letter::rejected(&list, to, &post.subject, explanation),
-            _ => Letter::expired(&list, to, &post.subject, why),
+        let notice = match verb {
+            Verb::Reject { explanation } => Notice::rejected(&list, to, &post.subject, explanation),
+            _ => Notice::expired(&list, to, &post.subject, why),
         };
-        self.write(replica, &list, &letter).await.map(Some)
+        self.write(replica, &list, &notice).await.map(Some)
     }
 }

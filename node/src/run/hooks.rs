@@ -8,7 +8,10 @@ use std::sync::{
 use async_trait::async_trait;
 use futures::stream::BoxStream;
 use ppsw_control::{
-    CompileError, Compiled, DryRun, DrainHooks, StatusHooks, SharedStateHooks, QueueHooks, ConfigurationHooks, DiagnosticHooks, Unconfigured, Wanted, versions::Files,
+    CompileError, Compiled, ConfigurationHooks, DiagnosticHooks, DrainHooks, DryRun,
+    HookError::{self, Invalid, Refused, Starting},
+    QueueHooks, SharedStateHooks, StatusHooks, Unconfigured, Wanted,
+    versions::Files,
 };
 use ppsw_policy::{Configuration, submission_names};
 use ppsw_proto::control as pb;
@@ -25,9 +28,9 @@ use crate::{
     deliver::{Deliverer, Programs, tls_reports::TlsSessions},
     lists::Lists,
     manage::domains::Domains,
-    observe::{history::Historian, maillog::MailLog, search::Searcher, trace::Tracer},
+    observe::{history::HistoryWriter, maillog::MailLog, search::Searcher, trace::Tracer},
     run::explain::Explainer,
-    shared::{batv::Tagged, broadcast::Broadcast, rates, reputation},
+    shared::{batv::BatvSenders, broadcast::Broadcast, rates, reputation},
     smtp::FrontEnd,
     sys::contain::Suspects,
 };
@@ -44,7 +47,7 @@ pub(super) struct Hooks {
     pub(super) sts: OnceLock<StsPolicies>,
     pub(super) broadcast: OnceLock<Arc<Broadcast>>,
     pub(super) suspects: Suspects,
-    pub(super) tagged: Tagged,
+    pub(super) tagged: BatvSenders,
     pub(super) tls_sessions: TlsSessions,
     pub(super) live: Live,
     pub(super) lists: Lists,
@@ -52,7 +55,7 @@ pub(super) struct Hooks {
     pub(super) programs: OnceLock<Programs>,
     pub(super) searcher: OnceLock<Searcher>,
     /// Not set if the message history cannot be written.
-    pub(super) historian: OnceLock<Arc<Historian>>,
+    pub(super) history_writer: OnceLock<Arc<HistoryWriter>>,
 }
 
 impl Hooks {
@@ -126,22 +129,15 @@ impl SharedStateHooks for Hooks {
     fn lend(&self, shares: &[pb::RateShare]) -> Vec<u32> {
         self.parts
             .get()
-            .map_or_else(Vec::new, |(front, _)| rates::lend(&front.around.rates, shares))
+            .map_or_else(Vec::new, |(front, _)| rates::lend(&front.eval_context.rates, shares))
     }
 
-    fn learn_clients(&self, mut news: pb::ClientNews) {
-        if let Some(crashes) = news.crashes.take() {
+    fn apply_update(&self, mut update: pb::ClientNews) {
+        if let Some(crashes) = update.crashes.take() {
             self.suspects.learn(&crashes, SystemClock.instant());
         }
-        if let Some(sts) = self.sts.get() {
-            std::mem::take(&mut news.policies).into_iter().for_each(|policy| sts.learn(policy));
-        }
-        std::mem::take(&mut news.tls_sessions).into_iter().for_each(|n| self.tls_sessions.learn(n));
-        if news.tls_reported_day > 0 {
-            self.tls_sessions.forget(news.tls_reported_day);
-        }
         if let Some(broadcast) = self.broadcast.get() {
-            broadcast.receive(news);
+            broadcast.receive(update);
         }
     }
 
@@ -152,14 +148,14 @@ impl SharedStateHooks for Hooks {
     fn list_clients(
         &self,
         request: &pb::ListClientsRequest,
-    ) -> Result<pb::ListClientsReply, String> {
-        let (front, _) = self.parts.get().ok_or(STARTING)?;
-        reputation::list(&front.around.clients, request, front.clock.now())
+    ) -> Result<pb::ListClientsReply, HookError> {
+        let (front, _) = self.parts.get().ok_or(Starting)?;
+        reputation::list(&front.eval_context.clients, request, front.clock.now()).map_err(Invalid)
     }
 
-    fn forget_clients(&self, network: &str) -> Result<pb::ForgetClientsReply, String> {
-        let (front, _) = self.parts.get().ok_or(STARTING)?;
-        reputation::forget(&front.around.clients, network, front.clock.now())
+    fn forget_clients(&self, network: &str) -> Result<pb::ForgetClientsReply, HookError> {
+        let (front, _) = self.parts.get().ok_or(Starting)?;
+        reputation::forget(&front.eval_context.clients, network, front.clock.now()).map_err(Invalid)
     }
 }
 
@@ -176,7 +172,7 @@ impl QueueHooks for Hooks {
         recipients: &[u32],
         wanted: &Wanted,
     ) -> Result<(), String> {
-        let (_, deliverer) = self.parts.get().ok_or(STARTING)?;
+        let (_, deliverer) = self.parts.get().ok_or_else(|| Starting.to_string())?;
         deliverer.operate(&partition, message, recipients, wanted).await
     }
 
@@ -194,13 +190,13 @@ impl QueueHooks for Hooks {
 
     async fn run_program(
         &self,
-        pieces: BoxStream<'static, pb::ProgramPiece>,
+        chunks: BoxStream<'static, pb::ProgramPiece>,
     ) -> Result<pb::ProgramEnd, String> {
-        self.programs.get().ok_or(STARTING)?.serve(pieces).await
+        self.programs.get().ok_or_else(|| Starting.to_string())?.serve(chunks).await
     }
 
     fn observer(&self) -> Option<Arc<dyn Observer>> {
-        self.historian.get().map(|historian| Arc::clone(historian) as _)
+        self.history_writer.get().map(|history_writer| Arc::clone(history_writer) as _)
     }
 }
 
@@ -228,48 +224,49 @@ impl ConfigurationHooks for Hooks {
         live::diff(path, before, after, limit)
     }
 
-    fn domains(&self, only: &str) -> Result<Vec<pb::DomainInfo>, String> {
-        Ok(self.domains.get().ok_or(STARTING)?.list(only))
+    fn domains(&self, only: &str) -> Result<Vec<pb::DomainInfo>, HookError> {
+        Ok(self.domains.get().ok_or(Starting)?.list(only))
     }
 
     async fn fetch_domain(
         &self,
         domain: &str,
         force: bool,
-    ) -> Result<pb::FetchDomainReply, String> {
-        self.domains.get().ok_or(STARTING)?.fetch(domain, force).await
+    ) -> Result<pb::FetchDomainReply, HookError> {
+        self.domains.get().ok_or(Starting)?.fetch(domain, force).await.map_err(Refused)
     }
 
-    async fn check_domain(&self, domain: &str, mail: bool) -> Result<pb::CheckDomainReply, String> {
-        self.domains.get().ok_or(STARTING)?.check(domain, mail).await
+    async fn check_domain(
+        &self,
+        domain: &str,
+        mail: bool,
+    ) -> Result<pb::CheckDomainReply, HookError> {
+        self.domains.get().ok_or(Starting)?.check(domain, mail).await.map_err(Refused)
     }
 }
 
 #[async_trait]
 impl DiagnosticHooks for Hooks {
-    async fn route(&self, request: pb::RouteRequest) -> Result<pb::RouteReply, String> {
-        let explainer = self.explainer.get().ok_or(STARTING)?;
+    async fn route(&self, request: pb::RouteRequest) -> Result<pb::RouteReply, HookError> {
+        let explainer = self.explainer.get().ok_or(Starting)?;
         Ok(explainer.route(&request).await)
     }
 
     fn trace(
         &self,
         request: &pb::TraceRequest,
-    ) -> Result<BoxStream<'static, pb::TracePage>, String> {
-        self.tracer.watch(request)
+    ) -> Result<BoxStream<'static, pb::TracePage>, HookError> {
+        self.tracer.watch(request).map_err(Refused)
     }
 
     fn search_mail_log(
         &self,
         query: &pb::MailLogQuery,
-    ) -> Result<BoxStream<'static, pb::MailLogPage>, String> {
-        self.searcher.get().ok_or(STARTING)?.search(query)
+    ) -> Result<BoxStream<'static, pb::MailLogPage>, HookError> {
+        self.searcher.get().ok_or(Starting)?.search(query).map_err(Invalid)
     }
 
-    fn begin_dry_run(&self, open: pb::SessionOpen) -> Result<Box<dyn DryRun>, String> {
-        self.explainer.get().ok_or(STARTING)?.begin_dry_run(&open)
+    fn begin_dry_run(&self, open: pb::SessionOpen) -> Result<Box<dyn DryRun>, HookError> {
+        self.explainer.get().ok_or(Starting)?.begin_dry_run(&open).map_err(Invalid)
     }
 }
-
-/// Answer to operators who ask while the node starts.
-const STARTING: &str = "this node is starting: try again in a second";

@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use ppsw_control::dkim::SigningKey;
+use ppsw_control::secrets::dkim::SigningKey;
 use tokio::{
     sync::watch,
     time::{Instant, timeout_at},

@@ -12,14 +12,19 @@ use axum::{
     extract::Request,
     middleware::{Next, from_fn},
 };
-use ppsw_control::Plane;
-use ppsw_lists::Keys;
-use ppsw_manage::{Front, Provider, Settings, Site};
+use ppsw_control::{Plane, secrets::TokenKeys};
+use ppsw_manage::{Provider, ReverseProxy, Settings, Site};
 use ppsw_policy::{Configuration, dns::Dns, submission_domains};
 use tokio::sync::watch;
 use zeroize::Zeroizing;
 
-use crate::{config::{ManageConfig, NodeConfig}, lists::Lists, smtp::{FrontEnd, Login}, sys::{blocking, files}, shared::leader::OnLeader};
+use crate::{
+    config::{ManageConfig, NodeConfig},
+    lists::Lists,
+    shared::leader::OnLeader,
+    smtp::{FrontEnd, Login},
+    sys::{blocking, files},
+};
 use cluster::Node;
 use provider::ProviderWeb;
 use stores::{Ports, Stores};
@@ -33,12 +38,12 @@ const SECRET_BYTES_MAX: u64 = 4 << 10;
 /// Largest file of CAs.
 const CA_BYTES_MAX: u64 = 4 << 20;
 
-/// The parts of the node that the pages use.
-pub(crate) struct Parts {
+/// The dependencies of the pages.
+pub(crate) struct WebDeps {
     pub(crate) plane: Plane,
     pub(crate) front: Arc<FrontEnd>,
     pub(crate) configuration: watch::Receiver<Arc<Configuration>>,
-    pub(crate) keys: Keys,
+    pub(crate) keys: TokenKeys,
     pub(crate) lists: Lists,
 }
 
@@ -49,7 +54,7 @@ pub(crate) struct Pages {
 }
 
 impl Pages {
-    /// Does what the pages have promised for later, while this node leads the control group. Never returns.
+    /// Removes expired addresses while this node leads the control group. Never returns.
     pub(crate) fn upkeep(&self, plane: Plane) -> impl Future<Output = ()> + use<> {
         let site = self.site.clone();
         async move {
@@ -67,15 +72,16 @@ impl Pages {
 ///
 /// # Errors
 /// A file with a secret cannot be read, or TLS cannot be set up.
-pub(crate) fn pages(config: &NodeConfig, parts: Parts) -> io::Result<Pages> {
+pub(crate) fn pages(config: &NodeConfig, parts: WebDeps) -> io::Result<Pages> {
     let manage = &config.manage;
-    let Parts { plane, front, configuration, keys, lists } = parts;
-    let dns = Arc::clone(&front.around.dns);
+    let WebDeps { plane, front, configuration, keys, lists } = parts;
+    let dns = Arc::clone(&front.eval_context.dns);
     let provider = provider(manage, Arc::clone(&dns))?;
-    let front_server = match (&manage.front_field, &manage.front_key_file) {
-        (Some(field), Some(file)) => {
-            Some(Front { user_field: field.to_ascii_lowercase(), key: secret(file)?.to_string() })
-        }
+    let reverse_proxy = match (&manage.front_field, &manage.front_key_file) {
+        (Some(field), Some(file)) => Some(ReverseProxy {
+            user_field: field.to_ascii_lowercase(),
+            key: secret(file)?.to_string(),
+        }),
         _ => None,
     };
     let stores = Stores {
@@ -87,10 +93,11 @@ pub(crate) fn pages(config: &NodeConfig, parts: Parts) -> io::Result<Pages> {
         needs_key: manage.address != Some(config.http),
         ports: Ports { imap: manage.imap_port, pop: manage.pop_port },
     };
-    let settings = Settings { url: manage.url.clone().unwrap_or_default(), front: front_server };
+    let settings = Settings { url: manage.url.clone().unwrap_or_default(), reverse_proxy };
     let node =
         Node { plane, front, configuration, dns, lists, user_domains: manage.user_domains.clone() };
-    let site = Site::new(ppsw_manage::Parts { cluster: Arc::new(node), keys, settings, provider });
+    let site =
+        Site::new(ppsw_manage::SiteDeps { cluster: Arc::new(node), keys, settings, provider });
     // Nearly every page reads or compares whole tables.
     let elsewhere = from_fn(|request: Request, next: Next| blocking::drive(next.run(request)));
     let router =

@@ -9,6 +9,7 @@ use tonic::{Response, Status, transport::Channel};
 
 use crate::{
     context::Context,
+    error::PlaneError,
     identity::Identity,
     pki::{self, Authority, PkiError},
 };
@@ -27,15 +28,14 @@ pub(crate) struct Caller {
 ///
 /// # Errors
 /// Why no node could sign it.
-pub(crate) async fn renewed(context: &Context, identity: &Identity) -> Result<String, String> {
-    let csr = pki::request(&identity.key).map_err(|error| error.to_string())?;
-    if let Some(authority) = identity.authority().map_err(|error| error.to_string())? {
-        let signed = authority.sign_node(&csr, identity.node, context.now());
-        return signed.map_err(|error| error.to_string());
+pub(crate) async fn renewed(context: &Context, identity: &Identity) -> Result<String, PlaneError> {
+    let csr = pki::request(&identity.key)?;
+    if let Some(authority) = identity.authority()? {
+        return Ok(authority.sign_node(&csr, identity.node, context.now())?);
     }
     let request = pb::SignRequest { node: identity.node, csr, credential: None };
-    let signed = anywhere(context, request).await.map_err(|status| status.message().to_owned())?;
-    Ok(signed.certificate)
+    let signed = anywhere(context, request).await;
+    Ok(signed.map_err(|status| PlaneError::Peer(status.message().to_owned()))?.certificate)
 }
 
 /// Signs a certificate here if this node has the CA's key, or else on another node.

@@ -1,13 +1,20 @@
 //! Secrets of mail, which all nodes share: keys that sign it (DKIM), and secrets that mark return paths. The control group
 //! stores them encrypted, and a node without the CA's key gets them from another one.
 
+pub mod dkim;
+mod tokens;
+pub(crate) mod vault;
+
 use futures::FutureExt as _;
 use ppsw_proto::control::{self as pb, command::Change};
 use ring::rand::{SecureRandom as _, SystemRandom};
 use tonic::Status;
 use zeroize::Zeroizing;
 
-use crate::{context::Context, dkim::SigningKey, signing, state::dkim::signs};
+use crate::{context::Context, pki::issue, state::dkim::signs};
+use dkim::SigningKey;
+pub use tokens::TokenKeys;
+use vault::Purpose;
 
 /// Length of a secret that marks return paths: that of its signature's hash function.
 const PATH_SECRET_BYTES: usize = 32;
@@ -32,7 +39,7 @@ pub(crate) async fn current(context: &Context) -> Result<Secrets, String> {
     } else if context.identity().ca_key.is_some() {
         open(context)?
     } else {
-        let opened = signing::ask(context, |mut client| {
+        let opened = issue::ask(context, |mut client| {
             async move { client.open_secrets(pb::OpenSecretsRequest {}).await }.boxed()
         });
         opened.await.map_err(|status| status.message().to_owned())?
@@ -55,7 +62,8 @@ pub(crate) async fn current(context: &Context) -> Result<Secrets, String> {
 pub(crate) fn open(context: &Context) -> Result<pb::OpenSecretsReply, String> {
     let (state, vault) = (context.state(), context.vault()?);
     let key = |key: &pb::DkimKey| {
-        let opened = vault.open_dkim_key(&key.domain, &key.selector, &key.sealed_key)?;
+        let purpose = Purpose::DkimKey { domain: &key.domain, selector: &key.selector };
+        let opened = vault.decrypt(purpose, &key.sealed_key)?;
         Ok(pb::OpenDkimKey {
             domain: key.domain.clone(),
             selector: key.selector.clone(),
@@ -64,7 +72,7 @@ pub(crate) fn open(context: &Context) -> Result<pb::OpenSecretsReply, String> {
         })
     };
     let path = |secret: &pb::PathSecret| {
-        let opened = vault.open_path_secret(secret.number, &secret.sealed)?;
+        let opened = vault.decrypt(Purpose::PathSecret(secret.number), &secret.sealed)?;
         Ok(pb::OpenPathSecret { number: secret.number, secret: opened.to_vec().into() })
     };
     Ok(pb::OpenSecretsReply {
@@ -93,7 +101,7 @@ pub(crate) async fn add_path_secret(
     let random = SystemRandom::new().fill(&mut *secret);
     random.map_err(|_| Status::internal("the system has no random bytes"))?;
     let vault = context.vault().map_err(Status::failed_precondition)?;
-    let sealed = vault.seal_path_secret(number, &*secret).map_err(Status::internal)?;
+    let sealed = vault.encrypt(Purpose::PathSecret(number), &*secret).map_err(Status::internal)?;
     let secret = pb::PathSecret { number, sealed: sealed.into(), by, created_ms: context.now().0 };
     let command = pb::AddPathSecret { secret: Some(secret.clone()) };
     context.command_and_wait(Change::AddPathSecret(command)).await?;

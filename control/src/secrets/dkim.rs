@@ -1,0 +1,224 @@
+//! Private keys that sign mail (DKIM, RFC 6376): makes new ones, reads existing ones, and signs with them.
+
+use std::fmt;
+
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use ring::{
+    digest::{SHA256, digest},
+    rand::SystemRandom,
+    signature::{Ed25519KeyPair, KeyPair as _, RSA_PKCS1_SHA256, RsaKeyPair},
+};
+use rsa::{
+    RsaPrivateKey,
+    pkcs1::DecodeRsaPrivateKey as _,
+    pkcs8::{DecodePrivateKey as _, EncodePrivateKey as _, EncodePublicKey as _},
+};
+use rustls::pki_types::{PrivateKeyDer, pem::PemObject as _};
+use zeroize::Zeroizing;
+
+pub(crate) const RSA: &str = "rsa";
+pub(crate) const ED25519: &str = "ed25519";
+
+/// Size of new RSA keys. Larger ones do not fit into one answer of the DNS over UDP.
+const RSA_BITS: usize = 2048;
+
+/// A private key that signs mail now.
+pub struct SigningKey {
+    pub domain: String,
+    pub selector: String,
+    key: PrivateKey,
+}
+
+enum PrivateKey {
+    Rsa(RsaKeyPair),
+    Ed25519(Ed25519KeyPair),
+}
+
+impl fmt::Debug for SigningKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}._domainkey.{}", self.selector, self.domain)
+    }
+}
+
+impl SigningKey {
+    /// Reads a private key, DER.
+    ///
+    /// # Errors
+    /// Why it cannot sign.
+    pub fn new(
+        domain: String,
+        selector: String,
+        algorithm: &str,
+        der: &[u8],
+    ) -> Result<Self, String> {
+        Ok(Self { domain, selector, key: parse(algorithm, der)? })
+    }
+
+    /// The algorithm, as signatures name it.
+    #[must_use]
+    pub const fn algorithm(&self) -> &'static str {
+        match self.key {
+            PrivateKey::Rsa(_) => "rsa-sha256",
+            PrivateKey::Ed25519(_) => "ed25519-sha256",
+        }
+    }
+
+    /// Signs a text.
+    ///
+    /// # Errors
+    /// If the system has no random bytes.
+    pub fn sign(&self, text: &[u8]) -> Result<Vec<u8>, String> {
+        match &self.key {
+            PrivateKey::Rsa(key) => {
+                let mut signature = vec![0; key.public().modulus_len()];
+                key.sign(&RSA_PKCS1_SHA256, &SystemRandom::new(), text, &mut signature).map_err(
+                    |_| "the system's random number generator failed while signing".to_owned(),
+                )?;
+                Ok(signature)
+            }
+            // RFC 8463 §3: the hash is signed, not the text.
+            PrivateKey::Ed25519(key) => {
+                Ok(key.sign(digest(&SHA256, text).as_ref()).as_ref().to_vec())
+            }
+        }
+    }
+}
+
+/// A key that is not in the control group yet.
+pub(crate) struct NewKey {
+    pub(crate) algorithm: &'static str,
+    /// DER.
+    pub(crate) private: Zeroizing<Vec<u8>>,
+    /// Text of the DNS record.
+    pub(crate) value: String,
+}
+
+/// Makes an RSA key. This takes up to some seconds.
+pub(crate) fn new_rsa() -> Result<NewKey, String> {
+    let key = RsaPrivateKey::new(&mut rsa::rand_core::OsRng, RSA_BITS);
+    rsa_key(&key.map_err(|error| format!("cannot make an RSA key: {error}"))?)
+}
+
+pub(crate) fn new_ed25519() -> Result<NewKey, String> {
+    let made = Ed25519KeyPair::generate_pkcs8(&SystemRandom::new());
+    let made = made.map_err(|_| {
+        "the system's random number generator failed while creating a key".to_owned()
+    })?;
+    ed25519_key(made.as_ref())
+}
+
+/// Reads an existing key, PEM.
+pub(crate) fn import(pem: &str) -> Result<NewKey, String> {
+    let expected = || {
+        "expected an unencrypted private key for DKIM in PEM form, RSA or ed25519: the file begins with \
+         -----BEGIN PRIVATE KEY----- or -----BEGIN RSA PRIVATE KEY-----"
+            .to_owned()
+    };
+    let der = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| expected())?;
+    let rsa = match &der {
+        PrivateKeyDer::Pkcs1(der) => RsaPrivateKey::from_pkcs1_der(der.secret_pkcs1_der()).ok(),
+        PrivateKeyDer::Pkcs8(der) => RsaPrivateKey::from_pkcs8_der(der.secret_pkcs8_der()).ok(),
+        _ => None,
+    };
+    match rsa {
+        Some(rsa) => rsa_key(&rsa),
+        None => ed25519_key(der.secret_der()).map_err(|_| expected()),
+    }
+}
+
+fn rsa_key(key: &RsaPrivateKey) -> Result<NewKey, String> {
+    let wrong = |error: &dyn fmt::Display| format!("this RSA key cannot be used: {error}");
+    let private = key.to_pkcs8_der().map_err(|error| wrong(&error))?;
+    let public = key.to_public_key().to_public_key_der().map_err(|error| wrong(&error))?;
+    parse(RSA, private.as_bytes())?;
+    Ok(NewKey {
+        algorithm: RSA,
+        private: private.to_bytes(),
+        value: format!("v=DKIM1; k=rsa; p={}", BASE64_STANDARD.encode(public)),
+    })
+}
+
+fn ed25519_key(der: &[u8]) -> Result<NewKey, String> {
+    let key = ed25519(der)?;
+    let public = BASE64_STANDARD.encode(key.public_key());
+    let private = Zeroizing::new(der.to_vec());
+    Ok(NewKey { algorithm: ED25519, private, value: format!("v=DKIM1; k=ed25519; p={public}") })
+}
+
+fn parse(algorithm: &str, der: &[u8]) -> Result<PrivateKey, String> {
+    match algorithm {
+        RSA => RsaKeyPair::from_pkcs8(der).map(PrivateKey::Rsa).map_err(|error| {
+            format!("this RSA key cannot sign ({error}): expected one of 2048 to 4096 bits")
+        }),
+        ED25519 => ed25519(der).map(PrivateKey::Ed25519),
+        _ => Err(format!("keys of the kind {algorithm} are not known here: update ppswd")),
+    }
+}
+
+/// Keys from OpenSSL lack the public half, so it cannot be compared.
+fn ed25519(der: &[u8]) -> Result<Ed25519KeyPair, String> {
+    Ed25519KeyPair::from_pkcs8_maybe_unchecked(der)
+        .map_err(|error| format!("this ed25519 key cannot sign: {error}"))
+}
+
+/// Whether one of the DNS records of a selector has this public key. White space does not matter, and neither do other
+/// tags.
+#[must_use]
+pub fn is_published(value: &str, records: &[String]) -> bool {
+    let public = |record: &str| {
+        let tag = record.split(';').find_map(|tag| tag.trim().strip_prefix('p'))?;
+        let text = tag.trim_start().strip_prefix('=')?;
+        Some(text.split_whitespace().collect::<String>())
+    };
+    let wanted = public(value);
+    wanted.is_some() && records.iter().any(|record| public(record) == wanted)
+}
+
+#[cfg(test)]
+mod tests {
+    use ring::signature::{ED25519 as VERIFY_ED25519, UnparsedPublicKey};
+
+    use super::*;
+
+    /// From `openssl genpkey -algorithm ed25519`.
+    const OPENSSL: &str = "-----BEGIN PRIVATE KEY-----\n\
+        MC4CAQAwBQYDK2VwBCIEIJ1hsZ3v/VpguoRK9JLsLMREScVpezJpGXA7rAMcrn9g\n\
+        -----END PRIVATE KEY-----\n";
+
+    #[test]
+    fn imported_key_signs() {
+        let key = import(OPENSSL).unwrap();
+        // The public half is that of RFC 8463, appendix A.
+        assert_eq!(key.value, "v=DKIM1; k=ed25519; p=11qYAYKxCrfVS/7TyWQHOg7hcvPapiMlrwIaaPcHURo=");
+        let signing =
+            SigningKey::new("x.example".into(), "s".into(), key.algorithm, &key.private).unwrap();
+        let signature = signing.sign(b"text").unwrap();
+        let public = BASE64_STANDARD.decode(key.value.split_once("p=").unwrap().1).unwrap();
+        let hash = digest(&SHA256, b"text");
+        UnparsedPublicKey::new(&VERIFY_ED25519, public).verify(hash.as_ref(), &signature).unwrap();
+        assert_eq!(format!("{signing:?}"), "s._domainkey.x.example");
+    }
+
+    #[test]
+    fn only_keys_that_can_sign_are_imported() {
+        for pem in ["", "garbage", "-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n"]
+        {
+            let why = import(pem).err().unwrap();
+            assert!(why.starts_with("expected an unencrypted private key"), "{why}");
+        }
+        let small = RsaPrivateKey::new(&mut rsa::rand_core::OsRng, 1024).unwrap();
+        let why = rsa_key(&small).err().unwrap();
+        assert!(why.contains("expected one of 2048 to 4096 bits"), "{why}");
+    }
+
+    #[test]
+    fn published_key_is_recognized() {
+        let value = "v=DKIM1; k=rsa; p=AAB=";
+        let published = |record: &str| is_published(value, &[record.to_owned()]);
+        assert!(published(value) && published("p = A AB= ; v=DKIM1"));
+        assert!(
+            !published("v=DKIM1; k=rsa; p=") && !published("v=DKIM1; p=AAC=") && !published("")
+        );
+        assert!(!is_published(value, &[]) && !is_published("", &[String::new()]));
+    }
+}

@@ -1,0 +1,218 @@
+//! Encrypts the secrets that the control group stores: passwords, DKIM keys, SRS secrets and the keys of new CAs.
+//!
+//! The key is derived from that of the cluster's first CA. When a CA is replaced, this key is stored under the new one,
+//! and so is the new CA's key under this one: nodes that have the old CA's key learn the new one.
+
+use ring::{
+    aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey},
+    hkdf::{HKDF_SHA256, Salt},
+    rand::{SecureRandom, SystemRandom},
+};
+use rustls::pki_types::{PrivateKeyDer, pem::PemObject};
+use zeroize::Zeroizing;
+
+/// Format of an encrypted secret: this byte, the nonce, and the output of AES-256-GCM.
+const FORMAT: u8 = 1;
+
+/// Encrypts secrets with a key that every member derives from the CA's key.
+pub(crate) struct Vault {
+    key: LessSafeKey,
+    bytes: Zeroizing<[u8; 32]>,
+}
+
+/// The use of a secret. It can only be decrypted for the same one.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Purpose<'a> {
+    /// The key of an earlier vault.
+    Vault,
+    /// The key of the CA with this name.
+    CaKey(&'a str),
+    DkimKey {
+        domain: &'a str,
+        selector: &'a str,
+    },
+    /// The secret for SRS and BATV with this number.
+    PathSecret(u32),
+    /// The password of this fetched domain.
+    Password(&'a str),
+}
+
+impl Purpose<'_> {
+    /// Returns the associated data. Stored secrets depend on these texts.
+    fn aad(self) -> Aad<String> {
+        Aad::from(match self {
+            Self::Vault => "vault".to_owned(),
+            Self::CaKey(ca) => format!("ca key\0{ca}"),
+            Self::DkimKey { domain, selector } => format!("dkim key\0{domain}\0{selector}"),
+            Self::PathSecret(number) => format!("path secret\0{number}"),
+            Self::Password(domain) => format!("https password\0{domain}"),
+        })
+    }
+
+    fn unreadable(self, why: &str) -> String {
+        match self {
+            Self::Vault => format!("the key for stored passwords cannot be read: {why}"),
+            Self::CaKey(_) => format!("the key of the new CA cannot be read: {why}"),
+            Self::DkimKey { domain, selector } => {
+                format!("the DKIM key {selector} of {domain} cannot be read: {why}")
+            }
+            Self::PathSecret(number) => {
+                format!("the SRS secret {number} cannot be read: {why}")
+            }
+            Self::Password(domain) => format!(
+                "the password of {domain} cannot be read ({why}): set it again with `ppswctl domains set`"
+            ),
+        }
+    }
+}
+
+impl Vault {
+    /// Creates the vault of a cluster.
+    ///
+    /// # Errors
+    /// If the key is not a valid private key.
+    pub(crate) fn new(ca_key: &str, cluster: &str) -> Result<Self, String> {
+        let unusable = || "the CA's key cannot be used to encrypt passwords".to_owned();
+        let secret = PrivateKeyDer::from_pem_slice(ca_key.as_bytes()).map_err(|_| unusable())?;
+        let salt = Salt::new(HKDF_SHA256, b"ppswitch vault 1");
+        let info = [b"https domain passwords of cluster ".as_slice(), cluster.as_bytes()];
+        let key = salt.extract(secret.secret_der());
+        let key = key.expand(&info, &AES_256_GCM).map_err(|_| unusable())?;
+        let mut bytes = Zeroizing::new([0; 32]);
+        key.fill(&mut *bytes).map_err(|_| unusable())?;
+        Self::from_bytes(bytes).ok_or_else(unusable)
+    }
+
+    fn from_bytes(bytes: Zeroizing<[u8; 32]>) -> Option<Self> {
+        let key = LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &*bytes).ok()?);
+        Some(Self { key, bytes })
+    }
+
+    /// Encrypts the key of another vault, so that the CA's key of this one gives access to it.
+    pub(crate) fn encrypt_vault(&self, other: &Self) -> Result<Vec<u8>, String> {
+        self.encrypt(Purpose::Vault, &*other.bytes)
+    }
+
+    /// Decrypts a vault from [`Vault::encrypt_vault`].
+    pub(crate) fn decrypt_vault(&self, encrypted: &[u8]) -> Result<Self, String> {
+        let bytes = <[u8; 32]>::try_from(&**self.decrypt(Purpose::Vault, encrypted)?);
+        let vault = bytes.ok().and_then(|bytes| Self::from_bytes(Zeroizing::new(bytes)));
+        vault.ok_or_else(|| Purpose::Vault.unreadable("it is not valid"))
+    }
+
+    /// Encrypts a secret. Fails only if the system has no random bytes.
+    pub(crate) fn encrypt(&self, purpose: Purpose<'_>, plain: &[u8]) -> Result<Vec<u8>, String> {
+        let failed = |_| "the system's random number generator failed while encrypting".to_owned();
+        let mut nonce = [0; NONCE_LEN];
+        SystemRandom::new().fill(&mut nonce).map_err(failed)?;
+        // With room for the tag, the secret is encrypted in place, and no copy of it stays in memory.
+        let mut secret = Vec::with_capacity(plain.len() + AES_256_GCM.tag_len());
+        secret.extend_from_slice(plain);
+        let nonce_used = Nonce::assume_unique_for_key(nonce);
+        self.key
+            .seal_in_place_append_tag(nonce_used, purpose.aad(), &mut secret)
+            .map_err(failed)?;
+        Ok([&[FORMAT], nonce.as_slice(), &secret].concat())
+    }
+
+    /// Decrypts a secret. Fails if it was encrypted for another purpose or cluster, or by a newer version.
+    pub(crate) fn decrypt(
+        &self,
+        purpose: Purpose<'_>,
+        encrypted: &[u8],
+    ) -> Result<Zeroizing<Vec<u8>>, String> {
+        let wrong = |why: &str| purpose.unreadable(why);
+        let (format, rest) = encrypted.split_first().ok_or_else(|| wrong("there is none"))?;
+        if *format != FORMAT {
+            return Err(wrong(&format!("format {format}, this version reads {FORMAT}")));
+        }
+        let (nonce, secret) = rest.split_first_chunk().ok_or_else(|| wrong("cut short"))?;
+        let mut secret = Zeroizing::new(secret.to_vec());
+        let length = self
+            .key
+            .open_in_place(Nonce::assume_unique_for_key(*nonce), purpose.aad(), &mut secret)
+            .map_err(|_| wrong("it was encrypted with another key or for another purpose"))?
+            .len();
+        secret.truncate(length);
+        Ok(secret)
+    }
+
+    /// Like [`Self::decrypt`], for a secret that is a text.
+    pub(crate) fn decrypt_text(
+        &self,
+        purpose: Purpose<'_>,
+        encrypted: &[u8],
+    ) -> Result<String, String> {
+        let plain = self.decrypt(purpose, encrypted)?;
+        let text = str::from_utf8(&plain).map_err(|_| purpose.unreadable("it is not valid UTF-8"));
+        text.map(str::to_owned)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::pki;
+
+    const PASSWORD: Purpose<'_> = Purpose::Password("d.example");
+
+    fn vault(key: &str) -> Vault {
+        Vault::new(key, "c0ffee").unwrap()
+    }
+
+    #[test]
+    fn secrets_are_bound_to_their_purpose_and_cluster() {
+        let key = pki::new_key().unwrap();
+        let encrypt = || vault(&key).encrypt(PASSWORD, "pass:wörd".as_bytes()).unwrap();
+        let encrypted = encrypt();
+        assert!(!encrypted.windows(4).any(|window| window == b"pass"));
+        assert_eq!(vault(&key).decrypt_text(PASSWORD, &encrypted).unwrap(), "pass:wörd");
+        // On a member that joined, the key's file has other line ends.
+        assert!(vault(&format!("{}\n\n", key.trim())).decrypt(PASSWORD, &encrypted).is_ok());
+        assert_ne!(encrypted, encrypt(), "each encryption has its own nonce");
+        let refused = |vault: &Vault, purpose, encrypted: &[u8]| {
+            let why = vault.decrypt(purpose, encrypted).unwrap_err();
+            assert!(why.contains("set it again") && !why.contains("wörd"), "{why}");
+        };
+        refused(&vault(&key), Purpose::Password("e.example"), &encrypted);
+        refused(&vault(&pki::new_key().unwrap()), PASSWORD, &encrypted);
+        refused(&Vault::new(&key, "dead").unwrap(), PASSWORD, &encrypted);
+        for byte in 0..encrypted.len() {
+            refused(&vault(&key), PASSWORD, &encrypted[..byte]);
+            let mut changed = encrypted.clone();
+            changed[byte] ^= 1;
+            refused(&vault(&key), PASSWORD, &changed);
+        }
+        assert!(Vault::new("no key", "c0ffee").is_err());
+    }
+
+    #[test]
+    fn associated_data_is_that_of_released_versions() {
+        for (purpose, expected) in [
+            (Purpose::Vault, "vault"),
+            (Purpose::CaKey("c"), "ca key\0c"),
+            (Purpose::DkimKey { domain: "d", selector: "s" }, "dkim key\0d\0s"),
+            (Purpose::PathSecret(9), "path secret\u{0}9"),
+            (PASSWORD, "https password\0d.example"),
+        ] {
+            assert_eq!(purpose.aad().as_ref(), expected.as_bytes());
+        }
+    }
+
+    #[test]
+    fn secrets_survive_a_new_ca() {
+        let (old, new) = (pki::new_key().unwrap(), pki::new_key().unwrap());
+        let encrypted = vault(&old).encrypt(PASSWORD, b"secret").unwrap();
+        // A node with the old key finds the new one.
+        let two = Purpose::CaKey("two");
+        let key = vault(&old).encrypt(two, new.as_bytes()).unwrap();
+        assert_eq!(vault(&old).decrypt_text(two, &key).unwrap(), new);
+        assert!(vault(&old).decrypt(Purpose::CaKey("three"), &key).is_err());
+        assert!(vault(&new).decrypt(two, &key).is_err());
+        // The new key alone is enough.
+        let kept = vault(&new).encrypt_vault(&vault(&old)).unwrap();
+        let earlier = vault(&new).decrypt_vault(&kept).unwrap();
+        assert_eq!(earlier.decrypt_text(PASSWORD, &encrypted).unwrap(), "secret");
+        assert!(vault(&old).decrypt_vault(&kept).is_err());
+    }
+}
