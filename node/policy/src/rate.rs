@@ -14,10 +14,11 @@ mod table;
 
 use std::{
     num::NonZeroU32,
-    sync::{Mutex, PoisonError},
+    sync::Mutex,
     time::{Duration, Instant},
 };
 
+use ppsw_control::sync::MutexExt as _;
 use ppsw_spool::{
     NodeId,
     env::{Clock as _, SystemClock},
@@ -129,7 +130,7 @@ impl Rates {
     }
 
     fn with<T>(&self, act: impl FnOnce(&mut Table, Instant) -> T) -> T {
-        let mut table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.table.locked();
         let result = act(&mut table, SystemClock.instant());
         if table.asks() {
             self.wanted.notify_one();

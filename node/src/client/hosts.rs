@@ -4,10 +4,11 @@
 use std::{
     collections::{HashMap, VecDeque},
     net::SocketAddr,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 
+use ppsw_control::sync::MutexExt as _;
 use ppsw_policy::{
     retry::{Cause, RetryRule},
     route::{Demands, Host},
@@ -142,7 +143,7 @@ impl DownHosts {
     /// Returns why a host is not asked now, and for how long.
     pub(crate) fn is_down(&self, address: SocketAddr) -> Option<(Cause, Duration)> {
         let now = self.clock.instant();
-        let hosts = self.hosts.lock().unwrap_or_else(PoisonError::into_inner);
+        let hosts = self.hosts.locked();
         let down = hosts.get(&address).filter(|down| down.until > now)?;
         Some((down.cause, down.until.saturating_duration_since(now)))
     }
@@ -163,7 +164,7 @@ impl DownHosts {
     /// `wait` returns how long to wait, given the time for which the host has been down.
     fn mark(&self, address: SocketAddr, cause: Cause, wait: impl FnOnce(Duration) -> Duration) {
         let now = self.clock.instant();
-        let mut hosts = self.hosts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut hosts = self.hosts.locked();
         if hosts.len() >= HOSTS_KNOWN_MAX {
             hosts.retain(|_, down| down.until > now);
         }
@@ -178,17 +179,17 @@ impl DownHosts {
 
     /// Allows all hosts to be asked again.
     pub(crate) fn forget(&self) {
-        self.hosts.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.hosts.locked().clear();
     }
 
     pub(crate) fn mark_up(&self, address: SocketAddr) {
-        self.hosts.lock().unwrap_or_else(PoisonError::into_inner).remove(&address);
+        self.hosts.locked().remove(&address);
     }
 
     /// Returns the hosts for a store that outlives this process.
     pub(crate) fn dump(&self) -> Vec<Record> {
         let (now, unix_now) = (self.clock.instant(), self.clock.now());
-        let hosts = self.hosts.lock().unwrap_or_else(PoisonError::into_inner);
+        let hosts = self.hosts.locked();
         let record = |(address, down): (&SocketAddr, &Down)| {
             let (word, _) = KEPT_CAUSES.iter().find(|(_, cause)| *cause == down.cause)?;
             let kept = KeptDown {
@@ -205,7 +206,7 @@ impl DownHosts {
     /// Takes what [`Self::dump`] returned before a restart.
     pub(crate) fn load(&self, records: &[Record]) {
         let (now, unix_now) = (self.clock.instant(), self.clock.now());
-        let mut hosts = self.hosts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut hosts = self.hosts.locked();
         for (address, kept) in records.iter().take(HOSTS_KNOWN_MAX) {
             let address = std::str::from_utf8(address).ok().and_then(|text| text.parse().ok());
             let Some((address, kept)) = address.zip(serde_json::from_slice::<KeptDown>(kept).ok())
@@ -256,7 +257,7 @@ impl HostPermits {
     /// Waits for a permit. `None` never occurs, because no semaphore is ever closed.
     pub(crate) async fn enter(&self, address: SocketAddr) -> Option<OwnedSemaphorePermit> {
         let permits = {
-            let mut hosts = self.hosts.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut hosts = self.hosts.locked();
             if hosts.len() >= HOSTS_KNOWN_MAX {
                 // If nobody else holds a semaphore, it has no user and nobody waits for it.
                 hosts.retain(|_, permits| Arc::strong_count(permits) > 1);

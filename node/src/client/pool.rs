@@ -3,13 +3,14 @@
 use std::{
     collections::{HashMap, VecDeque},
     net::SocketAddr,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 
+use ppsw_control::sync::MutexExt as _;
 use ppsw_spool::env::Clock;
 
-use super::session::{Line, Session};
+use super::session::{ConnectionKey, Session};
 use crate::sys::limits::{HOSTS_KNOWN_MAX, IDLE_CONNECTION_TIME};
 
 /// Idle connections kept on a node for the next message to the same address.
@@ -33,7 +34,7 @@ impl Pool {
     }
 
     /// Takes the youngest idle session of this kind that still works.
-    pub(crate) async fn take(&self, line: &Line) -> Option<Session> {
+    pub(crate) async fn take(&self, line: &ConnectionKey) -> Option<Session> {
         loop {
             let mut session = self.remove(line)?;
             if session.is_quiet().await {
@@ -48,7 +49,7 @@ impl Pool {
         if session.transactions >= messages_max.min(self.limit(session.line.to)) {
             return Some(session);
         }
-        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut idle = self.idle.locked();
         idle.push_back((self.clock.instant(), session));
         if idle.len() > IDLE_CONNECTIONS_MAX {
             return idle.pop_front().map(|(_, session)| session);
@@ -60,7 +61,7 @@ impl Pool {
     /// ones end in time.
     pub(crate) fn learn_limit(&self, host: SocketAddr, most: u32) {
         let now = self.clock.instant();
-        let mut limits = self.limits.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut limits = self.limits.locked();
         if limits.len() >= HOSTS_KNOWN_MAX {
             limits.retain(|_, (_, since)| now.saturating_duration_since(*since) < LIMIT_BELIEVED);
         }
@@ -72,7 +73,7 @@ impl Pool {
 
     fn limit(&self, host: SocketAddr) -> u32 {
         let now = self.clock.instant();
-        let limits = self.limits.lock().unwrap_or_else(PoisonError::into_inner);
+        let limits = self.limits.locked();
         let known = limits
             .get(&host)
             .filter(|(_, since)| now.saturating_duration_since(*since) < LIMIT_BELIEVED);
@@ -82,7 +83,7 @@ impl Pool {
     /// Removes sessions that were idle for too long. The caller ends them.
     pub(crate) fn expired(&self) -> Vec<Session> {
         let now = self.clock.instant();
-        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut idle = self.idle.locked();
         let mut out = Vec::new();
         while idle
             .front()
@@ -95,13 +96,13 @@ impl Pool {
 
     /// Removes all sessions. The caller ends them.
     pub(crate) fn drain(&self) -> Vec<Session> {
-        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut idle = self.idle.locked();
         idle.drain(..).map(|(_, session)| session).collect()
     }
 
-    fn remove(&self, line: &Line) -> Option<Session> {
+    fn remove(&self, line: &ConnectionKey) -> Option<Session> {
         let limit = self.limit(line.to);
-        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut idle = self.idle.locked();
         let fits = |session: &Session| session.line == *line && session.transactions < limit;
         let found = idle.iter().rposition(|(_, session)| fits(session))?;
         idle.remove(found).map(|(_, session)| session)

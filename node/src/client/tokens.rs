@@ -4,10 +4,11 @@
 use std::{
     collections::HashMap,
     path::{Path, PathBuf},
-    sync::{Arc, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
+use ppsw_control::sync::MutexExt as _;
 use ppsw_spool::env::Clock;
 use serde::{Deserialize, Deserializer};
 use tokio::sync::Mutex;
@@ -87,9 +88,7 @@ impl Tokens {
     /// Returns a valid token. An error says why there is none.
     pub(crate) async fn get(&self, file: &Path) -> Result<Token, String> {
         let mut known = self.known.lock().await;
-        for refused in
-            std::mem::take(&mut *self.refused.lock().unwrap_or_else(PoisonError::into_inner))
-        {
+        for refused in std::mem::take(&mut *self.refused.locked()) {
             known.remove(&refused);
         }
         if let Some((token, until)) = known.get(file)
@@ -107,7 +106,7 @@ impl Tokens {
 
     /// Does not use the token again: the server has refused it.
     pub(crate) fn refuse(&self, file: &Path) {
-        self.refused.lock().unwrap_or_else(PoisonError::into_inner).push(file.to_owned());
+        self.refused.locked().push(file.to_owned());
     }
 
     async fn ask(&self, file: &Path) -> Result<Granted, String> {

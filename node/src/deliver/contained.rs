@@ -4,12 +4,12 @@
 use std::{
     collections::HashMap,
     pin::{Pin, pin},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering},
+    sync::{Arc, Mutex, atomic::Ordering},
     time::Duration,
 };
 
 use metrics::counter;
-use ppsw_control::Verb;
+use ppsw_control::{Verb, sync::MutexExt as _};
 use ppsw_spool::queue::{
     Delivered, MessageId, MessageState, Outcome, Quarantine, QueuedMessage, Replica, Verdict,
 };
@@ -90,7 +90,7 @@ impl Containment {
                 if work.is_trial() && was_whole() {
                     self.suspects.settle(message.id);
                 }
-                let mut panics = self.panics();
+                let mut panics = self.panics.locked();
                 if !panics.is_empty() {
                     panics.remove(&message.id);
                 }
@@ -147,7 +147,7 @@ impl Containment {
         id: MessageId,
     ) -> Option<Duration> {
         let count = {
-            let mut panics = self.panics();
+            let mut panics = self.panics.locked();
             if panics.len() >= PANICKED_MAX {
                 panics.clear();
             }
@@ -207,11 +207,7 @@ impl Containment {
     /// Gives a message a fresh start.
     pub(super) fn forgive(&self, id: MessageId) {
         self.suspects.settle(id);
-        self.panics().remove(&id);
-    }
-
-    fn panics(&self) -> MutexGuard<'_, HashMap<MessageId, u32>> {
-        self.panics.lock().unwrap_or_else(PoisonError::into_inner)
+        self.panics.locked().remove(&id);
     }
 }
 

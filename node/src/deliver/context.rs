@@ -7,7 +7,7 @@ use std::{
 };
 
 use metrics::counter;
-use ppsw_control::{Orders, lock_text, sync::MutexExt as _};
+use ppsw_control::{ActiveRules, lock_text, sync::MutexExt as _};
 use ppsw_mail::{
     AddrSpec,
     message::{
@@ -42,11 +42,11 @@ use crate::{
 };
 
 /// Returns the standing rules that apply now.
-pub type StandingOrders = Arc<dyn Fn() -> Arc<Orders> + Send + Sync>;
+pub type ActiveRulesSource = Arc<dyn Fn() -> Arc<ActiveRules> + Send + Sync>;
 
 /// Everything that a deliverer depends on.
 #[derive(Clone)]
-pub struct Parts {
+pub struct DeliveryDeps {
     /// Host name of this node, for EHLO and for reports.
     pub name: String,
     pub queues: Arc<dyn traits::Queues>,
@@ -59,7 +59,7 @@ pub struct Parts {
     /// See [`Sources`].
     pub sources: Sources,
     pub load: Arc<Load>,
-    pub orders: StandingOrders,
+    pub active_rules: ActiveRulesSource,
     /// Keys that sign mail.
     pub keys: Keys,
     /// Counts sessions with other mail servers.
@@ -71,9 +71,9 @@ pub struct Parts {
     pub(crate) lists: Arc<dyn traits::ListProgram>,
 }
 
-impl std::fmt::Debug for Parts {
+impl std::fmt::Debug for DeliveryDeps {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Parts").field("name", &self.name).finish_non_exhaustive()
+        f.debug_struct("DeliveryDeps").field("name", &self.name).finish_non_exhaustive()
     }
 }
 
@@ -90,7 +90,7 @@ pub struct Programs {
 
 /// State that all attempts of a node share.
 pub(super) struct DeliveryContext {
-    pub(super) parts: Parts,
+    pub(super) parts: DeliveryDeps,
     pub(super) transmitter: Transmitter,
     pub(super) destinations: DestinationQueues,
     /// Numbers of the standing rules that keep mail waiting here.
@@ -259,8 +259,8 @@ impl DeliveryContext {
 
     /// Returns why mail of this user waits, and until when, if the user is locked.
     pub(super) fn lock_of(&self, user: &str) -> Option<(String, Option<UnixMs>)> {
-        let orders = (self.parts.orders)();
-        let lock = orders.locks.of(user, self.parts.clock.now())?;
+        let active_rules = (self.parts.active_rules)();
+        let lock = active_rules.locks.of(user, self.parts.clock.now())?;
         Some((lock_text(lock), (lock.until_ms > 0).then_some(UnixMs(lock.until_ms))))
     }
 

@@ -8,12 +8,13 @@ use std::{
     collections::{BTreeSet, HashMap, hash_map::Entry},
     net::SocketAddr,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicUsize, Ordering},
     },
 };
 
 use metrics::gauge;
+use ppsw_control::sync::MutexExt as _;
 use ppsw_policy::route::{Destination, Protocol};
 use ppsw_spool::queue::{MessageId, Turn};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -162,7 +163,7 @@ impl DestinationQueues {
     ) -> Result<DestinationPermit, Full> {
         let queue = self.queue(destination);
         let Some(_waiting) = Waiting::begin(&queue, message) else {
-            queue.parked.lock().unwrap_or_else(PoisonError::into_inner).insert(message);
+            queue.parked.locked().insert(message);
             return Err(Full);
         };
         let permit = Arc::clone(&queue.permits).acquire_owned().await.map_err(|_| Full)?;
@@ -179,7 +180,7 @@ impl DestinationQueues {
 
     /// Takes the messages that were turned away and for which there is room now.
     pub(crate) fn released(&self) -> Vec<MessageId> {
-        std::mem::take(&mut *self.released.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.released.locked())
     }
 
     fn queue(&self, destination: &Destination) -> Arc<DestinationQueue> {
@@ -192,7 +193,7 @@ impl DestinationQueues {
             hosts = vec![(destination.transport.clone(), 0)];
             (most, first) = (PIPES_MAX, PIPES_MAX);
         }
-        let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queues = self.queues.locked();
         if queues.len() >= DESTINATIONS_MAX {
             queues.retain(|_, queue| queue.is_busy());
         }
@@ -210,23 +211,15 @@ impl DestinationQueues {
 }
 
 impl DestinationQueue {
-    fn waiting(&self) -> MutexGuard<'_, HashMap<MessageId, usize>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn is_busy(&self) -> bool {
-        !self.waiting().is_empty() || self.running.load(Ordering::Relaxed) > 0
-    }
-
-    fn window(&self) -> MutexGuard<'_, Window> {
-        self.window.lock().unwrap_or_else(PoisonError::into_inner)
+        !self.waiting.locked().is_empty() || self.running.load(Ordering::Relaxed) > 0
     }
 }
 
 impl DestinationPermit {
     /// Widens the window by one, because the destination has answered.
     pub(crate) fn answered(&self) {
-        let mut window = self.queue.window();
+        let mut window = self.queue.window.locked();
         if window.now == window.most {
             return;
         }
@@ -239,7 +232,7 @@ impl DestinationPermit {
 
     /// Halves the window, because nobody answered for the destination.
     pub(crate) fn unanswered(&self) {
-        let mut window = self.queue.window();
+        let mut window = self.queue.window.locked();
         let fewer = window.now - (window.now / 2).max(1);
         window.now -= fewer;
         // Free permits are destroyed at once, the others when they are released.
@@ -250,7 +243,7 @@ impl DestinationPermit {
 impl Drop for DestinationPermit {
     fn drop(&mut self) {
         self.queue.running.fetch_sub(1, Ordering::Relaxed);
-        let mut window = self.queue.window();
+        let mut window = self.queue.window.locked();
         if let Some(fewer) = window.surplus.checked_sub(1)
             && let Some(permit) = self.permit.take()
         {
@@ -258,9 +251,9 @@ impl Drop for DestinationPermit {
             permit.forget();
         }
         drop(window);
-        let room = WAITING_PER_DESTINATION_MAX.saturating_sub(self.queue.waiting().len());
-        let mut parked = self.queue.parked.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut released = self.released.lock().unwrap_or_else(PoisonError::into_inner);
+        let room = WAITING_PER_DESTINATION_MAX.saturating_sub(self.queue.waiting.locked().len());
+        let mut parked = self.queue.parked.locked();
+        let mut released = self.released.locked();
         released.extend((0..room).map_while(|_| parked.pop_first()));
     }
 }
@@ -271,7 +264,7 @@ struct Waiting<'a>(&'a DestinationQueue, MessageId);
 impl<'a> Waiting<'a> {
     /// Returns `None` if too many other messages wait.
     fn begin(queue: &'a DestinationQueue, message: MessageId) -> Option<Self> {
-        let mut waiting = queue.waiting();
+        let mut waiting = queue.waiting.locked();
         let room = waiting.len() < WAITING_PER_DESTINATION_MAX;
         match waiting.entry(message) {
             Entry::Occupied(mut permits) => *permits.get_mut() += 1,
@@ -284,7 +277,7 @@ impl<'a> Waiting<'a> {
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        if let Entry::Occupied(mut permits) = self.0.waiting().entry(self.1) {
+        if let Entry::Occupied(mut permits) = self.0.waiting.locked().entry(self.1) {
             *permits.get_mut() -= 1;
             if *permits.get() == 0 {
                 permits.remove();
@@ -352,7 +345,7 @@ mod tests {
             assert!(tokio::time::timeout(Duration::from_secs(5), first).await.unwrap().is_ok());
         }
         assert_eq!(queues.released(), [late]);
-        assert!(queues.queue(&slow).waiting().is_empty());
+        assert!(queues.queue(&slow).waiting.locked().is_empty());
     }
 
     #[tokio::test]

@@ -4,10 +4,11 @@
 
 use std::{
     collections::BTreeSet,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use async_trait::async_trait;
+use ppsw_control::sync::MutexExt as _;
 use ppsw_spool::queue::{Outcome, QueuedMessage, Replica, Verdict};
 use tracing::warn;
 
@@ -34,14 +35,10 @@ pub(super) struct PartialOutcomes<'a> {
 }
 
 impl PartialOutcomes<'_> {
-    fn recorded(&self) -> MutexGuard<'_, BTreeSet<usize>> {
-        self.recorded.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Finds the deliveries that are not recorded yet. Those that need a report wait for the end of
     /// the attempt.
     fn delivered(&self, attempted: &Attempted<'_>, sent: &[Sent]) -> Vec<(usize, Result)> {
-        let recorded = self.recorded();
+        let recorded = self.recorded.locked();
         let mut found = Vec::new();
         for (number, (address, sent)) in self.delivery.addresses.iter().zip(sent).enumerate() {
             if recorded.contains(&number) {
@@ -82,7 +79,7 @@ impl Fence for PartialOutcomes<'_> {
     }
 
     fn is_open(&self) -> bool {
-        let recorded = self.recorded();
+        let recorded = self.recorded.locked();
         self.lease.are_open(|number| !recorded.contains(&number))
     }
 
@@ -112,6 +109,6 @@ impl Fence for PartialOutcomes<'_> {
         self.context.log(&attempted, &results);
         let told = results.into_iter().map(|result| (self.message.id, result.address.key));
         self.context.told.lock().extend(told);
-        self.recorded().extend(numbers);
+        self.recorded.locked().extend(numbers);
     }
 }

@@ -58,14 +58,14 @@ pub(crate) struct Address {
     pub(crate) parents: Vec<String>,
     /// Receives bounces; empty: nobody does.
     pub(crate) return_path: String,
-    /// The sender that the next hop gets, if it is a marked form of `return_path`.
-    pub(crate) marked_sender: Option<String>,
+    /// The sender that the next hop gets, if it is a tagged form of `return_path`.
+    pub(crate) tagged_sender: Option<String>,
 }
 
 impl Address {
     /// Returns the sender that the next hop gets.
     pub(crate) fn sender(&self) -> &str {
-        self.marked_sender.as_ref().unwrap_or(&self.return_path)
+        self.tagged_sender.as_ref().unwrap_or(&self.return_path)
     }
 }
 
@@ -136,8 +136,8 @@ pub(crate) async fn plan(message: &QueuedMessage, routing: &dyn Routing, now: Un
                     (format!("{} {why}", Status::BAD_SYNTAX), Decision::Failed)
                 }
                 RouteResult::Deliver(destination) => {
-                    let marked_sender = marked_sender(message, number, routing, &address);
-                    deliveries.add(*destination, Address { marked_sender, ..address });
+                    let tagged_sender = tagged_sender(message, number, routing, &address);
+                    deliveries.add(*destination, Address { tagged_sender, ..address });
                     continue;
                 }
                 RouteResult::Fail(text) => (text, Decision::Failed),
@@ -374,7 +374,7 @@ pub(crate) fn sender_for(message: &QueuedMessage, number: u32) -> String {
 
 /// Returns the sender for the next hop, if it is not the return path itself. Addresses of lists in
 /// `errors-to` are our own.
-fn marked_sender(
+fn tagged_sender(
     message: &QueuedMessage,
     number: u32,
     routing: &dyn Routing,
@@ -392,7 +392,7 @@ fn marked_sender(
     }
     let forwarded = !address.parents.is_empty() || message.expansion_of(number).is_some();
     let user = &message.envelope.origin.authenticated;
-    routing.marked_sender(sender, user, &address.rcpt.address, forwarded)
+    routing.tagged_sender(sender, user, &address.rcpt.address, forwarded)
 }
 
 fn address(
@@ -416,7 +416,7 @@ fn address(
         recipients: vec![number],
         parents: target.parents,
         return_path,
-        marked_sender: None,
+        tagged_sender: None,
     };
     (address, target.result)
 }
@@ -449,7 +449,7 @@ mod tests {
                     recipients: vec![number],
                     parents: Vec::new(),
                     return_path: "s@b.example".to_owned(),
-                    marked_sender: None,
+                    tagged_sender: None,
                 };
                 deliveries.add(destination.clone(), address);
             }

@@ -5,11 +5,12 @@ use std::{
     io,
     os::{fd::OwnedFd, unix::process::ExitStatusExt},
     process::Stdio,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use futures::{StreamExt as _, stream::BoxStream};
+use ppsw_control::sync::MutexExt as _;
 use ppsw_proto::control as pb;
 use tokio::{
     io::{AsyncReadExt as _, AsyncSeekExt as _, AsyncWriteExt as _},
@@ -26,7 +27,7 @@ use crate::sys::{contain::Scope, files};
 const PIPE_OUTPUT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Longest pause between two pieces of a message from another node, which may wait for its log.
-const PIECE_TIMEOUT: Duration = Duration::from_secs(120);
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Search path for the programs (Exim's default).
 const PATH: &str = "/bin:/usr/bin";
@@ -143,7 +144,7 @@ impl Programs {
     pub(crate) async fn run(
         &self,
         mut command: Command,
-        letter: Stdio,
+        input: Stdio,
         order: &Order,
     ) -> Result<Run, String> {
         let cannot = |error: io::Error| {
@@ -152,7 +153,7 @@ impl Programs {
         };
         let (output, writer) = io::pipe().map_err(cannot)?;
         let errors = writer.try_clone().map_err(cannot)?;
-        command.stdin(letter).stdout(writer).stderr(errors);
+        command.stdin(input).stdout(writer).stderr(errors);
         // The program can end this process too, for example by using up the memory.
         let _executing = Scope::delegate();
         let child = command.spawn().map_err(cannot)?;
@@ -168,28 +169,28 @@ impl Programs {
     /// Why it did not run.
     pub(crate) async fn serve(
         &self,
-        mut pieces: BoxStream<'static, pb::ProgramPiece>,
+        mut chunks: BoxStream<'static, pb::ProgramPiece>,
     ) -> Result<pb::ProgramEnd, String> {
         let cannot = |error: io::Error| format!("cannot write the message to a file: {error}");
         let file = files::anonymous(&self.dir).map_err(cannot)?;
         let mut file = tokio::fs::File::from_std(file);
         let mut order = None;
         loop {
-            let next = timeout(PIECE_TIMEOUT, pieces.next()).await;
-            let Ok(Some(piece)) = next else {
+            let next = timeout(CHUNK_TIMEOUT, chunks.next()).await;
+            let Ok(Some(chunk)) = next else {
                 return Err("the message has not arrived".to_owned());
             };
-            order = piece.order.or(order);
-            file.write_all(&piece.content).await.map_err(cannot)?;
-            if piece.start {
+            order = chunk.order.or(order);
+            file.write_all(&chunk.content).await.map_err(cannot)?;
+            if chunk.start {
                 break;
             }
         }
         file.flush().await.map_err(cannot)?;
         file.rewind().await.map_err(cannot)?;
         let order = Order::from_proto(order.ok_or("no program was named")?);
-        let letter = file.into_std().await.into();
-        let run = self.run(self.command(&order)?, letter, &order).await?;
+        let input = file.into_std().await.into();
+        let run = self.run(self.command(&order)?, input, &order).await?;
         Ok(run.to_proto())
     }
 }
@@ -221,20 +222,20 @@ async fn wait(mut child: Child, output: Receiver, order: &Order) -> io::Result<R
     if timeout(PIPE_OUTPUT_TIMEOUT, &mut reading).await.is_err() {
         reading.abort();
     }
-    let output = std::mem::take(&mut *kept.lock().unwrap_or_else(PoisonError::into_inner));
+    let output = std::mem::take(&mut *kept.locked());
     Ok(Run { end, output })
 }
 
 /// Reads to the end, but keeps only the first `most` bytes.
 async fn read(mut output: Receiver, kept: Arc<Mutex<Vec<u8>>>, most: u64) {
     let most = usize::try_from(most).unwrap_or(usize::MAX);
-    let mut piece = [0; 4096];
-    while let Ok(length) = output.read(&mut piece).await {
+    let mut chunk = [0; 4096];
+    while let Ok(length) = output.read(&mut chunk).await {
         if length == 0 {
             break;
         }
-        let mut kept = kept.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = kept.locked();
         let room = most.saturating_sub(kept.len()).min(length);
-        kept.extend_from_slice(&piece[..room]);
+        kept.extend_from_slice(&chunk[..room]);
     }
 }

@@ -30,6 +30,7 @@ impl Routing for Always {
             parents: Vec::new(),
             errors_to: None,
             result: self.0.clone(),
+            status: None,
         };
         numbers.iter().map(|number| vec![target(number)]).collect()
     }
@@ -86,7 +87,11 @@ fn destination(protocol: Protocol) -> Destination {
 
 /// Returns `Action` and `Status` of the report about a message of this age, and the whole text;
 /// both are empty if there is none.
-async fn reported(result: RouteResult, answer: Option<Answer>, age: Duration) -> (String, String) {
+async fn reported(
+    result: RouteResult,
+    answer: Option<RecipientResult>,
+    age: Duration,
+) -> (String, String) {
     let unsendable = matches!(&result, RouteResult::Fail(text) if text.is_empty());
     let address = if unsendable { "<>@y" } else { "a@y" };
     let message = message(address, if answer.is_some() { "SUCCESS,FAILURE,DELAY" } else { "" });
@@ -122,7 +127,7 @@ async fn final_delivery_is_reported_as_delivered() {
     ] {
         let result = RouteResult::Deliver(Box::new(destination(protocol)));
         let reply = if protocol == Protocol::Lmtp { "250 2.1.5 Ok" } else { "250 Ok" };
-        let answer = Answer::Delivered(reply.to_owned());
+        let answer = RecipientResult::Delivered(reply.to_owned());
         let (fields, text) = reported(result, Some(answer), Duration::ZERO).await;
         assert_eq!(fields, expected);
         assert_eq!(text.contains("does not report"), protocol == Protocol::Smtp, "{text}");
@@ -154,9 +159,12 @@ async fn routing_decisions_have_their_status() {
 #[tokio::test]
 async fn answers_of_hosts_have_their_status() {
     let error = "SMTP error from remote mail server after";
-    let failed = |text: String| Answer::Failed(text);
-    let deferred =
-        |text: &str, cause| Answer::Deferred { text: text.to_owned(), elsewhere: true, cause };
+    let failed = |text: String| RecipientResult::Failed(text);
+    let deferred = |text: &str, cause| RecipientResult::Deferred {
+        text: text.to_owned(),
+        elsewhere: true,
+        cause,
+    };
     let full = format!("{error} RCPT TO:<a@y>: 452 4.2.2 full");
     for (answer, age, expected) in [
         (deferred("192.0.2.1:25: refused", Cause::Refused), DAY, "delayed 4.4.1"),
@@ -183,7 +191,7 @@ async fn program_may_give_its_status() {
     let run = "child process of list_pipe transport returned 1 (command: /bin/list)";
     for (said, expected) in [(": 5.7.2 members only", "failed 5.7.2"), (": no", "failed 5.3.0")] {
         let result = RouteResult::Deliver(Box::new(destination(Protocol::Pipe)));
-        let answer = Answer::Failed(format!("{run}{said}"));
+        let answer = RecipientResult::Failed(format!("{run}{said}"));
         assert_eq!(reported(result, Some(answer), Duration::ZERO).await.0, expected);
     }
 }

@@ -5,13 +5,14 @@ use std::{
     collections::{BTreeMap, HashMap, HashSet},
     pin::Pin,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering},
     },
     time::{Duration, Instant},
 };
 
 use metrics::{Unit, describe_counter, describe_gauge, describe_histogram};
+use ppsw_control::sync::MutexExt as _;
 use ppsw_spool::{
     PartitionId,
     queue::{MessageId, MessageState, QueueChange, Replica, Turn},
@@ -21,7 +22,7 @@ use tokio_util::task::TaskTracker;
 
 use super::{
     contained::Containment,
-    context::{DeliveryContext, Ended, Parts, Told},
+    context::{DeliveryContext, DeliveryDeps, Ended, Told},
     destinations::DestinationQueues,
     standing,
     transmit::Transmitter,
@@ -101,7 +102,7 @@ struct Taken {
 impl Deliverer {
     /// Starts to deliver; [`Self::finish`] ends it.
     #[must_use]
-    pub fn start(parts: Parts, suspects: Suspects) -> Self {
+    pub fn start(parts: DeliveryDeps, suspects: Suspects) -> Self {
         let deliverer = Self::new(parts, suspects);
         let running = deliverer.clone();
         tokio::spawn(async move { running.run_all().await });
@@ -118,7 +119,7 @@ impl Deliverer {
 
     /// Creates a deliverer that does nothing until it runs.
     #[must_use]
-    pub fn new(parts: Parts, suspects: Suspects) -> Self {
+    pub fn new(parts: DeliveryDeps, suspects: Suspects) -> Self {
         let transmitter = Transmitter::new(
             Arc::clone(&parts.connector),
             Arc::clone(&parts.clock),
@@ -214,23 +215,19 @@ impl Deliverer {
     /// until there are none.
     #[must_use]
     pub fn attempts_in_flight(&self, partition: PartitionId) -> usize {
-        self.shared.lock().in_flight.get(&partition).map_or(0, HashSet::len)
+        self.shared.taken.locked().in_flight.get(&partition).map_or(0, HashSet::len)
     }
 }
 
 impl std::fmt::Debug for Deliverer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Deliverer").field("in_flight", &self.shared.lock().count).finish()
+        f.debug_struct("Deliverer").field("in_flight", &self.shared.taken.locked().count).finish()
     }
 }
 
 impl Shared {
     pub(super) fn context(&self) -> &DeliveryContext {
         &self.context
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Taken> {
-        self.taken.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn containment(&self) -> &Containment {
@@ -249,14 +246,14 @@ impl Shared {
         let (mut ready, mut suspects_wait) = (Vec::new(), false);
         for turn in self.turns() {
             for replica in &led {
-                let room = self.lock().room(turn);
+                let room = self.taken.locked().room(turn);
                 if room == 0 {
                     continue;
                 }
                 // Suspects take no room while they wait, so that other mail goes past them.
                 let waiting = RefCell::new(Vec::new());
                 let skip = |id| {
-                    self.lock().holds(replica.id(), id)
+                    self.taken.locked().holds(replica.id(), id)
                         || (suspects.is_suspect(id) && {
                             waiting.borrow_mut().push(id);
                             true
@@ -286,7 +283,7 @@ impl Shared {
     /// Holds the messages that have caused crashes, whether they are due or not.
     fn hold_convicted(self: &Arc<Self>, led: &[&Arc<Replica>]) {
         for id in self.containment.suspects.convicted() {
-            let is_free = |replica: &Replica| !self.lock().holds(replica.id(), id);
+            let is_free = |replica: &Replica| !self.taken.locked().holds(replica.id(), id);
             let found = led.iter().find(|replica| is_free(replica) && replica.get(id).is_some());
             let Some(replica) = found.map(|replica| Arc::clone(replica)) else { continue };
             let Some(mut token) = Token::take(self, replica.id(), Turn::First, id) else {
@@ -335,7 +332,7 @@ impl Shared {
     /// over.
     fn forget_postponed(&self, now: Instant) {
         let released = self.context.destinations.released();
-        let mut taken = self.lock();
+        let mut taken = self.taken.locked();
         for id in released {
             taken.postponed.remove(&id);
         }
@@ -460,7 +457,7 @@ impl Token {
         turn: Turn,
         message: MessageId,
     ) -> Option<Self> {
-        let mut taken = shared.lock();
+        let mut taken = shared.taken.locked();
         if !taken.in_flight.entry(partition).or_default().insert(message) {
             return None;
         }
@@ -472,7 +469,7 @@ impl Token {
 
 impl Drop for Token {
     fn drop(&mut self) {
-        let mut taken = self.shared.lock();
+        let mut taken = self.shared.taken.locked();
         let empty = taken.in_flight.get_mut(&self.partition).is_some_and(|ids| {
             ids.remove(&self.message);
             ids.is_empty()

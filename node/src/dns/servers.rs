@@ -6,7 +6,7 @@
 
 use std::{
     net::SocketAddr,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 
@@ -21,6 +21,7 @@ use hickory_resolver::{
     },
     proto::op::{DnsRequestOptions, DnsResponse, Query, ResponseCode},
 };
+use ppsw_control::sync::MutexExt as _;
 use ppsw_spool::env::{Clock as _, SystemClock};
 use tokio::time::timeout;
 
@@ -142,7 +143,7 @@ impl Way {
     }
 
     fn with_standing<T>(&self, work: impl FnOnce(&mut Standing) -> T) -> T {
-        work(&mut self.standing.lock().unwrap_or_else(PoisonError::into_inner))
+        work(&mut self.standing.locked())
     }
 }
 

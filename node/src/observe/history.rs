@@ -1,8 +1,9 @@
 //! Writes the message history: what this node's replicas learn about messages. `ppswctl log` uses it
 //! when the node with the mail log is gone.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
+use ppsw_control::sync::MutexExt as _;
 use ppsw_mail::{AddrSpec, message::date::Stamps};
 use ppsw_search::{History, Kind, Line};
 use ppsw_spool::{
@@ -18,19 +19,19 @@ const LINE_BYTES: usize = 512;
 type Entry = (PartitionId, u64);
 
 /// Describes changes of messages as events.
-pub(crate) struct Historian {
+pub(crate) struct HistoryWriter {
     history: Arc<History>,
     clock: Arc<dyn Clock>,
     stamps: Mutex<Stamps>,
 }
 
-impl Historian {
+impl HistoryWriter {
     pub(crate) fn new(history: Arc<History>, clock: Arc<dyn Clock>) -> Self {
         Self { history, clock, stamps: Mutex::default() }
     }
 
     fn time(&self, time: UnixMs) -> String {
-        self.stamps.lock().unwrap_or_else(PoisonError::into_inner).rfc3339(time)
+        self.stamps.locked().rfc3339(time)
     }
 
     fn arrival(
@@ -92,7 +93,7 @@ impl Historian {
     }
 }
 
-impl Observer for Historian {
+impl Observer for HistoryWriter {
     fn describe(&self, partition: PartitionId, index: u64, change: MessageChange<'_>) -> Vec<u8> {
         let (entry, mut lines) = ((partition, index), Vec::with_capacity(LINE_BYTES));
         // Replicas apply a change within milliseconds after it was made.

@@ -4,14 +4,14 @@ use std::{
     collections::HashSet,
     net::{IpAddr, SocketAddr},
     path::Path,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     thread,
     time::{Duration, Instant},
 };
 
 use futures::{StreamExt, stream::BoxStream};
 use ipnet::IpNet;
-use ppsw_control::Pattern;
+use ppsw_control::{Pattern, sync::MutexExt as _};
 use ppsw_mail::message::date;
 use ppsw_proto::control as pb;
 use ppsw_search::{Event, History, Id, Kind, Needle, Place, Query, Since, Test};
@@ -120,7 +120,7 @@ impl Pages {
     /// Shows the caller now and then that the search goes on. Returns false if nobody waits for it.
     fn go_on(&self) -> bool {
         let now = SystemClock.instant();
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last.locked();
         if now.saturating_duration_since(*last) >= ALIVE_INTERVAL {
             *last = now;
             // If there is no room, others are waiting for the caller.
@@ -326,7 +326,7 @@ mod tests {
 
     use super::*;
     use crate::observe::{
-        history::Historian,
+        history::HistoryWriter,
         maillog::{AddressEvent, ArrivalEvent, MailLog},
     };
 
@@ -466,7 +466,7 @@ mod tests {
     async fn message_history_can_be_searched() {
         let dir = tempfile::tempdir().unwrap();
         let history = History::open(dir.path().join("history"), Duration::MAX, 0).unwrap();
-        let historian = Historian::new(Arc::clone(&history), Arc::new(SystemClock));
+        let history_writer = HistoryWriter::new(Arc::clone(&history), Arc::new(SystemClock));
         let result = |recipient, address: &str| Delivered {
             recipient,
             address: address.to_owned(),
@@ -484,7 +484,7 @@ mod tests {
         };
         let accepted = MessageChange::Accepted { id: id(1), envelope: &envelope() };
         for (index, change) in [(5, accepted), (6, MessageChange::Tried(&outcome))] {
-            historian.record(historian.describe(2, index, change));
+            history_writer.record(history_writer.describe(2, index, change));
         }
         // Nothing was written yet: the search itself does that.
         let searcher = Searcher::new(&dir.path().join("log"), Some(history));

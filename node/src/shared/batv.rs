@@ -1,19 +1,19 @@
-//! Remembers which senders use tagged return paths (BATV), and when each last sent without a tag. Later
-//! bounces to an address without a tag are about forged mail.
+//! Remembers which senders use tagged return paths (BATV), and when each last sent without a tag. Later bounces to an untagged address are backscatter.
 
 use std::{
     collections::{BTreeSet, HashMap},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
+use ppsw_control::sync::MutexExt as _;
 use ppsw_proto::control as pb;
 use ppsw_spool::env::{Clock, UnixMs};
 use prost::Message as _;
 
 use crate::shared::{
     broadcast::{PAGE_RECORDS, Topic},
-    cache::{Learned, Record},
+    cache::{Persistent, Record},
 };
 
 /// How long mail can take to bounce. Most servers give up after five days, some after two weeks.
@@ -23,7 +23,7 @@ const BOUNCES_FOR: Duration = Duration::from_secs(30 * 86_400);
 /// about every message.
 const PRECISION: Duration = Duration::from_secs(86_400);
 
-/// How often a node tells the others what is new. A bounce can arrive within a second.
+/// Interval between broadcasts. A bounce can arrive within a second.
 const TELL_PERIOD: Duration = Duration::from_millis(200);
 
 /// Senders that are remembered. Others get all their bounces.
@@ -31,14 +31,14 @@ const SENDERS_MAX: usize = 200_000;
 
 /// Senders with tags. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub struct Tagged(Arc<Mutex<State>>);
+pub struct BatvSenders(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
     /// By address in lower case.
     senders: HashMap<String, Sender>,
     /// Senders about whom other nodes do not know the latest.
-    news: BTreeSet<String>,
+    update: BTreeSet<String>,
     /// After this time, and without it, another node may know of untagged mail that this one has missed.
     current_until: Option<UnixMs>,
 }
@@ -51,12 +51,12 @@ struct Sender {
     untagged: UnixMs,
 }
 
-impl Tagged {
+impl BatvSenders {
     /// Records that a message is sent. `user`: key of the sender in `users/settings`, if the sender
     /// wants tags there. `tagged`: whether this message has one.
     pub(crate) fn note(&self, sender: &str, user: Option<&str>, tagged: bool, now: UnixMs) {
         let address = sender.to_lowercase();
-        let mut state = self.lock();
+        let mut state = self.0.locked();
         let is_full = state.senders.len() >= SENDERS_MAX;
         let is_new = match (state.senders.get_mut(&address), user) {
             (Some(known), _) => {
@@ -74,21 +74,17 @@ impl Tagged {
             _ => false,
         };
         if is_new {
-            state.news.insert(address);
+            state.update.insert(address);
         }
     }
 
     /// Returns the user whose tag is missing, if a bounce to this address cannot be about mail that
     /// the user has sent. A node that is not up to date cannot tell.
     pub(crate) fn forged(&self, recipient: &str, now: UnixMs) -> Option<String> {
-        let state = self.lock();
+        let state = self.0.locked();
         let sender = state.senders.get(&recipient.to_lowercase())?;
         (now < state.current_until? && sender.untagged.plus(BOUNCES_FOR) < now)
             .then(|| sender.user.clone())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -115,7 +111,7 @@ impl State {
     }
 }
 
-impl Topic for Tagged {
+impl Topic for BatvSenders {
     fn name(&self) -> &'static str {
         "tagged"
     }
@@ -124,27 +120,27 @@ impl Topic for Tagged {
         TELL_PERIOD
     }
 
-    fn take_news(&self) -> pb::ClientNews {
-        let mut state = self.lock();
-        let news: Vec<_> =
-            std::iter::from_fn(|| state.news.pop_first()).take(PAGE_RECORDS).collect();
-        let tagged = news.iter().filter_map(|address| state.to_proto(address)).collect();
+    fn take_update(&self) -> pb::ClientNews {
+        let mut state = self.0.locked();
+        let update: Vec<_> =
+            std::iter::from_fn(|| state.update.pop_first()).take(PAGE_RECORDS).collect();
+        let tagged = update.iter().filter_map(|address| state.to_proto(address)).collect();
         pb::ClientNews { tagged, ..pb::ClientNews::default() }
     }
 
-    fn learn(&self, news: &mut pb::ClientNews, _: UnixMs) {
-        let mut state = self.lock();
-        for sender in std::mem::take(&mut news.tagged) {
+    fn learn(&self, update: &mut pb::ClientNews, _: UnixMs) {
+        let mut state = self.0.locked();
+        for sender in std::mem::take(&mut update.tagged) {
             let address = sender.address.clone();
             // It is passed on, because its origin may fail before a third node has heard of it.
             if state.merge(sender) {
-                state.news.insert(address);
+                state.update.insert(address);
             }
         }
     }
 
     fn snapshot(&self) -> Vec<pb::ClientNews> {
-        let senders = self.lock().all();
+        let senders = self.0.locked().all();
         let pages = senders.chunks(PAGE_RECORDS);
         pages.map(|page| pb::ClientNews { tagged: page.to_vec(), ..<_>::default() }).collect()
     }
@@ -154,17 +150,17 @@ impl Topic for Tagged {
     }
 
     fn set_current_until(&self, until: Option<UnixMs>) {
-        self.lock().current_until = until;
+        self.0.locked().current_until = until;
     }
 }
 
-impl Learned for Tagged {
+impl Persistent for BatvSenders {
     fn name(&self) -> &'static str {
         "tagged"
     }
 
     fn dump(&self, _: &dyn Clock) -> Vec<Record> {
-        let senders = self.lock().all();
+        let senders = self.0.locked().all();
         senders
             .into_iter()
             .map(|sender| (sender.address.clone().into_bytes(), sender.encode_to_vec()))
@@ -173,7 +169,7 @@ impl Learned for Tagged {
 
     fn load(&self, records: Vec<Record>, _: &dyn Clock) {
         let senders = records.iter().filter_map(|(_, s)| pb::TaggedSender::decode(&**s).ok());
-        let mut state = self.lock();
+        let mut state = self.0.locked();
         senders.for_each(|sender| _ = state.merge(sender));
     }
 }
@@ -188,15 +184,15 @@ mod tests {
         UnixMs(day * 86_400_000)
     }
 
-    fn current() -> Tagged {
-        let tagged = Tagged::default();
+    fn current() -> BatvSenders {
+        let tagged = BatvSenders::default();
         tagged.set_current_until(Some(at(1_000)));
         tagged
     }
 
     #[test]
     fn only_a_node_that_is_up_to_date_refuses() {
-        let tagged = Tagged::default();
+        let tagged = BatvSenders::default();
         tagged.note("anna@a.example", Some("anna"), true, at(1));
         assert_eq!(tagged.forged("anna@a.example", at(40)), None);
         tagged.set_current_until(Some(at(41)));
@@ -205,17 +201,17 @@ mod tests {
     }
 
     #[test]
-    fn news_are_passed_on_once() {
+    fn updates_are_passed_on_once() {
         let (first, second) = (current(), current());
         first.note("anna@a.example", Some("anna"), true, at(1));
-        let news = first.take_news();
-        for expected in [news.clone(), pb::ClientNews::default()] {
-            second.learn(&mut news.clone(), at(1));
-            assert_eq!(second.take_news(), expected);
+        let update = first.take_update();
+        for expected in [update.clone(), pb::ClientNews::default()] {
+            second.learn(&mut update.clone(), at(1));
+            assert_eq!(second.take_update(), expected);
         }
         first.note("anna@a.example", None, false, at(39));
         first.snapshot().into_iter().for_each(|page| second.merge(page, at(40)));
-        second.merge(news, at(40));
+        second.merge(update, at(40));
         assert_eq!(second.forged("anna@a.example", at(40)), None);
     }
 

@@ -4,8 +4,9 @@
 //! client without one. Therefore each handshake has its own verifier, which accepts everything and
 //! remembers the real result.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
+use ppsw_control::sync::MutexExt as _;
 use ppsw_mail::smtp::address::DOMAIN_BYTES_MAX;
 use ppsw_policy::ClientCertificate;
 use rustls::{
@@ -55,12 +56,12 @@ impl Asking {
 
     /// Returns the client's certificate, after the handshake.
     pub(super) fn shown(&self) -> Option<ClientCertificate> {
-        self.shown.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.shown.locked().clone()
     }
 
     /// Remembers the first reason against the certificate.
     fn refuse(&self, why: &Error) {
-        let mut shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shown = self.shown.locked();
         let shown = shown.get_or_insert_default();
         shown.refused.get_or_insert_with(|| why.to_string());
     }
@@ -89,7 +90,7 @@ impl ClientCertVerifier for Asking {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let read = read(end_entity);
-        *self.shown.lock().unwrap_or_else(PoisonError::into_inner) = Some(read);
+        *self.shown.locked() = Some(read);
         if let Err(why) = self.authorities.verify_client_cert(end_entity, intermediates, now) {
             self.refuse(&why);
         }

@@ -7,10 +7,11 @@
 //! (`smtp_reserve_hosts`) are always admitted.
 
 use std::{
-    sync::{Mutex, PoisonError},
+    sync::Mutex,
     time::{Duration, Instant},
 };
 
+use ppsw_control::sync::MutexExt as _;
 use ppsw_policy::{LoadMetrics, Options, Role};
 use ppsw_proto::control as pb;
 
@@ -73,7 +74,7 @@ impl Pressure {
         facts: &dyn LoadMetrics,
         sessions: usize,
     ) -> Level {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.locked();
         if let Some((since, level)) = *known
             && now.saturating_duration_since(since) < PRESSURE_AGE_MAX
         {

@@ -2,14 +2,9 @@
 //! operators see an account that sends spam. Memory is limited: of many senders, the busier half is
 //! kept.
 
-use std::{
-    collections::HashMap,
-    net::IpAddr,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, net::IpAddr, sync::Mutex, time::Duration};
 
-use ppsw_control::state::canonical_user;
+use ppsw_control::{state::canonical_user, sync::MutexExt as _};
 use ppsw_mail::AddrSpec;
 use ppsw_proto::control as pb;
 use ppsw_spool::{env::UnixMs, queue::Envelope};
@@ -46,7 +41,7 @@ impl Senders {
     pub(super) fn count(&self, now: UnixMs, client: IpAddr, envelope: &Envelope) {
         let recipients = u32::try_from(envelope.recipients.len()).unwrap_or(u32::MAX);
         let (user, sender) = (&envelope.origin.authenticated, &envelope.sender);
-        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.0.locked();
         let [users, senders, clients] = &mut *counts;
         // Bounces have no sender.
         if !user.is_empty() {
@@ -60,7 +55,7 @@ impl Senders {
 
     /// Returns the busiest senders of this node.
     pub(crate) fn busiest(&self, now: UnixMs) -> pb::BusySenders {
-        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.0.locked();
         let [users, senders, clients] = counts.each_mut().map(|counts| counts.busiest(now));
         pb::BusySenders { users, senders, clients }
     }

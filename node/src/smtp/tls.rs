@@ -5,9 +5,10 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     path::{Path, PathBuf},
-    sync::{Arc, PoisonError, RwLock},
+    sync::{Arc, RwLock},
 };
 
+use ppsw_control::sync::RwLockExt as _;
 use ppsw_policy::ClientCertificate;
 use ppsw_proto::control::CertificateInfo;
 use ppsw_spool::env::UnixMs;
@@ -96,7 +97,7 @@ struct Chooser {
 
 impl ResolvesServerCert for Chooser {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let keys = self.keys.read().unwrap_or_else(PoisonError::into_inner);
+        let keys = self.keys.read_locked();
         let asked = hello.server_name().and_then(|name| keys.get(&name.to_ascii_lowercase()));
         asked.unwrap_or(&self.own).resolve(hello)
     }
@@ -127,7 +128,7 @@ pub(super) struct Negotiated {
 
 impl std::fmt::Debug for Certificates {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let held = self.held.read().unwrap_or_else(PoisonError::into_inner);
+        let held = self.held.read_locked();
         f.debug_set().entries(held.by_name.keys()).finish()
     }
 }
@@ -141,7 +142,7 @@ impl Certificates {
         if !errors.is_empty() {
             return Err(TlsErrors { dir: dir.to_owned(), errors });
         }
-        all.held.write().unwrap_or_else(PoisonError::into_inner).dir = dir.to_owned();
+        all.held.write_locked().dir = dir.to_owned();
         Ok(all)
     }
 
@@ -178,13 +179,13 @@ impl Certificates {
         let new = match Self::load(dir) {
             Ok(new) => new,
             Err(errors) => {
-                let mut held = self.held.write().unwrap_or_else(PoisonError::into_inner);
+                let mut held = self.held.write_locked();
                 held.refused = Some(errors.to_string());
                 return Err(errors);
             }
         };
-        let new = std::mem::take(&mut *new.held.write().unwrap_or_else(PoisonError::into_inner));
-        *self.held.write().unwrap_or_else(PoisonError::into_inner) = new;
+        let new = std::mem::take(&mut *new.held.write_locked());
+        *self.held.write_locked() = new;
         Ok(())
     }
 
@@ -192,7 +193,7 @@ impl Certificates {
     /// which they can do only with TLS.
     #[must_use]
     pub fn report(&self, needed: &BTreeSet<String>, now: UnixMs) -> Vec<CertificateInfo> {
-        let held = self.held.read().unwrap_or_else(PoisonError::into_inner);
+        let held = self.held.read_locked();
         let refused = held.refused.iter().map(|why| {
             missing("", format!("{why}. The old ones are in use, and the next start would fail"))
         });
@@ -226,10 +227,10 @@ impl Certificates {
         let key =
             CertifiedKey::from_der(chain, key, &ring::default_provider()).map_err(unusable)?;
         let key = Arc::new(SingleCertAndKey::from(key));
-        let mut held = self.held.write().unwrap_or_else(PoisonError::into_inner);
+        let mut held = self.held.write_locked();
         let config = Arc::new(config(&key, &held.keys, None).map_err(unusable)?);
         let name = name.to_ascii_lowercase();
-        let mut keys = held.keys.write().unwrap_or_else(PoisonError::into_inner);
+        let mut keys = held.keys.write_locked();
         keys.insert(name.clone(), Arc::clone(&key));
         drop(keys);
         held.by_name.insert(name, Own { key, config, validity });
@@ -244,19 +245,19 @@ impl Certificates {
             roots.add(ca).map_err(|error| error.to_string())?;
         }
         let clients = authorities(roots).map_err(|error| error.to_string())?;
-        let mut held = self.held.write().unwrap_or_else(PoisonError::into_inner);
+        let mut held = self.held.write_locked();
         (held.clients, held.client_cas) = (Some(clients), client_cas);
         Ok(())
     }
 
     /// Whether clients can be asked for certificates, because there is a CA to verify them.
     pub fn know_clients(&self) -> bool {
-        self.held.read().unwrap_or_else(PoisonError::into_inner).clients.is_some()
+        self.held.read_locked().clients.is_some()
     }
 
     /// Whether a personality has a certificate.
     pub(super) fn has(&self, name: &str) -> bool {
-        let held = self.held.read().unwrap_or_else(PoisonError::into_inner);
+        let held = self.held.read_locked();
         held.by_name.contains_key(&name.to_ascii_lowercase())
     }
 
@@ -268,7 +269,7 @@ impl Certificates {
     /// Returns the acceptor for a personality, if it has a certificate. `ask`: request one from the
     /// client.
     pub(super) fn acceptor(&self, name: &str, ask: bool) -> Option<Acceptor> {
-        let held = self.held.read().unwrap_or_else(PoisonError::into_inner);
+        let held = self.held.read_locked();
         let own = held.by_name.get(&name.to_ascii_lowercase())?;
         let asked = held.clients.as_ref().filter(|_| ask).and_then(|clients| {
             let asking = Arc::new(Asking::new(Arc::clone(clients)));

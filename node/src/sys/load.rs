@@ -1,9 +1,11 @@
 //! Load average of the machine, cached for a short time.
 
 use std::{
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
+
+use ppsw_control::sync::MutexExt as _;
 
 use crate::sys::files;
 
@@ -36,7 +38,7 @@ impl Load {
     /// Returns the load average times 100, at most [`LOAD_AGE_MAX`] old, or `None` if it is
     /// unknown.
     pub fn hundredths(&self, now: Instant) -> Option<u32> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.locked();
         let fresh = known.filter(|(since, _)| now.saturating_duration_since(*since) < LOAD_AGE_MAX);
         let (_, load) = fresh.unwrap_or_else(|| {
             // The cast saturates, but no load average is negative or in the millions.

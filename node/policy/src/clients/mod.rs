@@ -1,4 +1,4 @@
-//! Knowledge of a node about clients: their reputation, and which of their deliveries have waited
+//! A node's state about clients: their reputation, and which of their deliveries have waited
 //! (greylisting).
 //!
 //! Each node counts what clients do with it, and tells the others a few seconds later. So every node
@@ -22,16 +22,16 @@ use ipnet::IpNet;
 use ppsw_control::sync::MutexExt as _;
 use ppsw_spool::env::UnixMs;
 
-pub use counts::{ACTS, Act, Counts, History, Period};
+pub use counts::{CLIENT_EVENTS, ClientEvent, Counts, History, Period};
 pub use greylist::{Try, TryId};
-pub use reputation::{Reputation, Subject};
+pub use reputation::{Reputation, ReputationKey};
 pub use resets::Reset;
 
 use greylist::Greylist;
 use reputation::Reputations;
 use resets::Resets;
 
-/// Knowledge about clients. Each node has one, which clones share.
+/// The state about clients. Each node has one, which clones share.
 #[derive(Clone, Debug, Default)]
 pub struct Clients {
     known: Arc<Mutex<Known>>,
@@ -48,19 +48,19 @@ struct Known {
     forgotten: Vec<Reset>,
 }
 
-/// News for the other nodes: everything learned since the last time.
+/// The changes to broadcast to the other nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct News {
-    pub acts: Vec<(Subject, Counts)>,
+pub struct StateUpdate {
+    pub acts: Vec<(ReputationKey, Counts)>,
     pub tries: Vec<(TryId, Try)>,
     /// Networks whose reputation an operator wants to be forgotten.
     pub forgotten: Vec<Reset>,
 }
 
-/// Everything that is known, to keep it over a restart or to give it to a node that has missed news.
+/// Everything that is known, to keep it over a restart or to give it to a node that has missed updates.
 #[derive(Clone, Debug, Default)]
 pub struct Records {
-    pub histories: Vec<(Subject, History)>,
+    pub histories: Vec<(ReputationKey, History)>,
     pub tries: Vec<(TryId, Try)>,
     /// The resets that have been applied to the histories.
     pub resets: Vec<Reset>,
@@ -69,7 +69,7 @@ pub struct Records {
 /// A record for people.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientRecord {
-    pub subject: Subject,
+    pub subject: ReputationKey,
     pub counts: Counts,
     pub reputation: Reputation,
 }
@@ -91,12 +91,13 @@ impl Clients {
     }
 
     /// Counts something that a client did. `domain` is that of the sender.
-    pub fn count(&self, client: IpAddr, domain: &str, act: Act, now: UnixMs) {
+    pub fn count(&self, client: IpAddr, domain: &str, act: ClientEvent, now: UnixMs) {
         if self.only_reads {
             return;
         }
         self.with(|known| {
-            let subjects = [Some(Subject::network(client)), Subject::domain(client, domain)];
+            let subjects =
+                [Some(ReputationKey::network(client)), ReputationKey::domain(client, domain)];
             for subject in subjects.into_iter().flatten() {
                 known.reputations.count(subject, act.count(), now);
             }
@@ -107,7 +108,8 @@ impl Clients {
     /// the client's network has not sent enough for the domain, all of its mail counts.
     pub fn reputation(&self, client: IpAddr, domain: &str, now: UnixMs) -> (Reputation, String) {
         self.with(|known| {
-            let subjects = [Subject::domain(client, domain), Some(Subject::network(client))];
+            let subjects =
+                [ReputationKey::domain(client, domain), Some(ReputationKey::network(client))];
             for subject in subjects.into_iter().flatten() {
                 let Some(history) = known.reputations.records.get(&subject) else { continue };
                 let reputation = Reputation::of(history, now);
@@ -142,25 +144,25 @@ impl Clients {
 
     /// Returns what other nodes have not heard yet.
     #[must_use]
-    pub fn news(&self) -> News {
-        self.with(|known| News {
-            acts: known.reputations.news(),
-            tries: known.greylist.news(),
+    pub fn take_pending(&self) -> StateUpdate {
+        self.with(|known| StateUpdate {
+            acts: known.reputations.take_pending(),
+            tries: known.greylist.take_pending(),
             forgotten: std::mem::take(&mut known.forgotten),
         })
     }
 
     /// Takes the news of another node.
-    pub fn learn(&self, news: News, now: UnixMs) {
+    pub fn learn(&self, update: StateUpdate, now: UnixMs) {
         self.with(|known| {
-            for reset in news.forgotten {
+            for reset in update.forgotten {
                 known.resets.add(reset, now);
                 known.reputations.forget(reset.network);
             }
-            for (subject, counts) in news.acts {
+            for (subject, counts) in update.acts {
                 known.reputations.learn(subject, counts, now);
             }
-            for (id, heard) in news.tries {
+            for (id, heard) in update.tries {
                 known.greylist.learn(id, heard, now);
             }
         });
@@ -194,7 +196,7 @@ impl Clients {
         let mut found: Vec<ClientRecord> = self.with(|known| {
             let records = known.reputations.records.iter();
             let records = records.filter(|(subject, _)| wanted.matches(subject));
-            let record = |(subject, history): (&Subject, &History)| ClientRecord {
+            let record = |(subject, history): (&ReputationKey, &History)| ClientRecord {
                 subject: subject.clone(),
                 counts: history.counts(period, now),
                 reputation: Reputation::of(history, now),
@@ -269,7 +271,7 @@ impl Known {
 }
 
 impl Wanted {
-    fn matches(&self, subject: &Subject) -> bool {
+    fn matches(&self, subject: &ReputationKey) -> bool {
         let Self { network, domain } = self;
         if network.is_none() && domain.is_none() {
             return subject.domain.is_none();
@@ -285,7 +287,7 @@ impl Wanted {
 }
 
 /// Explains a reputation by the numbers of the last month.
-fn why(subject: &Subject, history: &History, reputation: Reputation, now: UnixMs) -> String {
+fn why(subject: &ReputationKey, history: &History, reputation: Reputation, now: UnixMs) -> String {
     let counts = history.counts(Period::Month, now);
     let bad = counts.bad();
     let domain = match subject.domain.as_deref() {
@@ -293,7 +295,7 @@ fn why(subject: &Subject, history: &History, reputation: Reputation, now: UnixMs
         Some("") => " with bounces".to_owned(),
         Some(domain) => format!(" with mail of {domain}"),
     };
-    let accepted = counts.get(Act::Accepted);
+    let accepted = counts.get(ClientEvent::Accepted);
     format!(
         "{}{domain} is {}: {accepted} messages were accepted, {bad} were spam, infected or for unknown users",
         subject.network,

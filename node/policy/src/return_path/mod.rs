@@ -1,6 +1,6 @@
-//! Marks return paths, so that only real bounces come back: SRS for forwarded mail, BATV for mail of our own users.
+//! Tags return paths: SRS lets forwarded mail pass SPF, and BATV protects our users from backscatter.
 //!
-//! The marks are signed with secrets that all nodes share, so a bounce may come to any of them.
+//! The tags are signed with secrets that all nodes share, so a bounce may come to any of them.
 
 mod batv;
 mod srs;
@@ -8,11 +8,12 @@ mod srs;
 use std::{
     fmt,
     sync::{
-        Arc, PoisonError, RwLock,
+        Arc, RwLock,
         atomic::{AtomicBool, Ordering},
     },
 };
 
+use ppsw_control::sync::RwLockExt as _;
 use ppsw_mail::{AddrSpec, smtp::mailbox_fault};
 use ppsw_spool::env::{Clock, SystemClock};
 use ring::hmac;
@@ -28,20 +29,20 @@ pub const ESCAPING_LEVEL: u32 = 6;
 
 const DAY_MS: u64 = 24 * 3_600 * 1_000;
 
-/// Marks return paths and recognizes them. Clones share the secrets.
+/// Adds and verifies SRS and BATV tags. Clones share the secrets.
 #[derive(Clone)]
 pub struct ReturnPaths(Arc<Shared>);
 
 struct Shared {
-    /// The last one marks; all are accepted. Without any, nothing is marked.
+    /// The last one signs; all are accepted. Without any, nothing is tagged.
     secrets: RwLock<Vec<PathSecret>>,
     may_escape: AtomicBool,
     clock: Arc<dyn Clock>,
 }
 
-/// A kind of marked return path.
+/// A kind of tagged return path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Mark {
+pub(crate) enum TagKind {
     Srs,
     Batv,
 }
@@ -83,16 +84,16 @@ impl ReturnPaths {
     }
 
     /// Derives a key for another purpose from the oldest secret, which all nodes have. No address
-    /// contains NUL, so no mark tells anything about the key.
+    /// contains NUL, so no tag reveals anything about the key.
     pub(crate) fn derive(&self, purpose: &str) -> Option<Vec<u8>> {
-        let secrets = self.0.secrets.read().unwrap_or_else(PoisonError::into_inner);
+        let secrets = self.0.secrets.read_locked();
         let tag = hmac::sign(&secrets.first()?.key, format!("\0{purpose}").as_bytes());
         Some(tag.as_ref().to_vec())
     }
 
     /// Replaces the secrets. The newest one comes last.
     pub fn set(&self, secrets: Vec<PathSecret>) {
-        *self.0.secrets.write().unwrap_or_else(PoisonError::into_inner) = secrets;
+        *self.0.secrets.write_locked() = secrets;
     }
 
     /// Says whether the cluster has reached [`ESCAPING_LEVEL`].
@@ -106,11 +107,11 @@ impl ReturnPaths {
     /// The local part may exceed 64 octets. Few servers enforce that limit, while the original
     /// sender would fail SPF at most.
     pub(crate) fn forwarded(&self, sender: &str, domain: &str) -> Option<String> {
-        if Self::mark_of(sender, Some(domain)) == Some(Mark::Srs) {
+        if Self::tag_kind(sender, Some(domain)) == Some(TagKind::Srs) {
             return None;
         }
         let may_escape = self.0.may_escape.load(Ordering::Relaxed);
-        self.mark(|secret, day| {
+        self.kind(|secret, day| {
             Some(format!("{}@{domain}", srs::encode(secret, day, sender, may_escape)?))
         })
     }
@@ -118,35 +119,36 @@ impl ReturnPaths {
     /// Returns the tagged form of the sender of one of our users. Mail also arrives without a tag,
     /// so it is not worth a local part that is too long.
     pub(crate) fn tagged(&self, sender: &str) -> Option<String> {
-        let tagged = self.mark(|secret, day| batv::encode(secret, day, sender))?;
+        let tagged = self.kind(|secret, day| batv::encode(secret, day, sender))?;
         (AddrSpec::new(&tagged).parts()?.0.len() <= LOCAL_PART_BYTES_MAX).then_some(tagged)
     }
 
-    fn mark(&self, encode: impl Fn(&PathSecret, u64) -> Option<String>) -> Option<String> {
-        let secrets = self.0.secrets.read().unwrap_or_else(PoisonError::into_inner);
-        let marked = encode(secrets.last()?, self.day())?;
-        (marked.len() <= ADDRESS_BYTES_MAX && mailbox_fault(&marked).is_none()).then_some(marked)
+    fn kind(&self, encode: impl Fn(&PathSecret, u64) -> Option<String>) -> Option<String> {
+        let secrets = self.0.secrets.read_locked();
+        let encoded = encode(secrets.last()?, self.day())?;
+        (encoded.len() <= ADDRESS_BYTES_MAX && mailbox_fault(&encoded).is_none()).then_some(encoded)
     }
 
-    /// Returns the kind of mark that an address appears to have, without verifying it.
-    pub(crate) fn mark_of(address: &str, srs_domain: Option<&str>) -> Option<Mark> {
+    /// Returns the kind of tag that an address appears to have, without verifying it.
+    pub(crate) fn tag_kind(address: &str, srs_domain: Option<&str>) -> Option<TagKind> {
         let (local, domain) = AddrSpec::new(address).parts()?;
         if batv::is_tagged(local) {
-            return Some(Mark::Batv);
+            return Some(TagKind::Batv);
         }
-        (srs::is_rewritten(local) && domain.eq_ignore_ascii_case(srs_domain?)).then_some(Mark::Srs)
+        (srs::is_rewritten(local) && domain.eq_ignore_ascii_case(srs_domain?))
+            .then_some(TagKind::Srs)
     }
 
-    /// Returns the address that was marked. `None`: nobody here has marked it, or too long ago.
+    /// Returns the original address. `None`: the tag is not ours, or has expired.
     /// `srs_domain`: the domain of [`Self::forwarded`].
     pub(crate) fn restore(&self, address: &str, srs_domain: Option<&str>) -> Option<String> {
         // Nearly all addresses end here.
-        let mark = Self::mark_of(address, srs_domain)?;
+        let kind = Self::tag_kind(address, srs_domain)?;
         let (local, domain) = AddrSpec::new(address).parts()?;
-        let secrets = self.0.secrets.read().unwrap_or_else(PoisonError::into_inner);
-        let restored = match mark {
-            Mark::Batv => batv::decode(&secrets, self.day(), local, domain),
-            Mark::Srs => srs::decode(&secrets, self.day(), local),
+        let secrets = self.0.secrets.read_locked();
+        let restored = match kind {
+            TagKind::Batv => batv::decode(&secrets, self.day(), local, domain),
+            TagKind::Srs => srs::decode(&secrets, self.day(), local),
         };
         restored.filter(|address| mailbox_fault(address).is_none())
     }

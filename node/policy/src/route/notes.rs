@@ -1,9 +1,8 @@
 //! Records the lookups of routers for route traces.
 
-use std::{
-    net::IpAddr,
-    sync::{Mutex, PoisonError},
-};
+use std::{net::IpAddr, sync::Mutex};
+
+use ppsw_control::sync::MutexExt as _;
 
 use crate::dns::{Dns, DnsError, Mx};
 
@@ -16,14 +15,14 @@ pub(super) struct Notes(Mutex<Vec<String>>);
 
 impl Notes {
     pub(super) fn add(&self, note: String) {
-        let mut notes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut notes = self.0.locked();
         if notes.len() < ROUTE_NOTES_MAX && notes.last() != Some(&note) {
             notes.push(note);
         }
     }
 
     pub(super) fn take(&self) -> Vec<String> {
-        std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.0.locked())
     }
 }
 

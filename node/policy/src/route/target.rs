@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use ppsw_mail::message::Status;
 use ppsw_spool::queue::{Expansion, MessageId, SenderKind};
 
 use super::destination::{Destination, Protocol};
@@ -45,9 +46,17 @@ pub struct Target {
     /// Envelope sender from `errors-to`, which replaces that of the message.
     pub errors_to: Option<String>,
     pub result: RouteResult,
+    /// The status code of a failure or a deferral, if routers have given one.
+    pub status: Option<Status>,
 }
 
 impl Target {
+    /// Whether the cause of a deferral is in the tables or the policy, so that waiting does not help.
+    #[must_use]
+    pub fn is_misconfigured(&self) -> bool {
+        matches!(self.status, Some(Status::CONFIGURATION | Status::LOOP | Status::LIST))
+    }
+
     /// Returns a key that is unique among the targets of a recipient. It also distinguishes a copy
     /// from the delivery to the same address.
     #[must_use]

@@ -11,7 +11,7 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use ppsw_control::Orders;
+use ppsw_control::ActiveRules;
 use ppsw_policy::{
     Options,
     retry::{DeliveryError, RULE_OTHERS, RetryRule},
@@ -31,7 +31,7 @@ use crate::{
     client::{connect::TcpConnector, traits::SendForm},
     config::Sources,
     deliver::{
-        Deliverer, Parts, Programs,
+        Deliverer, DeliveryDeps, Programs,
         traits::{Forward, Queues, Router, Routing},
     },
     observe::{
@@ -140,7 +140,7 @@ pub(super) struct Setting {
     pub(super) forwarded: Arc<Forwarded>,
     pub(super) deliverer: Deliverer,
     /// Standing rules.
-    pub(super) orders: Arc<Mutex<Arc<Orders>>>,
+    pub(super) active_rules: Arc<Mutex<Arc<ActiveRules>>>,
     /// The spans of the messages' traces.
     pub(super) spans: Mutex<mpsc::Receiver<Span>>,
     dir: tempfile::TempDir,
@@ -164,16 +164,16 @@ impl Setting {
         let (log, thread) = MailLog::open(dir.path(), 1, Arc::clone(&time)).unwrap();
         let (sender, spans) = mpsc::channel(100);
         let (log, spans) = (log.traced(Spans::new(sender)), Mutex::new(spans));
-        let orders: Arc<Mutex<Arc<Orders>>> = Arc::default();
-        let given = Arc::clone(&orders);
-        let parts = Parts {
+        let active_rules: Arc<Mutex<Arc<ActiveRules>>> = Arc::default();
+        let given = Arc::clone(&active_rules);
+        let parts = DeliveryDeps {
             name: "us.example".into(),
             queues: Arc::new(Node { queue: Arc::clone(&queue), next: AtomicU64::new(1_000) }),
             router: Arc::new(Fixed(Arc::new(table))),
             connector: Arc::new(TcpConnector::default()),
             sources,
             load: Arc::new(Load::new(load)),
-            orders: Arc::new(move || Arc::clone(&given.lock().unwrap())),
+            active_rules: Arc::new(move || Arc::clone(&given.lock().unwrap())),
             keys: Keys::default(),
             forward: Arc::clone(&forwarded) as _,
             clock: time,
@@ -191,7 +191,17 @@ impl Setting {
         let deliverer = Deliverer::new(parts, crate::sys::contain::Suspects::default());
         let running = deliverer.clone();
         tokio::spawn(async move { running.run_all().await });
-        Self { queue, group, clock, forwarded, deliverer, orders, spans, dir, _thread: thread }
+        Self {
+            queue,
+            group,
+            clock,
+            forwarded,
+            deliverer,
+            active_rules,
+            spans,
+            dir,
+            _thread: thread,
+        }
     }
 
     /// Stops delivery, which must end soon.
@@ -257,7 +267,14 @@ pub(super) fn id(counter: u64) -> MessageId {
 }
 
 pub(super) fn target(address: &str, result: RouteResult) -> Target {
-    Target { address: address.into(), copy: None, parents: vec![], errors_to: None, result }
+    Target {
+        address: address.into(),
+        copy: None,
+        parents: vec![],
+        errors_to: None,
+        result,
+        status: None,
+    }
 }
 
 pub(super) fn deliver_to(address: &str, destination: &Destination) -> Target {

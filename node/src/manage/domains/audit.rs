@@ -172,9 +172,7 @@ impl Checker<'_> {
                 }
                 why
             }
-            // Not a DNS problem: there are too many redirections, or data that no router
-            // understands.
-            RouteResult::Defer(why) if is_fault(why) => why,
+            RouteResult::Defer(why) if target.is_misconfigured() => why,
             RouteResult::Defer(_) => {
                 finding.unknown = true;
                 return;
@@ -186,7 +184,7 @@ impl Checker<'_> {
     }
 
     /// Explains why an address failed although it is an alias: returns the loop that it is part of.
-    /// No router redirects an address twice on the same way (docs/routing.md).
+    /// No router redirects an address twice on the same way (docs/reference/routing.md).
     fn way_back(&self, target: &Target) -> Option<String> {
         let (local, domain) = AddrSpec::new(&target.address).parts()?;
         let value = self.configuration.tables().get(&table_name(domain), local)?;
@@ -203,13 +201,6 @@ impl Checker<'_> {
 fn short(text: &str) -> String {
     let short = text.chars().take(CHECK_WARNING_CHARS_MAX);
     short.map(|c| if c.is_control() { ' ' } else { c }).collect()
-}
-
-/// Whether a deferral has a cause that waiting does not cure.
-fn is_fault(why: &str) -> bool {
-    ["probably a loop", "in the data of router", "leads to more than"]
-        .iter()
-        .any(|fault| why.contains(fault))
 }
 
 #[cfg(test)]
@@ -312,6 +303,21 @@ mod tests {
         assert_eq!(audit.incomplete, Vec::<String>::new(), "{:?}", audit.warnings);
         assert_eq!(audit.warnings.len(), 2, "{:?}", audit.warnings);
         assert!(audit.warnings.iter().all(|warning| warning.contains("loops")), "{audit:?}");
+    }
+
+    #[tokio::test]
+    async fn alias_with_too_many_addresses_is_no_dns_failure() {
+        let list = "{table:domains/{domain}/aliases:{local_part}}";
+        let policy = format!(r#"routers {{ redirect "aliases" to="{list},{list}"; }}"#);
+        let many = vec!["a@b"; ppsw_policy::limits::ROUTE_CHILDREN_MAX / 2 + 1].join(",");
+        let files = [
+            ("domains/d.example/aliases".to_owned(), format!("all: {many}\n").into_bytes()),
+            ("policy.kdl".to_owned(), policy.into()),
+        ];
+        let configuration = Configuration::from_files(&files.into()).unwrap();
+        let audit = audit(&configuration, &dns(), "d.example").await.unwrap();
+        assert_eq!(audit.incomplete, Vec::<String>::new());
+        assert!(audit.warnings.iter().any(|warning| warning.starts_with("all: ")), "{audit:?}");
     }
 
     #[tokio::test]

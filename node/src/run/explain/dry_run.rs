@@ -58,18 +58,22 @@ pub(super) fn begin(
 ) -> Dialogue {
     let explained =
         Arc::new(Explained { configuration, stages: Mutex::default(), notes: Mutex::default() });
-    let around = EvaluationContext {
-        dns: Arc::clone(&front.around.dns),
-        facts: Arc::clone(&front.around.facts),
-        callouts: if callouts { Arc::clone(&front.around.callouts) } else { Arc::new(NotAsked) },
+    let eval_context = EvaluationContext {
+        dns: Arc::clone(&front.eval_context.dns),
+        facts: Arc::clone(&front.eval_context.facts),
+        callouts: if callouts {
+            Arc::clone(&front.eval_context.callouts)
+        } else {
+            Arc::new(NotAsked)
+        },
         // Dry runs count neither for the real rate limits nor for reputations.
         rates: Rates::default().into(),
-        clients: front.around.clients.reader(),
+        clients: front.eval_context.clients.reader(),
     };
     let made_up = Arc::new(FrontEnd {
         host_name: front.host_name.clone(),
         rules: Arc::new(ExplainedRules(Arc::clone(&explained))),
-        around,
+        eval_context,
         keys: front.keys.clone(),
         filters: front.filters.clone(),
         intake: Arc::new(Nowhere),
@@ -274,9 +278,10 @@ impl Policy for Explained {
         stage: Stage,
         connection: &mut Connection,
         transaction: &Transaction,
-        around: &EvaluationContext,
+        eval_context: &EvaluationContext,
     ) -> Decision {
-        let explained = self.configuration.explain(stage, connection, transaction, around).await;
+        let explained =
+            self.configuration.explain(stage, connection, transaction, eval_context).await;
         let (mut decision, explanation) = explained;
         let stage = wire::stage(explanation, &decision);
         self.stages.locked().push(stage);
@@ -298,9 +303,9 @@ impl Policy for Explained {
         connection: &mut Connection,
         sender: &str,
         recipient: &str,
-        around: &EvaluationContext,
+        eval_context: &EvaluationContext,
     ) -> SenderKind {
-        self.configuration.sender_kind(connection, sender, recipient, around).await
+        self.configuration.sender_kind(connection, sender, recipient, eval_context).await
     }
 
     async fn signing(

@@ -5,12 +5,13 @@ mod listeners;
 
 use std::{
     collections::{BTreeMap, HashMap},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use async_trait::async_trait;
 use ppsw_control::{
     CompileError, Compiled, Unconfigured,
+    sync::MutexExt as _,
     versions::{BlobHash, Files},
 };
 use ppsw_policy::{
@@ -89,7 +90,7 @@ impl Live {
 
     /// Activates the node's own directory, unless a version became active while it was read.
     pub(super) fn run_own(&self, configuration: Arc<Configuration>) {
-        configuration.mark_return_paths(self.return_paths());
+        configuration.set_return_paths(self.return_paths());
         let mut running = self.lock();
         if !running.is_version {
             running.switch_to(configuration);
@@ -97,7 +98,7 @@ impl Live {
     }
 
     fn run_version(&self, configuration: Arc<Configuration>) {
-        configuration.mark_return_paths(self.return_paths());
+        configuration.set_return_paths(self.return_paths());
         let mut running = self.lock();
         running.is_version = true;
         running.switch_to(configuration);
@@ -179,18 +180,18 @@ impl Live {
             )
         })?;
         ppsw_policy::review(&configuration, files).map_err(CompileError::Wrong)?;
-        let mut shared = self.0.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shared = self.0.known.locked();
         shared.retain(|_, table| table.upgrade().is_some());
         shared.extend(known);
         Ok(configuration)
     }
 
     fn known(&self, key: &(String, BlobHash)) -> Option<Parsed> {
-        self.0.known.lock().unwrap_or_else(PoisonError::into_inner).get(key)?.upgrade()
+        self.0.known.locked().get(key)?.upgrade()
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, Running> {
-        self.0.running.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.running.locked()
     }
 }
 

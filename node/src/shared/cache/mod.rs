@@ -1,7 +1,7 @@
-//! Keeps what a node has learned over its restarts: what clients did, which hosts are down, what
-//! callouts answered, and who guesses passwords.
+//! The state cache, which survives restarts: client reputations, dead hosts, callout results and
+//! failed logins.
 //!
-//! All of it is in memory, and `store` has a copy on disk. Losing the copy costs some questions and
+//! All of it is in memory, and `store` has a copy on disk. Losing the copy costs some lookups and
 //! delays, so nothing waits for it.
 
 mod store;
@@ -19,8 +19,8 @@ const SAVE_PERIOD: Duration = Duration::from_secs(300);
 /// A key and its value.
 pub(crate) type Record = (Vec<u8>, Vec<u8>);
 
-/// Something that a node learns.
-pub(crate) trait Learned: Send + Sync {
+/// Soft state that the cache keeps across restarts.
+pub(crate) trait Persistent: Send + Sync {
     /// Name of its records in the store, which never changes.
     fn name(&self) -> &'static str;
     /// Returns everything that is worth keeping.
@@ -30,16 +30,20 @@ pub(crate) trait Learned: Send + Sync {
     fn load(&self, records: Vec<Record>, clock: &dyn Clock);
 }
 
-/// Everything that a node has learned, and its copy.
+/// All persistent soft state of a node, and its copy on disk.
 #[derive(Clone)]
-pub(crate) struct Knowledge {
-    parts: Arc<[Arc<dyn Learned>]>,
+pub(crate) struct StateCache {
+    parts: Arc<[Arc<dyn Persistent>]>,
     store: Arc<Store>,
     clock: Arc<dyn Clock>,
 }
 
-impl Knowledge {
-    pub(crate) fn new(dir: PathBuf, clock: Arc<dyn Clock>, parts: Vec<Arc<dyn Learned>>) -> Self {
+impl StateCache {
+    pub(crate) fn new(
+        dir: PathBuf,
+        clock: Arc<dyn Clock>,
+        parts: Vec<Arc<dyn Persistent>>,
+    ) -> Self {
         Self { parts: parts.into(), store: Arc::new(Store::new(dir)), clock }
     }
 
@@ -58,7 +62,7 @@ impl Knowledge {
         }
     }
 
-    /// Saves everything. A failure only costs knowledge after the next start.
+    /// Saves everything. A failure only means a colder cache after the next start.
     pub(crate) async fn save(&self) {
         let Self { parts, store, clock } = self.clone();
         let saved = spawn_blocking(move || store.save(&parts, &*clock)).await;

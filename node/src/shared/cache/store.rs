@@ -1,7 +1,7 @@
 //! The copy on disk, in sled.
 //!
-//! sled may crash the process when it opens damaged files. So a file marks the time in which the
-//! store is open: if a process begins with this mark, an earlier one died with an open store, and
+//! sled may crash the process when it opens damaged files. So a marker file exists while the
+//! store is open: if a process finds it at startup, an earlier one died with an open store, and
 //! the whole store is deleted. It is open only while it is read or written, so this is rare.
 
 use std::{
@@ -12,13 +12,13 @@ use std::{
 
 use ppsw_spool::env::Clock;
 
-use super::{Learned, Record};
+use super::{Persistent, Record};
 use crate::sys::files;
 
 /// Memory of an open store.
 const CACHE_BYTES: u64 = 8 << 20;
 
-/// A larger store is deleted, and written anew. All knowledge takes about 100 MB.
+/// A larger store is deleted, and written anew. A full cache takes about 100 MB.
 const STORE_BYTES_MAX: u64 = 512 << 20;
 
 const MARK: &str = "open";
@@ -45,7 +45,11 @@ impl Store {
     ///
     /// # Errors
     /// The store cannot be read. The next use deletes it.
-    pub(super) fn load(&self, parts: &[Arc<dyn Learned>], clock: &dyn Clock) -> io::Result<usize> {
+    pub(super) fn load(
+        &self,
+        parts: &[Arc<dyn Persistent>],
+        clock: &dyn Clock,
+    ) -> io::Result<usize> {
         if !self.dir.exists() {
             return Ok(0);
         }
@@ -68,7 +72,11 @@ impl Store {
     ///
     /// # Errors
     /// The store cannot be written. The next use deletes it.
-    pub(super) fn save(&self, parts: &[Arc<dyn Learned>], clock: &dyn Clock) -> io::Result<usize> {
+    pub(super) fn save(
+        &self,
+        parts: &[Arc<dyn Persistent>],
+        clock: &dyn Clock,
+    ) -> io::Result<usize> {
         self.with_open(|store| {
             let mut number = 0;
             for part in parts {
@@ -149,7 +157,7 @@ mod tests {
     #[derive(Default)]
     struct Part(Mutex<Vec<Record>>);
 
-    impl Learned for Part {
+    impl Persistent for Part {
         fn name(&self) -> &'static str {
             "test"
         }
@@ -165,7 +173,7 @@ mod tests {
         numbers.map(|n| (n.to_be_bytes().to_vec(), vec![n as u8; 20])).collect()
     }
 
-    fn parts(records: Vec<Record>) -> (Arc<Part>, [Arc<dyn Learned>; 1]) {
+    fn parts(records: Vec<Record>) -> (Arc<Part>, [Arc<dyn Persistent>; 1]) {
         let part = Arc::new(Part(Mutex::new(records)));
         (Arc::clone(&part), [part])
     }

@@ -4,13 +4,14 @@
 use std::{
     collections::HashMap,
     net::IpAddr,
-    sync::{Mutex, PoisonError},
+    sync::Mutex,
     time::{Duration, Instant},
 };
 
+use ppsw_control::sync::MutexExt as _;
 use ppsw_spool::env::{Clock, UnixMs};
 
-use crate::shared::cache::{Learned, Record};
+use crate::shared::cache::{Persistent, Record};
 use crate::smtp::admission::host_of;
 
 /// Failed AUTH commands of one host within [`AUTH_FAILURES_TIME`] after which it is blocked. A
@@ -39,13 +40,13 @@ struct Failures {
 impl Guessing {
     /// Whether the host has failed too often recently.
     pub(in crate::smtp) fn is_blocked(&self, client: IpAddr, now: Instant) -> bool {
-        let hosts = self.hosts.lock().unwrap_or_else(PoisonError::into_inner);
+        let hosts = self.hosts.locked();
         let failures = hosts.get(&host_of(client));
         failures.is_some_and(|f| f.is_recent(now) && f.count >= AUTH_FAILURES_PER_HOST_MAX)
     }
 
     pub(in crate::smtp) fn failed(&self, client: IpAddr, now: Instant) {
-        let mut hosts = self.hosts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut hosts = self.hosts.locked();
         let host = host_of(client);
         if hosts.len() >= AUTH_HOSTS_MAX && !hosts.contains_key(&host) {
             hosts.retain(|_, failures| failures.is_recent(now));
@@ -70,14 +71,14 @@ impl Failures {
     }
 }
 
-impl Learned for Guessing {
+impl Persistent for Guessing {
     fn name(&self) -> &'static str {
         "guessing"
     }
 
     fn dump(&self, clock: &dyn Clock) -> Vec<Record> {
         let (now, unix_now) = (clock.instant(), clock.now().0);
-        let hosts = self.hosts.lock().unwrap_or_else(PoisonError::into_inner);
+        let hosts = self.hosts.locked();
         let recent = hosts.iter().filter(|(_, failures)| failures.is_recent(now));
         let record = |(host, failures): (&IpAddr, &Failures)| {
             let age = now.saturating_duration_since(failures.since).as_millis();
@@ -89,7 +90,7 @@ impl Learned for Guessing {
     }
 
     fn load(&self, records: Vec<Record>, clock: &dyn Clock) {
-        let mut hosts = self.hosts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut hosts = self.hosts.locked();
         for (host, value) in records.iter().take(AUTH_HOSTS_MAX) {
             let host = std::str::from_utf8(host).ok().and_then(|host| host.parse().ok());
             let Some((host, (since, count))) = host.zip(value.split_first_chunk::<8>()) else {

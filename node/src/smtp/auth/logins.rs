@@ -2,9 +2,10 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
 };
 
+use ppsw_control::sync::MutexExt as _;
 use tokio_util::sync::CancellationToken;
 
 use crate::smtp::front_end::FrontEnd;
@@ -42,7 +43,7 @@ impl Login {
     ) -> (Self, CancellationToken) {
         let revoked = CancellationToken::new();
         let account = Account { user, hash, revoked: revoked.clone() };
-        let mut open = front.activity.logins.open();
+        let mut open = front.activity.logins.0.locked();
         open.last += 1;
         let number = open.last;
         // Also checked now, because lock or password may have changed during the authentication.
@@ -53,13 +54,7 @@ impl Login {
 
 impl Drop for Login {
     fn drop(&mut self) {
-        self.front.activity.logins.open().accounts.remove(&self.number);
-    }
-}
-
-impl Logins {
-    fn open(&self) -> MutexGuard<'_, Open> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.front.activity.logins.0.locked().accounts.remove(&self.number);
     }
 }
 
@@ -73,7 +68,7 @@ impl FrontEnd {
     /// Ends the sessions of users that are locked, or whose password differs from the one that was
     /// used. Call it after each change of locks and passwords.
     pub fn end_revoked(&self) {
-        let open = self.activity.logins.open();
+        let open = self.activity.logins.0.locked();
         open.accounts.values().for_each(|account| self.end_if_revoked(account));
     }
 

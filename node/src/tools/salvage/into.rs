@@ -3,13 +3,16 @@
 use std::{
     future::Future,
     path::Path,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
-use ppsw_control::client::{Credentials, Operator};
+use ppsw_control::{
+    client::{Credentials, Operator},
+    sync::MutexExt as _,
+};
 use ppsw_proto::control::{self as pb, admin_client::AdminClient};
 use ppsw_spool::{
     env::{Clock as _, SystemClock},
@@ -121,16 +124,16 @@ async fn send(
         let (mut admin, damaged) = (admin.clone(), Arc::clone(&damaged));
         let first = pb::ImportPiece { head: Some(head.clone()), content: Bytes::new() };
         // After damage the stream ends too early, and the cluster refuses the message.
-        let pieces = salvage.body(&salvaged).map_while(move |piece| {
-            let mut note = damaged.lock().unwrap_or_else(PoisonError::into_inner);
-            piece.map_err(|damage| *note = Some(damage)).ok()
+        let chunks = salvage.body(&salvaged).map_while(move |chunk| {
+            let mut note = damaged.locked();
+            chunk.map_err(|damage| *note = Some(damage)).ok()
         });
-        let pieces = pieces.map(|content| pb::ImportPiece { head: None, content });
-        let all = stream::iter(std::iter::once(first).chain(pieces));
+        let chunks = chunks.map(|content| pb::ImportPiece { head: None, content });
+        let all = stream::iter(std::iter::once(first).chain(chunks));
         async move { admin.import(all).await }
     });
     let answer = answer.await;
-    if let Some(damage) = damaged.lock().unwrap_or_else(PoisonError::into_inner).take() {
+    if let Some(damage) = damaged.locked().take() {
         return Fate::Damaged(damage);
     }
     match answer {
