@@ -1,4 +1,4 @@
-//! Descriptions of the metrics of the log and its Raft groups. `docs/metrics.md` repeats them word
+//! Descriptions of the metrics of the log and its Raft groups. `docs/reference/metrics.md` repeats them word
 //! for word.
 
 use metrics::{Unit, describe_counter, describe_gauge, describe_histogram};
