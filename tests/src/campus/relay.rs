@@ -38,11 +38,17 @@ impl Relay {
     pub(super) fn start(network: &Network, dir: &Path, setup: &Setup<'_>) -> Self {
         let config = dir.join("config");
         copy(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/cambridge"), &config);
-        // The campus has no content filters. The test `filters` starts real ones.
+        // The campus has no content filters. The tests in `smtp::filters` start real ones.
         let policy = config.join("policy.kdl");
         let text = std::fs::read_to_string(&policy).unwrap();
         assert_eq!(text.matches("require passes=").count(), 2);
-        std::fs::write(&policy, text.replace("require passes=", "/- require passes=")).unwrap();
+        let mut text = text.replace("require passes=", "/- require passes=");
+        // The load of the machine comes from other tests, and must not stop deliveries.
+        for limit in ["smtp_load_reserve 15", "queue_only_load 10", "deliver_queue_load_max 20"] {
+            assert!(text.contains(limit), "{limit}");
+            text = text.replace(limit, &format!("{limit}000"));
+        }
+        std::fs::write(&policy, text).unwrap();
         let hills = config.join("domains/hills.cam.ac.uk/aliases");
         let aliases = std::fs::read_to_string(&hills).unwrap() + STORED;
         std::fs::write(&hills, aliases).unwrap();

@@ -11,6 +11,7 @@ use ppsw_tests::{
     client::Client,
     cluster::Cluster,
     corpus::{self, Likeness, Specimen},
+    hops::change_policy,
     stores::{Cyrus, PostfixSink},
     wait_for,
 };
@@ -91,6 +92,8 @@ fn unusual_messages_arrive_unchanged() {
         shipped.len()
     );
     let mut cluster = Cluster::start();
+    // Some of these messages have no valid From field, which the example policy refuses.
+    change_policy(&cluster, &[(r#"dmarc="reject permerror""#, r#"dmarc="reject""#)]);
     cluster.kill_sink();
     let cyrus = Cyrus::start(cluster.file.sink.lmtp);
     let postfix = PostfixSink::start(cluster.file.sink.smtp);
