@@ -135,8 +135,8 @@ impl Incoming {
     ///
     /// # Errors
     /// The text names the file.
-    pub(crate) fn write(&mut self, piece: &[u8]) -> io::Result<()> {
-        self.file.write_all(piece).map_err(|error| named(&self.path, &error))
+    pub(crate) fn write(&mut self, chunk: &[u8]) -> io::Result<()> {
+        self.file.write_all(chunk).map_err(|error| named(&self.path, &error))
     }
 
     /// Syncs the content and renames the file. The new name is durable after [`sync_dir`].

@@ -82,7 +82,7 @@ fn content() {
 
 fn rules() {
     let (configuration, runtime) = (cambridge(), runtime());
-    let around = EvaluationContext {
+    let eval_context = EvaluationContext {
         dns: Arc::new(dns()),
         facts: Arc::new(Quiet),
         callouts: Arc::new(Quiet),
@@ -105,7 +105,7 @@ fn rules() {
     };
     measure("rules of RCPT, new connection", 0, || {
         let mut connection = connection();
-        let check = configuration.check(Stage::Rcpt, &mut connection, &transaction, &around);
+        let check = configuration.check(Stage::Rcpt, &mut connection, &transaction, &eval_context);
         runtime.block_on(check)
     });
 }

@@ -105,11 +105,11 @@ pub const LOG_READ_PAUSE: Duration = Duration::from_millis(200);
 
 /// A record up to this size is searched for a single wrong bit if there is no other copy of it. Other
 /// damage passes for one wrong bit once in 8,000 times then, and in shorter records less often.
-pub const LOG_MEND_BYTES_MAX: usize = 64 * 1024;
+pub const LOG_CORRECT_BYTES_MAX: usize = 64 * 1024;
 
 /// The same for an entry of which other replicas have copies. An entry without a proposal is
 /// shorter, so a group can start before it hears from other nodes.
-pub const LOG_MEND_SHORT_BYTES: usize = 256;
+pub const LOG_CORRECT_SHORT_BYTES: usize = 256;
 
 /// Bytes that are read of the file with the ends of other nodes' logs: a line for each of a thousand
 /// nodes.

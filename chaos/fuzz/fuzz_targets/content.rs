@@ -10,27 +10,27 @@ use ppsw_mail::{
 };
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    let Some((&piece, message)) = data.split_first() else { return };
-    let piece = usize::from(piece) + 1;
+    let Some((&chunk, message)) = data.split_first() else { return };
+    let chunk = usize::from(chunk) + 1;
     for line_ends in [LineEnds::Refuse, LineEnds::Normalise] {
         let whole = read(message, message.len().max(1), line_ends);
-        assert!(whole == read(message, piece, line_ends), "the pieces change the content");
-        header(&whole, piece);
+        assert!(whole == read(message, chunk, line_ends), "the pieces change the content");
+        header(&whole, chunk);
     }
 });
 
-fn read(message: &[u8], piece: usize, line_ends: LineEnds) -> Vec<u8> {
+fn read(message: &[u8], chunk: usize, line_ends: LineEnds) -> Vec<u8> {
     let (mut reader, mut content) = (ContentReader::data(line_ends), Vec::new());
-    for mut piece in message.chunks(piece) {
-        while !piece.is_empty() && !reader.ended() {
-            piece = &piece[reader.read(piece, &mut content)..];
+    for mut chunk in message.chunks(chunk) {
+        while !chunk.is_empty() && !reader.ended() {
+            chunk = &chunk[reader.read(chunk, &mut content)..];
         }
     }
     reader.finish(&mut content);
     content
 }
 
-fn header(content: &[u8], piece: usize) {
+fn header(content: &[u8], chunk: usize) {
     let end = HeaderScan::default().end(content).map_or(content.len(), |end| end.fields);
     let (fields, body) = content.split_at(end);
     let _ = scan_header(fields);
@@ -45,7 +45,7 @@ fn header(content: &[u8], piece: usize) {
 
     let (mut whole, mut split) = (MimeScan::new(fields), MimeScan::new(fields));
     whole.add(body);
-    body.chunks(piece).for_each(|piece| split.add(piece));
+    body.chunks(chunk).for_each(|chunk| split.add(chunk));
     assert!(whole.finish() == split.finish(), "the pieces change the parts");
     let mut folder = LineFolder::default();
     let _ = folder.feed(body);

@@ -38,9 +38,9 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
 });
 
 fn send(text: &[u8], recipients: &[String]) {
-    let letter = AUTHOR.compose(text, recipients, true);
-    let end = HeaderScan::default().end(&letter.content).expect("the header has an end");
-    let header = &letter.content[..end.fields];
+    let message = AUTHOR.compose(text, recipients, true);
+    let end = HeaderScan::default().end(&message.content).expect("the header has an end");
+    let header = &message.content[..end.fields];
     assert!(field_values(header, "Bcc").next().is_none(), "hidden recipients are visible");
-    let _ = compose::report(&letter, &[("b@x.example".to_owned(), "550 no".to_owned())], &AUTHOR);
+    let _ = compose::report(&message, &[("b@x.example".to_owned(), "550 no".to_owned())], &AUTHOR);
 }

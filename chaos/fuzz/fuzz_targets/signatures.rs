@@ -97,7 +97,7 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
 });
 
 fn hashed(mut hashes: BodyHashes, body: &[u8], piece_bytes: usize) -> Hashes {
-    body.chunks(piece_bytes).for_each(|piece| hashes.add(piece));
+    body.chunks(piece_bytes).for_each(|chunk| hashes.add(chunk));
     hashes.finish()
 }
 

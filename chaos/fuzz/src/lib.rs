@@ -60,15 +60,15 @@ pub const MESSAGE: &[&str] = &[
     "&auml;",
 ];
 
-/// Reads `data` as instructions for a text. ASCII stands for itself, and most other bytes for one of `pieces`. A few repeat the
+/// Reads `data` as instructions for a text. ASCII stands for itself, and most other bytes for one of `chunks`. A few repeat the
 /// text since the last mark up to 8,192 times, with the number of the repetition for each `#`.
 #[must_use]
-pub fn generate(data: &[u8], pieces: &[&str]) -> Vec<u8> {
+pub fn generate(data: &[u8], chunks: &[&str]) -> Vec<u8> {
     let (mut text, mut mark, mut data) = (Vec::new(), 0, data.iter());
     while let Some(&byte) = data.next().filter(|_| text.len() < TEXT_BYTES_MAX) {
         match byte {
             0..0x80 => text.push(byte),
-            0x80..0xe8 => text.extend(pieces[usize::from(byte - 0x80) % pieces.len()].bytes()),
+            0x80..0xe8 => text.extend(chunks[usize::from(byte - 0x80) % chunks.len()].bytes()),
             0xe8..0xf8 => mark = text.len(),
             0xf8..0xff => {
                 let repeated = text.split_off(mark);

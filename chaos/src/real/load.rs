@@ -80,7 +80,7 @@ struct LoadShared {
 }
 
 /// A message that is sent until the client sees an answer or gives up.
-struct Letter {
+struct Message {
     case: Option<&'static Case>,
     sender: String,
     recipients: Vec<String>,
@@ -170,7 +170,7 @@ impl<'a> Sender<'a> {
     }
 
     fn run(mut self) {
-        let mut again: Option<Letter> = None;
+        let mut again: Option<Message> = None;
         while !self.stopped() {
             let Ok(mut connection) = connect(self.address(), self.max_wait()) else {
                 std::thread::sleep(BACK_OFF);
@@ -216,7 +216,7 @@ impl<'a> Sender<'a> {
         PATIENCE[usize::from(self.client.min(1))]
     }
 
-    fn note(&self, letter: &Letter, answer: Answer) {
+    fn note(&self, letter: &Message, answer: Answer) {
         let shared = self.shared;
         shared.sink.with(shared.round, |history| {
             letter.items.iter().for_each(|item| history.answer(*item, answer));
@@ -231,7 +231,7 @@ impl<'a> Sender<'a> {
     }
 
     /// Makes a new message, and adds it to the history before its first byte is sent.
-    fn letter(&mut self) -> Letter {
+    fn letter(&mut self) -> Message {
         let number = self.shared.next.fetch_add(1, Ordering::Relaxed);
         let outage = self.shared.sink.now() < self.shared.begin + OUTAGE;
         let case = match self.client {
@@ -247,14 +247,14 @@ impl<'a> Sender<'a> {
         }
     }
 
-    fn special(&mut self, tag: Tag) -> Letter {
+    fn special(&mut self, tag: Tag) -> Message {
         let bytes = sizes::choose(&mut self.rng, LARGE_ONE_IN);
         let plan = tag.plan(&mut self.rng);
         let head = header(tag, &plan.recipients);
         let body = body(&mut self.rng, &self.text, bytes.saturating_sub(head.len()));
         let items =
             self.shared.sink.with(tag.round, |history| plan.offer(history, tag.number, &body));
-        Letter {
+        Message {
             case: Some(tag.case),
             sender: tag.sender(),
             recipients: plan.recipients,
@@ -263,7 +263,7 @@ impl<'a> Sender<'a> {
         }
     }
 
-    fn ordinary(&mut self, number: u64) -> Letter {
+    fn ordinary(&mut self, number: u64) -> Message {
         let count = if self.rng.random_bool(0.2) { self.rng.random_range(2..=4) } else { 1 };
         let recipients: Vec<String> = (0..count)
             .map(|recipient| {
@@ -293,7 +293,7 @@ impl<'a> Sender<'a> {
         self.shared.sink.with(self.shared.round, |history| {
             items.iter().for_each(|item| history.offer(*item, hash));
         });
-        Letter { case: None, sender: sink::SENDER.to_owned(), recipients, content, items }
+        Message { case: None, sender: sink::SENDER.to_owned(), recipients, content, items }
     }
 }
 
@@ -343,7 +343,7 @@ pub(super) fn connect(address: SocketAddr, max_wait: Duration) -> io::Result<Cli
 }
 
 /// Sends one message. After an `Err`, the connection cannot be used any longer.
-fn send(client: &mut Client, letter: &Letter) -> Result<Answer, Fault> {
+fn send(client: &mut Client, letter: &Message) -> Result<Answer, Fault> {
     let before = |_| Fault { answer: Answer::NotOffered };
     let envelope = client.envelope(&letter.sender, &letter.recipients);
     envelope.and_then(|reply| reply.want(354)).map_err(before)?;
@@ -358,7 +358,7 @@ fn send(client: &mut Client, letter: &Letter) -> Result<Answer, Fault> {
 }
 
 /// Disappears in the middle of the content.
-fn vanish(mut client: Client, letter: &Letter) {
+fn vanish(mut client: Client, letter: &Message) {
     let envelope = client.envelope(&letter.sender, &letter.recipients);
     if envelope.is_ok_and(|reply| reply.code == 354) {
         let half = &letter.content[..letter.content.len() / 2];

@@ -57,10 +57,10 @@ impl Scanner {
             if length == 0 {
                 break;
             }
-            let mut piece = (&mut stream).take(length.into());
+            let mut chunk = (&mut stream).take(length.into());
             let room = START_BYTES.saturating_sub(start.len() as u64);
-            (&mut piece).take(room).read_to_end(&mut start).await?;
-            tokio::io::copy(&mut piece, &mut tokio::io::sink()).await?;
+            (&mut chunk).take(room).read_to_end(&mut start).await?;
+            tokio::io::copy(&mut chunk, &mut tokio::io::sink()).await?;
         }
         let result = match self.scan(Tag::find(&String::from_utf8_lossy(&start))) {
             None => return Ok(()),

@@ -73,8 +73,8 @@ async fn send(process: &Process) {
     let ledger = process.world.ledger.clone();
     let Draft { body, mut envelope, items, case } = draft(process);
     let mut offer = Offer { ledger, items, dot: false, answer: None };
-    for piece in body.chunks(64 * 1024) {
-        if writer.write(piece).await.is_err() {
+    for chunk in body.chunks(64 * 1024) {
+        if writer.write(chunk).await.is_err() {
             return offer.end(Answer::NotOffered);
         }
         pause(0..3).await;

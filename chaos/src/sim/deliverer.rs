@@ -170,8 +170,8 @@ async fn attempt(process: &Process, partition: &Partition, message: &Arc<QueuedM
 async fn read(partition: &Partition, message: &QueuedMessage) -> Result<Vec<u8>, LogError> {
     let mut reader = partition.body(message);
     let mut bytes = Vec::new();
-    while let Some(piece) = reader.next().await? {
-        bytes.extend_from_slice(&piece);
+    while let Some(chunk) = reader.next().await? {
+        bytes.extend_from_slice(&chunk);
     }
     Ok(bytes)
 }

@@ -59,7 +59,7 @@ pub(super) fn report(process: &Process, to: &str, text: String) -> Option<Create
 }
 
 /// Makes a letter of a list about a post.
-pub(super) fn letter(process: &Process, to: &str, about: Tag) -> Option<Created> {
+pub(super) fn notice(process: &Process, to: &str, about: Tag) -> Option<Created> {
     report(process, to, format!("message {}\r\n", about.number))
 }
 
@@ -131,15 +131,15 @@ impl Job<'_> {
         }
         let reason = "this list is moderated".to_owned();
         envelope.quarantine = Some(Quarantine { reason, ..Quarantine::default() });
-        let question = letter(self.process, MODERATOR, Tag::find(sender)?)?;
+        let question = notice(self.process, MODERATOR, Tag::find(sender)?)?;
         Some(vec![self.copy(envelope, &list.ending()).await?, question])
     }
 
     async fn copy(&self, envelope: Envelope, ending: &str) -> Option<Created> {
         let mut draft = self.partition.derive(self.process.spool.new_id()?);
         let piece_bytes = rand::rng().random_range(20_000..400_000);
-        for piece in self.content.chunks(piece_bytes).chain([ending.as_bytes()]) {
-            draft.write(piece).await.ok()?;
+        for chunk in self.content.chunks(piece_bytes).chain([ending.as_bytes()]) {
+            draft.write(chunk).await.ok()?;
         }
         draft.finish(envelope, DEADLINE).await.ok()
     }

@@ -158,8 +158,8 @@ fn flip(files: &mut Files, rng: &mut StdRng) {
 
 /// The content of a message, if it can be read, and the items that it is about.
 fn items(salvage: &Arc<Salvage>, salvaged: &Salvaged) -> Option<(Vec<u8>, Vec<Item>)> {
-    let pieces: Result<Vec<_>, Damage> = salvage.body(salvaged).collect();
-    let body = pieces.ok()?.concat();
+    let chunks: Result<Vec<_>, Damage> = salvage.body(salvaged).collect();
+    let body = chunks.ok()?.concat();
     let open = (0..).zip(&salvaged.message.recipients).filter(|(_, attempt)| attempt.is_open());
     let items = match Content::parse(&body)? {
         Content::Bounce(item) => vec![item],

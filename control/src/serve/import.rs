@@ -122,21 +122,21 @@ fn read_id(text: &str) -> Result<MessageId, Status> {
 /// Passes a message to the leader of its partition.
 pub(super) async fn relay(
     context: &Arc<Context>,
-    mut pieces: Streaming<pb::ImportPiece>,
+    mut chunks: Streaming<pb::ImportPiece>,
 ) -> Result<pb::ImportReply, Status> {
-    let head = head(&mut pieces).await?;
+    let head = head(&mut chunks).await?;
     context.state().require_level(LEVEL).map_err(Status::unavailable)?;
     let leader = leader(context, head.partition).await.ok_or_else(|| away(head.partition))?;
     if leader == context.node {
-        return here(context, head, pieces).await;
+        return here(context, head, chunks).await;
     }
     let client = context.dialer.node_by(leader, PeerChannel::Bulk);
     let mut client = client.ok_or_else(|| away(head.partition))?;
     let first = pb::ImportPiece { head: Some(head), content: Default::default() };
     // If the operator's stream breaks, this one ends too early, and the leader refuses the message.
-    let rest = pieces.take_while(|piece| futures::future::ready(piece.is_ok()));
+    let rest = chunks.take_while(|chunk| futures::future::ready(chunk.is_ok()));
     let all =
-        stream::iter([first]).chain(rest.filter_map(|piece| futures::future::ready(piece.ok())));
+        stream::iter([first]).chain(rest.filter_map(|chunk| futures::future::ready(chunk.ok())));
     Ok(client.import(all).await?.into_inner())
 }
 
@@ -157,15 +157,15 @@ async fn leader(context: &Context, partition: PartitionId) -> Option<NodeId> {
 
 /// Reads the first piece.
 pub(super) async fn head(
-    pieces: &mut Streaming<pb::ImportPiece>,
+    chunks: &mut Streaming<pb::ImportPiece>,
 ) -> Result<pb::ImportHead, Status> {
-    let first = next(pieces).await?;
-    first.and_then(|piece| piece.head).ok_or_else(|| Status::invalid_argument("no message"))
+    let first = next(chunks).await?;
+    first.and_then(|chunk| chunk.head).ok_or_else(|| Status::invalid_argument("no message"))
 }
 
-async fn next(pieces: &mut Streaming<pb::ImportPiece>) -> Result<Option<pb::ImportPiece>, Status> {
-    let piece = timeout(CHUNK_TIMEOUT, pieces.message()).await;
-    piece
+async fn next(chunks: &mut Streaming<pb::ImportPiece>) -> Result<Option<pb::ImportPiece>, Status> {
+    let chunk = timeout(CHUNK_TIMEOUT, chunks.message()).await;
+    chunk
         .unwrap_or_else(|_| Err(Status::deadline_exceeded("the upload of the message has stalled")))
 }
 
@@ -173,7 +173,7 @@ async fn next(pieces: &mut Streaming<pb::ImportPiece>) -> Result<Option<pb::Impo
 pub(super) async fn here(
     context: &Context,
     head: pb::ImportHead,
-    mut pieces: Streaming<pb::ImportPiece>,
+    mut chunks: Streaming<pb::ImportPiece>,
 ) -> Result<pb::ImportReply, Status> {
     let pb::ImportHead { partition, cluster, id, record } = head;
     let import = Import::read(&cluster, read_id(&id)?, record).map_err(Status::invalid_argument)?;
@@ -188,12 +188,12 @@ pub(super) async fn here(
     };
     let mut writer = context.spool.begin_in(partition).map_err(failed)?;
     let (new, mut bytes) = (writer.id(), 0);
-    while let Some(piece) = next(&mut pieces).await? {
-        bytes += piece.content.len() as u64;
+    while let Some(chunk) = next(&mut chunks).await? {
+        bytes += chunk.content.len() as u64;
         if bytes > import.body_bytes() {
             break;
         }
-        writer.write(&piece.content).await.map_err(failed)?;
+        writer.write(&chunk.content).await.map_err(failed)?;
     }
     if bytes != import.body_bytes() {
         return Err(Status::invalid_argument(format!(

@@ -69,8 +69,8 @@ fn without_addresses(text: &str, recipient: &str) -> String {
     };
     let mut shown = String::with_capacity(text.len());
     let mut opened = false;
-    for piece in text.split_inclusive(ends_word) {
-        let (word, end) = piece.split_at(piece.trim_end_matches(is_separator).len());
+    for chunk in text.split_inclusive(ends_word) {
+        let (word, end) = chunk.split_at(chunk.trim_end_matches(is_separator).len());
         let is_name = |part| !own.is_empty() && bare(part).eq_ignore_ascii_case(own);
         let hidden = !word.is_empty()
             && (opened && end == ">"
@@ -98,7 +98,7 @@ mod tests {
     use ppsw_spool::env::UnixMs;
 
     use super::*;
-    use crate::state::{Orders, lock_text};
+    use crate::state::{ActiveRules, lock_text};
 
     #[test]
     fn errors_contain_no_addresses() {
@@ -134,8 +134,8 @@ mod tests {
             until_ms: 9,
             ..<_>::default()
         };
-        let orders = Orders::new([rule].into_iter());
-        let suspension = orders.suspended("a.test", std::iter::empty(), UnixMs(1)).unwrap();
+        let active_rules = ActiveRules::new([rule].into_iter());
+        let suspension = active_rules.suspended("a.test", std::iter::empty(), UnixMs(1)).unwrap();
         assert_eq!(public_error(&suspension.text, "x@a.test"), "suspended by an operator");
     }
 

@@ -42,7 +42,7 @@ pub use locks::{Locks, lock_text};
 pub use machine::ControlMachine;
 pub use operate::{Verb, Wanted};
 pub use ppsw_mail::{canonical, canonical_address};
-pub use rules::{Order, Orders, Suspension};
+pub use rules::{ActiveRules, Order, Suspension};
 pub use unknown::{no_leader, unknown_partitions};
 pub use versions::Versions;
 

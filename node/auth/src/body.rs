@@ -195,9 +195,9 @@ mod tests {
         }
     }
 
-    fn assert_hash<'a>(pieces: impl IntoIterator<Item = &'a [u8]>, form: Form, expected: &str) {
+    fn assert_hash<'a>(chunks: impl IntoIterator<Item = &'a [u8]>, form: Form, expected: &str) {
         let mut hashes = BodyHashes(vec![Hasher::new(form)]);
-        pieces.into_iter().for_each(|piece| hashes.add(piece));
+        chunks.into_iter().for_each(|chunk| hashes.add(chunk));
         let hash = &hashes.finish().0[0];
         assert_eq!(hash.length, expected.len() as u64, "{form:?} {expected:?}");
         assert_eq!(hash.digest.as_ref(), digest(&SHA256, expected.as_bytes()).as_ref());

@@ -1,9 +1,9 @@
 //! clamd: `INSTREAM` (clamd(8)). The server closes the connection after its answer.
 
 use ppsw_mail::smtp::codes::{Codes, Enhanced};
-use ppsw_policy::{Edit, Filter, Opinion, Verdict};
+use ppsw_policy::{Edit, Filter, FilterResult, Verdict};
 
-use crate::{connection::Connection, failure::Failure, pieces::Pieces};
+use crate::{chunks::Chunks, connection::Connection, failure::Failure};
 
 /// Longest answer: the name of a virus.
 const ANSWER_BYTES_MAX: u64 = 4_096;
@@ -11,18 +11,18 @@ const ANSWER_BYTES_MAX: u64 = 4_096;
 /// Other security status (RFC 3463 §3.8).
 const REFUSED: Enhanced = Enhanced::new("5.7.1");
 
-/// Names of what could not be looked into, so it may contain anything.
+/// Signature names for content that could not be scanned, and so may contain anything.
 const UNCHECKED: [&str; 2] = ["Heuristics.Limits.Exceeded", "Heuristics.Encrypted"];
 
-/// Names of what is suspicious, but not a virus.
+/// Signature names for content that is suspicious, but not a virus.
 const SUSPICIOUS: [&str; 1] = ["Heuristics.OLE2.ContainsMacros"];
 
 pub(crate) async fn check(
     mut connection: Connection,
     filter: &Filter,
-    pieces: &mut Pieces,
-) -> Result<Opinion, Failure> {
-    let sent = match send(&mut connection, pieces).await {
+    chunks: &mut Chunks,
+) -> Result<FilterResult, Failure> {
+    let sent = match send(&mut connection, chunks).await {
         Err(failure) if !failure.is_of_server() => return Err(failure),
         sent => sent,
     };
@@ -36,23 +36,23 @@ pub(crate) async fn check(
     read(&answer, filter)
 }
 
-async fn send(connection: &mut Connection, pieces: &mut Pieces) -> Result<(), Failure> {
+async fn send(connection: &mut Connection, chunks: &mut Chunks) -> Result<(), Failure> {
     connection.write(b"zINSTREAM\0").await?;
-    let header = pieces.header().clone();
+    let header = chunks.header().clone();
     let mut next = Some(header);
-    while let Some(piece) = next {
-        if !piece.is_empty() {
-            // Pieces are far shorter than 4 GiB.
-            let length = u32::try_from(piece.len()).unwrap_or(u32::MAX);
+    while let Some(chunk) = next {
+        if !chunk.is_empty() {
+            // Chunks are far shorter than 4 GiB.
+            let length = u32::try_from(chunk.len()).unwrap_or(u32::MAX);
             connection.write(&length.to_be_bytes()).await?;
-            connection.write(&piece).await?;
+            connection.write(&chunk).await?;
         }
-        next = pieces.next().await?;
+        next = chunks.next().await?;
     }
     connection.write(&[0; 4]).await
 }
 
-fn read(answer: &[u8], filter: &Filter) -> Result<Opinion, Failure> {
+fn read(answer: &[u8], filter: &Filter) -> Result<FilterResult, Failure> {
     let text = String::from_utf8_lossy(answer);
     let text = text.trim();
     let name = &filter.name;
@@ -63,7 +63,7 @@ fn read(answer: &[u8], filter: &Filter) -> Result<Opinion, Failure> {
         return Err(Failure::answer(answer));
     };
     if result == "OK" {
-        return Ok(Opinion { why: format!("{name}: no virus"), ..Opinion::default() });
+        return Ok(FilterResult { why: format!("{name}: no virus"), ..FilterResult::default() });
     }
     let virus = result.strip_suffix(" FOUND").ok_or_else(|| Failure::answer(answer))?;
     if UNCHECKED.iter().any(|unchecked| virus.starts_with(unchecked)) {
@@ -72,14 +72,14 @@ fn read(answer: &[u8], filter: &Filter) -> Result<Opinion, Failure> {
     let why = format!("{name}: {virus}");
     if SUSPICIOUS.iter().any(|suspicious| virus.starts_with(suspicious)) {
         let hold = Edit::Hold { reason: why.clone(), score: None, recheck: None };
-        return Ok(Opinion { why, edits: vec![hold], ..Opinion::default() });
+        return Ok(FilterResult { why, edits: vec![hold], ..FilterResult::default() });
     }
-    Ok(Opinion {
+    Ok(FilterResult {
         verdict: Verdict::Deny(format!("Message contains a virus ({virus})")),
         codes: Codes::of(REFUSED),
         why,
         malware: true,
-        ..Opinion::default()
+        ..FilterResult::default()
     })
 }
 

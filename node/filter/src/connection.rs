@@ -52,7 +52,7 @@ impl Connection {
         Self { socket: BufReader::new(socket), max_wait, deadline: Instant::now() + max_wait }
     }
 
-    /// Gives the server the whole time again.
+    /// Resets the deadline.
     pub(crate) fn renew_deadline(&mut self) {
         self.deadline = Instant::now() + self.max_wait;
     }
@@ -63,7 +63,7 @@ impl Connection {
         Ok(timeout_at(self.deadline, self.socket.write_all(bytes)).await??)
     }
 
-    /// Tells the server that nothing more will come.
+    /// Half-closes the connection.
     pub(crate) async fn end_writing(&mut self) -> Result<(), Failure> {
         Ok(timeout_at(self.deadline, self.socket.shutdown()).await??)
     }
@@ -87,7 +87,7 @@ impl Connection {
         Ok(bytes)
     }
 
-    /// Whether an idle connection can be used again. The server sends nothing unasked.
+    /// Whether an idle connection can be used again. The server sends no unsolicited data.
     pub(crate) async fn is_quiet(&mut self) -> bool {
         timeout(Duration::ZERO, self.socket.fill_buf()).await.is_err()
     }

@@ -3,7 +3,7 @@
 use std::io;
 
 use ppsw_mail::smtp::codes::{Codes, Enhanced};
-use ppsw_policy::{Edit, Fallback, Filter, Opinion, Protocol, Verdict};
+use ppsw_policy::{Edit, Fallback, Filter, FilterResult, Protocol, Verdict};
 
 /// A failure of this system (RFC 3463 §3.4).
 const SYSTEM_LATER: Enhanced = Enhanced::new("4.3.0");
@@ -17,7 +17,7 @@ pub(crate) enum Failure {
     Broken(#[from] io::Error),
     #[error("no answer in time")]
     Late,
-    /// The server did not keep to the protocol, or reports an error of its own.
+    /// The server violated the protocol, or reports an error of its own.
     #[error("invalid response from the filter: {0}")]
     Answer(String),
     #[error("all connections are in use")]
@@ -44,17 +44,17 @@ impl Failure {
         Self::Answer(format!("{:?}", String::from_utf8_lossy(shown)))
     }
 
-    /// Returns the opinion about a message that was not checked.
-    pub(crate) fn opinion(&self, filter: &Filter) -> Opinion {
+    /// Returns the result for a message that was not checked.
+    pub(crate) fn filter_result(&self, filter: &Filter) -> FilterResult {
         let fallback = match self {
             Self::TooLarge(_) => filter.too_large,
             _ => filter.unavailable,
         };
         let why = format!("{}: not checked: {self}", filter.name);
-        let unchecked = Opinion { checked: false, why, ..Opinion::default() };
+        let unchecked = FilterResult { checked: false, why, ..FilterResult::default() };
         match fallback {
             Fallback::Accept => unchecked,
-            Fallback::Defer => Opinion {
+            Fallback::Defer => FilterResult {
                 // The client need not know how our filters work.
                 verdict: Verdict::Defer("Message cannot be checked now, try again later".into()),
                 codes: Codes::of(SYSTEM_LATER),
@@ -65,7 +65,7 @@ impl Failure {
                 let is_possible = self.is_of_server() && filter.protocol != Protocol::Milter;
                 let recheck = is_possible.then(|| filter.name.clone());
                 let hold = Edit::Hold { reason: unchecked.why.clone(), score: None, recheck };
-                Opinion { edits: vec![hold], ..unchecked }
+                FilterResult { edits: vec![hold], ..unchecked }
             }
         }
     }

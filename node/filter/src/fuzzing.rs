@@ -7,7 +7,7 @@ use bytes::Bytes;
 use ppsw_policy::{Filter, Protocol};
 
 use crate::{
-    Facts, NewBodies, clamd, connection::Connection, failure::Failure, milter, pieces::Pieces,
+    Facts, NewBodies, chunks::Chunks, clamd, connection::Connection, failure::Failure, milter,
     rspamd, spamd,
 };
 
@@ -42,14 +42,14 @@ pub fn filter_answer(data: &[u8]) {
     let socket = tokio::io::join(Cursor::new(answer.to_vec()), tokio::io::sink());
     let _: Result<_, Failure> = runtime.block_on(async {
         let connection = Connection::over(Box::new(socket), filter.timeout);
-        let (sender, mut pieces) = Pieces::new(Bytes::from_static(b"Subject: x\r\n"), 1_000);
-        for piece in [Some(Bytes::from_static(b"\r\nx\r\n")), None] {
-            let _ = sender.send(piece).await;
+        let (sender, mut chunks) = Chunks::new(Bytes::from_static(b"Subject: x\r\n"), 1_000);
+        for chunk in [Some(Bytes::from_static(b"\r\nx\r\n")), None] {
+            let _ = sender.send(chunk).await;
         }
         match protocol {
-            Protocol::Clamd => clamd::check(connection, &filter, &mut pieces).await,
-            Protocol::Spamd => spamd::check(connection, &filter, &mut pieces).await,
-            _ => milter::check_once(connection, &filter, &facts(), &mut pieces).await,
+            Protocol::Clamd => clamd::check(connection, &filter, &mut chunks).await,
+            Protocol::Spamd => spamd::check(connection, &filter, &mut chunks).await,
+            _ => milter::check_once(connection, &filter, &facts(), &mut chunks).await,
         }
     });
 }

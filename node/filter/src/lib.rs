@@ -1,9 +1,10 @@
 //! Asks content filters about messages while they arrive: clamd, rspamd, spamd and milters.
 //!
 //! [`Filters`] knows the servers. [`Filters::begin`] starts a [`Scan`] for each filter, which gets
-//! the message piece by piece and ends with an [`Opinion`](ppsw_policy::Opinion). A slow filter slows
+//! the message chunk by chunk and ends with a [`FilterResult`](ppsw_policy::FilterResult). A slow filter slows
 //! down only the client whose message it checks.
 
+mod chunks;
 mod clamd;
 mod connection;
 mod failure;
@@ -11,7 +12,6 @@ mod failure;
 #[doc(hidden)]
 pub mod fuzzing;
 mod milter;
-mod pieces;
 mod rspamd;
 mod scan;
 mod server;
@@ -24,7 +24,7 @@ use std::{net::SocketAddr, sync::Arc};
 use async_trait::async_trait;
 use bytes::Bytes;
 
-use ppsw_policy::{Filter, Opinion};
+use ppsw_policy::{Filter, FilterResult};
 pub use scan::{Filters, Scan};
 
 use failure::Failure;
@@ -51,20 +51,20 @@ pub struct Facts {
     pub new_bodies: Arc<dyn NewBodies>,
 }
 
-/// Returns the opinion about a message that a filter did not check.
+/// Returns the result for a message that a filter did not check.
 #[must_use]
-pub fn unchecked(filter: &Filter, why: &str) -> Opinion {
-    Failure::Skipped(why.to_owned()).opinion(filter)
+pub fn unchecked(filter: &Filter, why: &str) -> FilterResult {
+    Failure::Skipped(why.to_owned()).filter_result(filter)
 }
 
 /// Stores the bodies by which filters replace those of messages.
 #[async_trait]
 pub trait NewBodies: std::fmt::Debug + Send + Sync {
-    /// Adds the next piece of the body that a filter sends.
+    /// Adds the next chunk of the body that a filter sends.
     ///
     /// # Errors
     /// It cannot be stored now.
-    async fn add(&self, filter: &str, piece: Bytes) -> Result<(), String>;
+    async fn add(&self, filter: &str, chunk: Bytes) -> Result<(), String>;
 }
 
 /// Removes the brackets of an address.

@@ -12,7 +12,7 @@ use hyper::{
     header,
 };
 use hyper_util::rt::TokioIo;
-use ppsw_policy::{Filter, Opinion};
+use ppsw_policy::{Filter, FilterResult};
 use tokio::{
     sync::mpsc,
     time::{Instant, timeout, timeout_at},
@@ -21,7 +21,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 pub(crate) use answer::read;
 
-use crate::{Facts, connection::connect, failure::Failure, pieces::Pieces, server::Server};
+use crate::{Facts, chunks::Chunks, connection::connect, failure::Failure, server::Server};
 
 /// Longest answer. One of 500 rules has 50 KiB.
 const ANSWER_BYTES_MAX: usize = 1024 * 1024;
@@ -35,15 +35,15 @@ pub(crate) async fn check(
     server: &Server<Link>,
     filter: &Filter,
     facts: &Facts,
-    pieces: &mut Pieces,
-) -> Result<Opinion, Failure> {
+    chunks: &mut Chunks,
+) -> Result<FilterResult, Failure> {
     let _place = server.place(filter.timeout).await?;
     if let Some(mut link) = server.idle(|_| true)
         && link.ready().await.is_ok()
     {
-        match ask(link, server, filter, facts, pieces).await {
+        match ask(link, server, filter, facts, chunks).await {
             // The server may have closed it just now.
-            Err(Failure::Broken(_)) if pieces.rewind() => {}
+            Err(Failure::Broken(_)) if chunks.rewind() => {}
             result => return result,
         }
     }
@@ -51,7 +51,7 @@ pub(crate) async fn check(
     let (link, driver) = http1::handshake(TokioIo::new(socket)).await.map_err(broken)?;
     // Ends when the link is dropped. Errors reach us through the link.
     tokio::spawn(driver);
-    ask(link, server, filter, facts, pieces).await
+    ask(link, server, filter, facts, chunks).await
 }
 
 async fn ask(
@@ -59,19 +59,19 @@ async fn ask(
     server: &Server<Link>,
     filter: &Filter,
     facts: &Facts,
-    pieces: &mut Pieces,
-) -> Result<Opinion, Failure> {
-    let length = pieces.whole().await?;
+    chunks: &mut Chunks,
+) -> Result<FilterResult, Failure> {
+    let length = chunks.whole().await?;
     let (sender, receiver) = mpsc::channel::<Result<Frame<Bytes>, std::io::Error>>(1);
     let body = StreamBody::new(ReceiverStream::new(receiver).into_stream());
     let request = request(&server.address, facts, length, body.boxed_unsync())?;
     let mut deadline = Instant::now() + filter.timeout;
     let mut response = std::pin::pin!(link.send_request(request));
-    let mut next = Some(pieces.header().clone());
+    let mut next = Some(chunks.header().clone());
     // The server may answer before it has read everything.
     let early = loop {
-        let Some(piece) = next else { break None };
-        let send = timeout(filter.timeout, sender.send(Ok(Frame::data(piece))));
+        let Some(chunk) = next else { break None };
+        let send = timeout(filter.timeout, sender.send(Ok(Frame::data(chunk))));
         tokio::select! {
             response = &mut response => break Some(response),
             sent = send => match sent? {
@@ -79,7 +79,7 @@ async fn ask(
                 Err(_) => break None,
             }
         }
-        next = pieces.next().await?;
+        next = chunks.next().await?;
         deadline = Instant::now() + filter.timeout;
     };
     drop(sender);
@@ -95,9 +95,9 @@ async fn ask(
     if status != StatusCode::OK {
         return Err(Failure::Answer(format!("{status}")));
     }
-    let opinion = read(&body, &filter.name)?;
+    let filter_result = read(&body, &filter.name)?;
     server.keep(link);
-    Ok(opinion)
+    Ok(filter_result)
 }
 
 fn request(

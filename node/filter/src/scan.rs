@@ -1,4 +1,4 @@
-//! Passes one message on to one filter, and returns its opinion.
+//! Passes one message on to one filter, and returns its result.
 
 use std::{
     collections::HashMap,
@@ -8,16 +8,16 @@ use std::{
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use metrics::{counter, histogram};
-use ppsw_policy::{Edit, Filter, Opinion, Protocol, Verdict};
+use ppsw_policy::{Edit, Filter, FilterResult, Protocol, Verdict};
 use tokio::{sync::OnceCell, task::JoinHandle, time::Instant};
 
 use crate::{
-    Facts, clamd,
+    Facts,
+    chunks::{Chunks, Sender},
+    clamd,
     connection::Connection,
     failure::Failure,
-    milter,
-    pieces::{Pieces, Sender},
-    rspamd,
+    milter, rspamd,
     server::{Server, lock},
     spamd,
 };
@@ -33,7 +33,7 @@ pub struct Filters {
 }
 
 /// The task that talks to a filter about one message.
-type Check = BoxFuture<'static, Opinion>;
+type Check = BoxFuture<'static, FilterResult>;
 
 /// A server, by what its idle connections are.
 #[derive(Clone, Debug)]
@@ -50,8 +50,8 @@ pub struct Scan {
     filter: Arc<Filter>,
     /// `None` after the end of the message.
     sender: Option<Sender>,
-    task: Mutex<Option<JoinHandle<Opinion>>>,
-    opinion: OnceCell<Opinion>,
+    task: Mutex<Option<JoinHandle<FilterResult>>>,
+    filter_result: OnceCell<FilterResult>,
 }
 
 impl Filters {
@@ -65,9 +65,9 @@ impl Filters {
     /// Starts to check a message with these fields. The empty line after them belongs to the rest.
     #[must_use]
     pub fn begin(&self, filter: &Arc<Filter>, facts: &Arc<Facts>, header: &Bytes) -> Scan {
-        let (sender, pieces) = Pieces::new(header.clone(), filter.size_max);
+        let (sender, chunks) = Chunks::new(header.clone(), filter.size_max);
         let servers = filter.servers.iter().map(|address| self.server(filter, address)).collect();
-        let check: Check = Box::pin(check(servers, Arc::clone(filter), Arc::clone(facts), pieces));
+        let check: Check = Box::pin(check(servers, Arc::clone(filter), Arc::clone(facts), chunks));
         let task = tokio::spawn(match self.wrap {
             Some(wrap) => wrap(check),
             None => check,
@@ -76,7 +76,7 @@ impl Filters {
             filter: Arc::clone(filter),
             sender: Some(sender),
             task: Mutex::new(Some(task)),
-            opinion: OnceCell::new(),
+            filter_result: OnceCell::new(),
         }
     }
 
@@ -127,17 +127,17 @@ impl Scan {
         }
     }
 
-    /// Waits for the opinion of the filter.
-    pub async fn opinion(&self) -> Opinion {
+    /// Waits for the filter's result.
+    pub async fn filter_result(&self) -> FilterResult {
         let wait = async {
             let task = lock(&self.task).take();
             let result = match task {
                 Some(task) => task.await.ok(),
                 None => None,
             };
-            result.unwrap_or_else(|| Failure::Aborted.opinion(&self.filter))
+            result.unwrap_or_else(|| Failure::Aborted.filter_result(&self.filter))
         };
-        self.opinion.get_or_init(|| wait).await.clone()
+        self.filter_result.get_or_init(|| wait).await.clone()
     }
 }
 
@@ -153,19 +153,19 @@ async fn check(
     servers: Vec<AnyServer>,
     filter: Arc<Filter>,
     facts: Arc<Facts>,
-    mut pieces: Pieces,
-) -> Opinion {
+    mut chunks: Chunks,
+) -> FilterResult {
     // A short message occupies no connection while it arrives.
-    let size = pieces.whole().await;
+    let size = chunks.whole().await;
     let begun = Instant::now();
     let asked = async {
         size.map(drop)?;
-        ask_servers(&servers, &filter, &facts, &mut pieces).await
+        ask_servers(&servers, &filter, &facts, &mut chunks).await
     };
-    let opinion = match asked.await {
-        Ok(opinion) => opinion,
+    let filter_result = match asked.await {
+        Ok(filter_result) => filter_result,
         Err(failure) => {
-            // A server that rests has been reported.
+            // An open circuit breaker has already been reported.
             if failure.is_of_server() && !matches!(failure, Failure::Resting) {
                 tracing::warn!(
                     filter = filter.name,
@@ -173,21 +173,21 @@ async fn check(
                     "message not checked: {failure}"
                 );
             }
-            failure.opinion(&filter)
+            failure.filter_result(&filter)
         }
     };
-    let (name, result) = (filter.name.clone(), result(&opinion));
+    let (name, result) = (filter.name.clone(), result(&filter_result));
     counter!("ppsw_filter_messages_total", "filter" => name.clone(), "result" => result)
         .increment(1);
     histogram!("ppsw_filter_seconds", "filter" => name).record(begun.elapsed().as_secs_f64());
-    opinion
+    filter_result
 }
 
 /// The result as a metric label.
-fn result(opinion: &Opinion) -> &'static str {
-    let is_held = opinion.edits.iter().any(|edit| matches!(edit, Edit::Hold { .. }));
-    match opinion.verdict {
-        _ if !opinion.checked => "unchecked",
+fn result(filter_result: &FilterResult) -> &'static str {
+    let is_held = filter_result.edits.iter().any(|edit| matches!(edit, Edit::Hold { .. }));
+    match filter_result.verdict {
+        _ if !filter_result.checked => "unchecked",
         Verdict::Accept if is_held => "hold",
         ref verdict => verdict.name(),
     }
@@ -198,14 +198,14 @@ async fn ask_servers(
     servers: &[AnyServer],
     filter: &Filter,
     facts: &Facts,
-    pieces: &mut Pieces,
-) -> Result<Opinion, Failure> {
+    chunks: &mut Chunks,
+) -> Result<FilterResult, Failure> {
     let mut last = Failure::Resting;
     for server in servers.iter().filter(|server| server.may_ask()) {
-        match server.ask(filter, facts, pieces).await {
-            Ok(opinion) => {
+        match server.ask(filter, facts, chunks).await {
+            Ok(filter_result) => {
                 server.succeeded();
-                return Ok(opinion);
+                return Ok(filter_result);
             }
             Err(failure) if failure.is_of_server() => {
                 // A server whose connections are all in use works.
@@ -213,7 +213,7 @@ async fn ask_servers(
                     server.failed();
                 }
                 last = failure;
-                if !pieces.rewind() {
+                if !chunks.rewind() {
                     break;
                 }
             }
@@ -258,20 +258,20 @@ impl AnyServer {
         &self,
         filter: &Filter,
         facts: &Facts,
-        pieces: &mut Pieces,
-    ) -> Result<Opinion, Failure> {
+        chunks: &mut Chunks,
+    ) -> Result<FilterResult, Failure> {
         match self {
             Self::Plain(server) => {
                 let _place = server.place(filter.timeout).await?;
                 let connection = Connection::open(&server.address, filter.timeout).await?;
                 if filter.protocol == Protocol::Clamd {
-                    clamd::check(connection, filter, pieces).await
+                    clamd::check(connection, filter, chunks).await
                 } else {
-                    spamd::check(connection, filter, pieces).await
+                    spamd::check(connection, filter, chunks).await
                 }
             }
-            Self::Milter(server) => milter::check(server, filter, facts, pieces).await,
-            Self::Http(server) => rspamd::check(server, filter, facts, pieces).await,
+            Self::Milter(server) => milter::check(server, filter, facts, chunks).await,
+            Self::Http(server) => rspamd::check(server, filter, facts, chunks).await,
         }
     }
 }

@@ -23,8 +23,8 @@ async fn clamd(mut stream: TcpStream) {
     let mut size = 0;
     loop {
         let length = stream.read_u32().await.unwrap() as usize;
-        let mut piece = vec![0; length];
-        stream.read_exact(&mut piece).await.unwrap();
+        let mut chunk = vec![0; length];
+        stream.read_exact(&mut chunk).await.unwrap();
         size += length;
         if size > 1_000_000 {
             stream.write_all(b"INSTREAM size limit exceeded. ERROR\0").await.unwrap();
@@ -125,16 +125,22 @@ async fn clamd_checks_short_and_long_messages() {
     let (filters, address) = (Filters::default(), server(clamd).await);
     let filter = filter(Protocol::Clamd, &[&address]);
     for size in [0, 10, 500_000] {
-        let opinion = check(&filters, &filter, size).await;
-        assert_eq!((opinion.verdict, opinion.checked), (Verdict::Accept, true), "{}", opinion.why);
+        let filter_result = check(&filters, &filter, size).await;
+        assert_eq!(
+            (filter_result.verdict, filter_result.checked),
+            (Verdict::Accept, true),
+            "{}",
+            filter_result.why
+        );
     }
     // Beyond the limit of the server, and beyond our own.
     for (size, size_max) in [(5_000_000, u64::MAX), (200_000, 100_000)] {
-        let opinion = check(&filters, &Filter { size_max, ..filter.clone() }, size).await;
+        let filter_result = check(&filters, &Filter { size_max, ..filter.clone() }, size).await;
         assert!(
-            !opinion.checked && opinion.why.contains("larger") || opinion.why.contains("more than")
+            !filter_result.checked && filter_result.why.contains("larger")
+                || filter_result.why.contains("more than")
         );
-        assert!(matches!(opinion.edits[..], [Edit::Hold { .. }]), "{opinion:?}");
+        assert!(matches!(filter_result.edits[..], [Edit::Hold { .. }]), "{filter_result:?}");
     }
 }
 
@@ -142,9 +148,9 @@ async fn clamd_checks_short_and_long_messages() {
 async fn spamd_gives_a_score() {
     let (filters, address) = (Filters::default(), server(spamd).await);
     for size in [10, 400_000] {
-        let opinion = check(&filters, &filter(Protocol::Spamd, &[&address]), size).await;
-        assert_eq!(opinion.why, "test: spam, 6.5 points (A B)");
-        assert_eq!(opinion.score, Some(650));
+        let filter_result = check(&filters, &filter(Protocol::Spamd, &[&address]), size).await;
+        assert_eq!(filter_result.why, "test: spam, 6.5 points (A B)");
+        assert_eq!(filter_result.score, Some(650));
     }
 }
 
@@ -152,8 +158,8 @@ async fn spamd_gives_a_score() {
 async fn rspamd_is_asked_over_one_connection() {
     let (filters, address) = (Filters::default(), server(rspamd).await);
     for size in [10, 100_000, 2_000_000, 10] {
-        let opinion = check(&filters, &filter(Protocol::Rspamd, &[&address]), size).await;
-        assert_eq!(opinion.why, "test: add header, 7.5 points");
+        let filter_result = check(&filters, &filter(Protocol::Rspamd, &[&address]), size).await;
+        assert_eq!(filter_result.why, "test: add header, 7.5 points");
     }
     assert_eq!(HTTP_CONNECTIONS.load(Ordering::Relaxed), 1);
 }
@@ -173,7 +179,7 @@ async fn milter_can_change_everything() {
         scan.add(&Bytes::from_static(b"\r\nfirst\r\n")).await;
         scan.add(&Bytes::from(vec![b'x'; 200_000])).await;
         scan.end().await;
-        let opinion = scan.opinion().await;
+        let filter_result = scan.filter_result().await;
         let expected = [
             Edit::AddRecipient("c@example.org".to_owned()),
             Edit::RemoveRecipient("a@example.org".to_owned()),
@@ -185,7 +191,7 @@ async fn milter_can_change_everything() {
             Edit::Hold { reason: "odd".to_owned(), score: None, recheck: None },
             Edit::ReplaceBody("test".to_owned()),
         ];
-        assert_eq!(opinion.edits, expected);
+        assert_eq!(filter_result.edits, expected);
         assert_eq!(*lock(&bodies.0), b"new body\r\n".repeat(round));
     }
     assert_eq!(MILTER_CONNECTIONS.load(Ordering::Relaxed), 2, "one for each client");
@@ -210,10 +216,16 @@ async fn broken_servers_lead_to_the_fallback_in_time() {
                     ..filter(protocol, &[address])
                 };
                 let begun = Instant::now();
-                let opinion = check(&filters, &filter, size).await;
-                assert!(!opinion.checked, "{protocol:?}: {opinion:?}");
-                assert!(matches!(opinion.verdict, Verdict::Defer(_)), "{protocol:?}: {opinion:?}");
-                assert!(begun.elapsed() < Duration::from_secs(5), "{protocol:?}: {opinion:?}");
+                let filter_result = check(&filters, &filter, size).await;
+                assert!(!filter_result.checked, "{protocol:?}: {filter_result:?}");
+                assert!(
+                    matches!(filter_result.verdict, Verdict::Defer(_)),
+                    "{protocol:?}: {filter_result:?}"
+                );
+                assert!(
+                    begun.elapsed() < Duration::from_secs(5),
+                    "{protocol:?}: {filter_result:?}"
+                );
             }
         }
     }
@@ -237,7 +249,7 @@ async fn hanging_server_is_left_alone_for_a_while() {
         assert!(check(&filters, &filter, 10).await.why.contains("in time"));
     }
     let begun = Instant::now();
-    let opinion = check(&filters, &filter, 10).await;
-    assert!(opinion.why.contains("is skipped"), "{opinion:?}");
+    let filter_result = check(&filters, &filter, 10).await;
+    assert!(filter_result.why.contains("is skipped"), "{filter_result:?}");
     assert!(begun.elapsed() < Duration::from_millis(100));
 }

@@ -12,10 +12,10 @@ use tokio::{
 
 use crate::failure::Failure;
 
-/// Failures in a row after which a server gets a rest. Messages need not wait for it then.
+/// Consecutive failures that open the circuit breaker, so that messages do not wait for the server.
 const FAILURES_MAX: u32 = 3;
 
-/// Time after which one message tries a server again that had failed.
+/// Time after which one message probes a failed server.
 const REST: Duration = Duration::from_secs(5);
 
 /// How long a connection may be idle. Servers close idle connections, but not that soon.

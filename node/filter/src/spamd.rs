@@ -1,15 +1,15 @@
 //! spamd of SpamAssassin: the protocol of spamc. Each connection is for one message.
 
 use bytes::Bytes;
-use ppsw_policy::{Edit, Filter, Opinion};
+use ppsw_policy::{Edit, Filter, FilterResult};
 
-use crate::{connection::Connection, failure::Failure, pieces::Pieces};
+use crate::{chunks::Chunks, connection::Connection, failure::Failure};
 
 /// Longest line of an answer, and of the list of rules after it.
 const LINE_BYTES_MAX: u64 = 4_096;
 const RULES_BYTES_MAX: usize = 64 * 1024;
 
-/// Lines before the result. More are no answer.
+/// Maximum number of lines before the result.
 const LINES_MAX: usize = 100;
 
 /// Names of rules that explanations quote.
@@ -18,20 +18,20 @@ const RULES_SHOWN_MAX: usize = 12;
 pub(crate) async fn check(
     mut connection: Connection,
     filter: &Filter,
-    pieces: &mut Pieces,
-) -> Result<Opinion, Failure> {
+    chunks: &mut Chunks,
+) -> Result<FilterResult, Failure> {
     // Without a length, the message ends with the sending side of the connection.
-    let length = pieces.whole().await?;
+    let length = chunks.whole().await?;
     let length = length.map_or(String::new(), |length| format!("Content-length: {length}\r\n"));
     connection.write(format!("SYMBOLS SPAMC/1.5\r\n{length}\r\n").as_bytes()).await?;
-    let mut next: Option<Bytes> = Some(pieces.header().clone());
-    while let Some(piece) = next {
-        connection.write(&piece).await?;
-        next = pieces.next().await?;
+    let mut next: Option<Bytes> = Some(chunks.header().clone());
+    while let Some(chunk) = next {
+        connection.write(&chunk).await?;
+        next = chunks.next().await?;
     }
     connection.end_writing().await?;
     let answer = Answer::read(&mut connection).await?;
-    Ok(answer.opinion(&filter.name))
+    Ok(answer.filter_result(&filter.name))
 }
 
 /// The result of spamd.
@@ -69,7 +69,7 @@ impl Answer {
         Ok(Self { is_spam, score, rules: String::from_utf8_lossy(&rules).into_owned() })
     }
 
-    fn opinion(&self, name: &str) -> Opinion {
+    fn filter_result(&self, name: &str) -> FilterResult {
         let points = f64::from(self.score) / 100.0;
         let rules = self.rules.split([',', '\r', '\n']).filter(|rule| !rule.is_empty());
         let rules = rules.take(RULES_SHOWN_MAX).collect::<Vec<_>>().join(" ");
@@ -80,11 +80,11 @@ impl Answer {
         let word = if self.is_spam { "spam" } else { "no spam" };
         let why = format!("{name}: {word}, {points} points ({rules})").replace(" ()", "");
         let (spam, score) = (self.is_spam, Some(self.score));
-        Opinion { why, spam, score, edits, ..Opinion::default() }
+        FilterResult { why, spam, score, edits, ..FilterResult::default() }
     }
 }
 
-/// Marks a message as spam. Such fields from outside say nothing.
+/// Marks a message as spam. Existing spam headers cannot be trusted.
 pub(crate) fn mark() -> Vec<Edit> {
     let (name, value) = ("X-Spam".to_owned(), "Yes".to_owned());
     vec![Edit::RemoveFields { name: name.clone() }, Edit::AddField { name, value }]
@@ -122,8 +122,8 @@ mod tests {
             assert_eq!(result(garbage), None, "{garbage}");
         }
         let rules = "BAYES_99,GTUBE\r\n".to_owned();
-        let opinion = Answer { is_spam: true, score: 750, rules }.opinion("spam");
-        assert_eq!(opinion.why, "spam: spam, 7.5 points (BAYES_99 GTUBE)");
-        assert_eq!((opinion.score, opinion.edits.len()), (Some(750), 2));
+        let filter_result = Answer { is_spam: true, score: 750, rules }.filter_result("spam");
+        assert_eq!(filter_result.why, "spam: spam, 7.5 points (BAYES_99 GTUBE)");
+        assert_eq!((filter_result.score, filter_result.edits.len()), (Some(750), 2));
     }
 }

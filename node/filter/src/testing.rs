@@ -5,7 +5,7 @@ use std::{future::Future, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use ppsw_policy::{Filter, Opinion, Protocol};
+use ppsw_policy::{Filter, FilterResult, Protocol};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
@@ -68,8 +68,8 @@ pub(crate) struct Bodies(pub(crate) std::sync::Mutex<Vec<u8>>);
 
 #[async_trait]
 impl NewBodies for Bodies {
-    async fn add(&self, _: &str, piece: Bytes) -> Result<(), String> {
-        lock(&self.0).extend_from_slice(&piece);
+    async fn add(&self, _: &str, chunk: Bytes) -> Result<(), String> {
+        lock(&self.0).extend_from_slice(&chunk);
         Ok(())
     }
 }
@@ -92,14 +92,14 @@ pub(crate) fn facts(new_bodies: Arc<Bodies>) -> Facts {
 }
 
 /// Lets a filter check a message with a body of this size.
-pub(crate) async fn check(filters: &Filters, filter: &Filter, size: usize) -> Opinion {
+pub(crate) async fn check(filters: &Filters, filter: &Filter, size: usize) -> FilterResult {
     let (facts, header) = (facts(Arc::default()), Bytes::from_static(b"Subject: test\r\n"));
     let mut scan = filters.begin(&Arc::new(filter.clone()), &Arc::new(facts), &header);
     scan.add(&Bytes::from_static(b"\r\n")).await;
-    let piece = Bytes::from(vec![b'x'; size.min(64 * 1024)]);
+    let chunk = Bytes::from(vec![b'x'; size.min(64 * 1024)]);
     for _ in 0..size.div_ceil(64 * 1024) {
-        scan.add(&piece).await;
+        scan.add(&chunk).await;
     }
     scan.end().await;
-    scan.opinion().await
+    scan.filter_result().await
 }

@@ -6,7 +6,7 @@ use ppsw_mail::message::{
 
 use crate::{List, Received, Settings, footer, received::LOOP_FIELD};
 
-/// Fields that a list replaces, or that are not for everybody: each member would send a receipt.
+/// Headers that a list replaces or strips. A receipt request would make every member send one.
 const REMOVED: [&str; 14] = [
     "List-Id",
     "List-Post",
@@ -24,16 +24,16 @@ const REMOVED: [&str; 14] = [
     "X-Spam",
 ];
 
-/// Whose name stands in `From`.
+/// The address in the `From` header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Author {
     Kept,
-    /// The list's: the domain of the author forbids others to send changed messages (DMARC).
+    /// The list's address (From munging), because of the author's DMARC policy.
     List,
 }
 
 impl Settings {
-    /// Whether members get a changed text or subject, so that signatures of the author do not hold.
+    /// Checks if the list changes the body or subject, which breaks the author's DKIM signatures.
     #[must_use]
     pub fn changes_messages(&self) -> bool {
         !self.prefix.is_empty() || !self.footer.is_empty()
@@ -56,7 +56,7 @@ pub struct Composed {
 pub struct Post<'a> {
     /// Its beginning, with the whole header.
     pub head: &'a [u8],
-    /// Whether its body may contain 8-bit characters.
+    /// The body may contain 8-bit characters.
     pub eight_bit: bool,
     /// A text that is unique to it.
     pub id: &'a str,
@@ -116,7 +116,7 @@ fn own_fields(list: &List<'_>, settings: &Settings) -> String {
         .finish()
 }
 
-/// Returns the fields by which a member leaves the list. `url` leaves it at once when a program posts to it (RFC 8058).
+/// Returns the `List-Unsubscribe` headers. `url` is for one-click unsubscription (RFC 8058).
 #[must_use]
 pub fn personal_fields(list: &List<'_>, url: Option<&str>) -> String {
     let mail = format!("<mailto:{}>", list.other("unsubscribe"));

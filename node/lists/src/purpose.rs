@@ -9,7 +9,7 @@ pub enum Purpose<'a> {
     Request,
     Subscribe,
     Unsubscribe,
-    /// `LIST-confirm+KEY@`: the answer to a question that the list has asked.
+    /// `LIST-confirm+KEY@`: the reply to a confirmation request.
     Confirm(&'a str),
     /// `LIST-moderate+KEY@`: a moderator decides about a held message.
     Moderate(&'a str),

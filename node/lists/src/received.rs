@@ -7,7 +7,7 @@ use ppsw_mail::{
 
 use crate::List;
 
-/// Field by which a list recognizes its own messages, so that mail does not loop.
+/// Header for loop detection.
 pub(crate) const LOOP_FIELD: &str = "X-Loop";
 
 /// A message that came to one of a list's addresses.
@@ -18,7 +18,7 @@ pub struct Received {
     /// Name of the first author.
     pub name: String,
     pub subject: String,
-    /// Another program has written it in answer to a message (RFC 3834).
+    /// The message is an auto-reply (RFC 3834).
     pub is_automatic_reply: bool,
     /// A filter considers it to be spam.
     pub is_spam: bool,
@@ -33,7 +33,7 @@ pub struct Received {
 /// Characters of the text that a moderator sees.
 const TEXT_CHARS_MAX: usize = 2_000;
 
-/// Characters of a subject or a name. They are repeated in letters, on pages and in the queue.
+/// Characters of a subject or a name. They are repeated in notices, on pages and in the queue.
 const LINE_CHARS_MAX: usize = 998;
 
 impl Received {

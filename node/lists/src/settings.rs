@@ -62,11 +62,11 @@ pub struct Settings {
     pub subscription: Subscription,
     /// A few words, for people.
     pub description: String,
-    /// Begins each subject.
+    /// The subject prefix.
     pub prefix: String,
-    /// Ends each message. Lines end with `\n`.
+    /// The footer. Lines end with `\n`.
     pub footer: String,
-    /// Whether answers go to the list.
+    /// Replies go to the list (`Reply-To` munging).
     pub replies_to_list: bool,
     /// Maximum message size.
     pub size_kib: u64,
@@ -87,7 +87,7 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// Reads the settings of a list. A value that is not valid counts as missing: mail has to go on.
+    /// Reads the settings of a list. Invalid values are ignored, so that they cannot stop mail.
     #[must_use]
     pub fn of(tables: &Tables, list: &List<'_>) -> Self {
         let mut settings = Self::default();

@@ -1,10 +1,10 @@
-//! Decides what becomes of a message to a list.
+//! Decides whether a post is distributed, held, refused or discarded.
 
 use ppsw_policy::Configuration;
 
 use crate::{List, Posting, Received, Settings};
 
-/// Members from which on the author has to confirm a message. By then, a slip of the finger disturbs a whole university.
+/// List size above which the author must confirm a post, because a mistake would reach so many people.
 const LARGE_LIST: usize = 10_000;
 
 /// Decision about a message to a list.
@@ -17,7 +17,7 @@ pub enum Verdict {
     Confirm(usize),
     /// The sender gets it back with this reason.
     Refuse(String),
-    /// Nobody has to know.
+    /// The message is dropped silently, which avoids backscatter.
     Discard,
 }
 

@@ -22,20 +22,20 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::site::Site;
 
-/// How large a body may be, and how long it may take to arrive.
+/// Size limit and timeout for a request body.
 #[derive(Clone, Copy)]
-pub(crate) struct Allowance {
+pub(crate) struct BodyLimits {
     bytes: usize,
     time: Duration,
 }
 
 /// For anybody: a password, or the button of a link.
-pub(crate) const SMALL: Allowance = Allowance { bytes: 16 << 10, time: Duration::from_secs(20) };
+pub(crate) const SMALL: BodyLimits = BodyLimits { bytes: 16 << 10, time: Duration::from_secs(20) };
 
 /// For managers and their programs: the addresses of a large domain, with every special character encoded, over a slow line.
-pub(crate) const LARGE: Allowance = Allowance { bytes: 32 << 20, time: Duration::from_secs(120) };
+pub(crate) const LARGE: BodyLimits = BodyLimits { bytes: 32 << 20, time: Duration::from_secs(120) };
 
-impl Allowance {
+impl BodyLimits {
     /// Limits the bodies of all routes of a router.
     pub(crate) fn limit(self, router: Router<Site>) -> Router<Site> {
         router
@@ -46,12 +46,8 @@ impl Allowance {
 
 /// Lets the reading of a body fail at its deadline. The handler itself may take longer, so it is never cut off while it saves.
 /// A body that is announced as too large is refused at once.
-async fn with_deadline(
-    State(allowance): State<Allowance>,
-    request: Request,
-    next: Next,
-) -> Response {
-    let Allowance { bytes, time } = allowance;
+async fn with_deadline(State(limits): State<BodyLimits>, request: Request, next: Next) -> Response {
+    let BodyLimits { bytes, time } = limits;
     let announced = request.headers().get(CONTENT_LENGTH).and_then(|length| length.to_str().ok());
     let announced = announced.and_then(|length| length.parse::<usize>().ok());
     if let Some(announced) = announced.filter(|announced| *announced > bytes) {
@@ -62,12 +58,12 @@ async fn with_deadline(
     let (deadline, is_late) = (Instant::now() + time, Arc::new(AtomicBool::new(false)));
     let request = request.map(|body| {
         let start = (body.into_data_stream(), Arc::clone(&is_late));
-        Body::from_stream(stream::try_unfold(start, move |(mut pieces, is_late)| async move {
-            let Ok(piece) = timeout_at(deadline, pieces.next()).await else {
+        Body::from_stream(stream::try_unfold(start, move |(mut chunks, is_late)| async move {
+            let Ok(chunk) = timeout_at(deadline, chunks.next()).await else {
                 is_late.store(true, Ordering::Relaxed);
                 return Err(axum::Error::new(io::Error::from(io::ErrorKind::TimedOut)));
             };
-            Ok(piece.transpose()?.map(|piece| (piece, (pieces, is_late))))
+            Ok(chunk.transpose()?.map(|chunk| (chunk, (chunks, is_late))))
         }))
     });
     let response = next.run(request).await;

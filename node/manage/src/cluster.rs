@@ -20,7 +20,7 @@ pub trait Cluster: Send + Sync + 'static {
     /// # Errors
     /// Why it is not known, for the user.
     async fn read(&self, path: &str) -> Result<Option<Bytes>, String>;
-    /// Replaces files on all nodes at once. `by` and `reason` are for the records.
+    /// Replaces files on all nodes at once. `by` and `reason` are for the audit trail.
     ///
     /// # Errors
     /// Why nothing has changed, as far as that is known.
@@ -37,13 +37,13 @@ pub trait Cluster: Send + Sync + 'static {
     ) -> Result<(), SignInError>;
     /// Whether administrators have locked a user.
     fn is_locked(&self, user: &str) -> bool;
-    /// Returns why mail to an address fails. `None`: nothing is known against it.
+    /// Returns why mail to an address would fail. `None`: no problem is known.
     async fn fault(&self, address: &str) -> Option<String>;
     /// Returns the URL from which the aliases of a domain are fetched, if they are.
     fn fetched_from(&self, domain: &str) -> Option<String>;
     /// Returns the messages that wait for a moderator of a list, and the beginning of each.
     async fn held(&self, list: &List<'_>) -> Vec<Held>;
-    /// Decides about a held message of a list. Returns false if somebody else was faster.
+    /// Decides about a held message of a list. Returns false if it was already moderated.
     ///
     /// # Errors
     /// Why it did not work.

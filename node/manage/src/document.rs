@@ -20,7 +20,7 @@ pub(crate) struct Document {
     places: HashMap<String, Vec<usize>>,
 }
 
-/// An entry that two versions of a file have differently.
+/// An entry that differs between two versions of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Difference {
     pub(crate) key: String,

@@ -17,7 +17,7 @@ use crate::{
         domain::{Domain, SHOWN, Typed},
     },
     review::{faults, review, saved, split},
-    rights::{Kind, Subject},
+    rights::{Kind, ManagedObject},
     session::{SignedIn, User},
     site::Site,
     subjects::managed,
@@ -81,7 +81,7 @@ pub(crate) async fn check(
 ) -> Result<String, PageError> {
     let subject = managed(&site, &posted.user, Kind::Domain, &name)?;
     let form = &posted.form;
-    // People have not finished yet.
+    // The user is still typing.
     if form.get("alias").is_empty() || form.get("targets").is_empty() {
         return Ok(String::new());
     }
@@ -94,13 +94,17 @@ pub(crate) async fn check(
     })
 }
 
-fn typed(form: &Form, subject: &Subject) -> Result<Entry, Vec<Problem>> {
+fn typed(form: &Form, subject: &ManagedObject) -> Result<Entry, Vec<Problem>> {
     let (targets, note, until) = (form.get("targets"), form.get("note"), form.get("until"));
     Entry::check(&subject.name, form.get("alias"), targets, note, until)
 }
 
 /// Adds, changes or removes one address.
-fn apply(form: &Form, subject: &Subject, document: &mut Document) -> Result<(), Vec<Problem>> {
+fn apply(
+    form: &Form,
+    subject: &ManagedObject,
+    document: &mut Document,
+) -> Result<(), Vec<Problem>> {
     let was = form.get("was").to_lowercase();
     if form.has("delete") {
         document.set(&was, None);
@@ -121,7 +125,7 @@ fn apply(form: &Form, subject: &Subject, document: &mut Document) -> Result<(), 
 fn show(
     site: &Site,
     user: &User,
-    subject: &Subject,
+    subject: &ManagedObject,
     document: &Document,
     (search, saved): (&str, Option<&Record>),
     form: Typed<'_>,

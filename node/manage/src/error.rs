@@ -11,7 +11,7 @@ use crate::pages;
 /// Why there is no page.
 #[derive(Debug)]
 pub(crate) enum PageError {
-    /// There is no such domain or list, or the user does not manage it. Strangers need not know which.
+    /// There is no such domain or list, or the user does not manage it. The reply does not reveal which.
     NotFound,
     /// A form cannot be used.
     Form(String),

@@ -1,16 +1,16 @@
-//! Removes addresses after their last day.
+//! Removes expired addresses.
 
 use jiff::{Timestamp, tz::TimeZone};
 
 use crate::{
     draft::Draft,
     entry::Entry,
-    rights::{Kind, Subject},
+    rights::{Kind, ManagedObject},
     session::User,
     site::Site,
 };
 
-/// Stands in the history in place of a user.
+/// The user name that the history shows for expiries.
 const NAME: &str = "last day";
 
 /// Removes all addresses whose last day is over, in UTC. One node should call this now and then.
@@ -26,7 +26,7 @@ pub async fn remove_expired(site: &Site) {
         if site.cluster.fetched_from(&name).is_some() {
             continue;
         }
-        let subject = Subject { kind: Kind::Domain, name };
+        let subject = ManagedObject { kind: Kind::Domain, name };
         let Ok(mut draft) = Draft::open(site, &subject, &["aliases"]).await else { continue };
         let Some(document) = draft.table("aliases") else { continue };
         let is_over = |line: &str| Entry::read(line).until.is_some_and(|until| until < today);

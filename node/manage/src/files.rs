@@ -14,7 +14,7 @@ use crate::{
     error::PageError,
     form::Form,
     import, people,
-    rights::{Kind, Subject},
+    rights::{Kind, ManagedObject},
     scripts,
     session::{SignedIn, User},
     sheet,
@@ -31,7 +31,7 @@ pub(crate) async fn get(
     signed_in: Result<SignedIn, Response>,
 ) -> Result<Response, PageError> {
     let kind = kind(&path)?;
-    let named = Subject { kind, name: name.to_lowercase() };
+    let named = ManagedObject { kind, name: name.to_lowercase() };
     let by_token = scripts::owner(&site, &named, &headers).is_some();
     let subject = match signed_in {
         _ if by_token => named,
@@ -85,7 +85,7 @@ pub(crate) async fn put(
     request: Request,
 ) -> Result<Response, PageError> {
     let kind = kind(&path)?;
-    let subject = Subject { kind, name: name.to_lowercase() };
+    let subject = ManagedObject { kind, name: name.to_lowercase() };
     let Some(by) = scripts::owner(&site, &subject, request.headers()) else { return Ok(refused()) };
     let (table, _) = parts(kind, &file)?;
     let body = match Bytes::from_request(request, &site).await {

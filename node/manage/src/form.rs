@@ -104,7 +104,7 @@ async fn admit(parts: &mut Parts, site: &Site, user: &User) -> Result<(), PageEr
     subject.map(drop)
 }
 
-/// A form that a signed-in user has sent from one of our pages.
+/// A form from a signed-in user, with a valid CSRF token.
 pub(crate) struct Posted {
     pub(crate) user: User,
     pub(crate) form: Form,

@@ -12,7 +12,7 @@ use crate::{
     form::Posted,
     list::domain,
     pages::{self, Visitor},
-    rights::{Kind, Subject, manages},
+    rights::{Kind, ManagedObject, manages},
     session::{SignedIn, User},
     site::Site,
     subjects::moderated,
@@ -27,7 +27,12 @@ pub(crate) async fn page(
     Ok(show(&site, &user, &subject, None).await)
 }
 
-async fn show(site: &Site, user: &User, subject: &Subject, problem: Option<&str>) -> Response {
+async fn show(
+    site: &Site,
+    user: &User,
+    subject: &ManagedObject,
+    problem: Option<&str>,
+) -> Response {
     let domain = domain(site);
     let held = site.cluster.held(&List { name: &subject.name, domain: &domain }).await;
     let read: Vec<_> = held.iter().map(|held| (held, Received::read(&held.content))).collect();

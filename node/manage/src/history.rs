@@ -42,7 +42,7 @@ impl Changed {
         Self { table: table.to_owned(), key, before, after }
     }
 
-    /// Takes the change back in the table.
+    /// Undoes the change in the table.
     ///
     /// # Errors
     /// The entry has been changed again since.

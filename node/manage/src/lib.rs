@@ -46,7 +46,7 @@ pub use cluster::{Cluster, Decision, Held, NewFile, SignInError, WriteError};
 pub use expiry::remove_expired;
 pub use members::{count_bounces, set_member};
 pub use oidc::{Provider, Web};
-pub use site::{Client, Front, Parts, Settings, Site};
+pub use site::{Client, ReverseProxy, Settings, Site, SiteDeps};
 
 /// Returns the pages.
 pub fn router(site: Site) -> Router {

@@ -15,7 +15,7 @@ use crate::{
     members::set_member,
     pages::{self, Visitor},
     review::{review, saved},
-    rights::{Kind, Subject},
+    rights::{Kind, ManagedObject},
     session::SignedIn,
     site::Site,
     subjects::managed,
@@ -83,19 +83,19 @@ pub(crate) async fn change(
 }
 
 /// Reads a signed link. `None`: it is not ours, or too old.
-fn read(site: &Site, name: &str, action: &str, query: &Form) -> Option<(Subject, Join)> {
+fn read(site: &Site, name: &str, action: &str, query: &Form) -> Option<(ManagedObject, Join)> {
     let joins = match action {
         "join" => true,
         "leave" => false,
         _ => return None,
     };
-    let subject = Subject { kind: Kind::List, name: name.to_lowercase() };
+    let subject = ManagedObject { kind: Kind::List, name: name.to_lowercase() };
     let join =
         Join { joins, list: subject.name.clone(), address: query.get("address").to_lowercase() };
     join.is_signed(&site.keys, query.get("key"), site.cluster.now_ms()).then_some((subject, join))
 }
 
-/// Asks a member to confirm. Programs that check mail open links, so this changes nothing.
+/// Asks a member to confirm. Link scanners follow links, so a GET changes nothing.
 pub(crate) async fn ask(
     State(site): State<Site>,
     Path((name, action)): Path<(String, String)>,
@@ -107,7 +107,7 @@ pub(crate) async fn ask(
     Ok(pages::list::confirm(&join, &address))
 }
 
-/// Does what a signed link says. Mail programs use it for their button to unsubscribe (RFC 8058).
+/// Does what a signed link says. Mail clients use it for one-click unsubscription (RFC 8058).
 pub(crate) async fn confirm(
     State(site): State<Site>,
     Path((name, action)): Path<(String, String)>,

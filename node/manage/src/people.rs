@@ -17,7 +17,7 @@ use crate::{
         people::{People, SHOWN},
     },
     review::{review, saved},
-    rights::{Kind, Subject},
+    rights::{Kind, ManagedObject},
     session::User,
     sheet,
     site::Site,
@@ -36,7 +36,7 @@ pub(crate) fn is_table(kind: Kind, table: &str) -> bool {
 pub(crate) async fn page(
     site: &Site,
     user: &User,
-    subject: &Subject,
+    subject: &ManagedObject,
     table: &str,
     query: &Form,
 ) -> Result<Response, PageError> {

@@ -11,7 +11,7 @@ use crate::{
     form::Posted,
     history::{self, Changed, Record},
     pages::{self, Visitor, preview::Preview},
-    rights::Subject,
+    rights::ManagedObject,
     site::Site,
 };
 
@@ -22,7 +22,7 @@ const CHECKED_MAX: usize = 50;
 pub(crate) async fn review(
     site: &Site,
     posted: &Posted,
-    subject: &Subject,
+    subject: &ManagedObject,
     draft: Draft,
     (action, page): (&str, &str),
 ) -> Result<Response, PageError> {
@@ -87,7 +87,7 @@ async fn warnings(site: &Site, changes: &[Changed]) -> Vec<String> {
     warnings
 }
 
-/// Returns what is known against these addresses.
+/// Returns the known problems of these addresses.
 pub(crate) async fn faults(site: &Site, addresses: &[String]) -> Vec<String> {
     let asked = addresses.iter().map(|address| async move {
         let fault = site.cluster.fault(address).await?;
@@ -102,7 +102,7 @@ pub(crate) fn split(targets: &str) -> Vec<String> {
 }
 
 /// Finds the change that was just saved, by the query of the page.
-pub(crate) async fn saved(site: &Site, subject: &Subject, number: &str) -> Option<Record> {
+pub(crate) async fn saved(site: &Site, subject: &ManagedObject, number: &str) -> Option<Record> {
     let number: u64 = number.parse().ok()?;
     let text = site.cluster.read(&subject.path("history")).await.ok()??;
     let records = history::read(&String::from_utf8_lossy(&text));

@@ -15,12 +15,12 @@ pub(crate) enum Kind {
 
 /// A domain or list that somebody manages. `name` is the name of its directory.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Subject {
+pub(crate) struct ManagedObject {
     pub(crate) kind: Kind,
     pub(crate) name: String,
 }
 
-impl Subject {
+impl ManagedObject {
     /// Returns the path of one of its tables.
     pub(crate) fn path(&self, table: &str) -> String {
         let dir = match self.kind {
@@ -63,30 +63,39 @@ pub(crate) fn addresses(user: &str, domains: &[String]) -> Vec<String> {
 }
 
 /// Whether one of these addresses is among the managers.
-pub(crate) fn manages(configuration: &Configuration, mine: &[String], subject: &Subject) -> bool {
+pub(crate) fn manages(
+    configuration: &Configuration,
+    mine: &[String],
+    subject: &ManagedObject,
+) -> bool {
     is_listed(configuration, mine, &subject.path("managers"))
 }
 
 /// Whether one of these addresses may decide about the held messages of a list.
-pub(crate) fn moderates(configuration: &Configuration, mine: &[String], list: &Subject) -> bool {
+pub(crate) fn moderates(
+    configuration: &Configuration,
+    mine: &[String],
+    list: &ManagedObject,
+) -> bool {
     manages(configuration, mine, list) || is_listed(configuration, mine, &list.path("moderators"))
 }
 
 /// Returns everything that the owner of these addresses manages.
-pub(crate) fn managed(configuration: &Configuration, mine: &[String]) -> Vec<Subject> {
+pub(crate) fn managed(configuration: &Configuration, mine: &[String]) -> Vec<ManagedObject> {
     listed(configuration, mine, "managers")
 }
 
 /// Returns the lists that the owner of these addresses moderates, but does not manage.
-pub(crate) fn only_moderated(configuration: &Configuration, mine: &[String]) -> Vec<Subject> {
+pub(crate) fn only_moderated(configuration: &Configuration, mine: &[String]) -> Vec<ManagedObject> {
     let mut all = listed(configuration, mine, "moderators");
     all.retain(|list| list.kind == Kind::List && !manages(configuration, mine, list));
     all
 }
 
-fn listed(configuration: &Configuration, mine: &[String], people: &str) -> Vec<Subject> {
-    let subjects = configuration.tables().names().filter_map(|table| Subject::of(table, people));
-    let is_mine = |subject: &Subject| is_listed(configuration, mine, &subject.path(people));
+fn listed(configuration: &Configuration, mine: &[String], people: &str) -> Vec<ManagedObject> {
+    let subjects =
+        configuration.tables().names().filter_map(|table| ManagedObject::of(table, people));
+    let is_mine = |subject: &ManagedObject| is_listed(configuration, mine, &subject.path(people));
     let mut all: Vec<_> = subjects.filter(is_mine).collect();
     all.sort();
     all
@@ -124,7 +133,7 @@ mod tests {
         let managed = |user: &str| {
             let mine = addresses(user, &["users.example".to_owned()]);
             let all = managed(&configuration, &mine);
-            all.iter().map(Subject::page).collect::<Vec<_>>()
+            all.iter().map(ManagedObject::page).collect::<Vec<_>>()
         };
         assert_eq!(managed("ANNA"), ["/manage/domains/a.example", "/manage/lists/punting"]);
         assert_eq!(managed("ben@own.example"), ["/manage/lists/punting"]);

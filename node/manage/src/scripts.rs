@@ -1,4 +1,4 @@
-//! Tokens, with which programs read and replace the tables of a domain or list.
+//! API tokens, with which programs read and replace the tables of a domain or list.
 
 use axum::{
     extract::{Path, State},
@@ -17,7 +17,7 @@ use crate::{
     form::Posted,
     pages::{self, Visitor},
     random::random,
-    rights::Subject,
+    rights::ManagedObject,
     session::{SignedIn, User},
     site::Site,
     subjects::{kind, managed},
@@ -25,7 +25,7 @@ use crate::{
 
 const TABLE: &str = "tokens";
 
-/// Makes tokens easy to find where they should not be.
+/// Lets secret scanners recognize leaked tokens.
 const PREFIX: &str = "ppsw_";
 
 /// Tokens of one domain or list.
@@ -88,7 +88,7 @@ pub(crate) async fn change(
 async fn show(
     site: &Site,
     user: &User,
-    subject: &Subject,
+    subject: &ManagedObject,
     new: Option<&str>,
 ) -> Result<Response, PageError> {
     let mut draft = Draft::open(site, subject, &[TABLE]).await?;
@@ -102,13 +102,13 @@ async fn show(
     Ok(pages::scripts::scripts(&visitor, subject, url, &tokens, new))
 }
 
-/// Returns the name by which the table knows a token. The token cannot be derived from it.
+/// Returns the hash under which the table stores a token.
 fn id(token: &str) -> String {
     Sha256::digest(token).iter().take(16).map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Returns who uses a valid token of this domain or list. `None`: the request has none.
-pub(crate) fn owner(site: &Site, subject: &Subject, headers: &HeaderMap) -> Option<String> {
+pub(crate) fn owner(site: &Site, subject: &ManagedObject, headers: &HeaderMap) -> Option<String> {
     let field = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
     let token = field.strip_prefix("Bearer ")?.trim();
     let configuration = site.cluster.configuration();

@@ -5,7 +5,7 @@ use csv::{ReaderBuilder, Terminator, WriterBuilder};
 /// A cell that begins with one of these is a formula for a spreadsheet.
 const FORMULA: [char; 6] = ['=', '+', '-', '@', '\t', '\r'];
 
-/// Stands before such a cell. Spreadsheets show the rest as text.
+/// Prefix that prevents CSV injection: spreadsheets show the rest of the cell as text.
 const TEXT: char = '\'';
 
 /// Rows of a file that people upload. A whole university has fewer people.

@@ -6,14 +6,14 @@ use ppsw_policy::tables::canonical;
 use crate::{
     error::PageError,
     pages::{self, Visitor, counted},
-    rights::{self, Kind, Subject},
+    rights::{self, Kind, ManagedObject},
     session::{SignedIn, User},
     site::Site,
 };
 
 pub(crate) async fn home(State(site): State<Site>, SignedIn(user): SignedIn) -> Response {
     let configuration = site.cluster.configuration();
-    let about = |subject: &Subject| match subject.kind {
+    let about = |subject: &ManagedObject| match subject.kind {
         Kind::Domain => {
             let count = configuration.tables().len(&subject.path("aliases"));
             counted(count, "address", "addresses")
@@ -35,8 +35,8 @@ pub(crate) fn managed(
     user: &User,
     kind: Kind,
     name: &str,
-) -> Result<Subject, PageError> {
-    let subject = Subject { kind, name: canonical(name).to_lowercase() };
+) -> Result<ManagedObject, PageError> {
+    let subject = ManagedObject { kind, name: canonical(name).to_lowercase() };
     let configuration = site.cluster.configuration();
     match rights::manages(&configuration, &user.addresses, &subject) {
         true => Ok(subject),
@@ -45,8 +45,8 @@ pub(crate) fn managed(
 }
 
 /// Returns a list if the user may decide about its held messages.
-pub(crate) fn moderated(site: &Site, user: &User, name: &str) -> Result<Subject, PageError> {
-    let subject = Subject { kind: Kind::List, name: name.to_lowercase() };
+pub(crate) fn moderated(site: &Site, user: &User, name: &str) -> Result<ManagedObject, PageError> {
+    let subject = ManagedObject { kind: Kind::List, name: name.to_lowercase() };
     let configuration = site.cluster.configuration();
     match rights::moderates(&configuration, &user.addresses, &subject) {
         true => Ok(subject),

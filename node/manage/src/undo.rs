@@ -1,4 +1,4 @@
-//! The history of a domain or list, and how to take changes back.
+//! The history of a domain or list, and undoing changes.
 
 use axum::{
     extract::{Path, State},
@@ -13,7 +13,7 @@ use crate::{
     history::{self, HISTORY_SHOWN, Record},
     pages::{self, Visitor},
     review,
-    rights::Subject,
+    rights::ManagedObject,
     session::SignedIn,
     site::Site,
     subjects::{kind, managed},
@@ -61,7 +61,7 @@ pub(crate) async fn undo(
 }
 
 /// Returns the page that shows the tables of a change.
-fn shown_at(subject: &Subject, record: &Record) -> String {
+fn shown_at(subject: &ManagedObject, record: &Record) -> String {
     match record.entries.first().map(|entry| entry.table.as_str()) {
         Some(table @ ("members" | "moderators" | "managers")) => {
             format!("{}/{table}", subject.page())

@@ -7,7 +7,7 @@ use std::{fmt::Write as _, io, net::SocketAddr};
 
 use kdl::{KdlDocument, KdlEntry, KdlNode, KdlValue};
 
-pub use world::{around, dns};
+pub use world::{dns, eval_context};
 
 /// Files of the example that are used unchanged.
 const KEPT: [(&str, &str); 14] = [

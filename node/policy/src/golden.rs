@@ -9,14 +9,14 @@ use ppsw_mail::message::Parts;
 
 use crate::{
     acl::{
-        check::{CHECKS, Check, Checks, Finding, Opinion},
+        check::{CHECKS, Check, Checks, FilterResult, Finding},
         connection::{Connection, Service, Transaction},
         decision::{Decision, Edit, Stage, Submission, Verdict},
         explanation::Explanation,
     },
     configuration::{Configuration, EvaluationContext},
     dns::FixedDns,
-    example::{around, dns, tests::loaded},
+    example::{dns, eval_context, tests::loaded},
     files,
     language::filter::Filter,
     route::{self, MessageContext, RouteResult, Target},
@@ -112,12 +112,12 @@ impl Checks for Checked {
         &NONE
     }
 
-    async fn opinion(&self, filter: &Arc<Filter>, _: &[Edit]) -> Opinion {
+    async fn filter_result(&self, filter: &Arc<Filter>, _: &[Edit]) -> FilterResult {
         match self {
             Self::Filter { name, verdict } if *name == filter.name => {
-                Opinion { verdict: verdict.clone(), ..Opinion::default() }
+                FilterResult { verdict: verdict.clone(), ..FilterResult::default() }
             }
-            _ => Opinion::default(),
+            _ => FilterResult::default(),
         }
     }
 }
@@ -128,10 +128,10 @@ async fn reply(
     connection: &mut Connection,
     sender: &str,
     recipient: &str,
-    around: &EvaluationContext,
+    eval_context: &EvaluationContext,
 ) -> (String, Decision) {
     let (reply, decision, _) =
-        explained_reply(configuration, connection, sender, &[recipient], None, around).await;
+        explained_reply(configuration, connection, sender, &[recipient], None, eval_context).await;
     (reply, decision)
 }
 
@@ -143,7 +143,7 @@ async fn explained_reply(
     sender: &str,
     recipients: &[&str],
     checks: Option<Arc<dyn Checks>>,
-    around: &EvaluationContext,
+    eval_context: &EvaluationContext,
 ) -> (String, Decision, Vec<Explanation>) {
     let mut decision = Decision::default();
     let mut explanations = Vec::new();
@@ -166,7 +166,7 @@ async fn explained_reply(
         };
         let explanation;
         (decision, explanation) =
-            configuration.explain(stage, connection, &transaction, around).await;
+            configuration.explain(stage, connection, &transaction, eval_context).await;
         explanations.push(explanation);
         delay += decision.delay;
     }
@@ -255,14 +255,14 @@ async fn follow(configuration: &Configuration, dns: &FixedDns, cases: &str) -> (
         let bare = |text| str::trim_matches(text, ['<', '>']);
         let recipients: Vec<&str> = recipients.split(',').map(bare).collect();
         let mut connection = connection(client, server, helo, user);
-        let around = EvaluationContext { dns: Arc::new(dns.clone()), ..around(queue) };
+        let eval_context = EvaluationContext { dns: Arc::new(dns.clone()), ..eval_context(queue) };
         let (reply, decision, explanations) = explained_reply(
             configuration,
             &mut connection,
             bare(sender),
             &recipients,
             checks,
-            &around,
+            &eval_context,
         )
         .await;
         let rule = explanations.last().map_or_else(String::new, spoken);
@@ -315,14 +315,14 @@ async fn submission_settings_depend_on_the_personality() {
         let mut connection = connection("127.0.0.1", server, "relay.host.example", user);
         let recipient = if submission.is_some() { recipient } else { sender };
         let (_, decision) =
-            reply(&configuration, &mut connection, sender, recipient, &around(0)).await;
+            reply(&configuration, &mut connection, sender, recipient, &eval_context(0)).await;
         assert_eq!(decision.verdict, Verdict::Accept, "{server}");
         assert_eq!(decision.submission, submission, "{server}");
     }
     let mut connection = connection("127.0.0.1", "127.10.1.3/587", "x", "spqr1");
     let transaction = Transaction::default();
     let decision =
-        configuration.check(Stage::Connect, &mut connection, &transaction, &around(0)).await;
+        configuration.check(Stage::Connect, &mut connection, &transaction, &eval_context(0)).await;
     assert!(decision.enforce_sync_off);
 }
 
@@ -331,10 +331,12 @@ async fn busy_node_defers_the_whole_session() {
     let configuration = loaded();
     let mut connection = connection("127.200.0.1", "127.10.1.1", "client.host.example", "-");
     let (sender, recipient) = ("x@example.org", "spqr1@hermes.cam.ac.uk");
-    let (text, _) = reply(&configuration, &mut connection, sender, recipient, &around(301)).await;
+    let (text, _) =
+        reply(&configuration, &mut connection, sender, recipient, &eval_context(301)).await;
     assert_eq!(text, "451 Sorry, too busy. Try again later.");
     assert_eq!(connection.variables["busy"], "yes");
-    let (text, _) = reply(&configuration, &mut connection, sender, recipient, &around(0)).await;
+    let (text, _) =
+        reply(&configuration, &mut connection, sender, recipient, &eval_context(0)).await;
     assert_eq!(text, "451 Sorry, too busy. Try again later.");
 }
 
@@ -344,7 +346,8 @@ async fn bad_helo_is_remembered_for_the_next_recipient() {
     let mut connection = connection("127.200.0.1", "127.10.1.1", "spqr1", "-");
     let sender = "x@example.org";
     for recipient in ["spqr1@hermes.cam.ac.uk", "spqr2@hermes.cam.ac.uk"] {
-        let (text, _) = reply(&configuration, &mut connection, sender, recipient, &around(0)).await;
+        let (text, _) =
+            reply(&configuration, &mut connection, sender, recipient, &eval_context(0)).await;
         assert_eq!(text, "550 Please use your name when saying HELO (not spqr1) [5s]");
     }
 }

@@ -31,7 +31,7 @@ pub use ppsw_mail::smtp::codes::{Class, Codes, Enhanced};
 pub use acl::{
     author::Ownership,
     callout::{CalloutOptions, ReversePath},
-    check::{Check, Checks, Finding, Opinion},
+    check::{Check, Checks, FilterResult, Finding},
     connection::{ClientCertificate, Connection, DkimSwitch, Service, Transaction},
     context::LoadMetrics,
     decision::{Decision, Edit, Stage, Submission, Verdict},

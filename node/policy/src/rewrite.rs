@@ -18,9 +18,9 @@ use crate::{
         diagnostic::Place,
         list::{Kind, List, Subject},
         source::{Setting, place, text},
-        template::{Facts, Field, Scope, Template},
+        template::{Facts, Placeholder, Scope, Template},
     },
-    return_path::{Mark, ReturnPaths},
+    return_path::{ReturnPaths, TagKind},
     tables::{Tables, canonical},
 };
 
@@ -44,7 +44,7 @@ pub struct Rewriting {
     pub place: AddressPlace,
     pub old: String,
     pub new: String,
-    /// Number of the last rule that changed it, starting at 1. 0: it was a marked return path.
+    /// Number of the last rule that changed it, starting at 1. 0: it was a tagged return path.
     pub rule: usize,
     /// In a header, also remove the display name and the comments.
     pub whole: bool,
@@ -156,7 +156,7 @@ impl Rewrites {
             current = Cow::Owned(restored);
             last = Some(0);
             let srs_domain = definitions.options.srs_domain.as_deref();
-            reverses_srs = ReturnPaths::mark_of(address, srs_domain) == Some(Mark::Srs);
+            reverses_srs = ReturnPaths::tag_kind(address, srs_domain) == Some(TagKind::Srs);
         }
         for (number, rule) in rules.iter().enumerate() {
             if rule.flags.places & place.bit() == 0 {
@@ -314,12 +314,12 @@ struct Match<'a> {
 }
 
 impl Facts for Match<'_> {
-    fn field(&self, field: Field) -> Cow<'_, str> {
+    fn placeholder(&self, field: Placeholder) -> Cow<'_, str> {
         Cow::Borrowed(match field {
-            Field::Domain => self.domain,
-            Field::LocalPart => self.local,
-            Field::Address => self.address,
-            Field::QualifyDomain => &self.definitions.options.qualify_domain,
+            Placeholder::Domain => self.domain,
+            Placeholder::LocalPart => self.local,
+            Placeholder::Address => self.address,
+            Placeholder::QualifyDomain => &self.definitions.options.qualify_domain,
             // Templates of rewriting rules cannot contain the fields of rules and routers.
             _ => "",
         })

@@ -3,38 +3,42 @@
 use ppsw_policy::retry::Cause;
 
 use super::{
-    envelope::Answer,
+    envelope::RecipientResult,
     reply::{Reply, printable},
     session::Session,
     tls_fault::TlsFault,
 };
 
 /// Returns the meaning of a reply for a recipient.
-pub(super) fn answer(stage: &str, reply: &Reply) -> Answer {
+pub(super) fn answer(stage: &str, reply: &Reply) -> RecipientResult {
     let error = || format!("SMTP error from remote mail server after {stage}: {}", reply.text());
     if reply.is_positive() {
-        Answer::Delivered(reply.text())
+        RecipientResult::Delivered(reply.text())
     } else if reply.is_permanent() {
-        Answer::Failed(printable(&error()))
+        RecipientResult::Failed(printable(&error()))
     } else {
         let elsewhere = stage != "end of data";
         let cause = reply.cause(stage);
-        Answer::Deferred { text: printable(&error()), elsewhere, cause }
+        RecipientResult::Deferred { text: printable(&error()), elsewhere, cause }
     }
 }
 
 /// Returns the meaning of a refusal before the content. If the server demands the TLS that has just
 /// failed, it has not judged the message, and the fault is the reason to wait.
-pub(super) fn refusal(session: &Session, stage: &str, reply: &Reply) -> Answer {
-    let fault = session.tls_fault.as_ref().filter(|fault| **fault != TlsFault::NotOffered);
-    match fault {
-        Some(fault) if session.encryption.is_none() && reply.demands_tls() => {
-            let text = format!(
-                "TLS with remote mail server: {fault}; it refuses plaintext after {stage}: {}",
-                reply.text()
-            );
-            Answer::Deferred { text: printable(&text), elsewhere: true, cause: Cause::Tls }
-        }
-        _ => answer(stage, reply),
+pub(super) fn refusal(session: &Session, stage: &str, reply: &Reply) -> RecipientResult {
+    match failed_tls_demanded(session, stage, reply) {
+        Some(text) => RecipientResult::Deferred { text, elsewhere: true, cause: Cause::Tls },
+        None => answer(stage, reply),
     }
+}
+
+/// Describes the fault, if a reply demands the TLS that has failed in this session.
+pub(super) fn failed_tls_demanded(session: &Session, stage: &str, reply: &Reply) -> Option<String> {
+    let fault = session.tls_fault.as_ref().filter(|fault| **fault != TlsFault::NotOffered)?;
+    (session.encryption.is_none() && reply.demands_tls()).then(|| {
+        printable(&format!(
+            "TLS with remote mail server: {fault}; it refuses plaintext after {stage}: {}",
+            reply.text()
+        ))
+    })
 }

@@ -43,7 +43,7 @@ pub(crate) struct Rcpt {
 
 /// Answer for one recipient.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Answer {
+pub(crate) enum RecipientResult {
     Delivered(String),
     Failed(String),
     /// `elsewhere`: another host may be asked now, because this one does not have the whole
@@ -68,7 +68,7 @@ pub(crate) enum Answer {
 /// Answer for one recipient, and the host that gave it.
 #[derive(Clone, Debug)]
 pub(crate) struct Sent {
-    pub(crate) answer: Answer,
+    pub(crate) answer: RecipientResult,
     /// The host that gave the answer; `None` if there was none to ask.
     pub(crate) host: Option<Candidate>,
     /// Whether the host comes from an MX record. Also set for a host that was not asked because it
@@ -88,23 +88,23 @@ pub(crate) struct Sent {
 impl Sent {
     /// Whether another host may be asked.
     pub(crate) fn is_open(&self) -> bool {
-        matches!(self.answer, Answer::Deferred { elsewhere: true, .. })
+        matches!(self.answer, RecipientResult::Deferred { elsewhere: true, .. })
     }
 
     /// Whether no host has judged the message: none could be asked, or those that were asked do not
     /// support it.
     pub(crate) fn is_unheard(&self) -> bool {
         self.host.is_none()
-            || matches!(&self.answer, Answer::Deferred { cause, .. } if cause.is_lasting())
+            || matches!(&self.answer, RecipientResult::Deferred { cause, .. } if cause.is_lasting())
     }
 
     /// Draws the conclusion after all hosts were asked: if none supports the message, waiting does
     /// not help, and it fails.
     pub(crate) fn decide(&mut self) {
-        if let Answer::Deferred { text, cause, .. } = &mut self.answer
+        if let RecipientResult::Deferred { text, cause, .. } = &mut self.answer
             && cause.is_lasting()
         {
-            self.answer = Answer::Failed(std::mem::take(text));
+            self.answer = RecipientResult::Failed(std::mem::take(text));
         }
     }
 }

@@ -134,7 +134,7 @@ impl SessionError {
 
 /// Everything that a session was opened for. Sessions with equal values are interchangeable.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Line {
+pub(crate) struct ConnectionKey {
     /// Source address; `None`: the operating system chooses it.
     pub(crate) from: Option<IpAddr>,
     pub(crate) to: SocketAddr,
@@ -149,7 +149,7 @@ pub(crate) struct Line {
 /// The server that a session is opened to.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Remote<'a> {
-    pub(crate) line: &'a Line,
+    pub(crate) line: &'a ConnectionKey,
     /// Its host name, by which it chooses its certificate.
     pub(crate) name: &'a str,
     /// For [`Auth::Token`].
@@ -158,7 +158,7 @@ pub(crate) struct Remote<'a> {
     pub(crate) tracer: &'a Tracer,
 }
 
-impl Line {
+impl ConnectionKey {
     /// Describes a session with a host of a destination.
     pub(crate) fn new(destination: &Destination, host: &Candidate, from: Option<IpAddr>) -> Self {
         let Destination { protocol, tls, ref client, .. } = *destination;
@@ -178,7 +178,7 @@ pub(crate) struct Session {
     host: String,
     pub(crate) protocol: Protocol,
     /// Requirements that it was opened with.
-    pub(crate) line: Line,
+    pub(crate) line: ConnectionKey,
     /// How the connection is encrypted.
     pub(crate) encryption: Encryption,
     /// Fault of TLS that does not end the session.
@@ -202,7 +202,7 @@ impl Session {
         let result = match Self::connect(connector, remote, name, limit).await {
             Err(SessionError::Tls(why)) if remote.line.tls == Tls::May => {
                 info!(peer = %remote.line.to, %why, "STARTTLS failed, retrying in plaintext");
-                let line = Line { tls: Tls::Never, ..remote.line.clone() };
+                let line = ConnectionKey { tls: Tls::Never, ..remote.line.clone() };
                 let plain = Remote { line: &line, ..remote };
                 let mut opened = Self::connect(connector, plain, name, limit).await;
                 if let Ok(session) = &mut opened {

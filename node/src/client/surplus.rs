@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use ppsw_mail::AddrSpec;
 
 use super::{
-    envelope::{Answer, Rcpt},
+    envelope::{Rcpt, RecipientResult},
     reply::Reply,
     session::Limits,
 };
@@ -77,13 +77,13 @@ impl Counted {
     /// Returns the next transaction for this host, once all recipients have an answer; `None` if
     /// this one made no progress. The recipients that were too many become deferred instead of
     /// failed.
-    pub(super) fn further(self, answers: &mut [Answer]) -> Option<Further> {
+    pub(super) fn further(self, answers: &mut [RecipientResult]) -> Option<Further> {
         let Self { taken, surplus, room } = self;
         for number in &surplus {
             if let Some(answer) = answers.get_mut(*number)
-                && let Answer::Failed(text) = answer
+                && let RecipientResult::Failed(text) = answer
             {
-                *answer = Answer::Deferred {
+                *answer = RecipientResult::Deferred {
                     text: std::mem::take(text),
                     elsewhere: true,
                     cause: ppsw_policy::retry::Cause::Other,
@@ -91,7 +91,10 @@ impl Counted {
             }
         }
         let is_settled = |number: &usize| {
-            matches!(answers.get(*number), Some(Answer::Delivered(_) | Answer::Failed(_)))
+            matches!(
+                answers.get(*number),
+                Some(RecipientResult::Delivered(_) | RecipientResult::Failed(_))
+            )
         };
         if room.is_none() && !taken.iter().any(is_settled) {
             return None;
@@ -143,13 +146,13 @@ mod tests {
         {
             counted.reply(number, &reply(text));
         }
-        let mut answers = vec![Answer::Failed("x".to_owned()); 7];
-        answers[1] = Answer::Delivered("ok".to_owned());
+        let mut answers = vec![RecipientResult::Failed("x".to_owned()); 7];
+        answers[1] = RecipientResult::Delivered("ok".to_owned());
         let further = Further { recipients: vec![4, 6], room: Some(2) };
         assert_eq!(counted.further(&mut answers), Some(further));
         assert!(
-            matches!(answers[4], Answer::Deferred { .. })
-                && matches!(answers[5], Answer::Failed(_))
+            matches!(answers[4], RecipientResult::Deferred { .. })
+                && matches!(answers[5], RecipientResult::Failed(_))
         );
     }
 }

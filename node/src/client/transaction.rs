@@ -13,7 +13,7 @@ use super::{
     answer::{answer, refusal},
     commands,
     dot::DotStuffer,
-    envelope::{Answer, Mail, Rcpt, RequireTls},
+    envelope::{Mail, Rcpt, RecipientResult, RequireTls},
     reply::Reply,
     session::{FINAL_DOT, Session, SessionError},
     surplus::{self, Counted, Further},
@@ -37,7 +37,7 @@ const FINAL_REPLY_TIMEOUT: Duration = Duration::from_secs(600);
 #[derive(Debug)]
 pub(crate) struct Outcome {
     /// One for each recipient, in their order.
-    pub(crate) answers: Vec<Answer>,
+    pub(crate) answers: Vec<RecipientResult>,
     pub(crate) after: After,
     /// A further transaction for which the same host may be asked now; `None`: it would not help.
     pub(crate) further: Option<Further>,
@@ -74,7 +74,7 @@ pub(crate) async fn send(
         return outcome;
     }
     let text = "the server accepts fewer recipients at once".to_owned();
-    let answer = Answer::Deferred { text, elsewhere: true, cause: Cause::Other };
+    let answer = RecipientResult::Deferred { text, elsewhere: true, cause: Cause::Other };
     outcome.answers.resize(recipients.len(), answer);
     if outcome.after == After::Reusable {
         let further = outcome.further.get_or_insert_with(|| Further::with_room(room));
@@ -95,7 +95,8 @@ async fn send_all(
         let text = "5.7.30 the sender requires TLS on every hop, and the remote mail server \
                     does not offer REQUIRETLS";
         let (text, cause) = (text.to_owned(), Cause::RequireTls);
-        let answers = vec![Answer::Deferred { text, elsewhere: true, cause }; recipients.len()];
+        let answers =
+            vec![RecipientResult::Deferred { text, elsewhere: true, cause }; recipients.len()];
         return Outcome { answers, after: After::Reusable, further: None };
     }
     let mut body = Peeked::new(body);
@@ -161,7 +162,7 @@ async fn send_fitting(
     };
     if mail.eight_bit && client.eight_bit_strict && !offered.eight_bit {
         // RFC 6152 §3. It also allows a conversion, which would break signatures.
-        run.settle(&Answer::Failed(
+        run.settle(&RecipientResult::Failed(
             "5.6.3 the message has 8-bit content, which the remote mail server does not accept"
                 .into(),
         ));
@@ -189,18 +190,22 @@ async fn send_fitting(
 }
 
 /// Returns the answer for all recipients after an error before the final dot.
-fn unsent(error: &SessionError, fence: &dyn Fence) -> Answer {
+fn unsent(error: &SessionError, fence: &dyn Fence) -> RecipientResult {
     match error {
-        SessionError::Fenced => Answer::Fenced,
+        SessionError::Fenced => RecipientResult::Fenced,
         // The log was closed, because the lease has ended: the new leader has a whole copy and
         // delivers it.
-        SessionError::Spool(_) if !fence.holds() => Answer::Fenced,
-        SessionError::Spool(_) => Answer::Unread(error.to_string()),
+        SessionError::Spool(_) if !fence.holds() => RecipientResult::Fenced,
+        SessionError::Spool(_) => RecipientResult::Unread(error.to_string()),
         // During the data, a permanent refusal is about the message, not about the session.
         SessionError::Refused { stage: stage @ "DATA", reply } if reply.is_permanent() => {
             answer(stage, reply)
         }
-        _ => Answer::Deferred { text: error.to_string(), elsewhere: true, cause: error.cause() },
+        _ => RecipientResult::Deferred {
+            text: error.to_string(),
+            elsewhere: true,
+            cause: error.cause(),
+        },
     }
 }
 
@@ -208,7 +213,7 @@ struct Run<'a> {
     session: &'a mut Session,
     mail: &'a Mail,
     recipients: &'a [Rcpt],
-    answers: Vec<Option<Answer>>,
+    answers: Vec<Option<RecipientResult>>,
     counted: Counted,
     /// The server has sent a reply.
     talked: bool,
@@ -382,7 +387,11 @@ impl Run<'_> {
             let text = error.to_string();
             // No other host may be asked, because this one may have the message (RFC 5321
             // §4.5.3.2.6, RFC 1047).
-            self.settle(&Answer::Deferred { text, elsewhere: false, cause: error.cause() });
+            self.settle(&RecipientResult::Deferred {
+                text,
+                elsewhere: false,
+                cause: error.cause(),
+            });
             return self.outcome(After::Over);
         }
         self.outcome(After::Reusable)
@@ -473,19 +482,19 @@ impl Run<'_> {
     }
 
     /// Gives this answer to all recipients that have none.
-    fn settle(&mut self, answer: &Answer) {
+    fn settle(&mut self, answer: &RecipientResult) {
         for slot in self.answers.iter_mut().filter(|slot| slot.is_none()) {
             *slot = Some(answer.clone());
         }
     }
 
     fn outcome(self, after: After) -> Outcome {
-        let unanswered = Answer::Deferred {
+        let unanswered = RecipientResult::Deferred {
             text: "no answer from remote mail server".into(),
             elsewhere: false,
             cause: Cause::Other,
         };
-        let mut answers: Vec<Answer> =
+        let mut answers: Vec<RecipientResult> =
             self.answers.into_iter().map(|a| a.unwrap_or_else(|| unanswered.clone())).collect();
         let further = self.counted.further(&mut answers);
         Outcome { answers, after, further }

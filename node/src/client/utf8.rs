@@ -13,7 +13,7 @@ use ppsw_policy::retry::Cause;
 use ppsw_spool::log::LogError;
 
 use super::{
-    envelope::{Answer, Mail, Rcpt},
+    envelope::{Mail, Rcpt, RecipientResult},
     traits::BodySource,
 };
 use crate::sys::limits::HEADER_BYTES_MAX;
@@ -24,8 +24,8 @@ const LOOKED_THROUGH_MAX: usize = 2 * HEADER_BYTES_MAX;
 
 /// Answer for a recipient that needs `SMTPUTF8`, from a server without it. Another host may offer
 /// it, so the recipient fails only after all have been asked.
-pub(super) fn refusal() -> Answer {
-    Answer::Deferred {
+pub(super) fn refusal() -> RecipientResult {
+    RecipientResult::Deferred {
         text: "5.6.7 the message needs SMTPUTF8, which the remote mail server does not offer"
             .into(),
         elsewhere: true,

@@ -22,7 +22,7 @@ use super::{
     transmit::{Hosts, Transmission, is_unanswered},
 };
 use crate::client::{
-    envelope::{Answer, Mail, RequireTls, Sent},
+    envelope::{Mail, RecipientResult, RequireTls, Sent},
     traits::Fence,
 };
 
@@ -66,7 +66,7 @@ pub(super) async fn run(
     }
     let fields = match fields {
         Ok(fields) => fields,
-        Err(error) => return unsent(delivery, &Answer::Unread(error.to_string())),
+        Err(error) => return unsent(delivery, &RecipientResult::Unread(error.to_string())),
     };
     let sent = match way {
         Way::Program(program, _permit) => {
@@ -156,10 +156,10 @@ async fn transmission(
 
 /// Result of a transaction that was fenced before it started.
 fn fenced(delivery: &Delivery) -> DeliveryResult {
-    unsent(delivery, &Answer::Fenced)
+    unsent(delivery, &RecipientResult::Fenced)
 }
 
 /// Result of a transaction that did not start.
-fn unsent(delivery: &Delivery, answer: &Answer) -> DeliveryResult {
+fn unsent(delivery: &Delivery, answer: &RecipientResult) -> DeliveryResult {
     DeliveryResult::Sent(vec![Sent::new(answer.clone()); delivery.addresses.len()])
 }

@@ -3,9 +3,9 @@
 use ppsw_spool::env::Clock;
 
 use super::Deliverer;
-use crate::shared::cache::{Learned, Record};
+use crate::shared::cache::{Persistent, Record};
 
-impl Learned for Deliverer {
+impl Persistent for Deliverer {
     fn name(&self) -> &'static str {
         "hosts"
     }

@@ -15,7 +15,7 @@ use super::{
     traits::{Processed, Routing},
 };
 use crate::client::{
-    envelope::{Answer, Sent},
+    envelope::{RecipientResult, Sent},
     tls::Encryption,
     traits::Fence,
 };
@@ -37,15 +37,15 @@ pub(super) async fn list(
         () = fence.broken() => false,
     };
     if !begun || !fence.is_open() || !fence.holds() {
-        return vec![Sent::new(Answer::Fenced)];
+        return vec![Sent::new(RecipientResult::Fenced)];
     }
     let Processed { answer, made } =
         context.parts.lists.process(replica, message, &address.rcpt.address).await;
     let time = clock.instant().saturating_duration_since(begin);
     let text = match answer {
-        Answer::Delivered(text) if !made.is_empty() => text,
+        RecipientResult::Delivered(text) if !made.is_empty() => text,
         // A failure to read or write may only mean that another node leads by now.
-        _ if !fence.holds() => return vec![Sent::new(Answer::Fenced)],
+        _ if !fence.holds() => return vec![Sent::new(RecipientResult::Fenced)],
         answer => return vec![Sent { time, ..Sent::new(answer) }],
     };
     let result = Result {
@@ -59,7 +59,7 @@ pub(super) async fn list(
     let attempted = context.attempted(message, routing);
     let answer = tokio::select! {
         answer = queue(context, replica, &attempted, result, made) => answer,
-        () = fence.broken() => Answer::Fenced,
+        () = fence.broken() => RecipientResult::Fenced,
     };
     vec![Sent { time, notifies: true, ..Sent::new(answer) }]
 }
@@ -75,32 +75,32 @@ async fn queue(
     attempted: &Attempted<'_>,
     result: Result,
     made: Vec<Created>,
-) -> Answer {
+) -> RecipientResult {
     let (id, results) = (attempted.message.id, [result]);
     let outcome = attempted.outcome(&Plan::default(), &results, &Early::default());
     let mut outcome = Outcome { creates: made, partial: true, ..outcome };
     let refused = |why: String| {
         error!(%id, "cannot queue the messages that a list generated: {why}");
-        Answer::Unread(why)
+        RecipientResult::Unread(why)
     };
     if let Err(why) = context.add_reports(replica, attempted, &results, &mut outcome).await {
         return refused(why.to_string());
     }
     match record_here(replica, &outcome).await {
         Ok(()) => {}
-        Err(RecordError::Propose(_)) => return Answer::Fenced,
+        Err(RecordError::Propose(_)) => return RecipientResult::Fenced,
         Err(why @ RecordError::Refused(_)) => return refused(why.to_string()),
     }
     context.log(attempted, &results);
     context.log_created(id, &outcome.creates);
     let [Result { address, text, .. }] = results;
     context.told.lock().insert((id, address.key));
-    Answer::Delivered(text)
+    RecipientResult::Delivered(text)
 }
 
 impl Sent {
     /// An answer that came from no host.
-    pub(super) fn new(answer: Answer) -> Self {
+    pub(super) fn new(answer: RecipientResult) -> Self {
         Self {
             answer,
             host: None,

@@ -35,7 +35,6 @@ pub(crate) mod recheck;
 mod record;
 mod result;
 mod schedule;
-mod secured;
 mod signed;
 mod standing;
 #[cfg(test)]
@@ -47,9 +46,8 @@ mod turns;
 mod user;
 mod verbs;
 
-pub use context::{Parts, Programs, StandingOrders};
+pub use context::{ActiveRulesSource, DeliveryDeps, Programs};
 pub(crate) use progress::totals;
 pub use schedule::Deliverer;
-pub(crate) use secured::Publications;
 pub use traits::ConfiguredRouter;
 pub(crate) use verbs::done;

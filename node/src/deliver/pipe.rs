@@ -29,7 +29,7 @@ use super::{
 };
 use crate::{
     client::{
-        envelope::{Answer, Sent},
+        envelope::{RecipientResult, Sent},
         reply::printable,
         traits::{BodySource, Fence},
     },
@@ -41,7 +41,7 @@ use crate::{
 const PIPE_RETURN_BYTES_MAX: usize = 8 * 1024;
 
 /// Bytes of a message that go to another node at once.
-const PIECE_BYTES: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// Why a program was not run, or has no result.
 enum PipeError {
@@ -65,11 +65,14 @@ pub(super) async fn pipe(
     let begin = clock.instant();
     let (answer, output) = match run(context, body, message, delivery, program, fence).await {
         Ok(run) => run.judged(&delivery.destination.transport, program),
-        Err(PipeError::Fenced) => (Answer::Fenced, String::new()),
-        Err(PipeError::Unread(why)) => (Answer::Unread(why), String::new()),
+        Err(PipeError::Fenced) => (RecipientResult::Fenced, String::new()),
+        Err(PipeError::Unread(why)) => (RecipientResult::Unread(why), String::new()),
         Err(PipeError::Later(why)) => {
             let text = format!("{}: {why}", delivery.destination.transport);
-            (Answer::Deferred { text, elsewhere: false, cause: Cause::Other }, String::new())
+            (
+                RecipientResult::Deferred { text, elsewhere: false, cause: Cause::Other },
+                String::new(),
+            )
         }
     };
     let time = clock.instant().saturating_duration_since(begin);
@@ -93,23 +96,23 @@ async fn run(
         None => Some(programs.command(&order).map_err(PipeError::Later)?),
     };
     let strips = delivery.destination.strip_nul && message.envelope.nul_count > 0;
-    let letter = tokio::select! {
-        letter = letter(&programs.dir, program, &mut body, strips) => letter,
+    let input = tokio::select! {
+        input = input(&programs.dir, program, &mut body, strips) => input,
         () = fence.broken() => Err(PipeError::Fenced),
     };
-    let letter = match letter {
+    let input = match input {
         // If the lease has ended too, the log was closed: the message itself is not damaged.
         Err(PipeError::Unread(_)) if !fence.holds() => Err(PipeError::Fenced),
-        letter => letter,
+        input => input,
     }?;
     debug!(id = %message.id, transport = delivery.destination.transport, "starting a program");
     match (command, elsewhere) {
         (Some(command), _) => {
             may_start(fence).await?;
-            programs.run(command, letter.into(), &order).await.map_err(PipeError::Later)
+            programs.run(command, input.into(), &order).await.map_err(PipeError::Later)
         }
         (None, node) => {
-            run_elsewhere(context, node.unwrap_or_default(), &order, letter, fence).await
+            run_elsewhere(context, node.unwrap_or_default(), &order, input, fence).await
         }
     }
 }
@@ -148,18 +151,18 @@ async fn run_elsewhere(
     context: &DeliveryContext,
     node: &str,
     order: &Order,
-    letter: std::fs::File,
+    input: std::fs::File,
     fence: &Lease<'_>,
 ) -> Result<Run, PipeError> {
     let (sender, pieces) = mpsc::channel(2);
     let feed = async move {
-        let mut letter = tokio::fs::File::from_std(letter);
+        let mut input = tokio::fs::File::from_std(input);
         let order = Some(order.to_proto());
         let mut next = pb::ProgramPiece { order, ..pb::ProgramPiece::default() };
         // If nobody listens any more, the other node has answered.
         while sender.send(std::mem::take(&mut next)).await.is_ok() {
-            let mut piece = vec![0; PIECE_BYTES];
-            let length = letter.read(&mut piece).await.map_err(|error| {
+            let mut piece = vec![0; CHUNK_BYTES];
+            let length = input.read(&mut piece).await.map_err(|error| {
                 PipeError::Later(format!("cannot read the message from a file: {error}"))
             })?;
             piece.truncate(length);
@@ -179,7 +182,7 @@ async fn run_elsewhere(
 
 /// Writes the message to an unnamed file with the line ends of this machine, ready to be read from
 /// its beginning.
-async fn letter(
+async fn input(
     dir: &Path,
     program: &Program,
     body: &mut dyn BodySource,
@@ -239,14 +242,18 @@ impl Lines {
 
 impl Run {
     /// Translates the exit status into an answer, and returns the output that goes into a bounce.
-    fn judged(&self, transport: &str, program: &Program) -> (Answer, String) {
+    fn judged(&self, transport: &str, program: &Program) -> (RecipientResult, String) {
         let name = program.words.first().map_or("", String::as_str);
         let output = String::from_utf8_lossy(&self.output).into_owned();
         let first = output.lines().map(str::trim).find(|line| !line.is_empty());
         let said = first.map_or_else(String::new, |line| format!(": {line}"));
         let later = |text: String| {
             (
-                Answer::Deferred { text: printable(&text), elsewhere: false, cause: Cause::Other },
+                RecipientResult::Deferred {
+                    text: printable(&text),
+                    elsewhere: false,
+                    cause: Cause::Other,
+                },
                 String::new(),
             )
         };
@@ -267,7 +274,7 @@ impl Run {
             }
         };
         if code == 0 {
-            return (Answer::Delivered(String::new()), String::new());
+            return (RecipientResult::Delivered(String::new()), String::new());
         }
         let text = format!(
             "child process of {transport} transport returned {code}{} (command: {name}){said}",
@@ -278,7 +285,7 @@ impl Run {
         }
         let returned =
             if program.return_fail_output { cut(&output).to_owned() } else { String::new() };
-        (Answer::Failed(printable(&text)), returned)
+        (RecipientResult::Failed(printable(&text)), returned)
     }
 }
 

@@ -35,7 +35,7 @@ use super::{
     traits::Routing,
     turns::Turns,
 };
-use crate::client::envelope::{Answer, Sent};
+use crate::client::envelope::{RecipientResult, Sent};
 
 /// How long a delivery waits for other destinations of its message before a partial outcome records
 /// it. This is long enough that most messages get one outcome, and short enough that a crash
@@ -231,11 +231,11 @@ fn decided_results(attempted: &Attempted<'_>, plan: &Plan) -> Vec<Result> {
     for decided in &plan.decided {
         let text = decided.text.clone();
         let (answer, status) = match decided.decision {
-            Decision::Failed(status) => (Answer::Failed(text), status),
+            Decision::Failed(status) => (RecipientResult::Failed(text), status),
             Decision::Deferred(status) => {
-                (Answer::Deferred { text, elsewhere: false, cause: Cause::Other }, status)
+                (RecipientResult::Deferred { text, elsewhere: false, cause: Cause::Other }, status)
             }
-            Decision::Suspended { until } => (Answer::Suspended { text, until }, None),
+            Decision::Suspended { until } => (RecipientResult::Suspended { text, until }, None),
         };
         let to = &decided.address.rcpt.address;
         let Some(judgement) = attempted.judge(to, answer, None, status) else { continue };
@@ -262,10 +262,10 @@ fn sent_results(
             Protocol::List => "list",
         };
         let status = match &sent.answer {
-            Answer::Failed(text) if matches!(transport, "pipe" | "list") => {
+            RecipientResult::Failed(text) if matches!(transport, "pipe" | "list") => {
                 Some(Status::find(text).unwrap_or(Status::SYSTEM))
             }
-            Answer::Deferred { text, .. } if matches!(transport, "pipe" | "list") => {
+            RecipientResult::Deferred { text, .. } if matches!(transport, "pipe" | "list") => {
                 Some(Status::find(text).unwrap_or(Status::SYSTEM).in_class(4))
             }
             _ => None,

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use ppsw_control::{Verb, Wanted};
 use ppsw_filter::{Facts, Filters, NewBodies};
-use ppsw_policy::{Configuration, Edit, Filter, Opinion, Verdict};
+use ppsw_policy::{Configuration, Edit, Filter, FilterResult, Verdict};
 use ppsw_spool::queue::{MessageState, Origin, Partition, Quarantine, QueuedMessage, Spool};
 use tokio::{sync::watch, time::sleep};
 
@@ -114,19 +114,21 @@ impl Rechecker {
                 let reason = format!("{name}: not checked, and the policy has no such filter now");
                 return Result::Suspicious(Quarantine { reason, ..Quarantine::default() });
             };
-            let Some(opinion) = self.ask(filter, &facts, partition, message).await else {
+            let Some(filter_result) = self.ask(filter, &facts, partition, message).await else {
                 return Result::Later;
             };
             let waits = |edit: &Edit| matches!(edit, Edit::Hold { recheck: Some(_), .. });
-            if matches!(opinion.verdict, Verdict::Defer(_)) || opinion.edits.iter().any(waits) {
+            if matches!(filter_result.verdict, Verdict::Defer(_))
+                || filter_result.edits.iter().any(waits)
+            {
                 return Result::Later;
             }
-            let held = opinion.edits.iter().any(|edit| matches!(edit, Edit::Hold { .. }));
-            if opinion.verdict != Verdict::Accept || opinion.spam || held {
-                let (reason, score) = (opinion.why, opinion.score);
+            let held = filter_result.edits.iter().any(|edit| matches!(edit, Edit::Hold { .. }));
+            if filter_result.verdict != Verdict::Accept || filter_result.spam || held {
+                let (reason, score) = (filter_result.why, filter_result.score);
                 return Result::Suspicious(Quarantine { reason, score, unchecked: Vec::new() });
             }
-            results.push(opinion.why);
+            results.push(filter_result.why);
         }
         Result::Clean(results.join("; "))
     }
@@ -138,7 +140,7 @@ impl Rechecker {
         facts: &Arc<Facts>,
         partition: &Partition,
         message: &QueuedMessage,
-    ) -> Option<Opinion> {
+    ) -> Option<FilterResult> {
         let mut scan = self.filters.begin(filter, facts, &message.envelope.prepend);
         let mut body = partition.body(message);
         loop {
@@ -152,7 +154,7 @@ impl Rechecker {
             }
         }
         scan.end().await;
-        Some(scan.opinion().await)
+        Some(scan.filter_result().await)
     }
 
     fn facts(&self, message: &QueuedMessage) -> Facts {

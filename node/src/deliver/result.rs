@@ -22,7 +22,9 @@ use super::{
     plan::{Address, Plan},
     traits::Routing,
 };
-use crate::client::{envelope::Answer, hosts::Candidate, reply::printable, tls::Encryption};
+use crate::client::{
+    envelope::RecipientResult, hosts::Candidate, reply::printable, tls::Encryption,
+};
 
 /// Longest wait before suspended recipients are looked at again: a node that was away when the
 /// suspension ended does not know of its end.
@@ -104,11 +106,11 @@ pub(crate) struct Early {
 pub(crate) struct Wanted {
     kind: Kind,
     to: String,
-    recipients: Vec<Subject>,
+    recipients: Vec<ReportedAddress>,
 }
 
 /// An address in a report, with the number of its recipient and its key in the outcome.
-type Subject = (Reported, (u32, String));
+type ReportedAddress = (Reported, (u32, String));
 
 /// A report cannot be created, so the result that needs it must not be recorded.
 #[derive(Debug, thiserror::Error)]
@@ -131,35 +133,35 @@ impl Attempted<'_> {
     pub(crate) fn judge(
         &self,
         address: &str,
-        answer: Answer,
+        answer: RecipientResult,
         mx: Option<bool>,
         status: Option<Status>,
     ) -> Option<Judgement> {
         let cause = match &answer {
-            Answer::Deferred { cause, .. } => *cause,
+            RecipientResult::Deferred { cause, .. } => *cause,
             _ => Cause::Other,
         };
         let next = || self.routing.retry(address, &DeliveryError { cause, mx }).next(self.age());
         let later = |wait| Verdict::Deferred { next_due: self.now.plus(wait) };
         let said = Status::of_answer;
         let (verdict, text, status) = match answer {
-            Answer::Fenced => return None,
-            Answer::Delivered(text) => {
+            RecipientResult::Fenced => return None,
+            RecipientResult::Delivered(text) => {
                 let status = said(&text).unwrap_or(Status::SUCCESS);
                 (Verdict::Delivered, text, status)
             }
-            Answer::Failed(text) => {
+            RecipientResult::Failed(text) => {
                 let status = status.or_else(|| said(&text)).unwrap_or(Status::UNDEFINED);
                 (Verdict::Failed, text, status)
             }
-            Answer::Unread(text) => {
+            RecipientResult::Unread(text) => {
                 (later(next().unwrap_or(UNREAD_RETRY)), text, Status::SYSTEM.in_class(4))
             }
-            Answer::Suspended { text, until } => {
+            RecipientResult::Suspended { text, until } => {
                 let next_due = until.min(self.now.plus(SUSPENDED_RETRY));
                 (Verdict::Deferred { next_due }, text, Status::NOT_ACCEPTING)
             }
-            Answer::Deferred { text, .. } => {
+            RecipientResult::Deferred { text, .. } => {
                 let status = status.or_else(|| said(&text)).unwrap_or_else(|| status_of(cause));
                 match next() {
                     Some(wait) => (later(wait), text, status),
@@ -248,7 +250,7 @@ impl Attempted<'_> {
         }
         let warn = !self.message.warned && self.age() >= self.routing.options().delay_warning;
         let (mut failed, mut late) = (BTreeMap::new(), BTreeMap::new());
-        let mut successes: BTreeMap<Kind, BTreeMap<String, Vec<Subject>>> = BTreeMap::new();
+        let mut successes: BTreeMap<Kind, BTreeMap<String, Vec<ReportedAddress>>> = BTreeMap::new();
         for result in results {
             if result.address.return_path.is_empty() {
                 // `errors-to=""`: nobody wants reports.
@@ -259,7 +261,7 @@ impl Attempted<'_> {
                     continue;
                 };
                 let asked = |what| asks(&attempt.recipient.notify, what);
-                let list: &mut BTreeMap<String, Vec<Subject>> =
+                let list: &mut BTreeMap<String, Vec<ReportedAddress>> =
                     match (&result.verdict, result.success) {
                         (Verdict::Failed, _) if asked("FAILURE") => &mut failed,
                         (Verdict::Deferred { .. }, _) if warn && asked("DELAY") => &mut late,
@@ -282,7 +284,7 @@ impl Attempted<'_> {
             }
         }
         let until = self.give_up_time(&late);
-        let of = |kind: Kind, lists: BTreeMap<String, Vec<Subject>>| {
+        let of = |kind: Kind, lists: BTreeMap<String, Vec<ReportedAddress>>| {
             lists.into_iter().map(move |(to, recipients)| Wanted { kind, to, recipients })
         };
         of(Kind::Failed, failed)
@@ -307,7 +309,7 @@ impl Attempted<'_> {
     }
 
     /// Returns when the last of the delayed recipients will be given up.
-    fn give_up_time(&self, late: &BTreeMap<String, Vec<Subject>>) -> UnixMs {
+    fn give_up_time(&self, late: &BTreeMap<String, Vec<ReportedAddress>>) -> UnixMs {
         let longest = late
             .values()
             .flatten()

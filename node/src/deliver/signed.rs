@@ -113,7 +113,7 @@ async fn for_member(
     let Some(first) = delivery.addresses.first() else { return Ok(Bytes::new()) };
     let number = first.recipients.first().and_then(|number| usize::try_from(*number).ok());
     let member = number.and_then(|number| message.recipients.get(number));
-    let member = member.filter(|_| first.marked_sender.is_some());
+    let member = member.filter(|_| first.tagged_sender.is_some());
     let member = member.map(|member| member.recipient.address.as_str());
     let fields = Bytes::from(context.parts.lists.member_fields(&first.return_path, member));
     // The list has addressed the post to itself. The return path may still be the poster's.

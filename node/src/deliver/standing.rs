@@ -36,7 +36,7 @@ pub(super) async fn obey(
     replica: &Arc<Replica>,
     message: &Arc<QueuedMessage>,
 ) -> Option<Ended> {
-    let order = (context.parts.orders)().about(message, context.parts.clock.now())?;
+    let order = (context.parts.active_rules)().about(message, context.parts.clock.now())?;
     let Order { rule, mut wanted, recipients } = order;
     if wanted.verb == Verb::Bounce && message.envelope.sender.is_empty() {
         // A bounce has no sender who could be told.
@@ -108,8 +108,8 @@ pub(super) async fn wait_for_unlock(
 
 /// Takes addresses with a suspended destination out of the transactions of a plan, and defers them.
 pub(super) fn suspend(context: &DeliveryContext, plan: &mut Plan) {
-    let (orders, now) = ((context.parts.orders)(), context.parts.clock.now());
-    if orders.suspending(now).is_empty() {
+    let (active_rules, now) = ((context.parts.active_rules)(), context.parts.clock.now());
+    if active_rules.suspending(now).is_empty() {
         return;
     }
     let Plan { deliveries, decided, .. } = plan;
@@ -119,7 +119,7 @@ pub(super) fn suspend(context: &DeliveryContext, plan: &mut Plan) {
         for address in addresses {
             let domain = AddrSpec::new(&address.rcpt.address).domain();
             let names = hosts.iter().map(|host| host.name.as_str());
-            match orders.suspended(domain, names, now) {
+            match active_rules.suspended(domain, names, now) {
                 Some(Suspension { rule, text, until }) => {
                     context.suspended_by().insert(rule);
                     decided.push(Decided {
@@ -141,8 +141,8 @@ pub(super) async fn follow_suspensions(context: &DeliveryContext) {
     loop {
         sleep(STANDING_POLL).await;
         let now = context.parts.clock.now();
-        let orders = (context.parts.orders)();
-        let locked = orders.locks.users(now);
+        let active_rules = (context.parts.active_rules)();
+        let locked = active_rules.locks.users(now);
         let ended: Vec<String> =
             context.locked().extract_if(.., |user| !locked.contains(user)).collect();
         // Another node may have deferred their mail.
@@ -155,7 +155,7 @@ pub(super) async fn follow_suspensions(context: &DeliveryContext) {
             let count = resume(context, now, of_user).await;
             info!(user, count, "lock ended");
         }
-        let suspending = orders.suspending(now);
+        let suspending = active_rules.suspending(now);
         let ended: Vec<u64> =
             context.suspended_by().extract_if(.., |rule| !suspending.contains(rule)).collect();
         for rule in ended {

@@ -26,12 +26,13 @@ use ppsw_spool::{
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::secured::Publications;
 use crate::{
     auth::provenance,
-    client::{envelope::Answer, sts::StsPolicies, traits::BodySource},
+    client::{
+        envelope::RecipientResult, secured::Publications, sts::StsPolicies, traits::BodySource,
+    },
     deliver::tls_reports::TlsSessions,
-    shared::batv::Tagged,
+    shared::batv::BatvSenders,
 };
 
 /// The partitions of this node.
@@ -52,8 +53,8 @@ pub trait Routing: Send + Sync + 'static {
     /// Returns the retry rule for an address and a delivery error.
     fn retry(&self, address: &str, error: &DeliveryError) -> RetryRule;
     /// Returns the sender that the next hop gets, if it is another one. See
-    /// [`Configuration::marked_sender`].
-    fn marked_sender(
+    /// [`Configuration::tagged_sender`].
+    fn tagged_sender(
         &self,
         _sender: &str,
         _user: &str,
@@ -106,13 +107,13 @@ pub(crate) trait ListProgram: Send + Sync + 'static {
 /// Result of the list program.
 #[derive(Clone, Debug)]
 pub(crate) struct Processed {
-    pub(crate) answer: Answer,
+    pub(crate) answer: RecipientResult,
     /// Messages that enter the queue when the result is recorded.
     pub(crate) made: Vec<Created>,
 }
 
-impl From<Answer> for Processed {
-    fn from(answer: Answer) -> Self {
+impl From<RecipientResult> for Processed {
+    fn from(answer: RecipientResult) -> Self {
         Self { answer, made: Vec::new() }
     }
 }
@@ -184,9 +185,9 @@ impl Forward for ppsw_control::Plane {
     async fn run_program(
         &self,
         node: &str,
-        pieces: mpsc::Receiver<pb::ProgramPiece>,
+        chunks: mpsc::Receiver<pb::ProgramPiece>,
     ) -> Result<pb::ProgramEnd, String> {
-        Self::run_program(self, node, ReceiverStream::new(pieces)).await
+        Self::run_program(self, node, ReceiverStream::new(chunks)).await
     }
 }
 
@@ -197,7 +198,7 @@ pub struct ConfiguredRouter {
     dns: Arc<dyn Dns>,
     rules: Arc<Rules>,
     sts: Option<(StsPolicies, TlsSessions)>,
-    tagged: Tagged,
+    tagged: BatvSenders,
 }
 
 struct Rules {
@@ -213,7 +214,7 @@ struct Configured {
     dns: Arc<dyn Dns>,
     rules: Arc<Rules>,
     sts: Option<(StsPolicies, TlsSessions)>,
-    tagged: Tagged,
+    tagged: BatvSenders,
 }
 
 impl ConfiguredRouter {
@@ -224,7 +225,7 @@ impl ConfiguredRouter {
         let parse = |text: &str| text.parse::<RetryRule>().expect("a constant rule");
         let rules =
             Arc::new(Rules { only: None, ours: parse(RULE_OURS), others: parse(RULE_OTHERS) });
-        Self { configuration, dns, rules, sts: None, tagged: Tagged::default() }
+        Self { configuration, dns, rules, sts: None, tagged: BatvSenders::default() }
     }
 
     /// Obeys what other domains publish about TLS: DANE and MTA-STS. Counts their failures in
@@ -236,7 +237,7 @@ impl ConfiguredRouter {
 
     /// Records there which senders use tagged return paths.
     #[must_use]
-    pub fn with_tagged(self, tagged: Tagged) -> Self {
+    pub fn with_tagged(self, tagged: BatvSenders) -> Self {
         Self { tagged, ..self }
     }
 
@@ -315,14 +316,14 @@ impl Routing for Configured {
         let ours = self.configuration.retries_longer(domain);
         if ours { self.rules.ours.clone() } else { self.rules.others.clone() }
     }
-    fn marked_sender(
+    fn tagged_sender(
         &self,
         sender: &str,
         user: &str,
         recipient: &str,
         forwarded: bool,
     ) -> Option<String> {
-        let marked = self.configuration.marked_sender(sender, user, recipient, forwarded);
+        let marked = self.configuration.tagged_sender(sender, user, recipient, forwarded);
         let user = self.configuration.tagging_user(sender, user);
         self.tagged.note(sender, user, marked.is_some(), SystemClock.now());
         marked

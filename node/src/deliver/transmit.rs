@@ -17,10 +17,10 @@ use super::destinations::{HostPermit, Permits};
 use crate::{
     client::{
         connect::Connector,
-        envelope::{Answer, Mail, Rcpt, Sent},
+        envelope::{Mail, Rcpt, RecipientResult, Sent},
         hosts::{Candidate, DownHosts, Tries, candidates},
         pool::Pool,
-        session::{Line, Remote, Session, SessionError},
+        session::{ConnectionKey, Remote, Session, SessionError},
         surplus::Further,
         tls::{Encryption, Trust},
         tls_failure::Failure,
@@ -37,7 +37,7 @@ use crate::{
 /// Answers of one host in one transaction.
 struct Heard {
     /// One for each recipient.
-    answers: Vec<Answer>,
+    answers: Vec<RecipientResult>,
     /// See [`transaction::Outcome`].
     further: Option<Further>,
     /// Whether the host sends notifications (DSN).
@@ -152,8 +152,11 @@ impl Transmitter {
     pub(crate) async fn transmit(&self, what: &Transmission<'_>, hosts: Hosts) -> Vec<Sent> {
         let begin = self.clock.instant();
         let nobody = "no host to deliver to".to_owned();
-        let untried =
-            Sent::new(Answer::Deferred { text: nobody, elsewhere: true, cause: Cause::Other });
+        let untried = Sent::new(RecipientResult::Deferred {
+            text: nobody,
+            elsewhere: true,
+            cause: Cause::Other,
+        });
         let mut sent = vec![untried; what.recipients.len()];
         let mut tries = Tries::new(hosts.candidates.clone());
         let mut permit = hosts.permit;
@@ -215,7 +218,8 @@ impl Transmitter {
         asked: &[usize],
     ) -> Heard {
         let recipients: Vec<Rcpt> = asked.iter().map(|i| what.recipients[*i].clone()).collect();
-        let line = Line::new(what.destination, candidate, self.source(what, candidate.address));
+        let line =
+            ConnectionKey::new(what.destination, candidate, self.source(what, candidate.address));
         // Number of transactions that a connection had carried when the host accepted no more over
         // it.
         let mut limit = None;
@@ -246,10 +250,10 @@ impl Transmitter {
                 }
                 return self.end(what, session, outcome).await;
             }
-            Err(SessionError::Fenced) => Answer::Fenced,
+            Err(SessionError::Fenced) => RecipientResult::Fenced,
             Err(error) => {
                 let cause = error.cause();
-                Answer::Deferred { text: error.to_string(), elsewhere: true, cause }
+                RecipientResult::Deferred { text: error.to_string(), elsewhere: true, cause }
             }
         };
         let answers = vec![answer; recipients.len()];
@@ -299,7 +303,7 @@ impl Transmitter {
         &self,
         what: &Transmission<'_>,
         candidate: &Candidate,
-        line: &Line,
+        line: &ConnectionKey,
         opened: &Result<Session, SessionError>,
     ) {
         let Some(to) = what.recipients.first() else { return };
@@ -327,7 +331,7 @@ impl Transmitter {
         &self,
         what: &Transmission<'_>,
         candidate: &Candidate,
-        line: &Line,
+        line: &ConnectionKey,
     ) -> Result<Session, SessionError> {
         let grant = match (&line.auth, &self.tokens) {
             (Some(Auth::Token { grant_file, .. }), Some(tokens)) => Some((tokens, grant_file)),
@@ -365,15 +369,17 @@ impl Transmitter {
     }
 }
 
-fn is_without_route(answer: &Answer) -> bool {
-    matches!(answer, Answer::Deferred { cause: Cause::NoRoute, .. })
+fn is_without_route(answer: &RecipientResult) -> bool {
+    matches!(answer, RecipientResult::Deferred { cause: Cause::NoRoute, .. })
 }
 
 /// Whether nobody answered for the destination, because it is down or wants to be left alone. A
 /// `4xx` to a recipient is an answer.
 pub(crate) fn is_unanswered(sent: &[Sent]) -> bool {
     let unanswered = |sent: &Sent| match &sent.answer {
-        Answer::Deferred { cause, elsewhere: true, .. } => !matches!(cause, Cause::Reply { .. }),
+        RecipientResult::Deferred { cause, elsewhere: true, .. } => {
+            !matches!(cause, Cause::Reply { .. })
+        }
         _ => false,
     };
     sent.iter().all(unanswered)
@@ -388,7 +394,7 @@ fn note_down(sent: &mut [Sent], candidate: &Candidate, cause: Cause, left: Durat
             candidate.address.ip(),
             humantime::format_duration(Duration::from_secs(left.as_secs() + 1)),
         );
-        slot.answer = Answer::Deferred { text, elsewhere: true, cause };
+        slot.answer = RecipientResult::Deferred { text, elsewhere: true, cause };
         slot.mx = Some(candidate.mx);
     }
 }

@@ -172,7 +172,7 @@ fn judged(message: &QueuedMessage, number: u32, text: &str) -> Judged {
         recipients: vec![number],
         parents: Vec::new(),
         return_path: sender_for(message, number),
-        marked_sender: None,
+        tagged_sender: None,
     };
     Judged::without_host(address, Verdict::Failed, text.to_owned())
 }

@@ -1,8 +1,8 @@
-//! Mails to the other addresses of a list: commands, confirmations and decisions.
+//! Handles mail to the administrative addresses of a list: commands, confirmations and decisions.
 
 use std::sync::Arc;
 
-use ppsw_lists::{Join, Letter, Settings, Subscription};
+use ppsw_lists::{Join, Notice, Settings, Subscription};
 use ppsw_mail::message::HeaderBuilder;
 use ppsw_manage::{Decision, set_member};
 use ppsw_spool::queue::{BodyReader, Envelope, Provenance, Recipient, SenderKind};
@@ -10,20 +10,20 @@ use ppsw_spool::queue::{BodyReader, Envelope, Provenance, Recipient, SenderKind}
 use super::{DONE, Job, content::derive, held::quarantine};
 use crate::{
     auth::provenance::kind_of,
-    client::{envelope::Answer, traits::Whole},
+    client::{envelope::RecipientResult, traits::Whole},
 };
 
 /// Longest reason that the author of a rejected message sees.
 const REASON_CHARS_MAX: usize = 300;
 
 impl Job<'_> {
-    /// Whether this mail deserves no answer: nobody has written it.
+    /// Checks for bounces and auto-replies. Answering them would cause loops and backscatter.
     fn is_automatic(&self) -> bool {
         self.message.envelope.sender.is_empty() || self.received.is_automatic_reply
     }
 
     /// Answers a command, or passes the mail on to the managers.
-    pub(super) async fn request(&mut self) -> Result<Answer, String> {
+    pub(super) async fn request(&mut self) -> Result<RecipientResult, String> {
         let subject = self.received.subject.trim().to_lowercase();
         let is_command = |word: &str| {
             subject == word || subject.is_empty() && self.received.first_word() == word
@@ -31,7 +31,7 @@ impl Job<'_> {
         if !self.is_automatic() {
             if is_command("help") {
                 if let Some(author) = self.received.authors.first().cloned() {
-                    self.send(&Letter::help(&self.list, &author)).await?;
+                    self.send(&Notice::help(&self.list, &author)).await?;
                 }
                 return DONE;
             }
@@ -49,8 +49,8 @@ impl Job<'_> {
         DONE
     }
 
-    /// Asks the sender to confirm a wish to join or leave.
-    pub(super) async fn join_or_leave(&mut self, joins: bool) -> Result<Answer, String> {
+    /// Asks the sender to confirm a subscription change (double opt-in).
+    pub(super) async fn join_or_leave(&mut self, joins: bool) -> Result<RecipientResult, String> {
         let Some(who) = self.received.authors.first().cloned().filter(|_| !self.is_automatic())
         else {
             return DONE;
@@ -59,15 +59,15 @@ impl Job<'_> {
         let members = self.list.table("members");
         let is_member =
             self.configuration.tables().find(&members, &who).is_some_and(|found| !found.is_empty());
-        let letter = if joins && settings.subscription == Subscription::Closed {
+        let notice = if joins && settings.subscription == Subscription::Closed {
             let text = format!(
                 "This list is closed. To subscribe, ask its managers at {}.",
                 self.list.other("owner")
             );
-            Letter::note(&self.list, &who, "subscription is closed", &text)
+            Notice::note(&self.list, &who, "subscription is closed", &text)
         } else if joins == is_member {
             let text = if joins { "is already subscribed" } else { "is not subscribed" };
-            Letter::note(&self.list, &who, "subscription unchanged", &format!("{who} {text}."))
+            Notice::note(&self.list, &who, "subscription unchanged", &format!("{who} {text}."))
         } else {
             let join = Join { joins, list: self.list.name.to_owned(), address: who.clone() };
             let key = join.sign(&self.parts().site.keys, self.parts().clock.now().0);
@@ -76,15 +76,15 @@ impl Job<'_> {
                 .parts()
                 .link(&join)
                 .filter(|_| settings.subscription == Subscription::Open || !joins);
-            let answer_to = self.list.other(&format!("confirm+{key}"));
-            Letter::confirm(&self.list, &who, joins, answer_to, url.as_deref())
+            let reply_to = self.list.other(&format!("confirm+{key}"));
+            Notice::confirm(&self.list, &who, joins, reply_to, url.as_deref())
         };
-        self.send(&letter).await?;
+        self.send(&notice).await?;
         DONE
     }
 
-    /// Somebody has answered the question of [`Self::join_or_leave`].
-    pub(super) async fn confirm(&mut self, key: &str) -> Result<Answer, String> {
+    /// Handles the reply to the confirmation request of [`Self::join_or_leave`].
+    pub(super) async fn confirm(&mut self, key: &str) -> Result<RecipientResult, String> {
         let Some(who) = self.received.authors.first().cloned().filter(|_| !self.is_automatic())
         else {
             return DONE;
@@ -94,7 +94,7 @@ impl Job<'_> {
         if !join.is_signed(&self.parts().site.keys, key, self.parts().clock.now().0) {
             let text = "5.7.1 invalid or expired confirmation; reply within seven days, from the \
                         address that received the request";
-            return Ok(Answer::Failed(text.to_owned()));
+            return Ok(RecipientResult::Failed(text.to_owned()));
         }
         let settings = Settings::of(self.configuration.tables(), &self.list);
         let is_approved = kind_of(&self.message.envelope) == SenderKind::ListPost;
@@ -106,13 +106,13 @@ impl Job<'_> {
         crate::sys::blocking::drive(async move { set_member(&site, &list, &member, joins).await })
             .await?;
         let text = if joins { "has been subscribed" } else { "has been unsubscribed" };
-        let note = Letter::note(&self.list, &who, "request confirmed", &format!("{who} {text}."));
+        let note = Notice::note(&self.list, &who, "request confirmed", &format!("{who} {text}."));
         self.send(&note).await?;
         DONE
     }
 
-    /// Holds the wish to join like a message. If a moderator approves it, it comes to [`Self::confirm`] again.
-    async fn ask_to_join(&mut self, who: &str, key: &str) -> Result<Answer, String> {
+    /// Holds a subscription request for moderation. If a moderator approves it, it comes to [`Self::confirm`] again.
+    async fn ask_to_join(&mut self, who: &str, key: &str) -> Result<RecipientResult, String> {
         let id = self.parts().new_id()?;
         let why = format!("{who} wants to subscribe");
         let envelope = Envelope {
@@ -133,17 +133,17 @@ impl Job<'_> {
             .body("");
         self.made.push(derive(self.replica, id, envelope, &mut Whole(Some(content.into()))).await?);
         let decide = self.decision_address(id)?;
-        self.send(&Letter::held(&self.list, &self.received, &why, decide, None)).await?;
+        self.send(&Notice::held(&self.list, &self.received, &why, decide, None)).await?;
         DONE
     }
 
-    /// A moderator has answered.
-    pub(super) async fn moderate(&mut self, key: &str) -> Result<Answer, String> {
+    /// Handles a moderator's reply.
+    pub(super) async fn moderate(&mut self, key: &str) -> Result<RecipientResult, String> {
         if self.is_automatic() {
             return DONE;
         }
         let Some(id) = self.decided(key) else {
-            return Ok(Answer::Failed("5.7.1 invalid moderation address".to_owned()));
+            return Ok(RecipientResult::Failed("5.7.1 invalid moderation address".to_owned()));
         };
         let word = self.received.first_word();
         let decision = match word.as_str() {
@@ -152,7 +152,7 @@ impl Job<'_> {
             word if word.starts_with("discard") => Decision::Discard,
             _ => {
                 let text = "5.6.0 the first word of your reply must be approve, reject or discard";
-                return Ok(Answer::Failed(text.to_owned()));
+                return Ok(RecipientResult::Failed(text.to_owned()));
             }
         };
         let by = self.received.authors.first().cloned().unwrap_or_default();
@@ -164,7 +164,7 @@ impl Job<'_> {
         if !decided {
             let text =
                 "This message is no longer held: it has already been moderated, or it has expired.";
-            self.send(&Letter::note(&self.list, &by, "message no longer held", text)).await?;
+            self.send(&Notice::note(&self.list, &by, "message no longer held", text)).await?;
         }
         DONE
     }

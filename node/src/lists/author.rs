@@ -5,14 +5,13 @@ use ppsw_policy::dns::Dns;
 
 use crate::auth::verify::Records;
 
-/// Whether a changed message would fail at its readers. If that is not known, it is assumed.
+/// Checks if a modified message would be refused under DMARC. Assumes so if that is unknown.
 pub(super) async fn forbids_changes(dns: &dyn Dns, domain: &str) -> bool {
     let policy = dmarc::published_policy(&Records(dns), domain).await;
     !matches!(policy, Ok(None | Some(Policy::None)))
 }
 
-/// Whether readers would take a signature of `signer` as proof of an author in `domain`. If that is
-/// not known, it is assumed.
+/// Checks if `signer` is in DMARC alignment with `domain`. Assumes so if that is unknown.
 pub(super) async fn is_vouched_for(dns: &dyn Dns, domain: &str, signer: &str) -> bool {
     let is_below = |inner: &str, outer: &str| {
         inner.strip_suffix(outer).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))

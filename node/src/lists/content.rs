@@ -36,9 +36,9 @@ impl Head {
     ) -> Result<Self, LogError> {
         let (mut reader, mut bytes) = (BodyReader::new(Arc::clone(replica), message), Vec::new());
         while bytes.len() < HEAD_BYTES_MAX
-            && let Some(piece) = reader.next().await?
+            && let Some(chunk) = reader.next().await?
         {
-            bytes.extend_from_slice(&piece);
+            bytes.extend_from_slice(&chunk);
         }
         bytes.truncate(HEAD_BYTES_MAX);
         Ok(Self { bytes: bytes.into(), size: message.size })
@@ -90,12 +90,12 @@ impl BodySource for Copy {
         if let Some(before) = self.before.take() {
             return Ok(Some(before));
         }
-        while let Some(mut piece) = self.post.next().await? {
-            let skipped = self.skip.min(piece.len());
-            piece.advance(skipped);
+        while let Some(mut chunk) = self.post.next().await? {
+            let skipped = self.skip.min(chunk.len());
+            chunk.advance(skipped);
             self.skip -= skipped;
-            if !piece.is_empty() {
-                return Ok(Some(piece));
+            if !chunk.is_empty() {
+                return Ok(Some(chunk));
             }
         }
         Ok(self.after.take())
@@ -111,8 +111,8 @@ pub(super) async fn derive(
 ) -> Result<Created, String> {
     let unstored = |error| format!("cannot store a new message: {error}");
     let mut draft = replica.derive(id);
-    while let Some(piece) = content.next().await.map_err(|error| error.to_string())? {
-        draft.write(&piece).await.map_err(unstored)?;
+    while let Some(chunk) = content.next().await.map_err(|error| error.to_string())? {
+        draft.write(&chunk).await.map_err(unstored)?;
     }
     draft.finish(envelope, COMMIT_DEADLINE).await.map_err(unstored)
 }

@@ -19,7 +19,7 @@ use std::{
 use async_trait::async_trait;
 use ppsw_control::{Plane, Verb};
 use ppsw_lists::{
-    Join, Letter, List, PROTOCOL, Purpose, Received, Settings, Writer, judge_envelope,
+    Join, List, Notice, PROTOCOL, Purpose, Received, Settings, Writer, judge_envelope,
     personal_fields, purpose,
 };
 use ppsw_mail::{AddrSpec, message::local_origin};
@@ -36,22 +36,22 @@ use tokio::sync::watch;
 
 use crate::{
     auth::sign,
-    client::{envelope::Answer, traits::Whole},
+    client::{envelope::RecipientResult, traits::Whole},
     deliver::traits::{ListProgram, Processed},
 };
 use bounces::Bounces;
 use content::{Head, derive};
 pub(crate) use held::is_held_by_list;
 
-/// Waits before a message is tried again that could not be handled: at first, and later.
+/// Retry delays for a message that could not be handled: at first, and later.
 const RETRY_MIN: Duration = Duration::from_secs(3);
 const RETRY_MAX: Duration = Duration::from_secs(600);
 
-/// How long a message is tried so often.
+/// Message age up to which the shorter delay applies.
 const SOON_MAX: Duration = Duration::from_secs(24 * 3_600);
 
-/// The parts of the node that the program uses.
-pub(crate) struct Parts {
+/// The dependencies of the list program.
+pub(crate) struct ListDeps {
     pub(crate) plane: Plane,
     pub(crate) site: Site,
     pub(crate) configuration: watch::Receiver<Arc<Configuration>>,
@@ -68,7 +68,7 @@ pub(crate) struct Parts {
 pub(crate) struct Lists(Arc<OnceLock<Program>>);
 
 struct Program {
-    parts: Parts,
+    parts: ListDeps,
     bounces: Bounces,
 }
 
@@ -85,13 +85,13 @@ struct Job<'a> {
 }
 
 impl Lists {
-    pub(crate) fn start(&self, parts: Parts) {
+    pub(crate) fn start(&self, parts: ListDeps) {
         let program = Program { parts, bounces: Bounces::default() };
         // Called once, when the node starts.
         let _ = self.0.set(program);
     }
 
-    /// Decides about a held message of a list. Returns false if it is held no more.
+    /// Decides about a held message of a list. Returns false if it is no longer held.
     ///
     /// # Errors
     /// Why it did not work.
@@ -124,7 +124,9 @@ impl ListProgram for Lists {
         let (local, domain) = AddrSpec::new(&address).parts_or("");
         let exists = |name: &str| configuration.tables().has(&format!("lists/{name}/members"));
         let Some((name, purpose)) = purpose(local, exists) else {
-            return Processed::from(Answer::Failed(format!("5.1.1 there is no list {local}")));
+            return Processed::from(RecipientResult::Failed(format!(
+                "5.1.1 there is no list {local}"
+            )));
         };
         let name = name.to_ascii_lowercase();
         let list = List { name: &name, domain };
@@ -137,7 +139,7 @@ impl ListProgram for Lists {
         }
         let head = match Head::read(replica, message).await {
             Ok(head) => head,
-            Err(error) => return Processed::from(Answer::Unread(error.to_string())),
+            Err(error) => return Processed::from(RecipientResult::Unread(error.to_string())),
         };
         let mut received = head.received().await;
         let filters = message.envelope.provenance.as_ref().map(|known| known.filters);
@@ -188,7 +190,7 @@ impl ListProgram for Lists {
     }
 }
 
-impl Parts {
+impl ListDeps {
     /// Returns the page on which somebody joins or leaves. `None`: nobody can reach these pages.
     fn link(&self, join: &Join) -> Option<String> {
         let url = Some(self.site.settings.url.as_str()).filter(|url| !url.is_empty())?;
@@ -203,36 +205,36 @@ impl Parts {
         self.spool.new_id().ok_or_else(|| "this node cannot create messages".to_owned())
     }
 
-    /// Writes a letter that an outcome in the partition of `replica` will create.
+    /// Writes a notice that an outcome in the partition of `replica` will create.
     async fn write(
         &self,
         replica: &Arc<Replica>,
         list: &List<'_>,
-        letter: &Letter,
+        notice: &Notice,
     ) -> Result<Created, String> {
         let id = self.new_id()?;
         let writer = Writer { host_name: &self.host_name, id, now: self.clock.now() };
-        let (envelope, content) = letter.to_message(list, &writer);
+        let (envelope, content) = notice.to_message(list, &writer);
         let envelope = Envelope { origin: self.origin(), ..envelope };
         derive(replica, id, envelope, &mut Whole(Some(content.into()))).await
     }
 }
 
-/// The answer if something does not work now. Most such faults end with an election, so the next try comes soon. After a day,
+/// The result of a temporary failure. Most such faults end with an election, so the next try comes soon. After a day,
 /// the retry rules decide.
-fn later(message: &QueuedMessage, now: UnixMs, text: String) -> Answer {
+fn later(message: &QueuedMessage, now: UnixMs, text: String) -> RecipientResult {
     let age = now.since(message.envelope.received);
     if age > SOON_MAX {
-        return Answer::Deferred { text, elsewhere: false, cause: Cause::Other };
+        return RecipientResult::Deferred { text, elsewhere: false, cause: Cause::Other };
     }
     let wait = (age / 4).clamp(RETRY_MIN, RETRY_MAX);
-    Answer::Suspended { text, until: now.plus(wait) }
+    RecipientResult::Suspended { text, until: now.plus(wait) }
 }
 
-const DONE: Result<Answer, String> = Ok(Answer::Delivered(String::new()));
+const DONE: Result<RecipientResult, String> = Ok(RecipientResult::Delivered(String::new()));
 
 impl Job<'_> {
-    fn parts(&self) -> &Parts {
+    fn parts(&self) -> &ListDeps {
         &self.program.parts
     }
 
@@ -257,8 +259,8 @@ impl Job<'_> {
         }
     }
 
-    async fn send(&mut self, letter: &Letter) -> Result<(), String> {
-        let created = self.parts().write(self.replica, &self.list, letter).await?;
+    async fn send(&mut self, notice: &Notice) -> Result<(), String> {
+        let created = self.parts().write(self.replica, &self.list, notice).await?;
         self.made.push(created);
         Ok(())
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use ppsw_control::HOLD_LEVEL;
-use ppsw_lists::{Author, Composed, Letter, List, Post, Settings, Verdict, compose, judge};
+use ppsw_lists::{Author, Composed, List, Notice, Post, Settings, Verdict, compose, judge};
 use ppsw_mail::message::{Authors, header_and_body};
 use ppsw_policy::tables::canonical;
 use ppsw_spool::queue::{AuthResult, Envelope, MessageId, Provenance};
@@ -18,15 +18,15 @@ use crate::{
         provenance::{inferred, signing_domain},
         sign::{Form, Signer, sign},
     },
-    client::envelope::Answer,
+    client::envelope::RecipientResult,
 };
 
 /// Returns the answer for a post that reaches neither members nor moderators.
-pub(super) fn refusal(verdict: &Verdict) -> Option<Answer> {
+pub(super) fn refusal(verdict: &Verdict) -> Option<RecipientResult> {
     match verdict {
-        Verdict::Refuse(why) => Some(Answer::Failed(why.clone())),
+        Verdict::Refuse(why) => Some(RecipientResult::Failed(why.clone())),
         Verdict::Discard => {
-            Some(Answer::Delivered("discarded: it is an automatic reply".to_owned()))
+            Some(RecipientResult::Delivered("discarded: it is an automatic reply".to_owned()))
         }
         Verdict::Distribute | Verdict::Moderate(_) | Verdict::Confirm(_) => None,
     }
@@ -34,7 +34,7 @@ pub(super) fn refusal(verdict: &Verdict) -> Option<Answer> {
 
 impl Job<'_> {
     /// Makes the copy for the members, which is held if somebody has to approve it.
-    pub(super) async fn post(&mut self) -> Result<Answer, String> {
+    pub(super) async fn post(&mut self) -> Result<RecipientResult, String> {
         let settings = Settings::of(self.configuration.tables(), &self.list);
         let sender = &self.message.envelope.sender;
         let verdict = judge(&self.configuration, &self.list, &settings, sender, &self.received);
@@ -56,7 +56,7 @@ impl Job<'_> {
         let mut composed = self.compose(settings, author).await;
         if composed.body_start == self.head.bytes.len() && !self.head.is_whole() {
             let text = "5.3.4 the header is too long, or no empty line separates it from the body";
-            return Ok(Answer::Failed(text.to_owned()));
+            return Ok(RecipientResult::Failed(text.to_owned()));
         }
         if author == Author::Kept {
             self.sign(&mut composed, &provenance).await?;
@@ -81,18 +81,18 @@ impl Job<'_> {
         why: &str,
     ) -> Result<(), String> {
         let decide = self.decision_address(copy)?;
-        let letter = match (verdict, self.received.authors.first()) {
+        let notice = match (verdict, self.received.authors.first()) {
             (Verdict::Confirm(members), Some(author)) => {
-                Letter::large(&self.list, author, *members, &self.received, decide)
+                Notice::large(&self.list, author, *members, &self.received, decide)
             }
             _ => {
                 let url = &self.parts().site.settings.url;
                 let page = format!("{url}/manage/lists/{}/held", self.list.name);
                 let page = Some(page.as_str()).filter(|_| !url.is_empty());
-                Letter::held(&self.list, &self.received, why, decide, page)
+                Notice::held(&self.list, &self.received, why, decide, page)
             }
         };
-        self.send(&letter).await
+        self.send(&notice).await
     }
 
     async fn provenance(&self) -> Provenance {
@@ -112,7 +112,7 @@ impl Job<'_> {
                 .authentication
                 .as_ref()
                 .is_some_and(|found| found.dmarc == AuthResult::Pass);
-        // The list's signature must not confirm an author of ours whom nobody has authenticated.
+        // The list's DKIM signature must not vouch for an unauthenticated author in our domains.
         let signer = ring.of(self.list.domain).first().filter(|_| !is_proven);
         let authors = self.head.parse(|head| Authors::of(header_and_body(head).0)).await;
         if authors.addresses().is_empty() && (settings.changes_messages() || signer.is_some()) {
@@ -142,8 +142,7 @@ impl Job<'_> {
         self.head.parse(work).await
     }
 
-    /// Signs a copy for its author, if this cluster would do so without the list. Otherwise the author's domain could
-    /// disown it (DMARC).
+    /// Signs a copy for its author, if this cluster would do so without the list. Otherwise it could fail DMARC.
     async fn sign(&self, composed: &mut Composed, provenance: &Provenance) -> Result<(), String> {
         let domain = signing_domain(provenance).filter(|own| self.configuration.signs_for(own));
         let Some(domain) = domain else { return Ok(()) };

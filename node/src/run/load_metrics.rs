@@ -37,6 +37,6 @@ impl LoadMetrics for NodeLoad {
     }
 
     fn shed_percent(&self, personality: &str) -> u8 {
-        self.plane.orders().shed_percent(personality, SystemClock.now())
+        self.plane.active_rules().shed_percent(personality, SystemClock.now())
     }
 }

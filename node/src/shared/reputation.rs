@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use ppsw_policy::clients::{
-    ClientRecord, Clients, Counts, History, News, Period, Records, Reset, Subject, Try, TryId,
-    Wanted,
+    ClientRecord, Clients, Counts, History, Period, Records, ReputationKey, Reset, StateUpdate,
+    Try, TryId, Wanted,
 };
 use ppsw_proto::control as pb;
 use ppsw_spool::env::{Clock, UnixMs};
@@ -14,11 +14,11 @@ use crate::{
     observe::trace::network,
     shared::{
         broadcast::{PAGE_RECORDS, Topic},
-        cache::{Learned, Record},
+        cache::{Persistent, Record},
     },
 };
 
-/// How often a node tells the others. A client that has to wait comes back after minutes.
+/// Interval between broadcasts. A client that has to wait comes back after minutes.
 const TELL_PERIOD: Duration = Duration::from_secs(5);
 
 /// Records in one answer, some hundred kilobytes.
@@ -35,18 +35,18 @@ impl Topic for Clients {
         TELL_PERIOD
     }
 
-    fn take_news(&self) -> pb::ClientNews {
-        to_proto(self.news())
+    fn take_update(&self) -> pb::ClientNews {
+        to_proto(self.take_pending())
     }
 
-    fn learn(&self, news: &mut pb::ClientNews, now: UnixMs) {
-        Self::learn(self, from_proto(news, now), now);
+    fn learn(&self, update: &mut pb::ClientNews, now: UnixMs) {
+        Self::learn(self, from_proto(update, now), now);
     }
 
     fn snapshot(&self) -> Vec<pb::ClientNews> {
         let Records { histories, tries, resets } = Self::snapshot(self);
         let resets: Vec<_> = resets.iter().map(reset_to_proto).collect();
-        let history = |(subject, history): &(Subject, History)| pb::ClientHistory {
+        let history = |(subject, history): &(ReputationKey, History)| pb::ClientHistory {
             network: subject.network.to_string(),
             domain: subject.domain.clone(),
             numbers: history.to_numbers(),
@@ -67,7 +67,8 @@ impl Topic for Clients {
 
     fn merge(&self, page: pb::ClientNews, now: UnixMs) {
         let history = |heard: pb::ClientHistory| {
-            let subject = Subject { network: heard.network.parse().ok()?, domain: heard.domain };
+            let subject =
+                ReputationKey { network: heard.network.parse().ok()?, domain: heard.domain };
             Some((subject, History::from_numbers(&heard.numbers)?))
         };
         let records = Records {
@@ -124,8 +125,8 @@ pub(crate) fn forget(
     Ok(pb::ForgetClientsReply { network: network.to_string() })
 }
 
-fn to_proto(news: News) -> pb::ClientNews {
-    let News { acts, tries, forgotten } = news;
+fn to_proto(update: StateUpdate) -> pb::ClientNews {
+    let StateUpdate { acts, tries, forgotten } = update;
     pb::ClientNews {
         acts: acts.into_iter().map(|(subject, counts)| self::acts(subject, counts)).collect(),
         tries: tries.iter().map(try_to_proto).collect(),
@@ -156,23 +157,23 @@ fn reset_from_proto(heard: &pb::ReputationReset) -> Option<Reset> {
     Some(Reset { at: UnixMs(heard.at_ms), network: heard.network.parse().ok()? })
 }
 
-fn acts(subject: Subject, counts: Counts) -> pb::ClientActs {
+fn acts(subject: ReputationKey, counts: Counts) -> pb::ClientActs {
     let [accepted, refused, spam, infected, unknown_users] = counts.0;
     let counts = pb::ClientCounts { accepted, refused, spam, infected, unknown_users };
-    let Subject { network, domain } = subject;
+    let ReputationKey { network, domain } = subject;
     pb::ClientActs { network: network.to_string(), domain, counts: Some(counts) }
 }
 
 /// Leaves out what only a newer version can have sent.
-fn from_proto(news: &mut pb::ClientNews, now: UnixMs) -> News {
-    let acts = std::mem::take(&mut news.acts).into_iter().filter_map(|acts| {
+fn from_proto(update: &mut pb::ClientNews, now: UnixMs) -> StateUpdate {
+    let acts = std::mem::take(&mut update.acts).into_iter().filter_map(|acts| {
         let pb::ClientCounts { accepted, refused, spam, infected, unknown_users } = acts.counts?;
-        let subject = Subject { network: acts.network.parse().ok()?, domain: acts.domain };
+        let subject = ReputationKey { network: acts.network.parse().ok()?, domain: acts.domain };
         Some((subject, Counts([accepted, refused, spam, infected, unknown_users])))
     });
-    let tries = std::mem::take(&mut news.tries).iter().filter_map(try_from_proto).collect();
+    let tries = std::mem::take(&mut update.tries).iter().filter_map(try_from_proto).collect();
     let (resets, networks) =
-        (std::mem::take(&mut news.resets), std::mem::take(&mut news.forgotten));
+        (std::mem::take(&mut update.resets), std::mem::take(&mut update.forgotten));
     // Older nodes send no time. All others should record the same one, so they take the day.
     let at = UnixMs(now.0 - now.0 % DAY_MS);
     let undated = |network: &String| Some(Reset { at, network: network.parse().ok()? });
@@ -180,7 +181,7 @@ fn from_proto(news: &mut pb::ClientNews, now: UnixMs) -> News {
         true => networks.iter().filter_map(undated).collect(),
         false => resets.iter().filter_map(reset_from_proto).collect(),
     };
-    News { acts: acts.collect(), tries, forgotten }
+    StateUpdate { acts: acts.collect(), tries, forgotten }
 }
 
 /// First bytes of the keys in the store.
@@ -188,14 +189,14 @@ const HISTORY: u8 = b'h';
 const TRY: u8 = b't';
 const RESET: u8 = b'r';
 
-impl Learned for Clients {
+impl Persistent for Clients {
     fn name(&self) -> &'static str {
         "clients"
     }
 
     fn dump(&self, _: &dyn Clock) -> Vec<Record> {
         let Records { histories, tries, resets } = self.records();
-        let history = |(subject, history): (Subject, History)| {
+        let history = |(subject, history): (ReputationKey, History)| {
             // A blank separates the domain, if there is one.
             let domain = subject.domain.map(|domain| format!(" {domain}")).unwrap_or_default();
             let key = format!("{}{}{domain}", char::from(HISTORY), subject.network).into_bytes();
@@ -229,7 +230,7 @@ impl Learned for Clients {
     }
 }
 
-fn read_history(subject: &[u8], value: &[u8]) -> Option<(Subject, History)> {
+fn read_history(subject: &[u8], value: &[u8]) -> Option<(ReputationKey, History)> {
     let subject = std::str::from_utf8(subject).ok()?;
     let (network, domain) = match subject.split_once(' ') {
         Some((network, domain)) => (network, Some(domain.to_owned())),
@@ -237,7 +238,10 @@ fn read_history(subject: &[u8], value: &[u8]) -> Option<(Subject, History)> {
     };
     let (numbers, _) = value.as_chunks::<4>();
     let numbers: Vec<u32> = numbers.iter().map(|bytes| u32::from_be_bytes(*bytes)).collect();
-    Some((Subject { network: network.parse().ok()?, domain }, History::from_numbers(&numbers)?))
+    Some((
+        ReputationKey { network: network.parse().ok()?, domain },
+        History::from_numbers(&numbers)?,
+    ))
 }
 
 fn read_try(id: &[u8], value: &[u8]) -> Option<(TryId, Try)> {
@@ -251,7 +255,7 @@ fn read_try(id: &[u8], value: &[u8]) -> Option<(TryId, Try)> {
 mod tests {
     use std::net::IpAddr;
 
-    use ppsw_policy::clients::{Act, Reputation};
+    use ppsw_policy::clients::{ClientEvent, Reputation};
     use ppsw_spool::env::SystemClock;
 
     use super::*;
@@ -260,23 +264,26 @@ mod tests {
         let (clients, now) = (Clients::default(), SystemClock.now());
         let client = "192.0.2.1".parse().unwrap();
         for domain in ["a.example", "", "bad domain"] {
-            (0..9).for_each(|_| clients.count(client, domain, Act::Spam, now));
+            (0..9).for_each(|_| clients.count(client, domain, ClientEvent::Spam, now));
         }
         clients.wait((client, None), "", "b@y.example", TELL_PERIOD, now);
         (clients, client, now)
     }
 
     #[test]
-    fn news_survive_the_wire() {
+    fn updates_survive_the_wire() {
         let (clients, client, now) = busy();
         clients.forget("198.51.100.0/24".parse().unwrap(), now);
-        let news = clients.news();
-        assert_eq!((news.acts.len(), news.tries.len(), news.forgotten.len()), (4, 1, 1));
-        assert_eq!(from_proto(&mut to_proto(news.clone()), now), news);
-        let mut released = pb::ClientNews { resets: Vec::new(), ..to_proto(news.clone()) };
-        assert_eq!(from_proto(&mut released, now).forgotten[0].network, news.forgotten[0].network);
+        let update = clients.take_pending();
+        assert_eq!((update.acts.len(), update.tries.len(), update.forgotten.len()), (4, 1, 1));
+        assert_eq!(from_proto(&mut to_proto(update.clone()), now), update);
+        let mut released = pb::ClientNews { resets: Vec::new(), ..to_proto(update.clone()) };
+        assert_eq!(
+            from_proto(&mut released, now).forgotten[0].network,
+            update.forgotten[0].network
+        );
         let other = Clients::default();
-        Topic::learn(&other, &mut to_proto(news), now);
+        Topic::learn(&other, &mut to_proto(update), now);
         assert_eq!(other.reputation(client, "", now).0, Reputation::Bad);
         let mut damaged = pb::ClientNews { acts: vec![<_>::default()], ..<_>::default() };
         Topic::learn(&other, &mut damaged, now);
@@ -286,7 +293,7 @@ mod tests {
     fn snapshot_survives_the_wire() {
         let (clients, client, now) = busy();
         clients.forget("198.51.100.0/24".parse().unwrap(), now);
-        clients.take_news();
+        clients.take_update();
         let other = Clients::default();
         Topic::snapshot(&clients).into_iter().for_each(|page| other.merge(page, now));
         assert_eq!(other.reputation(client, "a.example", now).0, Reputation::Bad);

@@ -33,7 +33,7 @@ use crate::{
 
 /// How much of the received bytes is searched for the end of the header at once. Most headers need
 /// three such pieces or fewer.
-const HEADER_PIECE_BYTES: usize = 1024;
+const HEADER_CHUNK_BYTES: usize = 1024;
 
 /// A message with more `Received` fields is in a loop (RFC 5321 §6.3: at least 100; Exim's own
 /// default is 30).
@@ -371,8 +371,8 @@ impl Content {
                 return;
             }
             // Most of the received bytes belong to the body, which is not copied for this.
-            let (piece, behind) = rest.split_at(rest.len().min(HEADER_PIECE_BYTES));
-            self.header.extend_from_slice(piece);
+            let (chunk, behind) = rest.split_at(rest.len().min(HEADER_CHUNK_BYTES));
+            self.header.extend_from_slice(chunk);
             rest = behind;
             match scan.end(&self.header) {
                 Some(end) => self.end_header(end).await,

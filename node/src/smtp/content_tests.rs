@@ -37,8 +37,8 @@ impl Incoming for Kept {
     async fn abort(self: Box<Self>) {}
 }
 
-/// Returns what the spool gets of a message that arrives in pieces of `piece` bytes.
-async fn stored(message: &str, submits: bool, piece: usize) -> String {
+/// Returns what the spool gets of a message that arrives in pieces of `chunk` bytes.
+async fn stored(message: &str, submits: bool, chunk: usize) -> String {
     let fix_up = submits.then(|| FixUp {
         authenticated: None,
         envelope_sender: "a@b".into(),
@@ -50,8 +50,8 @@ async fn stored(message: &str, submits: bool, piece: usize) -> String {
     let writer = Box::new(Kept(Arc::clone(&kept)));
     let reader = ContentReader::data(LineEnds::Refuse);
     let mut content = Content::new(reader, writer, fix_up, None, None, 1 << 30);
-    for piece in format!("{message}.\r\n").as_bytes().chunks(piece) {
-        assert_eq!(content.feed(piece).await, piece.len());
+    for chunk in format!("{message}.\r\n").as_bytes().chunks(chunk) {
+        assert_eq!(content.feed(chunk).await, chunk.len());
     }
     assert!(content.ended() && content.failure().is_none());
     content.finish().await;
@@ -71,8 +71,8 @@ async fn long_lines_are_folded_on_submission() {
     let folded = stored(&message, true, 4_096).await;
     assert!(longest(&folded) <= LINE, "{}", longest(&folded));
     assert!(folded.replace("\r\n ", " ") == message);
-    for piece in [1, 7, 999, 1_001, 1 << 20] {
-        assert!(stored(&message, true, piece).await == folded, "{piece}");
+    for chunk in [1, 7, 999, 1_001, 1 << 20] {
+        assert!(stored(&message, true, chunk).await == folded, "{chunk}");
     }
     // Without submission, the message stays as it is.
     assert!(stored(&message, false, 4_096).await == message);
@@ -84,8 +84,8 @@ async fn lines_that_fit_stay_as_they_are() {
     assert_eq!(line.len(), LINE + 2);
     let message = format!("Subject: a\r\n\r\n{}\r\n.x\r\n", line.repeat(20));
     let sent = message.replace("\r\n.x", "\r\n..x");
-    for piece in [1, 997, 4_096, 1 << 20] {
-        assert!(stored(&sent, true, piece).await == message, "{piece}");
+    for chunk in [1, 997, 4_096, 1 << 20] {
+        assert!(stored(&sent, true, chunk).await == message, "{chunk}");
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use ppsw_filter::{Facts, Filters, Scan, unchecked};
 use ppsw_mail::message::Header;
-use ppsw_policy::{ContentNeeds, Filter, Opinion, Protocol};
+use ppsw_policy::{ContentNeeds, Filter, FilterResult, Protocol};
 
 use super::{intake::Arrived, new_body::NewMessages};
 
@@ -69,9 +69,9 @@ impl Filtering {
     }
 
     /// Returns what a filter thinks that has read the message while it arrived.
-    pub(super) async fn opinion(&self, filter: &Filter) -> Opinion {
+    pub(super) async fn filter_result(&self, filter: &Filter) -> FilterResult {
         match self.scans.iter().find(|scan| scan.filter() == filter) {
-            Some(scan) => scan.opinion().await,
+            Some(scan) => scan.filter_result().await,
             None => unchecked(filter, "the policy has changed while the message arrived"),
         }
     }
@@ -82,7 +82,7 @@ impl Filtering {
         milter: &Arc<Filter>,
         header: Header,
         body: &dyn Arrived,
-    ) -> Opinion {
+    ) -> FilterResult {
         let fields = Bytes::from(header.into_bytes());
         let mut scan = self.filters.begin(milter, &self.facts, &fields);
         for number in 0.. {
@@ -93,6 +93,6 @@ impl Filtering {
             }
         }
         scan.end().await;
-        scan.opinion().await
+        scan.filter_result().await
     }
 }

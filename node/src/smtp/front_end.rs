@@ -32,7 +32,7 @@ use super::{
 use crate::{
     auth::sign::Keys,
     observe::trace::Tracer,
-    shared::{batv::Tagged, cache::Learned},
+    shared::{batv::BatvSenders, cache::Persistent},
 };
 
 /// Passwords hashed at the same time on a node. Each takes a few ms of CPU, and cores must be left
@@ -54,7 +54,7 @@ pub struct FrontEnd {
     pub host_name: String,
     pub rules: Arc<dyn Rules>,
     /// Evaluation context: everything outside the configuration that rules may ask.
-    pub around: EvaluationContext,
+    pub eval_context: EvaluationContext,
     /// The DKIM keys, to tell whether a message will be signed.
     pub keys: Keys,
     pub filters: Filters,
@@ -65,7 +65,7 @@ pub struct FrontEnd {
     pub supports: Supports,
     pub clock: Arc<dyn Clock>,
     /// Senders whose bounces come to tagged addresses.
-    pub tagged: Tagged,
+    pub tagged: BatvSenders,
     /// Sessions, transactions and drain of this node.
     pub activity: Activity,
     /// Shows sessions to operators.
@@ -77,12 +77,12 @@ impl FrontEnd {
     /// this node is overloaded.
     pub(super) fn shed_percent(&self, personality: &Personality, options: &Options) -> u8 {
         let level = self.pressure(options);
-        level.percent(personality.role).max(self.around.facts.shed_percent(&personality.acl))
+        level.percent(personality.role).max(self.eval_context.facts.shed_percent(&personality.acl))
     }
 
     fn pressure(&self, options: &Options) -> Level {
         let (now, sessions) = (self.clock.instant(), self.activity.sessions());
-        self.activity.pressure.level(now, options, &*self.around.facts, sessions)
+        self.activity.pressure.level(now, options, &*self.eval_context.facts, sessions)
     }
 
     /// Reports what this node refuses because it is overloaded, for its status; `None`: nothing.
@@ -152,7 +152,7 @@ impl Activity {
     }
 
     /// The counters of hosts that guess passwords.
-    pub(crate) fn guessing(&self) -> Arc<dyn Learned> {
+    pub(crate) fn guessing(&self) -> Arc<dyn Persistent> {
         Arc::clone(&self.guessing) as _
     }
 

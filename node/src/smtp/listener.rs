@@ -161,7 +161,7 @@ impl Connected {
         let relay = policy.is_relay_host(client);
         let busy = policy.options().smtp_load_reserve.is_some_and(|most| {
             // The load is read only if the policy has a limit for it.
-            front.around.facts.load().is_some_and(|load| load > most)
+            front.eval_context.facts.load().is_some_and(|load| load > most)
         });
         let personality = policy.personality(self.server.ip().to_canonical());
         // Our own hosts are never shed: they would keep their mail, and be as many tomorrow.

@@ -25,7 +25,7 @@ pub trait Policy: Send + Sync {
         stage: Stage,
         connection: &mut Connection,
         transaction: &Transaction,
-        around: &EvaluationContext,
+        eval_context: &EvaluationContext,
     ) -> Decision;
     /// Prepares the rates that rules may count for this client. See
     /// [`Configuration::expect_rates`].
@@ -33,9 +33,9 @@ pub trait Policy: Send + Sync {
         &self,
         connection: &Connection,
         transaction: &Transaction,
-        around: &EvaluationContext,
+        eval_context: &EvaluationContext,
     ) {
-        let _ = (connection, transaction, around);
+        let _ = (connection, transaction, eval_context);
     }
     /// [`Configuration::inspects_content`].
     fn inspects_content(&self, acl: &str) -> Option<ContentNeeds> {
@@ -52,9 +52,9 @@ pub trait Policy: Send + Sync {
         connection: &mut Connection,
         sender: &str,
         recipient: &str,
-        around: &EvaluationContext,
+        eval_context: &EvaluationContext,
     ) -> SenderKind {
-        let _ = (sender, recipient, around);
+        let _ = (sender, recipient, eval_context);
         if connection.authenticated.is_some() { SenderKind::User } else { SenderKind::Stranger }
     }
     /// [`Configuration::signing`].
@@ -126,18 +126,18 @@ impl Policy for Configuration {
         stage: Stage,
         connection: &mut Connection,
         transaction: &Transaction,
-        around: &EvaluationContext,
+        eval_context: &EvaluationContext,
     ) -> Decision {
-        Self::check(self, stage, connection, transaction, around).await
+        Self::check(self, stage, connection, transaction, eval_context).await
     }
 
     fn expect_rates(
         &self,
         connection: &Connection,
         transaction: &Transaction,
-        around: &EvaluationContext,
+        eval_context: &EvaluationContext,
     ) {
-        Self::expect_rates(self, connection, transaction, around);
+        Self::expect_rates(self, connection, transaction, eval_context);
     }
 
     fn inspects_content(&self, acl: &str) -> Option<ContentNeeds> {
@@ -153,9 +153,9 @@ impl Policy for Configuration {
         connection: &mut Connection,
         sender: &str,
         recipient: &str,
-        around: &EvaluationContext,
+        eval_context: &EvaluationContext,
     ) -> SenderKind {
-        Self::sender_kind(self, connection, sender, recipient, around).await
+        Self::sender_kind(self, connection, sender, recipient, eval_context).await
     }
 
     async fn signing(

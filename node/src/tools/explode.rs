@@ -19,8 +19,8 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use crate::{
     client::{
         connect::TcpConnector,
-        envelope::{Answer, Mail, Rcpt},
-        session::{Line, Remote, Session},
+        envelope::{Mail, Rcpt, RecipientResult},
+        session::{ConnectionKey, Remote, Session},
         tls::Trust,
         traits::{BodySource, NoFence},
         transaction,
@@ -33,7 +33,7 @@ use crate::{
 const LOOP_FIELD: &str = "X-Loop";
 
 /// Number of bytes to read at a time.
-const PIECE_BYTES: usize = 64 * 1024;
+const CHUNK_BYTES: usize = 64 * 1024;
 
 /// Exit codes of `sysexits.h`.
 const EX_USAGE: u8 = 64;
@@ -114,7 +114,7 @@ impl Posting {
         // The node accepts mail for `-outgoing` only from itself, so connect from the address that
         // it listens on.
         let connector = TcpConnector::from(smtp.ip());
-        let line = Line {
+        let line = ConnectionKey {
             from: None,
             to: smtp,
             protocol: Protocol::Smtp,
@@ -139,14 +139,14 @@ impl Posting {
                 .await;
         session.quit().await;
         match outcome.answers.into_iter().next() {
-            Some(Answer::Delivered(_)) => Ended::new(0, ""),
-            Some(Answer::Failed(text)) => Ended::new(EX_UNAVAILABLE, text),
+            Some(RecipientResult::Delivered(_)) => Ended::new(0, ""),
+            Some(RecipientResult::Failed(text)) => Ended::new(EX_UNAVAILABLE, text),
             Some(
-                Answer::Deferred { text, .. }
-                | Answer::Unread(text)
-                | Answer::Suspended { text, .. },
+                RecipientResult::Deferred { text, .. }
+                | RecipientResult::Unread(text)
+                | RecipientResult::Suspended { text, .. },
             ) => Ended::new(EX_TEMPFAIL, text),
-            Some(Answer::Fenced) | None => Ended::new(EX_TEMPFAIL, "no answer"),
+            Some(RecipientResult::Fenced) | None => Ended::new(EX_TEMPFAIL, "no answer"),
         }
     }
 }
@@ -164,12 +164,12 @@ pub fn standard_input() -> io::Result<tokio::fs::File> {
 async fn head<R: AsyncRead + Send + Unpin>(input: &mut R) -> Result<Vec<u8>, Ended> {
     let (mut head, mut scan) = (Vec::new(), HeaderScan::default());
     loop {
-        let mut piece = vec![0; PIECE_BYTES];
-        let length = input.read(&mut piece).await;
+        let mut chunk = vec![0; CHUNK_BYTES];
+        let length = input.read(&mut chunk).await;
         let length = length.map_err(|error| {
             Ended::new(EX_TEMPFAIL, format!("standard input cannot be read: {error}"))
         })?;
-        head.extend_from_slice(piece.get(..length).unwrap_or_default());
+        head.extend_from_slice(chunk.get(..length).unwrap_or_default());
         if length == 0 || scan.end(&head).is_some() {
             return Ok(head);
         }
@@ -197,21 +197,21 @@ struct Body<R> {
 #[async_trait]
 impl<R: AsyncRead + Send + Unpin> BodySource for Body<R> {
     async fn next(&mut self) -> Result<Option<Bytes>, LogError> {
-        let piece = match self.ahead.take() {
+        let chunk = match self.ahead.take() {
             Some(ahead) => ahead,
             None => {
-                let mut piece = vec![0; PIECE_BYTES];
-                let length = self.input.read(&mut piece).await;
+                let mut chunk = vec![0; CHUNK_BYTES];
+                let length = self.input.read(&mut chunk).await;
                 let length = length.map_err(|error| LogError::Misuse(error.to_string()))?;
-                piece.truncate(length);
-                piece
+                chunk.truncate(length);
+                chunk
             }
         };
-        if piece.is_empty() {
+        if chunk.is_empty() {
             return Ok(None);
         }
-        let mut out = Vec::with_capacity(piece.len() + piece.len() / 32);
-        for byte in piece {
+        let mut out = Vec::with_capacity(chunk.len() + chunk.len() / 32);
+        for byte in chunk {
             if byte == b'\n' && !self.after_cr {
                 out.push(b'\r');
             }
@@ -254,8 +254,8 @@ mod tests {
     async fn line_ends_are_converted_to_crlf() {
         let (mut body, mut out) =
             (Body { input: &b"c\r"[..], ahead: Some(b"a\nb\r".to_vec()), after_cr: false }, vec![]);
-        while let Some(piece) = body.next().await.unwrap() {
-            out.extend_from_slice(&piece);
+        while let Some(chunk) = body.next().await.unwrap() {
+            out.extend_from_slice(&chunk);
         }
         assert_eq!(out, b"a\r\nb\rc\r");
     }

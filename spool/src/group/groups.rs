@@ -11,7 +11,7 @@ use tokio::{sync::watch, task::JoinHandle};
 use super::{
     Dial, Group, GroupId, Machine, Timing, background,
     ends::LogEnds,
-    handle::Parts,
+    handle::GroupDeps,
     leadership,
     lease::Probation,
     machine::{Adapter, Raft},
@@ -133,7 +133,7 @@ impl Groups {
             let started = || LogError::Disk(format!("group {id} cannot start: {e}"));
             inner.log.failure().unwrap_or_else(started)
         })?;
-        let group = Group::new(Parts {
+        let group = Group::new(GroupDeps {
             node: inner.node,
             id,
             raft,

@@ -38,7 +38,7 @@ pub struct Group {
 }
 
 /// The parts of a replica.
-pub(super) struct Parts {
+pub(super) struct GroupDeps {
     pub(super) node: NodeId,
     pub(super) id: GroupId,
     pub(super) raft: Raft,
@@ -52,7 +52,7 @@ pub(super) struct Parts {
 }
 
 struct Inner {
-    parts: Parts,
+    parts: GroupDeps,
     metrics: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
     /// The term in which the machine was told that it leads; 0 if it does not lead.
     led_term: AtomicU64,
@@ -80,7 +80,7 @@ impl std::fmt::Debug for Group {
 }
 
 impl Group {
-    pub(super) fn new(parts: Parts) -> Self {
+    pub(super) fn new(parts: GroupDeps) -> Self {
         let inner = Inner {
             metrics: parts.raft.metrics(),
             commit_time: CommitTime::new(parts.clock.instant()),

@@ -128,7 +128,7 @@ pub enum ChangeError {
     #[error("not now: {0}")]
     NotNow(String),
     /// The change is not possible with this node.
-    #[error("node {node} is not fit: {why}")]
+    #[error("node {node} is not suitable: {why}")]
     Unfit { node: NodeId, why: String },
 }
 

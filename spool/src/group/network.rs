@@ -82,12 +82,12 @@ impl Factory {
     /// Notes whether a node has answered, and logs it if that has changed.
     fn ended<T>(&self, node: NodeId, which: PeerChannel, answer: Answer<T>) -> Answer<T> {
         let (what, now) = ((self.group, which), self.clock.instant());
-        let (news, why) = match &answer {
+        let (event, why) = match &answer {
             Ok(_) => (self.peers.answered(node, what, now), None),
             Err(error) => (self.peers.failed(node, what, now), Some(error)),
         };
-        if let Some(news) = news {
-            news.tell(node, &why.map(ToString::to_string).unwrap_or_default());
+        if let Some(event) = event {
+            event.tell(node, &why.map(ToString::to_string).unwrap_or_default());
         }
         answer
     }

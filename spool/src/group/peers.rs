@@ -55,7 +55,7 @@ struct Failing {
 
 /// An event that deserves a log line.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum News {
+pub(super) enum PeerEvent {
     Lost { silent: Duration, groups: Vec<GroupId> },
     StillLost { silent: Duration, groups: Vec<GroupId> },
     Back { silent: Duration },
@@ -68,7 +68,7 @@ impl Peers {
         node: NodeId,
         what: (GroupId, PeerChannel),
         now: Instant,
-    ) -> Option<News> {
+    ) -> Option<PeerEvent> {
         let mut silences = self.silences.lock().unwrap_or_else(PoisonError::into_inner);
         self.any.store(true, Ordering::Relaxed);
         let new = || Silence { since: now, failing: BTreeMap::new(), told: None };
@@ -87,15 +87,15 @@ impl Peers {
             groups.dedup();
             groups
         };
-        let news = match silence.told {
-            None if lasts >= LOST_AFTER => News::Lost { silent, groups: groups() },
+        let event = match silence.told {
+            None if lasts >= LOST_AFTER => PeerEvent::Lost { silent, groups: groups() },
             Some(told) if now.saturating_duration_since(told) >= TOLD_AGAIN_AFTER => {
-                News::StillLost { silent, groups: groups() }
+                PeerEvent::StillLost { silent, groups: groups() }
             }
             _ => return None,
         };
         silence.told = Some(now);
-        Some(news)
+        Some(event)
     }
 
     /// Notes that a peer has answered a request.
@@ -104,7 +104,7 @@ impl Peers {
         node: NodeId,
         what: (GroupId, PeerChannel),
         now: Instant,
-    ) -> Option<News> {
+    ) -> Option<PeerEvent> {
         if !self.any.load(Ordering::Relaxed) {
             return None;
         }
@@ -119,7 +119,7 @@ impl Peers {
         let told = silence.told.is_some();
         silences.remove(&node);
         self.any.store(!silences.is_empty(), Ordering::Relaxed);
-        told.then_some(News::Back { silent })
+        told.then_some(PeerEvent::Back { silent })
     }
 }
 
@@ -130,7 +130,7 @@ impl Silence {
     }
 }
 
-impl News {
+impl PeerEvent {
     /// Writes the log line.
     pub(super) fn tell(&self, node: NodeId, why: &str) {
         match self {
@@ -210,16 +210,16 @@ mod tests {
         assert_eq!(
             told,
             [
-                News::Lost { silent: first.0, groups: first.1 },
-                News::StillLost { silent: second.0, groups: second.1 },
-                News::StillLost { silent: third.0, groups: third.1 },
+                PeerEvent::Lost { silent: first.0, groups: first.1 },
+                PeerEvent::StillLost { silent: second.0, groups: second.1 },
+                PeerEvent::StillLost { silent: third.0, groups: third.1 },
             ]
         );
         let back = at(1_300_000);
         assert_eq!(peers.answered(2, (0, HEARTBEAT), back), None, "in one of two groups");
         assert_eq!(peers.answered(2, (7, HEARTBEAT), back), None);
-        let news = peers.answered(2, (7, PeerChannel::Bulk), back);
-        assert_eq!(news, Some(News::Back { silent: silent(1_300) }));
+        let event = peers.answered(2, (7, PeerChannel::Bulk), back);
+        assert_eq!(event, Some(PeerEvent::Back { silent: silent(1_300) }));
         assert_eq!(peers.answered(2, (7, PeerChannel::Bulk), back), None);
         assert!(!peers.any.load(Ordering::Relaxed));
     }
@@ -229,12 +229,12 @@ mod tests {
         let (peers, start) = (Peers::default(), SystemClock.instant());
         let at = |ms: u64| start + Duration::from_millis(ms);
         for ms in (0..60_000).step_by(100) {
-            let news = if ms % 2_500 == 0 {
+            let event = if ms % 2_500 == 0 {
                 peers.answered(3, (1, HEARTBEAT), at(ms))
             } else {
                 peers.failed(3, (1, HEARTBEAT), at(ms))
             };
-            assert_eq!(news, None, "after {ms} ms");
+            assert_eq!(event, None, "after {ms} ms");
         }
         // Another node leads the group meanwhile.
         assert_eq!(peers.failed(3, (1, HEARTBEAT), at(200_000)), None);
@@ -249,7 +249,7 @@ mod tests {
             told.extend(peers.failed(3, (1, PeerChannel::Bulk), now));
             told.extend(peers.answered(3, (1, HEARTBEAT), now));
         }
-        assert_eq!(told, [News::Lost { silent: LOST_AFTER, groups: vec![1] }]);
+        assert_eq!(told, [PeerEvent::Lost { silent: LOST_AFTER, groups: vec![1] }]);
     }
 
     #[test]

@@ -137,7 +137,7 @@ impl raft_server::Raft for Service {
             }
             if full.load(Ordering::Relaxed) {
                 // The leader waits before it tries again.
-                let why = "the disk is full: what is left is for votes and purges";
+                let why = "the disk is full: the remaining space is reserved for votes and purges";
                 let _ = replies.send(Err(Status::resource_exhausted(why))).await;
             }
         });

@@ -69,7 +69,7 @@ impl Group {
             return Err(unfit("it leads already"));
         }
         if !status.voters.contains(&to) {
-            return Err(unfit("it is no voter of this group"));
+            return Err(unfit("it is not a voter of this group"));
         }
         let matched = status.matched.get(&to).copied().flatten();
         let last = status.last_index.unwrap_or(0);

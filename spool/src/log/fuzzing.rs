@@ -46,7 +46,7 @@ pub fn log_record(data: &[u8]) {
         bytes.extend_from_slice(part);
         bytes.resize(bytes.len().next_multiple_of(ALIGN) + SEGMENT_HEADER, 0);
         if plan & (4 << number) != 0 {
-            mend(stamp, &mut bytes);
+            fix_checksums(stamp, &mut bytes);
         }
         disk.put(&segment::name(stamp.generation), bytes);
     }
@@ -70,7 +70,7 @@ pub fn log_record(data: &[u8]) {
 
 /// Repairs the records: gives each a length inside the segment, the right generation and a valid
 /// checksum, and makes half of the markers match.
-fn mend(stamp: Stamp, bytes: &mut [u8]) {
+fn fix_checksums(stamp: Stamp, bytes: &mut [u8]) {
     let (mut at, mut flushes, mut start, mut count, mut check) =
         (SEGMENT_HEADER, 0, SEGMENT_HEADER, 0, 0);
     while let Some(rest) = bytes.get_mut(at..).filter(|rest| rest.len() >= HEADER) {

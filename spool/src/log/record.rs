@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{GroupId, LogError, flipped};
-use crate::limits::{LOG_MEND_BYTES_MAX, LOG_MEND_SHORT_BYTES, LOG_RECORD_BYTES_MAX};
+use crate::limits::{LOG_CORRECT_BYTES_MAX, LOG_CORRECT_SHORT_BYTES, LOG_RECORD_BYTES_MAX};
 
 /// Version of the format, in the header of each segment.
 pub(super) const VERSION: u32 = 1;
@@ -249,7 +249,7 @@ pub(super) fn damaged_entry(stamp: Stamp, bytes: &[u8]) -> Option<Parsed> {
 /// Other damage looks like one wrong bit with a probability of 2^-32 for each bit that is searched.
 /// So the payload of an entry is searched only if it is short, or if this is the last copy
 /// (`alone`).
-pub(super) fn mend(stamp: Stamp, bytes: &mut [u8], alone: bool) -> Option<Parsed> {
+pub(super) fn correct_bit(stamp: Stamp, bytes: &mut [u8], alone: bool) -> Option<Parsed> {
     let bit = flipped_bit(stamp, bytes, alone)?;
     let flip = |bytes: &mut [u8]| {
         if let Some(byte) = bytes.get_mut(bit / 8) {
@@ -285,7 +285,7 @@ fn flipped_bit(stamp: Stamp, bytes: &[u8], alone: bool) -> Option<usize> {
             return Some(difference.trailing_zeros() as usize);
         }
         let has_copies = head[16] == Kind::Entry as u8 && !alone;
-        let longest = if has_copies { LOG_MEND_SHORT_BYTES } else { LOG_MEND_BYTES_MAX };
+        let longest = if has_copies { LOG_CORRECT_SHORT_BYTES } else { LOG_CORRECT_BYTES_MAX };
         let first = if len <= longest { 0 } else { len * 8 };
         if let Some(from_end) = flipped::find(difference, first..(HEADER - 4 + len) * 8) {
             return Some((HEADER + len) * 8 - 1 - from_end);
@@ -369,23 +369,23 @@ mod tests {
     #[test]
     fn corrects_every_single_bit_but_not_two() {
         let mut right = encoded(&entry(b"hello"));
-        assert_eq!(mend(STAMP, &mut right, true), None, "nothing is wrong");
+        assert_eq!(correct_bit(STAMP, &mut right, true), None, "nothing is wrong");
         for bit in 0..right.len() * 8 {
             let mut bytes = right.clone();
             bytes[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(mend(STAMP, &mut bytes, false).unwrap().len, 5, "bit {bit}");
+            assert_eq!(correct_bit(STAMP, &mut bytes, false).unwrap().len, 5, "bit {bit}");
             assert_eq!(bytes, right, "bit {bit}");
             bytes[bit / 8] ^= 1 << (bit % 8);
             bytes[(bit / 8 + 9) % 45] ^= 0x10;
             let before = bytes.clone();
-            assert_eq!(mend(STAMP, &mut bytes, true), None, "bit {bit}");
+            assert_eq!(correct_bit(STAMP, &mut bytes, true), None, "bit {bit}");
             assert_eq!(bytes, before);
         }
     }
 
     #[test]
     fn long_entry_is_left_to_the_other_replicas() {
-        let payload = vec![7; LOG_MEND_SHORT_BYTES + 1];
+        let payload = vec![7; LOG_CORRECT_SHORT_BYTES + 1];
         let record = Record { payload: payload.into(), ..entry(b"") };
         let right = encoded(&record);
         let damaged = |byte: usize| {
@@ -393,11 +393,14 @@ mod tests {
             bytes[byte] ^= 4;
             bytes
         };
-        assert!(mend(STAMP, &mut damaged(25), false).is_some(), "the header has no other copy");
-        assert_eq!(mend(STAMP, &mut damaged(100), false), None);
+        assert!(
+            correct_bit(STAMP, &mut damaged(25), false).is_some(),
+            "the header has no other copy"
+        );
+        assert_eq!(correct_bit(STAMP, &mut damaged(100), false), None);
         assert_eq!(damaged_entry(STAMP, &damaged(100)).unwrap().len, record.payload.len());
         let mut bytes = damaged(100);
-        assert!(mend(STAMP, &mut bytes, true).is_some());
+        assert!(correct_bit(STAMP, &mut bytes, true).is_some());
         assert_eq!(bytes, right);
     }
 

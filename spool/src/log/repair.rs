@@ -14,7 +14,7 @@ use super::{
     index::Place,
     patch::Patch,
     queue::Item,
-    record::{HEADER, Kind, Record, Stamp, mend, padded, u32_at},
+    record::{HEADER, Kind, Record, Stamp, correct_bit, padded, u32_at},
     segment,
     slots::Slot,
     writer::{Shared, State},
@@ -34,7 +34,7 @@ impl Log {
     }
 
     /// A damaged entry as it was written, if this node can tell: it is still in memory, or only one
-    /// of its bits is wrong. `alone`: no other replica has the entry; see [`mend`]. Blocks on the
+    /// of its bits is wrong. `alone`: no other replica has the entry; see [`correct_bit`]. Blocks on the
     /// disk.
     pub(crate) fn correct(
         &self,
@@ -51,7 +51,7 @@ impl Log {
             return Ok(Some(Entry { position, payload }));
         }
         let Some(mut bytes) = read_record(slot, &*file) else { return Ok(None) };
-        let corrected = mend(stamp, &mut bytes, alone).filter(|record| {
+        let corrected = correct_bit(stamp, &mut bytes, alone).filter(|record| {
             let found = (record.kind, record.group, record.term, record.index, record.len);
             found == (Kind::Entry, group, slot.term, index, slot.len as usize)
         });

@@ -16,8 +16,8 @@ use super::{
     fault::ReadFault,
     patch::Patch,
     record::{
-        ALIGN, HEADER, Kind, Parsed, Stamp, add_check, damaged_entry, marker_fits, mend, padded,
-        parse, u32_at,
+        ALIGN, HEADER, Kind, Parsed, Stamp, add_check, correct_bit, damaged_entry, marker_fits,
+        padded, parse, u32_at,
     },
     scrub_date::{Basis, ScrubDate},
     segment::{self, SEGMENT_HEADER},
@@ -101,7 +101,7 @@ pub(super) enum Stop {
 }
 
 /// A segment to check.
-pub(super) struct Subject {
+pub(super) struct ScrubTarget {
     file: Arc<dyn DiskFile>,
     stamp: Stamp,
     end: End,
@@ -256,7 +256,7 @@ impl Scrub {
         if file.read_at(offset, &mut bytes).is_err() {
             return Ok(false);
         }
-        if let Some(record) = mend(stamp, &mut bytes, false) {
+        if let Some(record) = correct_bit(stamp, &mut bytes, false) {
             bytes.truncate(padded(record.len));
             return self.patch(Patch { generation, offset, bytes });
         }
@@ -283,7 +283,7 @@ impl Scrub {
     }
 
     /// Returns a segment to check. `None`: it is not needed any more.
-    pub(super) fn subject(&self, generation: u64) -> Result<Option<Subject>, Stop> {
+    pub(super) fn subject(&self, generation: u64) -> Result<Option<ScrubTarget>, Stop> {
         let state = self.shared.lock();
         if state.closed || state.failed.is_some() {
             return Err(Stop::Ended);
@@ -295,11 +295,16 @@ impl Scrub {
         };
         let damaged = state.damaged.range((generation, 0)..(generation + 1, 0));
         let damaged = damaged.map(|((_, offset), len)| (*offset, *len)).collect();
-        Ok(Some(Subject { file: Arc::clone(&segment.file), stamp: segment.stamp, end, damaged }))
+        Ok(Some(ScrubTarget {
+            file: Arc::clone(&segment.file),
+            stamp: segment.stamp,
+            end,
+            damaged,
+        }))
     }
 
-    pub(super) fn check(&self, subject: &Subject) -> Result<(), Stop> {
-        let Subject { file, stamp, end, damaged } = subject;
+    pub(super) fn check(&self, subject: &ScrubTarget) -> Result<(), Stop> {
+        let ScrubTarget { file, stamp, end, damaged } = subject;
         let mut check = SegmentCheck::new(self, &**file, *stamp);
         check.header()?;
         match end {

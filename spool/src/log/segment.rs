@@ -13,8 +13,8 @@ use bytes::Bytes;
 use super::{
     LogError,
     record::{
-        ALIGN, Fault, HEADER, Kind, Parsed, Stamp, VERSION, add_check, damaged_entry,
-        looks_like_marker, marker_fits, mend, padded, parse, u32_at, u64_at,
+        ALIGN, Fault, HEADER, Kind, Parsed, Stamp, VERSION, add_check, correct_bit, damaged_entry,
+        looks_like_marker, marker_fits, padded, parse, u32_at, u64_at,
     },
 };
 use crate::env::{Disk, DiskFile};
@@ -355,9 +355,9 @@ impl Image {
         damaged_entry(stamp, bytes).is_some_and(|e| self.damaged.insert(at, e.len).is_none())
     }
 
-    /// Corrects a record if only one bit is wrong; see [`mend`].
+    /// Corrects a record if only one bit is wrong; see [`correct_bit`].
     fn correct(&mut self, stamp: Stamp, at: usize, alone: bool) -> bool {
-        let corrected = self.bytes.get_mut(at..).and_then(|bytes| mend(stamp, bytes, alone));
+        let corrected = self.bytes.get_mut(at..).and_then(|bytes| correct_bit(stamp, bytes, alone));
         self.corrected.extend(corrected.map(|record| at..at + padded(record.len)));
         corrected.is_some()
     }

@@ -469,7 +469,7 @@ impl fmt::Debug for MessageId {
 
 /// The text is not a message id.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no message id; expected the form 1abcDE-000001-02")]
+#[error("{0:?} is not a message id; expected the form 1abcDE-000001-02")]
 pub struct BadMessageId(String);
 
 impl FromStr for MessageId {

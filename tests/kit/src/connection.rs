@@ -91,17 +91,17 @@ impl Connection {
     }
 
     fn read(&mut self) -> io::Result<usize> {
-        let mut piece = [0; 4096];
+        let mut chunk = [0; 4096];
         let read = match &mut self.tls {
-            Some(tls) => rustls::Stream::new(tls, &mut self.stream).read(&mut piece),
-            None => self.stream.read(&mut piece),
+            Some(tls) => rustls::Stream::new(tls, &mut self.stream).read(&mut chunk),
+            None => self.stream.read(&mut chunk),
         };
         let length = read.map_err(|error| match error.kind() {
             // How Linux reports the timeout of a socket.
             io::ErrorKind::WouldBlock => io::ErrorKind::TimedOut.into(),
             _ => error,
         })?;
-        self.input.extend_from_slice(&piece[..length]);
+        self.input.extend_from_slice(&chunk[..length]);
         Ok(length)
     }
 }

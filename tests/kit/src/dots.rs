@@ -86,24 +86,24 @@ mod tests {
     proptest! {
         #[test]
         fn restores_the_original_content(
-            pieces in proptest::collection::vec(
+            chunks in proptest::collection::vec(
                 prop::sample::select(vec![&b"."[..], b"\r\n", b"\r", b"\n", b"x", b"\0"]),
                 0..40,
             ),
             cut in 1_usize..7,
         ) {
-            let mut body = pieces.concat();
+            let mut body = chunks.concat();
             body.extend_from_slice(b"\r\n");
             let mut sent = [&stuff(&body)[..], b".\r\n"].concat();
             let length = sent.len();
             sent.extend_from_slice(b"QUIT\r\n");
             let (mut unstuffer, mut out, mut taken) = (Unstuffer::new(), Vec::new(), 0);
-            for piece in sent.chunks(cut) {
-                if let Some(more) = unstuffer.feed(piece, &mut out) {
+            for chunk in sent.chunks(cut) {
+                if let Some(more) = unstuffer.feed(chunk, &mut out) {
                     taken += more;
                     break;
                 }
-                taken += piece.len();
+                taken += chunk.len();
             }
             prop_assert_eq!(taken, length);
             prop_assert_eq!(out, body);

@@ -281,7 +281,7 @@ fn long(address: SocketAddr, recipients: &[String], bytes: usize, time: Range<In
     const PIECE: usize = 64 << 10;
     let content = content(PIECE);
     // Without the final dot.
-    let piece = &content[..content.len() - 3];
+    let chunk = &content[..content.len() - 3];
     std::thread::sleep(time.start.saturating_duration_since(Instant::now()));
     let end = time.end;
     let message = || -> std::io::Result<()> {
@@ -293,7 +293,7 @@ fn long(address: SocketAddr, recipients: &[String], bytes: usize, time: Range<In
                 if Instant::now() >= end {
                     return Ok(());
                 }
-                client.send_raw(piece)?;
+                client.send_raw(chunk)?;
             }
             client.send_raw(b".\r\n")?;
             client.reply()?;

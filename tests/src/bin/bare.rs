@@ -304,12 +304,12 @@ async fn content(
     replies.write_all(b"354 go on\r\n").await?;
     let mut body = Vec::new();
     while !body.ends_with(b"\r\n.\r\n") {
-        let piece = client.fill_buf().await?;
-        let length = piece.len();
+        let chunk = client.fill_buf().await?;
+        let length = chunk.len();
         if length == 0 || body.len() > MESSAGE_BYTES_MAX {
             return Ok(None);
         }
-        body.extend_from_slice(piece);
+        body.extend_from_slice(chunk);
         client.consume(length);
     }
     Ok(Some(body))

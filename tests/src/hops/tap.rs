@@ -120,8 +120,8 @@ fn copy(
     kept: &Connections,
     number: usize,
 ) {
-    let mut piece = [0; 16 * 1024];
-    while let Ok(length) = from.read(&mut piece) {
+    let mut chunk = [0; 16 * 1024];
+    while let Ok(length) = from.read(&mut chunk) {
         if length == 0 {
             break;
         }
@@ -131,12 +131,12 @@ fn copy(
             let turns = &mut kept[number];
             match turns.last_mut() {
                 Some(last) if last.client == from_client => {
-                    last.bytes.extend_from_slice(&piece[..length]);
+                    last.bytes.extend_from_slice(&chunk[..length]);
                 }
-                _ => turns.push(Turn { client: from_client, bytes: piece[..length].to_vec() }),
+                _ => turns.push(Turn { client: from_client, bytes: chunk[..length].to_vec() }),
             }
         }
-        if to.write_all(&piece[..length]).is_err() {
+        if to.write_all(&chunk[..length]).is_err() {
             break;
         }
     }

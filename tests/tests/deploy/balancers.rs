@@ -96,11 +96,11 @@ fn haproxy_for(cluster: &Cluster, dir: &Path) -> String {
 fn greeting(from: [u8; 4], to: SocketAddr) -> String {
     let Ok(mut stream) = tcp(IpAddr::from(from), to) else { return "refused".to_owned() };
     stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
-    let (mut heard, mut piece) = (Vec::new(), [0; 512]);
+    let (mut heard, mut chunk) = (Vec::new(), [0; 512]);
     while !heard.contains(&b'\n') {
-        match stream.read(&mut piece) {
+        match stream.read(&mut chunk) {
             Ok(0) => break,
-            Ok(length) => heard.extend_from_slice(&piece[..length]),
+            Ok(length) => heard.extend_from_slice(&chunk[..length]),
             Err(error) => return error.to_string(),
         }
     }

@@ -19,11 +19,11 @@ const BALANCER: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 fn talk(stream: &mut TcpStream, bytes: &[u8], enough: &str) -> String {
     stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
     stream.write_all(bytes).unwrap();
-    let (mut heard, mut piece) = (String::new(), [0; 512]);
+    let (mut heard, mut chunk) = (String::new(), [0; 512]);
     while !heard.contains(enough) {
-        match stream.read(&mut piece).unwrap() {
+        match stream.read(&mut chunk).unwrap() {
             0 => break,
-            length => heard.push_str(std::str::from_utf8(&piece[..length]).unwrap()),
+            length => heard.push_str(std::str::from_utf8(&chunk[..length]).unwrap()),
         }
     }
     heard

@@ -70,9 +70,9 @@ impl Message {
         let longest = *[1, 7, 20_000].choose(random).unwrap();
         let mut rest = self.body.as_slice();
         while !rest.is_empty() {
-            let piece;
-            (piece, rest) = rest.split_at(random.random_range(0..=longest).min(rest.len()));
-            hashes.add(piece);
+            let chunk;
+            (chunk, rest) = rest.split_at(random.random_range(0..=longest).min(rest.len()));
+            hashes.add(chunk);
         }
         hashes.finish()
     }

@@ -1,6 +1,6 @@
 //! `log`: what became of messages, according to the mail logs of all nodes.
 
-mod story;
+mod history;
 mod text;
 
 use std::{
@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 use tonic::Code;
 
-use self::story::{End, Story};
+use self::history::{End, MessageHistory};
 use crate::{
     Failure,
     address::Admin,
@@ -67,14 +67,14 @@ pub(crate) async fn log(
         eprintln!("ppswctl: messages may be missing or incomplete: {reason}");
     }
     if as_json {
-        say!("{}", answer.stories.iter().map(to_json).collect::<Value>());
+        say!("{}", answer.histories.iter().map(to_json).collect::<Value>());
         return Ok(());
     }
-    if answer.stories.is_empty() {
+    if answer.histories.is_empty() {
         let known = if unknown.is_empty() { "" } else { " in what is known" };
         eprintln!("ppswctl: no message matches{known}");
     }
-    answer.stories.iter().for_each(text::print);
+    answer.histories.iter().for_each(text::print);
     Ok(())
 }
 
@@ -85,26 +85,26 @@ pub(crate) async fn show_end(admin: &mut Admin, id: &str, as_json: bool) -> bool
         sleep(WRITING_TIME).await;
         ended = find_end(admin, id).await;
     }
-    let Some(story) = ended else { return false };
+    let Some(history) = ended else { return false };
     if as_json {
-        say!("{}", to_json(&story));
+        say!("{}", to_json(&history));
     } else {
-        text::print_end(&story);
+        text::print_end(&history);
     }
     true
 }
 
-async fn find_end(admin: &mut Admin, id: &str) -> Option<Story> {
+async fn find_end(admin: &mut Admin, id: &str) -> Option<MessageHistory> {
     let query = MailLogQuery { ids: vec![id.to_owned()], ..MailLogQuery::default() };
     let answer = search(admin, query).await.ok()?;
-    answer.stories.into_iter().find(Story::has_ended)
+    answer.histories.into_iter().find(MessageHistory::has_ended)
 }
 
 /// Messages, and what may be missing.
 #[derive(Default)]
 struct Answer {
     /// By time of reception.
-    stories: Vec<Story>,
+    histories: Vec<MessageHistory>,
     more: bool,
     problems: BTreeSet<String>,
     silent: BTreeSet<u64>,
@@ -125,7 +125,7 @@ async fn search(admin: &mut Admin, query: MailLogQuery) -> Result<Answer, tonic:
             messages.entry(event.id.clone()).or_default().extend(event.split());
         }
     }
-    answer.stories = messages.into_values().filter_map(Story::new).collect();
+    answer.histories = messages.into_values().filter_map(MessageHistory::new).collect();
     Ok(answer)
 }
 
@@ -155,7 +155,7 @@ fn query(filter: LogFilter, now_ms: u64) -> MailLogQuery {
     }
 }
 
-fn to_json(story: &Story) -> Value {
+fn to_json(history: &MessageHistory) -> Value {
     let text = |text: &str| (!text.is_empty()).then(|| text.to_owned());
     let end = |address: &str, end: &End| {
         json!({
@@ -166,19 +166,19 @@ fn to_json(story: &Story) -> Value {
             "reply": text(&end.reply),
         })
     };
-    let recipients = story.recipients.iter().map(|recipient| {
+    let recipients = history.recipients.iter().map(|recipient| {
         let mut shown = end(&recipient.address, &recipient.end);
         shown["led_to"] = recipient.led_to.iter().map(|(address, led)| end(address, led)).collect();
         shown
     });
     json!({
-        "id": story.id,
-        "sender": story.sender,
-        "user": text(&story.user),
-        "client": text(&story.client),
-        "message_id": text(&story.message_id),
-        "about": text(&story.about),
-        "received": story.received,
+        "id": history.id,
+        "sender": history.sender,
+        "user": text(&history.user),
+        "client": text(&history.client),
+        "message_id": text(&history.message_id),
+        "about": text(&history.about),
+        "received": history.received,
         "recipients": recipients.collect::<Value>(),
     })
 }

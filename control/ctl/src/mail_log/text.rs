@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use ppsw_mail::message::clean;
 use ppsw_search::{Event, Kind};
 
-use super::story::{State, Story};
+use super::history::{MessageHistory, State};
 
 /// Lines for one message. A list has thousands.
 const LINES_MAX: usize = 30;
@@ -13,15 +13,15 @@ const LINES_MAX: usize = 30;
 /// Addresses in one line.
 const ADDRESSES_MAX: usize = 5;
 
-pub(crate) fn print(story: &Story) {
-    say!("{} <{}>", story.id, clean(&story.sender));
-    let nodes: BTreeSet<u64> = story.events.iter().map(|event| event.node).collect();
+pub(crate) fn print(history: &MessageHistory) {
+    say!("{} <{}>", history.id, clean(&history.sender));
+    let nodes: BTreeSet<u64> = history.events.iter().map(|event| event.node).collect();
     // Nobody is told of a dropped recipient, so this is no bounce.
-    let operated = story.events.iter().filter(|event| event.verb == "dropped");
+    let operated = history.events.iter().filter(|event| event.verb == "dropped");
     let dropped: BTreeSet<&String> = operated.flat_map(|event| &event.addresses).collect();
     let is_shown =
         |event: &&Event| event.kind != Kind::Failure || !dropped.contains(&event.address);
-    let mut lines = story.events.iter().filter(is_shown).filter_map(|event| {
+    let mut lines = history.events.iter().filter(is_shown).filter_map(|event| {
         let node = match event.node {
             _ if nodes.len() == 1 => String::new(),
             0 => "replica ".to_owned(),
@@ -37,11 +37,11 @@ pub(crate) fn print(story: &Story) {
 }
 
 /// Prints how a message ended.
-pub(crate) fn print_end(story: &Story) {
-    say!("{}: finished", story.id);
-    say!("  sender     <{}>", clean(&story.sender));
-    say!("  received   {}", story.received);
-    for recipient in &story.recipients {
+pub(crate) fn print_end(history: &MessageHistory) {
+    say!("{}: finished", history.id);
+    say!("  sender     <{}>", clean(&history.sender));
+    say!("  received   {}", history.received);
+    for recipient in &history.recipients {
         let end = &recipient.end;
         let what = if end.state == State::Delivered { "delivered to" } else { "bounced for" };
         let answer = answer(&end.host, &end.reply);

@@ -35,7 +35,7 @@ pub enum SignError {
     Key(String),
 }
 
-/// Decides when a field is named once more than it occurs, so that nobody can add another one.
+/// Decides when a header is oversigned, so that nobody can add another instance.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Oversign {
     Always,

@@ -6,24 +6,24 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ppsw_mail::smtp::codes::{Class, Codes};
-use ppsw_policy::{Edit, Filter, Opinion, Verdict};
+use ppsw_policy::{Edit, Filter, FilterResult, Verdict};
 use tokio::time::Instant;
 
 use self::packet::{
-    BODY_PIECE_BYTES_MAX, Negotiated, Step, client, edit, header, macros, packet, texts,
+    BODY_CHUNK_BYTES_MAX, Negotiated, Step, client, edit, header, macros, packet, texts,
 };
-use crate::{Facts, connection::Connection, failure::Failure, pieces::Pieces, server::Server};
+use crate::{Facts, chunks::Chunks, connection::Connection, failure::Failure, server::Server};
 
-/// Longest packet of a filter. Bodies come in pieces of 64 KiB.
+/// Longest packet of a filter. Bodies come in chunks of 64 KiB.
 const PACKET_BYTES_MAX: u32 = 1024 * 1024;
 
 /// Maximum number of changes for one message.
 const EDITS_MAX: usize = 1_000;
 
-/// Time for one message, even if the filter says again and again that it is working.
+/// Time for one message, even if the filter keeps sending progress packets.
 const MESSAGE_TIME_MAX: Duration = Duration::from_secs(240);
 
-/// A connection on which the filter has said what it wants.
+/// A connection after option negotiation.
 #[derive(Debug)]
 pub(crate) struct Link {
     connection: Connection,
@@ -40,29 +40,29 @@ enum Answer {
     Continue,
     /// The filter needs nothing more of this kind.
     Skip,
-    Final(Opinion),
+    Final(FilterResult),
 }
 
 pub(crate) async fn check(
     server: &Server<Link>,
     filter: &Filter,
     facts: &Facts,
-    pieces: &mut Pieces,
-) -> Result<Opinion, Failure> {
+    chunks: &mut Chunks,
+) -> Result<FilterResult, Failure> {
     let _place = server.place(filter.timeout).await?;
     let introduction = introduced(facts);
     if let Some(mut link) = server.idle(|link| link.introduced == introduction)
         && link.connection.is_quiet().await
     {
-        match link.message(filter, facts, pieces).await {
+        match link.message(filter, facts, chunks).await {
             // The server may have closed it just now.
-            Err(Failure::Broken(_)) if pieces.rewind() => {}
+            Err(Failure::Broken(_)) if chunks.rewind() => {}
             result => return keep(link, server, result).await,
         }
     }
     let connection = Connection::open(&server.address, filter.timeout).await?;
     let mut link = Link::negotiate(connection).await?;
-    let result = link.message(filter, facts, pieces).await;
+    let result = link.message(filter, facts, chunks).await;
     keep(link, server, result).await
 }
 
@@ -72,26 +72,26 @@ pub(crate) async fn check_once(
     connection: Connection,
     filter: &Filter,
     facts: &Facts,
-    pieces: &mut Pieces,
-) -> Result<Opinion, Failure> {
+    chunks: &mut Chunks,
+) -> Result<FilterResult, Failure> {
     let mut link = Link::negotiate(connection).await?;
-    Ok(link.message(filter, facts, pieces).await?.0)
+    Ok(link.message(filter, facts, chunks).await?.0)
 }
 
 /// Keeps the connection after a complete message.
 async fn keep(
     mut link: Link,
     server: &Server<Link>,
-    result: Result<(Opinion, bool), Failure>,
-) -> Result<Opinion, Failure> {
-    let (opinion, complete) = result?;
+    result: Result<(FilterResult, bool), Failure>,
+) -> Result<FilterResult, Failure> {
+    let (filter_result, complete) = result?;
     // The message is checked, whatever becomes of the connection.
     if complete {
         server.keep(link);
     } else {
         let _ = link.send(b'Q', &[]).await;
     }
-    Ok(opinion)
+    Ok(filter_result)
 }
 
 impl Link {
@@ -112,44 +112,46 @@ impl Link {
         &mut self,
         filter: &Filter,
         facts: &Facts,
-        pieces: &mut Pieces,
-    ) -> Result<(Opinion, bool), Failure> {
+        chunks: &mut Chunks,
+    ) -> Result<(FilterResult, bool), Failure> {
         self.end = Instant::now() + MESSAGE_TIME_MAX;
-        if let Some(opinion) = self.envelope(facts).await? {
-            return Ok((named(opinion, filter), false));
+        if let Some(filter_result) = self.envelope(facts).await? {
+            return Ok((named(filter_result, filter), false));
         }
-        if let Some(opinion) = self.content(facts, pieces).await? {
-            return Ok((named(opinion, filter), false));
+        if let Some(filter_result) = self.content(facts, chunks).await? {
+            return Ok((named(filter_result, filter), false));
         }
         self.end = Instant::now() + MESSAGE_TIME_MAX;
         self.command(Step::EndOfMessage, facts, "", &[]).await?;
-        let opinion = self.result(filter, facts).await?;
-        Ok((named(opinion, filter), true))
+        let filter_result = self.result(filter, facts).await?;
+        Ok((named(filter_result, filter), true))
     }
 
     /// Tells the filter who sends to whom.
-    async fn envelope(&mut self, facts: &Facts) -> Result<Option<Opinion>, Failure> {
+    async fn envelope(&mut self, facts: &Facts) -> Result<Option<FilterResult>, Failure> {
         if self.introduced.is_empty() {
             for (step, data) in introduction(facts) {
-                if let Answer::Final(opinion) = self.ask(step, facts, "", &data).await? {
-                    return Ok(Some(opinion));
+                if let Answer::Final(filter_result) = self.ask(step, facts, "", &data).await? {
+                    return Ok(Some(filter_result));
                 }
             }
             self.introduced = introduced(facts);
         }
         let sender = texts([&*format!("<{}>", facts.sender)]);
-        if let Answer::Final(opinion) = self.ask(Step::Mail, facts, "", &sender).await? {
-            return Ok(Some(opinion));
+        if let Answer::Final(filter_result) = self.ask(Step::Mail, facts, "", &sender).await? {
+            return Ok(Some(filter_result));
         }
         let mut refused = None;
         for recipient in &facts.recipients {
             let data = texts([&*format!("<{recipient}>")]);
-            if let Answer::Final(opinion) = self.ask(Step::Rcpt, facts, recipient, &data).await? {
-                let is_refusal = !matches!(opinion.verdict, Verdict::Accept);
+            if let Answer::Final(filter_result) =
+                self.ask(Step::Rcpt, facts, recipient, &data).await?
+            {
+                let is_refusal = !matches!(filter_result.verdict, Verdict::Accept);
                 if !is_refusal {
-                    return Ok(Some(opinion));
+                    return Ok(Some(filter_result));
                 }
-                refused.get_or_insert(opinion);
+                refused.get_or_insert(filter_result);
             }
         }
         // It is too late to refuse single recipients.
@@ -157,7 +159,7 @@ impl Link {
             return Ok(refused);
         }
         match self.ask(Step::Data, facts, "", &[]).await? {
-            Answer::Final(opinion) => Ok(Some(opinion)),
+            Answer::Final(filter_result) => Ok(Some(filter_result)),
             Answer::Continue | Answer::Skip => Ok(None),
         }
     }
@@ -165,28 +167,28 @@ impl Link {
     async fn content(
         &mut self,
         facts: &Facts,
-        pieces: &mut Pieces,
-    ) -> Result<Option<Opinion>, Failure> {
-        for field in header(pieces.header(), self.negotiated) {
+        chunks: &mut Chunks,
+    ) -> Result<Option<FilterResult>, Failure> {
+        for field in header(chunks.header(), self.negotiated) {
             match self.ask(Step::Field, facts, "", &field).await? {
-                Answer::Final(opinion) => return Ok(Some(opinion)),
+                Answer::Final(filter_result) => return Ok(Some(filter_result)),
                 Answer::Skip => break,
                 Answer::Continue => {}
             }
         }
-        if let Answer::Final(opinion) = self.ask(Step::EndOfHeader, facts, "", &[]).await? {
-            return Ok(Some(opinion));
+        if let Answer::Final(filter_result) = self.ask(Step::EndOfHeader, facts, "", &[]).await? {
+            return Ok(Some(filter_result));
         }
         let mut wants_body = self.negotiated.wants(Step::Body);
         // The empty line after the header is not part of the body.
         let mut separator = 2;
-        while let Some(mut piece) = pieces.next().await? {
-            let skipped = piece.split_to(piece.len().min(separator));
+        while let Some(mut chunk) = chunks.next().await? {
+            let skipped = chunk.split_to(chunk.len().min(separator));
             separator -= skipped.len();
-            while wants_body && !piece.is_empty() {
-                let part: Bytes = piece.split_to(piece.len().min(BODY_PIECE_BYTES_MAX));
+            while wants_body && !chunk.is_empty() {
+                let part: Bytes = chunk.split_to(chunk.len().min(BODY_CHUNK_BYTES_MAX));
                 match self.ask(Step::Body, facts, "", &part).await? {
-                    Answer::Final(opinion) => return Ok(Some(opinion)),
+                    Answer::Final(filter_result) => return Ok(Some(filter_result)),
                     Answer::Skip => wants_body = false,
                     Answer::Continue => {}
                 }
@@ -232,7 +234,7 @@ impl Link {
     }
 
     /// Reads the changes and the decision after the end of the message.
-    async fn result(&mut self, filter: &Filter, facts: &Facts) -> Result<Opinion, Failure> {
+    async fn result(&mut self, filter: &Filter, facts: &Facts) -> Result<FilterResult, Failure> {
         let (mut edits, mut has_body) = (Vec::new(), false);
         loop {
             let (kind, data) = self.receive().await?;
@@ -253,7 +255,7 @@ impl Link {
             if has_body {
                 edits.push(Edit::ReplaceBody(filter.name.clone()));
             }
-            let accepted = Opinion { edits, ..Opinion::default() };
+            let accepted = FilterResult { edits, ..FilterResult::default() };
             return match kind {
                 b'c' | b'a' => Ok(accepted),
                 _ => decision(kind, &data).ok_or_else(|| unknown(kind, &data)),
@@ -265,7 +267,7 @@ impl Link {
         self.connection.write(&packet(command, data)).await
     }
 
-    /// Returns the next packet. Gives the filter more time while it says that it is working.
+    /// Returns the next packet. Progress packets extend the timeout.
     async fn receive(&mut self) -> Result<(u8, Vec<u8>), Failure> {
         loop {
             let length = self.connection.read_exact(4).await?;
@@ -303,12 +305,12 @@ fn introduced(facts: &Facts) -> Vec<u8> {
 }
 
 /// Adds the name of the filter to what people see.
-fn named(opinion: Opinion, filter: &Filter) -> Opinion {
-    let result = match &opinion.verdict {
+fn named(filter_result: FilterResult, filter: &Filter) -> FilterResult {
+    let result = match &filter_result.verdict {
         Verdict::Deny(text) | Verdict::Defer(text) | Verdict::Drop(text) => text.as_str(),
         verdict => verdict.name(),
     };
-    Opinion { why: format!("{}: {result}", filter.name), ..opinion }
+    FilterResult { why: format!("{}: {result}", filter.name), ..filter_result }
 }
 
 fn unknown(kind: u8, data: &[u8]) -> Failure {
@@ -316,7 +318,7 @@ fn unknown(kind: u8, data: &[u8]) -> Failure {
 }
 
 /// Returns a final decision. `None`: the packet is no decision.
-fn decision(kind: u8, data: &[u8]) -> Option<Opinion> {
+fn decision(kind: u8, data: &[u8]) -> Option<FilterResult> {
     let (verdict, codes) = match kind {
         b'a' => (Verdict::Accept, Codes::default()),
         b'd' => (Verdict::Discard, Codes::default()),
@@ -332,7 +334,7 @@ fn decision(kind: u8, data: &[u8]) -> Option<Opinion> {
         b'y' => reply(data)?,
         _ => return None,
     };
-    Some(Opinion { verdict, codes, ..Opinion::default() })
+    Some(FilterResult { verdict, codes, ..FilterResult::default() })
 }
 
 /// Reads a reply such as `550 5.7.1 text`, which may have several lines. `%%` stands for `%`.

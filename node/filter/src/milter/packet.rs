@@ -23,8 +23,8 @@ const OPTIONS: u32 = 0x001f_f7ff;
 /// The filter wants values of fields with the space after the colon.
 const LEADING_SPACE: u32 = 0x10_0000;
 
-/// Longest piece of a body.
-pub(super) const BODY_PIECE_BYTES_MAX: usize = 65_535;
+/// Longest chunk of a body.
+pub(super) const BODY_CHUNK_BYTES_MAX: usize = 65_535;
 
 /// A command to the filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,7 +62,7 @@ impl Step {
     }
 }
 
-/// The answer of the filter to our offer.
+/// The result of option negotiation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Negotiated {
     version: u32,
@@ -94,7 +94,7 @@ impl Negotiated {
 
 /// Writes a packet.
 pub(super) fn packet(command: u8, data: &[u8]) -> Vec<u8> {
-    // Data is at most a field or a piece of a body, far shorter than 4 GiB.
+    // Data is at most a field or a chunk of a body, far shorter than 4 GiB.
     let length = u32::try_from(data.len() + 1).unwrap_or(u32::MAX);
     let mut packet = Vec::with_capacity(data.len() + 5);
     packet.extend_from_slice(&length.to_be_bytes());

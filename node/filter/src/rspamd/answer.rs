@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use ppsw_mail::smtp::codes::{Codes, Enhanced};
-use ppsw_policy::{Edit, Opinion, Verdict};
+use ppsw_policy::{Edit, FilterResult, Verdict};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -59,16 +59,16 @@ struct Changes {
     reject: String,
 }
 
-pub(crate) fn read(body: &[u8], name: &str) -> Result<Opinion, Failure> {
+pub(crate) fn read(body: &[u8], name: &str) -> Result<FilterResult, Failure> {
     let answer: Answer = serde_json::from_slice(body).map_err(|_| Failure::answer(body))?;
     if answer.action.is_empty() {
         return Err(Failure::answer(body));
     }
-    Ok(answer.opinion(name))
+    Ok(answer.filter_result(name))
 }
 
 impl Answer {
-    fn opinion(self, name: &str) -> Opinion {
+    fn filter_result(self, name: &str) -> FilterResult {
         let score = hundredths(self.score);
         let why = format!("{name}: {}, {} points ({})", self.action, self.score, self.rules())
             .replace(" ()", "");
@@ -77,7 +77,8 @@ impl Answer {
             instead => instead,
         };
         let spam = matches!(action, "reject" | "add header" | "rewrite subject" | "quarantine");
-        let opinion = Opinion { why: why.clone(), spam, score, ..Opinion::default() };
+        let filter_result =
+            FilterResult { why: why.clone(), spam, score, ..FilterResult::default() };
         let text = |default: &str| match self.messages.smtp_message.as_str() {
             "" => default.to_owned(),
             text => text.to_owned(),
@@ -85,13 +86,13 @@ impl Answer {
         match action {
             "reject" => {
                 let verdict = Verdict::Deny(text("Message looks like spam"));
-                return Opinion { verdict, codes: Codes::of(REFUSED), ..opinion };
+                return FilterResult { verdict, codes: Codes::of(REFUSED), ..filter_result };
             }
             "soft reject" => {
                 let verdict = Verdict::Defer(text("Try again later"));
-                return Opinion { verdict, codes: Codes::of(REFUSED_LATER), ..opinion };
+                return FilterResult { verdict, codes: Codes::of(REFUSED_LATER), ..filter_result };
             }
-            "discard" => return Opinion { verdict: Verdict::Discard, ..opinion },
+            "discard" => return FilterResult { verdict: Verdict::Discard, ..filter_result },
             _ => {}
         }
         let mut edits = self.milter.edits();
@@ -107,7 +108,7 @@ impl Answer {
             // `no action`, `greylist` (which asks for nothing yet), and the site's own.
             _ => {}
         }
-        Opinion { edits, ..opinion }
+        FilterResult { edits, ..filter_result }
     }
 
     fn rules(&self) -> String {
@@ -170,36 +171,37 @@ fn texts(value: &Value) -> impl Iterator<Item = String> {
 mod tests {
     use super::*;
 
-    fn opinion(json: &str) -> Opinion {
+    fn filter_result(json: &str) -> FilterResult {
         read(json.as_bytes(), "rspamd").unwrap()
     }
 
     #[test]
     fn actions_are_obeyed() {
-        let gtube = opinion(
+        let gtube = filter_result(
             r#"{"action":"reject","score":15,"symbols":{"GTUBE":{"score":0}},"messages":{"smtp_message":"Gtube pattern"}}"#,
         );
         assert_eq!(gtube.verdict, Verdict::Deny("Gtube pattern".to_owned()));
         assert_eq!(gtube.codes, Codes::of(REFUSED));
-        assert!(matches!(opinion(r#"{"action":"soft reject"}"#).verdict, Verdict::Defer(_)));
+        assert!(matches!(filter_result(r#"{"action":"soft reject"}"#).verdict, Verdict::Defer(_)));
         for accepted in ["no action", "greylist", "our own"] {
-            let found = opinion(&format!(r#"{{"action":"{accepted}","score":1.5}}"#));
+            let found = filter_result(&format!(r#"{{"action":"{accepted}","score":1.5}}"#));
             assert_eq!((found.verdict, found.edits.len()), (Verdict::Accept, 0), "{accepted}");
         }
-        let marked = opinion(
+        let marked = filter_result(
             r#"{"action":"add header","score":7.25,"symbols":{"A":{"score":1},"B":{"score":6.25},"C":{"score":0}}}"#,
         );
         assert_eq!((marked.score, marked.edits), (Some(725), mark()));
         assert_eq!(marked.why, "rspamd: add header, 7.25 points (B A)");
-        let held = opinion(r#"{"action":"reject","score":20,"milter":{"reject":"quarantine"}}"#);
+        let held =
+            filter_result(r#"{"action":"reject","score":20,"milter":{"reject":"quarantine"}}"#);
         assert!(matches!(held.edits[..], [Edit::Hold { score: Some(2_000), .. }]));
-        let subject = opinion(r#"{"action":"rewrite subject","subject":"[spam] a"}"#);
+        let subject = filter_result(r#"{"action":"rewrite subject","subject":"[spam] a"}"#);
         assert_eq!(subject.edits.len(), 2);
     }
 
     #[test]
     fn changes_of_the_site_are_applied() {
-        let found = opinion(
+        let found = filter_result(
             r#"{"action":"no action","dkim-signature":["v=1; a","v=1; b"],"milter":{
             "add_headers":{"X-A":"1","X-B":{"value":"2","order":1},"X-C":["3",{"value":"4"}]},
             "remove_headers":{"X-D":0,"X-E":2},"change_from":"<s@x>","add_rcpt":["a@x"],"del_rcpt":["b@x"]}}"#,
@@ -214,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn garbage_is_no_opinion() {
+    fn garbage_is_no_result() {
         for garbage in ["", "{}", "[]", "{\"action\":1}", "<html>", "{\"action\":\"reject\""] {
             assert!(matches!(read(garbage.as_bytes(), "x"), Err(Failure::Answer(_))), "{garbage}");
         }

@@ -150,12 +150,12 @@ fn folded(value: &[u8], name: usize) -> Vec<u8> {
     let (mut copied, mut column) = (0, name);
     let commas = commas(value);
     for (number, comma) in commas.iter().enumerate() {
-        let piece = &value[copied..=*comma];
-        out.extend_from_slice(piece);
+        let chunk = &value[copied..=*comma];
+        out.extend_from_slice(chunk);
         copied = comma + 1;
-        column = match memchr::memrchr(b'\n', piece) {
-            Some(at) => piece.len() - at - 1,
-            None => column + piece.len(),
+        column = match memchr::memrchr(b'\n', chunk) {
+            Some(at) => chunk.len() - at - 1,
+            None => column + chunk.len(),
         };
         let next = commas.get(number + 1).map_or(value.len(), |next| next + 1);
         let next = value[copied..next].split(|b| *b == b'\n').next().unwrap_or_default();

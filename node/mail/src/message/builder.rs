@@ -99,8 +99,8 @@ impl HeaderBuilder {
     }
 
     /// Adds a word that is known to contain no line break. Its pieces stay on one line.
-    pub(super) fn word(&mut self, pieces: &[&str]) {
-        self.push(pieces, Some('\t'));
+    pub(super) fn word(&mut self, chunks: &[&str]) {
+        self.push(chunks, Some('\t'));
     }
 
     pub(super) fn end(&mut self) -> &mut Self {
@@ -109,8 +109,8 @@ impl HeaderBuilder {
     }
 
     /// Adds a word. If it does not fit and there is an `indent`, it begins a new line.
-    fn push(&mut self, pieces: &[&str], indent: Option<char>) {
-        let length: usize = pieces.iter().map(|piece| piece.len()).sum();
+    fn push(&mut self, chunks: &[&str], indent: Option<char>) {
+        let length: usize = chunks.iter().map(|chunk| chunk.len()).sum();
         // Some programs take a line with nothing but white space for the end of the header.
         let indent = indent.filter(|_| self.column + 1 + length > LINE_BYTES && length > 0);
         if indent.is_some() {
@@ -118,7 +118,7 @@ impl HeaderBuilder {
             self.column = 0;
         }
         self.text.push(indent.unwrap_or(' '));
-        pieces.iter().for_each(|piece| self.text.push_str(piece));
+        chunks.iter().for_each(|chunk| self.text.push_str(chunk));
         self.column += 1 + length;
     }
 
@@ -134,8 +134,8 @@ impl HeaderBuilder {
 
     fn encoded(&mut self, mut text: &str) -> &mut Self {
         while !text.is_empty() {
-            let (piece, rest) = text.split_at(text.floor_char_boundary(ENCODED_BYTES_MAX));
-            self.push(&["=?utf-8?B?", &BASE64_STANDARD.encode(piece), "?="], Some(' '));
+            let (chunk, rest) = text.split_at(text.floor_char_boundary(ENCODED_BYTES_MAX));
+            self.push(&["=?utf-8?B?", &BASE64_STANDARD.encode(chunk), "?="], Some(' '));
             // Nothing else fits on this line for sure.
             self.column = LINE_BYTES;
             text = rest;

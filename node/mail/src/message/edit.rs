@@ -19,8 +19,8 @@ pub fn field(name: &str, value: &str) -> String {
     field.begin(name);
     for word in value.split(' ').filter(|word| !word.is_empty()) {
         // Only ASCII is left, so each byte is a character.
-        for piece in word.as_bytes().chunks(WORD_BYTES_MAX) {
-            field.word(&[str::from_utf8(piece).unwrap_or_default()]);
+        for chunk in word.as_bytes().chunks(WORD_BYTES_MAX) {
+            field.word(&[str::from_utf8(chunk).unwrap_or_default()]);
         }
     }
     field.end().finish()

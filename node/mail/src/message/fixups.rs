@@ -129,17 +129,17 @@ pub fn fix_up(header: &mut Vec<u8>, by: &Submitter<'_>) -> String {
     }
     // New fields of a resending must be next to its other fields.
     let (before, after) = header.split_at(block.at);
-    let mut mended = before.to_vec();
+    let mut repaired = before.to_vec();
     if !block.prefix.is_empty() {
-        mended.extend_from_slice(std::mem::take(&mut added).as_bytes());
+        repaired.extend_from_slice(std::mem::take(&mut added).as_bytes());
     }
     let mut at = block.at;
     for wrong in block.fields[SENDER].iter().filter(|_| user.is_some()) {
-        mended.extend_from_slice(&header[at..wrong.start]);
+        repaired.extend_from_slice(&header[at..wrong.start]);
         at = wrong.end;
     }
-    mended.extend_from_slice(&after[at - block.at..]);
-    *header = mended;
+    repaired.extend_from_slice(&after[at - block.at..]);
+    *header = repaired;
     added
 }
 

@@ -289,10 +289,10 @@ mod tests {
     use super::*;
 
     /// Returns the parts of a message that arrives in pieces of this size.
-    fn parts(text: &str, piece: usize) -> Parts {
+    fn parts(text: &str, chunk: usize) -> Parts {
         let (header, body) = text.split_once("\n\n").unwrap();
         let mut scan = MimeScan::new(format!("{header}\n").as_bytes());
-        body.as_bytes().chunks(piece).for_each(|piece| scan.add(piece));
+        body.as_bytes().chunks(chunk).for_each(|chunk| scan.add(chunk));
         scan.finish()
     }
 
@@ -314,12 +314,12 @@ mod tests {
     fn parts_and_files_are_found_whatever_the_pieces() {
         let expected = "text/plain; text/html; application/octet-stream übung.exe,a.txt; \
                         image/png bär.png";
-        for piece in [1, 2, 7, 1_000] {
+        for chunk in [1, 2, 7, 1_000] {
             for text in
                 [NESTED.to_owned(), NESTED.replace('\n', "\r\n").replacen("\r\n\r\n", "\n\n", 1)]
             {
-                let parts = parts(&text, piece);
-                assert_eq!(summary(&parts), expected, "{piece}");
+                let parts = parts(&text, chunk);
+                assert_eq!(summary(&parts), expected, "{chunk}");
                 assert_eq!(parts.fault, None);
             }
         }
@@ -363,7 +363,7 @@ mod tests {
             let mut whole = MimeScan::new(header);
             whole.add(text.as_bytes());
             let mut split = MimeScan::new(header);
-            text.as_bytes().chunks(3).for_each(|piece| split.add(piece));
+            text.as_bytes().chunks(3).for_each(|chunk| split.add(chunk));
             proptest::prop_assert_eq!(whole.finish(), split.finish());
         }
     }

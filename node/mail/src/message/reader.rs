@@ -111,8 +111,8 @@ mod tests {
         let whole = HeaderScan::default().end(text.as_bytes());
         // Feeding the text in pieces must give the same result.
         let mut scan = HeaderScan::default();
-        let pieces = (0..=text.len()).find_map(|n| scan.end(&text.as_bytes()[..n]));
-        assert_eq!(whole, pieces);
+        let chunks = (0..=text.len()).find_map(|n| scan.end(&text.as_bytes()[..n]));
+        assert_eq!(whole, chunks);
         whole.map(|e| (e.fields, e.separator_missing))
     }
 

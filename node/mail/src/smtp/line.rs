@@ -114,8 +114,8 @@ mod tests {
         let mut reader = LineReader::default();
         let mut buffer = BytesMut::new();
         let mut out = Vec::new();
-        for piece in input.chunks(step) {
-            buffer.extend_from_slice(piece);
+        for chunk in input.chunks(step) {
+            buffer.extend_from_slice(chunk);
             while let Some(line) = reader.next(&mut buffer, strict) {
                 out.push(match line {
                     Line::Whole(bytes) => String::from_utf8_lossy(&bytes).into_owned(),

@@ -7,7 +7,7 @@ use super::{Visitor, counted, field, heading, page};
 use crate::{
     entry::{Entry, Problem},
     history::Record,
-    rights::Subject,
+    rights::ManagedObject,
 };
 
 /// Addresses that the page lists. People search for the others.
@@ -15,7 +15,7 @@ pub(crate) const SHOWN: usize = 200;
 
 /// The content of the page.
 pub(crate) struct Domain<'a> {
-    pub(crate) subject: &'a Subject,
+    pub(crate) subject: &'a ManagedObject,
     /// The addresses that fit the search, up to [`SHOWN`].
     pub(crate) entries: &'a [Entry],
     /// How many fit.
@@ -100,7 +100,7 @@ fn edit(alias: &str) -> String {
 }
 
 /// Says what was saved, and offers to undo it.
-pub(crate) fn saved(visitor: &Visitor, subject: &Subject, record: &Record) -> Markup {
+pub(crate) fn saved(visitor: &Visitor, subject: &ManagedObject, record: &Record) -> Markup {
     html! {
         div.notice.good role="status" {
             p { "Saved: " bdi { (record.what) } ". All nodes use it now." }
@@ -113,7 +113,7 @@ pub(crate) fn saved(visitor: &Visitor, subject: &Subject, record: &Record) -> Ma
     }
 }
 
-fn form(visitor: &Visitor, subject: &Subject, typed: &Typed<'_>) -> Markup {
+fn form(visitor: &Visitor, subject: &ManagedObject, typed: &Typed<'_>) -> Markup {
     let is_new = typed.was.is_empty();
     html! {
         section {

@@ -4,10 +4,10 @@ use axum::response::Response;
 use maud::html;
 
 use super::{Visitor, heading, page, preview::differences, time};
-use crate::{history::Record, rights::Subject};
+use crate::{history::Record, rights::ManagedObject};
 
 /// `records` begin with the newest one.
-pub(crate) fn history(visitor: &Visitor, subject: &Subject, records: &[Record]) -> Response {
+pub(crate) fn history(visitor: &Visitor, subject: &ManagedObject, records: &[Record]) -> Response {
     let body = html! {
         (heading(subject, &subject.name, "History"))
         @if records.is_empty() { p { "Nobody has changed anything on these pages yet." } }

@@ -4,13 +4,13 @@ use axum::response::Response;
 use maud::html;
 
 use super::{Visitor, page};
-use crate::rights::{Kind, Subject};
+use crate::rights::{Kind, ManagedObject};
 
 /// `subjects` with a few words about each, and the lists that the user only moderates.
 pub(crate) fn home(
     visitor: &Visitor,
-    subjects: &[(Subject, String)],
-    moderated: &[Subject],
+    subjects: &[(ManagedObject, String)],
+    moderated: &[ManagedObject],
 ) -> Response {
     let of = |kind: Kind| subjects.iter().filter(move |(subject, _)| subject.kind == kind);
     let body = html! {

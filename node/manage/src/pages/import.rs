@@ -4,11 +4,11 @@ use axum::response::Response;
 use maud::html;
 
 use super::{Visitor, field, heading, page};
-use crate::{entry::Problem, rights::Subject};
+use crate::{entry::Problem, rights::ManagedObject};
 
 pub(crate) fn import(
     visitor: &Visitor,
-    subject: &Subject,
+    subject: &ManagedObject,
     text: &str,
     problems: &[Problem],
 ) -> Response {

@@ -5,11 +5,11 @@ use maud::{Markup, html};
 use ppsw_lists::{Join, List, Posting, Received, Settings, Subscription};
 
 use super::{Visitor, domain::saved, field, heading, page, time};
-use crate::{cluster::Held, entry::Problem, history::Record, rights::Subject};
+use crate::{cluster::Held, entry::Problem, history::Record, rights::ManagedObject};
 
 pub(crate) fn settings(
     visitor: &Visitor,
-    subject: &Subject,
+    subject: &ManagedObject,
     list: &List<'_>,
     settings: &Settings,
     record: Option<&Record>,
@@ -70,10 +70,10 @@ fn choice(
     })
 }
 
-/// Lists held messages. Moderators who are no managers cannot open the other pages of the list.
+/// Lists held messages. Moderators who are not managers cannot open the other pages of the list.
 pub(crate) fn held(
     visitor: &Visitor,
-    (subject, is_manager): (&Subject, bool),
+    (subject, is_manager): (&ManagedObject, bool),
     messages: &[(&Held, Received)],
     problem: Option<&str>,
 ) -> Response {

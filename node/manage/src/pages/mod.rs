@@ -23,7 +23,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::{
     entry::Problem,
-    rights::{Kind, Subject},
+    rights::{Kind, ManagedObject},
     session::User,
     site::Site,
 };
@@ -45,7 +45,7 @@ static POLICY: LazyLock<HeaderValue> = LazyLock::new(|| {
     HeaderValue::try_from(policy).unwrap_or_else(|_| HeaderValue::from_static("default-src 'none'"))
 });
 
-/// A signed-in user, and the key for forms.
+/// A signed-in user and the session's CSRF token.
 pub(crate) struct Visitor {
     name: String,
     pub(crate) key: String,
@@ -53,10 +53,10 @@ pub(crate) struct Visitor {
 
 impl Visitor {
     pub(crate) fn new(site: &Site, user: &User) -> Self {
-        Self { name: user.name.clone(), key: user.form_key(site) }
+        Self { name: user.name.clone(), key: user.csrf_token(site) }
     }
 
-    /// The field that each form contains.
+    /// The hidden field with the CSRF token.
     pub(crate) fn key_field(&self) -> Markup {
         html! { input type="hidden" name="key" value=(self.key); }
     }
@@ -102,7 +102,7 @@ pub(crate) fn page(title: &str, visitor: Option<&Visitor>, content: Markup) -> R
 }
 
 /// The heading of a domain or list, with links to its pages. `here` is the name of this one.
-pub(crate) fn heading(subject: &Subject, title: &str, here: &str) -> Markup {
+pub(crate) fn heading(subject: &ManagedObject, title: &str, here: &str) -> Markup {
     let links: &[(&str, &str)] = match subject.kind {
         Kind::Domain => &[
             ("Addresses", ""),

@@ -4,14 +4,14 @@ use axum::response::Response;
 use maud::html;
 
 use super::{Visitor, counted, domain::saved, field, heading, import::mode, page};
-use crate::{entry::Problem, history::Record, rights::Subject};
+use crate::{entry::Problem, history::Record, rights::ManagedObject};
 
 /// People that the page lists. Users search for the others.
 pub(crate) const SHOWN: usize = 200;
 
 /// The content of the page.
 pub(crate) struct People<'a> {
-    pub(crate) subject: &'a Subject,
+    pub(crate) subject: &'a ManagedObject,
     /// Name of the table, such as `members`.
     pub(crate) table: &'a str,
     /// Keys and lines that fit the search, up to [`SHOWN`].

@@ -4,7 +4,7 @@ use axum::response::Response;
 use maud::{Markup, html};
 
 use super::{Visitor, counted, heading, page};
-use crate::{form::Form, history::Changed, rights::Subject};
+use crate::{form::Form, history::Changed, rights::ManagedObject};
 
 /// Changed entries that the page lists.
 const SHOWN: usize = 500;
@@ -14,7 +14,7 @@ const OWN_FIELDS: [&str; 4] = ["key", "action", "seen", "confirm"];
 
 /// A change to preview.
 pub(crate) struct Preview<'a> {
-    pub(crate) subject: &'a Subject,
+    pub(crate) subject: &'a ManagedObject,
     pub(crate) changes: &'a [Changed],
     /// Identifies the changes.
     pub(crate) seen: &'a str,

@@ -1,15 +1,15 @@
-//! Access for programs.
+//! The page for API tokens.
 
 use axum::response::Response;
 use maud::html;
 
 use super::{Visitor, heading, page};
-use crate::rights::{Kind, Subject};
+use crate::rights::{Kind, ManagedObject};
 
 /// `tokens` are ids and descriptions. `new` is a token that was just made, which is shown only once.
 pub(crate) fn scripts(
     visitor: &Visitor,
-    subject: &Subject,
+    subject: &ManagedObject,
     url: &str,
     tokens: &[(String, String)],
     new: Option<&str>,

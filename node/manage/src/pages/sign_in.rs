@@ -18,7 +18,7 @@ pub(crate) fn sign_in(site: &Site, to: &str, user: &str, problem: Option<&str>) 
         @if site.provider.is_some() {
             section {
                 h2 { "With your organisation's account" }
-                // Not a form: `form-action` would forbid the way to the provider.
+                // Not a form: `form-action` would block the redirect to the provider.
                 a.button href={ "/manage/oidc?to=" (to_query(to)) } { "Continue" }
             }
         }

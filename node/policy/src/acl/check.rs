@@ -30,7 +30,7 @@ pub struct Finding {
 
 /// The opinion of a filter about a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Opinion {
+pub struct FilterResult {
     pub verdict: Verdict,
     /// Codes for a refusal.
     pub codes: Codes,
@@ -46,7 +46,7 @@ pub struct Opinion {
     pub edits: Vec<Edit>,
 }
 
-impl Default for Opinion {
+impl Default for FilterResult {
     fn default() -> Self {
         Self {
             verdict: Verdict::Accept,
@@ -70,7 +70,7 @@ pub trait Checks: Debug + Send + Sync {
     fn parts(&self) -> &Parts;
     /// Returns what a filter thinks of the message. `edits` are the changes that rules and filters
     /// have made before.
-    async fn opinion(&self, filter: &Arc<Filter>, edits: &[Edit]) -> Opinion;
+    async fn filter_result(&self, filter: &Arc<Filter>, edits: &[Edit]) -> FilterResult;
 }
 
 pub(crate) const CHECKS: [(&str, Check); 3] =

@@ -5,7 +5,7 @@ use std::time::Duration;
 use ppsw_mail::smtp::codes::Codes;
 
 use super::settings::Settings;
-use crate::clients::Act;
+use crate::clients::ClientEvent;
 
 /// The point of a session at which rules run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -94,7 +94,7 @@ pub struct Decision {
     /// Changes of the message, in order (`data` only).
     pub edits: Vec<Edit>,
     /// The kind of bad mail that filters have found (`data` only).
-    pub bad_mail: Option<Act>,
+    pub bad_mail: Option<ClientEvent>,
     /// A filter has checked the message (`data` only).
     pub filtered: bool,
 }

@@ -30,13 +30,13 @@ use super::{
     settings::Settings,
 };
 use crate::{
-    clients::Act,
+    clients::ClientEvent,
     language::{
         definitions::Definitions,
         list::{List, Subject, World},
         personality::Personality,
         source::parse_duration,
-        template::{Facts, Field, found},
+        template::{Facts, Placeholder, found},
     },
     limits,
     tables::{Tables, canonical},
@@ -101,7 +101,7 @@ struct Evaluation<'a> {
     /// The DNS list that matched, and its TXT record.
     listed: Option<(String, String)>,
     /// Opinions of the filters of the last condition, for explanations.
-    opinions: String,
+    filter_results: String,
     /// The highest spam score that a filter has given, in hundredths of a point.
     score: Option<i32>,
     depth: usize,
@@ -191,7 +191,7 @@ impl<'a> Evaluation<'a> {
             reason: None,
             codes: Codes::default(),
             listed: None,
-            opinions: String::new(),
+            filter_results: String::new(),
             score: None,
             depth: 0,
             notes: None,
@@ -383,12 +383,15 @@ impl Evaluation<'_> {
             Condition::Checked(check, words) => self.checked(*check, words).await,
             Condition::Content(content) => self.contains(content),
             Condition::Passes(filters) => self.passes(filters).await,
-            Condition::Malware(filters) => self.has(filters, |opinion| opinion.malware).await,
+            Condition::Malware(filters) => {
+                self.has(filters, |filter_result| filter_result.malware).await
+            }
             Condition::ScoreOver(score, filters) => {
                 let Some(score) = self.score_limit(score) else { return Truth::No };
-                let truth = self.has(filters, |opinion| opinion.score > Some(score)).await;
+                let truth =
+                    self.has(filters, |filter_result| filter_result.score > Some(score)).await;
                 if truth == Truth::Yes {
-                    self.decision.bad_mail.get_or_insert(Act::Spam);
+                    self.decision.bad_mail.get_or_insert(ClientEvent::Spam);
                 }
                 truth
             }
@@ -533,34 +536,34 @@ impl Evaluation<'_> {
 }
 
 impl Facts for Evaluation<'_> {
-    fn field(&self, field: Field) -> Cow<'_, str> {
+    fn placeholder(&self, field: Placeholder) -> Cow<'_, str> {
         let connection = &*self.connection;
         let owned = |address: IpAddr| Cow::Owned(address.to_canonical().to_string());
         let sender = AddrSpec::new(&self.transaction.sender).parts_or("");
         let recipient = self.recipient().unwrap_or(("", ""));
         match field {
-            Field::Domain => canonical(recipient.1),
-            Field::LocalPart => Cow::Borrowed(recipient.0),
-            Field::Address => self.transaction.recipient.as_deref().unwrap_or("").into(),
-            Field::Prefix | Field::Suffix => Cow::Borrowed(""),
-            Field::QualifyDomain => (&*self.acls.definitions.options.qualify_domain).into(),
-            Field::Sender => Cow::Borrowed(&self.transaction.sender),
-            Field::SenderDomain => canonical(sender.1),
-            Field::SenderLocalPart => Cow::Borrowed(sender.0),
-            Field::Helo => connection.helo.as_deref().unwrap_or("").into(),
-            Field::Client => owned(connection.client.ip()),
-            Field::ClientName => connection.client_name.as_deref().unwrap_or("").into(),
-            Field::Server => owned(connection.server.ip()),
-            Field::User => connection.authenticated.as_deref().unwrap_or("").into(),
-            Field::Author => self.author().into(),
-            Field::AuthorDomain => AddrSpec::new(self.author()).canonical_domain(),
-            Field::TlsPeer => {
+            Placeholder::Domain => canonical(recipient.1),
+            Placeholder::LocalPart => Cow::Borrowed(recipient.0),
+            Placeholder::Address => self.transaction.recipient.as_deref().unwrap_or("").into(),
+            Placeholder::Prefix | Placeholder::Suffix => Cow::Borrowed(""),
+            Placeholder::QualifyDomain => (&*self.acls.definitions.options.qualify_domain).into(),
+            Placeholder::Sender => Cow::Borrowed(&self.transaction.sender),
+            Placeholder::SenderDomain => canonical(sender.1),
+            Placeholder::SenderLocalPart => Cow::Borrowed(sender.0),
+            Placeholder::Helo => connection.helo.as_deref().unwrap_or("").into(),
+            Placeholder::Client => owned(connection.client.ip()),
+            Placeholder::ClientName => connection.client_name.as_deref().unwrap_or("").into(),
+            Placeholder::Server => owned(connection.server.ip()),
+            Placeholder::User => connection.authenticated.as_deref().unwrap_or("").into(),
+            Placeholder::Author => self.author().into(),
+            Placeholder::AuthorDomain => AddrSpec::new(self.author()).canonical_domain(),
+            Placeholder::TlsPeer => {
                 connection.verified_certificate().map_or("", |own| &own.subject).into()
             }
-            Field::Name => (&*self.personality.name).into(),
-            Field::Reason => self.reason.as_deref().unwrap_or("").into(),
-            Field::DnsList => self.listed.as_ref().map_or("", |(zone, _)| zone).into(),
-            Field::DnsText => self.listed.as_ref().map_or("", |(_, text)| text).into(),
+            Placeholder::Name => (&*self.personality.name).into(),
+            Placeholder::Reason => self.reason.as_deref().unwrap_or("").into(),
+            Placeholder::DnsList => self.listed.as_ref().map_or("", |(zone, _)| zone).into(),
+            Placeholder::DnsText => self.listed.as_ref().map_or("", |(_, text)| text).into(),
         }
     }
 

@@ -5,7 +5,7 @@ use ppsw_spool::env::UnixMs;
 
 /// Something that a client did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Act {
+pub enum ClientEvent {
     /// It sent a message that was accepted.
     Accepted,
     /// It sent something that a rule refused for good, other than the following.
@@ -17,11 +17,11 @@ pub enum Act {
 }
 
 /// Number of kinds of acts.
-pub const ACTS: usize = 5;
+pub const CLIENT_EVENTS: usize = 5;
 
-/// Numbers of acts, in the order of [`Act`].
+/// Numbers of acts, in the order of [`ClientEvent`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts(pub [u32; ACTS]);
+pub struct Counts(pub [u32; CLIENT_EVENTS]);
 
 /// A time over which acts are counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +39,7 @@ const PERIODS: usize = 3;
 pub struct History([Window; PERIODS]);
 
 /// Numbers that describe a [`History`], to keep it in a file.
-const HISTORY_NUMBERS: usize = PERIODS * (1 + 2 * ACTS);
+const HISTORY_NUMBERS: usize = PERIODS * (1 + 2 * CLIENT_EVENTS);
 
 /// Two intervals of one period, of which the second has not ended. The last period overlaps with
 /// both, so its sum is an estimate: what happened in the first one counts in part.
@@ -51,7 +51,7 @@ struct Window {
     now: Counts,
 }
 
-impl Act {
+impl ClientEvent {
     pub(super) fn count(self) -> Counts {
         let mut counts = Counts::default();
         counts.0[self as usize] = 1;
@@ -61,7 +61,7 @@ impl Act {
 
 impl Counts {
     #[must_use]
-    pub fn get(&self, act: Act) -> u32 {
+    pub fn get(&self, act: ClientEvent) -> u32 {
         self.0[act as usize]
     }
 
@@ -69,7 +69,8 @@ impl Counts {
     /// the client's reputation, which could then never recover.
     #[must_use]
     pub fn bad(&self) -> u32 {
-        let bad = [Act::Spam, Act::Infected, Act::UnknownUser].map(|act| self.get(act));
+        let bad = [ClientEvent::Spam, ClientEvent::Infected, ClientEvent::UnknownUser]
+            .map(|act| self.get(act));
         bad.into_iter().fold(0, u32::saturating_add)
     }
 
@@ -158,9 +159,9 @@ impl History {
             return None;
         }
         let mut history = Self::default();
-        for (window, numbers) in history.0.iter_mut().zip(numbers.chunks(1 + 2 * ACTS)) {
+        for (window, numbers) in history.0.iter_mut().zip(numbers.chunks(1 + 2 * CLIENT_EVENTS)) {
             let (number, counts) = numbers.split_first()?;
-            let (before, now) = counts.split_at_checked(ACTS)?;
+            let (before, now) = counts.split_at_checked(CLIENT_EVENTS)?;
             window.number = *number;
             window.before = Counts(before.try_into().ok()?);
             window.now = Counts(now.try_into().ok()?);
@@ -199,26 +200,26 @@ mod tests {
         };
         assert_eq!(at(0.9, Period::Hour), [10, 0, 4, 0, 0]);
         assert_eq!(at(1.5, Period::Hour), [5, 0, 2, 0, 0]);
-        assert_eq!(at(2.0, Period::Hour), [0; ACTS]);
+        assert_eq!(at(2.0, Period::Hour), [0; CLIENT_EVENTS]);
         assert_eq!(at(2.0, Period::Day), [10, 0, 4, 0, 0]);
-        assert_eq!(at(48.0, Period::Day), [0; ACTS]);
+        assert_eq!(at(48.0, Period::Day), [0; CLIENT_EVENTS]);
         assert_eq!(at(48.0, Period::Month), [10, 0, 4, 0, 0]);
-        assert_eq!(at(60.0 * 24.0, Period::Month), [0; ACTS]);
+        assert_eq!(at(60.0 * 24.0, Period::Month), [0; CLIENT_EVENTS]);
     }
 
     #[test]
     fn clock_that_is_behind_changes_nothing() {
         let mut history = History::default();
-        history.add(Act::Spam.count(), UnixMs(10 * HOUR));
-        history.add(Act::Spam.count(), UnixMs(9 * HOUR));
-        assert_eq!(history.counts(Period::Hour, UnixMs(10 * HOUR)).get(Act::Spam), 2);
+        history.add(ClientEvent::Spam.count(), UnixMs(10 * HOUR));
+        history.add(ClientEvent::Spam.count(), UnixMs(9 * HOUR));
+        assert_eq!(history.counts(Period::Hour, UnixMs(10 * HOUR)).get(ClientEvent::Spam), 2);
     }
 
     #[test]
     fn history_survives_a_file() {
         let mut history = History::default();
         history.add(Counts([1, 2, 3, 4, 5]), UnixMs(10 * HOUR));
-        history.add(Counts([u32::MAX; ACTS]), UnixMs(11 * HOUR));
+        history.add(Counts([u32::MAX; CLIENT_EVENTS]), UnixMs(11 * HOUR));
         let numbers = history.to_numbers();
         assert_eq!(numbers.len(), HISTORY_NUMBERS);
         assert_eq!(History::from_numbers(&numbers), Some(history));

@@ -19,7 +19,7 @@ const PASSED_TIME: Duration = Duration::from_secs(35 * 86_400);
 
 /// Deliveries that other nodes have not heard of yet. A node tells them every few seconds; beyond this,
 /// a client may have to wait again at another node.
-const NEWS_MAX: usize = 20_000;
+const UPDATES_MAX: usize = 20_000;
 
 /// Pause between two searches for deliveries that can be forgotten.
 const SWEEP_PAUSE: Duration = Duration::from_secs(10);
@@ -37,7 +37,7 @@ pub struct Try {
 #[derive(Debug, Default)]
 pub(super) struct Greylist {
     pub(super) tries: HashMap<TryId, Try>,
-    news: Vec<(TryId, Try)>,
+    update: Vec<(TryId, Try)>,
     swept: UnixMs,
 }
 
@@ -103,8 +103,8 @@ impl Greylist {
 
     fn tell(&mut self, id: TryId, known: Try) {
         self.tries.insert(id, known);
-        if self.news.len() < NEWS_MAX {
-            self.news.push((id, known));
+        if self.update.len() < UPDATES_MAX {
+            self.update.push((id, known));
         }
     }
 
@@ -132,7 +132,7 @@ impl Greylist {
         self.tries.len() < TRIES_MAX
     }
 
-    pub(super) fn news(&mut self) -> Vec<(TryId, Try)> {
-        std::mem::take(&mut self.news)
+    pub(super) fn take_pending(&mut self) -> Vec<(TryId, Try)> {
+        std::mem::take(&mut self.update)
     }
 }

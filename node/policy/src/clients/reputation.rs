@@ -12,14 +12,14 @@ pub(super) const RECORDS_MAX: usize = 100_000;
 
 /// Records that changed and that other nodes have not heard of yet. A node tells them every few
 /// seconds, so beyond this, only those that are known already matter.
-const NEWS_MAX: usize = 10_000;
+const UPDATES_MAX: usize = 10_000;
 
 /// Longest domain with a record. Real ones are much shorter.
 const DOMAIN_BYTES_MAX: usize = 100;
 
 /// A whole client network, or what it sends in the name of one domain.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Subject {
+pub struct ReputationKey {
     pub network: IpNet,
     /// `None`: all domains. Empty: bounces, which have no sender.
     pub domain: Option<String>,
@@ -41,8 +41,8 @@ const ENOUGH: [(Period, u32); 3] = [(Period::Hour, 20), (Period::Day, 10), (Peri
 
 #[derive(Debug, Default)]
 pub(super) struct Reputations {
-    pub(super) records: HashMap<Subject, History>,
-    news: HashMap<Subject, Counts>,
+    pub(super) records: HashMap<ReputationKey, History>,
+    update: HashMap<ReputationKey, Counts>,
 }
 
 impl Reputation {
@@ -62,7 +62,7 @@ impl Reputation {
     pub(super) fn of(history: &History, now: UnixMs) -> Self {
         for (period, enough) in ENOUGH {
             let counts = history.counts(period, now);
-            let (good, bad) = (counts.get(super::Act::Accepted), counts.bad());
+            let (good, bad) = (counts.get(super::ClientEvent::Accepted), counts.bad());
             if good.saturating_add(bad) >= enough {
                 return if bad > good { Self::Bad } else { Self::Good };
             }
@@ -71,7 +71,7 @@ impl Reputation {
     }
 }
 
-impl Subject {
+impl ReputationKey {
     pub(super) fn network(client: IpAddr) -> Self {
         Self { network: network_of(client), domain: None }
     }
@@ -95,20 +95,20 @@ pub(super) fn network_of(client: IpAddr) -> IpNet {
 
 impl Reputations {
     /// Counts acts that this node has seen.
-    pub(super) fn count(&mut self, subject: Subject, counts: Counts, now: UnixMs) {
-        if self.news.len() < NEWS_MAX || self.news.contains_key(&subject) {
-            self.news.entry(subject.clone()).or_default().add(counts);
+    pub(super) fn count(&mut self, subject: ReputationKey, counts: Counts, now: UnixMs) {
+        if self.update.len() < UPDATES_MAX || self.update.contains_key(&subject) {
+            self.update.entry(subject.clone()).or_default().add(counts);
         }
         self.learn(subject, counts, now);
     }
 
     /// Counts acts that another node has seen.
-    pub(super) fn learn(&mut self, subject: Subject, counts: Counts, now: UnixMs) {
+    pub(super) fn learn(&mut self, subject: ReputationKey, counts: Counts, now: UnixMs) {
         self.record(subject, now).add(counts, now);
     }
 
     /// Returns the history of a subject, which may be new.
-    pub(super) fn record(&mut self, subject: Subject, now: UnixMs) -> &mut History {
+    pub(super) fn record(&mut self, subject: ReputationKey, now: UnixMs) -> &mut History {
         if self.records.len() >= RECORDS_MAX && !self.records.contains_key(&subject) {
             self.make_room(now);
         }
@@ -116,8 +116,8 @@ impl Reputations {
     }
 
     /// Returns a history without the acts that the next news will report.
-    pub(super) fn told(&self, subject: &Subject, mut history: History) -> History {
-        history.subtract(self.news.get(subject).copied().unwrap_or_default());
+    pub(super) fn told(&self, subject: &ReputationKey, mut history: History) -> History {
+        history.subtract(self.update.get(subject).copied().unwrap_or_default());
         history
     }
 
@@ -129,12 +129,12 @@ impl Reputations {
         self.records.retain(|_, history| busy(history) > middle);
     }
 
-    pub(super) fn news(&mut self) -> Vec<(Subject, Counts)> {
-        std::mem::take(&mut self.news).into_iter().collect()
+    pub(super) fn take_pending(&mut self) -> Vec<(ReputationKey, Counts)> {
+        std::mem::take(&mut self.update).into_iter().collect()
     }
 
     pub(super) fn forget(&mut self, network: IpNet) {
         self.records.retain(|subject, _| !network.contains(&subject.network));
-        self.news.retain(|subject, _| !network.contains(&subject.network));
+        self.update.retain(|subject, _| !network.contains(&subject.network));
     }
 }

@@ -21,7 +21,7 @@ fn reputation_follows_what_a_client_does() {
     let (good, mixed) = (ip("192.0.2.1"), ip("198.51.100.1"));
     assert_eq!(reputation(&clients, "192.0.2.1", "a.example", START), Reputation::Unknown);
     for _ in 0..5 {
-        clients.count(good, "a.example", Act::Accepted, START);
+        clients.count(good, "a.example", ClientEvent::Accepted, START);
     }
     for neighbour in ["192.0.2.1", "192.0.2.200", "::ffff:192.0.2.9"] {
         assert_eq!(reputation(&clients, neighbour, "new.example", START), Reputation::Good);
@@ -29,9 +29,9 @@ fn reputation_follows_what_a_client_does() {
     assert_eq!(reputation(&clients, "192.0.3.1", "a.example", START), Reputation::Unknown);
     // Two customers of one provider.
     for _ in 0..30 {
-        clients.count(mixed, "honest.example", Act::Accepted, START);
+        clients.count(mixed, "honest.example", ClientEvent::Accepted, START);
     }
-    for act in [Act::Spam, Act::Infected, Act::UnknownUser].repeat(5) {
+    for act in [ClientEvent::Spam, ClientEvent::Infected, ClientEvent::UnknownUser].repeat(5) {
         clients.count(mixed, "Spam.example", act, START);
     }
     assert_eq!(reputation(&clients, "198.51.100.1", "spam.example", START), Reputation::Bad);
@@ -45,17 +45,17 @@ fn reputation_follows_what_a_client_does() {
 fn client_that_was_broken_into_recovers() {
     let (clients, client) = (Clients::default(), ip("2001:db8:1::1"));
     for _ in 0..1_000 {
-        clients.count(client, "a.example", Act::Accepted, START);
+        clients.count(client, "a.example", ClientEvent::Accepted, START);
     }
     let broken = after(3 * 60);
     for _ in 0..20 {
-        clients.count(client, "a.example", Act::Spam, broken);
+        clients.count(client, "a.example", ClientEvent::Spam, broken);
     }
     assert_eq!(reputation(&clients, "2001:db8:1:2::3", "a.example", broken), Reputation::Bad);
     assert_eq!(reputation(&clients, "2001:db8:2::3", "a.example", broken), Reputation::Unknown);
     // What rules refuse for the reputation does not keep it bad.
     for _ in 0..100 {
-        clients.count(client, "a.example", Act::Refused, after(6 * 60));
+        clients.count(client, "a.example", ClientEvent::Refused, after(6 * 60));
     }
     assert_eq!(reputation(&clients, "2001:db8:1::1", "a.example", after(6 * 60)), Reputation::Good);
 }
@@ -65,17 +65,21 @@ fn flood_that_is_spread_over_nodes_is_recognised() {
     let nodes = [Clients::default(), Clients::default(), Clients::default()];
     for node in &nodes {
         for _ in 0..2 {
-            node.count(ip("192.0.2.1"), "a.example", Act::Spam, START);
+            node.count(ip("192.0.2.1"), "a.example", ClientEvent::Spam, START);
         }
         assert_eq!(reputation(node, "192.0.2.1", "a.example", START), Reputation::Unknown);
     }
-    let news = nodes.each_ref().map(Clients::news);
+    let update = nodes.each_ref().map(Clients::update);
     for (node, from) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
-        nodes[node].learn(news[from].clone(), START);
+        nodes[node].learn(update[from].clone(), START);
     }
     for node in &nodes {
         assert_eq!(reputation(node, "192.0.2.1", "a.example", START), Reputation::Bad);
-        assert_eq!(node.news(), News::default(), "nobody repeats what others have told");
+        assert_eq!(
+            node.take_pending(),
+            StateUpdate::default(),
+            "nobody repeats what others have told"
+        );
     }
 }
 
@@ -92,7 +96,7 @@ fn unknown_client_waits_once() {
     assert_eq!(wait(&clients.reader(), "192.0.2.1", None, after(5)), None);
     // The client returns to another node.
     let other = Clients::default();
-    other.learn(clients.news(), after(4));
+    other.learn(clients.take_pending(), after(4));
     assert_eq!(wait(&other, "192.0.2.9", None, after(5)), None);
     assert_eq!(wait(&other, "192.0.2.9", None, after(30 * 24 * 60)), None);
     assert_eq!(wait(&other, "192.0.2.9", None, after(90 * 24 * 60)), Some(time), "long ago");
@@ -116,11 +120,11 @@ fn delivery_that_was_given_up_waits_again() {
 fn memory_is_bounded() {
     let clients = Clients::default();
     for _ in 0..9 {
-        clients.count(ip("192.0.2.1"), "busy.example", Act::Accepted, START);
+        clients.count(ip("192.0.2.1"), "busy.example", ClientEvent::Accepted, START);
     }
     for number in 0..u32::try_from(reputation::RECORDS_MAX).unwrap() {
         let client = IpAddr::from((number << 8).to_be_bytes());
-        clients.count(client, "x.example", Act::Spam, START);
+        clients.count(client, "x.example", ClientEvent::Spam, START);
         let time = Duration::from_secs(60);
         for recipient in ["a@y", "b@y", "c@y", "d@y"] {
             clients.wait((client, None), "", recipient, time, START);
@@ -132,16 +136,16 @@ fn memory_is_bounded() {
     let late = clients.wait((ip("9.9.9.9"), None), "", "e@y", Duration::from_secs(60), START);
     assert_eq!(late, None, "nobody waits if there is no room to remember it");
     assert_eq!(reputation(&clients, "192.0.2.1", "busy.example", START), Reputation::Good);
-    assert!(clients.news().acts.len() <= 10_000);
+    assert!(clients.take_pending().acts.len() <= 10_000);
 }
 
 #[test]
 fn operators_find_the_worst_first() {
     let clients = Clients::default();
     for (client, domain, act, times) in [
-        ("192.0.2.1", "a.example", Act::Accepted, 50),
-        ("198.51.100.1", "b.example", Act::Spam, 10),
-        ("198.51.100.2", "a.example", Act::Accepted, 3),
+        ("192.0.2.1", "a.example", ClientEvent::Accepted, 50),
+        ("198.51.100.1", "b.example", ClientEvent::Spam, 10),
+        ("198.51.100.2", "a.example", ClientEvent::Accepted, 3),
     ] {
         for _ in 0..times {
             clients.count(ip(client), domain, act, START);
@@ -167,11 +171,11 @@ fn operators_find_the_worst_first() {
     );
     assert_eq!(list("198.51.100.7/32", "").len(), 3);
     let other = Clients::default();
-    other.learn(clients.news(), START);
+    other.learn(clients.take_pending(), START);
     clients.forget("198.51.100.0/24".parse().unwrap(), START);
     assert_eq!(list("", ""), ["192.0.2.0/24 * good"]);
     assert_eq!(reputation(&other, "198.51.100.1", "b.example", START), Reputation::Bad);
-    other.learn(clients.news(), START);
+    other.learn(clients.take_pending(), START);
     assert_eq!(reputation(&other, "198.51.100.1", "b.example", START), Reputation::Unknown);
     let again = Clients::default();
     again.restore(clients.records(), START);
@@ -180,21 +184,21 @@ fn operators_find_the_worst_first() {
 
 fn spam(clients: &Clients, now: UnixMs) -> u32 {
     let (found, _) = clients.list(&Wanted::default(), Period::Month, 10, now);
-    found.iter().map(|record| record.counts.get(Act::Spam)).sum()
+    found.iter().map(|record| record.counts.get(ClientEvent::Spam)).sum()
 }
 
 #[test]
 fn snapshots_count_nothing_twice() {
     let (busy, late) = (Clients::default(), Clients::default());
-    let count = || busy.count(ip("192.0.2.1"), "a.example", Act::Spam, START);
+    let count = || busy.count(ip("192.0.2.1"), "a.example", ClientEvent::Spam, START);
     count();
-    late.learn(busy.news(), START);
+    late.learn(busy.take_pending(), START);
     count();
-    drop(busy.news());
+    drop(busy.take_pending());
     count();
     late.restore(busy.snapshot(), START);
     late.restore(busy.snapshot(), START);
-    late.learn(busy.news(), START);
+    late.learn(busy.take_pending(), START);
     busy.restore(late.snapshot(), START);
     assert_eq!((spam(&busy, START), spam(&late, START)), (3, 3));
 }
@@ -202,11 +206,11 @@ fn snapshots_count_nothing_twice() {
 #[test]
 fn node_that_was_down_does_not_bring_back_a_reputation() {
     let (up, down) = (Clients::default(), Clients::default());
-    (0..9).for_each(|_| up.count(ip("192.0.2.1"), "a.example", Act::Spam, START));
-    down.learn(up.news(), START);
+    (0..9).for_each(|_| up.count(ip("192.0.2.1"), "a.example", ClientEvent::Spam, START));
+    down.learn(up.take_pending(), START);
     up.forget("192.0.2.0/24".parse().unwrap(), after(1));
-    up.count(ip("192.0.2.1"), "a.example", Act::Spam, after(2));
-    drop(up.news());
+    up.count(ip("192.0.2.1"), "a.example", ClientEvent::Spam, after(2));
+    drop(up.take_pending());
     for _ in 0..2 {
         up.restore(down.snapshot(), after(3));
         down.restore(up.snapshot(), after(3));

@@ -92,7 +92,7 @@ mod tests {
         let configuration = Configuration::from_files(&files.into()).unwrap();
         let paths = ReturnPaths::new(Arc::new(SystemClock));
         paths.set(vec![PathSecret::new(1, secret)]);
-        configuration.mark_return_paths(paths);
+        configuration.set_return_paths(paths);
         configuration
     }
 

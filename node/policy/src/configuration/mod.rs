@@ -216,15 +216,21 @@ impl Configuration {
         stage: Stage,
         connection: &mut Connection,
         transaction: &Transaction,
-        around: &EvaluationContext,
+        eval_context: &EvaluationContext,
     ) -> Decision {
-        let (verifier, listing) = (self.verifier(around), listing_for(stage, transaction));
-        let context = around.context(&verifier, listing.as_ref());
+        let (verifier, listing) = (self.verifier(eval_context), listing_for(stage, transaction));
+        let context = eval_context.context(&verifier, listing.as_ref());
         let mut decision =
             evaluate::run(self.acls(), stage, connection, transaction, context).await;
         if stage == Stage::Rcpt
             && let Some(objection) = self
-                .objection(&decision.verdict, connection, transaction, around, listing.as_ref())
+                .objection(
+                    &decision.verdict,
+                    connection,
+                    transaction,
+                    eval_context,
+                    listing.as_ref(),
+                )
                 .await
         {
             objection.apply(&mut decision);
@@ -238,14 +244,14 @@ impl Configuration {
         &self,
         connection: &Connection,
         transaction: &Transaction,
-        around: &EvaluationContext,
+        eval_context: &EvaluationContext,
     ) {
-        let verifier = self.verifier(around);
+        let verifier = self.verifier(eval_context);
         evaluate::expect_rates(
             self.acls(),
             connection,
             transaction,
-            around.context(&verifier, None),
+            eval_context.context(&verifier, None),
         );
     }
 
@@ -274,15 +280,21 @@ impl Configuration {
         stage: Stage,
         connection: &mut Connection,
         transaction: &Transaction,
-        around: &EvaluationContext,
+        eval_context: &EvaluationContext,
     ) -> (Decision, Explanation) {
-        let (verifier, listing) = (self.verifier(around), listing_for(stage, transaction));
-        let context = around.context(&verifier, listing.as_ref());
+        let (verifier, listing) = (self.verifier(eval_context), listing_for(stage, transaction));
+        let context = eval_context.context(&verifier, listing.as_ref());
         let (mut decision, mut explanation) =
             evaluate::explain(self.acls(), stage, connection, transaction, context).await;
         if stage == Stage::Rcpt
             && let Some(objection) = self
-                .objection(&decision.verdict, connection, transaction, around, listing.as_ref())
+                .objection(
+                    &decision.verdict,
+                    connection,
+                    transaction,
+                    eval_context,
+                    listing.as_ref(),
+                )
                 .await
         {
             objection.explain(&mut explanation);
@@ -394,7 +406,7 @@ impl Configuration {
 
     /// Marks return paths with these secrets, and recognizes them. Without this, senders are not
     /// changed.
-    pub fn mark_return_paths(&self, paths: ReturnPaths) {
+    pub fn set_return_paths(&self, paths: ReturnPaths) {
         // Fails if they are set, which are the same ones.
         let _ = self.definitions.return_paths.set(paths);
     }
@@ -414,14 +426,14 @@ impl Configuration {
     /// Returns the sender that the next hop gets, if it is another one. `user`: who submitted the
     /// message, or empty. `forwarded`: a redirection led to the recipient.
     #[must_use]
-    pub fn marked_sender(
+    pub fn tagged_sender(
         &self,
         sender: &str,
         user: &str,
         recipient: &str,
         forwarded: bool,
     ) -> Option<String> {
-        senders::marked(&self.definitions, sender, user, recipient, forwarded)
+        senders::tagged(&self.definitions, sender, user, recipient, forwarded)
     }
 
     /// Whether the owner of an address may post to lists for staff (`lists_staff`).
@@ -464,8 +476,12 @@ impl Configuration {
         Acls { list: &self.acls, definitions: &self.definitions }
     }
 
-    fn verifier<'a>(&'a self, around: &'a EvaluationContext) -> RouteVerifier<'a> {
-        RouteVerifier { routes: self.routes(), dns: &*around.dns, callouts: &*around.callouts }
+    fn verifier<'a>(&'a self, eval_context: &'a EvaluationContext) -> RouteVerifier<'a> {
+        RouteVerifier {
+            routes: self.routes(),
+            dns: &*eval_context.dns,
+            callouts: &*eval_context.callouts,
+        }
     }
 
     /// Reports personalities whose ACL does not exist or has no rules for recipients.

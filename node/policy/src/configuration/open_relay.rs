@@ -217,14 +217,14 @@ impl Configuration {
         let mut connection = Connection::new(client, server, service);
         connection.client_name = Some(NAME.to_owned());
         connection.helo = Some(NAME.to_owned());
-        let around = everybody_is_good(client.ip());
+        let eval_context = everybody_is_good(client.ip());
         for stage in [Stage::Connect, Stage::Helo, Stage::Mail, Stage::Rcpt] {
             let transaction = Transaction {
                 sender: if stage >= Stage::Mail { sender.to_owned() } else { String::new() },
                 recipient: (stage == Stage::Rcpt).then(|| recipient.to_owned()),
                 ..Transaction::default()
             };
-            let decision = self.check(stage, &mut connection, &transaction, &around).await;
+            let decision = self.check(stage, &mut connection, &transaction, &eval_context).await;
             // A discarded message is not relayed.
             if decision.verdict != Verdict::Accept {
                 return false;

@@ -50,13 +50,14 @@ impl Configuration {
         verdict: &Verdict,
         connection: &Connection,
         transaction: &Transaction,
-        around: &EvaluationContext,
+        eval_context: &EvaluationContext,
         listing: Option<&Listing>,
     ) -> Option<Objection> {
         match verdict {
             // Boxed, so that this rare case does not enlarge the future of every check.
             Verdict::Accept => {
-                Box::pin(self.untrusted_route(connection, transaction, around, listing?)).await
+                Box::pin(self.untrusted_route(connection, transaction, eval_context, listing?))
+                    .await
             }
             Verdict::Discard => None,
             Verdict::Deny(_) | Verdict::Defer(_) | Verdict::Drop(_) => {
@@ -81,13 +82,15 @@ impl Configuration {
         &self,
         connection: &Connection,
         transaction: &Transaction,
-        around: &EvaluationContext,
+        eval_context: &EvaluationContext,
         listing: &Listing,
     ) -> Option<Objection> {
         let recipient = transaction.recipient.as_deref()?;
         // We have made and signed such a return path ourselves.
-        let is_marked = self.definitions.restore(recipient).is_some();
-        if is_marked || listing.is_whole() || self.may_relay(connection, transaction, around).await
+        let is_tagged = self.definitions.restore(recipient).is_some();
+        if is_tagged
+            || listing.is_whole()
+            || self.may_relay(connection, transaction, eval_context).await
         {
             return None;
         }
@@ -96,7 +99,7 @@ impl Configuration {
         let rewritten = self.routes().rewrite(recipient);
         let address = rewritten.as_ref().map_or(recipient, |rewriting| &rewriting.new);
         let (verdict, status) =
-            match onward(self.routes(), &*around.dns, &context, address, listing).await {
+            match onward(self.routes(), &*eval_context.dns, &context, address, listing).await {
                 Onward::Ends => return None,
                 Onward::Passes => {
                     let text = "Relaying is not permitted: the local part contains %, ! or @";
@@ -107,7 +110,7 @@ impl Configuration {
                     (Verdict::Defer(text.to_owned()), NOT_NOW)
                 }
             };
-        let rule = "refuse %, ! and @ from strangers in a local part that no table lists";
+        let rule = "refuse %, ! and @ from untrusted clients in a local part that no table lists";
         Some(Objection { verdict, status, rule })
     }
 
@@ -117,11 +120,11 @@ impl Configuration {
         &self,
         connection: &Connection,
         transaction: &Transaction,
-        around: &EvaluationContext,
+        eval_context: &EvaluationContext,
     ) -> bool {
         let client = connection.client.ip().to_canonical();
         connection.authenticated.is_some()
             || self.is_reserve_host(client)
-            || self.relays_for(connection, &transaction.sender, around).await
+            || self.relays_for(connection, &transaction.sender, eval_context).await
     }
 }

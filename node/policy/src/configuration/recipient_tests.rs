@@ -64,9 +64,10 @@ fn connection(client: &str, server: &str) -> Connection {
 /// Returns the verdict on a recipient, which must be the same with an explanation.
 async fn verdict(configuration: &Configuration, mut from: Connection, to: &str) -> Verdict {
     let transaction = Transaction { recipient: Some(to.to_owned()), ..Transaction::default() };
-    let around = example::around(0);
-    let decision = configuration.check(Stage::Rcpt, &mut from, &transaction, &around).await;
-    let (explained, _) = configuration.explain(Stage::Rcpt, &mut from, &transaction, &around).await;
+    let eval_context = example::eval_context(0);
+    let decision = configuration.check(Stage::Rcpt, &mut from, &transaction, &eval_context).await;
+    let (explained, _) =
+        configuration.explain(Stage::Rcpt, &mut from, &transaction, &eval_context).await;
     assert_eq!(decision, explained, "{to}");
     decision.verdict
 }
@@ -107,7 +108,7 @@ async fn known_addresses_may_contain_routing_characters() {
     paths.set(vec![PathSecret::new(1, b"secret")]);
     let forwarded = paths.forwarded("a%b@x.example", "relay.example").unwrap();
     let tagged = paths.tagged("a!b@relay.example").unwrap();
-    configuration.mark_return_paths(paths);
+    configuration.set_return_paths(paths);
     for to in [
         "plain@relay.example",
         "a%b@listed.example",
@@ -208,7 +209,7 @@ async fn verification_sees_return_paths_as_deliveries_do() {
     let (anna, stranger) = ("anna@relay.example", "a@x.example");
     let (srs, tagged) =
         (paths.forwarded(stranger, "relay.example").unwrap(), paths.tagged(anna).unwrap());
-    configuration.mark_return_paths(paths);
+    configuration.set_return_paths(paths);
     for (user, sender, to, expected) in [
         (None, stranger, "away@relay.example", Some(("away@y.example", &*srs))),
         (None, stranger, anna, Some((anna, stranger))),
@@ -223,12 +224,14 @@ async fn verification_sees_return_paths_as_deliveries_do() {
         (None, "prvs=1234abcdef=anna@relay.example", anna, None),
     ] {
         let asked = Arc::new(Asked::default());
-        let around = EvaluationContext { callouts: Arc::clone(&asked) as _, ..example::around(0) };
+        let eval_context =
+            EvaluationContext { callouts: Arc::clone(&asked) as _, ..example::eval_context(0) };
         let mut from =
             Connection { authenticated: user.map(Into::into), ..connection(STRANGER, MX) };
         let transaction =
             Transaction { sender: sender.into(), recipient: Some(to.into()), ..<_>::default() };
-        let decision = configuration.check(Stage::Rcpt, &mut from, &transaction, &around).await;
+        let decision =
+            configuration.check(Stage::Rcpt, &mut from, &transaction, &eval_context).await;
         assert_eq!(decision.verdict == Verdict::Accept, expected.is_some(), "{sender} to {to}");
         let expected = expected.map(|(to, from)| (to.to_owned(), from.to_owned()));
         assert_eq!(asked.0.lock().unwrap().pop(), expected, "{sender} to {to}");

@@ -28,7 +28,7 @@ pub(super) fn tagging_user<'a>(
 }
 
 /// Returns the SRS or BATV form of a sender, if the next hop gets one.
-pub(super) fn marked(
+pub(super) fn tagged(
     definitions: &Definitions,
     sender: &str,
     user: &str,

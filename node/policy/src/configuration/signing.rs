@@ -156,9 +156,9 @@ impl Configuration {
             tls: known(&origin.tls),
             ..Connection::new(client, server, service_at(server))
         };
-        let (sender, around) = (&envelope.sender, everybody_is_good(client.ip()));
+        let (sender, eval_context) = (&envelope.sender, everybody_is_good(client.ip()));
         let recipient = envelope.recipients.first().map_or("", |first| &first.address);
-        let kind = self.sender_kind(&mut connection, sender, recipient, &around).await;
+        let kind = self.sender_kind(&mut connection, sender, recipient, &eval_context).await;
         let transaction = Transaction { sender: sender.clone(), authors, ..Transaction::default() };
         (kind, self.signing(kind, &connection, &transaction, sender).await)
     }
@@ -221,11 +221,12 @@ impl Configuration {
             for (service, port) in [(Service::Smtp, 25), (Service::Submission, 587)] {
                 let ends = (SocketAddr::new(client, 40_000), SocketAddr::new(server, port));
                 let mut connection = Connection::new(ends.0, ends.1, service);
-                let (around, mut is_admitted) = (everybody_is_good(client), true);
+                let (eval_context, mut is_admitted) = (everybody_is_good(client), true);
                 for stage in [Stage::Connect, Stage::Helo, Stage::Mail] {
-                    is_admitted &= self.accepts(stage, &mut connection, &sender, "", &around).await;
+                    is_admitted &=
+                        self.accepts(stage, &mut connection, &sender, "", &eval_context).await;
                 }
-                if is_admitted && self.is_relay_host(&connection, &sender, &around).await {
+                if is_admitted && self.is_relay_host(&connection, &sender, &eval_context).await {
                     return Some(client);
                 }
             }
@@ -252,7 +253,7 @@ impl Configuration {
                         self.add_hosts(list, hosts);
                     }
                 }
-                Matcher::Glob(_) | Matcher::Address(..) | Matcher::Field(_) => {}
+                Matcher::Glob(_) | Matcher::Address(..) | Matcher::Placeholder(_) => {}
             }
         }
     }

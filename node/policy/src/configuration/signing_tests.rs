@@ -51,7 +51,7 @@ async fn send(policy: &Configuration, who: &str, sender: &str, from: &str) -> (V
     let server = "192.0.2.1:25".parse().unwrap();
     let mut connection = Connection::new(SocketAddr::new(client, 4000), server, Service::Smtp);
     connection.authenticated = who.parse::<IpAddr>().is_err().then(|| who.to_owned());
-    let (around, to) = (everybody_is_good(client), "postmaster@ours.example");
+    let (eval_context, to) = (everybody_is_good(client), "postmaster@ours.example");
     let header = format!("From: {from}\r\n").into_bytes();
     let (header, rewritten_authors) =
         policy.rewrite_header(&header, false).unwrap_or((header, vec![]));
@@ -63,11 +63,12 @@ async fn send(policy: &Configuration, who: &str, sender: &str, from: &str) -> (V
         ..Transaction::default()
     };
     for stage in [Stage::Connect, Stage::Rcpt] {
-        let decision = policy.check(stage, &mut connection, &transaction, &around).await;
+        let decision = policy.check(stage, &mut connection, &transaction, &eval_context).await;
         assert_eq!(decision.verdict, Verdict::Accept, "{who}");
     }
-    let verdict = policy.check(Stage::Data, &mut connection, &transaction, &around).await.verdict;
-    let kind = policy.sender_kind(&mut connection, sender, to, &around).await;
+    let verdict =
+        policy.check(Stage::Data, &mut connection, &transaction, &eval_context).await.verdict;
+    let kind = policy.sender_kind(&mut connection, sender, to, &eval_context).await;
     (verdict, policy.signing(kind, &connection, &transaction, sender).await)
 }
 

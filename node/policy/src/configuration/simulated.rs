@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     acl::context::LoadMetrics,
-    clients::{Act, Clients},
+    clients::{ClientEvent, Clients},
     dns::{Dns, DnsError, Mx},
     rate::Rates,
 };
@@ -26,7 +26,7 @@ pub(super) const NAME: &str = "client.relay-test.example";
 pub(super) fn everybody_is_good(client: IpAddr) -> EvaluationContext {
     // Otherwise, greylisting would hide that a policy relays.
     let (clients, now) = (Clients::default(), SystemClock.now());
-    (0..10).for_each(|_| clients.count(client, "", Act::Accepted, now));
+    (0..10).for_each(|_| clients.count(client, "", ClientEvent::Accepted, now));
     EvaluationContext {
         clients,
         dns: Arc::new(Good),

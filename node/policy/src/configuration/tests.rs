@@ -55,7 +55,7 @@ transports { smtp "smtp" prot=25 }
         r#"policy.kdl:6:9: unknown verb "acept" (did you mean "accept"?)"#,
         r#"policy.kdl:7:14: unknown condition or modifier "domans" (did you mean "domains"?)"#,
         r#"policy.kdl:8:14: unknown list of domains "lcoal" (did you mean "local"?)"#,
-        r#"policy.kdl:8:31: unknown field "helo_name""#,
+        r#"policy.kdl:8:31: unknown placeholder "helo_name""#,
         r#"policy.kdl:9:17: unknown verification "sendr" (did you mean "sender"?)"#,
         r#"policy.kdl:10:14: unknown acl "chek" (did you mean "check"?)"#,
         r#"policy.kdl:11:16: expected a line: set "NAME" "VALUE""#,
@@ -118,7 +118,7 @@ acl "b" { require; warn; accept senders="" endpass=#true; deny }"#,
 }
 
 /// Runs these rules for a recipient from an outside client.
-async fn asked(rules: &str, around: &EvaluationContext) -> Decision {
+async fn asked(rules: &str, eval_context: &EvaluationContext) -> Decision {
     let policy = format!("acl \"local\" {{ rcpt {{ {rules} }} }}");
     let files = BTreeMap::from([(POLICY.to_owned(), policy.into_bytes())]);
     let configuration = Configuration::from_files(&files).unwrap();
@@ -129,12 +129,12 @@ async fn asked(rules: &str, around: &EvaluationContext) -> Decision {
         recipient: Some("r@y.example".to_owned()),
         ..Transaction::default()
     };
-    configuration.check(Stage::Rcpt, &mut connection, &transaction, around).await
+    configuration.check(Stage::Rcpt, &mut connection, &transaction, eval_context).await
 }
 
 #[tokio::test]
 async fn rates_are_counted_by_key_and_survive_a_new_policy() {
-    let around = example::around(0);
+    let eval_context = example::eval_context(0);
     let over = |decision: Decision| match decision.verdict {
         Verdict::Accept => false,
         Verdict::Defer(text) => text == "More than 2 in 3600 s",
@@ -142,13 +142,13 @@ async fn rates_are_counted_by_key_and_survive_a_new_policy() {
     };
     let by_sender = "defer rate-over=\"2/1h\" per=\"{sender}\"; accept";
     for expected in [false, false, true] {
-        assert_eq!(over(asked(by_sender, &around).await), expected);
+        assert_eq!(over(asked(by_sender, &eval_context).await), expected);
     }
     // The same rate with another key, then the first key in a later policy.
     let by_client = "defer rate-over=\"2/1h\"; accept";
-    assert!(!over(asked(by_client, &around).await));
+    assert!(!over(asked(by_client, &eval_context).await));
     let later = "warn log=\"new\"; defer rate-over=\"2/1h\" per=\"{sender}\"; accept";
-    assert!(over(asked(later, &around).await));
+    assert!(over(asked(later, &eval_context).await));
     for bad in ["rate-over=\"0/1h\"", "rate-over=\"5\"", "rate-over=\"1/1h\" pre=\"x\""] {
         assert!(!errors(&format!("acl \"a\" {{ deny {bad} }}"), &[]).is_empty(), "{bad}");
     }
@@ -156,9 +156,9 @@ async fn rates_are_counted_by_key_and_survive_a_new_policy() {
 
 #[tokio::test]
 async fn rules_may_refuse_under_high_load() {
-    let around = example::around(0);
+    let eval_context = example::eval_context(0);
     for (load, verdict) in [("7.4", true), ("7.5", false), ("8", false)] {
-        let decision = asked(&format!("deny load-over={load}; accept"), &around).await;
+        let decision = asked(&format!("deny load-over={load}; accept"), &eval_context).await;
         assert_eq!(decision.verdict != Verdict::Accept, verdict, "{load}");
     }
 }
@@ -168,7 +168,7 @@ fn policy_words() -> impl Iterator<Item = &'static str> {
     let stages = crate::acl::decision::STAGES.map(|(word, _)| word);
     let words = rule::words().chain(rule::verbs()).chain(stages).chain(options::NAMES);
     let words = words.chain(condition::callout_words()).chain(condition::verify_words());
-    words.chain(rewrite::WORDS).chain(template::fields())
+    words.chain(rewrite::WORDS).chain(template::placeholders())
 }
 
 /// The words of the policy language that docs/reference/routing.md describes.
@@ -310,7 +310,7 @@ async fn starter_policy_has_no_problems() {
     let dns = crate::dns::FixedDns::default()
         .with_address("store.example.edu", ip("198.51.100.9"))
         .with_address("example.com", ip("203.0.113.9"));
-    let around = EvaluationContext { dns: Arc::new(dns), ..example::around(0) };
+    let eval_context = EvaluationContext { dns: Arc::new(dns), ..example::eval_context(0) };
     let (outside, inside) = ("203.0.113.5", "10.1.2.3");
     let (mx, smart, submit) = ("192.0.2.10", "192.0.2.11", "192.0.2.12");
     for (server, client, user, sender, recipient, accepted) in [
@@ -335,7 +335,7 @@ async fn starter_policy_has_no_problems() {
             ..Transaction::default()
         };
         let decision =
-            configuration.check(Stage::Rcpt, &mut connection, &transaction, &around).await;
+            configuration.check(Stage::Rcpt, &mut connection, &transaction, &eval_context).await;
         let is_accepted = decision.verdict == Verdict::Accept;
         assert_eq!(is_accepted, accepted, "{server} {client} {sender} {recipient}: {decision:?}");
     }
@@ -365,7 +365,7 @@ impl Dns for Slow {
 
 #[tokio::test(start_paused = true)]
 async fn dns_lists_are_queried_in_parallel_and_filtered() {
-    let around = EvaluationContext { dns: Arc::new(Slow), ..example::around(0) };
+    let eval_context = EvaluationContext { dns: Arc::new(Slow), ..example::eval_context(0) };
     for (lists, listed) in [
         ("none x.l4", "x.l4"),
         ("none1 none2 none3 none4 none5 none6", ""),
@@ -377,7 +377,7 @@ async fn dns_lists_are_queried_in_parallel_and_filtered() {
     ] {
         let begun = tokio::time::Instant::now();
         let rules = format!("deny dnslists=\"{lists}\" message=\"{{dnslist}} {{text}}\"; accept");
-        let decision = asked(&rules, &around).await;
+        let decision = asked(&rules, &eval_context).await;
         let said = match &decision.verdict {
             Verdict::Deny(text) => text.split(' ').next().unwrap().to_owned(),
             _ => String::new(),
@@ -385,7 +385,8 @@ async fn dns_lists_are_queried_in_parallel_and_filtered() {
         assert_eq!(said, listed, "{lists}");
         assert_eq!(begun.elapsed().as_secs(), 10, "{lists}");
     }
-    let by_name = asked("deny dnslists=\"x.l4/{sender_domain}\" message=\"{text}\"", &around).await;
+    let by_name =
+        asked("deny dnslists=\"x.l4/{sender_domain}\" message=\"{text}\"", &eval_context).await;
     assert_eq!(by_name.verdict, Verdict::Deny("text of x.example.x.l4".to_owned()));
     for bad in ["x=", "x=1.2.3", "x!1.2.3.4", "x&"] {
         assert!(
@@ -406,11 +407,12 @@ async fn queue_length_is_read_once_per_session() {
     for (first, then, accepted) in [(300, 301, true), (301, 0, false)] {
         let mut connection = Connection::new(client, server, Service::Smtp);
         for waiting in [first, then] {
-            let around = example::around(waiting);
+            let eval_context = example::eval_context(waiting);
             let transaction =
                 Transaction { recipient: Some("a@x".to_owned()), ..Transaction::default() };
-            let decision =
-                configuration.check(Stage::Rcpt, &mut connection, &transaction, &around).await;
+            let decision = configuration
+                .check(Stage::Rcpt, &mut connection, &transaction, &eval_context)
+                .await;
             assert_eq!(decision.verdict == Verdict::Accept, accepted, "{waiting}");
         }
     }

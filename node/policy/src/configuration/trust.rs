@@ -29,16 +29,16 @@ impl Configuration {
         connection: &mut Connection,
         sender: &str,
         recipient: &str,
-        around: &EvaluationContext,
+        eval_context: &EvaluationContext,
     ) -> SenderKind {
         if connection.authenticated.is_some() {
             return SenderKind::User;
         }
         connection.is_relay_host =
-            connection.is_relay_host || self.is_relay_host(connection, sender, around).await;
+            connection.is_relay_host || self.is_relay_host(connection, sender, eval_context).await;
         let is_trusted = connection.is_relay_host
             || connection.dkim == Some(DkimSwitch::OnForNamedClient)
-            || self.is_admitted(connection, sender, recipient, around).await;
+            || self.is_admitted(connection, sender, recipient, eval_context).await;
         if is_trusted { SenderKind::RelayHost } else { SenderKind::Stranger }
     }
 
@@ -47,9 +47,10 @@ impl Configuration {
         &self,
         connection: &Connection,
         sender: &str,
-        around: &EvaluationContext,
+        eval_context: &EvaluationContext,
     ) -> bool {
-        self.accepts(Stage::Rcpt, &mut connection.clone(), sender, NOBODYS_ADDRESS, around).await
+        self.accepts(Stage::Rcpt, &mut connection.clone(), sender, NOBODYS_ADDRESS, eval_context)
+            .await
     }
 
     /// Whether the rules relay for the client because of who it is. If they relay for everybody who
@@ -58,18 +59,18 @@ impl Configuration {
         &self,
         connection: &Connection,
         sender: &str,
-        around: &EvaluationContext,
+        eval_context: &EvaluationContext,
     ) -> bool {
         let client = connection.client.ip().to_canonical();
-        if !self.relays_for(connection, sender, around).await {
+        if !self.relays_for(connection, sender, eval_context).await {
             return false;
         }
         is_private(client)
             || self.is_reserve_host(client)
-            || self.refuses_strangers(connection, sender, NOBODYS_ADDRESS, around).await
+            || self.refuses_strangers(connection, sender, NOBODYS_ADDRESS, eval_context).await
             // Everybody may relay with this sender, but perhaps only this client may with others.
-            || self.relays_for(connection, NOBODYS_ADDRESS, around).await
-                && self.refuses_strangers(connection, NOBODYS_ADDRESS, NOBODYS_ADDRESS, around).await
+            || self.relays_for(connection, NOBODYS_ADDRESS, eval_context).await
+                && self.refuses_strangers(connection, NOBODYS_ADDRESS, NOBODYS_ADDRESS, eval_context).await
     }
 
     /// Whether the client uses a service for the site's own hosts that admits it for this recipient,
@@ -79,11 +80,11 @@ impl Configuration {
         connection: &Connection,
         sender: &str,
         recipient: &str,
-        around: &EvaluationContext,
+        eval_context: &EvaluationContext,
     ) -> bool {
         self.options().is_for_own_hosts(self.definitions.personalities.at(connection.server.ip()))
             && !recipient.is_empty()
-            && self.refuses_strangers(connection, sender, recipient, around).await
+            && self.refuses_strangers(connection, sender, recipient, eval_context).await
     }
 
     /// Whether the rules refuse every unknown client that says the same as this one.
@@ -92,7 +93,7 @@ impl Configuration {
         like: &Connection,
         sender: &str,
         recipient: &str,
-        around: &EvaluationContext,
+        eval_context: &EvaluationContext,
     ) -> bool {
         'clients: for client in STRANGERS {
             let mut stranger = Connection {
@@ -102,7 +103,7 @@ impl Configuration {
                 ..Connection::new(SocketAddr::new(client, 40_000), like.server, like.service)
             };
             for stage in [Stage::Connect, Stage::Helo, Stage::Mail, Stage::Rcpt] {
-                if !self.accepts(stage, &mut stranger, sender, recipient, around).await {
+                if !self.accepts(stage, &mut stranger, sender, recipient, eval_context).await {
                     continue 'clients;
                 }
             }
@@ -118,7 +119,7 @@ impl Configuration {
         connection: &mut Connection,
         sender: &str,
         recipient: &str,
-        around: &EvaluationContext,
+        eval_context: &EvaluationContext,
     ) -> bool {
         let transaction = Transaction {
             sender: if stage >= Stage::Mail { sender.to_owned() } else { String::new() },
@@ -130,7 +131,7 @@ impl Configuration {
             dns: &Good,
             facts: &Good,
             is_simulation: true,
-            ..around.context(&verifier, None)
+            ..eval_context.context(&verifier, None)
         };
         let decision = evaluate::run(self.acls(), stage, connection, &transaction, context).await;
         decision.verdict == Verdict::Accept

@@ -85,11 +85,11 @@ impl Verifier for RouteVerifier<'_> {
 }
 
 impl RouteVerifier<'_> {
-    /// Rewrites the address as for an accepted message. A sender that we have marked is as valid
+    /// Rewrites the address as for an accepted message. A sender that we have tagged is as valid
     /// as the address that a bounce to it would reach.
     fn rewritten(&self, request: &Request<'_>) -> String {
-        let is_marked = || self.routes.definitions.restore(request.address).is_some();
-        let place = match request.is_sender && !is_marked() {
+        let is_tagged = || self.routes.definitions.restore(request.address).is_some();
+        let place = match request.is_sender && !is_tagged() {
             true => AddressPlace::EnvelopeSender,
             false => AddressPlace::EnvelopeRecipient,
         };
@@ -110,9 +110,9 @@ impl RouteVerifier<'_> {
         if let Some(errors_to) = to.errors_to.as_ref().filter(|errors_to| **errors_to != sender) {
             return errors_to.clone();
         }
-        let marked =
-            senders::marked(definitions, &sender, request.user, &to.address, to.redirected);
-        marked.unwrap_or(sender)
+        let tagged =
+            senders::tagged(definitions, &sender, request.user, &to.address, to.redirected);
+        tagged.unwrap_or(sender)
     }
 
     fn rewrite(&self, address: &str, place: AddressPlace) -> String {

@@ -15,7 +15,7 @@ const ANSWERS: &str = include_str!("answers.txt");
 
 /// Creates an evaluation context for a node with this queue length.
 #[must_use]
-pub fn around(queue: u64) -> EvaluationContext {
+pub fn eval_context(queue: u64) -> EvaluationContext {
     EvaluationContext {
         dns: Arc::new(dns()),
         facts: Arc::new(Node { queue }),

@@ -188,7 +188,7 @@ impl<'t> Compiler<'t> {
 
     fn literal(&mut self, kind: Kind, word: &str, entry: &KdlEntry) -> Option<Matcher> {
         if word.contains('{') {
-            return self.template(entry.span(), word, Scope::Rule).map(Matcher::Field);
+            return self.template(entry.span(), word, Scope::Rule).map(Matcher::Placeholder);
         }
         match kind {
             Kind::Domains | Kind::Hosts if word == "@[]" => Some(Matcher::Own),
@@ -228,7 +228,7 @@ impl<'t> Compiler<'t> {
             Err(bad) => {
                 match &bad.unknown {
                     Some((word, known)) => {
-                        self.errors.unknown(span, "field", word, known.iter().copied());
+                        self.errors.unknown(span, "placeholder", word, known.iter().copied());
                     }
                     None => self.errors.at(span, bad.what),
                 }

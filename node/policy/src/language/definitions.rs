@@ -34,7 +34,7 @@ impl Definitions {
         list.holds(subject, &self.world(&NoFacts(&self.tables)))
     }
 
-    /// Returns the address for which a marked return path stands.
+    /// Returns the address for which a tagged return path stands.
     pub(crate) fn restore(&self, recipient: &str) -> Option<String> {
         self.return_paths.get()?.restore(recipient, self.options.srs_domain.as_deref())
     }

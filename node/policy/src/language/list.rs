@@ -8,7 +8,7 @@ use ppsw_mail::AddrSpec;
 
 use super::{
     personality::Personalities,
-    template::{Facts, Field, Template},
+    template::{Facts, Placeholder, Template},
 };
 use crate::tables::{Tables, canonical, line::folded};
 
@@ -57,7 +57,7 @@ pub(crate) enum Matcher {
     },
     /// `@[]`: for domains, a literal of one of our addresses; for hosts, the machine itself.
     Own,
-    Field(Template),
+    Placeholder(Template),
 }
 
 /// A value that is searched for in a list.
@@ -125,7 +125,7 @@ impl Matcher {
         match self {
             Self::Glob(glob) | Self::Address(glob, _) => glob.parts.len() == 1,
             Self::Table { name, .. } => tables.get(name, key).is_some(),
-            Self::Net(_) | Self::Named(_) | Self::Own | Self::Field(_) => false,
+            Self::Net(_) | Self::Named(_) | Self::Own | Self::Placeholder(_) => false,
         }
     }
 
@@ -156,7 +156,7 @@ impl Matcher {
             }
             Self::Table { name, partial } => in_table(name, *partial, subject, world.tables),
             Self::Own => is_own(subject, world.personalities),
-            Self::Field(template) => {
+            Self::Placeholder(template) => {
                 let Some(filled) = template.fill(world.facts) else { return false };
                 match subject {
                     Subject::Domain(text) => canonical(&filled) == canonical(text),
@@ -259,7 +259,7 @@ impl Glob {
 pub(crate) struct NoFacts<'a>(pub(crate) &'a Tables);
 
 impl Facts for NoFacts<'_> {
-    fn field(&self, _: Field) -> Cow<'_, str> {
+    fn placeholder(&self, _: Placeholder) -> Cow<'_, str> {
         Cow::Borrowed("")
     }
     fn variable(&self, _: &str) -> Option<&str> {

@@ -1,4 +1,4 @@
-//! Texts with fields, such as `{domain}` or `{table:users/cyrus:{local_part}}`. They are parsed
+//! Texts with placeholders, such as `{domain}` or `{table:users/cyrus:{local_part}}`. They are parsed
 //! once and filled in for each use.
 
 use std::borrow::Cow;
@@ -9,7 +9,7 @@ use crate::{limits, tables::Tables};
 /// §4.5.3.1.5).
 const POLICY_TEXT_BYTES_MAX: usize = 2_048;
 
-/// A text with fields.
+/// A text with placeholders.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Template {
     pieces: Box<[Piece]>,
@@ -18,7 +18,7 @@ pub(crate) struct Template {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Piece {
     Text(Box<str>),
-    Field(Field),
+    Placeholder(Placeholder),
     Variable(Box<str>),
     Parameter(Box<str>),
     /// A personal setting of the recipients.
@@ -31,16 +31,16 @@ enum Piece {
     },
 }
 
-macro_rules! fields {
+macro_rules! placeholders {
     ($($(#[$doc:meta])* $variant:ident $name:literal $place:ident;)*) => {
         /// A value that a template can contain.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub(crate) enum Field { $($(#[$doc])* $variant),* }
-        const FIELDS: &[(&str, Field, Place)] = &[$(($name, Field::$variant, Place::$place)),*];
+        pub(crate) enum Placeholder { $($(#[$doc])* $variant),* }
+        const PLACEHOLDERS: &[(&str, Placeholder, Place)] = &[$(($name, Placeholder::$variant, Place::$place)),*];
     };
 }
 
-fields! {
+placeholders! {
     /// Domain of the address that is checked or routed.
     Domain "domain" Both;
     /// Its local part, without the prefix and suffix that a router has removed.
@@ -87,7 +87,7 @@ enum Place {
     Both,
 }
 
-/// The kind of statement that contains a template. It determines the available fields.
+/// The kind of statement that contains a template. It determines the available placeholders.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scope {
     Rule,
@@ -95,9 +95,9 @@ pub(crate) enum Scope {
     Rewrite,
 }
 
-/// Provides the values of fields.
+/// Provides the values of placeholders.
 pub(crate) trait Facts {
-    fn field(&self, field: Field) -> Cow<'_, str>;
+    fn placeholder(&self, placeholder: Placeholder) -> Cow<'_, str>;
     fn variable(&self, name: &str) -> Option<&str>;
     /// The text that a wildcard has matched.
     fn wildcard(&self, _number: usize) -> &str {
@@ -131,7 +131,7 @@ impl Template {
         Ok(template)
     }
 
-    /// Returns the text if it contains no fields.
+    /// Returns the text if it contains no placeholders.
     pub(crate) fn literal(&self) -> Option<&str> {
         match &*self.pieces {
             [] => Some(""),
@@ -140,13 +140,13 @@ impl Template {
         }
     }
 
-    /// Fills in the fields. Returns `None` if a table entry, parameter or setting is missing.
+    /// Fills in the placeholders. Returns `None` if a table entry, parameter or setting is missing.
     pub(crate) fn fill(&self, facts: &dyn Facts) -> Option<String> {
         let mut out = String::new();
         for piece in &self.pieces {
             match piece {
                 Piece::Text(text) => out.push_str(text),
-                Piece::Field(field) => out.push_str(&facts.field(*field)),
+                Piece::Placeholder(placeholder) => out.push_str(&facts.placeholder(*placeholder)),
                 Piece::Variable(name) => out.push_str(facts.variable(name).unwrap_or("")),
                 Piece::Parameter(name) => out.push_str(facts.parameter(name)?),
                 Piece::Setting(name) => out.push_str(facts.setting(name)?),
@@ -163,18 +163,18 @@ impl Template {
         Some(out)
     }
 
-    /// Fills in the fields, unless one is empty because it is not known yet. Tables and variables
+    /// Fills in the placeholders, unless one is empty because it is not known yet. Tables and variables
     /// count as unknown.
     pub(crate) fn fill_known(&self, facts: &dyn Facts) -> Option<String> {
         let known = self.pieces.iter().all(|piece| match piece {
             Piece::Text(_) => true,
-            Piece::Field(field) => !facts.field(*field).is_empty(),
+            Piece::Placeholder(placeholder) => !facts.placeholder(*placeholder).is_empty(),
             _ => false,
         });
         if known { self.fill(facts) } else { None }
     }
 
-    /// Fills in the fields of a text for people. Omits missing values, replaces control characters
+    /// Fills in the placeholders of a text for people. Omits missing values, replaces control characters
     /// and limits the length.
     pub(crate) fn fill_reply(&self, facts: &dyn Facts) -> String {
         let mut out = String::new();
@@ -183,7 +183,9 @@ impl Template {
             match piece {
                 Piece::Text(text) => out.push_str(text),
                 // Only the reason may have several lines.
-                Piece::Field(Field::Reason) => out.push_str(&facts.field(Field::Reason)),
+                Piece::Placeholder(Placeholder::Reason) => {
+                    out.push_str(&facts.placeholder(Placeholder::Reason))
+                }
                 _ => out.push_str(&single.fill(facts).unwrap_or_default().replace('\n', " ")),
             }
         }
@@ -200,7 +202,7 @@ impl Template {
         each.max()
     }
 
-    /// The tables that the template uses, except those whose names contain fields.
+    /// The tables that the template uses, except those whose names contain placeholders.
     pub(crate) fn table_names(&self) -> Vec<&str> {
         let mut names = Vec::new();
         for piece in &self.pieces {
@@ -266,7 +268,7 @@ impl Parser<'_> {
                     if !text.is_empty() {
                         pieces.push(Piece::Text(std::mem::take(&mut text).into_boxed_str()));
                     }
-                    pieces.push(self.field(depth)?);
+                    pieces.push(self.placeholder(depth)?);
                 }
                 '}' => return Err(bad("a \"}\" is unmatched; a literal brace is written \"}}\"")),
                 c => text.push(c),
@@ -278,7 +280,7 @@ impl Parser<'_> {
         Ok(Template { pieces: pieces.into_boxed_slice() })
     }
 
-    fn field(&mut self, depth: usize) -> Result<Piece, BadTemplate> {
+    fn placeholder(&mut self, depth: usize) -> Result<Piece, BadTemplate> {
         if let Some(rest) = self.rest.strip_prefix("table:") {
             self.rest = rest;
             let table = self.pieces(depth + 1, Some(':'))?;
@@ -304,19 +306,19 @@ impl Parser<'_> {
             Some(("param", name)) if self.scope == Scope::Rule && is_name(name) => {
                 Ok(Piece::Parameter(name.into()))
             }
-            _ => self.plain(word).map(Piece::Field),
+            _ => self.plain(word).map(Piece::Placeholder),
         }
     }
 
-    fn plain(&self, word: &str) -> Result<Field, BadTemplate> {
+    fn plain(&self, word: &str) -> Result<Placeholder, BadTemplate> {
         let here = |place: Place| match self.scope {
             Scope::Rule => place != Place::Router,
             Scope::Router => place != Place::Rule,
             Scope::Rewrite => place == Place::Both,
         };
-        let known = FIELDS.iter().filter(|(_, _, place)| here(*place));
-        if let Some((_, field, _)) = known.clone().find(|(name, ..)| *name == word) {
-            return Ok(*field);
+        let known = PLACEHOLDERS.iter().filter(|(_, _, place)| here(*place));
+        if let Some((_, placeholder, _)) = known.clone().find(|(name, ..)| *name == word) {
+            return Ok(*placeholder);
         }
         let known = known.map(|(name, ..)| *name).chain(["table:NAME:KEY"]).collect();
         let what = format!("unknown placeholder {word:?}");
@@ -324,10 +326,10 @@ impl Parser<'_> {
     }
 }
 
-/// The names of all fields.
+/// The names of all placeholders.
 #[cfg(test)]
-pub(crate) fn fields() -> impl Iterator<Item = &'static str> {
-    FIELDS.iter().map(|(name, ..)| *name)
+pub(crate) fn placeholders() -> impl Iterator<Item = &'static str> {
+    PLACEHOLDERS.iter().map(|(name, ..)| *name)
 }
 
 /// Whether a text is a valid name of a variable or parameter.
@@ -350,8 +352,8 @@ mod tests {
     struct Fixed(Tables);
 
     impl Facts for Fixed {
-        fn field(&self, field: Field) -> Cow<'_, str> {
-            format!("<{field:?}>").into()
+        fn placeholder(&self, placeholder: Placeholder) -> Cow<'_, str> {
+            format!("<{placeholder:?}>").into()
         }
         fn variable(&self, _: &str) -> Option<&str> {
             None

@@ -136,7 +136,7 @@ fn errors_are_found() {
         (r#"address "x" to="a@x""#, "expected an address"),
         (r#"address "^(@x" to="a@x""#, "no regular expression"),
         (r#"address "*@x" to="{2}@x""#, "{2}: the pattern has only 1"),
-        (r#"address "*@x" to="{sender}@x""#, "unknown field \"sender\""),
+        (r#"address "*@x" to="{sender}@x""#, "unknown placeholder \"sender\""),
         (r#"address "*@x" to="{table:nmaes:{1}}@x""#, "did you mean \"names\""),
         (r#"address "*@x" to="nobody""#, "\"nobody\" is not an address"),
         (r#"address "*@+our" to="a@x""#, "did you mean \"ours\""),

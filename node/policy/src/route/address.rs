@@ -13,7 +13,7 @@ use crate::{
     language::{
         definitions::Definitions,
         listing::{Listing, unquoted},
-        template::{Facts, Field},
+        template::{Facts, Placeholder},
     },
     tables::{Tables, canonical, canonical_address},
 };
@@ -248,17 +248,19 @@ impl Suffix {
 }
 
 impl Facts for View<'_> {
-    fn field(&self, field: Field) -> Cow<'_, str> {
+    fn placeholder(&self, field: Placeholder) -> Cow<'_, str> {
         match field {
-            Field::Domain => Cow::Borrowed(&self.address.domain),
-            Field::LocalPart => Cow::Borrowed(self.local),
-            Field::Prefix => Cow::Borrowed(self.prefix),
-            Field::Suffix => Cow::Borrowed(self.suffix),
-            Field::Address => Cow::Owned(self.address.text()),
-            Field::QualifyDomain => (&*self.definitions.options.qualify_domain).into(),
-            Field::Sender => Cow::Borrowed(self.context.sender),
-            Field::SenderDomain => AddrSpec::new(self.context.sender).canonical_domain(),
-            Field::SenderLocalPart => Cow::Borrowed(AddrSpec::new(self.context.sender).local()),
+            Placeholder::Domain => Cow::Borrowed(&self.address.domain),
+            Placeholder::LocalPart => Cow::Borrowed(self.local),
+            Placeholder::Prefix => Cow::Borrowed(self.prefix),
+            Placeholder::Suffix => Cow::Borrowed(self.suffix),
+            Placeholder::Address => Cow::Owned(self.address.text()),
+            Placeholder::QualifyDomain => (&*self.definitions.options.qualify_domain).into(),
+            Placeholder::Sender => Cow::Borrowed(self.context.sender),
+            Placeholder::SenderDomain => AddrSpec::new(self.context.sender).canonical_domain(),
+            Placeholder::SenderLocalPart => {
+                Cow::Borrowed(AddrSpec::new(self.context.sender).local())
+            }
             // Templates of routers cannot contain the fields of rules.
             _ => Cow::Borrowed(""),
         }

@@ -20,7 +20,7 @@ use crate::{
     files::POLICY,
     language::{
         source::typographic_quotes,
-        template::{Facts, Field, Template},
+        template::{Facts, Placeholder, Template},
     },
     limits::CONFIGURATION_ERRORS_MAX,
     tables::{
@@ -303,11 +303,13 @@ impl<'a> MadeUp<'a> {
 }
 
 impl Facts for MadeUp<'_> {
-    fn field(&self, field: Field) -> Cow<'_, str> {
+    fn placeholder(&self, field: Placeholder) -> Cow<'_, str> {
         Cow::Borrowed(match field {
-            Field::Domain | Field::SenderDomain | Field::QualifyDomain => self.domain,
-            Field::LocalPart | Field::SenderLocalPart => self.local,
-            Field::Address | Field::Sender => &self.address,
+            Placeholder::Domain | Placeholder::SenderDomain | Placeholder::QualifyDomain => {
+                self.domain
+            }
+            Placeholder::LocalPart | Placeholder::SenderLocalPart => self.local,
+            Placeholder::Address | Placeholder::Sender => &self.address,
             _ => "",
         })
     }

@@ -200,7 +200,7 @@ fn transport(node: &KdlNode, compiler: &mut Compiler<'_>) -> Option<Transport> {
 
 /// The options of a router, before they are checked against its kind.
 #[derive(Default)]
-struct Parts {
+struct RouterOptions {
     to: Option<To>,
     allow_fail: bool,
     check_ancestor: bool,
@@ -240,7 +240,7 @@ fn router(
     };
     let (name, place) = (compiler.name(node)?.to_owned(), place(node, &compiler.errors));
     let mut router = Router::new(name, place, Action::Accept { transport: None });
-    let mut parts = Parts::default();
+    let mut parts = RouterOptions::default();
     for setting in Setting::inner(node, &mut compiler.errors) {
         setting.only(&[], &mut compiler.errors);
         if own.contains(&setting.name) {
@@ -274,7 +274,7 @@ fn router(
 /// Creates the action of a router. An error names the missing option.
 fn action(
     kind: &str,
-    parts: Parts,
+    parts: RouterOptions,
     verify_only: bool,
     transports: &[Transport],
 ) -> Result<Action, &'static str> {
@@ -321,7 +321,7 @@ fn action(
 fn common(
     setting: &Setting<'_>,
     router: &mut Router,
-    parts: &mut Parts,
+    parts: &mut RouterOptions,
     transports: &HashMap<String, usize>,
     compiler: &mut Compiler<'_>,
 ) {
@@ -459,7 +459,7 @@ fn template(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Templa
 }
 
 /// Compiles an option that only one kind of router has.
-fn special(setting: &Setting<'_>, parts: &mut Parts, compiler: &mut Compiler<'_>) {
+fn special(setting: &Setting<'_>, parts: &mut RouterOptions, compiler: &mut Compiler<'_>) {
     match setting.name {
         "to" => parts.to = template(setting, compiler).map(To::Text),
         "to-lines" => parts.to = template(setting, compiler).map(To::Lines),

@@ -5,7 +5,7 @@ use ppsw_auth::Hashes;
 use crate::sys::blocking;
 
 /// More bytes at once are hashed off the async threads. A session reads fewer at a time.
-const LONG_PIECE_BYTES: usize = 128 * 1024;
+const LONG_CHUNK_BYTES: usize = 128 * 1024;
 
 /// The hashes of a body that is arriving.
 pub(crate) struct BodyHashes {
@@ -28,7 +28,7 @@ impl BodyHashes {
     /// Takes the next bytes of the body.
     pub(crate) async fn add(&mut self, bytes: &[u8]) {
         let Some(hashes) = &mut self.hashes else { return };
-        if bytes.len() <= LONG_PIECE_BYTES {
+        if bytes.len() <= LONG_CHUNK_BYTES {
             return hashes.add(bytes);
         }
         let (mut hashes, bytes) = (self.hashes.take(), bytes.to_vec());
@@ -61,7 +61,7 @@ mod tests {
             for _ in 0..2 {
                 assert!(hashes.add(&empty_lines).now_or_never().is_some());
             }
-            let last = b"x\r\n".repeat(LONG_PIECE_BYTES);
+            let last = b"x\r\n".repeat(LONG_CHUNK_BYTES);
             let mut adding = Box::pin(hashes.add(&last));
             assert!((&mut adding).now_or_never().is_none());
             drop(release);

@@ -16,7 +16,10 @@ use std::{io, path::Path, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use metrics::counter;
-use ppsw_policy::{Answer, Callouts, Question, limits::MESSAGES_PER_CONNECTION_MAX, retry::Cause};
+use ppsw_policy::{
+    Answer, Callouts, Question, dns::Dns, limits::MESSAGES_PER_CONNECTION_MAX, retry::Cause,
+    route::Destination,
+};
 use ppsw_spool::env::Clock;
 use tokio::time::{sleep, timeout};
 
@@ -26,10 +29,12 @@ use crate::{
         connect::Connector,
         hosts::{Candidate, DownHosts, Tries, candidates},
         pool::Pool,
-        session::{Line, Remote, Session, SessionError, quit_all},
+        secured::Publications,
+        session::{ConnectionKey, Remote, Session, SessionError, quit_all},
+        sts::StsPolicies,
     },
     observe::trace::Tracer,
-    shared::cache::{Learned, Record},
+    shared::cache::{Persistent, Record},
     sys::{files, limits::IDLE_CONNECTION_TIME},
 };
 use cache::{Cache, Key};
@@ -60,6 +65,7 @@ pub struct Caller {
     pool: Pool,
     down: DownHosts,
     tracer: Tracer,
+    sts: Option<(Arc<dyn Dns>, StsPolicies)>,
 }
 
 impl std::fmt::Debug for Caller {
@@ -68,7 +74,7 @@ impl std::fmt::Debug for Caller {
     }
 }
 
-impl Learned for Caller {
+impl Persistent for Caller {
     fn name(&self) -> &'static str {
         "callouts"
     }
@@ -133,6 +139,7 @@ impl Caller {
             connector,
             clock,
             tracer: Tracer::default(),
+            sts: None,
         }
     }
 
@@ -155,6 +162,12 @@ impl Caller {
         Self { tracer, ..self }
     }
 
+    /// Obeys what other domains publish about TLS, as deliveries do: DANE and MTA-STS.
+    #[must_use]
+    pub fn with_sts(self, dns: Arc<dyn Dns>, sts: StsPolicies) -> Self {
+        Self { sts: Some((dns, sts)), ..self }
+    }
+
     /// Ends idle sessions. Never returns.
     pub async fn upkeep(&self) {
         loop {
@@ -163,11 +176,28 @@ impl Caller {
         }
     }
 
+    /// Returns the hosts that a delivery would use, or the reason why there are none.
+    async fn secured(&self, question: &Question<'_>) -> Result<Box<Destination>, String> {
+        let (address, to) = (question.address.to_owned(), question.destination.clone());
+        let Some((dns, sts)) = self.sts.clone() else { return Ok(Box::new(to)) };
+        // The fetch of a policy must outlive a callout that gives up. Otherwise its result would
+        // never be known, and a slow web server would make every callout time out.
+        let secured = tokio::spawn(async move {
+            Publications { dns: &*dns, sts: &sts }.secure_one(address, to).await
+        });
+        secured.await.map_err(|error| error.to_string())?
+    }
+
     /// Asks host after host, until one gives an answer.
     ///
     /// # Errors
     /// No host can be asked about UTF-8 addresses. The error is the name of the last one.
     async fn ask_hosts(&self, question: &Question<'_>) -> Result<Said, String> {
+        let destination = match self.secured(question).await {
+            Ok(destination) => destination,
+            Err(why) => return Ok(Said::Later(why)),
+        };
+        let question = &Question { destination: &destination, ..*question };
         let up = |host: &Candidate| self.down.is_down(host.address).is_none();
         let hosts = candidates(&question.destination.hosts);
         let mut tries = Tries::new(hosts.clone());
@@ -201,7 +231,7 @@ impl Caller {
             random: question.options.random,
             time: question.options.time,
         };
-        let line = Line::new(question.destination, host, None);
+        let line = ConnectionKey::new(question.destination, host, None);
         // Number of transactions that a session had carried when the host accepted no more over it.
         let mut limit = None;
         if let Some(session) = self.pool.take(&line).await {
@@ -210,8 +240,8 @@ impl Caller {
                 Ok(said) => return Heard::Said(said),
                 Err(Unsaid::Utf8) => return Heard::WithoutUtf8,
                 Err(Unsaid::Spent(_)) => limit = Some(carried),
-                // The host may have closed it while it was idle: only an answer counts.
-                Err(Unsaid::Session(_)) => {}
+                // The host may have closed it while it was idle, and TLS may work in a new session.
+                Err(Unsaid::Session(_) | Unsaid::Plaintext(_)) => {}
             }
         }
         let connect = question.options.connect.unwrap_or(question.options.time);
@@ -230,11 +260,15 @@ impl Caller {
                     }
                     Err(Unsaid::Utf8) => Heard::WithoutUtf8,
                     Err(Unsaid::Spent(why)) => Heard::Said(Said::Later(why)),
+                    Err(Unsaid::Plaintext(why)) => later(why),
                     Err(Unsaid::Session(error)) => later(error.to_string()),
                 }
             }
-            // A host that refuses the session has said nothing about the address.
-            Ok(Err(error @ SessionError::Refused { .. })) => later(error.to_string()),
+            // A host that refuses the session has said nothing about the address. One that fails
+            // the TLS that this domain demands may still serve other domains.
+            Ok(Err(error @ (SessionError::Refused { .. } | SessionError::Tls(_)))) => {
+                later(error.to_string())
+            }
             Ok(Err(error)) if error.cause() == Cause::NoRoute => {
                 Heard::NoRoute(format!("{}: {error}", host.name))
             }
@@ -259,7 +293,7 @@ impl Caller {
             Ok(_) if !dialogue::reset(&mut session, envelope.time).await => None,
             Ok(_) | Err(Unsaid::Utf8) => self.pool.put(session, MESSAGES_PER_CONNECTION_MAX),
             // The host may accept only one connection at a time.
-            Err(Unsaid::Spent(_)) => Some(session),
+            Err(Unsaid::Spent(_) | Unsaid::Plaintext(_)) => Some(session),
             Err(Unsaid::Session(_)) => None,
         };
         if let Some(session) = ended {

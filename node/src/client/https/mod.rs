@@ -59,7 +59,7 @@ const FETCH_VALIDATOR_BYTES_MAX: usize = 256;
 
 /// Limits for one fetch.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Allowance {
+pub(crate) struct FetchLimits {
     /// Timeout for a connection, including TLS.
     pub(crate) connect: Duration,
     /// Timeout for the whole fetch.
@@ -173,7 +173,7 @@ pub(crate) trait Fetch: Send + Sync + 'static {
 pub(crate) struct HttpsFetcher {
     dns: Arc<dyn Dns>,
     connector: Arc<dyn Connector>,
-    allowance: Allowance,
+    fetch_limits: FetchLimits,
     /// Number of redirections that are followed.
     redirections: usize,
     /// Whether a connection that breaks may end a file whose length the server did not give.
@@ -186,14 +186,14 @@ impl HttpsFetcher {
     pub(crate) fn new(
         dns: Arc<dyn Dns>,
         connector: Arc<dyn Connector>,
-        allowance: Allowance,
+        fetch_limits: FetchLimits,
     ) -> Result<Self, rustls::Error> {
         // Compiled in, so that all nodes trust the same CAs, whatever is installed on the machine.
         let mut roots = RootCertStore::empty();
         roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
         let redirections = FETCH_REDIRECTIONS_MAX;
         let (takes_ragged_end, tls) = (false, client_config(roots)?);
-        Ok(Self { dns, connector, allowance, redirections, takes_ragged_end, tls })
+        Ok(Self { dns, connector, fetch_limits, redirections, takes_ragged_end, tls })
     }
 
     /// Follows no redirection, but tolerates small servers that do not end TLS: a file that was cut off
@@ -246,7 +246,7 @@ impl HttpsFetcher {
         deadline: Instant,
     ) -> Result<Connection, FetchError> {
         let (host, name, addresses) = self.resolve(url, deadline).await?;
-        let deadline = deadline.min(Instant::now() + self.allowance.connect);
+        let deadline = deadline.min(Instant::now() + self.fetch_limits.connect);
         let port = url.port_or_known_default().unwrap_or(443);
         let mut last = FetchError::NoConnection { host: host.clone(), why: "no address".into() };
         let mut open = None;
@@ -258,7 +258,7 @@ impl HttpsFetcher {
                     break;
                 }
                 Err(error) if error.kind() == io::ErrorKind::TimedOut => {
-                    last = self.timed_out("connection", self.allowance.connect);
+                    last = self.timed_out("connection", self.fetch_limits.connect);
                 }
                 Err(error) => {
                     let why = format!("{address} port {port}: {error}");
@@ -270,7 +270,7 @@ impl HttpsFetcher {
         let handshake = TlsConnector::from(Arc::clone(tls)).connect(name, stream);
         let stream = match timeout_at(deadline, handshake).await {
             Ok(done) => done.map_err(|error| tls_error(&host, &error))?,
-            Err(_) => return Err(self.timed_out("TLS handshake", self.allowance.connect)),
+            Err(_) => return Err(self.timed_out("TLS handshake", self.fetch_limits.connect)),
         };
         let (sender, driver) = http1::Builder::new()
             .max_buf_size(FETCH_HEAD_BYTES_MAX)
@@ -340,9 +340,9 @@ impl HttpsFetcher {
             etag: validator(response.headers(), &header::ETAG),
             last_modified: validator(response.headers(), &header::LAST_MODIFIED),
         };
-        let too_large = || FetchError::TooLarge { max: self.allowance.bytes };
+        let too_large = || FetchError::TooLarge { max: self.fetch_limits.bytes };
         let mut body = response.into_body();
-        if body.size_hint().lower() > self.allowance.bytes {
+        if body.size_hint().lower() > self.fetch_limits.bytes {
             return Err(too_large());
         }
         let has_length = body.size_hint().exact().is_some();
@@ -352,7 +352,7 @@ impl HttpsFetcher {
             let frame = match timeout_at(deadline, body.frame()).await {
                 Ok(Some(frame)) => frame,
                 Ok(None) => return Ok(Fetched::File { content, validators }),
-                Err(_) => return Err(self.timed_out(&what(), self.allowance.whole)),
+                Err(_) => return Err(self.timed_out(&what(), self.fetch_limits.whole)),
             };
             let frame = match frame {
                 Ok(frame) => frame,
@@ -365,7 +365,7 @@ impl HttpsFetcher {
                 }
             };
             if let Ok(data) = frame.into_data() {
-                if (content.len() + data.len()) as u64 > self.allowance.bytes {
+                if (content.len() + data.len()) as u64 > self.fetch_limits.bytes {
                     return Err(too_large());
                 }
                 content.extend_from_slice(&data);
@@ -379,7 +379,7 @@ impl HttpsFetcher {
         what: &str,
         work: impl Future<Output = T>,
     ) -> Result<T, FetchError> {
-        timeout_at(deadline, work).await.map_err(|_| self.timed_out(what, self.allowance.whole))
+        timeout_at(deadline, work).await.map_err(|_| self.timed_out(what, self.fetch_limits.whole))
     }
 
     fn timed_out(&self, what: &str, after: Duration) -> FetchError {
@@ -394,7 +394,7 @@ impl Fetch for HttpsFetcher {
         source: &Source,
         known: Option<&Validators>,
     ) -> Result<Fetched, FetchError> {
-        self.follow(source, known, Instant::now() + self.allowance.whole).await
+        self.follow(source, known, Instant::now() + self.fetch_limits.whole).await
     }
 }
 
@@ -416,7 +416,7 @@ impl HttpsFetcher {
         content: Bytes,
         ca_pem: &str,
     ) -> Result<Vec<u8>, String> {
-        let deadline = Instant::now() + self.allowance.whole;
+        let deadline = Instant::now() + self.fetch_limits.whole;
         let url = Url::parse(url)?;
         let answer = async {
             let tls = self.trust(ca_pem)?;

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     client::{
-        envelope::{Answer, Mail},
+        envelope::{Mail, RecipientResult},
         transaction::CONTENT_HELD_BYTES,
     },
     deliver::plan::plan,
@@ -93,7 +93,9 @@ async fn long_content_is_sent_before_its_end_is_read() {
             let (fence, mail) = (Switch::default(), Mail::default());
             let sent = transmit(&transmitter(), &there, &mail, &["a@y"], &body, &fence).await;
             if chunk.starts_with('5') {
-                assert!(matches!(&sent[0].answer, Answer::Failed(why) if why.contains(chunk)));
+                assert!(
+                    matches!(&sent[0].answer, RecipientResult::Failed(why) if why.contains(chunk))
+                );
                 continue;
             }
             assert_eq!(server.complete()[0].data, body);

@@ -28,7 +28,7 @@ use super::server::{At, Script, Server};
 use crate::{
     client::{
         connect::{Connector, Stream, TcpConnector},
-        envelope::{Answer, Mail, Rcpt, Sent},
+        envelope::{Mail, Rcpt, RecipientResult, Sent},
         traits::{BodySource, Fence},
     },
     deliver::{
@@ -152,7 +152,7 @@ pub(super) async fn transmit(
     tokio::time::timeout(Duration::from_secs(20), sent).await.unwrap()
 }
 
-async fn answers(script: Script, rcpts: &[&str]) -> (Vec<Answer>, Server) {
+async fn answers(script: Script, rcpts: &[&str]) -> (Vec<RecipientResult>, Server) {
     let protocol = if script.lmtp { Protocol::Lmtp } else { Protocol::Smtp };
     let server = Server::start(script).await;
     let destination = destination(&[&server], protocol);
@@ -168,14 +168,14 @@ async fn answers(script: Script, rcpts: &[&str]) -> (Vec<Answer>, Server) {
     (sent.into_iter().map(|sent| sent.answer).collect(), server)
 }
 
-fn is(answer: &Answer, kind: &str) -> bool {
+fn is(answer: &RecipientResult, kind: &str) -> bool {
     let (found, text) = match answer {
-        Answer::Delivered(text) => ("delivered", text.as_str()),
-        Answer::Failed(text) => ("failed", text.as_str()),
-        Answer::Deferred { text, .. } => ("deferred", text.as_str()),
-        Answer::Unread(text) => ("unread", text.as_str()),
-        Answer::Suspended { text, .. } => ("suspended", text.as_str()),
-        Answer::Fenced => ("fenced", ""),
+        RecipientResult::Delivered(text) => ("delivered", text.as_str()),
+        RecipientResult::Failed(text) => ("failed", text.as_str()),
+        RecipientResult::Deferred { text, .. } => ("deferred", text.as_str()),
+        RecipientResult::Unread(text) => ("unread", text.as_str()),
+        RecipientResult::Suspended { text, .. } => ("suspended", text.as_str()),
+        RecipientResult::Fenced => ("fenced", ""),
     };
     let (wanted, words) = kind.split_once(' ').unwrap_or((kind, ""));
     assert!(found == wanted && text.contains(words), "{answer:?} is not {kind}");
@@ -233,7 +233,7 @@ async fn lost_connection_defers_at_every_stage() {
             let script = Script { ehlo, close: Some(at), ..Script::default() };
             let (answers, server) = answers(script, &["a@y", "b@y"]).await;
             assert!(answers.iter().all(|answer| is(answer, "deferred")), "{at:?}");
-            let elsewhere = matches!(answers[0], Answer::Deferred { elsewhere: true, .. });
+            let elsewhere = matches!(answers[0], RecipientResult::Deferred { elsewhere: true, .. });
             // The client sends such a small body, with its final dot, before it sees the closed
             // connection.
             assert_eq!(elsewhere, !matches!(at, At::InData | At::Dot), "{at:?}");
@@ -245,7 +245,7 @@ async fn lost_connection_defers_at_every_stage() {
 #[tokio::test]
 async fn answers_tell_the_cause_to_the_retry_rules() {
     let cause = |sent: &Sent| match sent.answer {
-        Answer::Deferred { cause, .. } => (cause, sent.mx),
+        RecipientResult::Deferred { cause, .. } => (cause, sent.mx),
         _ => panic!("{sent:?}"),
     };
     let reply = |to, code, full| Cause::Reply { to, code, full };
@@ -444,7 +444,7 @@ async fn final_dot_waiting_for_a_slow_reader_is_not_sent_after_the_lease() {
         read_on.notify_one();
     };
     let (sent, ()) = tokio::join!(transmit(&us, &there, &mail, &["a@y"], BODY, &fence), end);
-    assert_eq!(sent[0].answer, Answer::Fenced);
+    assert_eq!(sent[0].answer, RecipientResult::Fenced);
     let server = pipe.server.lock().unwrap().take().unwrap();
     let data = server.await.unwrap();
     let text = String::from_utf8_lossy(&data);

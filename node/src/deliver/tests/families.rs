@@ -18,7 +18,7 @@ use super::{
 use crate::{
     client::{
         connect::{Connector, Stream, TcpConnector},
-        envelope::{Answer, Mail},
+        envelope::{Mail, RecipientResult},
     },
     deliver::transmit::Transmitter,
 };
@@ -75,7 +75,7 @@ async fn ipv4_address_behind_many_ipv6_addresses_is_reached_at_once() {
         let there = at(&server, [six(8), vec![server.address.ip()]].concat());
         let (fence, mail) = (Switch::default(), Mail::default());
         let sent = transmit(&us, &there, &mail, &["a@y"], BODY, &fence).await;
-        assert!(matches!(sent[0].answer, Answer::Delivered(_)), "{:?}", sent[0].answer);
+        assert!(matches!(sent[0].answer, RecipientResult::Delivered(_)), "{:?}", sent[0].answer);
         assert_eq!(machine.asked.lock().unwrap().len(), asked);
     }
 }
@@ -91,7 +91,9 @@ async fn host_is_not_down_if_only_this_machine_has_no_route() {
     for tries in [2, 4] {
         let (fence, mail) = (Switch::default(), Mail::default());
         let sent = transmit(&us, &there, &mail, &["a@y"], BODY, &fence).await;
-        let Answer::Deferred { text, .. } = &sent[0].answer else { panic!("{:?}", sent[0].answer) };
+        let RecipientResult::Deferred { text, .. } = &sent[0].answer else {
+            panic!("{:?}", sent[0].answer)
+        };
         assert!(text.contains("2001:db8::") && !text.contains("retry time"), "{text}");
         assert_eq!(machine.asked.lock().unwrap().len(), tries, "there may be a route by now");
     }

@@ -13,10 +13,10 @@ use super::{
     fake::{Setting, Table, deliver_to},
     server::{Script, Server},
 };
-use crate::client::envelope::{Answer, Mail};
+use crate::client::envelope::{Mail, RecipientResult};
 
-fn is_delivered(answer: &Answer) -> bool {
-    matches!(answer, Answer::Delivered(_))
+fn is_delivered(answer: &RecipientResult) -> bool {
+    matches!(answer, RecipientResult::Delivered(_))
 }
 
 fn count(server: &Server, verb: &str) -> usize {
@@ -52,7 +52,7 @@ async fn host_that_takes_no_mail_gets_one_connection_for_each_message() {
     for connections in 1..=3 {
         let sent = transmit(&us, &there, &mail, &["a@y"], BODY, &fence).await;
         assert!(
-            matches!(&sent[0].answer, Answer::Deferred { text, .. } if text.contains("disk full"))
+            matches!(&sent[0].answer, RecipientResult::Deferred { text, .. } if text.contains("disk full"))
         );
         assert_eq!(server.connections(), connections, "one for each message");
     }
@@ -98,7 +98,7 @@ async fn surplus_recipients_get_the_message_in_further_transactions() {
         let there = destination(&[&server], protocol);
         let (fence, mail) = (Switch::default(), Mail::default());
         let sent = transmit(&transmitter(), &there, &mail, &to, BODY, &fence).await;
-        let answers: Vec<&Answer> = sent.iter().map(|sent| &sent.answer).collect();
+        let answers: Vec<&RecipientResult> = sent.iter().map(|sent| &sent.answer).collect();
         assert!(answers.iter().all(|answer| is_delivered(answer)), "{answers:?}");
         let taken = server.complete();
         assert_eq!((taken.len(), server.connections()), (transactions, 1));
@@ -136,8 +136,8 @@ async fn full_mailbox_is_not_surplus_and_a_further_transaction_needs_progress() 
         let (fence, mail) = (Switch::default(), Mail::default());
         let sent = transmit(&transmitter(), &there, &mail, &["r0@y", "r1@y"], BODY, &fence).await;
         let found = match &sent[1].answer {
-            Answer::Deferred { .. } => "deferred",
-            Answer::Failed(_) => "failed",
+            RecipientResult::Deferred { .. } => "deferred",
+            RecipientResult::Failed(_) => "failed",
             _ => "other",
         };
         assert_eq!(found, kind, "{:?}", sent[1].answer);

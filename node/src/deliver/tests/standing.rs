@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use ppsw_control::{Locks, Orders, Verb, Wanted};
+use ppsw_control::{ActiveRules, Locks, Verb, Wanted};
 use ppsw_policy::route::Protocol;
 use ppsw_proto::control::{OperateRequest, QueueFilter, QueueVerb, StandingRule, UserLock};
 use ppsw_spool::queue::{Envelope, MessageState, Origin, Recipient, RecipientState};
@@ -26,7 +26,7 @@ fn setting(server: &Server) -> Setting {
 }
 
 fn stand(setting: &Setting, rules: &[StandingRule]) {
-    *setting.orders.lock().unwrap() = Arc::new(Orders::new(rules.iter().cloned()));
+    *setting.active_rules.lock().unwrap() = Arc::new(ActiveRules::new(rules.iter().cloned()));
 }
 
 fn rule(id: u64) -> StandingRule {
@@ -119,7 +119,7 @@ async fn mail_of_a_locked_user_waits() {
         ..UserLock::default()
     };
     let locks = Locks::new(vec![lock]);
-    *setting.orders.lock().unwrap() = Arc::new(Orders::default().with_locks(locks));
+    *setting.active_rules.lock().unwrap() = Arc::new(ActiveRules::default().with_locks(locks));
     let (second, held) = (put(2, "anna"), put(3, "anna"));
     let ids = [first, second, held];
     setting.until("deferred", || ids.iter().all(|id| setting.outcomes_of(*id) == 1)).await;
@@ -142,7 +142,7 @@ async fn mail_of_a_locked_user_waits() {
     setting.until("delivered", || greeted(gone(other))).await;
     assert_eq!(server.complete().len(), 1);
 
-    *setting.orders.lock().unwrap() = Arc::default();
+    *setting.active_rules.lock().unwrap() = Arc::default();
     setting.until("delivered", || greeted(gone(first) && gone(second))).await;
     assert_eq!(setting.queue.get(held).unwrap().state, MessageState::Held);
     assert_eq!(server.complete().len(), 3);

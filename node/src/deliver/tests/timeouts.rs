@@ -24,7 +24,7 @@ use super::dialogue::destination;
 use crate::{
     client::{
         connect::{Connector, Stream},
-        envelope::{Answer, Mail, Rcpt},
+        envelope::{Mail, Rcpt, RecipientResult},
         traits::{BodySource, NoFence},
     },
     deliver::{
@@ -107,7 +107,7 @@ async fn silent_server_is_given_up_in_time() {
         let begun = Instant::now();
         let sent = us.transmit(&what, us.hosts(&there, permits).await).await;
         let waited = begun.elapsed();
-        let Answer::Deferred { text, elsewhere, .. } = &sent[0].answer else {
+        let RecipientResult::Deferred { text, elsewhere, .. } = &sent[0].answer else {
             panic!("{:?}", sent[0].answer)
         };
         assert!(

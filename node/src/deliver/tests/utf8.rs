@@ -6,7 +6,7 @@ use super::{
     dialogue::{Switch, destination, transmit, transmitter},
     server::{Script, Server},
 };
-use crate::client::envelope::{Answer, Mail};
+use crate::client::envelope::{Mail, RecipientResult};
 
 const OFFERED: &str = "250-here\r\n250-PIPELINING\r\n250-8BITMIME\r\n250 SMTPUTF8";
 
@@ -15,19 +15,24 @@ fn flagged() -> Mail {
     Mail { sender: "s@x".into(), eight_bit: true, smtputf8: true, ..Mail::default() }
 }
 
-async fn answers(servers: &[&Server], mail: &Mail, rcpts: &[&str], body: &str) -> Vec<Answer> {
+async fn answers(
+    servers: &[&Server],
+    mail: &Mail,
+    rcpts: &[&str],
+    body: &str,
+) -> Vec<RecipientResult> {
     let there = destination(servers, Protocol::Smtp);
     let fence = Switch::default();
     let sent = transmit(&transmitter(), &there, mail, rcpts, body.as_bytes(), &fence).await;
     sent.into_iter().map(|sent| sent.answer).collect()
 }
 
-fn is_delivered(answer: &Answer) -> bool {
-    matches!(answer, Answer::Delivered(_))
+fn is_delivered(answer: &RecipientResult) -> bool {
+    matches!(answer, RecipientResult::Delivered(_))
 }
 
-fn needs_smtputf8(answer: &Answer) -> bool {
-    matches!(answer, Answer::Failed(text) if text.starts_with("5.6.7 "))
+fn needs_smtputf8(answer: &RecipientResult) -> bool {
+    matches!(answer, RecipientResult::Failed(text) if text.starts_with("5.6.7 "))
 }
 
 #[tokio::test]
@@ -111,5 +116,7 @@ async fn host_with_smtputf8_is_asked_before_mail_that_needs_it_fails() {
     // A host that is down now may offer it later.
     let away = Server::start(Script { greeting: "421 later", ..Script::default() }).await;
     let got = answers(&[&without, &away], &flagged(), &["pelé@y"], "\r\n").await;
-    assert!(matches!(&got[0], Answer::Deferred { text, .. } if text.contains("421 later")));
+    assert!(
+        matches!(&got[0], RecipientResult::Deferred { text, .. } if text.contains("421 later"))
+    );
 }

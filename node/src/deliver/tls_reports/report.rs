@@ -15,7 +15,7 @@ use ppsw_spool::{
 };
 use serde_json::{Value, json};
 
-use super::{DAY_MS, Failure, Subject};
+use super::{DAY_MS, Failure, SessionKey};
 
 /// Characters of a line of base64 (RFC 2045 §6.8).
 const BASE64_LINE: usize = 76;
@@ -33,7 +33,7 @@ pub(super) struct Report<'a> {
     pub(super) day: u64,
     /// Address of the postmasters here.
     pub(super) from: &'a str,
-    pub(super) sessions: &'a [(Subject, u32)],
+    pub(super) sessions: &'a [(SessionKey, u32)],
     pub(super) dane: Policy,
     /// `None`: the domain has no MTA-STS policy, or it is not available.
     pub(super) sts: Option<Policy>,
@@ -57,7 +57,7 @@ impl Report<'_> {
         format!("{}.{}@{}", self.day, self.domain, self.submitter())
     }
 
-    fn kind(&self, subject: &Subject) -> Kind {
+    fn kind(&self, subject: &SessionKey) -> Kind {
         let is_unavailable = Failure::WITHOUT_POLICY.iter().any(|it| it.name() == subject.result);
         if subject.dane {
             Kind::Tlsa
@@ -195,7 +195,7 @@ mod tests {
     fn report_is_readable() {
         let session = |dane, result: &str, count| {
             let (domain, host) = ("a.example".to_owned(), "mx.a.example".to_owned());
-            (Subject { day: 20_000, domain, host, dane, result: result.to_owned() }, count)
+            (SessionKey { day: 20_000, domain, host, dane, result: result.to_owned() }, count)
         };
         let policy = Policy { text: vec!["x".to_owned()], hosts: Vec::new() };
         let report = Report {

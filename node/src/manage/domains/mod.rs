@@ -29,7 +29,7 @@ use traits::{LiveCopies, Post, Registry};
 
 use crate::client::https::{Fetch, Fetched, Source, Validators};
 
-pub use node::Parts;
+pub use node::DomainDeps;
 
 /// Intervals between two fetches, and between two reports.
 #[derive(Clone, Copy, Debug)]

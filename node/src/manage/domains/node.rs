@@ -26,7 +26,7 @@ use super::{
 use crate::{
     client::{
         connect::TcpConnector,
-        https::{Allowance, HttpsFetcher},
+        https::{FetchLimits, HttpsFetcher},
     },
     config::HttpsConfig,
     deliver::own_mail::OwnMail,
@@ -35,7 +35,7 @@ use crate::{
 };
 
 /// Parts of a node that the managed domains need.
-pub struct Parts {
+pub struct DomainDeps {
     pub plane: Plane,
     pub configuration: watch::Receiver<Arc<Configuration>>,
     pub dns: Arc<dyn Dns>,
@@ -51,9 +51,9 @@ impl Domains {
     ///
     /// # Errors
     /// TLS cannot be set up.
-    pub fn new(parts: Parts) -> Result<Self, rustls::Error> {
-        let Parts { plane, configuration, dns, clock, log, host_name, settings } = parts;
-        let allowance = Allowance {
+    pub fn new(parts: DomainDeps) -> Result<Self, rustls::Error> {
+        let DomainDeps { plane, configuration, dns, clock, log, host_name, settings } = parts;
+        let fetch_limits = FetchLimits {
             connect: settings.connect_time,
             whole: settings.fetch_time,
             bytes: settings.size_max,
@@ -70,7 +70,7 @@ impl Domains {
             fetcher: Arc::new(HttpsFetcher::new(
                 dns.clone(),
                 Arc::new(TcpConnector::default()),
-                allowance,
+                fetch_limits,
             )?),
             post: Arc::new(post),
             dns,
@@ -99,7 +99,7 @@ impl Registry for Plane {
         done.map(|_| ()).map_err(|error| error.to_string())
     }
 
-    async fn record_letter(&self, record: pb::RecordLetter) -> Result<(), String> {
+    async fn record_notification(&self, record: pb::RecordLetter) -> Result<(), String> {
         let done = self.command(Change::RecordLetter(record)).await;
         done.map(|_| ()).map_err(|error| error.to_string())
     }

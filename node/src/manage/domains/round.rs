@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use ppsw_proto::control::{self as pb, record_letter::About};
+use ppsw_proto::control::{self as pb, record_notification::About};
 use ppsw_spool::env::UnixMs;
 use tokio::task::JoinSet;
 
@@ -26,7 +26,7 @@ pub(crate) const FETCHES_CONCURRENT: usize = 8;
 const FETCH_LOOK: Duration = Duration::from_secs(1);
 
 /// Pause before work is tried again that failed for an internal reason, such as a full spool.
-const LETTER_RETRY: Duration = Duration::from_secs(60);
+const NOTIFICATION_RETRY: Duration = Duration::from_secs(60);
 
 /// Work on one domain. Each kind runs at most once at the same time.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -95,7 +95,7 @@ impl Rounds {
                     (Work::Fetch(domain.domain.clone()), domain.setting, result.map(|_| ()))
                 });
             }
-            if let Some(due) = schedule::letter_due(&domain, now, domains.periods.report)
+            if let Some(due) = schedule::notification_due(&domain, now, domains.periods.report)
                 && self.tasks.len() < FETCHES_CONCURRENT
                 && self.may_begin(Work::Notification(name.clone()), domain.setting, now)
             {
@@ -130,7 +130,7 @@ impl Rounds {
         self.running.remove(&work);
         if let Err(why) = result {
             tracing::warn!(?work, why, "failed; retrying soon");
-            self.paused.insert(work, Pause { setting, until: now.plus(LETTER_RETRY) });
+            self.paused.insert(work, Pause { setting, until: now.plus(NOTIFICATION_RETRY) });
         }
     }
 }
@@ -163,7 +163,7 @@ async fn write(domains: &Domains, domain: &pb::HttpsDomain, due: Due) -> Result<
         at_ms: domains.now().0,
         about: Some(about),
     };
-    domains.registry.record_letter(record).await
+    domains.registry.record_notification(record).await
 }
 
 /// Updates the metrics about all domains.

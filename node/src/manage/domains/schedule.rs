@@ -8,7 +8,7 @@ use ppsw_spool::env::UnixMs;
 use sha2::{Digest, Sha256};
 
 /// Interval between two notifications about the same problem.
-const PROBLEM_LETTER_PERIOD: Duration = Duration::from_secs(24 * 3_600);
+const PROBLEM_NOTIFICATION_PERIOD: Duration = Duration::from_secs(24 * 3_600);
 
 /// Notification that the managers of a domain should get.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,14 +38,14 @@ pub(crate) fn fetch_is_due(domain: &pb::HttpsDomain, now: UnixMs, period: Durati
 
 /// Returns the notification that is due. The same problem is reported once a day, possible
 /// improvements once in `report_period`.
-pub(crate) fn letter_due(
+pub(crate) fn notification_due(
     domain: &pb::HttpsDomain,
     now: UnixMs,
     report_period: Duration,
 ) -> Option<Notification> {
     if let Some(problem) = &domain.problem {
         let told = domain.told_fingerprint == problem.fingerprint;
-        let again = UnixMs(domain.told_ms).plus(PROBLEM_LETTER_PERIOD);
+        let again = UnixMs(domain.told_ms).plus(PROBLEM_NOTIFICATION_PERIOD);
         if !told || now >= again {
             return Some(Notification::Problem);
         }
@@ -103,7 +103,7 @@ mod tests {
             Some(pb::Problem { fingerprint: fingerprint.into(), ..pb::Problem::default() })
         };
         let mut domain = pb::HttpsDomain { reported_ms: day(0).0, ..pb::HttpsDomain::default() };
-        let due = |domain: &pb::HttpsDomain, now| letter_due(domain, now, MONTH);
+        let due = |domain: &pb::HttpsDomain, now| notification_due(domain, now, MONTH);
         assert_eq!(due(&domain, day(1)), None);
         domain.problem = problem(b"one");
         assert_eq!(due(&domain, day(1)), Some(Notification::Problem));

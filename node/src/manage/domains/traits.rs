@@ -27,7 +27,7 @@ pub(crate) trait Registry: Send + Sync + 'static {
     async fn record_fetch(&self, record: pb::RecordFetch) -> Result<(), String>;
     /// # Errors
     /// The reason why it was not recorded, as far as it is known.
-    async fn record_letter(&self, record: pb::RecordLetter) -> Result<(), String>;
+    async fn record_notification(&self, record: pb::RecordLetter) -> Result<(), String>;
 }
 
 /// The aliases by which a domain's mail is routed.

@@ -1,4 +1,4 @@
-//! Makes a table of LDIF (RFC 2849), as `ldapsearch -LLL` prints it. Pure.
+//! Builds a table from LDIF (RFC 2849), as `ldapsearch -LLL` prints it. Pure.
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 
@@ -37,7 +37,7 @@ pub(super) fn table(text: &str, key: &str, value: Option<&str>) -> Result<String
             match (value, values.is_empty()) {
                 (None, _) => lines.push(key),
                 (Some(_), false) => lines.push(format!("{key}: {}", values.join(", "))),
-                // This entry has nothing to say.
+                // This entry has no values.
                 (Some(_), true) => {}
             }
         }

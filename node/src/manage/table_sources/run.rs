@@ -8,7 +8,7 @@ use tokio::{
     time::timeout,
 };
 
-/// Longest run.
+/// Timeout for the command.
 const RUN_TIME: Duration = Duration::from_secs(600);
 
 /// Largest table: one with a million users has about 50 MiB.

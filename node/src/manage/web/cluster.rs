@@ -34,7 +34,7 @@ const FAILURE_DELAY: Duration = Duration::from_secs(2);
 /// Time to find out whether an address exists. Somebody waits for the page.
 const ROUTE_TIME: Duration = Duration::from_secs(3);
 
-/// The author of a change, in the records of the cluster.
+/// The author of a change, in the cluster's audit trail.
 const MANAGER: &str = "manager";
 
 /// Held messages of a list that a page shows.

@@ -9,13 +9,16 @@ use ppsw_policy::dns::Dns;
 
 use crate::client::{
     connect::TcpConnector,
-    https::{Allowance, Fetch as _, Fetched, HttpsFetcher, Source},
+    https::{Fetch as _, FetchLimits, Fetched, HttpsFetcher, Source},
     traits::SendForm as _,
 };
 
 /// Somebody waits for these answers, which are short.
-const ALLOWANCE: Allowance =
-    Allowance { connect: Duration::from_secs(10), whole: Duration::from_secs(20), bytes: 1 << 20 };
+const FETCH_LIMITS: FetchLimits = FetchLimits {
+    connect: Duration::from_secs(10),
+    whole: Duration::from_secs(20),
+    bytes: 1 << 20,
+};
 
 pub(super) struct ProviderWeb {
     fetcher: HttpsFetcher,
@@ -24,7 +27,7 @@ pub(super) struct ProviderWeb {
 
 impl ProviderWeb {
     pub(super) fn new(dns: Arc<dyn Dns>, ca_pem: String) -> Result<Self, rustls::Error> {
-        let fetcher = HttpsFetcher::new(dns, Arc::new(TcpConnector::default()), ALLOWANCE)?;
+        let fetcher = HttpsFetcher::new(dns, Arc::new(TcpConnector::default()), FETCH_LIMITS)?;
         Ok(Self { fetcher, ca_pem })
     }
 }

@@ -51,9 +51,9 @@ pub(super) struct Stores {
     pub(super) dns: Arc<dyn Dns>,
     /// See [`super::user_domains`]. The first one counts here.
     pub(super) user_domains: Vec<String>,
-    /// nginx and Dovecot's administrator prove themselves by it.
+    /// Shared secret that authenticates nginx and Dovecot's administrator.
     pub(super) key: Option<Zeroizing<String>>,
-    /// Whether nobody is answered without a key.
+    /// Requests without a key are refused.
     pub(super) needs_key: bool,
     pub(super) ports: Ports,
 }
@@ -75,7 +75,7 @@ pub(super) fn router(stores: Stores) -> Router {
 impl Stores {
     fn trusts(&self, headers: &HeaderMap) -> bool {
         match (&self.key, headers.get("x-auth-key")) {
-            // The time that this takes says nothing about the key.
+            // Compares in constant time.
             (Some(key), Some(shown)) => Sha256::digest(shown) == Sha256::digest(key.as_bytes()),
             (Some(_), None) => false,
             (None, _) => !self.needs_key,

@@ -257,8 +257,8 @@ fn seconds(line: &mut String, value: f64) {
 
 /// Appends text without the formatting machinery, which is too slow for lines that each message
 /// has.
-fn push(line: &mut String, pieces: &[&str]) {
-    pieces.iter().for_each(|piece| line.push_str(piece));
+fn push(line: &mut String, chunks: &[&str]) {
+    chunks.iter().for_each(|chunk| line.push_str(chunk));
 }
 
 /// Formats a text that programs read up to the next space or bracket. Quotes it if it contains one.

@@ -205,8 +205,8 @@ impl Open {
 /// were written before.
 fn write(file: &mut File, torn: bool, bytes: &[u8]) -> Result<(), (bool, io::Error)> {
     let mut written = false;
-    let pieces = if torn { [b"\n".as_slice(), bytes] } else { [b"".as_slice(), bytes] };
-    for mut rest in pieces {
+    let chunks = if torn { [b"\n".as_slice(), bytes] } else { [b"".as_slice(), bytes] };
+    for mut rest in chunks {
         while !rest.is_empty() {
             match file.write(rest) {
                 Ok(0) => return Err((written, io::ErrorKind::WriteZero.into())),

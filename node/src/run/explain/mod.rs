@@ -20,7 +20,10 @@ use ppsw_policy::{
 use ppsw_proto::control as pb;
 use tokio::sync::{Semaphore, watch};
 
-use crate::{client::sts::StsPolicies, deliver::Publications, smtp::FrontEnd};
+use crate::{
+    client::{secured::Publications, sts::StsPolicies},
+    smtp::FrontEnd,
+};
 
 /// Maximum number of dry runs (`ppswctl session`) at the same time. People type them, so few are
 /// enough.
@@ -48,7 +51,7 @@ impl Explainer {
     /// Returns where mail for an address would go, or what is wrong with the address.
     pub async fn route(&self, request: &pb::RouteRequest) -> pb::RouteReply {
         let configuration = self.configuration.borrow().clone();
-        let dns = &*self.front.around.dns;
+        let dns = &*self.front.eval_context.dns;
         let context = MessageContext {
             id: request.message.parse().ok(),
             sender: &request.sender,

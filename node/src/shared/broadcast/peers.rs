@@ -1,4 +1,4 @@
-//! Tracks which news of the other nodes this node has, for one topic. Pure: the caller passes the time.
+//! Tracks which updates of the other nodes this node has, for one topic. Pure: the caller passes the time.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -23,7 +23,7 @@ struct Peer {
     answered: Option<UnixMs>,
 }
 
-/// The news of one process.
+/// The updates of one process.
 #[derive(Clone, Copy, Debug)]
 struct Stream {
     run: u64,
@@ -39,16 +39,16 @@ impl Peer {
         contact.is_some_and(|contact| now < contact.plus(SILENCE_MAX)) && self.in_step().is_none()
     }
 
-    /// Returns the last time at which this node had all news of the peer, unless it has missed some.
+    /// Returns the last time at which this node had all updates of the peer, unless it has missed some.
     fn in_step(&self) -> Option<UnixMs> {
         self.stream.filter(|stream| stream.missing.is_none()).map(|stream| stream.heard)
     }
 }
 
 impl Peers {
-    /// Records a stamp. Without news it is a heartbeat, which repeats the number of the last news.
-    pub(super) fn heard(&mut self, stamp: &pb::NewsStamp, has_news: bool, now: UnixMs) {
-        let previous = stamp.number.saturating_sub(has_news.into());
+    /// Records a stamp. Without an update it is a heartbeat, which repeats the last update's number.
+    pub(super) fn heard(&mut self, stamp: &pb::NewsStamp, has_update: bool, now: UnixMs) {
+        let previous = stamp.number.saturating_sub(has_update.into());
         let peer = self.by_node.entry(stamp.node).or_default();
         let first = Stream { run: stamp.run, last: previous, missing: Some(previous), heard: now };
         let mut stream = peer.stream.filter(|stream| stream.run == stamp.run).unwrap_or(first);
@@ -75,7 +75,7 @@ impl Peers {
         }
     }
 
-    /// Gives up the news of a node that are missing so far.
+    /// Gives up the updates of a node that are missing so far.
     pub(super) fn waive(&mut self, node: NodeId) {
         if let Some(stream) = self.by_node.get_mut(&node).and_then(|peer| peer.stream.as_mut()) {
             stream.missing = None;
@@ -87,7 +87,7 @@ impl Peers {
         self.by_node.iter().filter(|(_, peer)| peer.is_behind(now)).map(|(node, _)| *node).collect()
     }
 
-    /// Returns until when this node counts as up to date: it has all news of every reachable node,
+    /// Returns until when this node counts as up to date: it has all updates of every reachable node,
     /// and these form a quorum with it. Mail only moves while a quorum is up, and two quorums overlap.
     pub(super) fn current_until(&self, now: UnixMs) -> Option<UnixMs> {
         let needed = self.others?.div_ceil(2);
@@ -137,7 +137,7 @@ mod tests {
 
     #[test]
     fn gaps_and_restarts_need_a_snapshot() {
-        for (run, number, has_news, is_gap) in [
+        for (run, number, has_update, is_gap) in [
             (1, 5, false, false),
             (1, 6, true, false),
             (1, 4, true, false),
@@ -146,7 +146,7 @@ mod tests {
             (2, 0, false, true),
         ] {
             let (mut peers, stamp) = (in_step_with(&[2, 3]), stamp(2, run, number));
-            peers.heard(&stamp, has_news, START);
+            peers.heard(&stamp, has_update, START);
             assert_eq!(peers.ahead(START) == [2], is_gap, "{stamp:?}");
             assert_eq!(peers.current_until(START).is_none(), is_gap, "{stamp:?}");
             peers.merged(&stamp);

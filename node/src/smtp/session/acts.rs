@@ -1,26 +1,26 @@
 //! Counts what strangers do, for their reputation.
 
 use ppsw_mail::{AddrSpec, smtp::reply::Reply};
-use ppsw_policy::clients::Act;
+use ppsw_policy::clients::ClientEvent;
 
 use super::Session;
 
 impl Session {
     /// Counts an address or a message by the reply that it got. `bad_mail` is what filters have found.
     /// Temporary refusals do not count, because the client will try again.
-    pub(super) fn count_act(&self, sender: &str, reply: &Reply, bad_mail: Option<Act>) {
+    pub(super) fn count_act(&self, sender: &str, reply: &Reply, bad_mail: Option<ClientEvent>) {
         let act = match (bad_mail, reply.code()) {
             (_, 400..500) => return,
             (Some(found), _) => found,
-            (None, 500..) if reply.says_unknown_user() => Act::UnknownUser,
-            (None, 500..) => Act::Refused,
-            (None, _) => Act::Accepted,
+            (None, 500..) if reply.says_unknown_user() => ClientEvent::UnknownUser,
+            (None, 500..) => ClientEvent::Refused,
+            (None, _) => ClientEvent::Accepted,
         };
         // The users' own accounts tell more about them than their networks.
         if self.connection.authenticated.is_none() {
             let domain = AddrSpec::new(sender).domain();
             let (client, now) = (self.connection.client.ip(), self.front.clock.now());
-            self.front.around.clients.count(client, domain, act, now);
+            self.front.eval_context.clients.count(client, domain, act, now);
         }
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use ppsw_filter::unchecked;
 use ppsw_mail::message::{Header, Parts, claimed_server, field, field_texts, verbatim_field};
-use ppsw_policy::{Check, Checks, Edit, Filter, Finding, Opinion, Protocol};
+use ppsw_policy::{Check, Checks, Edit, Filter, FilterResult, Finding, Protocol};
 use tokio::{sync::Mutex, task::yield_now};
 
 use crate::{
@@ -27,7 +27,7 @@ pub(super) struct MessageChecks {
     pub(super) body: Result<Arc<dyn Arrived>, String>,
     pub(super) filtering: Filtering,
     /// Opinions of milters. Each is asked once.
-    pub(super) milters: Mutex<Vec<(Arc<Filter>, Opinion)>>,
+    pub(super) milters: Mutex<Vec<(Arc<Filter>, FilterResult)>>,
 }
 
 #[async_trait]
@@ -44,22 +44,22 @@ impl Checks for MessageChecks {
         &self.parts
     }
 
-    async fn opinion(&self, filter: &Arc<Filter>, edits: &[Edit]) -> Opinion {
+    async fn filter_result(&self, filter: &Arc<Filter>, edits: &[Edit]) -> FilterResult {
         if filter.protocol != Protocol::Milter {
-            return self.filtering.opinion(filter).await;
+            return self.filtering.filter_result(filter).await;
         }
         let mut known = self.milters.lock().await;
-        if let Some((_, opinion)) = known.iter().find(|(asked, _)| asked == filter) {
-            return opinion.clone();
+        if let Some((_, filter_result)) = known.iter().find(|(asked, _)| asked == filter) {
+            return filter_result.clone();
         }
-        let opinion = self.ask_milter(filter, edits).await;
-        known.push((Arc::clone(filter), opinion.clone()));
-        opinion
+        let filter_result = self.ask_milter(filter, edits).await;
+        known.push((Arc::clone(filter), filter_result.clone()));
+        filter_result
     }
 }
 
 impl MessageChecks {
-    async fn ask_milter(&self, filter: &Arc<Filter>, edits: &[Edit]) -> Opinion {
+    async fn ask_milter(&self, filter: &Arc<Filter>, edits: &[Edit]) -> FilterResult {
         let (mut header, mut body) = (self.header.clone(), self.body.clone());
         for edit in edits {
             if let Edit::ReplaceBody(by) = edit {

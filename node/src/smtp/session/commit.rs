@@ -9,7 +9,7 @@ use bytes::Bytes;
 use ppsw_control::HOLD_LEVEL;
 use ppsw_mail::{message::Trace, smtp::reply::Reply};
 use ppsw_policy::{
-    AddressPlace, DkimSwitch, Edit, Rewriting, Signing, clients::Act, tables::canonical,
+    AddressPlace, DkimSwitch, Edit, Rewriting, Signing, clients::ClientEvent, tables::canonical,
 };
 use ppsw_spool::queue::{Envelope, FilterVerdict, Origin, Provenance, SenderKind, TlsDemand};
 
@@ -115,7 +115,7 @@ impl Session {
             self.policy().signing(kind, &self.connection, transaction, given).await
         };
         let filters = match receiving.bad_mail {
-            Some(Act::Infected) => FilterVerdict::Malware,
+            Some(ClientEvent::Infected) => FilterVerdict::Malware,
             Some(_) => FilterVerdict::Spam,
             None if receiving.filtered => FilterVerdict::Clean,
             None => FilterVerdict::Unchecked,

@@ -41,7 +41,7 @@ impl Session {
         let front = self.front.clone();
         let client = self.connection.client.ip();
         self.expect_rates(&Transaction::default());
-        self.connection.client_name = verified_name(&*front.around.dns, client).await;
+        self.connection.client_name = verified_name(&*front.eval_context.dns, client).await;
         if self.tap.is_on() {
             let text = format!("connected to {}", self.connection.server);
             self.tap.note(names(&self.connection), &text);

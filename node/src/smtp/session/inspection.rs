@@ -50,7 +50,7 @@ pub(super) struct Changes {
 
 impl Session {
     pub(super) fn start_spf(&self, sender: &str) -> SpfCheck {
-        SpfCheck::start(Arc::clone(&self.front.around.dns), self.sender(sender))
+        SpfCheck::start(Arc::clone(&self.front.eval_context.dns), self.sender(sender))
     }
 
     fn sender(&self, address: &str) -> Sender {
@@ -71,7 +71,7 @@ impl Session {
         let Inspected { original, fields, parts, filtering } = content.inspected.take()?;
         let server = mail.personality.name.clone();
         // Not started at MAIL if no rule needed it then. The policy may have changed since.
-        let dns = Arc::clone(&self.front.around.dns);
+        let dns = Arc::clone(&self.front.eval_context.dns);
         let spf = match &mail.spf {
             Some(spf) => spf.clone(),
             None => SpfCheck::when_needed(Arc::clone(&dns), self.sender(&mail.transaction.sender)),

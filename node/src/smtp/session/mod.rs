@@ -415,7 +415,7 @@ impl Session {
     async fn check(&mut self, stage: Stage, transaction: &Transaction) -> Decision {
         let policy = self.front.rules.current();
         let front = &self.front;
-        let check = policy.check(stage, &mut self.connection, transaction, &front.around);
+        let check = policy.check(stage, &mut self.connection, transaction, &front.eval_context);
         let decision = timeout(RULES_DEADLINE, check).await.unwrap_or_else(|_| Decision {
             verdict: Verdict::Defer("Checks timed out, try again later".into()),
             codes: Codes { reply: None, enhanced: Some(reply::SYSTEM_LATER) },
@@ -438,7 +438,7 @@ impl Session {
 
     /// Prepares the rates that rules may count for this client.
     fn expect_rates(&self, transaction: &Transaction) {
-        self.policy().expect_rates(&self.connection, transaction, &self.front.around);
+        self.policy().expect_rates(&self.connection, transaction, &self.front.eval_context);
     }
 
     /// Reports a refusal to log and metrics.

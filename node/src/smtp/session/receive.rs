@@ -14,7 +14,7 @@ use ppsw_mail::{
         reply::{self, Reply},
     },
 };
-use ppsw_policy::{AddressPlace, Rewriting, Stage, Verdict, clients::Act};
+use ppsw_policy::{AddressPlace, Rewriting, Stage, Verdict, clients::ClientEvent};
 use ppsw_spool::queue::{AcceptError, Envelope, MessageId, SenderKind};
 use tokio::time::timeout;
 
@@ -44,7 +44,7 @@ pub(super) struct Receiving {
     pub(super) id: MessageId,
     pub(super) since: Instant,
     /// The finding of the filters.
-    pub(super) bad_mail: Option<Act>,
+    pub(super) bad_mail: Option<ClientEvent>,
     /// A filter has checked the message.
     pub(super) filtered: bool,
     pub(super) kind: SenderKind,
@@ -255,8 +255,8 @@ impl Session {
         mail.discard |= decision.verdict == Verdict::Discard || mail.recipients.is_empty();
         let policy = self.policy();
         let first = mail.recipients.first().map_or("", |first| first.address.as_str());
-        let (sender, around) = (&mail.transaction.sender, &self.front.around);
-        let kind = policy.sender_kind(&mut self.connection, sender, first, around).await;
+        let (sender, eval_context) = (&mail.transaction.sender, &self.front.eval_context);
+        let kind = policy.sender_kind(&mut self.connection, sender, first, eval_context).await;
         let rewritten = rewrite_envelope(&mut mail, &*policy);
         let submission = decision.submission.or_else(|| mail.submission.clone());
         mail.transaction.user_domain = submission.as_ref().and_then(|given| given.domain.clone());

@@ -33,7 +33,7 @@ use super::{Ends, serve};
 use crate::{
     auth::sign::Keys,
     observe::trace::Tracer,
-    shared::batv::Tagged,
+    shared::batv::BatvSenders,
     smtp::{
         Activity, Arrival, Arrived, Certificates, Events, FrontEnd, Incoming, Intake, Peer, Policy,
         Rejection, Rules,
@@ -371,22 +371,22 @@ impl Bench {
     /// The same with this DNS. Hosts answer callouts as in `node/policy/src/example/answers.txt`.
     pub(in crate::smtp) fn configured_in(policy: &str, dns: impl Dns) -> Self {
         let files = BTreeMap::from([(POLICY.to_owned(), policy.as_bytes().to_vec())]);
-        let around = EvaluationContext { dns: Arc::new(dns), ..example::around(0) };
-        Self::by(Configuration::from_files(&files).unwrap(), around)
+        let eval_context = EvaluationContext { dns: Arc::new(dns), ..example::eval_context(0) };
+        Self::by(Configuration::from_files(&files).unwrap(), eval_context)
     }
 
     pub(in crate::smtp) fn of(policy: TestPolicy) -> Self {
-        let around = EvaluationContext {
+        let eval_context = EvaluationContext {
             dns: Arc::new(TestDns),
             facts: Arc::new(NoFacts),
             callouts: Arc::new(NoCallouts),
             rates: Rates::default().into(),
             clients: Clients::default(),
         };
-        Self::by(Arc::new(policy), around)
+        Self::by(Arc::new(policy), eval_context)
     }
 
-    fn by(policy: Arc<dyn Policy>, around: EvaluationContext) -> Self {
+    fn by(policy: Arc<dyn Policy>, eval_context: EvaluationContext) -> Self {
         let spool = Arc::new(TestSpool::default());
         let events = Arc::new(TestEvents::default());
         let policy = Arc::new(Mutex::new(policy));
@@ -398,7 +398,7 @@ impl Bench {
         let front = FrontEnd {
             host_name: "ppsw-1.example".into(),
             rules: Arc::new(OnePolicy(Arc::clone(&policy))),
-            around,
+            eval_context,
             keys: Keys::default(),
             filters: Filters::default(),
             intake: Arc::new(TestIntake(Arc::clone(&spool))),
@@ -410,7 +410,7 @@ impl Bench {
             },
             supports: Arc::new(|_| true),
             clock: Arc::new(SystemClock),
-            tagged: Tagged::default(),
+            tagged: BatvSenders::default(),
             activity: Activity::default(),
             tracer: Tracer::default(),
         };

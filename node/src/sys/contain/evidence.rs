@@ -47,7 +47,7 @@ pub(super) struct Evidence {
     /// The messages that are [accused](is_accused).
     accused: BTreeSet<MessageId>,
     /// Messages about which other nodes have to be told.
-    news: BTreeSet<MessageId>,
+    update: BTreeSet<MessageId>,
     /// Whether something has changed since `take_unsaved`.
     unsaved: bool,
 }
@@ -65,7 +65,7 @@ impl Evidence {
     /// Adds what this node has seen.
     pub(super) fn suspect(&mut self, id: MessageId, crash: u64, role: Role, at: UnixMs) {
         if self.merge(id, crash, Suspicion { role, settled: false, at }) {
-            self.news.insert(id);
+            self.update.insert(id);
         }
     }
 
@@ -85,7 +85,7 @@ impl Evidence {
             let known = self.messages.get(&id).and_then(|crashes| crashes.get(&one.crash));
             if !one.settled && known.is_some_and(|known| known.settled) {
                 // The other node has missed that.
-                self.news.insert(id);
+                self.update.insert(id);
             }
         }
         new
@@ -120,7 +120,7 @@ impl Evidence {
         let Some(crashes) = self.messages.get_mut(&id) else { return };
         crashes.values_mut().for_each(|suspicion| suspicion.settled = true);
         self.accused.remove(&id);
-        self.news.insert(id);
+        self.update.insert(id);
         self.unsaved = true;
     }
 
@@ -166,9 +166,9 @@ impl Evidence {
 
     /// Returns the news for other nodes. Crashes that count towards a hold are told again and
     /// again, so that nodes learn of them as soon as they are back.
-    pub(super) fn take_news(&mut self) -> Vec<pb::Suspicion> {
-        let news = std::mem::take(&mut self.news);
-        self.about(news.union(&self.accused))
+    pub(super) fn take_update(&mut self) -> Vec<pb::Suspicion> {
+        let update = std::mem::take(&mut self.update);
+        self.about(update.union(&self.accused))
     }
 
     /// Everything that is known, if something has changed since the last call.
@@ -201,14 +201,14 @@ mod tests {
         let (mut one, mut other) = (Evidence::default(), Evidence::default());
         one.suspect(ID, 1, Role::InFlight, UnixMs(0));
         one.suspect(ID, 2, Role::Alone, UnixMs(0));
-        assert!(other.learn(&one.take_news()));
-        assert!(!other.learn(&one.take_news()) && !one.learn(&other.take_news()));
+        assert!(other.learn(&one.take_update()));
+        assert!(!other.learn(&one.take_update()) && !one.learn(&other.take_update()));
         assert_eq!((other.role(ID), other.convicted()), (Some(Role::Alone), vec![]));
         other.suspect(ID, 3, Role::Alone, UnixMs(0));
-        one.learn(&other.take_news());
+        one.learn(&other.take_update());
         assert_eq!(one.convicted(), [ID]);
         one.expire(UnixMs(0).plus(ALONE_LIFETIME));
-        assert_eq!((one.role(ID), one.take_news()), (None, vec![]));
+        assert_eq!((one.role(ID), one.take_update()), (None, vec![]));
     }
 
     #[test]
@@ -217,13 +217,13 @@ mod tests {
             [30, 31, 5].map(|started| Evidence::new(UnixMs(started)));
         crashed.suspect(ID, 1, Role::Program, UnixMs(10));
         crashed.suspect(ID, 2, Role::Program, UnixMs(20));
-        also_crashed.learn(&crashed.take_news());
-        crashed.learn(&also_crashed.take_news());
+        also_crashed.learn(&crashed.take_update());
+        crashed.learn(&also_crashed.take_update());
         assert_eq!(crashed.convicted(), []);
         also_crashed.do_without_witness();
         assert_eq!(also_crashed.convicted(), [ID]);
-        survivor.learn(&crashed.take_news());
-        crashed.learn(&survivor.take_news());
+        survivor.learn(&crashed.take_update());
+        crashed.learn(&survivor.take_update());
         assert_eq!(crashed.convicted(), [ID]);
     }
 
@@ -232,11 +232,11 @@ mod tests {
         let (mut up, mut down) = (Evidence::default(), Evidence::default());
         down.suspect(ID, 1, Role::Alone, UnixMs(0));
         down.suspect(ID, 2, Role::Alone, UnixMs(0));
-        up.learn(&down.take_news());
+        up.learn(&down.take_update());
         up.settle(ID);
-        up.take_news();
-        up.learn(&down.take_news());
-        down.learn(&up.take_news());
+        up.take_update();
+        up.learn(&down.take_update());
+        down.learn(&up.take_update());
         assert_eq!((up.role(ID), down.role(ID)), (None, None));
     }
 }

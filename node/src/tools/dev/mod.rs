@@ -98,13 +98,9 @@ impl DevArgs {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DevError {
-    #[error(
-        "{dir} holds something already: give --resume to start the cluster in it again, or another --dir"
-    )]
+    #[error("{dir} is not empty: use --resume to start the cluster in it again, or another --dir")]
     Occupied { dir: PathBuf },
-    #[error(
-        "{dir} holds no cluster that can be resumed ({source}): leave --resume out to make one"
-    )]
+    #[error("{dir} holds no cluster that can be resumed ({source}): omit --resume to create one")]
     NothingToResume { dir: PathBuf, source: io::Error },
     #[error("--base-port {0}: expected a number from 1100 to 64000")]
     BasePort(u16),

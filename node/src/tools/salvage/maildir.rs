@@ -57,16 +57,16 @@ impl Maildir {
         &self,
         name: &str,
         head: &str,
-        pieces: impl Iterator<Item = Result<Bytes, Damage>>,
+        chunks: impl Iterator<Item = Result<Bytes, Damage>>,
     ) -> io::Result<Result<(), Damage>> {
         let temporary = self.dir.join("tmp").join(name);
         let mut options = OpenOptions::new();
         let mut file =
             options.write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
         file.write_all(head.as_bytes())?;
-        for piece in pieces {
-            match piece {
-                Ok(piece) => file.write_all(&piece)?,
+        for chunk in chunks {
+            match chunk {
+                Ok(chunk) => file.write_all(&chunk)?,
                 Err(damage) => {
                     fs::remove_file(&temporary)?;
                     return Ok(Err(damage));

@@ -8,7 +8,7 @@ use ppsw_spool::{env::UnixMs, queue::MessageId};
 
 /// A message with its envelope.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Letter {
+pub(super) struct Message {
     /// Return path, empty for a report.
     pub(super) sender: String,
     pub(super) recipients: Vec<String>,
@@ -42,7 +42,7 @@ impl Author<'_> {
         text: &[u8],
         recipients: &[String],
         reads_recipients: bool,
-    ) -> Letter {
+    ) -> Message {
         let text = with_crlf(text);
         let (head, body) = header_and_body(&text);
         let mut all: Vec<String> = recipients.iter().map(|to| self.complete(to)).collect();
@@ -79,7 +79,7 @@ impl Author<'_> {
         content.extend_from_slice(&header);
         content.extend_from_slice(b"\r\n");
         content.extend_from_slice(body);
-        Letter { sender, recipients: all, content }
+        Message { sender, recipients: all, content }
     }
 }
 
@@ -106,7 +106,7 @@ fn with_crlf(text: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Returns the recipients in a header: those of a resending, if it was resent.
+/// Returns the recipients in a header: those in the `Resent-*` headers, if there are any.
 fn named(header: &[u8]) -> Vec<String> {
     let of = |names: [&'static str; 3]| -> Vec<String> {
         let values = names.into_iter().filter_map(|name| field_values(header, name).last());
@@ -119,19 +119,18 @@ fn named(header: &[u8]) -> Vec<String> {
     if resent.is_empty() { of(["To", "Cc", "Bcc"]) } else { resent }
 }
 
-/// Returns a report to the sender of a letter about the recipients who do not get it. Reports are not
-/// reported on.
+/// Returns a bounce for the failed recipients of a message. A bounce is never bounced.
 pub(super) fn report(
-    letter: &Letter,
+    message: &Message,
     refused: &[(String, String)],
     by: &Author<'_>,
-) -> Option<Letter> {
-    if letter.sender.is_empty() {
+) -> Option<Message> {
+    if message.sender.is_empty() {
         return None;
     }
     let mut text = HeaderBuilder::default()
         .mailbox("From", "Mail system", &format!("postmaster@{}", by.domain))
-        .mailbox("To", "", &letter.sender)
+        .mailbox("To", "", &message.sender)
         .text("Subject", "Mail could not be delivered")
         .field("Auto-Submitted", "auto-replied")
         .body("Your message was not delivered to:\n\n");
@@ -139,11 +138,11 @@ pub(super) fn report(
         text += &format!("  {address}\n    {why}\n");
     }
     text += "\nIts header:\n\n";
-    let (header, _) = header_and_body(&letter.content);
+    let (header, _) = header_and_body(&message.content);
     let header = String::from_utf8_lossy(&header[..header.len().min(16_384)]);
     text += &header.replace('\r', "");
     let nobody = Author { sender: "", name: None, ..*by };
-    Some(nobody.compose(text.as_bytes(), std::slice::from_ref(&letter.sender), false))
+    Some(nobody.compose(text.as_bytes(), std::slice::from_ref(&message.sender), false))
 }
 
 #[cfg(test)]
@@ -157,18 +156,18 @@ mod tests {
         now: UnixMs(1_795_464_000_000),
     };
 
-    fn text(letter: &Letter) -> &str {
-        str::from_utf8(&letter.content).unwrap()
+    fn text(message: &Message) -> &str {
+        str::from_utf8(&message.content).unwrap()
     }
 
     #[test]
     fn message_is_completed() {
-        let letter = AUTHOR.compose(b"hello\nthere", &["root".to_owned()], false);
+        let message = AUTHOR.compose(b"hello\nthere", &["root".to_owned()], false);
         assert_eq!(
-            (&*letter.sender, &*letter.recipients),
+            (&*message.sender, &*message.recipients),
             ("anna@host.example", &["root@host.example".to_owned()][..])
         );
-        let text = text(&letter);
+        let text = text(&message);
         assert!(
             text.starts_with("From: \"Anna \\\"A\\\"\" <anna@host.example>\r\nDate: "),
             "{text}"
@@ -179,17 +178,17 @@ mod tests {
     #[test]
     fn recipients_come_from_the_header_and_bcc_disappears() {
         let text_in = b"From: x@y.example\nTo: A <a@b.example>, local\nBCC: c@d.example,\n e@f.example\n\nbody\n";
-        let letter = AUTHOR.compose(text_in, &["A@b.example".to_owned()], true);
+        let message = AUTHOR.compose(text_in, &["A@b.example".to_owned()], true);
         let expected = ["A@b.example", "local@host.example", "c@d.example", "e@f.example"];
-        assert_eq!(letter.recipients, expected);
-        let text = text(&letter);
+        assert_eq!(message.recipients, expected);
+        let text = text(&message);
         assert!(!text.to_lowercase().contains("bcc") && !text.contains("f.example"), "{text}");
         assert_eq!(text.matches("From:").count(), 1);
         let resent = b"Resent-Bcc: x@y.example\nSubject: x\n\nbody\n";
         let resent = AUTHOR.compose(resent, &[], true);
         assert_eq!(resent.recipients, ["x@y.example"]);
         assert!(!self::text(&resent).contains("x@y.example"));
-        let report = report(&letter, &[("a@b.example".into(), "550 no".into())], &AUTHOR).unwrap();
+        let report = report(&message, &[("a@b.example".into(), "550 no".into())], &AUTHOR).unwrap();
         assert_eq!((&*report.sender, &*report.recipients[0]), ("", "anna@host.example"));
         assert!(super::report(&report, &[], &AUTHOR).is_none());
     }

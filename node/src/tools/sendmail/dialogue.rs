@@ -17,7 +17,7 @@ pub(super) struct Dictated {
 /// Longest line of a command or of a message.
 const LINE_BYTES_MAX: u64 = 1 << 20;
 
-/// Speaks with a client until it says QUIT. `accept` returns the reply to a message.
+/// Serves a client until it sends QUIT. `accept` returns the reply to a message.
 ///
 /// # Errors
 /// Input or output failed.

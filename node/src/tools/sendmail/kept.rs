@@ -1,7 +1,7 @@
-//! Messages that wait on disk until a node accepts them.
+//! The local queue: messages that wait on disk until a node accepts them.
 //!
 //! Everybody may put files into the directory, but only its owner can list it, and each file belongs to
-//! the user who sent the message. A lock on a file means that somebody sends it now.
+//! the user who sent the message. A locked file is being sent.
 #![allow(clippy::disallowed_methods, reason = "owns the files of this program")]
 
 use std::{
@@ -15,15 +15,15 @@ use std::{
 use rustix::fs::OFlags;
 use serde::{Deserialize, Serialize};
 
-use super::{MESSAGE_BYTES_MAX, compose::Letter};
+use super::{MESSAGE_BYTES_MAX, compose::Message};
 
-/// End of the name of a complete message.
+/// File name suffix of a complete message.
 const EXTENSION: &str = "mail";
 
-/// File that the process locks which sends what waits.
+/// Lock file of the queue runner.
 const SERVICE: &str = "service";
 
-/// Flags that open only plain files.
+/// Flags that open only regular files.
 const PLAIN: i32 = (OFlags::NOFOLLOW.bits() | OFlags::NONBLOCK.bits()) as i32;
 
 /// Largest file: a message with its envelope.
@@ -42,22 +42,22 @@ struct Envelope {
 #[derive(Debug)]
 pub(super) struct Kept {
     pub(super) path: PathBuf,
-    pub(super) letter: Letter,
+    pub(super) message: Message,
     pub(super) since: u64,
     _lock: File,
 }
 
 impl Kept {
     /// Writes a new message. It survives a power failure when this returns.
-    pub(super) fn create(dir: &Path, letter: Letter, since: u64) -> io::Result<Self> {
+    pub(super) fn create(dir: &Path, message: Message, since: u64) -> io::Result<Self> {
         static COUNT: AtomicU64 = AtomicU64::new(0);
         let count = COUNT.fetch_add(1, Ordering::Relaxed);
         let path = dir.join(format!("{since}-{}-{count}.{EXTENSION}", std::process::id()));
-        let lock = write(&path, &letter, since)?;
-        Ok(Self { path, letter, since, _lock: lock })
+        let lock = write(&path, &message, since)?;
+        Ok(Self { path, message, since, _lock: lock })
     }
 
-    /// Opens a message. `None`: somebody else sends it now, or it is gone.
+    /// Opens a message. `None`: another process is sending it, or it is gone.
     pub(super) fn open(path: &Path) -> io::Result<Option<Self>> {
         // Any user may have put it there: do not follow a link, and do not wait for a pipe.
         let file = File::options().read(true).custom_flags(PLAIN).open(path);
@@ -84,17 +84,17 @@ impl Kept {
         let end = memchr::memchr(b'\n', &text).unwrap_or(text.len());
         let Envelope { sender, recipients, since } = serde_json::from_slice(&text[..end])?;
         let content = text.split_off((end + 1).min(text.len()));
-        let letter = Letter { sender, recipients, content };
-        Ok(Some(Self { path: path.to_owned(), letter, since, _lock: file }))
+        let message = Message { sender, recipients, content };
+        Ok(Some(Self { path: path.to_owned(), message, since, _lock: file }))
     }
 
     /// Keeps the message for these recipients only.
     pub(super) fn keep_for(mut self, recipients: Vec<String>) -> io::Result<()> {
-        if recipients == self.letter.recipients {
+        if recipients == self.message.recipients {
             return Ok(());
         }
-        self.letter.recipients = recipients;
-        write(&self.path, &self.letter, self.since).map(drop)
+        self.message.recipients = recipients;
+        write(&self.path, &self.message, self.since).map(drop)
     }
 
     pub(super) fn remove(self) -> io::Result<()> {
@@ -102,16 +102,16 @@ impl Kept {
     }
 }
 
-fn write(path: &Path, letter: &Letter, since: u64) -> io::Result<File> {
+fn write(path: &Path, message: &Message, since: u64) -> io::Result<File> {
     let new = path.with_extension(format!("{}.new", std::process::id()));
     let mut file = File::options().write(true).create_new(true).mode(0o600).open(&new)?;
     let written = (|| {
         file.try_lock()?;
-        let (sender, recipients) = (letter.sender.clone(), letter.recipients.clone());
+        let (sender, recipients) = (message.sender.clone(), message.recipients.clone());
         let mut line = serde_json::to_vec(&Envelope { sender, recipients, since })?;
         line.push(b'\n');
         file.write_all(&line)?;
-        file.write_all(&letter.content)?;
+        file.write_all(&message.content)?;
         file.sync_all()?;
         fs::rename(&new, path)
     })();
@@ -139,7 +139,7 @@ pub(super) fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(all)
 }
 
-/// Creates the directory. Everybody may put files there, and take back their own.
+/// Creates the directory. It is world-writable with the sticky bit.
 pub(super) fn prepare(dir: &Path) -> io::Result<()> {
     if dir.is_dir() {
         return Ok(());
@@ -148,7 +148,7 @@ pub(super) fn prepare(dir: &Path) -> io::Result<()> {
     fs::set_permissions(dir, fs::Permissions::from_mode(0o1733))
 }
 
-/// Becomes the process that sends what waits. `None`: there is one.
+/// Becomes the queue runner. `None`: one is already running.
 pub(super) fn serve(dir: &Path) -> io::Result<Option<File>> {
     let mut options = File::options();
     options.create(true).append(true).mode(0o644).custom_flags(PLAIN);
@@ -156,7 +156,7 @@ pub(super) fn serve(dir: &Path) -> io::Result<Option<File>> {
     Ok(file.try_lock().is_ok().then_some(file))
 }
 
-/// Whether a process sends what waits.
+/// Checks if a queue runner is running.
 pub(super) fn is_served(dir: &Path) -> bool {
     let file = File::open(dir.join(SERVICE));
     file.is_ok_and(|file| matches!(file.try_lock_shared(), Err(fs::TryLockError::WouldBlock)))
@@ -170,16 +170,16 @@ mod tests {
     fn message_is_sent_by_one_process_at_a_time() {
         let dir = tempfile::tempdir().unwrap();
         let recipients = vec!["a@b.example".to_owned(), "c@d.example".to_owned()];
-        let letter =
-            Letter { sender: "x".into(), recipients, content: b"A: b\r\n\r\nx\n".to_vec() };
-        let kept = Kept::create(dir.path(), letter.clone(), 7).unwrap();
+        let message =
+            Message { sender: "x".into(), recipients, content: b"A: b\r\n\r\nx\n".to_vec() };
+        let kept = Kept::create(dir.path(), message.clone(), 7).unwrap();
         let path = kept.path.clone();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         assert!(Kept::open(&path).unwrap().is_none());
         kept.keep_for(vec!["c@d.example".to_owned()]).unwrap();
         let again = Kept::open(&path).unwrap().unwrap();
-        assert_eq!((&again.letter.content, again.since), (&letter.content, 7));
-        assert_eq!(again.letter.recipients, ["c@d.example"]);
+        assert_eq!((&again.message.content, again.since), (&message.content, 7));
+        assert_eq!(again.message.recipients, ["c@d.example"]);
         assert_eq!(list(dir.path()).unwrap(), std::slice::from_ref(&path));
         again.remove().unwrap();
         assert!(Kept::open(&path).unwrap().is_none());

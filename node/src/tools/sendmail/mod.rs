@@ -23,7 +23,7 @@ use ppsw_spool::env::{Clock as _, SystemClock};
 use serde::Deserialize;
 
 use self::{
-    compose::{Author, Letter, before_dot, report},
+    compose::{Author, Message, before_dot, report},
     dialogue::Dictated,
     kept::Kept,
     options::{Options, Task},
@@ -39,7 +39,7 @@ const CONFIG_BYTES_MAX: u64 = 64 << 10;
 /// Maximum message size. Nodes have limits of their own.
 const MESSAGE_BYTES_MAX: usize = 256 << 20;
 
-/// How often a process in the background tries again.
+/// Retry interval of the queue runner.
 const RETRY: Duration = Duration::from_secs(10);
 
 /// How long a message waits for a node.
@@ -137,8 +137,8 @@ impl Program {
             }
             Task::Speak => {
                 let accept = |Dictated { sender, recipients, content }: Dictated| {
-                    let letter = self.author(&sender).compose(&content, &recipients, false);
-                    match self.send(letter) {
+                    let message = self.author(&sender).compose(&content, &recipients, false);
+                    match self.send(message) {
                         Ok(()) => "250 2.0.0 OK".to_owned(),
                         Err((EX_TEMPFAIL, why)) => format!("451 4.3.0 {}", one_line(&why)),
                         Err((_, why)) => format!("550 5.0.0 {}", one_line(&why)),
@@ -160,14 +160,14 @@ impl Program {
         Author { sender, name, domain: &self.domain, now: SystemClock.now() }
     }
 
-    /// Sends a message now, or keeps it.
-    fn send(&self, letter: Letter) -> Result<(), Failure> {
-        if letter.recipients.is_empty() {
+    /// Sends a message now, or queues it.
+    fn send(&self, message: Message) -> Result<(), Failure> {
+        if message.recipients.is_empty() {
             return Err((EX_USAGE, "expected recipients: name them, or use -t".to_owned()));
         }
         let dir = &self.config.spool;
         _ = kept::prepare(dir);
-        let refused = match Kept::create(dir, letter.clone(), SystemClock.now().0) {
+        let refused = match Kept::create(dir, message.clone(), SystemClock.now().0) {
             Ok(kept) => {
                 let path = kept.path.clone();
                 let refused = self.attempt(kept).map_err(|why| (EX_TEMPFAIL, why))?;
@@ -177,7 +177,7 @@ impl Program {
                 refused
             }
             Err(error) => {
-                let Answers { waiting, why, refused } = self.ask(&letter);
+                let Answers { waiting, why, refused } = self.ask(&message);
                 if !waiting.is_empty() {
                     let dir = dir.display();
                     let why = format!("{why}; cannot queue the message in {dir}: {error}");
@@ -193,28 +193,28 @@ impl Program {
         Err((EX_UNAVAILABLE, lines.join("\n")))
     }
 
-    /// Tries to send a message that is on disk, and removes it if nobody waits any more. Returns the
+    /// Tries to send a message that is on disk, and removes it if no recipient is left. Returns the
     /// refused recipients.
     fn attempt(&self, kept: Kept) -> Result<Vec<(String, String)>, String> {
-        let Answers { waiting, refused, .. } = self.ask(&kept.letter);
+        let Answers { waiting, refused, .. } = self.ask(&kept.message);
         let done = if waiting.is_empty() { kept.remove() } else { kept.keep_for(waiting) };
         done.map_err(|error| error.to_string())?;
         Ok(refused)
     }
 
-    fn ask(&self, letter: &Letter) -> Answers {
+    fn ask(&self, message: &Message) -> Answers {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         match runtime {
-            Ok(runtime) => runtime.block_on(submit(&self.config.address, &self.domain, letter)),
+            Ok(runtime) => runtime.block_on(submit(&self.config.address, &self.domain, message)),
             Err(error) => Answers {
-                waiting: letter.recipients.clone(),
+                waiting: message.recipients.clone(),
                 why: error.to_string(),
                 refused: Vec::new(),
             },
         }
     }
 
-    /// Ensures that somebody sends a kept message. Users who cannot list the directory name it.
+    /// Starts a queue runner for a queued message. Users who cannot list the directory name it.
     fn retry_later(&self, path: &Path) {
         let dir = &self.config.spool;
         if kept::is_served(dir) {
@@ -229,7 +229,7 @@ impl Program {
         _ = command.spawn();
     }
 
-    /// Sends what waits. If messages are named, ends when none is left, or only those are of this user.
+    /// Runs the queue. If messages are named, exits once none of this user's messages is left.
     fn flush(&self, every: Option<Duration>) -> Result<(), Failure> {
         let dir = &self.config.spool;
         let unread = |error: io::Error| (EX_NOPERM, format!("{}: {error}", dir.display()));
@@ -273,19 +273,19 @@ impl Program {
         }
     }
 
-    /// Tries a message again, and tells its sender who does not get it.
+    /// Retries a message, and bounces its failed recipients.
     fn attempt_again(&self, kept: Kept) {
-        let (letter, path, since) = (kept.letter.clone(), kept.path.clone(), kept.since);
+        let (message, path, since) = (kept.message.clone(), kept.path.clone(), kept.since);
         let Ok(mut refused) = self.attempt(kept) else { return };
         let now = SystemClock.now();
         if since.saturating_add(LIFETIME_MS) < now.0
             && let Ok(Some(old)) = Kept::open(&path)
         {
             let late = |to: &String| (to.clone(), "no node accepted it in time".to_owned());
-            refused.extend(old.letter.recipients.iter().map(late));
+            refused.extend(old.message.recipients.iter().map(late));
             _ = old.remove();
         }
-        let report = report(&letter, &refused, &self.author(""));
+        let report = report(&message, &refused, &self.author(""));
         if let Some(report) = report.filter(|_| !refused.is_empty()) {
             // If the disk is full, the log of the node has the refusal.
             if let Ok(report) = Kept::create(&self.config.spool, report, now.0) {
@@ -304,7 +304,7 @@ impl Program {
         let mut text = String::new();
         for path in &all {
             let Ok(Some(kept)) = Kept::open(path) else { continue };
-            let Letter { sender, recipients, content } = &kept.letter;
+            let Message { sender, recipients, content } = &kept.message;
             let since = ppsw_mail::message::date::rfc3339(ppsw_spool::env::UnixMs(kept.since));
             text += &format!("{since} {} bytes from <{}>\n", content.len(), one_line(sender));
             recipients.iter().for_each(|to| text += &format!("    {}\n", one_line(to)));

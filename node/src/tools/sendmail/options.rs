@@ -9,9 +9,9 @@ pub(super) enum Task {
     Send,
     /// Speak SMTP on standard input and output (`-bs`).
     Speak,
-    /// List the messages that wait (`-bp`, `mailq`).
+    /// List the queue (`-bp`, `mailq`).
     List,
-    /// Send the messages that wait, again and again if there is a time (`-q10s`).
+    /// Run the queue, repeatedly if an interval is given (`-q10s`).
     Flush(Option<Duration>),
     /// `newaliases`: the aliases are those of the cluster.
     Nothing,
@@ -56,13 +56,13 @@ impl Options {
                 options.recipients.push(argument);
                 continue;
             };
-            let (letter, rest) = option.split_at(option.chars().next().map_or(0, char::len_utf8));
+            let (message, rest) = option.split_at(option.chars().next().map_or(0, char::len_utf8));
             // The value may be the next argument.
             let mut value = || match rest {
-                "" => arguments.next().ok_or_else(|| format!("-{letter} needs a value")),
+                "" => arguments.next().ok_or_else(|| format!("-{message} needs a value")),
                 rest => Ok(rest.to_owned()),
             };
-            match (letter, rest) {
+            match (message, rest) {
                 ("-", "") => {
                     options.recipients.extend(arguments);
                     break;
@@ -87,7 +87,7 @@ impl Options {
                 }
                 // About notifications, which the node decides, and the character set.
                 ("B" | "N" | "R" | "V", _) => drop(value()?),
-                // How to report errors and when to deliver, verbosity, and other habits.
+                // How to report errors and when to deliver, verbosity, and other legacy options.
                 ("o" | "e" | "v" | "m" | "n" | "G" | "U" | "h", _) => {}
                 _ => return Err(format!("unknown option -{option}")),
             }

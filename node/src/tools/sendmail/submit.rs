@@ -5,12 +5,12 @@ use std::{net::SocketAddr, time::Duration};
 use bytes::Bytes;
 use ppsw_policy::route::{ClientOptions, Protocol, Tls};
 
-use super::compose::Letter;
+use super::compose::Message;
 use crate::{
     client::{
         connect::TcpConnector,
-        envelope::{Answer, Mail, Rcpt},
-        session::{Line, Remote, Session},
+        envelope::{Mail, Rcpt, RecipientResult},
+        session::{ConnectionKey, Remote, Session},
         tls::Trust,
         traits::{NoFence, Whole},
         transaction,
@@ -18,24 +18,24 @@ use crate::{
     observe::trace::Tracer,
 };
 
-/// Time for a connection. Nodes are near.
+/// Connect timeout. It is short, because the nodes are nearby.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Answers of the nodes for each recipient.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Answers {
-    /// Recipients who wait, and why the last one does.
+    /// Deferred recipients, and the reason for the last one.
     pub(super) waiting: Vec<String>,
     pub(super) why: String,
     /// Refused recipients with the reason.
     pub(super) refused: Vec<(String, String)>,
 }
 
-/// Asks the nodes in their order, until none of the recipients waits.
-pub(super) async fn submit(nodes: &[String], name: &str, letter: &Letter) -> Answers {
-    let content = Bytes::copy_from_slice(&letter.content);
+/// Asks the nodes in their order, until no recipient is deferred.
+pub(super) async fn submit(nodes: &[String], name: &str, message: &Message) -> Answers {
+    let content = Bytes::copy_from_slice(&message.content);
     let mail = Mail {
-        sender: letter.sender.clone(),
+        sender: message.sender.clone(),
         size: content.len() as u64,
         eight_bit: !content.is_ascii(),
         // The client finds out whether it is needed.
@@ -43,7 +43,7 @@ pub(super) async fn submit(nodes: &[String], name: &str, letter: &Letter) -> Ans
         ..Mail::default()
     };
     let why = "no node has an address".to_owned();
-    let mut answers = Answers { waiting: letter.recipients.clone(), why, refused: Vec::new() };
+    let mut answers = Answers { waiting: message.recipients.clone(), why, refused: Vec::new() };
     for node in nodes {
         let addresses = match tokio::net::lookup_host(node).await {
             Ok(addresses) => addresses.collect::<Vec<_>>(),
@@ -71,7 +71,7 @@ async fn ask(
     content: &Bytes,
     answers: &mut Answers,
 ) -> Result<(), String> {
-    let line = Line {
+    let line = ConnectionKey {
         from: None,
         to,
         protocol: Protocol::Smtp,
@@ -96,15 +96,15 @@ async fn ask(
     answers.waiting.clear();
     for (recipient, answer) in recipients.into_iter().zip(outcome.answers) {
         match answer {
-            Answer::Delivered(_) => {}
-            Answer::Failed(why) => answers.refused.push((recipient.address, why)),
-            Answer::Deferred { text, .. }
-            | Answer::Unread(text)
-            | Answer::Suspended { text, .. } => {
+            RecipientResult::Delivered(_) => {}
+            RecipientResult::Failed(why) => answers.refused.push((recipient.address, why)),
+            RecipientResult::Deferred { text, .. }
+            | RecipientResult::Unread(text)
+            | RecipientResult::Suspended { text, .. } => {
                 answers.why = text;
                 answers.waiting.push(recipient.address);
             }
-            Answer::Fenced => answers.waiting.push(recipient.address),
+            RecipientResult::Fenced => answers.waiting.push(recipient.address),
         }
     }
     Ok(())

@@ -42,7 +42,7 @@ async fn cancelled_proposal_is_withdrawn() {
     assert!(poll!(&mut given_up).is_pending());
     drop(given_up);
     let second = say(group, "second");
-    cluster.net.mend();
+    cluster.net.heal();
     let (first, second) = tokio::join!(first, second);
     assert!(first.is_ok() && second.is_ok(), "{first:?} {second:?}");
     cluster.until_all_have("second").await;
@@ -76,7 +76,7 @@ async fn unanswered_batch_does_not_block_later_ones() {
         answered = &mut all => panic!("without a majority: {answered:?}"),
         () = gone => {}
     }
-    cluster.net.mend();
+    cluster.net.heal();
     let (first, second, body) = all.await;
     assert!(first.is_ok() && second.is_ok() && body.is_ok(), "{first:?} {second:?} {body:?}");
     cluster.stop_all().await;

@@ -121,7 +121,7 @@ async fn damaged_entry_is_repaired_before_it_is_replicated() {
     cluster.say(1, "behind it").await.unwrap();
     until("2 has it", || cluster.node(2).tape.has("behind it")).await;
     rot(&cluster, 1, "the rotten one");
-    cluster.net.mend();
+    cluster.net.heal();
     cluster.until_all_have("behind it").await;
     assert_eq!(cluster.node(3).tape.entries(), cluster.node(2).tape.entries());
     cluster.stop_all().await;

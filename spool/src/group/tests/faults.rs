@@ -32,7 +32,7 @@ async fn isolated_leader_loses_its_lease_before_another_node_gets_one() {
     assert!(unheard.is_err(), "{unheard:?}");
     let leader = cluster.leader().await;
     cluster.say(leader, "two").await.unwrap();
-    cluster.net.mend();
+    cluster.net.heal();
     cluster.until_all_have("two").await;
     until("1 follows", || cluster.group(1).leader() == Some(leader)).await;
     cluster.assert_equal(&["one", "two"]);
@@ -77,7 +77,7 @@ async fn leader_that_receives_no_answers_is_replaced() {
     until("another leads", || cluster.holders().iter().any(|holder| *holder != 1)).await;
     let leader = cluster.leader().await;
     cluster.say(leader, "two").await.unwrap();
-    cluster.net.mend();
+    cluster.net.heal();
     cluster.until_all_have("two").await;
     cluster.stop_all().await;
 }
@@ -98,7 +98,7 @@ async fn running_replica_installs_a_later_checkpoint() {
     cluster.lead(2).await;
     cluster.say(2, "after").await.unwrap();
     assert!(!cluster.node(3).tape.has("while away 0"));
-    cluster.net.mend();
+    cluster.net.heal();
     cluster.until_all_have("after").await;
     assert_eq!(cluster.node(3).tape.restored.load(Ordering::Relaxed), 1);
     assert_eq!(cluster.node(3).tape.entries(), cluster.node(2).tape.entries());
@@ -135,7 +135,7 @@ async fn transfer_to_a_node_that_has_just_died_is_aborted() {
     assert!(matches!(asked, Err(ChangeError::Unfit { node: 2, .. })), "{asked:?}");
     assert!(cluster.group(3).has_lease());
     assert_eq!(cluster.group(3).best_successor(), Some(1));
-    cluster.net.mend();
+    cluster.net.heal();
     cluster.until_all_have("two").await;
     cluster.stop_all().await;
 }
@@ -156,7 +156,7 @@ async fn failed_transfer_does_not_return_the_lease() {
     assert_eq!(cluster.group(1).status().term, term);
     assert!(cluster.group(1).status().quorum_age_ms.unwrap() < 900);
     assert!(!cluster.group(1).has_lease());
-    cluster.net.mend();
+    cluster.net.heal();
     let leader = cluster.leader().await;
     assert!(cluster.group(leader).status().term > term);
     cluster.stop_all().await;
@@ -277,7 +277,7 @@ async fn dead_node_does_not_pin_the_leaders_log() {
         assert!(leader.status().heard_ms[&2].is_some_and(|ms| ms < 5_000));
         let last = format!("{quiet} 4 49");
         if quiet {
-            cluster.net.mend();
+            cluster.net.heal();
         } else {
             cluster.start(3).await;
         }

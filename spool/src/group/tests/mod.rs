@@ -219,7 +219,7 @@ impl Net {
         self.state.send_modify(|state| state.deaf = Some(node));
     }
 
-    fn mend(&self) {
+    fn heal(&self) {
         self.state.send_modify(|state| {
             state.cut.clear();
             state.deaf = None;

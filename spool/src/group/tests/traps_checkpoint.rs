@@ -48,7 +48,7 @@ async fn lagging_replica_installs_a_trimmed_checkpoint_while_it_runs() {
     let end = cluster.group(2).status().applied_index;
     let checkpoint = purged(&cluster, 2);
     assert!(checkpoint.is_some_and(|upto| Some(upto + LEAVES) <= end), "{checkpoint:?} {end:?}");
-    cluster.net.mend();
+    cluster.net.heal();
     say_many(&cluster, 2, "after", 60).await;
     cluster.until_all_have("after-59").await;
     assert_eq!(cluster.node(3).tape.restored.load(Ordering::Relaxed), 1);

@@ -99,7 +99,7 @@ async fn failed_transfer_ends_with_an_election() {
     println!("node {:?} leads after {took:?}", cluster.holders());
     // The length of a lease and a random timeout, doubled for a busy machine.
     assert!(took < 4 * SECOND, "{took:?}");
-    cluster.net.mend();
+    cluster.net.heal();
     let leader = cluster.leader().await;
     cluster.say(leader, "two").await.unwrap();
     cluster.start(3).await;

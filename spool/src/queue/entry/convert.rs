@@ -20,7 +20,11 @@ pub(in crate::queue) fn read_id(id: Option<pb::MessageId>) -> Result<MessageId, 
     let id = id.ok_or("an entry without a message id")?;
     let node = u16::try_from(id.node).map_err(|_| format!("no node has number {}", id.node))?;
     let id = MessageId { second: id.second, counter: id.counter, node };
-    if id.is_writable() { Ok(id) } else { Err(format!("{id:?} is no message id: out of bounds")) }
+    if id.is_writable() {
+        Ok(id)
+    } else {
+        Err(format!("{id:?} is not a message id: out of bounds"))
+    }
 }
 
 pub(in crate::queue) fn write_recipient(recipient: Recipient) -> pb::Recipient {

@@ -62,7 +62,7 @@ impl Kept {
         while !piece.is_empty() {
             let (key, rest) = piece.split_first_chunk().ok_or("a message without a key")?;
             let (len, rest) = rest.split_first_chunk().ok_or("a message without a length")?;
-            let key = Key::read(*key).ok_or("a key that is no message id")?;
+            let key = Key::read(*key).ok_or("a key that is not a message id")?;
             let len = u32::from_le_bytes(*len);
             let (bytes, rest) = if len == GONE { (None, rest) } else { take(rest, len as usize)? };
             let before = match bytes {

@@ -6,12 +6,12 @@ use bytes::Bytes;
 
 use crate::{
     group::{GroupId, Position, proposal_of},
-    log::remains::{Damage, Remains},
+    log::salvage_reader::{Damage, SalvageReader},
 };
 
 /// The entries of a group. The best log counts; what it lacks comes from the others.
 pub(super) struct Merged {
-    logs: Arc<[Remains]>,
+    logs: Arc<[SalvageReader]>,
     group: GroupId,
     /// The log whose last entry has the highest term, then index. This is Raft's rule for who may
     /// lead: such a log was never behind a committed entry of another one.
@@ -22,7 +22,7 @@ pub(super) struct Merged {
 }
 
 /// The best log of a group.
-pub(super) fn best(logs: &[Remains], group: GroupId) -> Option<usize> {
+pub(super) fn best(logs: &[SalvageReader], group: GroupId) -> Option<usize> {
     let known = logs.iter().enumerate().filter_map(|(at, log)| Some((log.last(group)?, at)));
     known.max_by_key(|(last, at)| (*last, Reverse(*at))).map(|(_, at)| at)
 }
@@ -30,7 +30,7 @@ pub(super) fn best(logs: &[Remains], group: GroupId) -> Option<usize> {
 impl Merged {
     /// Merges the entries behind `start`, the end of the best log's checkpoint.
     pub(super) fn new(
-        logs: Arc<[Remains]>,
+        logs: Arc<[SalvageReader]>,
         group: GroupId,
         best: usize,
         start: Option<u64>,
@@ -75,7 +75,7 @@ impl Merged {
     }
 
     /// The log that has an entry, and the position of the entry.
-    pub(super) fn find(&self, index: u64) -> Option<(&Remains, Position)> {
+    pub(super) fn find(&self, index: u64) -> Option<(&SalvageReader, Position)> {
         let at = self.lacking.partition_point(|(range, _)| range.end <= index);
         let log = match self.lacking.get(at) {
             Some((range, log)) if range.contains(&index) => (*log)?,

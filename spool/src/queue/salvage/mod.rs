@@ -29,7 +29,7 @@ use crate::{
     limits::{ENTRY_BYTES_MAX, INLINE_BODY_BYTES_MAX},
     log::{
         LogError,
-        remains::{self, Remains},
+        salvage_reader::{self, SalvageReader},
     },
 };
 
@@ -41,7 +41,7 @@ const IMPORT_OVERHEAD_BYTES: usize = 1024;
 
 /// The messages that can be saved from the logs of one cluster.
 pub struct Salvage {
-    logs: Arc<[Remains]>,
+    logs: Arc<[SalvageReader]>,
     queues: BTreeMap<PartitionId, Queue>,
     damage: Vec<Damage>,
 }
@@ -96,9 +96,9 @@ impl Salvage {
     /// `Disk` or `NoLog` if a directory cannot be read or is another one; `Version` or `Misuse` if a
     /// newer program wrote a log.
     pub fn read(disk: &dyn Disk, dirs: &[PathBuf]) -> Result<Self, LogError> {
-        let logs = dirs.iter().map(|dir| Remains::read(disk, dir));
-        let logs: Arc<[Remains]> = logs.collect::<Result<Vec<_>, _>>()?.into();
-        let groups: BTreeSet<GroupId> = logs.iter().flat_map(Remains::groups).collect();
+        let logs = dirs.iter().map(|dir| SalvageReader::read(disk, dir));
+        let logs: Arc<[SalvageReader]> = logs.collect::<Result<Vec<_>, _>>()?.into();
+        let groups: BTreeSet<GroupId> = logs.iter().flat_map(SalvageReader::groups).collect();
         let (mut queues, mut found) = (BTreeMap::new(), Found::default());
         for group in groups {
             if let Some(queue) = Queue::replay(&logs, group, &mut found)? {
@@ -223,7 +223,7 @@ impl Salvage {
 
     /// Leaves out what cost nothing: entries that are in another log, or that nothing needed.
     fn describe(&self, found: Found) -> Vec<Damage> {
-        let costly = |damage: &&remains::Damage| {
+        let costly = |damage: &&salvage_reader::Damage| {
             let Some((group, position)) = damage.entry else { return true };
             self.queues.get(&group).is_none_or(|queue| {
                 position.index >= queue.entries.range().start
@@ -231,7 +231,7 @@ impl Salvage {
             })
         };
         let in_files = self.logs.iter().flat_map(|log| {
-            let about = move |damage: &remains::Damage| {
+            let about = move |damage: &salvage_reader::Damage| {
                 let payload = proposal_of(&log.damaged_payload(damage)?)?;
                 entry::decode(&payload).ok().as_ref().and_then(subject)
             };
@@ -261,12 +261,12 @@ struct Found {
     /// Messages that lack a chunk.
     broken: BTreeSet<MessageId>,
     /// Entries that could be read before, and no longer.
-    unreadable: Vec<remains::Damage>,
+    unreadable: Vec<salvage_reader::Damage>,
 }
 
 impl Queue {
     fn replay(
-        logs: &Arc<[Remains]>,
+        logs: &Arc<[SalvageReader]>,
         group: GroupId,
         found: &mut Found,
     ) -> Result<Option<Self>, LogError> {
@@ -360,7 +360,7 @@ fn subject(change: &Change) -> Option<MessageId> {
     }
 }
 
-fn place(damage: remains::Damage, id: Option<MessageId>) -> Damage {
-    let remains::Damage { file, offset, bytes, what, .. } = damage;
+fn place(damage: salvage_reader::Damage, id: Option<MessageId>) -> Damage {
+    let salvage_reader::Damage { file, offset, bytes, what, .. } = damage;
     Damage::Place { file, offset, bytes, what, id }
 }

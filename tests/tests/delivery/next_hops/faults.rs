@@ -157,7 +157,7 @@ fn faulty_servers_cause_neither_loss_nor_duplicates() {
     let mut client = client(&cluster);
     one_server(&cluster, &mut client, &mut cases);
     another_server(&cluster, &mut client, &cases, &other);
-    mended(&cluster, cases, &other);
+    repaired(&cluster, cases, &other);
     client.quit();
 }
 
@@ -243,7 +243,7 @@ fn another_server(cluster: &Cluster, client: &mut Client, cases: &[Case], other:
 }
 
 /// Replaces the faulty servers by working ones. All waiting messages must arrive once.
-fn mended(cluster: &Cluster, cases: Vec<Case>, other: &PostfixSink) {
+fn repaired(cluster: &Cluster, cases: Vec<Case>, other: &PostfixSink) {
     let mut expected = BTreeMap::new();
     for case in &cases {
         if matches!(case.fate, Waits(_) | WaitsHere(_)) {

@@ -46,8 +46,8 @@ impl Evaluation<'_> {
 #[cfg(test)]
 mod tests {
     use crate::{
-        Configuration, Connection, POLICY, Service, Stage, Transaction, Verdict, clients::Act,
-        example,
+        Configuration, Connection, POLICY, Service, Stage, Transaction, Verdict,
+        clients::ClientEvent, example,
     };
 
     use super::*;
@@ -61,7 +61,7 @@ mod tests {
         } }"#;
         let files = [(POLICY.to_owned(), rules.as_bytes().to_vec())].into();
         let configuration = Configuration::from_files(&files).unwrap();
-        let around = example::around(0);
+        let eval_context = example::eval_context(0);
         let check = async |client: &str, user: Option<&str>| {
             let (client, server) = (format!("{client}:4000").parse(), "127.0.0.1:25".parse());
             let mut connection = Connection::new(client.unwrap(), server.unwrap(), Service::Smtp);
@@ -71,14 +71,21 @@ mod tests {
                 recipient: Some("r@y.example".to_owned()),
                 ..Transaction::default()
             };
-            configuration.check(Stage::Rcpt, &mut connection, &transaction, &around).await
+            configuration.check(Stage::Rcpt, &mut connection, &transaction, &eval_context).await
         };
         let stranger = check("192.0.2.1", None).await;
         assert_eq!(stranger.verdict, Verdict::Defer("Greylisted, try again in 300 s".to_owned()));
         assert_eq!(check("192.0.2.1", Some("anna")).await.verdict, Verdict::Accept);
-        for (client, act) in [("198.51.100.1", Act::Accepted), ("203.0.113.1", Act::Spam)] {
+        for (client, act) in
+            [("198.51.100.1", ClientEvent::Accepted), ("203.0.113.1", ClientEvent::Spam)]
+        {
             let count = |_| {
-                around.clients.count(client.parse().unwrap(), "x.example", act, SystemClock.now())
+                eval_context.clients.count(
+                    client.parse().unwrap(),
+                    "x.example",
+                    act,
+                    SystemClock.now(),
+                )
             };
             (0..5).for_each(count);
         }

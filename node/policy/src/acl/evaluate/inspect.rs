@@ -5,13 +5,13 @@ use std::sync::Arc;
 use super::{Acls, Evaluation, Truth};
 use crate::{
     acl::{
-        check::{Check, Opinion},
+        check::{Check, FilterResult},
         condition::{self, Condition, ScoreLimit},
         content::{Content, attachment},
         decision::{Edit, STAGES, Stage, Verdict},
         rule::{Body, Control, Rule, Step, Test},
     },
-    clients::Act,
+    clients::ClientEvent,
     language::{filter::Filter, list::List, source::hundredths},
 };
 
@@ -48,10 +48,10 @@ impl Evaluation<'_> {
     /// Whether all filters accept the message. Otherwise, the reason and the codes are those of the
     /// first one that refuses.
     pub(super) async fn passes(&mut self, filters: &[Arc<Filter>]) -> Truth {
-        self.opinions.clear();
+        self.filter_results.clear();
         for filter in filters {
-            let Some(opinion) = self.opinion(filter).await else { return Truth::Later };
-            let (truth, text) = match opinion.verdict {
+            let Some(filter_result) = self.filter_result(filter).await else { return Truth::Later };
+            let (truth, text) = match filter_result.verdict {
                 Verdict::Accept => (Truth::Yes, None),
                 Verdict::Discard => {
                     self.edit(Edit::Discard);
@@ -61,12 +61,12 @@ impl Evaluation<'_> {
                 Verdict::Defer(text) => (Truth::Later, Some(text)),
             };
             if truth != Truth::Yes {
-                (self.reason, self.codes) = (text, opinion.codes);
+                (self.reason, self.codes) = (text, filter_result.codes);
                 return truth;
             }
-            opinion.edits.into_iter().for_each(|edit| self.edit(edit));
+            filter_result.edits.into_iter().for_each(|edit| self.edit(edit));
         }
-        self.reason = Some(self.opinions.clone());
+        self.reason = Some(self.filter_results.clone());
         Truth::Yes
     }
 
@@ -74,61 +74,61 @@ impl Evaluation<'_> {
     pub(super) async fn has(
         &mut self,
         filters: &[Arc<Filter>],
-        property: impl Fn(&Opinion) -> bool + Send,
+        property: impl Fn(&FilterResult) -> bool + Send,
     ) -> Truth {
-        self.opinions.clear();
+        self.filter_results.clear();
         let mut truth = Truth::No;
         for filter in filters {
-            let Some(opinion) = self.opinion(filter).await else { return Truth::No };
-            if property(&opinion) {
-                self.reason = Some(opinion.why);
+            let Some(filter_result) = self.filter_result(filter).await else { return Truth::No };
+            if property(&filter_result) {
+                self.reason = Some(filter_result.why);
                 return Truth::Yes;
             }
-            if !opinion.checked {
-                if matches!(opinion.verdict, Verdict::Defer(_)) {
+            if !filter_result.checked {
+                if matches!(filter_result.verdict, Verdict::Defer(_)) {
                     truth = Truth::Later;
                 }
                 // A message that must not pass unchecked is held.
-                opinion.edits.into_iter().for_each(|edit| self.edit(edit));
+                filter_result.edits.into_iter().for_each(|edit| self.edit(edit));
             }
         }
-        self.reason = Some(self.opinions.clone());
+        self.reason = Some(self.filter_results.clone());
         truth
     }
 
     /// Returns the limit of a score in hundredths of a point. `None`: the recipients have none.
     pub(super) fn score_limit(&mut self, limit: &ScoreLimit) -> Option<i32> {
-        self.opinions.clear();
+        self.filter_results.clear();
         let text = match limit {
             ScoreLimit::Fixed(score) => return Some(*score),
             ScoreLimit::Text(text) => text.fill(self).unwrap_or_default(),
         };
         let score = text.trim().parse().ok().and_then(hundredths);
         if score.is_none() {
-            self.opinions = format!("the recipient's limit {text:?} is not a score");
+            self.filter_results = format!("the recipient's limit {text:?} is not a score");
         }
         score
     }
 
     /// Returns what a filter thinks. `None` if there is no message in this stage, which an auxiliary
     /// ACL cannot know.
-    async fn opinion(&mut self, filter: &Arc<Filter>) -> Option<Opinion> {
+    async fn filter_result(&mut self, filter: &Arc<Filter>) -> Option<FilterResult> {
         let checks = self.transaction.checks.clone();
         let Some(checks) = checks else {
             self.reason = Some(format!("{} has no message to check in this stage", filter.name));
             return None;
         };
-        let opinion = checks.opinion(filter, &self.decision.edits).await;
-        self.score = self.score.max(opinion.score);
-        self.decision.filtered |= opinion.checked;
-        if opinion.malware {
-            self.decision.bad_mail = Some(Act::Infected);
-        } else if opinion.spam {
-            self.decision.bad_mail.get_or_insert(Act::Spam);
+        let filter_result = checks.filter_result(filter, &self.decision.edits).await;
+        self.score = self.score.max(filter_result.score);
+        self.decision.filtered |= filter_result.checked;
+        if filter_result.malware {
+            self.decision.bad_mail = Some(ClientEvent::Infected);
+        } else if filter_result.spam {
+            self.decision.bad_mail.get_or_insert(ClientEvent::Spam);
         }
-        let separator = if self.opinions.is_empty() { "" } else { "; " };
-        self.opinions += &format!("{separator}{}", opinion.why);
-        Some(opinion)
+        let separator = if self.filter_results.is_empty() { "" } else { "; " };
+        self.filter_results += &format!("{separator}{}", filter_result.why);
+        Some(filter_result)
     }
 
     pub(super) fn edit(&mut self, edit: Edit) {

@@ -202,13 +202,13 @@ mod tests {
         let dns = answers.iter().fold(FixedDns::default(), |dns, answer| {
             dns.with_address("9.2.0.192.bl.example", answer.parse().unwrap())
         });
-        let around = EvaluationContext { dns: Arc::new(dns), ..example::around(0) };
+        let eval_context = EvaluationContext { dns: Arc::new(dns), ..example::eval_context(0) };
         let (client, server) = ("192.0.2.9:4000".parse(), "127.0.0.1:25".parse());
         let mut connection = Connection::new(client.unwrap(), server.unwrap(), Service::Smtp);
         let transaction =
             Transaction { recipient: Some("r@y.example".to_owned()), ..Transaction::default() };
         let decision =
-            configuration.check(Stage::Rcpt, &mut connection, &transaction, &around).await;
+            configuration.check(Stage::Rcpt, &mut connection, &transaction, &eval_context).await;
         matches!(decision.verdict, Verdict::Deny(_))
     }
 

@@ -29,37 +29,42 @@ impl Evaluation<'_> {
 
     pub(super) fn note_rule(
         &mut self,
-        around: Option<Notes>,
+        eval_context: Option<Notes>,
         rule: &Rule,
         verdict: Option<&Verdict>,
     ) {
-        let Some(mut around) = around else { return };
+        let Some(mut eval_context) = eval_context else { return };
         let inner = self.notes.take().unwrap_or_default();
-        around.rules.push(TriedRule {
+        eval_context.rules.push(TriedRule {
             place: rule.place.clone(),
             conditions: inner.conditions,
             effects: inner.effects,
             verdict: verdict.map(Verdict::name),
         });
-        self.notes = Some(around);
+        self.notes = Some(eval_context);
     }
 
-    pub(super) fn note_condition(&mut self, around: Option<Notes>, test: &Test, truth: Truth) {
-        let Some(mut around) = around else { return };
+    pub(super) fn note_condition(
+        &mut self,
+        eval_context: Option<Notes>,
+        test: &Test,
+        truth: Truth,
+    ) {
+        let Some(mut eval_context) = eval_context else { return };
         let inner = self.notes.take().unwrap_or_default();
         let answer = match truth {
             Truth::Yes => "yes",
             Truth::No => "no",
             Truth::Later => "later",
         };
-        around.conditions.push(AskedCondition {
+        eval_context.conditions.push(AskedCondition {
             text: test.text.clone(),
             answer,
             why: bounded(&self.why(&test.condition)),
             conditions: inner.conditions,
             rules: inner.rules,
         });
-        self.notes = Some(around);
+        self.notes = Some(eval_context);
     }
 
     pub(super) fn note_effect(&mut self, step: &Step) {
@@ -204,7 +209,7 @@ impl Evaluation<'_> {
             | Condition::Greylist(_)
             | Condition::Checked(..) => reason(),
             Condition::Passes(_) | Condition::Malware(_) | Condition::ScoreOver(..) => {
-                self.opinions.clone()
+                self.filter_results.clone()
             }
             Condition::Any(_) | Condition::All(_) => String::new(),
         }

@@ -9,7 +9,7 @@ use ppsw_policy::dns::{DnsError, FixedDns};
 
 use web::{Answer, Authority, Certificate, HOST, Server, self_signed};
 
-use super::{Allowance, Fetch, FetchError, Fetched, HttpsFetcher, Source, Validators};
+use super::{Fetch, FetchError, FetchLimits, Fetched, HttpsFetcher, Source, Validators};
 use crate::{client::connect::TcpConnector, sys::net};
 
 const BYTES: u64 = 64 << 10;
@@ -19,9 +19,12 @@ fn fetcher() -> HttpsFetcher {
         .with_address(HOST, "127.0.0.1".parse().unwrap())
         .with_address("other.example", "127.0.0.1".parse().unwrap())
         .broken("broken.example");
-    let allowance =
-        Allowance { connect: Duration::from_secs(2), whole: Duration::from_secs(3), bytes: BYTES };
-    HttpsFetcher::new(Arc::new(dns), Arc::new(TcpConnector::default()), allowance).unwrap()
+    let fetch_limits = FetchLimits {
+        connect: Duration::from_secs(2),
+        whole: Duration::from_secs(3),
+        bytes: BYTES,
+    };
+    HttpsFetcher::new(Arc::new(dns), Arc::new(TcpConnector::default()), fetch_limits).unwrap()
 }
 
 fn source(host: &str, address: SocketAddr, ca_pem: &str) -> Source {

@@ -132,7 +132,7 @@ impl Registry for Book {
         self.apply(Change::RecordFetch(record))
     }
 
-    async fn record_letter(&self, record: pb::RecordLetter) -> Result<(), String> {
+    async fn record_notification(&self, record: pb::RecordLetter) -> Result<(), String> {
         self.apply(Change::RecordLetter(record))
     }
 }

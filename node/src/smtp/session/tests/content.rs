@@ -257,8 +257,8 @@ async fn addresses_are_rewritten_in_envelope_and_header() {
     client.ask("DATA", "354").await;
     let text = "From: A\r\n <a@green.hermes.cam.ac.uk>\r\nTo: b@cam, c@x.org\r\nSubject: b@cam\r\n\r\nb@cam\r\n";
     // The text must be rewritten however it is split.
-    for piece in text.as_bytes().chunks(7) {
-        client.raw(piece).await;
+    for chunk in text.as_bytes().chunks(7) {
+        client.raw(chunk).await;
     }
     client.raw(".\r\n").await;
     client.expect("250").await;

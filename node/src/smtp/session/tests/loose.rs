@@ -66,8 +66,8 @@ async fn with_bare_line_ends(acl: &str, client: &str) -> Result<String, String> 
 
 #[tokio::test]
 async fn bare_line_ends_of_relay_hosts_are_repaired_on_smart() {
-    let mended = "a: b\r\n\r\nx\r\n.\r\nMAIL FROM:<evil@x.org>\r\n";
-    assert_eq!(with_bare_line_ends("smart", OURS).await.as_deref(), Ok(mended));
+    let repaired = "a: b\r\n\r\nx\r\n.\r\nMAIL FROM:<evil@x.org>\r\n";
+    assert_eq!(with_bare_line_ends("smart", OURS).await.as_deref(), Ok(repaired));
     for (acl, client) in [("smart", "127.200.1.1"), ("mx", OURS), ("mx", "127.200.1.1")] {
         let refused = with_bare_line_ends(acl, client).await.unwrap_err();
         assert!(refused.starts_with("550 5.6.11"), "{acl} {client}: {refused}");

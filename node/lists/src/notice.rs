@@ -1,4 +1,4 @@
-//! The mails of a list itself: to moderators, to authors, and to people who subscribe.
+//! Notices that a list sends to moderators, authors and subscribers.
 
 use std::fmt::Write as _;
 
@@ -13,17 +13,17 @@ use crate::{List, Received};
 /// Lines of a held message that a moderator sees.
 const LINES_SHOWN: usize = 30;
 
-/// A mail of a list.
+/// A notice from a list.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Letter {
+pub struct Notice {
     pub to: String,
-    /// Address for the answer.
-    pub answer_to: String,
+    /// The `Reply-To` address.
+    pub reply_to: String,
     pub subject: String,
     pub body: String,
 }
 
-/// Facts about the node that sends a letter.
+/// Facts about the node that sends a notice.
 #[derive(Clone, Copy, Debug)]
 pub struct Writer<'a> {
     pub host_name: &'a str,
@@ -36,8 +36,8 @@ fn paragraph(text: &str) -> String {
     wrap(&plain(text), "", "") + "\r\n"
 }
 
-impl Letter {
-    /// Asks the moderators about a held message. Answers go to `decide`. `page` shows all held messages.
+impl Notice {
+    /// Asks the moderators about a held message. Replies go to `decide`. `page` shows all held messages.
     #[must_use]
     pub fn held(
         list: &List<'_>,
@@ -63,7 +63,7 @@ impl Letter {
         }
         let subject =
             format!("{address}: post from {} needs approval", plain(&message.authors.join(", ")));
-        Self { to: list.other("moderators"), answer_to: decide, subject, body }
+        Self { to: list.other("moderators"), reply_to: decide, subject, body }
     }
 
     /// Asks the author whether a message should go to so many people.
@@ -82,7 +82,7 @@ impl Letter {
             message.subject
         );
         let subject = format!("{address}: send this to {members} people?");
-        Self { to: to.to_owned(), answer_to: decide, subject, body: paragraph(&text) }
+        Self { to: to.to_owned(), reply_to: decide, subject, body: paragraph(&text) }
     }
 
     /// Tells the author that a moderator has rejected a message.
@@ -95,7 +95,7 @@ impl Letter {
             body += &paragraph(&format!("Reason: {reason}"));
         }
         let subject = format!("{address}: your message was not approved");
-        Self { to: to.to_owned(), answer_to: list.other("owner"), subject, body }
+        Self { to: to.to_owned(), reply_to: list.other("owner"), subject, body }
     }
 
     /// Tells the author that a message has waited too long. `why` is the reason for which it was held.
@@ -108,7 +108,7 @@ impl Letter {
             list.other("owner")
         ));
         let subject = format!("{address}: your message has expired");
-        Self { to: to.to_owned(), answer_to: list.other("owner"), subject, body }
+        Self { to: to.to_owned(), reply_to: list.other("owner"), subject, body }
     }
 
     /// Asks whether somebody really wants to join or leave. `url` does the same in a browser.
@@ -117,7 +117,7 @@ impl Letter {
         list: &List<'_>,
         to: &str,
         joins: bool,
-        answer_to: String,
+        reply_to: String,
         url: Option<&str>,
     ) -> Self {
         let address = list.address();
@@ -130,7 +130,7 @@ impl Letter {
             let _ = write!(body, "You can also confirm on this page:\r\n{}\r\n", plain(url));
         }
         let subject = format!("Confirm: {what} {address}");
-        Self { to: to.to_owned(), answer_to, subject, body }
+        Self { to: to.to_owned(), reply_to, subject, body }
     }
 
     /// Tells somebody what has happened, or how the list works.
@@ -138,7 +138,7 @@ impl Letter {
     pub fn note(list: &List<'_>, to: &str, subject: &str, text: &str) -> Self {
         let subject = format!("{}: {subject}", list.address());
         let body = text.split("\n\n").map(paragraph).collect();
-        Self { to: to.to_owned(), answer_to: list.other("owner"), subject, body }
+        Self { to: to.to_owned(), reply_to: list.other("owner"), subject, body }
     }
 
     /// Explains the addresses of a list.
@@ -154,11 +154,11 @@ impl Letter {
         Self::note(list, to, "help", &text)
     }
 
-    /// Creates the envelope and the content. Nobody is told if it cannot be delivered.
+    /// Creates the envelope and the content. The null sender prevents bounces.
     #[must_use]
     pub fn to_message(&self, list: &List<'_>, writer: &Writer<'_>) -> (Envelope, Vec<u8>) {
         let Writer { host_name, id, now } = *writer;
-        let (from, reply_to) = (list.other("request"), format!("<{}>", self.answer_to));
+        let (from, reply_to) = (list.other("request"), format!("<{}>", self.reply_to));
         let (from, reply_to) = ((list.name, from.as_str()), Some(reply_to.as_str()));
         OwnMessage { id, now, host_name, from, to: &self.to, reply_to, subject: &self.subject }
             .with_text(&self.body)
@@ -182,7 +182,7 @@ mod tests {
             ..Received::default()
         };
         let decide = "punting-moderate+1.2.3.key@l.example".to_owned();
-        let letter = Letter::held(
+        let notice = Notice::held(
             &list,
             &message,
             "it looks like spam",
@@ -191,7 +191,7 @@ mod tests {
         );
         let id = MessageId { second: 1_795_464_000, counter: 2, node: 1 };
         let writer = Writer { host_name: "node-1", id, now: UnixMs(1_795_464_000_000) };
-        let (envelope, text) = letter.to_message(&list, &writer);
+        let (envelope, text) = notice.to_message(&list, &writer);
         let text = String::from_utf8(text).unwrap();
         println!("{text}");
         let parsed = MessageParser::default().parse(text.as_bytes()).unwrap();

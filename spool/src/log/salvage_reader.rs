@@ -30,7 +30,7 @@ const PIECE_BYTES: usize = 1024 * 1024;
 const BLOCK_BYTES: usize = 4096;
 
 /// The readable part of a log.
-pub(crate) struct Remains {
+pub(crate) struct SalvageReader {
     dir: PathBuf,
     segments: BTreeMap<u64, Segment>,
     groups: BTreeMap<GroupId, Group>,
@@ -71,7 +71,7 @@ pub(crate) struct Damage {
     pub(crate) entry: Option<(GroupId, Position)>,
 }
 
-impl Remains {
+impl SalvageReader {
     /// Reads the log in `dir`.
     ///
     /// # Errors
@@ -85,7 +85,7 @@ impl Remains {
         if generations.is_empty() {
             return Err(LogError::NoLog(dir.display().to_string()));
         }
-        let mut remains = Self {
+        let mut reader = Self {
             dir: dir.to_owned(),
             segments: BTreeMap::new(),
             groups: BTreeMap::new(),
@@ -93,10 +93,10 @@ impl Remains {
             released: 0,
         };
         for generation in &generations {
-            remains.segment(disk, *generation)?;
+            reader.segment(disk, *generation)?;
         }
-        remains.find_missing(&generations);
-        Ok(remains)
+        reader.find_missing(&generations);
+        Ok(reader)
     }
 
     pub(crate) fn groups(&self) -> impl Iterator<Item = GroupId> + '_ {

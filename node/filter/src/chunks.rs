@@ -12,25 +12,25 @@ use crate::failure::Failure;
 /// smaller.
 const KEPT_BYTES_MAX: usize = 256 * 1024;
 
-/// Pieces on their way to a filter that is slower than the client.
-const PIECES_WAITING_MAX: usize = 4;
+/// Chunks on their way to a filter that is slower than the client.
+const CHUNKS_WAITING_MAX: usize = 4;
 
 /// Sends a message to a filter; `None` marks its end.
 pub(crate) type Sender = mpsc::Sender<Option<Bytes>>;
 
 /// A message that is arriving. Reading can start again from the beginning while it is short.
 #[derive(Debug)]
-pub(crate) struct Pieces {
+pub(crate) struct Chunks {
     /// The fields, without the empty line after them.
     header: Bytes,
     arriving: mpsc::Receiver<Option<Bytes>>,
-    /// Pieces after the header that were not read yet, or that are kept.
+    /// Chunks after the header that were not read yet, or that are kept.
     waiting: VecDeque<Bytes>,
     waiting_bytes: usize,
-    /// Number of waiting pieces that were read.
+    /// Number of waiting chunks that were read.
     read: usize,
     keeps: bool,
-    /// Pieces were read that are not kept.
+    /// Chunks were read that are not kept.
     is_partly_gone: bool,
     has_ended: bool,
     /// Bytes that have arrived.
@@ -38,11 +38,11 @@ pub(crate) struct Pieces {
     size_max: u64,
 }
 
-impl Pieces {
+impl Chunks {
     pub(crate) fn new(header: Bytes, size_max: u64) -> (Sender, Self) {
-        let (sender, arriving) = mpsc::channel(PIECES_WAITING_MAX);
+        let (sender, arriving) = mpsc::channel(CHUNKS_WAITING_MAX);
         let size = header.len() as u64;
-        let pieces = Self {
+        let chunks = Self {
             header,
             arriving,
             waiting: VecDeque::new(),
@@ -54,7 +54,7 @@ impl Pieces {
             size,
             size_max,
         };
-        (sender, pieces)
+        (sender, chunks)
     }
 
     /// Returns the fields, without the empty line after them.
@@ -71,7 +71,7 @@ impl Pieces {
         Ok(self.keeps.then_some(self.size))
     }
 
-    /// Returns the next piece after the header: first the empty line, then the body. `None`: that was
+    /// Returns the next chunk after the header: first the empty line, then the body. `None`: that was
     /// all.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
         while self.read == self.waiting.len() {
@@ -85,9 +85,9 @@ impl Pieces {
             return Ok(self.waiting.get(self.read - 1).cloned());
         }
         self.is_partly_gone = true;
-        let piece = self.waiting.pop_front();
-        self.waiting_bytes -= piece.as_ref().map_or(0, Bytes::len);
-        Ok(piece)
+        let chunk = self.waiting.pop_front();
+        self.waiting_bytes -= chunk.as_ref().map_or(0, Bytes::len);
+        Ok(chunk)
     }
 
     /// Starts again from the beginning. Returns false if that is gone.
@@ -97,21 +97,21 @@ impl Pieces {
     }
 
     async fn receive(&mut self) -> Result<(), Failure> {
-        let Some(piece) = self.arriving.recv().await.ok_or(Failure::Aborted)? else {
+        let Some(chunk) = self.arriving.recv().await.ok_or(Failure::Aborted)? else {
             self.has_ended = true;
             return Ok(());
         };
-        self.size = self.size.saturating_add(piece.len() as u64);
+        self.size = self.size.saturating_add(chunk.len() as u64);
         if self.size > self.size_max {
             return Err(Failure::TooLarge(format!("it has more than {} bytes", self.size_max)));
         }
-        self.waiting_bytes += piece.len();
-        self.waiting.push_back(piece);
+        self.waiting_bytes += chunk.len();
+        self.waiting.push_back(chunk);
         if self.keeps && self.waiting_bytes > KEPT_BYTES_MAX {
             self.keeps = false;
             self.is_partly_gone = self.read > 0;
             let read = self.waiting.drain(..std::mem::take(&mut self.read));
-            self.waiting_bytes -= read.map(|piece| piece.len()).sum::<usize>();
+            self.waiting_bytes -= read.map(|chunk| chunk.len()).sum::<usize>();
         }
         Ok(())
     }
@@ -121,52 +121,52 @@ impl Pieces {
 mod tests {
     use super::*;
 
-    async fn rest(pieces: &mut Pieces) -> usize {
+    async fn rest(chunks: &mut Chunks) -> usize {
         let mut bytes = 0;
-        while let Some(piece) = pieces.next().await.unwrap() {
-            bytes += piece.len();
+        while let Some(chunk) = chunks.next().await.unwrap() {
+            bytes += chunk.len();
         }
         bytes
     }
 
     #[tokio::test]
     async fn short_message_can_be_read_twice() {
-        let (sender, mut pieces) = Pieces::new(Bytes::from_static(b"A: b\r\n"), 1_000);
-        for piece in ["\r\n", "text\r\n"] {
-            sender.send(Some(Bytes::from(piece))).await.unwrap();
+        let (sender, mut chunks) = Chunks::new(Bytes::from_static(b"A: b\r\n"), 1_000);
+        for chunk in ["\r\n", "text\r\n"] {
+            sender.send(Some(Bytes::from(chunk))).await.unwrap();
         }
         sender.send(None).await.unwrap();
-        assert_eq!(pieces.whole().await.unwrap(), Some(14));
-        assert_eq!(rest(&mut pieces).await, 8);
-        assert!(pieces.rewind());
-        assert_eq!(rest(&mut pieces).await, 8);
+        assert_eq!(chunks.whole().await.unwrap(), Some(14));
+        assert_eq!(rest(&mut chunks).await, 8);
+        assert!(chunks.rewind());
+        assert_eq!(rest(&mut chunks).await, 8);
     }
 
     #[tokio::test]
     async fn long_message_is_passed_on_while_it_arrives() {
-        let (sender, mut pieces) = Pieces::new(Bytes::new(), u64::MAX);
-        let piece = Bytes::from(vec![b'x'; 100_000]);
+        let (sender, mut chunks) = Chunks::new(Bytes::new(), u64::MAX);
+        let chunk = Bytes::from(vec![b'x'; 100_000]);
         let writer = tokio::spawn(async move {
             for _ in 0..50 {
-                sender.send(Some(piece.clone())).await.unwrap();
+                sender.send(Some(chunk.clone())).await.unwrap();
             }
             sender.send(None).await.unwrap();
         });
-        assert_eq!(pieces.whole().await.unwrap(), None);
-        assert!(pieces.rewind(), "nothing was read yet");
+        assert_eq!(chunks.whole().await.unwrap(), None);
+        assert!(chunks.rewind(), "nothing was read yet");
         assert!(!writer.is_finished(), "the writer waits for the reader");
-        assert_eq!(rest(&mut pieces).await, 5_000_000);
-        assert!(!pieces.rewind());
-        assert_eq!(pieces.waiting_bytes, 0);
+        assert_eq!(rest(&mut chunks).await, 5_000_000);
+        assert!(!chunks.rewind());
+        assert_eq!(chunks.waiting_bytes, 0);
     }
 
     #[tokio::test]
     async fn limit_and_abort_end_a_message() {
-        let (sender, mut pieces) = Pieces::new(Bytes::from_static(b"A: b\r\n"), 10);
+        let (sender, mut chunks) = Chunks::new(Bytes::from_static(b"A: b\r\n"), 10);
         sender.send(Some(Bytes::from_static(b"12345"))).await.unwrap();
-        assert!(matches!(pieces.whole().await, Err(Failure::TooLarge(_))));
-        let (sender, mut pieces) = Pieces::new(Bytes::new(), 10);
+        assert!(matches!(chunks.whole().await, Err(Failure::TooLarge(_))));
+        let (sender, mut chunks) = Chunks::new(Bytes::new(), 10);
         drop(sender);
-        assert!(matches!(pieces.next().await, Err(Failure::Aborted)));
+        assert!(matches!(chunks.next().await, Err(Failure::Aborted)));
     }
 }

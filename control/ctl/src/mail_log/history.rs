@@ -10,7 +10,7 @@ use crate::age::moment;
 
 /// The known facts about a message. Unknown texts are empty.
 #[derive(Debug)]
-pub(crate) struct Story {
+pub(crate) struct MessageHistory {
     pub(crate) id: String,
     pub(crate) sender: String,
     pub(crate) user: String,
@@ -71,7 +71,7 @@ impl State {
     }
 }
 
-impl Story {
+impl MessageHistory {
     /// Returns `None` if the message was never accepted.
     pub(crate) fn new(events: Vec<Event>) -> Option<Self> {
         let events = without_repetitions(events);
@@ -367,8 +367,8 @@ mod tests {
     }
 
     fn states(events: Vec<Event>) -> Vec<(String, &'static str, String)> {
-        let story = Story::new(events).unwrap();
-        let shown = story.recipients.into_iter();
+        let history = MessageHistory::new(events).unwrap();
+        let shown = history.recipients.into_iter();
         shown.map(|r| (r.address, r.end.state.name(), r.end.reply)).collect()
     }
 
@@ -393,9 +393,9 @@ mod tests {
         ];
         assert_eq!(states(events.clone()), expected);
         events.extend(events.clone());
-        let story = Story::new(events).unwrap();
-        assert_eq!((story.events.len(), story.has_ended()), (4, false));
-        assert_eq!(story.received, "2026-11-23T20:00:00.000Z");
+        let history = MessageHistory::new(events).unwrap();
+        assert_eq!((history.events.len(), history.has_ended()), (4, false));
+        assert_eq!(history.received, "2026-11-23T20:00:00.000Z");
     }
 
     #[test]
@@ -412,7 +412,7 @@ mod tests {
             is("other@x", "new", ""),
         ];
         assert_eq!(states(events.clone()), expected);
-        assert_eq!(Story::new(events.clone()).unwrap().recipients[0].led_to.len(), 2);
+        assert_eq!(MessageHistory::new(events.clone()).unwrap().recipients[0].led_to.len(), 2);
         // `other@x` leads to an address that was served already.
         events.push(attempt(5, Failure, &["list@x", "sub@x"], "n@y"));
         events.push(at(6, Completion, |_| ()));
@@ -469,22 +469,25 @@ mod tests {
         events.extend(events.clone().iter().skip(1).map(later));
         let expected = [is("list@x", "deferred", "reply 2"), is("b@x", "deferred", "reply 2")];
         assert_eq!(states(events.clone()), expected);
-        assert_eq!(Story::new(events.clone()).unwrap().events.len(), 6);
+        assert_eq!(MessageHistory::new(events.clone()).unwrap().events.len(), 6);
         // The next leader logs what it does, and its replicas know the same.
         events.push(attempt(8, Delivery, &["list@x"], "n@y"));
         events.push(kept(9, numbered(3, attempt(8, Delivery, &[], "n@y"))));
-        let story = Story::new(events).unwrap();
-        assert_eq!(story.recipients[0].end.state, State::Delivered);
-        assert_eq!(story.events.iter().filter(|event| event.time.contains(":08.")).count(), 1);
+        let history = MessageHistory::new(events).unwrap();
+        assert_eq!(history.recipients[0].end.state, State::Delivered);
+        assert_eq!(history.events.iter().filter(|event| event.time.contains(":08.")).count(), 1);
         let aborted = vec![kept(1, arrival(&["a@x"])), kept(2, at(1, Kind::Abort, |_| ()))];
-        assert!(Story::new(aborted).is_none());
+        assert!(MessageHistory::new(aborted).is_none());
     }
 
     #[test]
     fn missing_arrival_is_replaced_by_attempts() {
         let sent = Event { sender: Some(text("s@x")), ..attempt(1, Delivery, &["a@x"], "b@y") };
-        let story = Story::new(vec![sent, at(2, Completion, |_| ())]).unwrap();
-        assert_eq!((story.sender.as_str(), story.recipients[0].address.as_str()), ("s@x", "a@x"));
-        assert!(story.received.starts_with("20") && story.has_ended());
+        let history = MessageHistory::new(vec![sent, at(2, Completion, |_| ())]).unwrap();
+        assert_eq!(
+            (history.sender.as_str(), history.recipients[0].address.as_str()),
+            ("s@x", "a@x")
+        );
+        assert!(history.received.starts_with("20") && history.has_ended());
     }
 }
