@@ -58,7 +58,7 @@ pub(super) fn report(process: &Process, to: &str, text: String) -> Option<Create
     Some(Created::new(process.spool.new_id()?, envelope(process, "", &[to]), Bytes::from(text)))
 }
 
-/// Makes a letter of a list about a post.
+/// Makes a notice from a list about a post.
 pub(super) fn notice(process: &Process, to: &str, about: Tag) -> Option<Created> {
     report(process, to, format!("message {}\r\n", about.number))
 }

@@ -74,7 +74,7 @@ async fn decide(process: &Process, partition: &Partition, message: &QueuedMessag
             return partition.release(message.id, due, DEADLINE).await.ok().map(drop);
         }
         (Fate::Dropped, _) => None,
-        (Fate::Returned, Gate::Moderator) => Some(lists::letter(process, AUTHOR, tag)?),
+        (Fate::Returned, Gate::Moderator) => Some(lists::notice(process, AUTHOR, tag)?),
         // Such a message has one recipient.
         (Fate::Returned, _) => {
             Some(lists::report(process, client::SENDER, format!("bounce {} 0\r\n", tag.number))?)

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use ppsw_proto::control::{self as pb, record_notification::About};
+use ppsw_proto::control::{self as pb, record_letter::About};
 use ppsw_spool::env::UnixMs;
 use tokio::task::JoinSet;
 
