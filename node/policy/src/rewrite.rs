@@ -198,7 +198,7 @@ impl Rewrites {
         let mut done = Vec::new();
         let new = replace_addresses(header, |field, address| {
             let rewriting = self.apply(definitions, address, AddressPlace::Header(field))?;
-            let domain = |address: &str| address.rsplit('@').next().map(str::to_lowercase);
+            let domain = |address: &str| AddrSpec::new(address).domain().to_lowercase();
             if keeps_author
                 && field == AddressField::From
                 && domain(address) != domain(&rewriting.new)
