@@ -1,26 +1,23 @@
 //! Verifies servers by their TLSA records (DANE, RFC 7672).
 
+mod chain;
+
 use ppsw_policy::dns::{Dane, Tlsa};
 use ring::digest::{SHA256, SHA512, digest};
 use rustls::{
-    CertificateError, DigitallySignedStruct, Error, ProtocolVersion, RootCertStore,
-    SignatureScheme,
-    client::{
-        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-        verify_server_cert_signed_by_trust_anchor,
-    },
+    CertificateError, DigitallySignedStruct, Error, ProtocolVersion, SignatureScheme,
+    client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
     pki_types::{CertificateDer, ServerName, UnixTime},
-    server::ParsedCertificate,
 };
 use x509_parser::{
-    asn1_rs::FromDer as _,
+    asn1_rs::{FromDer as _, Sequence},
     certificate::X509Certificate,
     extensions::{GeneralName, SubjectAlternativeName},
     oid_registry::{OID_X509_EXT_NAME_CONSTRAINTS, OID_X509_EXT_SUBJECT_ALT_NAME},
     x509::X509Version,
 };
 
-use super::signature::{self, ALGORITHMS};
+use super::signature;
 
 /// Certificate usages (RFC 7218 §2.1) that count for mail.
 const DANE_TA: u8 = 2;
@@ -32,7 +29,14 @@ pub(super) const NO_MATCH: CertificateError = CertificateError::ApplicationVerif
 /// Whether this program understands a record. A host with no other records needs TLS, but any
 /// certificate will do (RFC 7672 §2.2).
 pub(crate) fn is_usable(record: &Tlsa) -> bool {
-    matches!(record.usage, DANE_TA | DANE_EE) && record.selector <= 1 && record.matching <= 2
+    let is_well_formed = match record.matching {
+        // Both a certificate and a public key are one DER sequence.
+        0 => Sequence::from_der(&record.data).is_ok_and(|(rest, _)| rest.is_empty()),
+        1 => record.data.len() == SHA256.output_len(),
+        2 => record.data.len() == SHA512.output_len(),
+        _ => false,
+    };
+    matches!(record.usage, DANE_TA | DANE_EE) && record.selector <= 1 && is_well_formed
 }
 
 /// Whether a record names a CA, so that the names in the server's certificate count.
@@ -164,10 +168,7 @@ impl ServerCertVerifier for Recorded {
         if parsed.version() == X509Version::V1 && parsed.extensions().is_empty() {
             verify_version_1(&parsed, &authorities, now)?;
         } else {
-            let mut roots = RootCertStore::empty();
-            roots.add_parsable_certificates(authorities.iter().copied().map(CertificateDer::from));
-            let own = ParsedCertificate::try_from(own)?;
-            verify_server_cert_signed_by_trust_anchor(&own, &roots, chain, now, &ALGORITHMS)?;
+            chain::verify(&parsed, chain, &authorities, now)?;
         }
         self.verify_name(&parsed, chain.iter().map(|issuer| &**issuer).chain(authorities))?;
         Ok(ServerCertVerified::assertion())

@@ -123,6 +123,50 @@ fn authority_vouches_for_the_host_or_the_domain() {
 }
 
 #[test]
+fn malformed_records_are_unusable() {
+    let [own, _] = issued(&["mx.example.org"], "x", None);
+    for (selector, matching) in [(0, 0), (0, 1), (0, 2), (1, 0), (1, 1), (1, 2)] {
+        let good = record(DANE_EE, selector, matching, &own);
+        assert!(is_usable(&good));
+        let (short, long) = (&good.data[..good.data.len() - 1], [&good.data[..], &[0]].concat());
+        for data in [Vec::new(), short.to_vec(), long] {
+            assert!(!is_usable(&Tlsa { data, ..good.clone() }), "{selector} {matching}");
+        }
+    }
+}
+
+#[test]
+fn server_certificate_may_have_the_ca_flag() {
+    let params = |name: &str| {
+        let mut params = CertificateParams::new(vec![name.to_owned()]).unwrap();
+        params.distinguished_name.push(DnType::CommonName, name);
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params
+    };
+    let key = || KeyPair::generate().unwrap();
+    let mut root = params("root.example.org");
+    root.name_constraints = Some(NameConstraints {
+        permitted_subtrees: vec![GeneralSubtree::DnsName("example.org".to_owned())],
+        excluded_subtrees: Vec::new(),
+    });
+    let root = CertifiedIssuer::self_signed(root, key()).unwrap();
+    let middle = CertifiedIssuer::signed_by(params("ca.example.org"), key(), &root).unwrap();
+    let forger = CertifiedIssuer::self_signed(params("ca.example.org"), key()).unwrap();
+    for (name, issuer, host, expected) in [
+        ("mx.example.org", &root, "mx.example.org", true),
+        ("mx.example.org", &middle, "mx.example.org", true),
+        ("mx.example.org", &forger, "mx.example.org", false),
+        ("mx.example.org", &middle, "other.example.org", false),
+        ("mx.example.com", &middle, "mx.example.com", false),
+    ] {
+        let own = params(name).signed_by(&key(), issuer).unwrap();
+        let chain = [own.der().clone(), middle.der().clone(), root.der().clone()];
+        let verified = verify(dane(vec![record(DANE_TA, 1, 1, root.der())], host), &chain, NOW);
+        assert_eq!(verified.is_ok(), expected, "{name} {host} {verified:?}");
+    }
+}
+
+#[test]
 fn certificate_of_version_1_is_verified() {
     let chain = [sample("version-1"), sample("p521")];
     assert_eq!(signature::parse(&chain[0]).unwrap().version(), X509Version::V1);
