@@ -18,6 +18,7 @@ mod opportunistic;
 pub(crate) mod pool;
 pub(crate) mod public;
 pub(crate) mod reply;
+pub(crate) mod secured;
 pub(crate) mod session;
 mod signature;
 pub mod sts;

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use crate::client::{
+    answer::failed_tls_demanded,
     reply::Reply,
     session::{Session, SessionError},
     utf8,
@@ -46,6 +47,8 @@ pub(super) enum Unsaid {
     /// `MAIL` was refused temporarily. If the session was used before, it may have reached the
     /// server's limit.
     Spent(String),
+    /// The server demands the TLS that has failed in this session.
+    Plaintext(String),
     /// The server does not accept UTF-8 addresses (RFC 6531), so it cannot be asked about this one.
     Utf8,
 }
@@ -116,7 +119,8 @@ async fn command(
     stage: &'static str,
     line: &str,
     limit: Duration,
-) -> Result<Reply, SessionError> {
+) -> Result<Reply, Unsaid> {
     let reply = timeout(limit, session.command(stage, line)).await;
-    reply.unwrap_or(Err(SessionError::Timeout { stage, limit }))
+    let reply = reply.unwrap_or(Err(SessionError::Timeout { stage, limit }))?;
+    failed_tls_demanded(session, stage, &reply).map_or(Ok(reply), |why| Err(Unsaid::Plaintext(why)))
 }

@@ -1,5 +1,7 @@
 //! Callouts to scripted servers on loopback.
 
+mod tls;
+
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use ppsw_policy::{

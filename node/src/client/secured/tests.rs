@@ -26,11 +26,14 @@ impl Fetch for Web {
     }
 }
 
-/// Routes mail for a domain, over `gateway` if it is not empty. Returns the remaining hosts, and the
-/// failures for reports.
-async fn secured(domain: &str, gateway: &str) -> (Vec<(String, Sts)>, Vec<(String, Failure)>) {
-    let mut dns = FixedDns::default();
-    for name in ["strict", "wrong", "down", "open"] {
+/// Routes mail for a domain, over `gateway` if it is not empty, and applies the publications.
+async fn routed(
+    domain: &str,
+    gateway: &str,
+    required: bool,
+) -> ([Vec<Target>; 1], BTreeSet<PolicyFailure>) {
+    let mut dns = FixedDns::default().broken("_mta-sts.servfail.example");
+    for name in ["strict", "wrong", "down", "servfail", "open"] {
         let (domain, host) = (format!("{name}.example"), format!("mx.{name}.example"));
         dns = dns.with_mx(&domain, 10, &host).with_address(&host, [192, 0, 2, 1].into());
         if name != "open" {
@@ -51,7 +54,13 @@ async fn secured(domain: &str, gateway: &str) -> (Vec<(String, Sts)>, Vec<(Strin
     let (context, to) = (MessageContext::default(), format!("a@{domain}"));
     let mut routed = [route(configuration.routes(), &*dns, &context, &to).await];
     let sts = StsPolicies::new(Arc::clone(&dns) as _, Arc::new(Web), Arc::new(SystemClock), None);
-    let failures = Publications { dns: &*dns, sts: &sts }.secure(&mut routed, false).await;
+    let failures = Publications { dns: &*dns, sts: &sts }.secure(&mut routed, required).await;
+    (routed, failures)
+}
+
+/// Returns the hosts that remain for ordinary mail, and the failures for reports.
+async fn secured(domain: &str, gateway: &str) -> (Vec<(String, Sts)>, Vec<(String, Failure)>) {
+    let (routed, failures) = routed(domain, gateway, false).await;
     let hosts = public_hosts(&routed).map(|(_, host)| (host.name.clone(), host.demands.sts));
     (hosts.collect(), failures.into_iter().map(|it| (it.domain, it.failure)).collect())
 }
@@ -77,4 +86,17 @@ async fn failures_of_policies_are_reported() {
     assert_eq!(secured("wrong.example", "").await, (vec![], unlisted));
     let unfetched = vec![("down.example".to_owned(), Failure::StsFetch)];
     assert_eq!(secured("down.example", "").await, (vec![host("down", Sts::None)], unfetched));
+}
+
+#[tokio::test]
+async fn required_tls_waits_for_a_policy_that_is_unavailable() {
+    let result = async |domain| routed(domain, "", true).await.0[0][0].result.clone();
+    for domain in ["servfail.example", "down.example"] {
+        let result = result(domain).await;
+        assert!(matches!(&result, RouteResult::Defer(why) if why.contains("MTA-STS")), "{result}");
+    }
+    assert!(matches!(result("open.example").await, RouteResult::Fail(_)));
+    assert!(matches!(result("strict.example").await, RouteResult::Deliver(_)));
+    // Other mail goes out as if there were no policy (RFC 8461 §3.3).
+    assert_eq!(secured("servfail.example", "").await, (vec![host("servfail", Sts::None)], vec![]));
 }

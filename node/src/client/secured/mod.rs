@@ -13,7 +13,7 @@ use ppsw_policy::{
 
 use crate::client::{
     dane::names_authority,
-    sts::{Published, StsPolicies},
+    sts::{Published, StsPolicies, Unavailable},
     tls_failure::{Failure, PolicyFailure},
 };
 
@@ -29,8 +29,7 @@ pub(crate) struct Publications<'a> {
 
 /// Publications of one domain.
 struct Known {
-    /// An error: the domain announces a policy, but none is available.
-    policy: Result<Option<Published>, Failure>,
+    policy: Result<Option<Published>, Unavailable>,
     /// See [`Dns::signed_mx`]. Only asked if it matters.
     signed: Result<Option<String>, DnsError>,
 }
@@ -48,6 +47,8 @@ enum Unfit {
     Unproven,
     /// The same, but the DNS may prove it later.
     Unknown(DnsError),
+    /// The same, but an MTA-STS policy may prove it later.
+    Unavailable(Unavailable),
 }
 
 impl Publications<'_> {
@@ -63,7 +64,7 @@ impl Publications<'_> {
         let known = self.domains(routed, &records, required).await;
         let mut failures = BTreeSet::new();
         for (domain, known) in &known {
-            if let Err(failure) = known.policy {
+            if let Err(Unavailable::File(Some(failure))) = known.policy {
                 let (domain, host) = (domain.clone(), String::new());
                 failures.insert(PolicyFailure { domain, host, failure });
             }
@@ -77,6 +78,26 @@ impl Publications<'_> {
             }
         }
         judge.failures
+    }
+
+    /// Like [`Self::secure`], for one address and a sender without demands.
+    ///
+    /// # Errors
+    /// No host remains, for this reason.
+    pub(crate) async fn secure_one(
+        self,
+        address: String,
+        to: Destination,
+    ) -> Result<Box<Destination>, String> {
+        let (result, parents) = (RouteResult::Deliver(Box::new(to)), Vec::new());
+        let target = Target { address, copy: None, parents, errors_to: None, result, status: None };
+        let mut routed = [vec![target]];
+        self.secure(&mut routed, false).await;
+        match routed.into_iter().flatten().next().map(|target| target.result) {
+            Some(RouteResult::Deliver(to)) => Ok(to),
+            Some(RouteResult::Defer(why) | RouteResult::Fail(why)) => Err(why),
+            Some(RouteResult::Expand(_)) | None => Err("the address has no host".to_owned()),
+        }
     }
 
     async fn records(self, routed: &[Vec<Target>]) -> Records {
@@ -171,10 +192,11 @@ impl Judge {
             }
             Ok(Some(_)) => Sts::Tested,
             _ if !self.required => Sts::None,
-            _ => match &known.signed {
-                Ok(Some(_)) => Sts::None,
-                Ok(None) => return Err(Unfit::Unproven),
-                Err(error) => return Err(Unfit::Unknown(error.clone())),
+            policy => match (&known.signed, policy) {
+                (Ok(Some(_)), _) => Sts::None,
+                (Ok(None), Ok(_)) => return Err(Unfit::Unproven),
+                (Ok(None), Err(why)) => return Err(Unfit::Unavailable(why.clone())),
+                (Err(error), _) => return Err(Unfit::Unknown(error.clone())),
             },
         };
         let mut dane = match self.records.get(&(host.name.clone(), host.port)) {
@@ -202,7 +224,7 @@ impl Unfit {
         match self {
             Self::Unread(_) => Some(Failure::Dnssec),
             Self::Unlisted => Some(Failure::Validation),
-            Self::Unproven | Self::Unknown(_) => None,
+            Self::Unproven | Self::Unknown(_) | Self::Unavailable(_) => None,
         }
     }
 
@@ -214,6 +236,7 @@ impl Unfit {
                 defer("the MTA-STS policy of the domain lists none of its mail servers")
             }
             Self::Unknown(error) => defer(&format!("is the domain signed? {error}")),
+            Self::Unavailable(why) => defer(&format!("the sender requires TLS; {why}")),
             Self::Unproven => {
                 let why = "the sender requires TLS, but neither DNSSEC nor MTA-STS authenticates \
                            the domain's MX records";
