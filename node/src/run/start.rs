@@ -1,6 +1,6 @@
 //! Starts the parts of a node, one folder of this crate after another.
 
-use std::{future::Future, io, net::SocketAddr, sync::Arc};
+use std::{future::Future, net::SocketAddr, sync::Arc};
 
 use metrics_exporter_prometheus::PrometheusHandle;
 use ppsw_control::{Plane, limits::HISTORY_AGE_MAX, secrets::TokenKeys, state::State};
@@ -79,8 +79,11 @@ impl Tasks {
         });
     }
 
-    fn serve(&mut self, server: impl Future<Output = io::Result<()>> + Send + 'static) {
-        self.0.spawn(async move { Ok(server.await?) });
+    fn serve<E: Into<Failure>>(
+        &mut self,
+        server: impl Future<Output = Result<(), E>> + Send + 'static,
+    ) {
+        self.0.spawn(async move { server.await.map_err(Into::into) });
     }
 }
 

@@ -190,7 +190,7 @@ mod tests {
         let store = Store::new(dir.path().join("learned"));
         assert_eq!(read(&store), []);
         let (part, parts) = parts(records(0..25_000));
-        assert_eq!(store.save(&parts, &SystemClock), Ok(25_000));
+        assert_eq!(store.save(&parts, &SystemClock).unwrap(), 25_000);
         assert_eq!(read(&store), records(0..25_000));
         let mut changed = records(100..30_000);
         changed[0].1 = b"new".to_vec();
