@@ -4,7 +4,7 @@ use ppsw_mail::AddrSpec;
 use ppsw_policy::route::{Destination, Host, RouteResult, Target, Tls};
 use ppsw_proto::control::{self as pb, route_target::Fate};
 
-use crate::deliver::Publications;
+use crate::client::secured::Publications;
 
 /// Adds what the domains of `targets` publish, and what is accepted, to the hosts in `reply`.
 pub(super) async fn add(
