@@ -507,7 +507,7 @@ async fn uploads_have_limits_on_fields_rows_and_cells() {
     let anna = world.sign_in("anna").await;
     let answer =
         world.post(&anna, "/manage/lists/punting/members", &[("remove", "x"); 10_001]).await;
-    assert!(answer.text.contains("at most 10000 fields"), "{}", answer.text);
+    assert!(answer.text.contains("more than 10000 fields"), "{}", answer.text);
     for (text, what) in [("a\r".repeat(500_001), "rows"), (",".repeat(5_000_001), "cells")] {
         for read in [import::read(&text, "a.example"), people::read(&text)] {
             assert!(matches!(&read.unwrap_err()[..], [one] if one.contains(what)), "{what}");

@@ -10,21 +10,22 @@ use url::{Host, Url};
 
 documented! {
 /// Web interface for the managers of domains and lists (`/manage`), and the `auth_http` endpoint
-    /// for nginx's mail proxy (`/auth`). Use the same values on all nodes, except `address`.
+/// for nginx's mail proxy (`/auth`). Use the same values on all nodes, except `address`.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ManageConfig {
     /// Address and port of the HTTPS server. It may be the same as `http` if that is a loopback
-        /// address, in which case TLS is off.
+    /// address, in which case TLS is off.
     pub address: Option<SocketAddr>,
     /// Public URL of the pages, on this node or a load balancer. `certificates` must contain
     /// a certificate for its host name.
     pub url: Option<String>,
     /// Domains in which the user `anna` has the address `anna@DOMAIN`. Managers are identified
-        /// by these addresses. If empty: the `domain` of the submission service in `addrparams`, and `qualify_domain`.
+    /// by these addresses. If empty: the `domain` of the submission service in `addrparams`, and
+    /// `qualify_domain`.
     pub user_domains: Vec<String>,
     /// Issuer URL of an OpenID Connect provider for signing in. The redirect URI to register there
-        /// is `url` followed by `/manage/oidc/return`.
+    /// is `url` followed by `/manage/oidc/return`.
     pub oidc_issuer: Option<String>,
     /// OpenID Connect client ID.
     pub oidc_client_id: Option<String>,
@@ -35,12 +36,12 @@ pub struct ManageConfig {
     /// ID token claim that contains the user name or the mail address.
     pub oidc_claim: String,
     /// HTTP header in which a trusted reverse proxy, such as Apache with Shibboleth, passes the user
-        /// name. The proxy must strip this header from incoming requests.
+    /// name. The proxy must strip this header from incoming requests.
     pub front_field: Option<String>,
     /// File with the key that the reverse proxy sends in the `X-Ppsw-Key` header.
     pub front_key_file: Option<PathBuf>,
     /// File with the key that nginx sends in the `X-Auth-Key` header. Without it, `/auth` is served
-        /// only on the loopback address without TLS.
+    /// only on the loopback address without TLS.
     pub auth_key_file: Option<PathBuf>,
     /// IMAP port of the mail stores.
     pub imap_port: u16,

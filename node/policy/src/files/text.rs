@@ -180,7 +180,7 @@ mod tests {
             (b"b\0\xfc\0r\0o\0", 1, "UTF-16 without"),
             (b"\x81\xff", 1, "0x81 follows \"\"; save"),
             (b"\xff\xfe\0\0a\0\0\0", 1, "UTF-32"),
-            (b"\xff\xfea\0\n\0b", 2, "cut off"),
+            (b"\xff\xfea\0\n\0b", 2, "truncated"),
             (b"\xff\xfe\0\xdca\0", 1, "damaged UTF-16"),
         ] {
             let error = text(content).unwrap_err();

@@ -385,8 +385,8 @@ mod tests {
         for (text, what) in [
             ("{domian}", "unknown placeholder"),
             ("{domain", "not closed"),
-            ("a } b", "closes nothing"),
-            ("{table:x}", "closes nothing"),
+            ("a } b", "is unmatched"),
+            ("{table:x}", "is unmatched"),
             ("{table:x:y", "not closed"),
             ("{helo}", "unknown placeholder"),
         ] {

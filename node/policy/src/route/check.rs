@@ -395,7 +395,7 @@ transports { smtp "smtp" port=25; }
                 "“long.example” a.example\nbücher.example a.example\nxn--bcher-kva.example b.example\n",
                 &[
                     "long:1: \"“long.example”\" has “ in it",
-                    "long:3: \"xn--bcher-kva.example\" is in line 2",
+                    "long:3: \"xn--bcher-kva.example\" is already in line 2",
                 ],
             ),
             (

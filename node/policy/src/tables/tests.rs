@@ -73,7 +73,7 @@ fn all_errors_have_file_and_line() {
     ] {
         assert!(places.contains(&place), "{place:?} in {errors:?}");
     }
-    assert!(errors.iter().any(|e| e.to_string().contains("is in line 1 already")));
+    assert!(errors.iter().any(|e| e.to_string().contains("is already in line 1")));
 }
 
 #[test]
