@@ -60,7 +60,8 @@ fn dry_runs_explain_decisions() {
         "> STARTTLS\n< 503 ",
         "> BDAT 14\n> Subject: x\n    predata of acl \"submit\": no rules\n< 250 2.0.0 14 octets",
         "> BDAT 2 LAST\n> hi\n    data of acl \"submit\":\n",
-        "accept\n           => accept\n< 250 2.0.0 OK id=",
+        "accept\n           => accept\n    Sender: ",
+        "\n< 250 2.0.0 OK id=",
         "> BDAT 3\n> abc\n< 503 ",
         "< 221 ",
     ] {

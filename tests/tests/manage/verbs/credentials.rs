@@ -15,7 +15,7 @@ use serde_json::Value;
 use super::stage::{Stage, assert_readable, said};
 
 pub(crate) fn create(stage: &mut Stage) {
-    if stage.is_mixed() {
+    if stage.lacks_features() {
         return;
     }
     let out = |name: &str| stage.path(name).display().to_string();
@@ -33,7 +33,7 @@ pub(crate) fn create(stage: &mut Stage) {
 }
 
 pub(crate) fn list(stage: &mut Stage) {
-    if stage.is_mixed() {
+    if stage.lacks_features() {
         return;
     }
     stage.human(0, &["credentials", "list"], &["anna", "operator", "valid", "admin", "viewer"]);
@@ -43,7 +43,7 @@ pub(crate) fn list(stage: &mut Stage) {
 }
 
 pub(crate) fn revoke(stage: &mut Stage) {
-    if stage.is_mixed() {
+    if stage.lacks_features() {
         return;
     }
     stage.human(0, &["credentials", "revoke", "anna"], &["credential anna: revoked"]);
@@ -53,7 +53,7 @@ pub(crate) fn revoke(stage: &mut Stage) {
 }
 
 pub(crate) fn dkim_add(stage: &mut Stage) {
-    if stage.is_mixed() {
+    if stage.lacks_features() {
         return;
     }
     let add = |domain| ["dkim", "add", domain, "--selector", "s1"];
@@ -70,7 +70,7 @@ pub(crate) fn dkim_add(stage: &mut Stage) {
 }
 
 pub(crate) fn dkim_list(stage: &mut Stage) {
-    if stage.is_mixed() {
+    if stage.lacks_features() {
         return;
     }
     stage.human(0, &["dkim", "list"], &["a.example s1", "s1-ed25519._domainkey.b.example. IN TXT"]);
@@ -79,7 +79,7 @@ pub(crate) fn dkim_list(stage: &mut Stage) {
 }
 
 pub(crate) fn dkim_rotate(stage: &mut Stage) {
-    if stage.is_mixed() {
+    if stage.lacks_features() {
         return;
     }
     stage.human(1, &["dkim", "rotate", "c.example"], &["c.example has no key", "dkim add"]);
@@ -87,7 +87,7 @@ pub(crate) fn dkim_rotate(stage: &mut Stage) {
 }
 
 pub(crate) fn dkim_remove(stage: &mut Stage) {
-    if stage.is_mixed() {
+    if stage.lacks_features() {
         return;
     }
     stage.human(0, &["dkim", "remove", "a.example"], &["removed s1._domainkey.a.example"]);
@@ -97,7 +97,7 @@ pub(crate) fn dkim_remove(stage: &mut Stage) {
 }
 
 pub(crate) fn rotate_secret(stage: &mut Stage) {
-    if stage.is_mixed() {
+    if stage.lacks_features() {
         return;
     }
     stage.human(0, &["secrets", "rotate"], &["is now used for SRS and BATV tags"]);
@@ -105,7 +105,7 @@ pub(crate) fn rotate_secret(stage: &mut Stage) {
 }
 
 pub(crate) fn rotate(stage: &mut Stage) {
-    if stage.is_mixed() {
+    if stage.lacks_features() {
         return;
     }
     stage.human(0, &["ca", "rotate"], &["new CA: ppswitch cluster", "ppswctl ca retire"]);
@@ -122,7 +122,7 @@ pub(crate) fn rotate(stage: &mut Stage) {
 }
 
 pub(crate) fn retire(stage: &mut Stage) {
-    if stage.is_mixed() {
+    if stage.lacks_features() {
         return;
     }
     wait_for("all nodes to use the new CA", PATIENCE, || {

@@ -208,7 +208,7 @@ pub(crate) fn shed_clear(stage: &mut Stage) {
 
 pub(crate) fn user_lock(stage: &mut Stage) {
     let lock = ["user", "lock", "spqr9", "--reason", "sends spam"];
-    if stage.is_mixed() {
+    if stage.lacks_features() {
         return stage.failure(1, &lock, "");
     }
     stage.human(0, &lock, &["spqr9", "sends spam", "admin"]);
@@ -222,7 +222,7 @@ pub(crate) fn user_lock(stage: &mut Stage) {
 }
 
 pub(crate) fn user_list(stage: &mut Stage) {
-    if stage.is_mixed() {
+    if stage.lacks_features() {
         return;
     }
     stage.human(0, &["user", "list"], &["spqr9", "anna", "sends spam"]);
@@ -231,7 +231,7 @@ pub(crate) fn user_list(stage: &mut Stage) {
 }
 
 pub(crate) fn user_unlock(stage: &mut Stage) {
-    if stage.is_mixed() {
+    if stage.lacks_features() {
         return;
     }
     stage.human(0, &["user", "unlock", "SPQR9"], &["spqr9 is unlocked"]);

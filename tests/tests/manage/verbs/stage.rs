@@ -4,7 +4,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
     io::Write,
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::{Child, Command, Output, Stdio},
     sync::Mutex,
 };
@@ -36,6 +36,7 @@ pub(crate) struct Stage {
     fields: Mutex<BTreeSet<String>>,
     /// Whether nodes of a released version belong to the cluster. Their texts may differ.
     mixed: bool,
+    lacks_features: bool,
 }
 
 impl Stage {
@@ -43,17 +44,20 @@ impl Stage {
         let dir = tempfile::tempdir().unwrap();
         let (called, fields) = (Mutex::default(), Mutex::default());
         let (verbs, names) = (verbs(), BTreeMap::new());
-        Self { cluster, verbs, names, dir, called, fields, mixed: false }
+        Self { cluster, verbs, names, dir, called, fields, mixed: false, lacks_features: false }
     }
 
     /// Creates a stage with a cluster in which nodes of two versions work together.
-    pub(crate) fn mixed(cluster: Cluster) -> Self {
-        Self { mixed: true, ..Self::new(cluster) }
+    pub(crate) fn mixed(cluster: Cluster, released: &Path) -> Self {
+        // One command stands for all that version 0.2.0 added.
+        let mut help = Command::new(released.join("ppswctl"));
+        let help = help.args(["user", "lock", "--help"]).output().unwrap();
+        Self { mixed: true, lacks_features: !help.status.success(), ..Self::new(cluster) }
     }
 
-    /// Whether nodes of a released version belong to the cluster, so that new features are refused.
-    pub(crate) const fn is_mixed(&self) -> bool {
-        self.mixed
+    /// Whether nodes of version 0.1.0 belong to the cluster, so that later features are refused.
+    pub(crate) const fn lacks_features(&self) -> bool {
+        self.lacks_features
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {

@@ -93,7 +93,7 @@ pub(crate) fn set(stage: &mut Stage) {
     let file =
         stage.file("nocallout", "fourth.example.org\nfifth.example.org\nsixth.example.org\n");
     let set = ["tables", "set", "nocallout", &file, "--force"];
-    if stage.is_mixed() {
+    if stage.lacks_features() {
         return stage.failure(1, &set, "");
     }
     let less = stage.file("less", "fourth.example.org\n");
@@ -109,7 +109,7 @@ pub(crate) fn set(stage: &mut Stage) {
 }
 
 pub(crate) fn reset(stage: &mut Stage) {
-    if stage.is_mixed() {
+    if stage.lacks_features() {
         return stage.failure(1, &["tables", "reset", "nocallout"], "");
     }
     stage.human(0, &["tables", "reset", "nocallout"], &["runs on nodes 1, 2, 3"]);

@@ -23,7 +23,7 @@ const SETTLE_AGE: Duration = Duration::from_secs(120);
 #[ignore = "needs the programs of a released version: tests/run upgrade"]
 fn verbs_work_while_a_released_version_is_upgraded() {
     let cluster = Cluster::start_released(&released());
-    let mut stage = Stage::mixed(cluster);
+    let mut stage = Stage::mixed(cluster, &released());
     upgrade(&mut stage, 2);
     for node in 1..=3 {
         large_message_and_half_of_one(stage.cluster.node(node).smart);

@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::stage::{Form, Stage, said};
 
 pub(crate) fn log(stage: &mut Stage) {
-    if stage.is_mixed() {
+    if stage.lacks_features() {
         // Nodes of the released version cannot search.
         return;
     }
@@ -80,7 +80,7 @@ fn lines(output: &[u8], fields: &[&str]) -> Vec<Value> {
 }
 
 pub(crate) fn clients_list(stage: &mut Stage) {
-    if stage.is_mixed() {
+    if stage.lacks_features() {
         return;
     }
     // Earlier cases have sent mail from this machine.
@@ -92,7 +92,7 @@ pub(crate) fn clients_list(stage: &mut Stage) {
 }
 
 pub(crate) fn clients_forget(stage: &mut Stage) {
-    if stage.is_mixed() {
+    if stage.lacks_features() {
         return;
     }
     let forgotten = stage.json(0, &["clients", "forget", "127.0.0.1"], &["client"]);
