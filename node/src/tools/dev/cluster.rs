@@ -69,14 +69,22 @@ impl Cluster {
         if self.fresh {
             // From now on, the nodes run what was pushed, and DIR/config is the copy that users
             // edit.
-            let failed = |reason| DevError::Control { what: "push DIR/config", reason };
-            let operator = Operator::connect(self.plan.control(1), &self.plan.path("admin")).await;
-            operator.map_err(failed)?.push(&self.plan.path("config")).await.map_err(failed)?;
+            // On a busy machine, a node that compiles the policy can miss a keep-alive, which
+            // closes the connection. Pushing the same files again is harmless.
+            if self.push_config().await.is_err() {
+                let failed = |reason| DevError::Control { what: "push DIR/config", reason };
+                self.push_config().await.map_err(failed)?;
+            }
             self.wait_until_ready().await?;
         }
         self.publish()?;
         screen::ready(&self.plan, &self.entries());
         self.watch(args.restart).await
+    }
+
+    async fn push_config(&self) -> Result<(), String> {
+        let operator = Operator::connect(self.plan.control(1), &self.plan.path("admin")).await?;
+        operator.push(&self.plan.path("config")).await
     }
 
     /// Stops all processes. The nodes go first, so that their last deliveries still reach the sink.
