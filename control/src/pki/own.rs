@@ -81,8 +81,8 @@ mod tests {
         };
         assert_eq!(of(&ca, &own.certificate, &own.key, NOW), Ok(()));
         for (answer, expected) in [
-            (of(&other, &own.certificate, &own.key, NOW), "of different clusters"),
-            (of(&ca, &theirs.certificate, &theirs.key, NOW), "of different clusters"),
+            (of(&other, &own.certificate, &own.key, NOW), "belong to different clusters"),
+            (of(&ca, &theirs.certificate, &theirs.key, NOW), "belong to different clusters"),
             (of(&ca, &own.certificate, &theirs.key, NOW), "not the key of cert.pem"),
             (of(&ca, &own.certificate, &own.key, later), "has expired"),
             (of(&ca, &own.certificate, &own.key, UnixMs(0)), "is not valid yet"),

@@ -46,7 +46,7 @@ async fn cluster_forms_and_drains() {
         .await;
     assert!(second.plane.draining() && !second.plane.not_ready().is_empty());
     let refused = cluster.drain(3, false).await.unwrap_err();
-    assert!(refused.message().contains("node 2 is drained already"), "{refused}");
+    assert!(refused.message().contains("node 2 is already drained"), "{refused}");
     second.hooks.attempts.store(1, Ordering::SeqCst);
     second.hooks.transactions.store(0, Ordering::SeqCst);
     tokio::time::sleep(Duration::from_millis(500)).await;

@@ -231,7 +231,7 @@ fn each_kind_of_sender_is_signed_sealed_and_rewritten_as_documented() {
 
     // Bounces and the notices of lists are signed, and have the null sender.
     for (to, text) in
-        [("gone@ours.example", "No such user"), ("tea-request@lists.ours.example", "To join")]
+        [("gone@ours.example", "No such user"), ("tea-request@lists.ours.example", "To subscribe")]
     {
         site.submit(Who::Stranger, foreign, to, "From: x@example.net\r\nSubject: help\r\n\r\n");
         let notice = site.seen(text);

@@ -284,7 +284,7 @@ mod tests {
         }
         for (typed, why) in [
             ("", "empty"),
-            ("192.0.2.0/33", "no network"),
+            ("192.0.2.0/33", "not a network"),
             ("a@b.example", "address"),
             ("a b", "characters"),
         ] {
