@@ -69,7 +69,7 @@ fn flood_that_is_spread_over_nodes_is_recognised() {
         }
         assert_eq!(reputation(node, "192.0.2.1", "a.example", START), Reputation::Unknown);
     }
-    let update = nodes.each_ref().map(Clients::update);
+    let update = nodes.each_ref().map(Clients::take_pending);
     for (node, from) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
         nodes[node].learn(update[from].clone(), START);
     }
