@@ -241,7 +241,7 @@ pub(crate) fn compile(
         _ => {}
     }
     let errors = &mut compiler.errors;
-    let Some(entry) = setting.value("see docs/policy.md", errors) else { return };
+    let Some(entry) = setting.value("see docs/reference/policy.md", errors) else { return };
     let mut count = |slot: &mut usize| {
         if let Some(n) = number(entry, CONNECTIONS_MAX, errors) {
             // Cannot overflow, because `number` checks the maximum.
