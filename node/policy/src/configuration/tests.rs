@@ -504,8 +504,8 @@ async fn unknown_user_of_the_starter_policy_is_not_an_unknown_domain() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/starter");
     let configuration = Configuration::load(&dir).unwrap();
     let server = configuration.definitions.personalities.acls()["mx"];
-    let client = std::net::SocketAddr::from(([9, 9, 9, 9], 4_000));
-    let mut connection = Connection::new(client, (server, 25).into(), crate::Service::Smtp);
+    let client = SocketAddr::from(([9, 9, 9, 9], 4_000));
+    let mut connection = Connection::new(client, (server, 25).into(), Service::Smtp);
     let recipient = Some("nobody@example.edu".to_owned());
     let transaction = Transaction { recipient, ..Transaction::default() };
     let context = simulated::everybody_is_good(client.ip());
