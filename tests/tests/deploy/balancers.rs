@@ -31,7 +31,9 @@ fn configuration_files_are_valid() {
         good("haproxy", &["-c", "-dW", "-f", file]);
     }
     good("bird", &["-p", "-c", "deploy/anycast/bird.conf"]);
-    good("keepalived", &["-t", "-f", "deploy/ipvs/keepalived.conf"]);
+    // keepalived looks for the interface that the file names.
+    let check = "ip link add eth0 type veth && keepalived -t -f deploy/ipvs/keepalived.conf";
+    good("unshare", &["--net", "sh", "-c", check]);
     for script in [
         "deploy/anycast/ppsw-anycast",
         "deploy/systemd/ppswd-drain",
