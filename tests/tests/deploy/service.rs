@@ -44,13 +44,13 @@ fn packaged_files_exist() {
     let Some((_, package)) = manifest.split_once("[package.metadata.deb]") else {
         panic!("node/Cargo.toml has no [package.metadata.deb]")
     };
-    let source = Regex::new(r#"(?m)^    \["\.\./([^"*]+)"#).unwrap();
+    let source = Regex::new(r#"(?m)^    \["\.\./([^"]+)"#).unwrap();
     let sources: Vec<_> = source.captures_iter(package).map(|found| found[1].to_owned()).collect();
     assert!(sources.len() > 5, "{sources:?}");
     // `deploy/debian/build` creates the files below `target/`.
     for path in sources.iter().filter(|path| !path.starts_with("target/")) {
-        // A link may lead to a place in the package.
-        let there = root().join(path).symlink_metadata().is_ok();
+        // The shell expands patterns. A link may lead to a place in the package.
+        let there = run("sh", &["-c", &format!("ls -d {path}")]).status.success();
         assert!(there, "node/Cargo.toml: {path} does not exist");
     }
     // The package installs scripts where the units expect them.
