@@ -43,7 +43,11 @@ fn drained_node_leads_nothing_and_no_message_waits() {
     assert_eq!(code, 0, "{text}");
     assert!(text.contains("safe to stop"), "{text}");
     let leaders = cluster.leaders();
-    assert!(leaders.iter().all(|(_, leader)| *leader != 2 && *leader != 0), "{leaders:?}");
+    assert!(leaders.iter().all(|(_, leader)| *leader != 2), "{leaders:?}");
+    // The status learns of a new leader a moment later.
+    wait_for("a leader for each partition", LATE, || {
+        cluster.leaders().iter().all(|(_, leader)| *leader != 0).then_some(())
+    });
     assert_eq!(ppsw_tests::cluster::http_status(cluster.node(2).http, "/readyz"), Some(503));
     taken(load.taken() + 200);
 
