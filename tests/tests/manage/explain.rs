@@ -84,7 +84,7 @@ fn dry_runs_explain_decisions() {
             "< 354 ",
             "> .\n    data of acl \"mx\":\n",
             "control authentication-results\n",
-            "dmarc=\"reject\": no (DMARC of example.org: none)\n",
+            "dmarc=\"reject permerror\": no (DMARC of example.org: none)\n",
             "< 250 2.0.0 OK id=",
         ] {
             assert_eq!(text.matches(expected).count(), 1, "{expected} in:\n{text}");
