@@ -10,7 +10,7 @@ use std::{
     process::Command,
 };
 
-use crate::stores::id_of;
+use crate::process::id_of;
 
 /// The `mail_owner` and the `setgid_group`. Every Debian system has both.
 const OWNER: &str = "daemon";

@@ -120,3 +120,14 @@ pub fn cpu_time(pid: u32) -> Duration {
 fn to_pid(pid: u32) -> Pid {
     Pid::from_raw(i32::try_from(pid).unwrap()).unwrap()
 }
+
+/// Returns the numeric ID of a name in `/etc/passwd` or `/etc/group`: the third field of both.
+pub(crate) fn id_of(file: &str, name: &str) -> u32 {
+    let text = std::fs::read_to_string(file).unwrap();
+    text.lines()
+        .map(|line| line.split(':').collect::<Vec<_>>())
+        .find(|fields| fields.first() == Some(&name))
+        .unwrap_or_else(|| panic!("{name} is not in {file}: tests/run installs what makes it"))[2]
+        .parse()
+        .unwrap()
+}

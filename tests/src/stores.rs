@@ -15,7 +15,7 @@ use crate::{
     client::Client,
     corpus::without_field,
     imap::Imap,
-    process::{GroupGuard, Guard},
+    process::{GroupGuard, Guard, id_of},
     sink::{ID_FIELD, field},
     wait_for,
 };
@@ -246,15 +246,4 @@ fn is_message(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     name.strip_suffix('.')
         .is_some_and(|number| !number.is_empty() && number.bytes().all(|b| b.is_ascii_digit()))
-}
-
-/// Returns the numeric ID of a name in `/etc/passwd` or `/etc/group`: the third field of both.
-pub(crate) fn id_of(file: &str, name: &str) -> u32 {
-    let text = std::fs::read_to_string(PathBuf::from(file)).unwrap();
-    text.lines()
-        .map(|line| line.split(':').collect::<Vec<_>>())
-        .find(|fields| fields.first() == Some(&name))
-        .unwrap_or_else(|| panic!("{name} is not in {file}: tests/run installs what makes it"))[2]
-        .parse()
-        .unwrap()
 }

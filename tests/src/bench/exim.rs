@@ -10,8 +10,8 @@ use std::{
 
 use super::{Server, Syncs, listens, meter::family, no_files};
 use crate::{
-    process::GroupGuard,
-    stores::{exim, id_of},
+    process::{GroupGuard, id_of},
+    stores::exim,
 };
 
 /// User that is compiled into Exim.

@@ -10,8 +10,8 @@ use std::{
 
 use super::{ANSWERS, Network, maildir, read, subdirectory, submit};
 use crate::{
-    process::Guard,
-    stores::{exim, id_of},
+    process::{Guard, id_of},
+    stores::exim,
 };
 
 /// `mail.phy.cam.ac.uk`, `mail.eng.private.cam.ac.uk`, `mta0.cl.private.cam.ac.uk`, `mta1.cl.private.cam.ac.uk`.

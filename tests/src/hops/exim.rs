@@ -6,8 +6,8 @@ use tempfile::TempDir;
 
 use super::{directory_of, maildir, open_directory, wait_for_listener};
 use crate::{
-    process::GroupGuard,
-    stores::{exim, id_of},
+    process::{GroupGuard, id_of},
+    stores::exim,
 };
 
 /// User that is compiled into Exim.

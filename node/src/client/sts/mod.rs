@@ -160,8 +160,8 @@ impl StsPolicies {
         let id = records.as_deref().ok().and_then(policy::id);
         if let Some(id) = &id
             && self.is_new(domain, id)
-            && let Some(fetching) = self.change(domain, |known| Arc::clone(&known.fetching))
         {
+            let fetching = self.change(domain, |known| Arc::clone(&known.fetching));
             let _one = fetching.lock().await;
             if self.is_new(domain, id)
                 && let Err(why) = self.fetch(domain, id).await
@@ -276,19 +276,22 @@ impl StsPolicies {
         });
     }
 
-    /// Changes what is known about a domain. `None`: there is no room for another one, and its policy
-    /// is ignored.
-    fn change<T>(&self, domain: &str, change: impl FnOnce(&mut Known) -> T) -> Option<T> {
+    /// Changes what is known about a domain. If the cache is full, the policy that has not been
+    /// needed for the longest time makes room. Otherwise strangers could fill the cache, through
+    /// sender callouts, and switch MTA-STS off for all other domains.
+    fn change<T>(&self, domain: &str, change: impl FnOnce(&mut Known) -> T) -> T {
         let now = self.0.clock.now();
         let mut known = self.lock();
         if known.len() >= HOSTS_KNOWN_MAX && !known.contains_key(domain) {
             let is_valid = |known: &Known| Some(now.0 < known.policy.as_ref()?.1.expires_ms);
             known.retain(|_, known| is_valid(known).unwrap_or(false));
-            if known.len() >= HOSTS_KNOWN_MAX {
-                return None;
+            let oldest =
+                known.iter().min_by_key(|(_, known)| known.used).map(|(name, _)| name.clone());
+            if let Some(oldest) = oldest.filter(|_| known.len() >= HOSTS_KNOWN_MAX) {
+                known.remove(&oldest);
             }
         }
-        Some(change(known.entry(domain.to_owned()).or_default()))
+        change(known.entry(domain.to_owned()).or_default())
     }
 
     /// Takes a policy that another node has fetched, or that was known before a restart.

@@ -112,7 +112,8 @@ impl Builder<'_, '_> {
         errors_to: &str,
     ) -> Option<Router> {
         let to = To::Lines(self.template(table)?);
-        let action = Action::Redirect { to, allow_fail: false, check_ancestor: true, one_time: true };
+        let action =
+            Action::Redirect { to, allow_fail: false, check_ancestor: true, one_time: true };
         let (affix, errors_to) = (Some(with_suffixes(suffixes)), Some(self.template(errors_to)?));
         Some(Router { affix, errors_to, ..self.router(part, action) })
     }
