@@ -1,12 +1,13 @@
 //! Standing rules of operators for messages that come to delivery. A rule replaces the attempt by
 //! something else, or suspends a destination. Mail of locked users waits in the same way.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures::{StreamExt as _, stream};
 use ppsw_control::{Order, Suspension, Verb, state::canonical_user};
 use ppsw_mail::AddrSpec;
 use ppsw_spool::{
+    PartitionId,
     env::UnixMs,
     queue::{Delivered, MessageId, MessageState, Outcome, QueuedMessage, Replica, Verdict},
 };
@@ -24,6 +25,9 @@ use crate::sys::limits::OPERATE_TIMEOUT;
 
 /// How often a node checks whether a suspension has ended. For people, mail then goes out at once.
 const STANDING_POLL: Duration = Duration::from_secs(1);
+
+/// Polls for which the end of a suspension is remembered. An election takes a few seconds.
+const RESUMPTION_POLLS: u32 = 60;
 
 /// Messages that are made due in parallel after a suspension. A hundred thousand take seconds, and
 /// other proposals still have room.
@@ -138,6 +142,7 @@ pub(super) fn suspend(context: &DeliveryContext, plan: &mut Plan) {
 /// Makes mail due soon after the suspension of its destination, or the lock of its user, has ended.
 /// Never returns.
 pub(super) async fn follow_suspensions(context: &DeliveryContext) {
+    let mut pending: Vec<Resumption> = Vec::new();
     loop {
         sleep(STANDING_POLL).await;
         let now = context.parts.clock.now();
@@ -145,60 +150,90 @@ pub(super) async fn follow_suspensions(context: &DeliveryContext) {
         let locked = active_rules.locks.users(now);
         let ended: Vec<String> =
             context.locked().extract_if(.., |user| !locked.contains(user)).collect();
-        // Another node may have deferred their mail.
+        // Another node may have deferred the mail, and this one may lead it by the end.
         context.locked().extend(locked);
-        for user in ended {
-            let name = user.clone();
-            let of_user = move |message: &QueuedMessage| {
-                canonical_user(&message.envelope.origin.authenticated) == name
-            };
-            let count = resume(context, now, of_user).await;
-            info!(user, count, "lock ended");
-        }
+        pending.extend(ended.into_iter().map(|user| Resumption::new(Cause::Lock(user))));
         let suspending = active_rules.suspending(now);
         let ended: Vec<u64> =
             context.suspended_by().extract_if(.., |rule| !suspending.contains(rule)).collect();
-        for rule in ended {
-            let of_rule = move |message: &QueuedMessage| {
+        context.suspended_by().extend(suspending);
+        pending.extend(ended.into_iter().map(|rule| Resumption::new(Cause::Suspension(rule))));
+        for resumption in &mut pending {
+            resumption.advance(context, now).await;
+        }
+        pending.retain(|resumption| resumption.polls < RESUMPTION_POLLS);
+    }
+}
+
+/// The reason why messages have waited.
+#[derive(Clone, Debug)]
+enum Cause {
+    Lock(String),
+    Suspension(u64),
+}
+
+impl Cause {
+    fn has_delayed(&self, message: &QueuedMessage) -> bool {
+        match self {
+            Self::Lock(user) => canonical_user(&message.envelope.origin.authenticated) == *user,
+            Self::Suspension(rule) => {
                 let mut open = message.recipients.iter().filter(|attempt| attempt.is_open());
-                open.any(|attempt| Suspension::is_by(rule, &attempt.last_error))
-            };
-            let count = resume(context, now, of_rule).await;
-            info!(rule, count, "suspension ended");
+                open.any(|attempt| Suspension::is_by(*rule, &attempt.last_error))
+            }
         }
     }
 }
 
-/// Makes those queued messages due for which `waited` is true, and returns their number.
-async fn resume(
-    context: &DeliveryContext,
-    now: UnixMs,
-    waited: impl Fn(&QueuedMessage) -> bool + Clone + Send + 'static,
-) -> usize {
-    let mut count = 0;
-    for replica in context.parts.queues.partitions() {
-        if !replica.may_deliver() {
-            continue;
-        }
-        let (looked, waited) = (Arc::clone(&replica), waited.clone());
-        // A search through a long queue takes a while.
-        let kept = tokio::task::spawn_blocking(move || {
-            let queued = looked.messages().filter(|message| message.state == MessageState::Queued);
-            queued.filter(|message| waited(message)).map(|message| message.id).collect()
-        });
-        let kept: Vec<MessageId> = kept.await.unwrap_or_default();
-        count += kept.len();
-        // Each message needs its own log entry. In parallel, the entries share syncs.
-        let release = async |id| {
-            // A release would also end a hold that has begun since the search.
-            if replica.get(id).is_none_or(|message| message.state != MessageState::Queued) {
-                return;
-            }
-            if let Err(why) = done(replica.release(id, Some(now), OPERATE_TIMEOUT).await) {
-                info!(%id, "cannot schedule an immediate retry: {why}");
-            }
-        };
-        stream::iter(kept).for_each_concurrent(RESUMED_AT_ONCE, release).await;
+/// A lock or a suspension that has ended. It is remembered for a while, because a partition may be
+/// between two leaders at that moment.
+struct Resumption {
+    cause: Cause,
+    resumed: BTreeSet<PartitionId>,
+    polls: u32,
+}
+
+impl Resumption {
+    const fn new(cause: Cause) -> Self {
+        Self { cause, resumed: BTreeSet::new(), polls: 0 }
     }
+
+    /// Makes the delayed mail due, once in each partition that this node may deliver.
+    async fn advance(&mut self, context: &DeliveryContext, now: UnixMs) {
+        let mut count = 0;
+        for replica in context.parts.queues.partitions() {
+            if replica.may_deliver() && self.resumed.insert(replica.id()) {
+                count += resume(&replica, now, self.cause.clone()).await;
+            }
+        }
+        match &self.cause {
+            _ if self.polls > 0 && count == 0 => {}
+            Cause::Lock(user) => info!(user, count, "lock ended"),
+            Cause::Suspension(rule) => info!(rule, count, "suspension ended"),
+        }
+        self.polls += 1;
+    }
+}
+
+/// Makes the queued messages of a partition due that `cause` has delayed, and returns their number.
+async fn resume(replica: &Arc<Replica>, now: UnixMs, cause: Cause) -> usize {
+    let looked = Arc::clone(replica);
+    // A search through a long queue takes a while.
+    let kept = tokio::task::spawn_blocking(move || {
+        let queued = looked.messages().filter(|message| message.state == MessageState::Queued);
+        queued.filter(|message| cause.has_delayed(message)).map(|message| message.id).collect()
+    });
+    let kept: Vec<MessageId> = kept.await.unwrap_or_default();
+    let count = kept.len();
+    // Each message needs its own log entry. In parallel, the entries share syncs.
+    let release = async |id| {
+        // A release would also end a hold that has begun since the search.
+        if replica.get(id).is_none_or(|message| message.state != MessageState::Queued) {
+            return;
+        }
+        if let Err(why) = done(replica.release(id, Some(now), OPERATE_TIMEOUT).await) {
+            info!(%id, "cannot schedule an immediate retry: {why}");
+        }
+    };
+    stream::iter(kept).for_each_concurrent(RESUMED_AT_ONCE, release).await;
     count
 }

@@ -67,12 +67,12 @@ impl ListDeps {
         by: &str,
         explanation: &str,
     ) -> Result<bool, String> {
-        let verb = match decision {
-            Decision::Approve => Verb::Release,
-            Decision::Discard => Verb::Drop,
-            Decision::Reject => Verb::Reject { explanation: explanation.to_owned() },
+        let (verb, done) = match decision {
+            Decision::Approve => (Verb::Release, "approved"),
+            Decision::Discard => (Verb::Drop, "discarded"),
+            Decision::Reject => (Verb::Reject { explanation: explanation.to_owned() }, "rejected"),
         };
-        let reason = format!("rejected by a moderator of {}", list.address());
+        let reason = format!("{done} by a moderator of {}", list.address());
         let wanted = Wanted { verb, by: format!("moderator {by}"), reason };
         for recipient in [list.other("outgoing"), list.other("confirm+*")] {
             if self.plane.decide(id.to_string(), recipient, &wanted).await? {
