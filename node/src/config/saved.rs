@@ -78,7 +78,7 @@ const CHANGES: [(&str, Change, Expected); 22] = [
     (
         "indented",
         |text| text.lines().fold(String::new(), |all, line| all + "  " + line + "\n").into_bytes(),
-        Error(&["begins with a blank"]),
+        Error(&["begins with a space"]),
     ),
     (
         "typographic quotation marks",

@@ -46,7 +46,7 @@ impl Relay {
         // The load of the machine comes from other tests, and must not stop deliveries.
         for limit in ["smtp_load_reserve 15", "queue_only_load 10", "deliver_queue_load_max 20"] {
             assert!(text.contains(limit), "{limit}");
-            text = text.replace(limit, &format!("{limit}000"));
+            text = text.replace(limit, &format!("{limit}00"));
         }
         std::fs::write(&policy, text).unwrap();
         let hills = config.join("domains/hills.cam.ac.uk/aliases");

@@ -26,6 +26,25 @@ const MARK: &str = "open";
 /// Records are written in groups, so that they need little memory.
 const BATCH_RECORDS: usize = 10_000;
 
+/// How often, and at which interval, opening is tried again while the store is locked.
+const OPEN_RETRIES: u32 = 100;
+const OPEN_PAUSE: std::time::Duration = std::time::Duration::from_millis(20);
+
+/// Opens the store. After the previous use, sled's threads may hold its lock a little longer.
+#[allow(clippy::disallowed_methods, reason = "this runs on a blocking thread")]
+fn open(config: &sled::Config) -> sled::Result<sled::Db> {
+    for _ in 0..OPEN_RETRIES {
+        match config.open() {
+            // sled reports the lock with this kind, and passes on errors of the disk with their own.
+            Err(sled::Error::Io(error)) if error.kind() == io::ErrorKind::Other => {
+                std::thread::sleep(OPEN_PAUSE);
+            }
+            opened => return opened,
+        }
+    }
+    config.open()
+}
+
 pub(super) struct Store {
     dir: PathBuf,
     /// One process opens the store once.
@@ -103,7 +122,7 @@ impl Store {
             .cache_capacity(CACHE_BYTES)
             .mode(sled::Mode::LowSpace)
             .flush_every_ms(None);
-        let store = config.open()?;
+        let store = open(&config)?;
         let result = work(&store)?;
         store.flush()?;
         let bytes = store.size_on_disk()?;
