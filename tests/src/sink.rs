@@ -95,7 +95,16 @@ pub fn field(content: &[u8], name: &str) -> Option<String> {
             return None;
         }
         if found.eq_ignore_ascii_case(name) {
-            return Some(value.trim().to_owned());
+            let mut value = value.trim().to_owned();
+            // Subjects are compared as texts, so their folding must not matter.
+            while let Some((more, after)) = split_line(rest)
+                && name == "Subject"
+                && more.starts_with([' ', '\t'])
+            {
+                value.push_str(&more);
+                rest = after;
+            }
+            return Some(value);
         }
     }
     None
