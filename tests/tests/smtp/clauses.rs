@@ -216,8 +216,8 @@ fn without_enhanced_code(line: &str) -> &str {
 fn try_nothing(config: &Path) {
     let path = config.join("policy.kdl");
     let policy = std::fs::read_to_string(&path).unwrap();
-    assert!(policy.contains("queue_only_load 10000"));
-    std::fs::write(path, policy.replace("queue_only_load 10000", "queue_only_load 0")).unwrap();
+    assert!(policy.contains("queue_only_load 1000"));
+    std::fs::write(path, policy.replace("queue_only_load 1000", "queue_only_load 0")).unwrap();
 }
 
 /// Keeps a processor busy until the load average needs minutes to fall back to 0.
