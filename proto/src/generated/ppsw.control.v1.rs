@@ -182,7 +182,7 @@ pub struct SetHttpsDomain {
     pub url: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub user: ::prost::alloc::string::String,
-    /// See control/src/https.rs; begins with its own version.
+    /// See control/src/secrets/vault.rs; begins with its own version.
     #[prost(bytes = "bytes", tag = "4")]
     pub sealed_password: ::prost::bytes::Bytes,
     /// Authorities to trust instead of those of the web; empty: none.
