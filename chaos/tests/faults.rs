@@ -1,4 +1,5 @@
-//! Tests the harness itself: it must report a violation for each deliberate bug.
+//! Tests the harness itself: it must report a violation for each deliberate bug. `sim.rs` shows that it reports none
+//! without one.
 
 #![cfg(debug_assertions)]
 #![allow(clippy::unwrap_used, reason = "helpers of tests")]
@@ -65,15 +66,4 @@ fn post_that_is_lost_with_its_refused_copy_is_found() {
         item.split_once('.')?.1.parse::<u16>().ok().filter(|recipient| *recipient >= 100)
     };
     assert!(violations.lines().any(|line| behind_a_list(line).is_some()), "{violations}");
-}
-
-/// The other tests prove nothing if the harness also finds violations without a bug.
-#[test]
-fn correct_program_passes() {
-    let output = Command::new(env!("CARGO_BIN_EXE_ppsw-chaos"))
-        .args(["sim", "--seeds", "2"])
-        .output()
-        .unwrap();
-    println!("{}", String::from_utf8_lossy(&output.stdout));
-    assert!(output.status.success());
 }

@@ -1,5 +1,5 @@
 //! Runs each seed in a process of its own. A preloaded library derives all randomness in it from
-//! the seed.
+//! the seed, and stops the real clocks.
 //!
 //! We use our own library, because existing ones replace the clock and system calls in ways that
 //! need `unsafe` here, and a few lines of C are enough.
@@ -15,8 +15,8 @@ use tempfile::TempDir;
 
 use super::{Outcome, SimArgs, SimError};
 
-/// The C source that replaces `getrandom`.
-const SOURCE: &str = include_str!("../../shim/random.c");
+/// The C source that replaces `getrandom` and `clock_gettime`.
+const SOURCE: &str = include_str!("../../shim/seeded.c");
 
 /// A seed that takes longer than this hangs. Most take seconds.
 const SEED_MAX: Duration = Duration::from_secs(900);
@@ -33,7 +33,7 @@ impl Shim {
     /// If there is no C compiler, or if it fails.
     pub(crate) fn build() -> Result<Self, SimError> {
         let dir = TempDir::new().map_err(SimError::Files)?;
-        let source = dir.path().join("random.c");
+        let source = dir.path().join("seeded.c");
         std::fs::write(&source, SOURCE).map_err(SimError::Files)?;
         let shim = Self { dir };
         let built = Command::new("cc")
@@ -49,7 +49,7 @@ impl Shim {
     }
 
     fn library(&self) -> PathBuf {
-        self.dir.path().join("librandom.so")
+        self.dir.path().join("libseeded.so")
     }
 
     fn path(&self) -> &Path {

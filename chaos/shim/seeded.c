@@ -1,10 +1,15 @@
-/* Makes a process deterministic: getrandom() gives the numbers of a generator that PPSW_SIM_SEED seeds.
- * Preloaded by `ppsw-chaos sim`. Everything random in the simulated nodes comes from there in the end: election
- * time-outs, thread_rng, the order of hash maps, select!. Not for secrets. */
+/* Makes a process deterministic. Preloaded by `ppsw-chaos sim`.
+ *
+ * getrandom() gives the numbers of a generator that PPSW_SIM_SEED seeds. Everything random in the simulated nodes comes
+ * from there in the end: election time-outs, thread_rng, the order of hash maps, select!. Not for secrets.
+ *
+ * The real clocks stand still. The nodes use simulated time, but some libraries do not: HTTP/2 forgets a reset stream
+ * after a real second, so a run would depend on how busy the machine is. */
 
 #include <stdint.h>
 #include <stdlib.h>
 #include <sys/types.h>
+#include <time.h>
 
 static uint64_t state;
 static int seeded;
@@ -33,4 +38,11 @@ ssize_t getrandom(void *buffer, size_t length, unsigned int flags) {
         to[i] = (unsigned char)(bits >> (i % 8 * 8));
     }
     return (ssize_t)length;
+}
+
+int clock_gettime(clockid_t clock, struct timespec *now) {
+    (void)clock;
+    now->tv_sec = 1800000000;
+    now->tv_nsec = 0;
+    return 0;
 }
