@@ -131,7 +131,11 @@ fn main() -> ExitCode {
     let json = args.json;
     // Fails only if a provider is already installed, and nothing else installs one.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+    // The connection has a thread of its own. A node closes it if a ping is not answered within a second, and a command
+    // can be busy for longer: with a large table, or with output that nobody reads yet.
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
+    let runtime = match runtime {
         Ok(runtime) => runtime,
         Err(error) => {
             eprintln!("ppswctl: cannot start: {error}");
