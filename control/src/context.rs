@@ -297,7 +297,7 @@ impl Context {
     pub(crate) fn tables_report(&self) -> pb::TablesReport {
         let running = self.store.running();
         let compiled = self.hooks.running();
-        let sizes = self.store.sizes(compiled.as_deref());
+        let sizes = self.store.sizes(compiled.as_deref(), self.clock.instant());
         pb::TablesReport {
             version: running.version,
             generation: running.generation,

@@ -45,7 +45,7 @@ pub(crate) fn read_optional(path: &Path) -> io::Result<Option<String>> {
 ///
 /// # Errors
 /// The text names the file.
-pub(crate) fn write(path: &Path, text: &str, access: Access) -> io::Result<()> {
+pub(crate) fn write(path: &Path, content: impl AsRef<[u8]>, access: Access) -> io::Result<()> {
     let mut fresh = path.as_os_str().to_owned();
     fresh.push(".new");
     let fresh = Path::new(&fresh);
@@ -54,7 +54,7 @@ pub(crate) fn write(path: &Path, text: &str, access: Access) -> io::Result<()> {
         let _ = fs::remove_file(fresh);
         let mut file =
             fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(fresh)?;
-        file.write_all(text.as_bytes())?;
+        file.write_all(content.as_ref())?;
         file.sync_all()?;
         fs::rename(fresh, path)?;
         sync_parent(path)

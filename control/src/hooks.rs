@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use futures::stream::BoxStream;
 use ppsw_proto::control as pb;
 use ppsw_spool::{
@@ -12,7 +13,10 @@ use ppsw_spool::{
 };
 use tonic::Status;
 
-use crate::{state::operate::Wanted, versions::Files};
+use crate::{
+    state::operate::Wanted,
+    versions::{Files, Review},
+};
 
 /// The functions of the node that the control plane calls.
 pub trait NodeHooks:
@@ -155,6 +159,10 @@ pub trait ConfigurationHooks: Send + Sync + 'static {
         after: Option<&[u8]>,
         limit: usize,
     ) -> pb::FileDiff;
+    /// Removes what is too old from the history of a domain or list.
+    fn trim_history(&self, history: Bytes, _now: UnixMs) -> Bytes {
+        history
+    }
     /// Returns the managed domains, or only the one with this name.
     ///
     /// # Errors
@@ -263,6 +271,19 @@ pub trait Compiled: Send + Sync + 'static {
     fn entries(&self) -> u64 {
         self.tables().iter().map(|(_, entries)| entries).sum()
     }
+    /// Returns the number of entries in the table at a path.
+    fn entries_of(&self, path: &str) -> u64;
+    /// Returns a configuration in which a table of a domain or list has another content. The cost depends only on the
+    /// size of that table. Blocks.
+    ///
+    /// # Errors
+    /// The errors in the content.
+    fn with_table(
+        &self,
+        path: &str,
+        content: &[u8],
+        review: &Review,
+    ) -> Result<Arc<dyn Compiled>, CompileError>;
     /// Returns the memory that the tables need.
     fn bytes(&self) -> u64;
     /// Returns objections that `--force` can overrule, such as an open relay.

@@ -76,6 +76,9 @@ pub const REASON_BYTES_MAX: usize = 500;
 /// Size of a command's id, which is random.
 pub const COMMAND_ID_BYTES: usize = 16;
 
+/// How long users stay signed in at the web pages, in milliseconds: a working day.
+pub const LOGIN_MS: u64 = 12 * 3_600 * 1_000;
+
 /// Longest URL. Web servers accept 8,000 bytes at most.
 pub const URL_BYTES_MAX: usize = 2048;
 
@@ -104,6 +107,12 @@ pub const PATH_BYTES_MAX: usize = 300;
 
 /// User tables in one change: all tables of a domain and of some lists.
 pub const CHANGE_PATHS_MAX: usize = 100;
+
+/// Largest edit in the journal: some hundred lines with their history. A larger one replaces whole files.
+pub const EDIT_BYTES_MAX: usize = 128 << 10;
+
+/// Size of the journal. It is folded at a quarter of this, so it only fills up if folding fails.
+pub const JOURNAL_BYTES_MAX: usize = 1 << 20;
 
 /// Largest chunk of a blob on the wire: a compromise between wake-ups and memory.
 pub const BLOB_CHUNK_BYTES: usize = 256 << 10;

@@ -76,6 +76,10 @@ pub(crate) fn describe() {
         "Time that this node needed to fetch and compile a new version."
     );
     describe_counter!(
+        "ppsw_tables_edits_total",
+        "Edits of single lines that this node has added to the journal."
+    );
+    describe_counter!(
         "ppsw_tables_pushes_total",
         "Pushes, rollbacks and changes requested from this node."
     );

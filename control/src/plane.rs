@@ -28,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     access::Guard,
     context::{
-        CommandError, Context, PlaneOptions,
+        Context, PlaneOptions,
         recall::{member, recall},
     },
     dial::{self, Dialer},
@@ -46,14 +46,15 @@ use crate::{
         view::{ClusterView, Views},
     },
     state::{
-        CONTROL_GROUP, ControlMachine, DERIVE_LEVEL, State, Versions,
+        CONTROL_GROUP, ControlMachine, DERIVE_LEVEL, JOURNAL_LEVEL, State, Versions,
         operate::Wanted,
         rules::{ActiveRules, RuleCache},
     },
     sync::MutexExt as _,
     tunnel,
     versions::{
-        self, File, NewContents, VersionError, active, files, follow, push, store::VersionStore,
+        self, File, NewContents, NewLines, Stamp, VersionError, active, change, edit, files, fold,
+        follow, store::VersionStore,
     },
 };
 
@@ -192,10 +193,11 @@ impl Plane {
         let agent = tokio::spawn(Agent::new(Arc::clone(&context), book).run());
         let health = tokio::spawn(health::run(Arc::clone(&context)));
         let tables = tokio::spawn(follow::run(Arc::clone(&context), ran));
+        let folds = tokio::spawn(fold::run(Arc::clone(&context)));
         let events = tokio::spawn(observe::run(Arc::clone(&context)));
         let gauges = tokio::spawn(metrics::gauges::run(Arc::clone(&context)));
         let certificates = tokio::spawn(certificates::run(Arc::clone(&context), strangers));
-        let tasks = vec![agent, health, tables, events, gauges, certificates, served];
+        let tasks = vec![agent, health, tables, folds, events, gauges, certificates, served];
         let context = Opaque::new(context);
         Ok(Self { context, views: Views::default(), tasks: Arc::new(Mutex::new(tasks)) })
     }
@@ -418,10 +420,19 @@ impl Plane {
     /// `Refused` with the reason of the state machine. `Peer` if there was no leader or no majority in time: the
     /// change may still be applied later.
     pub async fn command(&self, change: Change) -> Result<Bytes, PlaneError> {
-        self.context.command(change).await.map_err(|error| match error {
-            CommandError::Refused(why) => PlaneError::Refused(why),
-            error @ CommandError::NoMajority(_) => PlaneError::Peer(error.to_string()),
-        })
+        Ok(self.context.command(change).await?)
+    }
+
+    /// Ends a login at the web pages on all nodes. Does nothing while some members cannot do that.
+    ///
+    /// # Errors
+    /// As [`Plane::command`].
+    pub async fn end_login(&self, user: String, login: String) -> Result<(), PlaneError> {
+        if self.supports(JOURNAL_LEVEL) {
+            let end = pb::EndLogin { user, login, now_ms: self.context.now().0 };
+            self.context.command_and_wait(Change::EndLogin(end)).await?;
+        }
+        Ok(())
     }
 
     /// Waits until it is known which configuration this node has to run. Returns true for a pushed version, and false
@@ -458,7 +469,27 @@ impl Plane {
     /// # Errors
     /// `Refused` if the change is not allowed. `Unable` if it is not possible now.
     pub async fn change(&self, new: NewContents) -> Result<versions::Outcome, VersionError> {
-        push::change(&self.context, new).await
+        change::change(&self.context, new).await
+    }
+
+    /// Returns the current point in the history of the state. Take it before reading tables that are to be edited.
+    #[must_use]
+    pub fn stamp(&self) -> Stamp {
+        Stamp(self.context.last_state())
+    }
+
+    /// Changes lines in the tables of a domain or list. Any node can do this.
+    ///
+    /// # Errors
+    /// `Changed` if somebody else has changed the same entries. Otherwise as [`Plane::change`].
+    pub async fn edit(&self, new: NewLines) -> Result<(), VersionError> {
+        edit::edit(&self.context, new).await
+    }
+
+    /// Whether a login at the web pages has ended that began at this revision of the state.
+    #[must_use]
+    pub fn has_login_ended(&self, user: &str, login: &str, revision: u64) -> bool {
+        self.context.last_state().ended_logins.contains(user, login, revision)
     }
 
     /// Lists at most `most` held messages for a recipient, on all nodes that answer.

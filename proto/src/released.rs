@@ -3,10 +3,11 @@
 
 use std::collections::BTreeSet;
 
-const PROTOS: [&str; 6] = [
+const PROTOS: [&str; 7] = [
     include_str!("../proto/control.proto"),
     include_str!("../proto/credentials.proto"),
     include_str!("../proto/https.proto"),
+    include_str!("../proto/journal.proto"),
     include_str!("../proto/mail_log.proto"),
     include_str!("../proto/queue.proto"),
     include_str!("../proto/raft.proto"),

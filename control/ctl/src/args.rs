@@ -352,10 +352,17 @@ pub(crate) enum TablesCommand {
     },
     /// List stored versions and recent changes.
     Versions,
-    /// Compare two versions. `active` is the running configuration, including tables that were set separately.
+    /// Compare two versions. Without arguments, show where the live tables differ from the pushed files.
     Diff {
+        /// A version number, or `pushed` for the files of the active version.
+        #[arg(default_value = "pushed")]
         a: String,
+        /// A version number, or `active` for the live tables, including those that were edited or set separately.
+        #[arg(default_value = "active")]
         b: String,
+        /// Compare only this table, or the tables of `domains/DOMAIN` or `lists/NAME`.
+        #[arg(long, value_parser = NonEmpty::new())]
+        table: Option<String>,
         /// Maximum number of entries to show for each file.
         #[arg(long, default_value_t = 20)]
         limit: u32,
@@ -375,6 +382,12 @@ pub(crate) enum TablesCommand {
         /// Table name, such as `special_routes`, `users/cyrus`, `domains/DOMAIN/aliases` or `lists/NAME/members`.
         table: String,
         key: String,
+    },
+    /// Print a live table with all edits, as a file that can be pushed.
+    Export {
+        /// Table name, as for `get`.
+        #[arg(value_parser = NonEmpty::new())]
+        table: String,
     },
     /// Show the version that each node runs.
     Status,

@@ -254,9 +254,10 @@ async fn operate(args: Args) -> Result<(), Failure> {
                 tables::push(&mut admin, &dir, change, json).await
             }
             TablesCommand::Versions => tables::versions(&mut admin, json).await,
-            TablesCommand::Diff { a, b, limit } => {
-                tables::diff(&mut admin, &a, &b, limit, json).await
+            TablesCommand::Diff { a, b, table, limit } => {
+                tables::diff(&mut admin, [&a, &b], table.as_deref(), limit, json).await
             }
+            TablesCommand::Export { table } => tables::export(&mut admin, &table, json).await,
             TablesCommand::Rollback { version, reason, author } => {
                 let change = tables::Change { author, reason, force: false };
                 tables::roll_back(&mut admin, version, change, json).await

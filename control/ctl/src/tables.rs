@@ -1,4 +1,4 @@
-//! `tables push|versions|diff|rollback|get|status`, and changes of single tables for `domains` and `lists`.
+//! `tables push|versions|diff|rollback|get|export|status`, and changes of single tables for `domains` and `lists`.
 
 use std::{
     path::{Path, PathBuf},
@@ -15,6 +15,9 @@ use ppsw_proto::control::{
 use serde_json::{Value, json};
 
 use crate::{Failure, address::Admin, age::rfc3339};
+
+/// Tables that a push names because it has not replaced them.
+const KEPT_SHOWN: usize = 10;
 
 /// Author and reason of a change, and whether to override safety checks.
 pub(crate) struct Change {
@@ -164,8 +167,11 @@ fn report(done: Done, sent: Option<Value>, as_json: bool) -> Result<(), Failure>
         done.prepared_ms,
         done.took_ms
     );
-    for path in &done.kept {
+    for path in done.kept.iter().take(KEPT_SHOWN) {
         say!("{path} stays as it was set separately");
+    }
+    if done.kept.len() > KEPT_SHOWN {
+        say!("{} tables stay in all: `ppswctl tables diff` shows the differences", done.kept.len());
     }
     for left in &done.behind {
         say!("node {} does not run it yet: {}", left.node, left.why);
@@ -262,13 +268,14 @@ fn merge(into: &mut Value, more: Value) {
 
 pub(crate) async fn diff(
     admin: &mut Admin,
-    a: &str,
-    b: &str,
+    [a, b]: [&str; 2],
+    table: Option<&str>,
     limit: u32,
     as_json: bool,
 ) -> Result<(), Failure> {
-    let (a, b) = (number(a)?, number(b)?);
-    let reply = admin.diff(pb::DiffRequest { a, b, limit }).await?.into_inner();
+    let (a, b) = (number(admin, a).await?, number(admin, b).await?);
+    let path = table.map(path_of).unwrap_or_default();
+    let reply = admin.diff(pb::DiffRequest { a, b, limit, path }).await?.into_inner();
     if as_json {
         let files = reply.files.iter().map(|file| {
             let shown = file.shown.iter().map(
@@ -319,13 +326,39 @@ fn kind(file: &pb::FileDiff) -> &'static str {
 }
 
 /// Parses a version number. 0 stands for the active configuration.
-fn number(text: &str) -> Result<u64, Failure> {
+async fn number(admin: &mut Admin, text: &str) -> Result<u64, Failure> {
     match text {
         "active" => Ok(0),
+        "pushed" => {
+            let reply = admin.list_versions(pb::ListVersionsRequest {}).await?.into_inner();
+            Ok(reply.versions.unwrap_or_default().active)
+        }
         _ => text.parse().ok().filter(|number| *number > 0).ok_or_else(|| {
-            Failure::Usage(format!("{text:?}: expected a version number, or `active`"))
+            Failure::Usage(format!("{text:?}: expected a version number, `pushed` or `active`"))
         }),
     }
+}
+
+fn path_of(table: &str) -> String {
+    let (directory, file) = place(table);
+    format!("{directory}/{file}")
+}
+
+pub(crate) async fn export(admin: &mut Admin, table: &str, as_json: bool) -> Result<(), Failure> {
+    let path = path_of(table);
+    let mut chunks = admin.export(pb::ExportRequest { path: path.clone() }).await?.into_inner();
+    // Nothing is printed before all of it is here, because a part would look like a complete table.
+    let mut content = Vec::new();
+    while let Some(chunk) = chunks.message().await? {
+        content.extend_from_slice(&chunk.data);
+    }
+    let text = String::from_utf8_lossy(&content);
+    if as_json {
+        say!("{}", json!({ "path": path, "text": text }));
+    } else if !text.is_empty() {
+        say!("{}", text.strip_suffix('\n').unwrap_or(&text));
+    }
+    Ok(())
 }
 
 /// Exit code 1 if there is no such entry.

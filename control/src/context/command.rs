@@ -13,6 +13,7 @@ use tonic::Code;
 
 use super::Context;
 use crate::{
+    error::PlaneError,
     limits,
     state::{
         self,
@@ -61,6 +62,15 @@ impl From<CommandError> for tonic::Status {
         match error {
             CommandError::Refused(why) => Self::failed_precondition(why),
             CommandError::NoMajority(_) => Self::unavailable(error.to_string()),
+        }
+    }
+}
+
+impl From<CommandError> for PlaneError {
+    fn from(error: CommandError) -> Self {
+        match error {
+            CommandError::Refused(why) => Self::Refused(why),
+            CommandError::NoMajority(_) => Self::Peer(error.to_string()),
         }
     }
 }

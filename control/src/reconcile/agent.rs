@@ -33,6 +33,9 @@ const MEMBERSHIP_INTERVAL: Duration = Duration::from_secs(3);
 /// How often a node may announce the same name again. Members that run an older program do not store it.
 const NAME_INTERVAL: Duration = Duration::from_secs(60);
 
+/// How often the address book is stored if only its revision has changed.
+const REVISION_INTERVAL: Duration = Duration::from_millis(500);
+
 /// The log of the control group is truncated when it has more entries than this.
 const CHECKPOINT_ENTRIES: u64 = 512;
 
@@ -48,6 +51,8 @@ pub(crate) struct Agent {
     /// Whether the node was last told to drain.
     reported_drained: bool,
     book: AddressBook,
+    /// When the address book was last stored.
+    stored: Option<Instant>,
     /// A request for the state of another node, although this node has its own.
     state_request: Option<JoinHandle<Option<State>>>,
     last_request: Instant,
@@ -70,6 +75,7 @@ impl Agent {
             drain: None,
             reported_drained: book.drained,
             book,
+            stored: None,
             replayed: false,
             replay_target: None,
             round: 0,
@@ -135,7 +141,7 @@ impl Agent {
         let known = self.context.state().revision.max(self.book.revision);
         let newer = |state: &Arc<State>| state.known() && state.revision >= known;
         let Some(fresh) = fresh.filter(newer) else { return };
-        if *self.context.state() != *fresh {
+        if self.context.state().revision != fresh.revision {
             self.context.state.send_replace(Arc::clone(&fresh));
         }
         self.context.was_drained.store(false, Ordering::Relaxed);
@@ -162,9 +168,17 @@ impl Agent {
     async fn update_book(&mut self, state: &State) {
         let mut book = AddressBook::of(state, self.context.node);
         book.home_made = self.book.home_made;
-        if book == self.book {
+        // Each edit of a table is a revision, and does not deserve a write of its own.
+        let is_recent = |at: Instant| {
+            self.context.clock.instant().saturating_duration_since(at) < REVISION_INTERVAL
+        };
+        let mut stored = self.book.clone();
+        stored.revision = book.revision;
+        let is_same = stored == book;
+        if is_same && (book.revision == self.book.revision || self.stored.is_some_and(is_recent)) {
             return;
         }
+        self.stored = Some(self.context.clock.instant());
         let addresses = book.members.iter().map(|m| (m.id, m.control.clone())).collect();
         self.context.dialer.update(addresses);
         self.store_book(book).await;
@@ -371,6 +385,7 @@ async fn found_cluster(context: &Context) {
 }
 
 /// Requests the state from the other nodes, starting with a different one in each round, until one answers.
+/// `None` if its state is not newer than the one that this node uses.
 async fn fetch_state(context: &Context, round: usize) -> Option<State> {
     let mut others: Vec<NodeId> = context.dialer.known();
     others.retain(|node| *node != context.node);
@@ -378,12 +393,12 @@ async fn fetch_state(context: &Context, round: usize) -> Option<State> {
         let first = round % others.len();
         others.rotate_left(first);
     }
+    let known = context.state().revision;
     for node in others {
         let Some(mut client) = context.dialer.node(node) else { continue };
-        match timeout(limits::REPORT_TIMEOUT, client.state(pb::StateRequest {})).await {
+        match timeout(limits::REPORT_TIMEOUT, client.state(pb::StateRequest { known })).await {
             Ok(Ok(reply)) => {
-                let state = reply.into_inner().state.map(State::from_proto);
-                if let Some(Ok(state)) = state
+                if let Ok(state) = State::from_proto(reply.into_inner().state?)
                     && state.known()
                 {
                     return Some(state);

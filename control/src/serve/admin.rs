@@ -440,7 +440,7 @@ impl Admin for Service {
         &self,
         _: Request<pb::ListVersionsRequest>,
     ) -> Result<Response<pb::ListVersionsReply>, Status> {
-        let versions = Some(self.0.last_state().versions.to_proto());
+        let versions = Some(tables::versions(&self.0, self.0.last_state()).await?);
         Ok(Response::new(pb::ListVersionsReply { versions }))
     }
 
@@ -449,6 +449,15 @@ impl Admin for Service {
         request: Request<pb::DiffRequest>,
     ) -> Result<Response<pb::DiffReply>, Status> {
         tables::diff(&self.0, request.into_inner()).await.map(Response::new)
+    }
+
+    type ExportStream = BoxStream<'static, Result<pb::ExportChunk, Status>>;
+
+    async fn export(
+        &self,
+        request: Request<pb::ExportRequest>,
+    ) -> Result<Response<Self::ExportStream>, Status> {
+        tables::export(&self.0, &request.get_ref().path).await.map(Response::new)
     }
 
     async fn get(

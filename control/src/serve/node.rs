@@ -17,7 +17,7 @@ use crate::{
     secrets,
     state::{BlobHash, operate::Wanted},
     tunnel,
-    versions::{prepare, transfer},
+    versions::{edit, prepare, transfer},
 };
 
 pub(crate) struct Service(pub(crate) Arc<Context>);
@@ -134,9 +134,20 @@ impl Node for Service {
 
     async fn state(
         &self,
-        _: Request<pb::StateRequest>,
+        request: Request<pb::StateRequest>,
     ) -> Result<Response<pb::StateReply>, Status> {
-        Ok(Response::new(pb::StateReply { state: Some(self.0.state().to_proto()) }))
+        let state = self.0.state();
+        // The caller goes on to another node if this one knows nothing.
+        let is_news = state.revision > request.get_ref().known || !state.known();
+        Ok(Response::new(pb::StateReply { state: is_news.then(|| state.to_proto()) }))
+    }
+
+    async fn await_edit(
+        &self,
+        request: Request<pb::AwaitEditRequest>,
+    ) -> Result<Response<pb::AwaitEditReply>, Status> {
+        edit::until_used(&self.0, request.get_ref().number).await;
+        Ok(Response::new(pb::AwaitEditReply {}))
     }
 
     async fn prepare(

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
+use futures::{StreamExt as _, stream, stream::BoxStream};
 use ppsw_proto::control::{self as pb, activate_reply::Result as Wire, file_diff::Kind};
 use tokio::task::spawn_blocking;
 use tonic::{Status, Streaming};
@@ -11,12 +12,14 @@ use crate::{
     context::Context,
     events, limits,
     state::{
-        BlobHash, FileSet, canonical_path,
+        BlobHash, State, canonical_path, is_bookkeeping,
         versions::{NOTHING_YET, not_kept},
     },
     versions::{
-        Expected, NewContent, NewContents, Outcome, VersionError, files,
+        Expected, NewContent, NewContents, Outcome, VersionError, change,
+        files::{self, ActiveFiles},
         manifest::Manifest,
+        prepare,
         push::{self, Push},
         transfer,
     },
@@ -125,7 +128,7 @@ pub(super) async fn change(
     tracing::info!(by, reason, tables = new.len(), "user tables changed");
     let source = pb::Source::Edit;
     let new = NewContents { files: new, by: by.clone(), author, reason, source, force };
-    reply(context, ("change", by), push::change(context, new).await)
+    reply(context, ("change", by), change::change(context, new).await)
 }
 
 async fn uploaded(context: &Context, hash: BlobHash) -> Result<Bytes, Status> {
@@ -140,6 +143,10 @@ fn reply(
     (kind, by): (&'static str, String),
     done: Result<Outcome, VersionError>,
 ) -> Result<pb::ActivateReply, Status> {
+    let done = done.map_err(|error| match error {
+        VersionError::Changed(why) => VersionError::refused(why),
+        other => other,
+    });
     let (result, answer) = match done {
         Ok(Outcome::Activated(activated)) => ("done", Ok(Wire::Activated(activated))),
         Ok(Outcome::Unchanged(active)) => ("unchanged", Ok(Wire::Unchanged(active))),
@@ -155,7 +162,7 @@ fn reply(
             });
             ("refused", Ok(Wire::Refused(pb::Refusal { lines, forcible })))
         }
-        Err(VersionError::Unable(why)) => ("failed", Err(Status::unavailable(why))),
+        Err(error) => ("failed", Err(status(error))),
     };
     metrics::counter!("ppsw_tables_pushes_total", "kind" => kind, "result" => result).increment(1);
     answer.map(|result| pb::ActivateReply { result: Some(result) })
@@ -167,8 +174,14 @@ pub(super) async fn diff(
     request: pb::DiffRequest,
 ) -> Result<pb::DiffReply, Status> {
     let limit = (request.limit as usize).min(DIFF_ENTRIES_MAX);
-    let before = files_of(context, request.a).await?;
-    let after = files_of(context, request.b).await?;
+    let only = canonical_path(request.path.trim_end_matches('/')).into_owned();
+    let wanted = |path: &str| match path.strip_prefix(&only) {
+        Some("") => true,
+        Some(rest) => (only.is_empty() || rest.starts_with('/')) && !is_bookkeeping(path),
+        None => false,
+    };
+    let before = files_of(context, request.a, wanted).await?;
+    let after = files_of(context, request.b, wanted).await?;
     let mut paths: Vec<&String> = before.keys().chain(after.keys()).collect();
     paths.sort_unstable();
     paths.dedup();
@@ -210,47 +223,95 @@ async fn content(context: &Arc<Context>, hash: Option<BlobHash>) -> Result<Optio
     }
 }
 
-/// Returns the files of a version, or the active files for 0.
+/// Returns the wanted files of a version, or the active ones for 0.
 async fn files_of(
     context: &Arc<Context>,
     number: u64,
+    wanted: impl Fn(&str) -> bool + Send,
 ) -> Result<BTreeMap<String, BlobHash>, Status> {
-    let versions = Arc::clone(&context.state().versions);
-    if !versions.any() {
-        return Err(Status::failed_precondition(NOTHING_YET));
+    let active = ActiveFiles::of(context, context.state()).await.map_err(status)?;
+    let mut all = if number == 0 {
+        active.manifest.with(&active.listing.hashes())
+    } else {
+        let hash = active.state.versions.manifest(number);
+        let hash = hash.ok_or_else(|| Status::not_found(not_kept(number)))?;
+        let manifest = prepare::manifest(context, hash, None).await;
+        manifest.map_err(|error| status(error.into()))?.0.with(&BTreeMap::new())
+    };
+    all.retain(|path, _| wanted(path));
+    let mut edited = active.edited();
+    edited.retain(|path, _| number == 0 && wanted(path));
+    let mut contents = Vec::new();
+    for path in edited.into_keys() {
+        let content = active.read(context, path).await.map_err(status)?.unwrap_or_default();
+        all.insert(path.to_owned(), BlobHash::of(&content));
+        contents.push(content);
     }
-    if number == 0 {
-        return files::active(context).await.map_err(status);
-    }
-    let manifest = versions.manifest(number);
-    let manifest = manifest.ok_or_else(|| Status::not_found(not_kept(number)))?;
-    let file_set = FileSet { manifest, changes: BTreeMap::new() };
-    files::of(context, &file_set).await.map_err(status)
+    // The comparison reads blobs. Nothing refers to these, so they are removed in an hour.
+    files::store(context, contents).await.map_err(status)?;
+    Ok(all)
 }
 
 fn status(error: VersionError) -> Status {
     match error {
-        VersionError::Refused { lines, .. } => Status::failed_precondition(lines.join("\n")),
+        VersionError::Refused { .. } | VersionError::Changed(_) => {
+            Status::failed_precondition(error.to_string())
+        }
         VersionError::Unable(why) => Status::unavailable(why),
     }
+}
+
+/// Returns the text of an active file, in chunks.
+pub(super) async fn export(
+    context: &Arc<Context>,
+    path: &str,
+) -> Result<BoxStream<'static, Result<pb::ExportChunk, Status>>, Status> {
+    if !context.state().versions.any() {
+        return Err(Status::failed_precondition(NOTHING_YET));
+    }
+    let file = files::one(context, &canonical_path(path)).await.map_err(status)?;
+    let content = file.ok_or_else(|| no_table(path))?.content;
+    let chunks = content.chunks(limits::BLOB_CHUNK_BYTES).map(|chunk| content.slice_ref(chunk));
+    let chunks: Vec<_> = chunks.map(|data| pb::ExportChunk { data }).collect();
+    Ok(stream::iter(chunks).map(Ok).boxed())
+}
+
+fn no_table(name: &str) -> Status {
+    Status::not_found(format!(
+        "there is no table {name:?}: tables are called special_routes, users/cyrus, domains/DOMAIN/aliases or \
+         lists/NAME/members"
+    ))
+}
+
+/// Returns the versions for operators, with all tables that a push does not replace.
+pub(super) async fn versions(
+    context: &Arc<Context>,
+    state: Arc<State>,
+) -> Result<pb::Versions, Status> {
+    let versions = state.versions.to_proto();
+    if state.versions.listing.is_none() && state.journal.last == 0 {
+        return Ok(versions);
+    }
+    let active = ActiveFiles::of(context, state).await.map_err(status)?;
+    let (mut changes, running) = (active.listing.0.clone(), context.hooks.running());
+    for (path, credit) in active.edited() {
+        let content = active.read(context, path).await.map_err(status)?.unwrap_or_default();
+        let entries = running.as_ref().map_or(0, |running| running.entries_of(path));
+        changes.insert(path.to_owned(), active.describe((path, &content, entries), credit));
+    }
+    Ok(pb::Versions { changes: changes.into_values().collect(), ..versions })
 }
 
 pub(super) fn get(context: &Context, request: &pb::GetRequest) -> Result<pb::GetReply, Status> {
     let running = context.hooks.running();
     let running = running.ok_or_else(|| Status::unavailable("this node is starting"))?;
     let found = running.look_up(&request.table, &request.key);
-    let found = found.ok_or_else(|| {
-        Status::not_found(format!(
-            "there is no table {:?}: tables are called special_routes, users/cyrus, domains/DOMAIN/aliases or \
-             lists/NAME/members",
-            request.table
-        ))
-    })?;
+    let found = found.ok_or_else(|| no_table(&request.table))?;
     let at = context.store.running();
     Ok(pb::GetReply { generation: at.generation, version: at.version, ..found })
 }
 
-pub(super) async fn tables_status(context: &Context) -> pb::TablesStatusReply {
+pub(super) async fn tables_status(context: &Arc<Context>) -> pb::TablesStatusReply {
     let state = context.last_state();
     let reports = context.ask_all(&state).await;
     let nodes = state.members.values().map(|member| pb::NodeTables {
@@ -258,5 +319,8 @@ pub(super) async fn tables_status(context: &Context) -> pb::TablesStatusReply {
         name: member.name.clone(),
         report: reports.get(&member.id).and_then(|report| report.tables.clone()),
     });
-    pb::TablesStatusReply { versions: Some(state.versions.to_proto()), nodes: nodes.collect() }
+    // Operators ask for the status because a node lacks files, so it must not depend on them.
+    let versions = versions(context, Arc::clone(&state)).await;
+    let versions = versions.unwrap_or_else(|_| state.versions.to_proto());
+    pb::TablesStatusReply { versions: Some(versions), nodes: nodes.collect() }
 }

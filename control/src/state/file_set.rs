@@ -34,6 +34,22 @@ pub(crate) fn level_of(path: &str) -> Option<u32> {
     }
 }
 
+/// Returns the directory of the domain or list that a table belongs to, such as `lists/punting`.
+pub(crate) fn owner_of(path: &str) -> Option<&str> {
+    path.rsplit_once('/').map(|(owner, _)| owner).filter(|owner| owner.contains('/'))
+}
+
+/// Whether a table is the history of a domain or list, which mail does not need.
+pub(crate) fn is_history(path: &str) -> bool {
+    owner_of(path).is_some() && path.ends_with("/history")
+}
+
+/// Whether only the cluster writes a table, so that a difference from the pushed version is no news to an operator.
+pub(crate) fn is_bookkeeping(path: &str) -> bool {
+    let is_ours = |name: &&str| path.ends_with(*name);
+    owner_of(path).is_some() && ["/history", "/bounces", "/tokens"].iter().any(is_ours)
+}
+
 /// Whether a path is allowed in a version. Each part consists of `a-z 0-9 . _ -` and does not begin with a dot.
 #[must_use]
 pub(crate) fn is_path(path: &str) -> bool {

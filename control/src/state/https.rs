@@ -121,26 +121,18 @@ impl State {
 
     /// Refuses changes to the aliases of fetched domains, unless they come from a fetch. Also refuses the result of a
     /// late fetch if the domain is no longer fetched.
-    pub(super) fn check_fetched(&self, change: &pb::ChangePaths) -> Result<(), String> {
-        let fetch = change.source() == pb::Source::Https;
-        for path in change.paths.iter().map(|change| change.path.as_str()) {
-            let domain =
-                path.strip_prefix("domains/").and_then(|path| path.strip_suffix("/aliases"));
-            match domain.map(|domain| (domain, self.https_domains.get(domain))) {
-                Some((domain, Some(https))) if !fetch => {
-                    return Err(format!(
-                        "the aliases of {domain} are fetched from {} and cannot be set otherwise: change them there, or \
-                         begin with `ppswctl domains unset {domain}`",
-                        https.url
-                    ));
-                }
-                Some((domain, None)) if fetch => {
-                    return Err(format!("{domain} is no longer fetched"));
-                }
-                _ => {}
-            }
+    pub(crate) fn check_fetched(&self, path: &str, source: pb::Source) -> Result<(), String> {
+        let fetch = source == pb::Source::Https;
+        let domain = path.strip_prefix("domains/").and_then(|path| path.strip_suffix("/aliases"));
+        match domain.map(|domain| (domain, self.https_domains.get(domain))) {
+            Some((domain, Some(https))) if !fetch => Err(format!(
+                "the aliases of {domain} are fetched from {} and cannot be set otherwise: change them there, or begin with \
+                 `ppswctl domains unset {domain}`",
+                https.url
+            )),
+            Some((domain, None)) if fetch => Err(format!("{domain} is no longer fetched")),
+            _ => Ok(()),
         }
-        Ok(())
     }
 
     /// Returns a domain if its settings have not changed since.
@@ -305,16 +297,14 @@ mod tests {
         };
         let (edit, https) = (pb::Source::Edit, pb::Source::Https);
         let aliases = "domains/d.example/aliases";
-        assert!(state.check_fetched(&change(edit, aliases)).is_ok());
-        assert!(
-            state.check_fetched(&change(https, aliases)).unwrap_err().contains("no longer fetched")
-        );
+        assert!(state.check_fetched(aliases, edit).is_ok());
+        assert!(state.check_fetched(aliases, https).unwrap_err().contains("no longer fetched"));
         apply(&mut state, set("https://x.example/", 1_000)).unwrap();
         let why = apply(&mut state, Change::ChangePaths(change(edit, aliases))).unwrap_err();
         assert!(why.contains("https://x.example/") && why.contains("domains unset"), "{why}");
-        assert!(state.check_fetched(&change(https, aliases)).is_ok());
+        assert!(state.check_fetched(aliases, https).is_ok());
         for path in ["domains/d.example/managers", "domains/e.example/aliases", "lists/x/members"] {
-            assert!(state.check_fetched(&change(edit, path)).is_ok(), "{path}");
+            assert!(state.check_fetched(path, edit).is_ok(), "{path}");
         }
     }
 

@@ -85,7 +85,9 @@ impl State {
                  some"
             ));
         }
-        locks.insert(user, lock);
+        let now_ms = lock.since_ms;
+        locks.insert(user.clone(), lock);
+        self.end_all_logins(user, now_ms);
         Ok(())
     }
 

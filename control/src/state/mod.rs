@@ -10,7 +10,9 @@ mod domain;
 mod file_set;
 pub(crate) mod filter;
 mod https;
+pub(crate) mod journal;
 mod locks;
+mod logins;
 mod machine;
 mod members;
 pub(crate) mod operate;
@@ -36,9 +38,10 @@ pub use blob::BlobHash;
 pub(crate) use credentials::MADE_ON_A_NODE;
 pub use domain::{canonical_path, canonical_user};
 pub use file_set::{FileSet, is_table_path};
-pub(crate) use file_set::{is_path, level_of};
+pub(crate) use file_set::{is_bookkeeping, is_history, is_path, level_of, owner_of};
 pub use filter::{Pattern, understood};
 pub use locks::{Locks, lock_text};
+pub use logins::EndedLogins;
 pub use machine::ControlMachine;
 pub use operate::{Verb, Wanted};
 pub use ppsw_mail::{canonical, canonical_address};
@@ -74,6 +77,9 @@ pub const PAGES_LEVEL: u32 = 5;
 /// `OperatePage::searched`.
 pub(crate) const DERIVE_LEVEL: u32 = 6;
 
+/// Level of the journal of edits, of the listing of changed tables, and of ended logins.
+pub(crate) const JOURNAL_LEVEL: u32 = 6;
+
 /// The state of the control group.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct State {
@@ -98,6 +104,8 @@ pub struct State {
     pub https_domains: BTreeMap<String, Arc<pb::HttpsDomain>>,
     /// Versions of policy and tables. Shared between states, because each command copies the state.
     pub versions: Arc<Versions>,
+    /// Edits of tables that are not in their files yet. Shared between states.
+    pub(crate) journal: Arc<journal::Journal>,
     /// Standing rules by number. Shared between states.
     pub standing: Arc<BTreeMap<u64, pb::StandingRule>>,
     last_standing: u64,
@@ -110,6 +118,7 @@ pub struct State {
     /// Members that have a certificate of the CA that signs.
     pub adopted: BTreeSet<NodeId>,
     pub locks: Locks,
+    pub ended_logins: EndedLogins,
     /// Keys that sign mail. Shared between states.
     pub dkim_keys: Arc<dkim::DkimKeys>,
     /// Secrets that mark return paths, the oldest first. Shared between states.
@@ -231,6 +240,9 @@ impl State {
             Some(Change::Readmit(readmit)) => return self.readmit(readmit),
             Some(Change::Activate(activate)) => return self.activate(activate),
             Some(Change::ChangePaths(change)) => return self.change_paths(change),
+            Some(Change::EditTables(edit)) => return self.edit_tables(edit),
+            Some(Change::FoldEdits(fold)) => self.fold_edits(fold),
+            Some(Change::EndLogin(end)) => self.end_login(end),
             Some(Change::StartRemoval(removal)) => self.start_removal(removal),
             Some(Change::FinishRemoval(finish)) => self.finish_removal(&finish),
             Some(Change::RetirePartition(retire)) => self.retire_partition(&retire),
@@ -289,6 +301,8 @@ impl State {
             away: self.away.values().copied().collect(),
             https_domains: self.https_domains.values().map(|d| pb::HttpsDomain::clone(d)).collect(),
             versions: Some(self.versions.to_proto()),
+            journal: self.journal.to_proto(),
+            ended_logins: self.ended_logins.to_proto(),
             standing: self.standing.values().cloned().collect(),
             last_standing: self.last_standing,
             recovery: self.recovery.as_deref().cloned(),
@@ -327,6 +341,8 @@ impl State {
                 .map(|d| (d.domain.clone(), Arc::new(d)))
                 .collect(),
             versions: Arc::new(Versions::from_proto(state.versions.unwrap_or_default())),
+            journal: Arc::new(journal::Journal::from_proto(state.journal.unwrap_or_default())),
+            ended_logins: EndedLogins::new(state.ended_logins),
             standing: Arc::new(state.standing.into_iter().map(|r| (r.id, r)).collect()),
             last_standing: state.last_standing,
             recovery: state.recovery.map(Arc::new),

@@ -11,13 +11,13 @@ use ppsw_proto::control::{self as pb, activate::Version as Which, activation::Ki
 use ppsw_spool::group::Reply;
 use prost::Message;
 
-use super::{BlobHash, FileSet, PAGES_LEVEL, State, check_text, is_table_path};
+use super::{BlobHash, PAGES_LEVEL, State, check_text, is_table_path};
 use crate::limits;
 
 /// User tables that are changed outside of a version. Each needs 150 bytes of the state, which is sent as a whole.
 const CHANGED_PATHS_MAX: usize = 10_000;
 
-/// The same from [`PAGES_LEVEL`] on, when managers of 4,000 lists change four tables of each.
+/// The same from [`PAGES_LEVEL`] on. With a listing, there is no limit.
 const CHANGED_PATHS_OF_PAGES_MAX: usize = 20_000;
 
 /// Paths of a change that the history names.
@@ -41,7 +41,10 @@ pub struct Versions {
     /// Versions that can be rolled back to, by number.
     pub kept: BTreeMap<u64, pb::Version>,
     /// User tables that were changed without a new version, by path. They apply to any active version.
+    /// Empty once there is a `listing`.
     pub changes: BTreeMap<String, pb::ChangedPath>,
+    /// The blob that lists the changed tables from `JOURNAL_LEVEL` on.
+    pub listing: Option<BlobHash>,
     /// Past activations, newest last.
     pub history: VecDeque<pb::Activation>,
 }
@@ -51,15 +54,6 @@ impl Versions {
     #[must_use]
     pub const fn any(&self) -> bool {
         self.generation > 0
-    }
-
-    /// Returns the hashes of the active files. `None` before the first push.
-    #[must_use]
-    pub fn file_set(&self) -> Option<FileSet> {
-        let changes = self.changes.values().filter_map(|change| {
-            Some((change.path.clone(), BlobHash::from_bytes(&change.sha256)?))
-        });
-        Some(FileSet { manifest: self.manifest(self.active)?, changes: changes.collect() })
     }
 
     /// Returns the hash of a version's manifest.
@@ -85,6 +79,7 @@ impl Versions {
             kept: self.kept.values().cloned().collect(),
             changes: self.changes.values().cloned().collect(),
             history: self.history.iter().cloned().collect(),
+            listing: self.listing.map(BlobHash::to_bytes).unwrap_or_default(),
         }
     }
 
@@ -98,6 +93,7 @@ impl Versions {
             kept: versions.kept.into_iter().map(|version| (version.number, version)).collect(),
             changes: versions.changes.into_iter().map(|c| (c.path.clone(), c)).collect(),
             history: versions.history.into(),
+            listing: BlobHash::from_bytes(&versions.listing),
         }
     }
 
@@ -168,9 +164,9 @@ impl Versions {
             return Err("a change without the hash of its content".to_owned());
         }
         let new = paths.iter().filter(|c| !self.changes.contains_key(&c.path)).count();
-        if self.changes.len() + new > changed_max {
+        if change.relist.is_none() && self.changes.len() + new > changed_max {
             return Err(format!(
-                "{} user tables are changed already: make them part of a version with a push and `reset`",
+                "{} user tables are changed already, which is the limit of older nodes: update ppswd on all nodes",
                 self.changes.len()
             ));
         }
@@ -184,6 +180,10 @@ impl Versions {
             id: change.id,
             ..pb::Activation::default()
         };
+        if let Some(relist) = &change.relist {
+            self.relist(relist);
+            return Ok(self.record(activation));
+        }
         for change in paths {
             if change.sha256.is_empty() {
                 self.changes.remove(&change.path);
@@ -201,6 +201,18 @@ impl Versions {
             self.changes.insert(change.path, changed);
         }
         Ok(self.record(activation))
+    }
+
+    pub(super) fn relist(&mut self, relist: &pb::Relist) {
+        self.listing = BlobHash::from_bytes(&relist.after);
+        self.changes.clear();
+    }
+
+    /// Whether there was no push or rollback after a generation, but only changes of single tables.
+    pub(crate) fn is_same_version(&self, generation: u64) -> bool {
+        let changes = self.history.iter().rev().take_while(|done| done.kind() == Kind::Change);
+        (self.generation.saturating_sub(changes.count() as u64)..=self.generation)
+            .contains(&generation)
     }
 
     /// Finds the result of a command that was applied before.
@@ -254,12 +266,23 @@ impl State {
     }
 
     pub(super) fn change_paths(&mut self, change: pb::ChangePaths) -> Reply {
-        if let Err(why) = self.check_fetched(&change) {
+        let paths: Vec<String> = change.paths.iter().map(|one| one.path.clone()).collect();
+        let is_new = self.versions.find_done(&change.id).is_none();
+        let mut checked =
+            paths.iter().try_for_each(|path| self.check_fetched(path, change.source()));
+        if is_new {
+            checked = checked.and_then(|()| self.check_relist(change.relist.as_ref(), &paths));
+        }
+        if let Err(why) = checked {
             return Reply::Refused(why);
         }
         let has_pages = self.require_level(PAGES_LEVEL).is_ok();
         let most = if has_pages { CHANGED_PATHS_OF_PAGES_MAX } else { CHANGED_PATHS_MAX };
-        self.change_versions(|versions| versions.change(change, most))
+        let reply = self.change_versions(|versions| versions.change(change, most));
+        if is_new && !matches!(reply, Reply::Refused(_)) {
+            Arc::make_mut(&mut self.journal).forget(&paths);
+        }
+        reply
     }
 
     fn change_versions(
@@ -307,7 +330,7 @@ pub(crate) fn describe(activation: &pb::Activation) -> String {
     format!("{what} by {who}{at}: {}", credit.reason)
 }
 
-fn checked_credit(id: &Bytes, credit: Option<pb::Credit>) -> Result<pb::Credit, String> {
+pub(super) fn checked_credit(id: &Bytes, credit: Option<pb::Credit>) -> Result<pb::Credit, String> {
     let credit = credit.unwrap_or_default();
     check_credit(&credit)?;
     if id.len() != limits::COMMAND_ID_BYTES {

@@ -1,16 +1,18 @@
-//! The file `active` in the data directory, which stores the last version that ran. With it, a node can serve before
-//! it has reached the control group.
+//! The files `active` and `edits` in the data directory, which store the last version that ran and the journal of
+//! edits on top of it. With them, a node can serve before it has reached the control group.
 
-use std::{collections::BTreeMap, io, path::Path};
+use std::{collections::BTreeMap, io, path::Path, sync::Arc};
 
+use ppsw_proto::control as pb;
 use ppsw_spool::env::UnixMs;
+use prost::Message;
 use serde::{Deserialize, Serialize};
 
 use super::{BlobHash, manifest::Manifest, store::RunningVersion};
 use crate::{
     files::{self, Access},
     limits,
-    state::FileSet,
+    state::{FileSet, State},
 };
 
 /// Format of the file.
@@ -85,8 +87,9 @@ fn load(data: &Path) -> io::Result<Option<RunningVersion>> {
     Ok(Some(RunningVersion {
         generation: record.generation,
         version: record.version,
-        file_set: Some(FileSet { manifest: hash(&record.manifest)?, changes }),
+        file_set: Some(Arc::new(FileSet { manifest: hash(&record.manifest)?, changes })),
         since: UnixMs(record.since_ms),
+        ..RunningVersion::default()
     }))
 }
 
@@ -108,6 +111,26 @@ pub(crate) fn store(data: &Path, running: &RunningVersion) -> io::Result<()> {
     files::write(&data.join("active"), &text, Access::Public)
 }
 
+/// Stores the versions and the journal of a state durably.
+///
+/// # Errors
+/// If the file cannot be written.
+pub(crate) fn store_edits(data: &Path, state: &State) -> io::Result<()> {
+    files::write(&data.join("edits"), state.tables_to_proto().encode_to_vec(), Access::Secret)
+}
+
+/// Reads what [`store_edits`] has stored. `None` if no table was ever edited.
+///
+/// # Errors
+/// If the file is damaged, or was written by a newer version.
+pub(crate) fn load_edits(data: &Path) -> io::Result<Option<State>> {
+    let encoded = match files::read_bytes(&data.join("edits"), limits::BLOB_BYTES_MAX) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        read => read?,
+    };
+    State::from_proto(pb::ControlState::decode(&*encoded)?).map(Some).map_err(io::Error::other)
+}
+
 #[cfg(test)]
 #[allow(clippy::disallowed_methods, reason = "tests use the machine as it is")]
 mod tests {
@@ -122,8 +145,9 @@ mod tests {
         let running = RunningVersion {
             generation: 7,
             version: 3,
-            file_set: Some(FileSet { manifest: BlobHash::of(b"a"), changes }),
+            file_set: Some(Arc::new(FileSet { manifest: BlobHash::of(b"a"), changes })),
             since: UnixMs(9),
+            ..RunningVersion::default()
         };
         store(dir.path(), &running).unwrap();
         assert_eq!(load(dir.path()).unwrap(), Some(running));

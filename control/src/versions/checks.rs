@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::{Expected, NewContent, VersionError};
-use crate::state::{BlobHash, State};
+use super::{Expected, NewContent, VersionError, listing::Listing};
+use crate::state::BlobHash;
 
 /// A table that loses a larger part of its entries than this was most likely truncated by mistake.
 const SHRINK_PERCENT_MAX: u64 = 25;
@@ -35,7 +35,7 @@ pub(crate) fn check_expected(
     files: &[NewContent],
     now: &BTreeMap<String, Option<BlobHash>>,
     seen: Option<&BTreeMap<String, Option<BlobHash>>>,
-    state: &State,
+    listing: &Listing,
 ) -> Result<(), VersionError> {
     for file in files {
         let here = now.get(&file.path).copied().flatten();
@@ -47,10 +47,12 @@ pub(crate) fn check_expected(
                 None => continue,
             },
         };
-        if here != expected {
-            let who = state.versions.changes.get(&file.path).and_then(|c| c.credit.as_ref());
+        // Somebody else may have stored the same content, as when two fetches of a domain overlap.
+        let is_done = || here.is_some() && here == file.content.as_deref().map(BlobHash::of);
+        if here != expected && !is_done() {
+            let who = listing.0.get(&file.path).and_then(|c| c.credit.as_ref());
             let who = who.map(|credit| format!(", by {}: {}", credit.by, credit.reason));
-            return Err(VersionError::refused(format!(
+            return Err(VersionError::Changed(format!(
                 "{} was changed meanwhile{}: review the change and try again",
                 file.path,
                 who.unwrap_or_default()
@@ -87,17 +89,20 @@ mod tests {
         let hash = BlobHash::of(b"a");
         let path = "domains/d.example/aliases".to_owned();
         let file = |expected| [NewContent { path: path.clone(), content: None, expected }];
-        let state = State::default();
+        let listing = Listing::default();
         let has = BTreeMap::from([(path.clone(), Some(hash))]);
         let none = BTreeMap::from([(path.clone(), None)]);
         let check =
-            |expected, now, seen| check_expected(&file(expected), now, seen, &state).is_ok();
+            |expected, now, seen| check_expected(&file(expected), now, seen, &listing).is_ok();
         assert!(check(Expected::Anything, &has, None) && check(Expected::Anything, &none, None));
         assert!(check(Expected::Content(hash), &has, None));
         assert!(!check(Expected::Content(hash), &none, None));
         assert!(check(Expected::Nothing, &none, None) && !check(Expected::Nothing, &has, None));
         assert!(check(Expected::Anything, &has, Some(&has)));
         assert!(!check(Expected::Anything, &has, Some(&none)), "another one was quicker");
+        let content = Some("a".into());
+        let same = [NewContent { path: path.clone(), content, expected: Expected::Nothing }];
+        assert!(check_expected(&same, &has, None, &listing).is_ok(), "it has done the same");
     }
 
     proptest! {

@@ -1,46 +1,209 @@
-//! Access to the files of versions, on this node or on others.
+//! The active files: those of the pushed version, replaced by the changed tables, with the edits of the journal on top.
 
-use std::{collections::BTreeMap, sync::Arc};
-
-use bytes::Bytes;
-
-use super::{File, VersionError, prepare, transfer};
-use crate::{
-    context::Context,
-    state::{BlobHash, FileSet},
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
 };
 
-/// Returns the hashes of all active files.
-pub(crate) async fn active(
-    context: &Arc<Context>,
-) -> Result<BTreeMap<String, BlobHash>, VersionError> {
-    match context.state().versions.file_set() {
-        None => Ok(BTreeMap::new()),
-        Some(file_set) => of(context, &file_set).await,
+use bytes::Bytes;
+use ppsw_proto::control as pb;
+use tokio::task::spawn_blocking;
+
+use super::{
+    File, VersionError, apply_edits, listing::Listing, manifest::Manifest, prepare, transfer,
+};
+use crate::{
+    context::Context,
+    state::{BlobHash, FileSet, State, versions::NOTHING_YET},
+};
+
+/// The tables of which a domain or list has at least one for as long as it exists.
+const MAIN_TABLES: [&str; 4] = ["aliases", "members", "moderators", "managers"];
+
+/// The active files in one state of the cluster.
+pub(crate) struct ActiveFiles {
+    pub(crate) state: Arc<State>,
+    manifest_hash: BlobHash,
+    pub(crate) manifest: Arc<Manifest>,
+    pub(crate) listing: Arc<Listing>,
+}
+
+impl ActiveFiles {
+    /// # Errors
+    /// If nothing was pushed yet, or no node has the lists of the files.
+    pub(crate) async fn of(
+        context: &Arc<Context>,
+        state: Arc<State>,
+    ) -> Result<Self, VersionError> {
+        let versions = &state.versions;
+        let manifest_hash =
+            versions.manifest(versions.active).ok_or_else(|| VersionError::refused(NOTHING_YET))?;
+        let (manifest, _) = prepare::manifest(context, manifest_hash, None).await?;
+        let listing = match versions.listing {
+            Some(hash) => listing(context, hash).await?,
+            None => Arc::new(Listing(versions.changes.clone())),
+        };
+        Ok(Self { state, manifest_hash, manifest, listing })
+    }
+
+    /// Returns the files that are compiled. Edits are applied to the result.
+    pub(crate) fn file_set(&self) -> FileSet {
+        self.file_set_with(&self.listing)
+    }
+
+    pub(crate) fn file_set_with(&self, listing: &Listing) -> FileSet {
+        FileSet { manifest: self.manifest_hash, changes: listing.hashes() }
+    }
+
+    /// Returns the file to which the edits of a table apply.
+    pub(crate) fn base(&self, path: &str) -> Option<BlobHash> {
+        self.listing.get(path).or_else(|| match self.state.journal.of(path).next() {
+            Some(first) => BlobHash::from_bytes(&first.base),
+            None => self.manifest.get(path),
+        })
+    }
+
+    pub(crate) fn is_edited(&self, path: &str) -> bool {
+        self.state.journal.of(path).next().is_some()
+    }
+
+    /// Returns the tables with edits, and who has made the last one of each.
+    pub(crate) fn edited(&self) -> BTreeMap<&str, Option<&pb::Credit>> {
+        let mut edited = BTreeMap::new();
+        for edit in self.state.journal.since(0) {
+            edited.extend(edit.tables.iter().map(|it| (it.path.as_str(), edit.credit.as_ref())));
+        }
+        edited
+    }
+
+    /// Returns the tables that a push does not replace.
+    pub(crate) fn separate(&self) -> BTreeSet<&str> {
+        self.listing.0.keys().map(String::as_str).chain(self.edited().into_keys()).collect()
+    }
+
+    /// Whether a domain or list is defined by a manifest, or by tables that were changed separately.
+    pub(crate) fn exists(owner: &str, manifest: &Manifest, separate: &BTreeSet<&str>) -> bool {
+        let mut paths = MAIN_TABLES.iter().map(|table| format!("{owner}/{table}"));
+        paths.any(|path| manifest.get(&path).is_some() || separate.contains(path.as_str()))
+    }
+
+    /// Returns the content of a file. `None` if there is none at this path.
+    pub(crate) async fn read(
+        &self,
+        context: &Arc<Context>,
+        path: &str,
+    ) -> Result<Option<Bytes>, VersionError> {
+        self.read_with(context, path, None).await
+    }
+
+    /// Returns the content that a file would have after one more edit.
+    pub(crate) async fn read_with(
+        &self,
+        context: &Arc<Context>,
+        path: &str,
+        next: Option<&pb::TableEdit>,
+    ) -> Result<Option<Bytes>, VersionError> {
+        let base = match self.base(path) {
+            Some(hash) => Some(read(context, hash).await?),
+            None => None,
+        };
+        if next.is_none() && !self.is_edited(path) {
+            return Ok(base);
+        }
+        let (journal, path, next) =
+            (Arc::clone(&self.state.journal), path.to_owned(), next.cloned());
+        let text = blocking(move || {
+            let edits: Vec<_> = journal.of(&path).chain(&next).collect();
+            apply_edits(&String::from_utf8_lossy(&base.unwrap_or_default()), &edits)
+        });
+        Ok(Some(text.await?.into()))
+    }
+
+    /// Returns the hash of a file's content.
+    pub(crate) async fn hash(
+        &self,
+        context: &Arc<Context>,
+        path: &str,
+    ) -> Result<Option<BlobHash>, VersionError> {
+        if !self.is_edited(path) {
+            return Ok(self.base(path));
+        }
+        Ok(self.read(context, path).await?.map(|content| BlobHash::of(&content)))
+    }
+
+    /// Describes a table with a new content, for a listing.
+    pub(crate) fn describe(
+        &self,
+        (path, content, entries): (&str, &[u8], u64),
+        credit: Option<&pb::Credit>,
+    ) -> pb::ChangedPath {
+        pb::ChangedPath {
+            path: path.to_owned(),
+            sha256: BlobHash::of(content).to_bytes(),
+            bytes: content.len() as u64,
+            entries,
+            source: pb::Source::Edit.into(),
+            credit: credit.cloned(),
+            generation: self.state.versions.generation,
+        }
+    }
+
+    /// Returns the part of a command that replaces the listing.
+    pub(crate) fn relist(&self, after: BlobHash) -> pb::Relist {
+        pb::Relist {
+            before: self.state.versions.listing.map(BlobHash::to_bytes).unwrap_or_default(),
+            after: after.to_bytes(),
+            seen: self.state.journal.last,
+        }
     }
 }
 
-/// Returns the hashes of all files in a file set.
-pub(crate) async fn of(
-    context: &Arc<Context>,
-    file_set: &FileSet,
-) -> Result<BTreeMap<String, BlobHash>, VersionError> {
-    let (manifest, _) = prepare::manifest(context, file_set.manifest, None).await?;
-    Ok(manifest.with(&file_set.changes))
+async fn listing(context: &Arc<Context>, hash: BlobHash) -> Result<Arc<Listing>, VersionError> {
+    if let Some(known) = context.store.listings.get(&hash) {
+        return Ok(known);
+    }
+    let encoded = read(context, hash).await?;
+    let listing = blocking(move || Listing::decode(&encoded)).await?;
+    Ok(context.store.listings.keep(hash, listing.map_err(VersionError::Unable)?))
 }
 
 /// Returns an active file. `None` if there is none at this path.
 pub(crate) async fn one(context: &Arc<Context>, path: &str) -> Result<Option<File>, VersionError> {
-    let versions = Arc::clone(&context.state().versions);
-    let Some(file_set) = versions.file_set() else { return Ok(None) };
-    let Some(hash) = of(context, &file_set).await?.get(path).copied() else { return Ok(None) };
-    let changed = file_set.changes.contains_key(path);
-    let content = read(context, hash).await?;
-    Ok(Some(File { path: path.to_owned(), hash, content, changed }))
+    let state = context.state();
+    if !state.versions.any() {
+        return Ok(None);
+    }
+    let files = ActiveFiles::of(context, state).await?;
+    let Some(content) = files.read(context, path).await? else { return Ok(None) };
+    let changed = files.listing.0.contains_key(path) || files.is_edited(path);
+    Ok(Some(File { path: path.to_owned(), hash: BlobHash::of(&content), content, changed }))
 }
 
-/// Reads a blob, and fetches it from another node if necessary.
+/// Reads a blob, and fetches it from another node if it is missing or damaged.
 pub(crate) async fn read(context: &Arc<Context>, hash: BlobHash) -> Result<Bytes, VersionError> {
+    if let Ok(content) = prepare::read(context, hash).await {
+        return Ok(content.into());
+    }
     transfer::fetch(context, vec![hash], None).await.map_err(VersionError::Unable)?;
     prepare::read(context, hash).await.map(Bytes::from).map_err(VersionError::Unable)
+}
+
+/// Stores blobs durably on this node.
+pub(crate) async fn store(context: &Context, contents: Vec<Bytes>) -> Result<(), VersionError> {
+    let (blobs, now) = (context.store.blobs.clone(), context.now());
+    let kept = blocking(move || {
+        for content in contents {
+            let hash = blobs.put(&content)?;
+            blobs.missing([hash], now);
+        }
+        blobs.sync()
+    });
+    kept.await?.map_err(|error| VersionError::Unable(error.to_string()))
+}
+
+/// Runs work that grows with the size of a table, without delaying mail.
+pub(crate) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, VersionError> {
+    spawn_blocking(work).await.map_err(|error| VersionError::Unable(error.to_string()))
 }

@@ -1,7 +1,7 @@
-//! Background task that switches a node to the active version, and keeps the blobs of all versions that can be rolled
-//! back to.
+//! Background task that switches a node to the active version, applies the edits of the journal, and keeps the blobs of
+//! all versions that can be rolled back to.
 
-use std::{collections::BTreeSet, sync::Arc, time::Instant};
+use std::{collections::BTreeSet, io, path::Path, sync::Arc, time::Instant};
 
 use tokio::{
     task::spawn_blocking,
@@ -9,14 +9,13 @@ use tokio::{
 };
 
 use super::{
-    Review, active,
-    prepare::{self, PrepareError},
-    store::RunningVersion,
+    Review, VersionError, active, edit, files::ActiveFiles, prepare, store::RunningVersion,
     transfer,
 };
 use crate::{
     context::Context,
-    state::{BlobHash, FileSet, State},
+    hooks::Compiled,
+    state::{BlobHash, FileSet, State, is_history},
 };
 
 /// How often unused blobs are deleted.
@@ -61,7 +60,7 @@ async fn follow(context: Arc<Context>, before: Option<RunningVersion>) {
     }
 }
 
-/// Activates the version that ran last, usually from this node's own blobs.
+/// Activates the version that ran last and its edits, usually from this node's own files.
 async fn resume(context: &Arc<Context>, before: Option<RunningVersion>) {
     let Some((before, file_set)) = before.and_then(|b| b.file_set.clone().map(|c| (b, c))) else {
         return;
@@ -76,10 +75,15 @@ async fn resume(context: &Arc<Context>, before: Option<RunningVersion>) {
             );
             prepared.compiled.activate();
             context.store.run(before);
+            if let Some(Some(edited)) = on_disk(context, "read", active::load_edits).await
+                && edited.versions.generation >= generation
+            {
+                catch_up(context, &Arc::new(edited)).await;
+            }
             context.store.settle();
         }
         Err(error) => {
-            let why = message(error);
+            let why = VersionError::from(error).to_string();
             tracing::error!(
                 why,
                 "cannot run the version that ran last, waiting for the control group"
@@ -89,66 +93,118 @@ async fn resume(context: &Arc<Context>, before: Option<RunningVersion>) {
     }
 }
 
-/// Switches to the active version. Returns false if this is not possible yet.
-async fn catch_up(context: &Arc<Context>, state: &State) -> bool {
-    let versions = &state.versions;
-    let Some(file_set) = versions.file_set() else { return true };
-    let running = context.store.running();
-    if running.generation == versions.generation {
+/// Switches to the active version, and applies new edits. Returns false if this is not possible yet.
+async fn catch_up(context: &Arc<Context>, state: &Arc<State>) -> bool {
+    let (versions, before) = (&state.versions, context.store.running());
+    let is_new = before.generation != versions.generation || before.listing != versions.listing;
+    if !versions.any() || (!is_new && before.edit == state.journal.last) {
         return true;
     }
-    let same = running.file_set.as_ref() == Some(&file_set);
-    if !same && let Err(why) = switch(context, &file_set).await {
-        tracing::error!(
-            version = versions.active,
-            generation = versions.generation,
-            why,
-            "cannot run the active version of policy and tables, trying again"
-        );
-        context.store.set_error(Some(why));
-        return false;
-    }
-    let running = RunningVersion {
-        generation: versions.generation,
-        version: versions.active,
-        file_set: Some(file_set),
-        since: context.now(),
+    let running = match switch(context, state, &before).await {
+        Ok(running) => running,
+        Err(error) => {
+            tracing::error!(
+                version = versions.active,
+                generation = versions.generation,
+                why = %error,
+                "cannot run the active version of policy and tables, trying again"
+            );
+            context.store.set_error(Some(error.to_string()));
+            return false;
+        }
     };
     context.store.run(running.clone());
     context.store.settle();
     context.store.remove_expired(context.clock.instant());
-    tracing::info!(
-        version = running.version,
-        generation = running.generation,
-        "switched to a new version of policy and tables"
-    );
-    let data = context.options.data.clone();
-    match spawn_blocking(move || active::store(&data, &running)).await {
-        Ok(Ok(())) => {}
-        // The node would start with an older version, and then switch.
-        Ok(Err(error)) => tracing::error!(%error, "cannot store which version is running"),
-        // This only happens when the runtime stops.
-        Err(_) => {}
+    if before.generation != running.generation {
+        tracing::info!(
+            version = running.version,
+            generation = running.generation,
+            "switched to a new version of policy and tables"
+        );
+    }
+    // `edits` comes first, because it also names the version.
+    if running.edit > 0 || before.edit > 0 {
+        let state = Arc::clone(state);
+        on_disk(context, "store", move |data| active::store_edits(data, &state)).await;
+    }
+    if is_new {
+        on_disk(context, "store", move |data| active::store(data, &running)).await;
     }
     true
 }
 
-async fn switch(context: &Arc<Context>, file_set: &FileSet) -> Result<(), String> {
-    let compiled = match context.store.ready(file_set) {
-        Some(compiled) => compiled,
-        None => {
-            let prepared = prepare::prepare(context, file_set, None, Review::Done).await;
-            prepared.map_err(message)?.compiled
-        }
-    };
-    compiled.activate();
-    Ok(())
+/// Reads or stores what is running. After a failure, the node starts with older tables, and then catches up.
+async fn on_disk<T: Send + 'static>(
+    context: &Context,
+    verb: &str,
+    access: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+) -> Option<T> {
+    let data = context.options.data.clone();
+    // The task only fails when the runtime stops.
+    let done = spawn_blocking(move || access(&data)).await.ok()?;
+    done.inspect_err(|error| tracing::error!(%error, "cannot {verb} which version is running")).ok()
 }
 
-fn message(error: PrepareError) -> String {
-    match error {
-        PrepareError::Refused(lines) => lines.join("\n"),
-        PrepareError::Unable(why) => why,
+/// Activates the tables of a state. Within a generation, only the tables that were edited are read again.
+async fn switch(
+    context: &Arc<Context>,
+    state: &Arc<State>,
+    before: &RunningVersion,
+) -> Result<RunningVersion, VersionError> {
+    let (versions, journal) = (&state.versions, &state.journal);
+    let files = ActiveFiles::of(context, Arc::clone(state)).await?;
+    let continues = before.generation == versions.generation && before.edit <= journal.last;
+    let old = before.file_set.as_ref().filter(|_| continues);
+    let file_set = match old {
+        Some(old) if before.listing == versions.listing => Arc::clone(old),
+        _ => Arc::new(files.file_set()),
+    };
+    let edits = journal.tables_since(if old.is_some() { before.edit } else { 0 });
+    let mut paths: BTreeSet<&str> = edits.map(|table| table.path.as_str()).collect();
+    let mut compiled = match old {
+        Some(old) if Arc::ptr_eq(old, &file_set) => edit::running(context)?,
+        Some(old) => {
+            // A fold may contain edits that this node has never seen.
+            let folded = file_set.changes.iter();
+            let folded: Vec<_> =
+                folded.filter(|(at, it)| old.changes.get(*at) != Some(*it)).collect();
+            let hashes = folded.iter().map(|(_, hash)| **hash).collect();
+            transfer::fetch(context, hashes, None).await.map_err(VersionError::Unable)?;
+            paths.extend(folded.iter().map(|(path, _)| path.as_str()));
+            edit::running(context)?
+        }
+        None => compile(context, &file_set).await?,
+    };
+    for path in paths.into_iter().filter(|path| !is_history(path)) {
+        let content = files.read(context, path).await?.unwrap_or_default();
+        match edit::with_table(Arc::clone(&compiled), path, content, Review::Done).await {
+            Ok(edited) => compiled = edited,
+            // Each edit was checked, but not together with simultaneous ones. Other tables must not wait for this one.
+            Err(error @ VersionError::Refused { .. }) => {
+                tracing::error!(path, %error, "cannot apply the edits of a table");
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    compiled.activate();
+    Ok(RunningVersion {
+        generation: versions.generation,
+        version: versions.active,
+        since: if continues { before.since } else { context.now() },
+        listing: versions.listing,
+        edit: journal.last,
+        file_set: Some(file_set),
+    })
+}
+
+async fn compile(
+    context: &Arc<Context>,
+    file_set: &FileSet,
+) -> Result<Arc<dyn Compiled>, VersionError> {
+    match context.store.ready(file_set) {
+        Some(compiled) => Ok(compiled),
+        None => Ok(prepare::prepare(context, file_set, None, Review::Done).await?.compiled),
     }
 }
 
@@ -158,7 +214,7 @@ fn update_gauges(context: &Context, state: &State) {
     metrics::gauge!("ppsw_tables_generation").set(running.generation as f64);
     metrics::gauge!("ppsw_tables_active_generation").set(state.versions.generation as f64);
     metrics::gauge!("ppsw_tables_activated_timestamp_seconds").set(running.since.0 as f64 / 1000.0);
-    let sizes = context.store.sizes(context.hooks.running().as_deref());
+    let sizes = context.store.sizes(context.hooks.running().as_deref(), context.clock.instant());
     metrics::gauge!("ppsw_tables_entries").set(sizes.entries as f64);
     metrics::gauge!("ppsw_tables_bytes").set(sizes.bytes as f64);
     metrics::gauge!("ppsw_tables_behind").set(u8::from(context.store.behind(state).is_some()));
@@ -174,7 +230,7 @@ struct Retention {
 }
 
 impl Retention {
-    async fn update(&mut self, context: &Arc<Context>, state: &State) {
+    async fn update(&mut self, context: &Arc<Context>, state: &Arc<State>) {
         let now = context.clock.instant();
         let due = |last: Option<Instant>, every: Duration| {
             last.is_none_or(|last| now.saturating_duration_since(last) >= every)
@@ -185,7 +241,7 @@ impl Retention {
         let generation = Some(state.versions.generation);
         if self.complete != generation && due(self.fetched, FETCH_INTERVAL) {
             self.fetched = Some(now);
-            let wanted = referenced(context, state).await.into_iter().collect();
+            let wanted = referenced(context, state).await.into_iter().flatten().collect();
             match transfer::fetch(context, wanted, None).await {
                 Ok(_) => self.complete = generation,
                 Err(why) => tracing::warn!(why, "cannot fetch blobs of older versions"),
@@ -198,10 +254,14 @@ impl Retention {
     }
 }
 
-/// Returns the hashes of all blobs that stored versions and changes need, as far as the manifests are available.
-async fn referenced(context: &Arc<Context>, state: &State) -> BTreeSet<BlobHash> {
+/// Returns the hashes of all blobs that stored versions and changes need, as far as the manifests of older versions are
+/// available. `None` if the active files are not known.
+async fn referenced(context: &Arc<Context>, state: &Arc<State>) -> Option<BTreeSet<BlobHash>> {
     let versions = &state.versions;
-    let mut wanted = BTreeSet::new();
+    let files = ActiveFiles::of(context, Arc::clone(state)).await.ok()?;
+    let mut wanted: BTreeSet<BlobHash> = files.listing.hashes().into_values().collect();
+    wanted.extend(versions.listing);
+    wanted.extend(files.edited().into_keys().filter_map(|path| files.base(path)));
     for number in versions.kept.keys() {
         let Some(hash) = versions.manifest(*number) else { continue };
         wanted.insert(hash);
@@ -209,12 +269,11 @@ async fn referenced(context: &Arc<Context>, state: &State) -> BTreeSet<BlobHash>
             wanted.extend(manifest.hashes());
         }
     }
-    wanted.extend(versions.changes.values().filter_map(|c| BlobHash::from_bytes(&c.sha256)));
-    wanted
+    Some(wanted)
 }
 
-async fn remove_unused(context: &Arc<Context>, state: &State) {
-    let mut keep = referenced(context, state).await;
+async fn remove_unused(context: &Arc<Context>, state: &Arc<State>) {
+    let Some(mut keep) = referenced(context, state).await else { return };
     // The running version may be older than all stored ones.
     if let Some(file_set) = context.store.running().file_set {
         if let Ok((manifest, _)) = prepare::manifest(context, file_set.manifest, None).await {

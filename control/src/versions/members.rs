@@ -14,7 +14,7 @@ use super::VersionError;
 use crate::{
     context::Context,
     limits,
-    state::{FileSet, State},
+    state::{BlobHash, FileSet, State},
 };
 
 /// Once a majority is prepared, the other members get this much more time.
@@ -34,19 +34,32 @@ enum Answer {
     Unable(String),
 }
 
-/// Prepares a file set on all other members. A majority has to succeed, and one that finds errors in the files stops
+/// Prepares a file set on all other members, and stores further blobs there. A majority has to succeed, and one that finds errors in the files stops
 /// the activation. Slow members get some more time, and have to catch up later.
 pub(crate) async fn prepare(
     context: &Arc<Context>,
     state: &State,
-    file_set: &FileSet,
+    file_set: Option<&FileSet>,
+    blobs: &[BlobHash],
 ) -> Result<Prepared, VersionError> {
+    let changes = file_set.into_iter().flat_map(|file_set| &file_set.changes);
+    let changes = changes.map(|(path, hash)| pb::FileRef {
+        path: path.clone(),
+        sha256: hash.to_bytes(),
+        bytes: 0,
+    });
+    let request = &pb::PrepareRequest {
+        manifest: file_set.map(|file_set| file_set.manifest.to_bytes()).unwrap_or_default(),
+        changes: changes.collect(),
+        from: context.node,
+        blobs: blobs.iter().map(|hash| hash.to_bytes()).collect(),
+    };
     let members: Vec<NodeId> = state.staying().filter(|node| state.has_started(*node)).collect();
     let needed = members.len() / 2 + 1;
     let others: Vec<NodeId> = members.iter().copied().filter(|n| *n != context.node).collect();
     let mut asked: FuturesUnordered<_> = others
         .iter()
-        .map(|node| async move { (*node, ask(context, *node, file_set).await) })
+        .map(|node| async move { (*node, ask(context, *node, request.clone()).await) })
         .collect();
     let mut prepared = Prepared { ready: vec![context.node], behind: Vec::new() };
     let begun = context.clock.instant();
@@ -118,21 +131,11 @@ pub(crate) async fn wait_until_running(
     (running, behind.collect())
 }
 
-async fn ask(context: &Arc<Context>, node: NodeId, file_set: &FileSet) -> Answer {
+async fn ask(context: &Arc<Context>, node: NodeId, request: pb::PrepareRequest) -> Answer {
     let Some(mut client) = context.dialer.transfer(node) else {
         return Answer::Unable("has no known address".to_owned());
     };
     let deadline = limits::PREPARE_TIMEOUT;
-    let changes = file_set.changes.iter().map(|(path, hash)| pb::FileRef {
-        path: path.clone(),
-        sha256: hash.to_bytes(),
-        bytes: 0,
-    });
-    let request = pb::PrepareRequest {
-        manifest: file_set.manifest.to_bytes(),
-        changes: changes.collect(),
-        from: context.node,
-    };
     match timeout(deadline, client.prepare(request)).await {
         Err(_) => Answer::Unable(format!("was not prepared within {deadline:?}")),
         Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {

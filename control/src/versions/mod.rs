@@ -1,12 +1,18 @@
 //! Versions of policy and tables. A push stores the files of a version as blobs, prepares a majority of the members,
-//! and activates the version with one command of the control group. Then each node switches to it
-//! (docs/internals/consensus.md).
+//! and activates the version with one command of the control group. Then each node switches to it. A change does the
+//! same for single files. An edit changes some lines, and is only a command (docs/internals/consensus.md).
 
+mod activate;
 pub(crate) mod active;
 mod blobs;
+pub(crate) mod change;
 mod checks;
+pub(crate) mod edit;
 pub(crate) mod files;
+pub(crate) mod fold;
 pub(crate) mod follow;
+mod lines;
+mod listing;
 pub(crate) mod manifest;
 mod members;
 pub(crate) mod prepare;
@@ -14,14 +20,17 @@ pub(crate) mod push;
 pub(crate) mod store;
 pub(crate) mod transfer;
 
-use std::{collections::BTreeSet, io};
+use std::{collections::BTreeSet, io, sync::Arc};
 
 use bytes::Bytes;
 use ppsw_proto::control as pb;
 
 use self::blobs::Blobs;
+use crate::state::State;
 
 pub use active::{active_file, active_files};
+pub use lines::apply_edits;
+pub use pb::{LineEdit, TableEdit};
 
 pub use crate::state::{
     BlobHash, FileSet, canonical, canonical_address, canonical_path, is_table_path,
@@ -91,6 +100,29 @@ pub struct NewContent {
     pub expected: Expected,
 }
 
+/// Changed lines of the tables of a domain or list.
+#[derive(Clone, Debug)]
+pub struct NewLines {
+    /// Their `base` is filled in later.
+    pub tables: Vec<TableEdit>,
+    /// Taken before the tables were read. The edit is refused if its entries have changed since.
+    pub seen: Stamp,
+    pub by: String,
+    pub reason: String,
+}
+
+/// A point in the history of the cluster's state.
+#[derive(Clone, Debug, Default)]
+pub struct Stamp(pub(crate) Arc<State>);
+
+impl Stamp {
+    /// Returns the revision of the state, which grows with each change.
+    #[must_use]
+    pub fn revision(&self) -> u64 {
+        self.0.revision
+    }
+}
+
 /// The content that a file must have. Otherwise, the change is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expected {
@@ -121,6 +153,9 @@ pub enum VersionError {
         /// Whether `--force` overrules the reasons.
         forcible: bool,
     },
+    /// Somebody else has changed the same table or entry.
+    #[error("{0}")]
+    Changed(String),
     /// It is not possible now, or the result is unknown.
     #[error("{0}")]
     Unable(String),

@@ -32,6 +32,18 @@ impl From<PrepareError> for VersionError {
     }
 }
 
+impl From<CompileError> for PrepareError {
+    fn from(error: CompileError) -> Self {
+        match error {
+            CompileError::Wrong(mut lines) => {
+                lines.truncate(limits::REFUSAL_LINES_MAX);
+                Self::Refused(lines)
+            }
+            CompileError::Unread(why) => Self::Unable(why),
+        }
+    }
+}
+
 /// A compiled configuration, and the number of bytes that were fetched for it.
 pub(crate) struct Prepared {
     pub(crate) compiled: Arc<dyn Compiled>,
@@ -66,12 +78,8 @@ pub(crate) async fn prepare(
                 store.put(file_set.clone(), Arc::clone(&compiled), context.clock.instant());
                 return Ok(Prepared { compiled, fetched });
             }
-            Err(CompileError::Wrong(mut lines)) => {
-                lines.truncate(limits::REFUSAL_LINES_MAX);
-                return Err(PrepareError::Refused(lines));
-            }
-            Err(CompileError::Unread(why)) if last => return Err(PrepareError::Unable(why)),
-            Err(CompileError::Unread(_)) => {}
+            Err(CompileError::Unread(_)) if !last => {}
+            Err(error) => return Err(error.into()),
         }
     }
     Err(PrepareError::Unable(
@@ -85,7 +93,7 @@ pub(crate) async fn manifest(
     hash: BlobHash,
     first: Option<NodeId>,
 ) -> Result<(Arc<Manifest>, u64), PrepareError> {
-    if let Some(known) = context.store.manifest(&hash) {
+    if let Some(known) = context.store.manifests.get(&hash) {
         return Ok((known, 0));
     }
     let mut fetched = 0;
@@ -94,7 +102,7 @@ pub(crate) async fn manifest(
             transfer::fetch(context, vec![hash], first).await.map_err(PrepareError::Unable)?;
         if let Ok(encoded) = read(context, hash).await {
             let manifest = Manifest::decode(&encoded).map_err(PrepareError::Unable)?;
-            return Ok((context.store.keep_manifest(hash, manifest), fetched));
+            return Ok((context.store.manifests.keep(hash, manifest), fetched));
         }
     }
     Err(PrepareError::Unable("the list of the version's files cannot be read".to_owned()))
@@ -118,6 +126,13 @@ pub(crate) async fn answer(
 ) -> pb::prepare_reply::Result {
     use pb::prepare_reply::Result as Wire;
     let begun = context.clock.instant();
+    let blobs = request.blobs.iter().filter_map(|hash| BlobHash::from_bytes(hash)).collect();
+    if let Err(why) = transfer::fetch(context, blobs, Some(request.from)).await {
+        return Wire::Unable(why);
+    }
+    if request.manifest.is_empty() && !request.blobs.is_empty() {
+        return Wire::Prepared(pb::Prepared::default());
+    }
     let Some(file_set) = file_set(&request) else {
         return Wire::Unable("the request has no valid hashes".to_owned());
     };

@@ -5,13 +5,13 @@ use std::{
     io,
     path::Path,
     sync::{Arc, Mutex},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use ppsw_spool::env::UnixMs;
 use tokio::sync::{Semaphore, watch};
 
-use super::{blobs::Blobs, manifest::Manifest};
+use super::{blobs::Blobs, listing::Listing, manifest::Manifest};
 use crate::{
     error::NotReady,
     hooks::Compiled,
@@ -26,8 +26,31 @@ const FETCHES_MAX: usize = 8;
 /// Compiled configurations that wait for their activation. Of two pushes at the same time, either may win.
 const READY_MAX: usize = 2;
 
-/// Manifests in memory: those of the active version and of a push. Each has at most 10 MB.
-const MANIFESTS_MAX: usize = 3;
+/// Manifests or listings in memory: those of the active version and of a push. Each has some megabytes at most.
+const RECENT_MAX: usize = 3;
+
+/// How long the sizes of the tables may ignore edits. Adding them up takes as long as hundreds of edits.
+const SIZES_AGE_MAX: Duration = Duration::from_secs(30);
+
+/// The last blobs of one kind that were decoded.
+#[derive(Default)]
+pub(crate) struct Recent<T>(Mutex<VecDeque<(BlobHash, Arc<T>)>>);
+
+impl<T> Recent<T> {
+    pub(crate) fn get(&self, hash: &BlobHash) -> Option<Arc<T>> {
+        self.0.locked().iter().find(|(name, _)| name == hash).map(|(_, value)| Arc::clone(value))
+    }
+
+    pub(crate) fn keep(&self, hash: BlobHash, value: T) -> Arc<T> {
+        let value = Arc::new(value);
+        let mut known = self.0.locked();
+        known.push_back((hash, Arc::clone(&value)));
+        if known.len() > RECENT_MAX {
+            known.pop_front();
+        }
+        value
+    }
+}
 
 /// The version store of a node.
 pub(crate) struct VersionStore {
@@ -37,11 +60,11 @@ pub(crate) struct VersionStore {
     running: watch::Sender<RunningVersion>,
     /// Whether it is known which configuration this node has to run.
     settled: watch::Sender<bool>,
-    /// The last manifests that were read.
-    manifests: Mutex<VecDeque<(BlobHash, Arc<Manifest>)>>,
-    /// Table sizes of one generation. They are cached because every node asks for them each second, and there may be
-    /// many tables.
-    sizes: Mutex<Option<(u64, Sizes)>>,
+    pub(crate) manifests: Recent<Manifest>,
+    pub(crate) listings: Recent<Listing>,
+    /// Table sizes with their generation, edit and time. They are cached because every node asks for them each second,
+    /// and there may be many tables.
+    sizes: Mutex<Option<(u64, u64, Instant, Sizes)>>,
     /// Why this node does not run the active version.
     error: Mutex<Option<String>>,
     /// Held while a configuration is compiled. Each needs much memory, so there is only one at a time.
@@ -63,7 +86,11 @@ struct Ready {
 pub(crate) struct RunningVersion {
     pub(crate) generation: u64,
     pub(crate) version: u64,
-    pub(crate) file_set: Option<FileSet>,
+    pub(crate) file_set: Option<Arc<FileSet>>,
+    /// The listing from which the changes in `file_set` come, if that is known.
+    pub(crate) listing: Option<BlobHash>,
+    /// The number of the last edit that was applied.
+    pub(crate) edit: u64,
     pub(crate) since: UnixMs,
 }
 
@@ -96,7 +123,8 @@ impl VersionStore {
             ready: Mutex::default(),
             running: watch::Sender::default(),
             settled: watch::Sender::default(),
-            manifests: Mutex::default(),
+            manifests: Recent::default(),
+            listings: Recent::default(),
             sizes: Mutex::default(),
             error: Mutex::default(),
             compiling: tokio::sync::Mutex::default(),
@@ -128,7 +156,7 @@ impl VersionStore {
         let mut ready = self.ready.locked();
         ready.retain(|one| {
             let fresh = now.saturating_duration_since(one.since) < limits::PREPARED_LIFETIME;
-            fresh && Some(&one.file_set) != running.as_ref()
+            fresh && Some(&one.file_set) != running.as_deref()
         });
     }
 
@@ -136,20 +164,10 @@ impl VersionStore {
         self.running.borrow().clone()
     }
 
-    /// Returns a manifest if it was read recently.
-    pub(crate) fn manifest(&self, hash: &BlobHash) -> Option<Arc<Manifest>> {
-        let known = self.manifests.locked();
-        known.iter().find(|(name, _)| name == hash).map(|(_, manifest)| Arc::clone(manifest))
-    }
-
-    pub(crate) fn keep_manifest(&self, hash: BlobHash, manifest: Manifest) -> Arc<Manifest> {
-        let manifest = Arc::new(manifest);
-        let mut known = self.manifests.locked();
-        known.push_back((hash, Arc::clone(&manifest)));
-        if known.len() > MANIFESTS_MAX {
-            known.pop_front();
-        }
-        manifest
+    /// Waits until this node has applied an edit.
+    pub(crate) async fn until_edit(&self, number: u64) {
+        // The sender lives in `self`, so this only ends with a value.
+        let _ = self.running.subscribe().wait_for(|running| running.edit >= number).await;
     }
 
     /// Reports that it is known which configuration this node has to run.
@@ -169,15 +187,20 @@ impl VersionStore {
     }
 
     /// Returns the size of the tables in the running configuration.
-    pub(crate) fn sizes(&self, running: Option<&dyn Compiled>) -> Sizes {
-        let generation = self.running.borrow().generation;
+    pub(crate) fn sizes(&self, running: Option<&dyn Compiled>, now: Instant) -> Sizes {
+        let RunningVersion { generation, edit, .. } = self.running();
+        let is_recent = |at| now.saturating_duration_since(at) < SIZES_AGE_MAX;
         let mut known = self.sizes.locked();
         match *known {
             // Generation 0 is not cached, because the files in the node's own directory can change.
-            Some((of, sizes)) if of == generation && generation > 0 => sizes,
+            Some((of, last, at, sizes))
+                if of == generation && generation > 0 && (last == edit || is_recent(at)) =>
+            {
+                sizes
+            }
             _ => {
                 let sizes = running.map(Sizes::of).unwrap_or_default();
-                *known = Some((generation, sizes));
+                *known = Some((generation, edit, now, sizes));
                 sizes
             }
         }

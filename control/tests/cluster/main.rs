@@ -7,6 +7,7 @@
     reason = "a test"
 )]
 
+mod edits;
 mod importing;
 mod interrupted;
 mod leaving;

@@ -54,6 +54,24 @@ impl Compiled for Tables {
         self.files.iter().map(|(path, text)| (path.clone(), text.lines().count() as u64)).collect()
     }
 
+    fn entries_of(&self, path: &str) -> u64 {
+        self.files.get(path).map_or(0, |text| text.lines().count() as u64)
+    }
+
+    fn with_table(
+        &self,
+        path: &str,
+        content: &[u8],
+        _: &ppsw_control::versions::Review,
+    ) -> Result<Arc<dyn Compiled>, CompileError> {
+        let (mut new, text) = (self.clone(), String::from_utf8(content.to_vec()).unwrap());
+        if text.contains("error") {
+            return Err(CompileError::Wrong(vec![format!("{path}: there is an error in it")]));
+        }
+        new.files.insert(path.to_owned(), text);
+        Ok(Arc::new(new))
+    }
+
     fn bytes(&self) -> u64 {
         self.files.values().map(|text| text.len() as u64).sum()
     }

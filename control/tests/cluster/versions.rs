@@ -19,11 +19,11 @@ fn version(files: &[(&str, &str)]) -> NewVersion {
     NewVersion { files: files.collect(), reason: "a test".to_owned(), ..NewVersion::default() }
 }
 
-async fn push(cluster: &Cluster, files: &[(&str, &str)]) -> Result<Done, tonic::Status> {
+pub(super) async fn push(cluster: &Cluster, files: &[(&str, &str)]) -> Result<Done, tonic::Status> {
     client::push(&mut cluster.operator.admin(), version(files)).await.map(|pushed| pushed.done)
 }
 
-fn active(done: Result<Done, tonic::Status>) -> pb::ActivatedEverywhere {
+pub(super) fn active(done: Result<Done, tonic::Status>) -> pb::ActivatedEverywhere {
     match done.unwrap() {
         Done::Activated(done) => done,
         other => panic!("{other:?}"),
@@ -38,7 +38,7 @@ fn refused(done: Result<Done, tonic::Status>) -> String {
 }
 
 /// Returns the files that a node runs.
-fn runs(cluster: &Cluster, node: usize) -> BTreeMap<String, String> {
+pub(super) fn runs(cluster: &Cluster, node: usize) -> BTreeMap<String, String> {
     let tables = cluster.nodes[node - 1].hooks.tables.lock().unwrap();
     tables.as_ref().map(|tables| tables.files.clone()).unwrap_or_default()
 }
@@ -78,7 +78,7 @@ async fn versions_are_activated_on_all_nodes() {
     let hash = plane.file(ALIASES).await.unwrap().unwrap().hash;
     assert_eq!(hash, BlobHash::of(first[1].1.as_bytes()));
     let stale = plane.change(change("x", Expected::Nothing)).await.unwrap_err();
-    assert!(matches!(stale, VersionError::Refused { forcible: false, .. }), "{stale}");
+    assert!(matches!(stale, VersionError::Changed(_)), "{stale}");
     let done = plane.change(change("a\nb\nc\ne", Expected::Content(hash))).await.unwrap();
     assert!(matches!(done, Outcome::Activated(_)), "{done:?}");
     let done = active(push(&cluster, &[("policy.kdl", "two"), first[1]]).await);

@@ -111,7 +111,7 @@ impl Score {
     }
 
     /// Checks if the score has expired.
-    fn is_forgotten(self, today: u64) -> bool {
+    pub(crate) fn is_forgotten(self, today: u64) -> bool {
         self.last.saturating_add(FORGOTTEN_DAYS) < today
     }
 }

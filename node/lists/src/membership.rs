@@ -51,3 +51,9 @@ pub fn count_bounces(tables: &mut impl Tables, addresses: &[String], now_ms: u64
     }
     suspended
 }
+
+/// Whether a value of the table `bounces` is too old to count.
+#[must_use]
+pub fn is_forgotten(score: &str, now_ms: u64) -> bool {
+    Score::read(score).is_forgotten(now_ms / DAY_MS)
+}

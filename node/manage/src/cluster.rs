@@ -4,6 +4,7 @@ use std::{net::IpAddr, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use ppsw_control::versions::{NewLines, Stamp};
 use ppsw_lists::List;
 use ppsw_policy::Configuration;
 use zeroize::Zeroizing;
@@ -20,11 +21,20 @@ pub trait Cluster: Send + Sync + 'static {
     /// # Errors
     /// Why it is not known, for the user.
     async fn read(&self, path: &str) -> Result<Option<Bytes>, String>;
-    /// Replaces files on all nodes at once. `by` and `reason` are for the audit trail.
+    /// Returns the current point in the history of the cluster's state.
+    fn stamp(&self) -> Stamp;
+    /// Changes lines of tables on all nodes at once.
     ///
     /// # Errors
     /// Why nothing has changed, as far as that is known.
-    async fn write(&self, files: Vec<NewFile>, by: &str, reason: &str) -> Result<(), WriteError>;
+    async fn write(&self, new: NewLines) -> Result<(), WriteError>;
+    /// Whether a login has ended that began at this revision of the state.
+    fn has_login_ended(&self, user: &str, login: &str, revision: u64) -> bool;
+    /// Ends a login on all nodes.
+    ///
+    /// # Errors
+    /// Why it may still be valid.
+    async fn end_login(&self, user: &str, login: &str) -> Result<(), WriteError>;
     /// Checks a user's password.
     ///
     /// # Errors
@@ -78,16 +88,7 @@ pub enum Decision {
     Discard,
 }
 
-/// New content of a file.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NewFile {
-    pub path: String,
-    /// The content that it must have now. `None`: there must be none.
-    pub before: Option<Bytes>,
-    pub after: Bytes,
-}
-
-/// Why files were not replaced.
+/// Why tables were not changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WriteError {
     #[error("somebody else has changed this at the same time")]

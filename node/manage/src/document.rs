@@ -2,6 +2,10 @@
 
 use std::collections::{BTreeSet, HashMap};
 
+use ppsw_control::{
+    state::canonical_user,
+    versions::{LineEdit, TableEdit},
+};
 use ppsw_policy::{
     route::redirect::{Item, items},
     tables::{
@@ -79,6 +83,23 @@ impl Document {
         self.lines.iter().flatten().flat_map(|line| [line, "\n"]).collect()
     }
 
+    /// Returns the edit that turns this document into `new`, a changed copy of it.
+    pub(crate) fn edit(&self, new: &Self, path: String) -> TableEdit {
+        let line = |document: &Self, place: usize| document.lines.get(place).cloned().flatten();
+        let places = 0..self.lines.len().max(new.lines.len());
+        let differs = |place: &usize| self.lines.get(*place) != new.lines.get(*place);
+        let edit = |place| LineEdit { before: line(self, place), after: line(new, place) };
+        let lines = places.filter(differs).map(edit).filter(|edit| edit.before != edit.after);
+        let lines: Vec<LineEdit> = lines.collect();
+        // Two spellings of one key must conflict, because a table cannot have both.
+        let key_of = |line: &String| {
+            key(self.kind, line).map_or_else(|| line.clone(), |it| canonical_user(&it))
+        };
+        let changed = lines.iter().flat_map(|edit| edit.before.iter().chain(&edit.after));
+        let keys: BTreeSet<String> = changed.map(key_of).collect();
+        TableEdit { path, keys: keys.into_iter().collect(), lines, ..TableEdit::default() }
+    }
+
     /// Lists the entries that differ in `new`, by key.
     pub(crate) fn differences(&self, new: &Self) -> Vec<Difference> {
         let keys: BTreeSet<&String> = self.places.keys().chain(new.places.keys()).collect();
@@ -130,6 +151,9 @@ mod tests {
         );
         let keys: Vec<String> = old.differences(&new).into_iter().map(|d| d.key).collect();
         assert_eq!(keys, ["bursar", "fellows", "porters"]);
+        let edit = old.edit(&new, String::new());
+        assert_eq!(edit.keys, keys);
+        assert_eq!(ppsw_control::versions::apply_edits(FILE, &[&edit]), new.to_text());
         new.set("fellows", Some("Fellows: b@x.example"));
         assert_eq!(new.get("fellows"), Some("Fellows: b@x.example"), "added again");
         assert!(old.differences(&old).is_empty());

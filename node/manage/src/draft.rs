@@ -1,12 +1,12 @@
 //! A change of the tables of a domain or list: what it would do, and how it is saved.
 
-use bytes::Bytes;
+use ppsw_control::versions::{LineEdit, NewLines, Stamp, TableEdit};
 use ppsw_lists::membership;
 use ppsw_policy::tables::line::Kind;
 use sha2::{Digest as _, Sha256};
 
 use crate::{
-    cluster::{NewFile, WriteError},
+    cluster::WriteError,
     document::Document,
     error::PageError,
     history::{self, Changed, Record},
@@ -21,12 +21,13 @@ const REMOVED_MAX: usize = 4;
 /// New contents of some tables, which are not saved yet.
 pub(crate) struct Draft {
     subject: ManagedObject,
+    /// Taken before the tables were read.
+    seen: Stamp,
     tables: Vec<Table>,
 }
 
 struct Table {
     name: String,
-    before: Option<Bytes>,
     old: Document,
     new: Document,
 }
@@ -38,15 +39,15 @@ impl Draft {
         subject: &ManagedObject,
         names: &[&str],
     ) -> Result<Self, PageError> {
-        let mut tables = Vec::new();
+        let (seen, mut tables) = (site.cluster.stamp(), Vec::new());
         for name in names {
             let before = site.cluster.read(&subject.path(name)).await;
             let before = before.map_err(PageError::Unavailable)?;
             let text = String::from_utf8_lossy(before.as_deref().unwrap_or_default());
             let old = Document::parse(kind(name), &text);
-            tables.push(Table { name: (*name).to_owned(), new: old.clone(), old, before });
+            tables.push(Table { name: (*name).to_owned(), new: old.clone(), old });
         }
-        Ok(Self { subject: subject.clone(), tables })
+        Ok(Self { subject: subject.clone(), seen, tables })
     }
 
     /// Returns the new content of a table that was opened.
@@ -79,24 +80,41 @@ impl Draft {
         user: &User,
         undid: Option<u64>,
     ) -> Result<u64, WriteError> {
-        let entries = self.changes();
-        let what = summary(&entries);
-        let path = self.subject.path("history");
-        let before = site.cluster.read(&path).await.map_err(WriteError::Unable)?;
-        let text = String::from_utf8_lossy(before.as_deref().unwrap_or_default());
-        let (at_ms, by) = (site.cluster.now_ms(), user.name.clone());
-        let record = Record { number: 0, at_ms, by, what: what.clone(), entries, undid };
-        let (text, number) = history::add(&text, record);
-        let changed = self.tables.into_iter().filter_map(|table| {
-            let text = table.new.to_text();
-            let is_new = text != table.old.to_text();
-            let path = self.subject.path(&table.name);
-            is_new.then(|| NewFile { path, before: table.before, after: text.into() })
-        });
-        let files = changed.chain([NewFile { path, before, after: text.into() }]).collect();
-        site.cluster.write(files, &user.name, &what).await?;
+        let record = Record { undid, ..record(site, &user.name, self.changes()) };
+        let (number, reason) = (record.number, record.what.clone());
+        self.write(site, &[record], &user.name, reason).await?;
         Ok(number)
     }
+
+    /// Activates the change on all nodes, and adds `records` to the history. `by` and `reason` are for the cluster's
+    /// audit trail. Conflicts only with another change of the same entries.
+    pub(crate) async fn write(
+        self,
+        site: &Site,
+        records: &[Record],
+        by: &str,
+        reason: String,
+    ) -> Result<(), WriteError> {
+        let edit = |table: &Table| table.old.edit(&table.new, self.subject.path(&table.name));
+        let mut tables: Vec<TableEdit> = self.tables.iter().map(edit).collect();
+        tables.retain(|table| !table.lines.is_empty());
+        if tables.is_empty() {
+            return Ok(());
+        }
+        if !records.is_empty() {
+            let line = |record: &Record| LineEdit { before: None, after: Some(record.to_line()) };
+            let (path, lines) = (self.subject.path(history::TABLE), records.iter().map(line));
+            tables.push(TableEdit { path, lines: lines.collect(), ..TableEdit::default() });
+        }
+        site.cluster.write(NewLines { tables, seen: self.seen, by: by.to_owned(), reason }).await
+    }
+}
+
+/// Describes a change that is made now, for the history.
+pub(crate) fn record(site: &Site, by: &str, entries: Vec<Changed>) -> Record {
+    let at_ms = site.cluster.now_ms();
+    let (number, what) = (site.numbers().next(at_ms), summary(&entries));
+    Record { number, at_ms, by: by.to_owned(), what, entries, ..Record::default() }
 }
 
 impl membership::Tables for Draft {
@@ -136,6 +154,12 @@ fn summary(changes: &[Changed]) -> String {
     };
     match changes {
         [] => "nothing changed".to_owned(),
+        // The key of a token is its hash.
+        [Changed { table, before, after, .. }] if table == "tokens" => {
+            let line = after.as_ref().or(before.as_ref()).and_then(|line| line.split_once(": "));
+            let verb = if after.is_some() { "created" } else { "revoked" };
+            format!("{verb} the API token {}", short(line.unwrap_or_default().1))
+        }
         [one] => format!("{} {}", verb(one), short(&one.key)),
         [first, rest @ ..] if rest.iter().all(|other| verb(other) == verb(first)) => {
             format!("{} {} and {} more", verb(first), short(&first.key), rest.len())

@@ -1,10 +1,11 @@
-//! Removes expired addresses.
+//! Removes expired addresses and bounce scores.
 
 use jiff::{Timestamp, tz::TimeZone};
 
 use crate::{
     draft::Draft,
     entry::Entry,
+    members,
     rights::{Kind, ManagedObject},
     session::User,
     site::Site,
@@ -13,8 +14,21 @@ use crate::{
 /// The user name that the history shows for expiries.
 const NAME: &str = "last day";
 
-/// Removes all addresses whose last day is over, in UTC. One node should call this now and then.
+/// Removes what has expired. One node should call this now and then. What fails is tried again the next time.
 pub async fn remove_expired(site: &Site) {
+    remove_addresses(site).await;
+    let configuration = site.cluster.configuration();
+    let list =
+        |table: &str| Some(table.strip_prefix("lists/")?.strip_suffix("/bounces")?.to_owned());
+    for list in configuration.tables().names().filter_map(list) {
+        if let Err(error) = members::forget_bounces(site, &list).await {
+            tracing::warn!(list, %error, "cannot remove old bounce scores");
+        }
+    }
+}
+
+/// Removes all addresses whose last day is over, in UTC.
+async fn remove_addresses(site: &Site) {
     let now = i64::try_from(site.cluster.now_ms()).unwrap_or_default();
     let Ok(now) = Timestamp::from_millisecond(now) else { return };
     let today = now.to_zoned(TimeZone::UTC).date();
@@ -37,7 +51,6 @@ pub async fn remove_expired(site: &Site) {
         }
         over.iter().for_each(|key| document.set(key, None));
         if let Err(error) = draft.save(site, &User::program(NAME.to_owned()), None).await {
-            // Tried again the next time.
             tracing::warn!(domain = subject.name, %error, "cannot remove expired addresses");
         }
     }

@@ -32,7 +32,7 @@ pub(crate) async fn get(
 ) -> Result<Response, PageError> {
     let kind = kind(&path)?;
     let named = ManagedObject { kind, name: name.to_lowercase() };
-    let by_token = scripts::owner(&site, &named, &headers).is_some();
+    let by_token = scripts::owner(&site, &named, &file, &headers).is_some();
     let subject = match signed_in {
         _ if by_token => named,
         Ok(SignedIn(user)) => {
@@ -86,7 +86,9 @@ pub(crate) async fn put(
 ) -> Result<Response, PageError> {
     let kind = kind(&path)?;
     let subject = ManagedObject { kind, name: name.to_lowercase() };
-    let Some(by) = scripts::owner(&site, &subject, request.headers()) else { return Ok(refused()) };
+    let Some(by) = scripts::owner(&site, &subject, &file, request.headers()) else {
+        return Ok(refused());
+    };
     let (table, _) = parts(kind, &file)?;
     let body = match Bytes::from_request(request, &site).await {
         Ok(body) => body,
@@ -128,7 +130,8 @@ pub(crate) async fn put(
 }
 
 fn refused() -> Response {
-    let text = "expected an Authorization header with a valid API token for this domain or list\n";
+    let text = "expected an Authorization header with a valid API token for this domain or list; a token \
+                reaches only the aliases or the members, and only while its creator is a manager\n";
     (StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, "Bearer")], text).into_response()
 }
 

@@ -1,19 +1,43 @@
-//! The changes that managers have made to a domain or list, and how to undo them. A file next to its tables has one change
-//! on each line, as JSON.
+//! The changes that managers and members have made to a domain or list, and how to undo them. A file next to its tables
+//! has one change on each line, as JSON.
 
+use std::sync::Mutex;
+
+use ppsw_control::sync::MutexExt as _;
 use serde::{Deserialize, Serialize};
 
-use crate::document::{Difference, Document};
+use crate::{
+    document::{Difference, Document},
+    random,
+};
 
-/// Older changes are forgotten when the file has more than this. The last change always stays.
-const HISTORY_BYTES_MAX: usize = 256 << 10;
+/// The name of the file.
+pub(crate) const TABLE: &str = "history";
+
+const DAY_MS: u64 = 24 * 3_600 * 1_000;
+
+/// How long a change is kept.
+const KEPT_MS: u64 = 366 * DAY_MS;
+
+/// How long a change of any size can be undone.
+const UNDO_MS: u64 = 31 * DAY_MS;
+
+/// Entries that a large change keeps after that.
+const ENTRIES_KEPT: usize = 20;
+
+/// Above this size, large changes are shortened early, the oldest first. That is a replacement of 20,000 members every day.
+const HISTORY_BYTES_MAX: usize = 128 << 20;
+
+/// Subscriptions that are kept. Strangers can cause any number of them, and must not push out the changes of managers.
+const BY_MEMBERS_MAX: usize = 50_000;
 
 /// Number of changes that a page shows.
-pub(crate) const HISTORY_SHOWN: usize = 100;
+const HISTORY_SHOWN: usize = 100;
 
 /// One change.
-#[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
 pub(crate) struct Record {
+    /// Comes first, so that a change is found without reading the others.
     pub(crate) number: u64,
     /// Milliseconds since 1970.
     pub(crate) at_ms: u64,
@@ -23,6 +47,32 @@ pub(crate) struct Record {
     /// Number of the change that this one undid.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) undid: Option<u64>,
+    /// Somebody has joined or left a list.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) by_member: bool,
+    /// Only the first entries are left, so the change cannot be undone.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) shortened: bool,
+}
+
+impl Record {
+    pub(crate) fn to_line(&self) -> String {
+        // A struct of texts and numbers always has a JSON form.
+        serde_json::to_string(self).unwrap_or_default()
+    }
+}
+
+/// Makes up the numbers of changes. They come from the time and from chance, because a counter in the history would make
+/// all changes of a list conflict with each other.
+#[derive(Default)]
+pub(crate) struct Numbers(Mutex<u64>);
+
+impl Numbers {
+    pub(crate) fn next(&self, now_ms: u64) -> u64 {
+        let mut last = self.0.locked();
+        *last = (*last + 1).max((now_ms << 20) + random::number() % (1 << 20));
+        *last
+    }
 }
 
 /// One entry of a table before and after a change.
@@ -55,22 +105,54 @@ impl Changed {
     }
 }
 
-/// Reads a history, the oldest change first. Damaged lines are left out.
-pub(crate) fn read(text: &str) -> Vec<Record> {
-    text.lines().filter_map(|line| serde_json::from_str(line).ok()).collect()
+/// Finds a change by its number.
+pub(crate) fn find(text: &str, number: u64) -> Option<Record> {
+    let begin = format!("{{\"number\":{number},");
+    serde_json::from_str(text.lines().rfind(|line| line.starts_with(&begin))?).ok()
 }
 
-/// Adds a change, and forgets the oldest ones. Returns the new text and the number of the change.
-pub(crate) fn add(text: &str, record: Record) -> (String, u64) {
-    let number = read(text).last().map_or(1, |last| last.number + 1);
-    // A struct of texts and numbers always has a JSON form.
-    let line = serde_json::to_string(&Record { number, ..record }).unwrap_or_default();
-    let room = HISTORY_BYTES_MAX.saturating_sub(line.len());
-    let mut kept = text;
-    while kept.len() > room {
-        kept = kept.split_once('\n').map_or("", |(_, rest)| rest);
+/// Returns a page of changes, the newest first, and whether there are older ones. Damaged lines are left out.
+pub(crate) fn page(text: &str, page: usize) -> (Vec<Record>, bool) {
+    let mut lines = text.lines().rev().skip(page.saturating_mul(HISTORY_SHOWN));
+    let shown = lines.by_ref().take(HISTORY_SHOWN);
+    (shown.filter_map(|line| serde_json::from_str(line).ok()).collect(), lines.next().is_some())
+}
+
+/// Removes the changes that are older than a year, and shortens large ones that are older than a month.
+#[must_use]
+pub fn trim(text: &str, now_ms: u64) -> String {
+    #[derive(Deserialize)]
+    struct Head {
+        at_ms: u64,
+        #[serde(default)]
+        by_member: bool,
+        entries: Vec<serde::de::IgnoredAny>,
     }
-    (format!("{kept}{line}\n"), number)
+    let (mut kept, mut bytes, mut by_members) = (Vec::new(), 0, 0);
+    for line in text.lines().rev() {
+        let Ok(head) = serde_json::from_str::<Head>(line) else { continue };
+        let age = now_ms.saturating_sub(head.at_ms);
+        by_members += usize::from(head.by_member);
+        if age > KEPT_MS || (head.by_member && by_members > BY_MEMBERS_MAX) {
+            continue;
+        }
+        let is_shortened =
+            head.entries.len() > ENTRIES_KEPT && (age > UNDO_MS || bytes > HISTORY_BYTES_MAX);
+        let line = match is_shortened.then(|| serde_json::from_str::<Record>(line)) {
+            Some(Ok(mut record)) => {
+                record.entries.truncate(ENTRIES_KEPT);
+                Record { shortened: true, ..record }.to_line()
+            }
+            _ => line.to_owned(),
+        };
+        bytes += line.len();
+        // A program that changes a table every second for months must not make the file too large to store.
+        if bytes > 3 * HISTORY_BYTES_MAX {
+            break;
+        }
+        kept.push(line);
+    }
+    kept.iter().rev().flat_map(|line| [line, "\n"]).collect()
 }
 
 #[cfg(test)]
@@ -79,25 +161,31 @@ mod tests {
 
     use super::*;
 
-    fn record(entries: Vec<Changed>) -> Record {
-        let what = "x".repeat(1_000);
-        Record { number: 0, at_ms: 5, by: "spqr5".to_owned(), what, entries, undid: None }
+    fn line(number: u64, day: u64, entries: usize, by_member: bool) -> String {
+        let (table, key) = ("members".to_owned(), "a".to_owned());
+        let entries = vec![Changed { table, key, before: None, after: None }; entries];
+        let at_ms = day * DAY_MS;
+        Record { number, at_ms, entries, by_member, ..Record::default() }.to_line() + "\n"
     }
 
     #[test]
-    fn old_changes_are_forgotten() {
-        let mut text = String::new();
-        for expected in 1..=500 {
-            let (next, number) = add(&text, record(Vec::new()));
-            assert_eq!(number, expected);
-            text = next;
-        }
-        assert!(text.len() <= HISTORY_BYTES_MAX);
-        let all = read(&format!("rubbish\n{text}"));
-        assert!(all.len() > 200 && all.last().unwrap().number == 500, "{}", all.len());
-        let what = "y".repeat(2 * HISTORY_BYTES_MAX);
-        let large = Record { what, ..record(Vec::new()) };
-        assert_eq!(read(&add(&text, large).0).len(), 1, "the last one can be undone");
+    fn changes_are_kept_for_a_year_and_complete_for_a_month() {
+        let days = [(1, 10, 1), (2, 100, 1), (3, 100, 5_000), (4, 370, 5_000)];
+        let text: String = days.map(|(n, day, entries)| line(n, day, entries, false)).concat();
+        let text = trim(&text, 400 * DAY_MS);
+        let found = |number| find(&text, number).map(|it| (it.entries.len(), it.shortened));
+        let expected = [None, Some((1, false)), Some((ENTRIES_KEPT, true)), Some((5_000, false))];
+        assert_eq!([1, 2, 3, 4].map(found), expected);
+        assert_eq!(trim(&text, 400 * DAY_MS), text);
+    }
+
+    #[test]
+    fn subscriptions_do_not_push_out_other_changes() {
+        let text = line(1, 1, 1, false) + &line(2, 1, 0, true).repeat(BY_MEMBERS_MAX + 5);
+        let text = trim(&text, DAY_MS);
+        assert!(find(&text, 1).is_some());
+        let (last, has_more) = page(&text, BY_MEMBERS_MAX / HISTORY_SHOWN);
+        assert_eq!((last.len(), has_more, page(&text, 0).1), (1, false, true));
     }
 
     #[test]

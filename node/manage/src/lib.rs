@@ -5,6 +5,7 @@
 //! [`Cluster`] is what the pages need from their node; `session` knows who sends a request, and `body` limits it; `draft` is a change that is not
 //! saved yet; `pages` has the HTML; the other modules answer requests.
 
+mod batch;
 mod body;
 mod cluster;
 mod document;
@@ -42,8 +43,9 @@ use axum::{
     routing::{get, post},
 };
 
-pub use cluster::{Cluster, Decision, Held, NewFile, SignInError, WriteError};
+pub use cluster::{Cluster, Decision, Held, SignInError, WriteError};
 pub use expiry::remove_expired;
+pub use history::trim as trim_history;
 pub use members::{count_bounces, set_member};
 pub use oidc::{Provider, Web};
 pub use site::{Client, ReverseProxy, Settings, Site, SiteDeps};

@@ -5,9 +5,17 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 
 /// Returns a text that nobody can guess.
 pub(crate) fn random() -> String {
-    let mut bytes = [0; 24];
+    BASE64.encode(bytes::<24>())
+}
+
+pub(crate) fn number() -> u64 {
+    u64::from_le_bytes(bytes())
+}
+
+fn bytes<const N: usize>() -> [u8; N] {
+    let mut bytes = [0; N];
     // The system always has random bytes once it runs.
     let filled = SystemRandom::new().fill(&mut bytes);
     debug_assert!(filled.is_ok(), "the system has random bytes");
-    BASE64.encode(bytes)
+    bytes
 }

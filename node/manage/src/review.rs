@@ -105,6 +105,5 @@ pub(crate) fn split(targets: &str) -> Vec<String> {
 pub(crate) async fn saved(site: &Site, subject: &ManagedObject, number: &str) -> Option<Record> {
     let number: u64 = number.parse().ok()?;
     let text = site.cluster.read(&subject.path("history")).await.ok()??;
-    let records = history::read(&String::from_utf8_lossy(&text));
-    records.into_iter().rfind(|record| record.number == number)
+    history::find(&String::from_utf8_lossy(&text), number)
 }

@@ -1,4 +1,4 @@
-//! API tokens, with which programs read and replace the tables of a domain or list.
+//! API tokens, with which programs read and replace the aliases of a domain or the members of a list.
 
 use axum::{
     extract::{Path, State},
@@ -17,7 +17,7 @@ use crate::{
     form::Posted,
     pages::{self, Visitor},
     random::random,
-    rights::ManagedObject,
+    rights::{self, Kind, ManagedObject},
     session::{SignedIn, User},
     site::Site,
     subjects::{kind, managed},
@@ -63,6 +63,10 @@ pub(crate) async fn change(
             let text = format!("Expected 1 to {NAME_CHARS_MAX} characters without #.");
             return Err(PageError::Form(text));
         }
+        if posted.user.name.contains(['(', '#']) {
+            let text = "A user whose name contains ( or # cannot create tokens.";
+            return Err(PageError::Form(text.to_owned()));
+        }
         if document.entries().len() >= TOKENS_MAX {
             return Err(PageError::Form(
                 "There are too many tokens. Revoke some first.".to_owned(),
@@ -95,7 +99,12 @@ async fn show(
     let document = draft.table(TABLE).ok_or(PageError::NotFound)?;
     let about = |(id, line): (&str, &str)| {
         let text = line.split_once(':').map_or(line, |(_, text)| text.trim());
-        (id.to_owned(), text.to_owned())
+        match has_rights(site, subject, text) {
+            true => (id.to_owned(), text.to_owned()),
+            false => {
+                (id.to_owned(), format!("{text}: disabled, because its creator has no access"))
+            }
+        }
     };
     let tokens: Vec<_> = document.entries().into_iter().map(about).collect();
     let (visitor, url) = (Visitor::new(site, user), &site.settings.url);
@@ -107,11 +116,32 @@ fn id(token: &str) -> String {
     Sha256::digest(token).iter().take(16).map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Returns who uses a valid token of this domain or list. `None`: the request has none.
-pub(crate) fn owner(site: &Site, subject: &ManagedObject, headers: &HeaderMap) -> Option<String> {
+/// Whether the creator of a token may still change the domain or list. `about` is `PURPOSE (USER, DATE)`. A token without
+/// a creator comes from a file that an administrator has pushed.
+fn has_rights(site: &Site, subject: &ManagedObject, about: &str) -> bool {
+    let credit = about.strip_suffix(')').and_then(|about| about.rsplit_once(" ("));
+    let Some((creator, _)) = credit.and_then(|(_, credit)| credit.rsplit_once(", ")) else {
+        return true;
+    };
+    let addresses = rights::addresses(creator, &site.cluster.user_domains());
+    !site.cluster.is_locked(creator)
+        && rights::manages(&site.cluster.configuration(), &addresses, subject)
+}
+
+/// Returns who uses a valid token for this file, such as `members.txt`. `None`: the request has none.
+pub(crate) fn owner(
+    site: &Site,
+    subject: &ManagedObject,
+    file: &str,
+    headers: &HeaderMap,
+) -> Option<String> {
     let field = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
     let token = field.strip_prefix("Bearer ")?.trim();
     let configuration = site.cluster.configuration();
     let about = configuration.tables().get(&subject.path(TABLE), &id(token))?;
-    Some(format!("token: {about}"))
+    let is_reachable = matches!(
+        (subject.kind, file.rsplit_once('.')?.0),
+        (Kind::Domain, "aliases") | (Kind::List, "members")
+    );
+    (is_reachable && has_rights(site, subject, about)).then(|| format!("token: {about}"))
 }

@@ -1,17 +1,16 @@
-//! Identifies the user of a request. A signed cookie names the user, so nodes need no session store.
+//! Identifies the user of a request. A signed cookie names the user, and the cluster knows the logins that have ended
+//! early.
 
 use axum::{
     extract::FromRequestParts,
     http::{HeaderMap, Method, header, request::Parts},
     response::{IntoResponse as _, Redirect, Response},
 };
+use ppsw_control::limits::LOGIN_MS;
 use sha2::{Digest as _, Sha256};
 use url::form_urlencoded::byte_serialize;
 
-use crate::{random::random, rights, site::Site};
-
-/// How long users stay signed in: a working day.
-const SESSION_MS: u64 = 12 * 3_600 * 1_000;
+use crate::{cluster::WriteError, random::random, rights, site::Site};
 
 /// Purposes of signatures.
 const SESSION: &str = "session";
@@ -48,12 +47,17 @@ impl User {
             return Self::new(site, name, format!("front {name}"));
         }
         let session = site.keys.verify(SESSION, cookie(headers, cookie_name(site))?)?;
-        let (until, rest) = session.split_once(' ')?;
-        let (_, name) = rest.split_once(' ')?;
-        if until.parse::<u64>().ok()? < site.cluster.now_ms() {
-            return None;
+        let login = Login::read(&session).filter(|login| login.is_valid(site))?;
+        Self::new(site, login.user, session.clone())
+    }
+
+    /// Ends the login on all nodes, so that a copy of the cookie is useless too.
+    pub(crate) async fn sign_out(&self, site: &Site) -> Result<(), WriteError> {
+        match Login::read(&self.session) {
+            Some(login) => site.cluster.end_login(login.user, login.id).await,
+            // The reverse proxy keeps the login.
+            None => Ok(()),
         }
-        Self::new(site, name, session.clone())
     }
 
     /// Returns the CSRF token that every form of this session contains.
@@ -64,6 +68,46 @@ impl User {
     pub(crate) fn owns_form(&self, site: &Site, key: &str) -> bool {
         site.keys.verify(FORM, key).is_some_and(|session| session == self.session)
     }
+}
+
+/// The content of a cookie: `UNTIL ID.REVISION.PASSWORD USER`. Version 0.2.0 writes only the id in the middle, and
+/// ignores that part.
+struct Login<'a> {
+    until_ms: u64,
+    id: &'a str,
+    /// The revision of the cluster's state when the user signed in.
+    revision: u64,
+    /// See [`password_digest`].
+    password: Option<&'a str>,
+    user: &'a str,
+}
+
+impl<'a> Login<'a> {
+    fn read(text: &'a str) -> Option<Self> {
+        let (until, rest) = text.split_once(' ')?;
+        let (middle, user) = rest.split_once(' ')?;
+        let mut parts = middle.split('.');
+        let id = parts.next()?;
+        let revision = parts.next().map_or(Ok(0), str::parse).ok()?;
+        Some(Self { until_ms: until.parse().ok()?, id, revision, password: parts.next(), user })
+    }
+
+    fn is_valid(&self, site: &Site) -> bool {
+        site.cluster.now_ms() <= self.until_ms
+            && self
+                .password
+                .is_none_or(|digest| digest == password_digest(site, self.id, self.user))
+            && !site.cluster.has_login_ended(self.user, self.id, self.revision)
+    }
+}
+
+/// Identifies a user's entry in `users/passwd`, or its absence. A login ends when that changes. The entry is salted, so
+/// the digest does not help to guess the password.
+fn password_digest(site: &Site, id: &str, user: &str) -> String {
+    let configuration = site.cluster.configuration();
+    let entry = configuration.password_hash(user).unwrap_or_default();
+    let digest = Sha256::new().chain_update(id).chain_update(entry).finalize();
+    digest.iter().take(8).map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Returns the user that the trusted reverse proxy has authenticated.
@@ -88,9 +132,10 @@ pub(crate) fn is_from_proxy(site: &Site, headers: &HeaderMap) -> bool {
 
 /// Returns the cookie that signs a user in. `None`: this node does not know the keys yet.
 pub(crate) fn signed_in(site: &Site, name: &str) -> Option<String> {
-    let until = site.cluster.now_ms() + SESSION_MS;
-    let session = site.keys.sign(SESSION, &format!("{until} {} {name}", random()))?;
-    Some(set_cookie(site, cookie_name(site), &session, SESSION_MS / 1_000))
+    let (until, id) = (site.cluster.now_ms() + LOGIN_MS, random());
+    let (revision, password) = (site.cluster.stamp().revision(), password_digest(site, &id, name));
+    let session = site.keys.sign(SESSION, &format!("{until} {id}.{revision}.{password} {name}"))?;
+    Some(set_cookie(site, cookie_name(site), &session, LOGIN_MS / 1_000))
 }
 
 /// Returns the cookie that signs a user out.

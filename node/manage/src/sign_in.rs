@@ -64,9 +64,17 @@ pub(crate) async fn by_password(
     }
 }
 
-pub(crate) async fn sign_out(State(site): State<Site>, _: Posted) -> Response {
+pub(crate) async fn sign_out(State(site): State<Site>, posted: Posted) -> Response {
     let cookies = AppendHeaders([(header::SET_COOKIE, session::signed_out(&site))]);
-    (cookies, Redirect::to("/manage/sign-in")).into_response()
+    match posted.user.sign_out(&site).await {
+        Ok(()) => (cookies, Redirect::to("/manage/sign-in")).into_response(),
+        Err(error) => {
+            let text = format!(
+                "This browser is signed out, but the other servers could not be told: {error}"
+            );
+            (cookies, PageError::Unavailable(text)).into_response()
+        }
+    }
 }
 
 /// Sends the user to the OpenID provider.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use ppsw_control::secrets::TokenKeys;
 
-use crate::{cluster::Cluster, oidc::Provider};
+use crate::{batch::Batches, cluster::Cluster, history::Numbers, oidc::Provider};
 
 /// Settings of the pages.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -26,7 +26,13 @@ pub struct ReverseProxy {
 
 /// The pages of a node. Clones share them.
 #[derive(Clone)]
-pub struct Site(Arc<SiteDeps>);
+pub struct Site(Arc<Shared>);
+
+struct Shared {
+    deps: SiteDeps,
+    numbers: Numbers,
+    batches: Batches,
+}
 
 /// The dependencies of a [`Site`].
 pub struct SiteDeps {
@@ -40,7 +46,16 @@ pub struct SiteDeps {
 impl Site {
     #[must_use]
     pub fn new(parts: SiteDeps) -> Self {
-        Self(Arc::new(parts))
+        let (numbers, batches) = Default::default();
+        Self(Arc::new(Shared { deps: parts, numbers, batches }))
+    }
+
+    pub(crate) fn numbers(&self) -> &Numbers {
+        &self.0.numbers
+    }
+
+    pub(crate) fn batches(&self) -> &Batches {
+        &self.0.batches
     }
 
     /// Whether browsers reach the pages by TLS only.
@@ -53,7 +68,7 @@ impl std::ops::Deref for Site {
     type Target = SiteDeps;
 
     fn deref(&self) -> &SiteDeps {
-        &self.0
+        &self.0.deps
     }
 }
 

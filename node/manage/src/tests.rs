@@ -15,7 +15,10 @@ use axum::{
 };
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
-use ppsw_control::secrets::TokenKeys;
+use ppsw_control::{
+    secrets::TokenKeys,
+    versions::{NewLines, Stamp, apply_edits},
+};
 use ppsw_lists::{Join, List};
 use ppsw_policy::Configuration;
 use sha2::{Digest as _, Sha256};
@@ -25,6 +28,8 @@ use zeroize::Zeroizing;
 
 use super::*;
 
+mod access;
+
 const ALIASES: &str = "domains/a.example/aliases";
 
 /// Every user's password is their name.
@@ -32,6 +37,7 @@ const ALIASES: &str = "domains/a.example/aliases";
 struct Memory {
     files: Mutex<BTreeMap<String, Vec<u8>>>,
     reasons: Mutex<Vec<String>>,
+    ended_logins: Mutex<Vec<String>>,
 }
 
 impl Memory {
@@ -59,13 +65,24 @@ impl Cluster for Memory {
         Ok(self.files.lock().unwrap().get(path).map(|text| Bytes::copy_from_slice(text)))
     }
 
-    async fn write(&self, new: Vec<NewFile>, by: &str, reason: &str) -> Result<(), WriteError> {
-        let mut files = self.files.lock().unwrap();
-        if new.iter().any(|f| files.get(&f.path).map(Vec::as_slice) != f.before.as_deref()) {
-            return Err(WriteError::Changed);
+    fn stamp(&self) -> Stamp {
+        Stamp::default()
+    }
+
+    async fn write(&self, new: NewLines) -> Result<(), WriteError> {
+        for table in &new.tables {
+            self.set(&table.path, &apply_edits(&self.text(&table.path), &[table]));
         }
-        files.extend(new.into_iter().map(|file| (file.path, file.after.to_vec())));
-        self.reasons.lock().unwrap().push(format!("{by}: {reason}"));
+        self.reasons.lock().unwrap().push(format!("{}: {}", new.by, new.reason));
+        Ok(())
+    }
+
+    fn has_login_ended(&self, _: &str, login: &str, _: u64) -> bool {
+        self.ended_logins.lock().unwrap().iter().any(|ended| ended == login)
+    }
+
+    async fn end_login(&self, _: &str, login: &str) -> Result<(), WriteError> {
+        self.ended_logins.lock().unwrap().push(login.to_owned());
         Ok(())
     }
 
@@ -127,6 +144,14 @@ struct Answer {
 }
 
 impl Answer {
+    /// Returns the number of the change that was saved, after checking that the browser is sent to `path`.
+    #[track_caller]
+    fn saved(&self, path: &str) -> &str {
+        let number = self.location.strip_prefix(&format!("{path}?saved="));
+        assert!(number.is_some(), "{} {}", self.location, self.text);
+        number.unwrap()
+    }
+
     /// Returns the value of a hidden field.
     fn field(&self, name: &str) -> String {
         let (_, rest) = self.text.split_once(&format!("name=\"{name}\" value=\"")).unwrap();
@@ -223,21 +248,22 @@ async fn manager_previews_saves_and_undoes() {
     let seen = preview.field("seen");
     let save = [&typed[..], &[("action", "save"), ("seen", &seen)]].concat();
     let saved = world.post(&anna, path, &save).await;
-    assert_eq!(saved.location, format!("{path}?saved=1"), "{}", saved.text);
+    let number = saved.saved(path);
     let line = format!("fellows: f@x.example, nobody@x.example  # {note}\n");
     assert_eq!(world.memory.text(ALIASES), before.replace("fellows: f@x.example # all\n", &line));
     assert_eq!(*world.memory.reasons.lock().unwrap(), ["anna: changed fellows"]);
     let page = world.get(&anna, &saved.location).await;
     assert!(page.text.contains("Undo") && !page.text.contains(note));
     let undone =
-        world.post(&anna, &format!("{path}/undo"), &[("key", &key), ("number", "1")]).await;
-    assert_eq!(undone.location, format!("{path}?saved=2"), "{}", undone.text);
+        world.post(&anna, &format!("{path}/undo"), &[("key", &key), ("number", number)]).await;
+    assert_ne!(undone.saved(path), number);
     assert_eq!(world.memory.text(ALIASES), before);
     // A second undo would take back what is no longer there.
-    let again = world.post(&anna, &format!("{path}/undo"), &[("key", &key), ("number", "1")]).await;
+    let again =
+        world.post(&anna, &format!("{path}/undo"), &[("key", &key), ("number", number)]).await;
     assert!(again.status == StatusCode::BAD_REQUEST && again.text.contains("changed again since"));
     let history = world.get(&anna, &format!("{path}/history")).await.text;
-    assert!(history.contains("undoing change 1"), "{history}");
+    assert!(history.contains("undoing an earlier change"), "{history}");
 }
 
 #[tokio::test]
@@ -327,7 +353,7 @@ async fn members_change_and_managers_stay() {
         [("key", key.as_str()), ("remove", "carl@x.example"), ("text", "Dora <dora@x.example>")];
     let seen = world.post(&anna, path, &typed).await.field("seen");
     let save = [&typed[..], &[("action", "save"), ("seen", &seen)]].concat();
-    assert_eq!(world.post(&anna, path, &save).await.location, format!("{path}?saved=1"));
+    world.post(&anna, path, &save).await.saved(path);
     assert_eq!(world.memory.text("lists/punting/members"), "dora@x.example\n");
     let fields = [("key", key.as_str()), ("remove", "anna@u.example")];
     let answer = world.post(&anna, "/manage/lists/punting/managers", &fields).await;
@@ -400,7 +426,7 @@ async fn list_has_settings_and_held_messages() {
         ("footer", "bye\r\nlist"),
         ("action", "save"),
     ];
-    assert_eq!(world.post(&anna, path, &typed).await.location, format!("{path}?saved=1"));
+    world.post(&anna, path, &typed).await.saved(path);
     assert_eq!(
         world.memory.text("lists/punting/settings"),
         "posting: moderated\nfooter: bye\\nlist\n"

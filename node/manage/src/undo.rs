@@ -1,7 +1,7 @@
 //! The history of a domain or list, and undoing changes.
 
 use axum::{
-    extract::{Path, State},
+    extract::{Path, RawQuery, State},
     response::{IntoResponse as _, Redirect, Response},
 };
 
@@ -9,8 +9,8 @@ use crate::{
     cluster::WriteError,
     draft::Draft,
     error::PageError,
-    form::Posted,
-    history::{self, HISTORY_SHOWN, Record},
+    form::{Form, Posted},
+    history::{self, Record},
     pages::{self, Visitor},
     review,
     rights::ManagedObject,
@@ -23,13 +23,16 @@ pub(crate) async fn page(
     State(site): State<Site>,
     SignedIn(user): SignedIn,
     Path((path, name)): Path<(String, String)>,
+    RawQuery(query): RawQuery,
 ) -> Result<Response, PageError> {
     let subject = managed(&site, &user, kind(&path)?, &name)?;
-    let text = site.cluster.read(&subject.path("history")).await.map_err(PageError::Unavailable)?;
-    let mut records = history::read(&String::from_utf8_lossy(&text.unwrap_or_default()));
-    records.reverse();
-    records.truncate(HISTORY_SHOWN);
-    Ok(pages::history::history(&Visitor::new(&site, &user), &subject, &records))
+    let text = site.cluster.read(&subject.path(history::TABLE)).await;
+    let text = text.map_err(PageError::Unavailable)?.unwrap_or_default();
+    let query = Form::parse(query.unwrap_or_default().as_bytes());
+    let page = query.get("page").parse().unwrap_or(1_usize).max(1);
+    let (records, has_older) = history::page(&String::from_utf8_lossy(&text), page - 1);
+    let older = has_older.then_some(page.saturating_add(1));
+    Ok(pages::history::history(&Visitor::new(&site, &user), &subject, &records, older))
 }
 
 pub(crate) async fn undo(
@@ -39,7 +42,8 @@ pub(crate) async fn undo(
 ) -> Result<Response, PageError> {
     let subject = managed(&site, &posted.user, kind(&path)?, &name)?;
     let record = review::saved(&site, &subject, posted.form.get("number")).await;
-    let record = record.ok_or_else(|| PageError::Form("This change is too old.".to_owned()))?;
+    let too_old = || PageError::Form("This change is too old to be undone.".to_owned());
+    let record = record.filter(|record| !record.shortened).ok_or_else(too_old)?;
     let mut tables: Vec<&str> = record.entries.iter().map(|entry| entry.table.as_str()).collect();
     tables.sort_unstable();
     tables.dedup();

@@ -67,7 +67,7 @@ pub struct NodeConfig {
     /// Host name of this node, used in SMTP greetings, `Received` headers and logs.
     pub name: String,
     /// Directory for the spool (`log/`), keys and certificates (`identity/`), pushed files (`blobs/`,
-    /// `active`), the message history (`history/`) and the cached state about other hosts
+    /// `active`, `edits`), the message history (`history/`) and the cached state about other hosts
     /// (`learned/`). It must not be shared with another ppswd.
     pub data: PathBuf,
     /// Directory for the mail log: `mainlog` and `events.jsonl`.

@@ -6,6 +6,7 @@ use std::sync::{
 };
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use futures::stream::BoxStream;
 use ppsw_control::{
     CompileError, Compiled, ConfigurationHooks, DiagnosticHooks, DrainHooks, DryRun,
@@ -222,6 +223,10 @@ impl ConfigurationHooks for Hooks {
         limit: usize,
     ) -> pb::FileDiff {
         live::diff(path, before, after, limit)
+    }
+
+    fn trim_history(&self, history: Bytes, now: UnixMs) -> Bytes {
+        ppsw_manage::trim_history(&String::from_utf8_lossy(&history), now.0).into()
     }
 
     fn domains(&self, only: &str) -> Result<Vec<pb::DomainInfo>, HookError> {

@@ -445,6 +445,85 @@ pub struct CheckDomainReply {
     #[prost(string, tag = "6")]
     pub letter: ::prost::alloc::string::String,
 }
+/// The changed lines of one table.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TableEdit {
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    /// SHA-256 of the file at the time of the edit; empty if there was none. A later push does not replace it.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub base: ::prost::bytes::Bytes,
+    /// The entries that the lines belong to. Two edits conflict only if they have a key in common.
+    #[prost(string, repeated, tag = "3")]
+    pub keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "4")]
+    pub lines: ::prost::alloc::vec::Vec<LineEdit>,
+}
+/// Replaces a line. Without `before` it appends one, and without `after` it removes one.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LineEdit {
+    #[prost(string, optional, tag = "1")]
+    pub before: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "2")]
+    pub after: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Edited {
+    /// 0: the edit was not added, because the tables have changed since it was checked or the journal is full.
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+}
+/// Replaces the listing of changed tables.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Relist {
+    /// SHA-256 of the listing that the new one was made from; empty if there was none.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub before: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub after: ::prost::bytes::Bytes,
+    /// The newest edit that was known then.
+    #[prost(uint64, tag = "3")]
+    pub seen: u64,
+}
+/// Removes the edits up to `relist.seen` from the journal, because the files of the new listing contain them.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FoldEdits {
+    #[prost(uint64, tag = "1")]
+    pub generation: u64,
+    #[prost(message, optional, tag = "2")]
+    pub relist: ::core::option::Option<Relist>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AwaitEditRequest {
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AwaitEditReply {}
+/// Ends one login at the web pages.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EndLogin {
+    #[prost(string, tag = "1")]
+    pub user: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub login: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub now_ms: u64,
+}
+/// The logins of a user that have ended before they expire.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EndedLogins {
+    #[prost(string, tag = "1")]
+    pub user: ::prost::alloc::string::String,
+    /// All logins that began at an earlier revision of the state have ended.
+    #[prost(uint64, tag = "2")]
+    pub revision: u64,
+    #[prost(string, repeated, tag = "3")]
+    pub logins: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// All of them have expired by then.
+    #[prost(uint64, tag = "4")]
+    pub until_ms: u64,
+}
 /// Messages that match everything that is given.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MailLogQuery {
@@ -659,7 +738,7 @@ pub struct Command {
     pub version: u32,
     #[prost(
         oneof = "command::Change",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 20, 21, 22, 23, 24, 25, 40, 41, 60, 61, 62, 63, 80, 81, 100, 101, 102, 103, 104, 90, 91, 110, 111, 112, 113"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 20, 21, 22, 23, 24, 25, 40, 41, 42, 43, 60, 61, 62, 63, 80, 81, 100, 101, 102, 103, 104, 90, 91, 92, 110, 111, 112, 113"
     )]
     pub change: ::core::option::Option<command::Change>,
 }
@@ -699,6 +778,11 @@ pub mod command {
         Activate(super::Activate),
         #[prost(message, tag = "41")]
         ChangePaths(super::ChangePaths),
+        /// From feature level 6 on.
+        #[prost(message, tag = "42")]
+        EditTables(super::EditTables),
+        #[prost(message, tag = "43")]
+        FoldEdits(super::FoldEdits),
         /// 60 to 79: https managed mail domains.
         #[prost(message, tag = "60")]
         SetHttpsDomain(super::SetHttpsDomain),
@@ -729,6 +813,9 @@ pub mod command {
         LockUser(super::LockUser),
         #[prost(message, tag = "91")]
         UnlockUser(super::UnlockUser),
+        /// From feature level 6 on.
+        #[prost(message, tag = "92")]
+        EndLogin(super::EndLogin),
         /// 110 to 119: secrets of mail. From feature level 4 on.
         #[prost(message, tag = "110")]
         AddDkimKeys(super::AddDkimKeys),
@@ -997,6 +1084,9 @@ pub struct ControlState {
     pub away: ::prost::alloc::vec::Vec<Away>,
     #[prost(message, optional, tag = "40")]
     pub versions: ::core::option::Option<Versions>,
+    /// Absent before the first edit.
+    #[prost(message, optional, tag = "41")]
+    pub journal: ::core::option::Option<Journal>,
     /// 60 to 79: https managed mail domains.
     #[prost(message, repeated, tag = "60")]
     pub https_domains: ::prost::alloc::vec::Vec<HttpsDomain>,
@@ -1008,6 +1098,8 @@ pub struct ControlState {
     pub last_standing: u64,
     #[prost(message, repeated, tag = "90")]
     pub locks: ::prost::alloc::vec::Vec<UserLock>,
+    #[prost(message, repeated, tag = "91")]
+    pub ended_logins: ::prost::alloc::vec::Vec<EndedLogins>,
     /// 100 to 109: credentials and CAs.
     #[prost(message, repeated, tag = "100")]
     pub credentials: ::prost::alloc::vec::Vec<Credential>,
@@ -1180,6 +1272,56 @@ pub struct ChangePaths {
     pub source: i32,
     #[prost(message, repeated, tag = "5")]
     pub paths: ::prost::alloc::vec::Vec<PathChange>,
+    /// From feature level 6 on.
+    #[prost(message, optional, tag = "6")]
+    pub relist: ::core::option::Option<Relist>,
+}
+/// The tables that differ from the pushed version. Stored as a blob, because there can be too many for the state.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Listing {
+    /// Format version, now 1.
+    #[prost(uint32, tag = "1")]
+    pub version: u32,
+    #[prost(message, repeated, tag = "2")]
+    pub paths: ::prost::alloc::vec::Vec<ChangedPath>,
+}
+/// The edits of tables that are not in their files yet.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Journal {
+    /// The number of the newest edit.
+    #[prost(uint64, tag = "1")]
+    pub last: u64,
+    /// The files contain the edits up to this number.
+    #[prost(uint64, tag = "2")]
+    pub folded: u64,
+    /// The oldest first.
+    #[prost(message, repeated, tag = "3")]
+    pub edits: ::prost::alloc::vec::Vec<Edit>,
+}
+/// One change of the tables of a domain or list. It is applied completely or not at all.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Edit {
+    /// Assigned by the control group.
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    /// As in `Activate`.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub id: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "3")]
+    pub credit: ::core::option::Option<Credit>,
+    #[prost(message, repeated, tag = "4")]
+    pub tables: ::prost::alloc::vec::Vec<TableEdit>,
+}
+/// Adds an edit to the journal. The result is an `Edited`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct EditTables {
+    #[prost(message, optional, tag = "1")]
+    pub edit: ::core::option::Option<Edit>,
+    /// The generation and the newest edit for which it was checked.
+    #[prost(uint64, tag = "2")]
+    pub generation: u64,
+    #[prost(uint64, tag = "3")]
+    pub seen: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PathChange {
@@ -1235,6 +1377,9 @@ pub struct Versions {
     /// The last activations, the newest last.
     #[prost(message, repeated, tag = "6")]
     pub history: ::prost::alloc::vec::Vec<Activation>,
+    /// SHA-256 of a `Listing`, which takes the place of `changes` from feature level 6 on. Replies to operators have `changes`.
+    #[prost(bytes = "bytes", tag = "7")]
+    pub listing: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Version {
@@ -1370,6 +1515,9 @@ pub struct PrepareRequest {
     /// The asker, which has all blobs.
     #[prost(uint64, tag = "3")]
     pub from: u64,
+    /// Further blobs to store. Without a manifest, nothing is compiled. From feature level 6 on.
+    #[prost(bytes = "bytes", repeated, tag = "4")]
+    pub blobs: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PrepareReply {
@@ -2200,7 +2348,11 @@ pub struct SignReply {
     pub ca_key: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct StateRequest {}
+pub struct StateRequest {
+    /// The revision that the caller knows. If the state is not newer, the reply has none. Older nodes ignore this.
+    #[prost(uint64, tag = "1")]
+    pub known: u64,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StateReply {
     #[prost(message, optional, tag = "1")]
@@ -2763,7 +2915,7 @@ pub struct ListVersionsReply {
     #[prost(message, optional, tag = "1")]
     pub versions: ::core::option::Option<Versions>,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DiffRequest {
     /// A number; 0: what is active, with what was changed alone.
     #[prost(uint64, tag = "1")]
@@ -2773,6 +2925,19 @@ pub struct DiffRequest {
     /// Entries that are shown of a file.
     #[prost(uint32, tag = "3")]
     pub limit: u32,
+    /// Only this file, or those in this directory. Empty: all.
+    #[prost(string, tag = "4")]
+    pub path: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExportRequest {
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExportChunk {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub data: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DiffReply {
@@ -4318,6 +4483,28 @@ pub mod node_client {
                 .insert(GrpcMethod::new("ppsw.control.v1.Node", "Prepare"));
             self.inner.unary(req, path, codec).await
         }
+        /// Answers when this node uses an edit of tables. From feature level 6 on.
+        pub async fn await_edit(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AwaitEditRequest>,
+        ) -> std::result::Result<tonic::Response<super::AwaitEditReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ppsw.control.v1.Node/AwaitEdit",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ppsw.control.v1.Node", "AwaitEdit"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Blobs that this node has; the others are left out.
         pub async fn fetch(
             &mut self,
@@ -4702,6 +4889,11 @@ pub mod node_server {
             &self,
             request: tonic::Request<super::PrepareRequest>,
         ) -> std::result::Result<tonic::Response<super::PrepareReply>, tonic::Status>;
+        /// Answers when this node uses an edit of tables. From feature level 6 on.
+        async fn await_edit(
+            &self,
+            request: tonic::Request<super::AwaitEditRequest>,
+        ) -> std::result::Result<tonic::Response<super::AwaitEditReply>, tonic::Status>;
         /// Server streaming response type for the Fetch method.
         type FetchStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::BlobChunk, tonic::Status>,
@@ -5395,6 +5587,49 @@ pub mod node_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = PrepareSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ppsw.control.v1.Node/AwaitEdit" => {
+                    #[allow(non_camel_case_types)]
+                    struct AwaitEditSvc<T: Node>(pub Arc<T>);
+                    impl<T: Node> tonic::server::UnaryService<super::AwaitEditRequest>
+                    for AwaitEditSvc<T> {
+                        type Response = super::AwaitEditReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AwaitEditRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Node>::await_edit(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AwaitEditSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -7077,6 +7312,31 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("ppsw.control.v1.Admin", "Diff"));
             self.inner.unary(req, path, codec).await
         }
+        /// Streams the text of an active table.
+        pub async fn export(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ExportRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::ExportChunk>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ppsw.control.v1.Admin/Export",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ppsw.control.v1.Admin", "Export"));
+            self.inner.server_streaming(req, path, codec).await
+        }
         /// One look-up, by the node that is asked.
         pub async fn get(
             &mut self,
@@ -7515,6 +7775,17 @@ pub mod admin_server {
             &self,
             request: tonic::Request<super::DiffRequest>,
         ) -> std::result::Result<tonic::Response<super::DiffReply>, tonic::Status>;
+        /// Server streaming response type for the Export method.
+        type ExportStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::ExportChunk, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Streams the text of an active table.
+        async fn export(
+            &self,
+            request: tonic::Request<super::ExportRequest>,
+        ) -> std::result::Result<tonic::Response<Self::ExportStream>, tonic::Status>;
         /// One look-up, by the node that is asked.
         async fn get(
             &self,
@@ -9574,6 +9845,52 @@ pub mod admin_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ppsw.control.v1.Admin/Export" => {
+                    #[allow(non_camel_case_types)]
+                    struct ExportSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::ServerStreamingService<super::ExportRequest>
+                    for ExportSvc<T> {
+                        type Response = super::ExportChunk;
+                        type ResponseStream = T::ExportStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ExportRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::export(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ExportSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

@@ -9,5 +9,6 @@
 )]
 
 mod builtin;
+mod edits;
 mod expansion;
 mod external;

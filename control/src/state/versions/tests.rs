@@ -47,6 +47,7 @@ fn change(n: u64, expected: u64, path: &str, content: Option<u64>) -> Change {
         credit: Some(credit("admin")),
         source: pb::Source::Edit.into(),
         paths: vec![pb::PathChange { path: path.to_owned(), sha256, ..Default::default() }],
+        relist: None,
     })
 }
 
@@ -122,13 +123,14 @@ fn changes_apply_to_any_version() {
     apply(&mut state, change(2, 1, ALIASES, Some(5))).unwrap();
     assert!(apply(&mut state, change(3, 1, ALIASES, Some(6))).unwrap_err().contains("d.example"));
     apply(&mut state, push(4, 2)).unwrap();
-    let content = state.versions.file_set().unwrap();
-    assert_eq!(content.manifest.to_bytes(), hash(4));
-    assert_eq!(content.changes[ALIASES].to_bytes(), hash(5));
+    assert_eq!(state.versions.manifest(state.versions.active).unwrap().to_bytes(), hash(4));
+    assert_eq!(state.versions.changes[ALIASES].sha256, hash(5));
     let changed = &state.versions.changes[ALIASES];
     assert_eq!((changed.generation, changed.source()), (2, pb::Source::Edit));
     apply(&mut state, change(5, 3, ALIASES, None)).unwrap();
-    assert!(state.versions.file_set().unwrap().changes.is_empty());
+    assert!(state.versions.changes.is_empty());
+    let same: Vec<u64> = (0..6).filter(|at| state.versions.is_same_version(*at)).collect();
+    assert_eq!(same, [3, 4], "since the last push");
 }
 
 #[test]

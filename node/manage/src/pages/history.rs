@@ -6,8 +6,13 @@ use maud::html;
 use super::{Visitor, heading, page, preview::differences, time};
 use crate::{history::Record, rights::ManagedObject};
 
-/// `records` begin with the newest one.
-pub(crate) fn history(visitor: &Visitor, subject: &ManagedObject, records: &[Record]) -> Response {
+/// `records` begin with the newest one. `older` is the number of the next page, if there is one.
+pub(crate) fn history(
+    visitor: &Visitor,
+    subject: &ManagedObject,
+    records: &[Record],
+    older: Option<usize>,
+) -> Response {
     let body = html! {
         (heading(subject, &subject.name, "History"))
         @if records.is_empty() { p { "Nobody has changed anything on these pages yet." } }
@@ -16,20 +21,25 @@ pub(crate) fn history(visitor: &Visitor, subject: &ManagedObject, records: &[Rec
                 h2 { bdi { (record.what) } }
                 p.soft {
                     (time(record.at_ms)) ", by " bdi { (record.by) }
-                    @if let Some(number) = record.undid { ", undoing change " (number) }
-                    ". Change " (record.number) "."
+                    @if record.undid.is_some() { ", undoing an earlier change" }
+                    "."
                 }
                 details {
                     summary { "Details" }
                     (differences(&record.entries))
                 }
-                form method="post" action={ (subject.page()) "/undo" } {
-                    (visitor.key_field())
-                    input type="hidden" name="number" value=(record.number);
-                    button.quiet aria-label={ "Undo change " (record.number) } { "Undo" }
+                @if record.shortened {
+                    p.soft { "This large change is too old to be undone. The details show only its first entries." }
+                } @else {
+                    form method="post" action={ (subject.page()) "/undo" } {
+                        (visitor.key_field())
+                        input type="hidden" name="number" value=(record.number);
+                        button.quiet aria-label={ "Undo: " (record.what) } { "Undo" }
+                    }
                 }
             }
         }
+        @if let Some(page) = older { p { a href={ "?page=" (page) } { "Older changes" } } }
         p.soft { "Changes by administrators are not listed here." }
     };
     page("History", Some(visitor), body)

@@ -31,6 +31,7 @@ pub(crate) fn scripts(
             h2 { "How to use a token" }
             p { "A program can read and replace the " (table) " of " bdi { (subject.name) } " with a token in place of a password:" }
             pre { "curl -H 'Authorization: Bearer TOKEN' " (file) "\ncurl -H 'Authorization: Bearer TOKEN' -T " (table) ".txt " (file) }
+            p { "A token works only while its creator is a manager and is not locked." }
         }
         section {
             h2 { "Tokens" }

@@ -4,6 +4,7 @@
 pub(crate) mod callouts;
 mod compile;
 pub(crate) mod decoy;
+mod edited;
 pub(crate) mod open_relay;
 mod recipient;
 pub(crate) mod review;
@@ -62,15 +63,15 @@ const POLICY_BYTES_MAX: u64 = 4 * 1024 * 1024;
 #[derive(Debug)]
 pub struct Configuration {
     definitions: Definitions,
-    pub(crate) acls: Vec<Acl>,
+    pub(crate) acls: Arc<[Acl]>,
     defines_local: bool,
-    routing: Routing,
-    rewrites: Rewrites,
-    retry: RetryRules,
+    routing: Arc<Routing>,
+    rewrites: Arc<Rewrites>,
+    retry: Arc<RetryRules>,
     /// The ACLs whose rules need the results of SPF, DKIM or DMARC.
     authenticating: Vec<String>,
     /// Warnings, which do not prevent the policy from being used.
-    doubts: Vec<PolicyError>,
+    doubts: Arc<[PolicyError]>,
 }
 
 /// The evaluation context: the services that rules may use.
@@ -157,14 +158,14 @@ impl Configuration {
         let local_is_private = local.and_then(|acl| machine_only(acl, &lists)).is_some();
         let definitions = Definitions {
             tables,
-            personalities,
-            options,
-            option_lists,
-            lists,
+            personalities: personalities.into(),
+            options: options.into(),
+            option_lists: option_lists.into(),
+            lists: lists.into(),
             return_paths,
             takes_scram: OnceLock::new(),
             local_is_private,
-            scram_models: OnceLock::new(),
+            scram_models: Arc::default(),
         };
         let all = Acls { list: &acls, definitions: &definitions };
         let authenticates =
@@ -173,13 +174,13 @@ impl Configuration {
             acls.iter().map(|acl| acl.name.clone()).filter(authenticates).collect();
         let configuration = Self {
             definitions,
-            acls,
+            acls: acls.into(),
             defines_local,
-            routing,
-            rewrites,
-            retry,
+            routing: routing.into(),
+            rewrites: rewrites.into(),
+            retry: retry.into(),
             authenticating,
-            doubts,
+            doubts: doubts.into(),
         };
         let missing = configuration.missing_acls();
         if missing.is_empty() { Ok(Arc::new(configuration)) } else { Err(missing) }

@@ -1,6 +1,9 @@
 //! The definitions that ACLs, routers and rewriting rules refer to.
 
-use std::{net::IpAddr, sync::OnceLock};
+use std::{
+    net::IpAddr,
+    sync::{Arc, OnceLock},
+};
 
 use super::{
     list::{List, NoFacts, Subject, World},
@@ -14,10 +17,10 @@ use crate::{configuration::decoy::Models, return_path::ReturnPaths, tables::Tabl
 #[derive(Debug)]
 pub(crate) struct Definitions {
     pub(crate) tables: Tables,
-    pub(crate) personalities: Personalities,
-    pub(crate) options: Options,
-    pub(crate) option_lists: OptionLists,
-    pub(crate) lists: Vec<List>,
+    pub(crate) personalities: Arc<Personalities>,
+    pub(crate) options: Arc<Options>,
+    pub(crate) option_lists: Arc<OptionLists>,
+    pub(crate) lists: Arc<[List]>,
     /// Set before the configuration is used for mail.
     pub(crate) return_paths: OnceLock<ReturnPaths>,
     /// See [`crate::Configuration::takes_scram`].
@@ -25,10 +28,25 @@ pub(crate) struct Definitions {
     /// The ACL `local` admits no other client than the node's own machine.
     pub(crate) local_is_private: bool,
     /// See [`crate::Configuration::scram_decoy`].
-    pub(crate) scram_models: OnceLock<Models>,
+    pub(crate) scram_models: Arc<OnceLock<Models>>,
 }
 
 impl Definitions {
+    /// Returns a copy with other tables of domains and lists, on which nothing else here depends.
+    pub(crate) fn with_tables(&self, tables: Tables) -> Self {
+        Self {
+            tables,
+            personalities: Arc::clone(&self.personalities),
+            options: Arc::clone(&self.options),
+            option_lists: Arc::clone(&self.option_lists),
+            lists: Arc::clone(&self.lists),
+            return_paths: self.return_paths.clone(),
+            takes_scram: self.takes_scram.clone(),
+            local_is_private: self.local_is_private,
+            scram_models: Arc::clone(&self.scram_models),
+        }
+    }
+
     /// Whether a list contains the subject. Templates in the list get no facts about a session.
     pub(crate) fn holds(&self, list: &List, subject: Subject<'_>) -> bool {
         list.holds(subject, &self.world(&NoFacts(&self.tables)))

@@ -76,19 +76,23 @@ impl Routes<'_> {
         faults.found
     }
 
+    /// Finds errors in the table at a path.
+    pub(crate) fn faults_of(&self, path: &str) -> Vec<TableError> {
+        let mut faults = Faults { file: path.to_owned(), found: Vec::new() };
+        self.table_faults(path.strip_prefix("tables/").unwrap_or(path), &mut faults);
+        faults.found.sort_by_key(|fault| fault.line);
+        faults.found.dedup();
+        faults.found
+    }
+
     /// Finds errors in the tables whose paths `looked_at` selects.
     pub(crate) fn faults(&self, looked_at: &dyn Fn(&str) -> bool) -> Vec<TableError> {
-        let mut names: Vec<(String, &str)> =
-            self.definitions.tables.names().map(|name| (path_of(name), name)).collect();
-        names.retain(|(path, _)| looked_at(path));
-        names.sort_unstable();
+        let mut paths: Vec<String> = self.definitions.tables.names().map(path_of).collect();
+        paths.retain(|path| looked_at(path));
+        paths.sort_unstable();
         let mut found = Vec::new();
-        for (path, table) in names {
-            let mut faults = Faults { file: path, found: Vec::new() };
-            self.table_faults(table, &mut faults);
-            faults.found.sort_by_key(|fault| fault.line);
-            faults.found.dedup();
-            found.append(&mut faults.found);
+        for path in paths {
+            found.extend(self.faults_of(&path));
             if found.len() >= CONFIGURATION_ERRORS_MAX {
                 found.truncate(CONFIGURATION_ERRORS_MAX);
                 break;

@@ -7,21 +7,17 @@
 pub mod line;
 mod map;
 mod parse;
+mod shards;
 mod tidy;
 
-use std::{
-    collections::{BTreeMap, HashMap},
-    net::IpAddr,
-    path::Path,
-    sync::Arc,
-};
+use std::{collections::BTreeMap, net::IpAddr, path::Path, sync::Arc};
 
-use foldhash::quality::RandomState;
 use ppsw_control::versions::canonical_path;
 
 use crate::files;
 use line::folded;
 use map::Map;
+use shards::Shards;
 
 pub use ppsw_control::versions::{canonical, canonical_address};
 
@@ -30,7 +26,7 @@ pub use tidy::tidy;
 /// All tables of one version. Immutable, so readers share it.
 #[derive(Debug, Default)]
 pub struct Tables {
-    tables: HashMap<Box<str>, Arc<Table>, RandomState>,
+    tables: Shards<Table>,
 }
 
 /// A parsed file. All versions with the same file share it.
@@ -109,12 +105,19 @@ impl Tables {
 
     /// Combines files that are parsed already.
     pub fn from_parsed(parsed: impl IntoIterator<Item = Parsed>) -> Self {
-        Self { tables: parsed.into_iter().map(|file| (file.name, file.table)).collect() }
+        Self::default().with(parsed)
+    }
+
+    /// Returns a copy in which these files are added or replaced. It shares the other tables.
+    pub(crate) fn with(&self, parsed: impl IntoIterator<Item = Parsed>) -> Self {
+        let mut tables = self.tables.clone();
+        parsed.into_iter().for_each(|file| tables.insert(file.name, file.table));
+        Self { tables }
     }
 
     /// Memory that the tables use.
     pub fn bytes(&self) -> u64 {
-        self.tables.values().map(|table| table.bytes()).sum()
+        self.tables.iter().map(|(_, table)| table.bytes()).sum()
     }
 
     /// Finds all entries that a key could match: the exact one, the most specific wildcard, the
@@ -147,7 +150,7 @@ impl Tables {
 
     /// Name and number of entries of each table.
     pub fn sizes(&self) -> impl Iterator<Item = (&str, usize)> {
-        self.tables.iter().map(|(name, table)| (&**name, table.len()))
+        self.tables.iter().map(|(name, table)| (name, table.len()))
     }
 
     /// Returns the value of `key`, which may be in any case and in either form of a domain. A table
@@ -199,7 +202,7 @@ impl Tables {
 
     /// The names of all tables, in any order.
     pub fn names(&self) -> impl Iterator<Item = &str> {
-        self.tables.keys().map(|name| &**name)
+        self.tables.iter().map(|(name, _)| name)
     }
 
     /// Whether every key of the table is a network or an address; true for an empty table.
@@ -231,7 +234,7 @@ impl Tables {
 
     /// Whether there are no tables.
     pub fn is_empty(&self) -> bool {
-        self.tables.is_empty()
+        self.names().next().is_none()
     }
 
     fn map(&self, table: &str) -> Option<&Map> {
@@ -258,7 +261,7 @@ impl Tables {
         if !name.contains(other) && !name.contains("./") {
             return None;
         }
-        self.tables.get(&*folded(&canonical_path(name))).map(|table| &**table)
+        self.tables.get(&folded(&canonical_path(name)))
     }
 }
 

@@ -7,16 +7,15 @@ use bytes::Bytes;
 use ppsw_control::{
     Plane,
     state::canonical_user,
-    versions::{BlobHash, Expected, NewContent, NewContents, VersionError},
+    versions::{NewLines, Stamp, VersionError},
 };
 use ppsw_lists::List;
-use ppsw_manage::{Cluster, Decision, Held, NewFile, SignInError, WriteError};
+use ppsw_manage::{Cluster, Decision, Held, SignInError, WriteError};
 use ppsw_policy::{
     Configuration,
     dns::Dns,
     route::{self, MessageContext, Verified},
 };
-use ppsw_proto::control as pb;
 use tokio::{
     sync::watch,
     time::{sleep, timeout},
@@ -56,25 +55,6 @@ pub(super) struct Node {
     pub(super) user_domains: Vec<String>,
 }
 
-impl Node {
-    /// Whether a file still has the content that a change expects.
-    async fn is_unchanged(&self, path: &str, before: Expected) -> bool {
-        let now = self.plane.file(path).await.ok().flatten().map(|file| file.hash);
-        match before {
-            Expected::Anything => true,
-            Expected::Nothing => now.is_none(),
-            Expected::Content(hash) => now == Some(hash),
-        }
-    }
-}
-
-fn refused(error: VersionError) -> WriteError {
-    match error {
-        VersionError::Refused { lines, .. } => WriteError::Refused(lines),
-        error => WriteError::Unable(error.to_string()),
-    }
-}
-
 #[async_trait]
 impl Cluster for Node {
     fn configuration(&self) -> Arc<Configuration> {
@@ -94,35 +74,27 @@ impl Cluster for Node {
         Ok(file.map(|file| file.content))
     }
 
-    async fn write(&self, new: Vec<NewFile>, by: &str, reason: &str) -> Result<(), WriteError> {
-        let file = |file: NewFile| NewContent {
-            expected: file
-                .before
-                .map_or(Expected::Nothing, |content| Expected::Content(BlobHash::of(&content))),
-            path: file.path,
-            content: Some(file.after),
-        };
-        let files: Vec<NewContent> = new.into_iter().map(file).collect();
-        let expected: Vec<_> =
-            files.iter().map(|file| (file.path.clone(), file.expected)).collect();
-        let mut by = format!("{MANAGER} {by}");
+    fn stamp(&self) -> Stamp {
+        self.plane.stamp()
+    }
+
+    async fn write(&self, new: NewLines) -> Result<(), WriteError> {
+        let mut by = format!("{MANAGER} {}", new.by);
         by.truncate(by.floor_char_boundary(NAME_BYTES_MAX));
-        let new = NewContents {
-            files,
-            by,
-            author: String::new(),
-            reason: reason.to_owned(),
-            source: pb::Source::Edit,
-            // The pages ask the manager before they remove much.
-            force: true,
-        };
-        let Err(error) = self.plane.change(new).await else { return Ok(()) };
-        for (path, before) in expected {
-            if !self.is_unchanged(&path, before).await {
-                return Err(WriteError::Changed);
-            }
-        }
-        Err(refused(error))
+        self.plane.edit(NewLines { by, ..new }).await.map_err(|error| match error {
+            VersionError::Changed(_) => WriteError::Changed,
+            VersionError::Refused { lines, .. } => WriteError::Refused(lines),
+            error => WriteError::Unable(error.to_string()),
+        })
+    }
+
+    fn has_login_ended(&self, user: &str, login: &str, revision: u64) -> bool {
+        self.plane.has_login_ended(user, login, revision)
+    }
+
+    async fn end_login(&self, user: &str, login: &str) -> Result<(), WriteError> {
+        let ended = self.plane.end_login(user.to_owned(), login.to_owned()).await;
+        ended.map_err(|error| WriteError::Unable(error.to_string()))
     }
 
     async fn check_password(

@@ -29,7 +29,7 @@ use cluster::Node;
 use provider::ProviderWeb;
 use stores::{Ports, Stores};
 
-/// How often addresses are removed after their last day.
+/// How often expired addresses and bounce scores are removed.
 const UPKEEP: Duration = Duration::from_secs(600);
 
 /// Largest file with a secret.
@@ -54,7 +54,7 @@ pub(crate) struct Pages {
 }
 
 impl Pages {
-    /// Removes expired addresses while this node leads the control group. Never returns.
+    /// Removes expired addresses and bounce scores while this node leads the control group. Never returns.
     pub(crate) fn upkeep(&self, plane: Plane) -> impl Future<Output = ()> + use<> {
         let site = self.site.clone();
         async move {

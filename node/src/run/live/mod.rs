@@ -12,7 +12,7 @@ use async_trait::async_trait;
 use ppsw_control::{
     CompileError, Compiled, Unconfigured,
     sync::MutexExt as _,
-    versions::{BlobHash, Files},
+    versions::{BlobHash, Files, Review},
 };
 use ppsw_policy::{
     Configuration, POLICY, Problem,
@@ -215,6 +215,24 @@ impl Compiled for Prepared {
     fn tables(&self) -> Vec<(String, u64)> {
         let sizes = self.configuration.tables().sizes();
         sizes.map(|(name, entries)| (path_of(name), entries as u64)).collect()
+    }
+
+    fn entries_of(&self, path: &str) -> u64 {
+        self.configuration.tables().len(path.strip_prefix("tables/").unwrap_or(path)) as u64
+    }
+
+    fn with_table(
+        &self,
+        path: &str,
+        content: &[u8],
+        review: &Review,
+    ) -> Result<Arc<dyn Compiled>, CompileError> {
+        match self.configuration.with_table(path, content, review) {
+            Ok(configuration) => Ok(Arc::new(Self { configuration, live: self.live.clone() })),
+            Err(errors) => {
+                Err(CompileError::Wrong(errors.iter().map(ToString::to_string).collect()))
+            }
+        }
     }
 
     fn bytes(&self) -> u64 {

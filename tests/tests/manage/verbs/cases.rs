@@ -29,6 +29,7 @@ pub(crate) const CASES: &[Case] = &[
     ("tables-push", tables::push),
     ("tables-versions", tables::versions),
     ("tables-diff", tables::diff),
+    ("tables-export", tables::export),
     ("tables-get", tables::get),
     ("tables-rollback", tables::rollback),
     ("tables-status", tables::status),

@@ -55,6 +55,11 @@ impl Stage {
         Self { mixed: true, lacks_features: !help.status.success(), ..Self::new(cluster) }
     }
 
+    /// Whether nodes of a released version belong to the cluster.
+    pub(crate) const fn is_mixed(&self) -> bool {
+        self.mixed
+    }
+
     /// Whether nodes of version 0.1.0 belong to the cluster, so that later features are refused.
     pub(crate) const fn lacks_features(&self) -> bool {
         self.lacks_features

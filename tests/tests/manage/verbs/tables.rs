@@ -63,6 +63,17 @@ pub(crate) fn diff(stage: &mut Stage) {
     stage.human(2, &["tables", "diff", "1", "latest"], &["expected a version number"]);
 }
 
+pub(crate) fn export(stage: &mut Stage) {
+    // The node that is asked may be too old to know the call.
+    if stage.is_mixed() {
+        return;
+    }
+    stage.human(0, &["tables", "export", "nocallout"], &["third.example.org"]);
+    let table = stage.json(0, &["tables", "export", "nocallout"], &["path", "text"]);
+    assert_eq!(table["path"], "tables/nocallout");
+    stage.human(1, &["tables", "export", "nosuch"], &["there is no table"]);
+}
+
 pub(crate) fn get(stage: &mut Stage) {
     let key = ["tables", "get", "nocallout", "third.example.org"];
     stage.human(0, &key, &["exact third.example.org"]);

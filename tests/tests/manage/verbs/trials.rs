@@ -132,6 +132,7 @@ pub(crate) const TRIALS: &[Trial] = {
         trial("tables diff", "1 active", Administrator, Shows("")),
         trial("tables rollback", "1 --reason x", Administrator, UNPREPARED),
         trial("tables get", "domainlist cam.ac.uk", Administrator, Shows("cam.ac.uk")),
+        trial("tables export", "domainlist", Administrator, Shows("cam.ac.uk")),
         trial("tables status", "", Viewer, Shows("does not answer")),
         trial("tables set", "nocallout {members} --force", Administrator, UNPREPARED),
         trial("tables reset", "nocallout", Administrator, UNPREPARED),

@@ -1,0 +1,168 @@
+//! The journal of edits: changed lines of the tables of domains and lists, which apply on top of their files. The
+//! state cannot hold the tables themselves, so the leader folds the journal into the files before it grows large.
+
+use std::{collections::HashSet, sync::Arc};
+
+use ppsw_proto::control as pb;
+use ppsw_spool::group::Reply;
+use prost::Message;
+
+use super::{
+    BlobHash, JOURNAL_LEVEL, State, VERSION, is_table_path, owner_of, versions::checked_credit,
+};
+use crate::limits;
+
+/// The edits that are not in the files yet.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Journal {
+    /// The number of the newest edit.
+    pub(crate) last: u64,
+    /// The files contain the edits up to this number.
+    pub(crate) folded: u64,
+    /// The oldest first. Shared between states.
+    edits: Vec<Arc<pb::Edit>>,
+    /// The encoded size of `edits`.
+    bytes: usize,
+}
+
+impl Journal {
+    pub(super) fn to_proto(&self) -> Option<pb::Journal> {
+        let edits = self.edits.iter().map(|edit| pb::Edit::clone(edit)).collect();
+        (self.last > 0).then_some(pb::Journal { last: self.last, folded: self.folded, edits })
+    }
+
+    pub(super) fn from_proto(journal: pb::Journal) -> Self {
+        let bytes = journal.edits.iter().map(Message::encoded_len).sum();
+        let edits = journal.edits.into_iter().map(Arc::new).collect();
+        Self { last: journal.last, folded: journal.folded, edits, bytes }
+    }
+
+    pub(crate) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(crate) fn has_room(&self, edit: &pb::Edit) -> bool {
+        let bytes = edit.encoded_len();
+        bytes <= limits::EDIT_BYTES_MAX && self.bytes + bytes <= limits::JOURNAL_BYTES_MAX
+    }
+
+    /// Returns the edits with a higher number, the oldest first.
+    pub(crate) fn since(&self, number: u64) -> impl Iterator<Item = &pb::Edit> {
+        let first = self.edits.partition_point(|edit| edit.number <= number);
+        self.edits[first..].iter().map(|edit| &**edit)
+    }
+
+    /// Returns the tables of the edits with a higher number, the oldest first.
+    pub(crate) fn tables_since(&self, number: u64) -> impl Iterator<Item = &pb::TableEdit> {
+        self.since(number).flat_map(|edit| &edit.tables)
+    }
+
+    /// Returns the edits of one table, the oldest first.
+    pub(crate) fn of<'a>(&'a self, path: &'a str) -> impl Iterator<Item = &'a pb::TableEdit> {
+        self.tables_since(0).filter(move |table| table.path == path)
+    }
+
+    /// Whether an edit after `seen` has changed one of the same entries. Folded edits are not known.
+    pub(crate) fn conflicts(&self, seen: u64, table: &pb::TableEdit) -> bool {
+        let keys: HashSet<&String> = table.keys.iter().collect();
+        let later = self.tables_since(seen).filter(|other| other.path == table.path);
+        later.flat_map(|other| &other.keys).any(|key| keys.contains(key))
+    }
+
+    /// Drops the edits of tables whose files were replaced.
+    pub(super) fn forget(&mut self, paths: &[String]) {
+        for edit in &mut self.edits {
+            if edit.tables.iter().any(|table| paths.contains(&table.path)) {
+                Arc::make_mut(edit).tables.retain(|table| !paths.contains(&table.path));
+            }
+        }
+        self.count_bytes();
+    }
+
+    fn count_bytes(&mut self) {
+        self.bytes = self.edits.iter().map(|edit| edit.encoded_len()).sum();
+    }
+}
+
+impl State {
+    /// Encodes the parts of the state that say what the tables contain.
+    pub(crate) fn tables_to_proto(&self) -> pb::ControlState {
+        pb::ControlState {
+            version: VERSION,
+            versions: Some(pb::Versions { history: Vec::new(), ..self.versions.to_proto() }),
+            journal: self.journal.to_proto(),
+            ..pb::ControlState::default()
+        }
+    }
+
+    /// Checks that an edit is well-formed, and that its tables may be edited.
+    pub(crate) fn check_edit(&self, edit: &pb::Edit) -> Result<(), String> {
+        checked_credit(&edit.id, edit.credit.clone())?;
+        for pb::TableEdit { path, .. } in &edit.tables {
+            if !is_table_path(path) || owner_of(path).is_none() {
+                return Err(format!("expected a table of a domain or list, found {path}"));
+            }
+            self.check_fetched(path, pb::Source::Edit)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn edit_tables(&mut self, command: pb::EditTables) -> Reply {
+        let answer = |number| Reply::Value(pb::Edited { number }.encode_to_vec().into());
+        let mut edit = command.edit.unwrap_or_default();
+        if let Some(done) = self.journal.since(command.seen).find(|done| done.id == edit.id) {
+            return answer(done.number);
+        }
+        if let Err(why) = self.require_level(JOURNAL_LEVEL).and_then(|()| self.check_edit(&edit)) {
+            return Reply::Refused(why);
+        }
+        let is_overtaken = command.generation != self.versions.generation
+            || command.seen < self.journal.folded
+            || edit.tables.iter().any(|table| self.journal.conflicts(command.seen, table));
+        edit.number = self.journal.last + 1;
+        if is_overtaken || !self.journal.has_room(&edit) {
+            return answer(0);
+        }
+        let journal = Arc::make_mut(&mut self.journal);
+        journal.last = edit.number;
+        journal.bytes += edit.encoded_len();
+        journal.edits.push(Arc::new(edit));
+        answer(journal.last)
+    }
+
+    pub(super) fn fold_edits(&mut self, fold: pb::FoldEdits) -> Result<(), String> {
+        let relist = fold.relist.unwrap_or_default();
+        self.versions.check_generation(fold.generation)?;
+        self.check_relist(Some(&relist), &[])?;
+        Arc::make_mut(&mut self.versions).relist(&relist);
+        let journal = Arc::make_mut(&mut self.journal);
+        journal.folded = relist.seen;
+        journal.edits.retain(|edit| edit.number > relist.seen);
+        journal.count_bytes();
+        Ok(())
+    }
+
+    /// Checks that a new listing was made from the current one, and that no edit of the `replaced` tables has come
+    /// in between.
+    pub(super) fn check_relist(
+        &self,
+        relist: Option<&pb::Relist>,
+        replaced: &[String],
+    ) -> Result<(), String> {
+        let (listing, journal) = (self.versions.listing, &self.journal);
+        let is_current = match relist {
+            None => listing.is_none() && journal.last == 0,
+            Some(relist) => {
+                self.require_level(JOURNAL_LEVEL)?;
+                BlobHash::from_bytes(&relist.after).ok_or("a listing without its hash")?;
+                BlobHash::from_bytes(&relist.before) == listing
+                    && (journal.folded..=journal.last).contains(&relist.seen)
+                    && !journal.tables_since(relist.seen).any(|it| replaced.contains(&it.path))
+            }
+        };
+        if is_current { Ok(()) } else { Err("the tables were edited meanwhile: try again".into()) }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,139 @@
+//! The steps that pushes, rollbacks and changes have in common. The node that receives the request checks it, prepares
+//! the members, and submits the command that activates the result.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use ppsw_proto::control::{self as pb, command::Change};
+use prost::Message;
+use rand::Rng;
+use tokio::time::{sleep, timeout};
+
+use super::{Outcome, Review, VersionError, checks, members, prepare};
+use crate::{
+    context::{CommandError, Context},
+    hooks::Compiled,
+    limits,
+    state::{BlobHash, FileSet, State},
+};
+
+/// How often something is tried if other changes become active in the meantime.
+pub(super) const TRIES: usize = 10;
+
+/// Returns the error after the last try.
+pub(super) fn gave_up() -> VersionError {
+    VersionError::Unable(format!("conflicted with another change {TRIES} times: try again"))
+}
+
+/// Waits until this node runs the active version, because checks compare with the running configuration.
+pub(super) async fn up_to_date_state(context: &Arc<Context>) -> Result<Arc<State>, VersionError> {
+    let begun = context.clock.instant();
+    loop {
+        let state = context.state();
+        let why = if state.known() {
+            match context.store.behind(&state) {
+                None => return Ok(state),
+                Some(behind) => behind.to_string(),
+            }
+        } else {
+            "does not know the state of the cluster yet".to_owned()
+        };
+        if context.clock.instant().saturating_duration_since(begun) > limits::ACTIVATION_TIMEOUT {
+            return Err(VersionError::Unable(format!(
+                "node {} {why}: ask another node, or try again later",
+                context.node
+            )));
+        }
+        sleep(limits::ACTIVATION_POLL).await;
+    }
+}
+
+/// Prepares the other members, submits the command, and waits until the members run the result. `listing` is a further
+/// blob that they need. `None`: another change was faster, so the caller has to start again.
+pub(super) async fn everywhere(
+    context: &Arc<Context>,
+    state: &State,
+    (file_set, listing): (&FileSet, Option<BlobHash>),
+    change: Change,
+) -> Result<Option<pb::ActivatedEverywhere>, VersionError> {
+    let begun = context.clock.instant();
+    let elapsed_ms = || {
+        let elapsed = context.clock.instant().saturating_duration_since(begun);
+        u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)
+    };
+    let prepared = members::prepare(context, state, Some(file_set), listing.as_slice()).await?;
+    let prepared_ms = elapsed_ms();
+    let value = match context.command(change).await {
+        Ok(value) => value,
+        Err(CommandError::Refused(why)) => {
+            return match has_changed_since(context, state).await {
+                true => Ok(None),
+                false => Err(VersionError::refused(why)),
+            };
+        }
+        Err(error) => {
+            return Err(VersionError::Unable(format!(
+                "{error}. It may have become active: `ppswctl tables versions` shows it, and it is safe to try again"
+            )));
+        }
+    };
+    let done = pb::Activated::decode(value).map_err(unreadable)?;
+    let (running, mut behind) =
+        members::wait_until_running(context, prepared.ready, done.generation).await;
+    behind.extend(prepared.behind);
+    behind.sort_by_key(|left| left.node);
+    Ok(Some(pb::ActivatedEverywhere {
+        generation: done.generation,
+        version: done.version,
+        running,
+        behind,
+        prepared_ms,
+        took_ms: elapsed_ms(),
+        ..pb::ActivatedEverywhere::default()
+    }))
+}
+
+pub(super) fn unreadable(error: prost::DecodeError) -> VersionError {
+    VersionError::Unable(format!("the control group's answer cannot be read: {error}"))
+}
+
+/// Whether there is a newer state. This node may need a moment to learn of it.
+async fn has_changed_since(context: &Context, before: &State) -> bool {
+    let mut view = context.state.subscribe();
+    let moved = view.wait_for(|state| state.revision > before.revision);
+    timeout(limits::STATE_TIMEOUT, moved).await.is_ok()
+}
+
+pub(super) async fn prepare_here(
+    context: &Arc<Context>,
+    file_set: &FileSet,
+    review: Review,
+) -> Result<Arc<dyn Compiled>, VersionError> {
+    let begun = context.clock.instant();
+    let prepared = prepare::prepare(context, file_set, None, review).await?;
+    let took = context.clock.instant().saturating_duration_since(begun);
+    metrics::histogram!("ppsw_tables_prepare_seconds").record(took.as_secs_f64());
+    Ok(prepared.compiled)
+}
+
+/// Lists those of the `replaced` tables that would shrink too much, compared with the running configuration.
+pub(super) fn shrunk(
+    context: &Context,
+    new: &dyn Compiled,
+    replaced: impl Fn(&str) -> bool,
+) -> Vec<String> {
+    let Some(running) = context.hooks.running() else { return Vec::new() };
+    let mut before = running.tables();
+    before.retain(|(table, _)| replaced(table));
+    checks::shrunk(&before, &new.tables())
+}
+
+pub(super) fn unchanged(state: &State) -> Outcome {
+    let (generation, version) = (state.versions.generation, state.versions.active);
+    Outcome::Unchanged(pb::Activated { generation, version })
+}
+
+pub(super) fn command_id() -> Bytes {
+    let id: [u8; limits::COMMAND_ID_BYTES] = rand::rng().random();
+    Bytes::copy_from_slice(&id)
+}

@@ -1,0 +1,159 @@
+//! Replaces or resets whole tables without a new version.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use ppsw_proto::control::{self as pb, command::Change};
+
+use super::{
+    NewContents, Outcome, Review, VersionError,
+    activate::{self, TRIES, command_id, prepare_here, unchanged, up_to_date_state},
+    checks,
+    files::{self, ActiveFiles},
+    listing::Listing,
+};
+use crate::{
+    context::Context,
+    limits,
+    state::{BlobHash, JOURNAL_LEVEL, is_table_path, level_of, owner_of, versions},
+};
+
+/// Changes files. If another command is faster, this tries again, unless that one changed the same files.
+pub(crate) async fn change(
+    context: &Arc<Context>,
+    new: NewContents,
+) -> Result<Outcome, VersionError> {
+    let credit = pb::Credit {
+        by: new.by.clone(),
+        author: new.author.clone(),
+        reason: new.reason.clone(),
+        at_ms: context.now().0,
+    };
+    versions::check_credit(&credit).map_err(VersionError::refused)?;
+    if new.files.is_empty() || new.files.len() > limits::CHANGE_PATHS_MAX {
+        let max = limits::CHANGE_PATHS_MAX;
+        return Err(VersionError::refused(format!("expected 1 to {max} tables")));
+    }
+    if let Some(file) = new.files.iter().find(|file| !is_table_path(&file.path)) {
+        return Err(VersionError::refused(format!(
+            "{} cannot be changed without a push: expected a table such as tables/NAME, users/NAME, domains/DOMAIN/aliases \
+             or lists/NAME/members",
+            file.path
+        )));
+    }
+    let level = new.files.iter().filter_map(|file| level_of(&file.path)).max().unwrap_or(0);
+    context.state().require_level(level).map_err(VersionError::refused)?;
+    let _one_at_a_time = context.store.coordinating.lock().await;
+    files::store(context, new.files.iter().filter_map(|file| file.content.clone()).collect())
+        .await?;
+    // All tries have the same id, so that the change is applied only once.
+    let id = command_id();
+    let mut seen = None;
+    for _ in 0..TRIES {
+        let files = ActiveFiles::of(context, up_to_date_state(context).await?).await?;
+        let mut now = BTreeMap::new();
+        for file in &new.files {
+            now.insert(file.path.clone(), files.hash(context, &file.path).await?);
+        }
+        checks::check_expected(&new.files, &now, seen.as_ref(), &files.listing)?;
+        seen.get_or_insert(now);
+        if let Some(outcome) = try_change(context, &files, &new, &credit, &id).await? {
+            return Ok(outcome);
+        }
+    }
+    Err(activate::gave_up())
+}
+
+async fn try_change(
+    context: &Arc<Context>,
+    files: &ActiveFiles,
+    new: &NewContents,
+    credit: &pb::Credit,
+    id: &Bytes,
+) -> Result<Option<Outcome>, VersionError> {
+    let state = &files.state;
+    let contents = effective(files, new);
+    if contents.is_empty() {
+        return Ok(Some(unchanged(state)));
+    }
+    let mut listing = Listing::clone(&files.listing);
+    for (path, content) in &contents {
+        state.check_fetched(path, new.source).map_err(VersionError::refused)?;
+        listing.0.remove(*path);
+        listing.0.extend(content.map(|content| {
+            let table = pb::ChangedPath {
+                source: new.source.into(),
+                generation: state.versions.generation + 1,
+                ..files.describe((path, content, 0), Some(credit))
+            };
+            (table.path.clone(), table)
+        }));
+    }
+    let file_set = files.file_set_with(&listing);
+    let review = Review::New(contents.keys().map(|path| (*path).to_owned()).collect());
+    let compiled = prepare_here(context, &file_set, review).await?;
+    if !new.force {
+        let is_named = |path: &str| new.files.iter().any(|file| file.path == path);
+        let replaced = |path: &str| contents.contains_key(path) && is_named(path);
+        let lines = activate::shrunk(context, compiled.as_ref(), replaced);
+        if !lines.is_empty() {
+            return Err(VersionError::Refused { lines, forcible: true });
+        }
+    }
+    let mut paths = Vec::new();
+    for path in contents.keys() {
+        let mut change = pb::PathChange { path: (*path).to_owned(), ..pb::PathChange::default() };
+        if let Some(table) = listing.0.get_mut(*path) {
+            table.entries = compiled.entries_of(path);
+            (change.sha256, change.bytes) = (table.sha256.clone(), table.bytes);
+            change.entries = table.entries;
+        }
+        paths.push(change);
+    }
+    let mut blob = None;
+    if state.require_level(JOURNAL_LEVEL).is_ok() {
+        let encoded = files::blocking(move || listing.encode()).await?;
+        blob = Some(BlobHash::of(&encoded));
+        files::store(context, vec![encoded]).await?;
+    }
+    let command = Change::ChangePaths(pb::ChangePaths {
+        id: id.clone(),
+        expected: state.versions.generation,
+        credit: Some(credit.clone()),
+        source: new.source.into(),
+        paths,
+        relist: blob.map(|hash| files.relist(hash)),
+    });
+    let entries = compiled.entries();
+    let done = activate::everywhere(context, state, (&file_set, blob), command).await?;
+    Ok(done.map(|done| Outcome::Activated(pb::ActivatedEverywhere { entries, ..done })))
+}
+
+/// Returns the files that really change. If a reset deletes a domain or list, all of its other tables are reset too.
+fn effective<'a>(
+    files: &'a ActiveFiles,
+    new: &'a NewContents,
+) -> BTreeMap<&'a str, Option<&'a Bytes>> {
+    let mut contents = BTreeMap::new();
+    let mut separate = files.separate();
+    for file in &new.files {
+        let (path, content) = (file.path.as_str(), file.content.as_ref());
+        let hash = content.map(|content| BlobHash::of(content));
+        if files.is_edited(path) || files.listing.get(path) != hash {
+            contents.insert(path, content);
+        }
+        match content {
+            Some(_) => separate.insert(path),
+            None => separate.remove(path),
+        };
+    }
+    let reset = new.files.iter().filter(|file| file.content.is_none());
+    let mut deleted: BTreeSet<&str> = reset.filter_map(|file| owner_of(&file.path)).collect();
+    deleted.retain(|owner| !ActiveFiles::exists(owner, &files.manifest, &separate));
+    separate.retain(|path| owner_of(path).is_some_and(|owner| deleted.contains(owner)));
+    contents.extend(separate.into_iter().map(|path| (path, None)));
+    contents
+}

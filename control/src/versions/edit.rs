@@ -1,0 +1,191 @@
+//! Edits of single lines in the tables of a domain or list. An edit is one entry of the control group's log, so its
+//! cost does not depend on the other tables of the site.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures::future::join_all;
+use ppsw_proto::control::{self as pb, command::Change};
+use prost::Message;
+use tokio::time::timeout;
+
+use super::{
+    Expected, NewContent, NewContents, NewLines, Review, VersionError,
+    activate::{self, TRIES},
+    change,
+    files::{self, ActiveFiles},
+    prepare::PrepareError,
+};
+use crate::{
+    context::{CommandError, Context},
+    hooks::Compiled,
+    limits,
+    state::{BlobHash, JOURNAL_LEVEL, State, is_history},
+};
+
+/// How long an edit waits for each node to use it, so that the next page shows it whichever node answers.
+const USED_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How often a node that waits for an edit asks for a newer state.
+const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Applies an edit on all nodes.
+pub(crate) async fn edit(context: &Arc<Context>, new: NewLines) -> Result<(), VersionError> {
+    let NewLines { tables, seen, by, reason } = new;
+    let credit = pb::Credit { by, author: String::new(), reason, at_ms: context.now().0 };
+    let mut edit = pb::Edit { number: 0, id: activate::command_id(), credit: Some(credit), tables };
+    let mut seen = seen.0;
+    for _ in 0..TRIES {
+        let files = ActiveFiles::of(context, context.state()).await?;
+        files.state.check_edit(&edit).map_err(VersionError::refused)?;
+        check_conflicts(context, &seen, &files, &edit).await?;
+        seen = Arc::clone(&files.state);
+        for table in &mut edit.tables {
+            table.base = files.base(&table.path).map(BlobHash::to_bytes).unwrap_or_default();
+        }
+        let fits = seen.require_level(JOURNAL_LEVEL).is_ok() && seen.journal.has_room(&edit);
+        let is_done = match fits {
+            true => append(context, &files, &edit).await?,
+            false => replace_files(context, &files, &edit).await?,
+        };
+        if is_done {
+            return Ok(());
+        }
+    }
+    Err(activate::gave_up())
+}
+
+/// Refuses an edit if somebody else has changed its entries since they were read.
+async fn check_conflicts(
+    context: &Arc<Context>,
+    seen: &Arc<State>,
+    now: &ActiveFiles,
+    edit: &pb::Edit,
+) -> Result<(), VersionError> {
+    let (last, journal) = (seen.journal.last, &now.state.journal);
+    let journal_knows =
+        seen.versions.generation == now.state.versions.generation && journal.folded <= last;
+    for table in edit.tables.iter().filter(|table| !table.keys.is_empty()) {
+        let path = &table.path;
+        let conflicts = if journal_knows {
+            journal.conflicts(last, table)
+        } else {
+            let before = ActiveFiles::of(context, Arc::clone(seen)).await?;
+            before.hash(context, path).await? != now.hash(context, path).await?
+        };
+        if conflicts {
+            return Err(VersionError::Changed(format!("{path} was changed meanwhile")));
+        }
+    }
+    Ok(())
+}
+
+/// Adds an edit to the journal. Returns false if another change was faster.
+async fn append(
+    context: &Arc<Context>,
+    files: &ActiveFiles,
+    edit: &pb::Edit,
+) -> Result<bool, VersionError> {
+    // An error in another line must not keep a member from leaving.
+    let adds = |table: &&pb::TableEdit| table.lines.iter().any(|line| line.after.is_some());
+    for table in edit.tables.iter().filter(adds).filter(|table| !is_history(&table.path)) {
+        let content = files.read_with(context, &table.path, Some(table)).await?;
+        let review = Review::New([table.path.clone()].into());
+        with_table(running(context)?, &table.path, content.unwrap_or_default(), review).await?;
+    }
+    let (generation, seen) = (files.state.versions.generation, files.state.journal.last);
+    let command = Change::EditTables(pb::EditTables { edit: Some(edit.clone()), generation, seen });
+    let value = context.command_and_wait(command).await.map_err(|error| match error {
+        CommandError::Refused(why) => VersionError::refused(why),
+        error @ CommandError::NoMajority(_) => VersionError::Unable(error.to_string()),
+    })?;
+    let number = pb::Edited::decode(value).map_err(activate::unreadable)?.number;
+    if number > 0 {
+        metrics::counter!("ppsw_tables_edits_total").increment(1);
+        until_used_everywhere(context, &files.state, number).await;
+    }
+    Ok(number > 0)
+}
+
+/// Makes an edit by replacing its files, because it is large or some members know no journal. Returns false if another
+/// change was faster.
+async fn replace_files(
+    context: &Arc<Context>,
+    files: &ActiveFiles,
+    edit: &pb::Edit,
+) -> Result<bool, VersionError> {
+    let mut new = Vec::new();
+    for table in &edit.tables {
+        let path = table.path.clone();
+        let content = files.read_with(context, &path, Some(table)).await?;
+        let content = trimmed(context, &path, content.unwrap_or_default()).await?;
+        let before = files.hash(context, &path).await?;
+        let expected = before.map_or(Expected::Nothing, Expected::Content);
+        new.push(NewContent { path, content: Some(content), expected });
+    }
+    let pb::Credit { by, author, reason, .. } = edit.credit.clone().unwrap_or_default();
+    // The pages ask the manager before they remove much.
+    let new = NewContents { files: new, by, author, reason, source: pb::Source::Edit, force: true };
+    match change::change(context, new).await {
+        Ok(_) => Ok(true),
+        Err(VersionError::Changed(_)) => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+/// Removes what is too old from a history. Other tables stay as they are.
+pub(super) async fn trimmed(
+    context: &Context,
+    path: &str,
+    content: Bytes,
+) -> Result<Bytes, VersionError> {
+    if !is_history(path) {
+        return Ok(content);
+    }
+    let (hooks, now) = (Arc::clone(&context.hooks), context.now());
+    files::blocking(move || hooks.trim_history(content, now)).await
+}
+
+pub(super) fn running(context: &Context) -> Result<Arc<dyn Compiled>, VersionError> {
+    let starting = || VersionError::Unable("this node is starting: try again in a second".into());
+    context.hooks.running().ok_or_else(starting)
+}
+
+/// Returns a configuration in which one table has another content.
+pub(super) async fn with_table(
+    compiled: Arc<dyn Compiled>,
+    path: &str,
+    content: Bytes,
+    review: Review,
+) -> Result<Arc<dyn Compiled>, VersionError> {
+    let path = path.to_owned();
+    let made = files::blocking(move || compiled.with_table(&path, &content, &review)).await?;
+    made.map_err(|error| PrepareError::from(error).into())
+}
+
+/// Waits a short time until the members use an edit. Those that are down or slow catch up later.
+async fn until_used_everywhere(context: &Context, state: &State, number: u64) {
+    let others = state.staying().filter(|node| *node != context.node).map(|node| async move {
+        let mut client = context.dialer.node(node)?;
+        timeout(USED_TIMEOUT, client.await_edit(pb::AwaitEditRequest { number })).await.ok()
+    });
+    tokio::join!(until_used(context, number), join_all(others));
+}
+
+/// Waits a limited time until this node uses an edit.
+pub(crate) async fn until_used(context: &Context, number: u64) {
+    let used = async {
+        loop {
+            // A node without a vote has to ask others for the state.
+            if !context.control.status().voters.contains(&context.node) {
+                context.refresh.notify_one();
+            }
+            if timeout(REFRESH_INTERVAL, context.store.until_edit(number)).await.is_ok() {
+                return;
+            }
+        }
+    };
+    if timeout(limits::ACTIVATION_TIMEOUT, used).await.is_err() {
+        tracing::warn!(edit = number, "this node is slow to apply an edit of tables");
+    }
+}

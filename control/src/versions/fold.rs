@@ -1,0 +1,97 @@
+//! Background task of the control group's leader, which writes the edits of the journal into the files of their tables.
+//! The content of the tables stays the same, so there is no new generation.
+
+use std::{sync::Arc, time::Duration};
+
+use ppsw_proto::control::{self as pb, command::Change};
+use tokio::time::sleep;
+
+use super::{
+    Review, VersionError, edit,
+    files::{self, ActiveFiles},
+    listing::Listing,
+    members,
+};
+use crate::{
+    context::Context,
+    limits,
+    state::{BlobHash, JOURNAL_LEVEL, State, is_history},
+};
+
+/// How often the leader looks at the journal.
+const INTERVAL: Duration = Duration::from_millis(500);
+
+/// Time after a fold that has failed.
+const RETRY: Duration = Duration::from_secs(5);
+
+/// The journal is folded at this size. A fold rewrites the whole listing, so it has to serve some hundred edits.
+const FOLD_BYTES: usize = limits::JOURNAL_BYTES_MAX / 4;
+
+/// At a quiet site, it is folded when its oldest edit has this age in milliseconds.
+const FOLD_AGE_MS: u64 = 3_600_000;
+
+/// Runs until the control plane stops.
+pub(crate) async fn run(context: Arc<Context>) {
+    let work = async {
+        loop {
+            sleep(INTERVAL).await;
+            let state = context.state();
+            if context.control.leads()
+                && is_due(&state, context.now().0)
+                && let Err(error) = fold(&context, state).await
+            {
+                tracing::warn!(%error, "cannot write edits of tables into their files, trying again");
+                sleep(RETRY).await;
+            }
+        }
+    };
+    context.stop.run_until_cancelled(work).await;
+}
+
+fn is_due(state: &State, now_ms: u64) -> bool {
+    let oldest = state.journal.since(0).next().and_then(|edit| edit.credit.as_ref());
+    // Changed tables of older versions move from the state into a listing.
+    let is_unlisted = !state.versions.changes.is_empty();
+    state.require_level(JOURNAL_LEVEL).is_ok()
+        && (is_unlisted
+            || state.journal.bytes() >= FOLD_BYTES
+            || oldest.is_some_and(|credit| credit.at_ms.abs_diff(now_ms) >= FOLD_AGE_MS))
+}
+
+async fn fold(context: &Arc<Context>, state: Arc<State>) -> Result<(), VersionError> {
+    let files = ActiveFiles::of(context, state).await?;
+    let mut listing = Listing::clone(&files.listing);
+    let (mut blobs, mut hashes) = (Vec::new(), Vec::new());
+    for (path, credit) in files.edited() {
+        let content = files.read(context, path).await?.unwrap_or_default();
+        let content = edit::trimmed(context, path, content).await?;
+        let mut entries = 0;
+        if !is_history(path) {
+            let running = edit::running(context)?;
+            match edit::with_table(running, path, content.clone(), Review::Done).await {
+                Ok(compiled) => entries = compiled.entries_of(path),
+                // No node has been able to use them, and with such a file no version would compile.
+                Err(error @ VersionError::Refused { .. }) => {
+                    tracing::error!(path, %error, "dropping edits that together make a table invalid");
+                    continue;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        let table = files.describe((path, &content, entries), credit);
+        hashes.extend(BlobHash::from_bytes(&table.sha256));
+        listing.0.insert(path.to_owned(), table);
+        blobs.push(content);
+    }
+    let encoded = files::blocking(move || listing.encode()).await?;
+    let hash = BlobHash::of(&encoded);
+    hashes.push(hash);
+    blobs.push(encoded);
+    files::store(context, blobs).await?;
+    // The journal is the only durable copy of the edits until a majority has the files.
+    members::prepare(context, &files.state, None, &hashes).await?;
+    let generation = files.state.versions.generation;
+    let command = Change::FoldEdits(pb::FoldEdits { generation, relist: Some(files.relist(hash)) });
+    let done = context.command_and_wait(command).await;
+    done.map(drop).map_err(|error| VersionError::Unable(error.to_string()))
+}

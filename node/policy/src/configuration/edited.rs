@@ -1,0 +1,57 @@
+//! Replaces one table of a domain or list, without compiling the policy or looking at other tables.
+
+use std::sync::Arc;
+
+use ppsw_control::versions::Review;
+
+use super::Configuration;
+use crate::tables::{Parsed, TableError};
+
+impl Configuration {
+    /// Returns a configuration in which a table of a domain or list has another content.
+    ///
+    /// # Errors
+    /// The errors in the content. For [`Review::New`], also the entries that mail delivery cannot use.
+    pub fn with_table(
+        &self,
+        path: &str,
+        content: &[u8],
+        review: &Review,
+    ) -> Result<Arc<Self>, Vec<TableError>> {
+        let tables = self.tables().with([Parsed::of(path, content)?]);
+        let edited = Self {
+            definitions: self.definitions.with_tables(tables),
+            acls: Arc::clone(&self.acls),
+            defines_local: self.defines_local,
+            routing: Arc::clone(&self.routing),
+            rewrites: Arc::clone(&self.rewrites),
+            retry: Arc::clone(&self.retry),
+            authenticating: self.authenticating.clone(),
+            doubts: Arc::clone(&self.doubts),
+        };
+        let faults = match review {
+            Review::New(_) => edited.routes().faults_of(path),
+            Review::Stored | Review::Done => Vec::new(),
+        };
+        if faults.is_empty() { Ok(Arc::new(edited)) } else { Err(faults) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_table_is_replaced_and_checked() {
+        let path = "lists/p/members";
+        let files = [("policy.kdl", ""), (path, "a@x.example\n"), ("tables/t", "k v\n")];
+        let files = files.map(|(path, text)| (path.to_owned(), text.as_bytes().to_vec()));
+        let old = Configuration::from_files(&files.into()).unwrap();
+        let review = Review::New([path.to_owned()].into());
+        let new = old.with_table(path, b"b@x.example\n", &review).unwrap();
+        assert_eq!(new.tables().lines(path).unwrap(), ["b@x.example"]);
+        assert_eq!(old.tables().lines(path).unwrap(), ["a@x.example"]);
+        assert_eq!(new.tables().get("t", "k"), Some("v"));
+        assert_eq!(old.with_table(path, b"\na@x;b@x\n", &review).unwrap_err()[0].line, 2);
+    }
+}
