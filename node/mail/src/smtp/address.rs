@@ -67,6 +67,23 @@ pub fn parse_bare_path(text: &str) -> Result<(Path, &str), PathError> {
     }
 }
 
+/// Parses a path that [`parse_path`] or [`parse_bare_path`] has found to lack a domain, and gives it
+/// this one.
+pub(super) fn qualified_path<'a>(
+    text: &'a str,
+    domain: &str,
+) -> Result<(Path, &'a str), PathError> {
+    let text = if text.starts_with('<') { text } else { behind_name(text).unwrap_or(text) };
+    let inner = text.strip_prefix('<');
+    let (local, rest) = local_part(skip_source_route(inner.unwrap_or(text))?)?;
+    let rest = inner.map_or(Some(rest), |_| rest.strip_prefix('>')).ok_or(PathError::LocalPart)?;
+    let address = format!("{local}@{domain}");
+    if address.len() > ADDRESS_BYTES_MAX {
+        return Err(PathError::TooLong);
+    }
+    Ok((Path::Mailbox(address), rest))
+}
+
 /// Finds the path in brackets after a display name. A bracket without a space or quote before it is
 /// something else, as in `AUTH=<>`.
 fn behind_name(text: &str) -> Option<&str> {

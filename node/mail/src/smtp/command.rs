@@ -3,6 +3,7 @@
 use super::{
     address::{
         DOMAIN_BYTES_MAX, Path, PathError, is_domain, is_literal, parse_bare_path, parse_path,
+        qualified_path,
     },
     reply::{self, Reply},
 };
@@ -142,6 +143,15 @@ pub fn chunk_size(line: &[u8]) -> Option<u64> {
 
 /// Parses a line without its line end. `bare_addresses`: angle brackets are optional.
 pub fn parse(line: &[u8], bare_addresses: bool) -> Result<Command<'_>, CommandError> {
+    parse_qualifying(line, bare_addresses, None)
+}
+
+/// Like [`parse`], but addresses without a domain get `domain` if there is one.
+pub fn parse_qualifying<'a>(
+    line: &'a [u8],
+    bare_addresses: bool,
+    domain: Option<&str>,
+) -> Result<Command<'a>, CommandError> {
     if line.iter().any(|b| b.is_ascii_control() && *b != b'\t') {
         return Err(CommandError::Control);
     }
@@ -152,7 +162,7 @@ pub fn parse(line: &[u8], bare_addresses: bool) -> Result<Command<'_>, CommandEr
     let bare = |command, syntax| {
         if rest.is_empty() { Ok(command) } else { Err(CommandError::Syntax(syntax)) }
     };
-    let path: PathParser = if bare_addresses { parse_bare_path } else { parse_path };
+    let path = PathParser { bare_addresses, domain };
     match name.to_ascii_uppercase().as_str() {
         "AUTH" => parse_auth(rest),
         "BDAT" => parse_bdat(rest),
@@ -264,12 +274,29 @@ fn set<T>(slot: &mut Option<T>, value: Option<T>, name: &'static str) -> Result<
     Ok(())
 }
 
-type PathParser = fn(&str) -> Result<(Path, &str), PathError>;
+/// The forms of addresses that a client may use.
+#[derive(Clone, Copy)]
+struct PathParser<'a> {
+    bare_addresses: bool,
+    domain: Option<&'a str>,
+}
 
-fn parse_mail(rest: &str, parse_path: PathParser) -> Result<Command<'_>, CommandError> {
+impl PathParser<'_> {
+    fn parse(self, text: &str) -> Result<(Path, &str), PathError> {
+        let path = if self.bare_addresses { parse_bare_path(text) } else { parse_path(text) };
+        match (path, self.domain) {
+            (Err(PathError::NoDomain) | Ok((Path::Postmaster, _)), Some(domain)) => {
+                qualified_path(text, domain)
+            }
+            (path, _) => path,
+        }
+    }
+}
+
+fn parse_mail(rest: &str, paths: PathParser<'_>) -> Result<Command<'static>, CommandError> {
     const SYNTAX: CommandError = CommandError::Syntax("MAIL FROM:<reverse-path> [parameters]");
     let path = after_keyword(rest, "FROM").ok_or(SYNTAX)?;
-    let (sender, rest) = parse_path(path).map_err(CommandError::Sender)?;
+    let (sender, rest) = paths.parse(path).map_err(CommandError::Sender)?;
     if sender == Path::Postmaster {
         return Err(CommandError::Sender(PathError::NoDomain));
     }
@@ -337,10 +364,10 @@ fn xtext(value: &str, longest: usize) -> Option<String> {
     good.then(|| value.to_owned())
 }
 
-fn parse_rcpt(rest: &str, parse_path: PathParser) -> Result<Command<'_>, CommandError> {
+fn parse_rcpt(rest: &str, paths: PathParser<'_>) -> Result<Command<'static>, CommandError> {
     const SYNTAX: CommandError = CommandError::Syntax("RCPT TO:<forward-path> [parameters]");
     let path = after_keyword(rest, "TO").ok_or(SYNTAX)?;
-    let (recipient, rest) = parse_path(path).map_err(CommandError::Recipient)?;
+    let (recipient, rest) = paths.parse(path).map_err(CommandError::Recipient)?;
     if recipient == Path::Null || !(rest.is_empty() || rest.starts_with(' ')) {
         return Err(SYNTAX);
     }

@@ -288,7 +288,10 @@ impl Session {
             return self.say(reply.closing(), State::Closed).await;
         }
         let bare_addresses = self.personality.takes_bare_addresses(self.is_relay_host);
-        let next = match command::parse(&line, bare_addresses) {
+        let is_ours = self.is_relay_host || self.connection.authenticated.is_some();
+        let qualifies = is_ours && matches!(self.verb, "MAIL" | "RCPT");
+        let domain = qualifies.then(|| self.policy().options().qualify_domain.clone());
+        let next = match command::parse_qualifying(&line, bare_addresses, domain.as_deref()) {
             Ok(command) => {
                 self.waits = self.must_wait(&command);
                 let next = self.command(command, state).await;

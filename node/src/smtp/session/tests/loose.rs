@@ -50,6 +50,26 @@ async fn addresses_without_brackets_are_refused_from_strangers() {
     }
 }
 
+#[tokio::test]
+async fn addresses_without_a_domain_are_completed_only_for_relay_hosts_and_users() {
+    let mut bench = Bench::new("smart");
+    bench.client = OURS.parse().unwrap();
+    for (mail, rcpt, from) in [
+        ("MAIL FROM:<root>", "RCPT TO:<admin>", "root"),
+        ("MAIL FROM: root SIZE=10", "RCPT TO:admin NOTIFY=NEVER", "root"),
+        ("MAIL FROM:<postmaster>", "RCPT TO:The Admin <admin>", "postmaster"),
+    ] {
+        let expected = (format!("{from}@ppsw.example"), "admin@ppsw.example".to_owned());
+        assert_eq!(sent(&bench, mail, rcpt).await, expected, "{mail}, {rcpt}");
+    }
+    for acl in ["mx", "smart", "submit"] {
+        let mut client = Bench::new(acl).hello().await;
+        client.ask("MAIL FROM:<root>", "501 5.1.7").await;
+        client.ask("MAIL FROM:<a@x.org>", "250").await;
+        client.ask("RCPT TO:<root>", "501 5.1.3").await;
+    }
+}
+
 /// Sends a message with bare line ends, and returns the stored content or the refusal.
 async fn with_bare_line_ends(acl: &str, client: &str) -> Result<String, String> {
     let mut bench = Bench::new(acl);
