@@ -50,7 +50,7 @@ address = "192.0.2.10"
 
 [[table_source]]
 table = "users/stores"
-command = ["/usr/bin/ldapsearch", "-x", "-LLL", "-H", "ldaps://ldap.example.org", "-b", "dc=example,dc=org", "uid", "mailHost"]
+command = ["/usr/bin/ldapsearch", "-x", "-LLL", "-E", "pr=500/noprompt", "-H", "ldaps://ldap.example.org", "-b", "dc=example,dc=org", "uid", "mailHost"]
 every = "1h"
 ldif_key = "uid"
 ldif_value = "mailHost"
