@@ -24,6 +24,7 @@ mod import;
 mod list;
 mod members;
 mod oidc;
+mod oidc_claims;
 mod pages;
 mod people;
 mod random;
@@ -46,6 +47,7 @@ pub use cluster::{Cluster, Decision, Held, NewFile, SignInError, WriteError};
 pub use expiry::remove_expired;
 pub use members::{count_bounces, set_member};
 pub use oidc::{Provider, Web};
+pub use oidc_claims::UserClaim;
 pub use site::{Client, ReverseProxy, Settings, Site, SiteDeps};
 
 /// Returns the pages.

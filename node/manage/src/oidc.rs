@@ -3,15 +3,21 @@
 use std::sync::{Arc, RwLock};
 
 use async_trait::async_trait;
-use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD as BASE64};
+use base64::{
+    Engine as _,
+    prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD as BASE64},
+};
 use ppsw_control::sync::RwLockExt as _;
 use serde::Deserialize;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
-use url::{Url, form_urlencoded::Serializer};
+use url::{
+    Url,
+    form_urlencoded::{Serializer, byte_serialize},
+};
 use zeroize::Zeroizing;
 
-use crate::random::random;
+use crate::{oidc_claims::UserClaim, random::random};
 
 /// Cache lifetime of the provider's metadata.
 const DESCRIPTION_MS: u64 = 3_600 * 1_000;
@@ -19,16 +25,21 @@ const DESCRIPTION_MS: u64 = 3_600 * 1_000;
 /// Sends requests to the provider, by TLS with a verified certificate.
 #[async_trait]
 pub trait Web: Send + Sync + 'static {
-    /// Fetches a document.
+    /// Fetches a document. `authorization` is the value of that header field.
     ///
     /// # Errors
     /// Why there is none.
-    async fn get(&self, url: &str) -> Result<Vec<u8>, String>;
+    async fn get(&self, url: &str, authorization: Option<&str>) -> Result<Vec<u8>, String>;
     /// Sends a form, and returns the answer.
     ///
     /// # Errors
     /// Why there is no answer, or what status it has.
-    async fn send_form(&self, url: &str, form: &str) -> Result<Vec<u8>, String>;
+    async fn send_form(
+        &self,
+        url: &str,
+        form: &str,
+        authorization: Option<&str>,
+    ) -> Result<Vec<u8>, String>;
 }
 
 /// An OpenID provider and this cluster's client credentials.
@@ -37,8 +48,7 @@ pub struct Provider {
     pub issuer: String,
     pub client_id: String,
     pub client_secret: Zeroizing<String>,
-    /// The claim that names the user.
-    pub claim: String,
+    pub claim: UserClaim,
     pub web: Arc<dyn Web>,
     /// With the time until which it is used.
     metadata: RwLock<Option<(ProviderMetadata, u64)>>,
@@ -50,11 +60,34 @@ struct ProviderMetadata {
     issuer: String,
     authorization_endpoint: String,
     token_endpoint: String,
+    userinfo_endpoint: Option<String>,
+    token_endpoint_auth_methods_supported: Option<Vec<String>>,
 }
 
 #[derive(Deserialize)]
 struct Tokens {
     id_token: String,
+    access_token: Option<String>,
+}
+
+/// The ways to send the client secret (OpenID Connect Core 1.0 §9).
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ClientAuth {
+    Post,
+    Basic,
+}
+
+impl ProviderMetadata {
+    /// Returns the ways to try. The provider may allow each client only one of those that it lists.
+    fn client_auths(&self) -> &'static [ClientAuth] {
+        let listed = self.token_endpoint_auth_methods_supported.as_deref().unwrap_or_default();
+        let has = |method: &str| listed.iter().any(|one| one == method);
+        match (has("client_secret_post"), has("client_secret_basic")) {
+            (true, false) => &[ClientAuth::Post],
+            (false, true) => &[ClientAuth::Basic],
+            _ => &[ClientAuth::Post, ClientAuth::Basic],
+        }
+    }
 }
 
 /// One authorization request. Its secrets are kept in a cookie.
@@ -90,7 +123,7 @@ impl Provider {
         issuer: &str,
         client_id: String,
         client_secret: Zeroizing<String>,
-        claim: String,
+        claim: UserClaim,
         web: Arc<dyn Web>,
     ) -> Self {
         let issuer = issuer.trim_end_matches('/').to_owned();
@@ -128,34 +161,85 @@ impl Provider {
         now_ms: u64,
     ) -> Result<String, String> {
         let metadata = self.describe(now_ms).await?;
-        let form = self.form(auth_request, code, back);
-        let answer = self.web.send_form(&metadata.token_endpoint, &form).await?;
-        let tokens: Tokens = serde_json::from_slice(&Zeroizing::new(answer))
-            .map_err(|error| format!("the provider sent no id_token: {error}"))?;
-        self.user(&metadata, &tokens.id_token, &auth_request.nonce, now_ms)
+        let tokens = self.tokens(&metadata, auth_request, code, back).await?;
+        let claims = self.claims(&metadata, &tokens.id_token, &auth_request.nonce, now_ms)?;
+        let (Some(url), Some(token), true) =
+            (&metadata.userinfo_endpoint, &tokens.access_token, self.claim.needs_more(&claims))
+        else {
+            return self.claim.user(&claims, &Value::Null).map_err(|why| why.to_string());
+        };
+        // In this flow, the ID token need not contain the claims of the scopes (§5.4).
+        let bearer = Zeroizing::new(format!("Bearer {token}"));
+        let more = self.web.get(url, Some(bearer.as_str())).await?;
+        let more: Value =
+            serde_json::from_slice(&more).map_err(|error| format!("{url}: {error}"))?;
+        if !claims["sub"].is_string() || more["sub"] != claims["sub"] {
+            let (expected, found) = (&claims["sub"], &more["sub"]);
+            return Err(format!("{url}: expected the subject {expected}, found {found}"));
+        }
+        self.claim.user(&claims, &more).map_err(|why| why.to_string())
+    }
+
+    async fn tokens(
+        &self,
+        metadata: &ProviderMetadata,
+        auth_request: &AuthRequest,
+        code: &str,
+        back: &str,
+    ) -> Result<Tokens, String> {
+        let mut errors = Vec::new();
+        for auth in metadata.client_auths() {
+            let form = self.form(auth_request, code, back, *auth);
+            let basic = (*auth == ClientAuth::Basic).then(|| self.basic());
+            let basic = basic.as_ref().map(|basic| basic.as_str());
+            match self.web.send_form(&metadata.token_endpoint, &form, basic).await {
+                Ok(answer) => {
+                    return serde_json::from_slice(&Zeroizing::new(answer))
+                        .map_err(|error| format!("the provider sent no id_token: {error}"));
+                }
+                Err(error) => errors.push(error),
+            }
+        }
+        errors.dedup();
+        Err(errors.join("; "))
     }
 
     /// Returns the request for a token.
-    fn form(&self, auth_request: &AuthRequest, code: &str, back: &str) -> Zeroizing<String> {
+    fn form(
+        &self,
+        auth_request: &AuthRequest,
+        code: &str,
+        back: &str,
+        auth: ClientAuth,
+    ) -> Zeroizing<String> {
         let mut form = Serializer::new(String::new());
         form.append_pair("grant_type", "authorization_code")
             .append_pair("code", code)
             .append_pair("redirect_uri", back)
-            .append_pair("client_id", &self.client_id)
-            .append_pair("client_secret", &self.client_secret)
             .append_pair("code_verifier", &auth_request.verifier);
+        if auth == ClientAuth::Post {
+            form.append_pair("client_id", &self.client_id)
+                .append_pair("client_secret", &self.client_secret);
+        }
         Zeroizing::new(form.finish())
     }
 
-    /// Returns the user that a token names. It came directly from the provider, whose certificate was verified. So its
-    /// signature would prove nothing more (OpenID Connect Core 1.0 §3.1.3.7, number 6).
-    fn user(
+    /// Returns the client's credentials for HTTP basic authentication, encoded as in RFC 6749 §2.3.1.
+    fn basic(&self) -> Zeroizing<String> {
+        let (id, secret) = (self.client_id.as_bytes(), self.client_secret.as_bytes());
+        let pair: String = byte_serialize(id).chain([":"]).chain(byte_serialize(secret)).collect();
+        Zeroizing::new(format!("Basic {}", BASE64_STANDARD.encode(Zeroizing::new(pair).as_bytes())))
+    }
+
+    /// Returns the claims of a token that is meant for us. It came directly from the provider, whose certificate was verified.
+    /// So its signature would prove nothing more (OpenID Connect Core 1.0 §3.1.3.7, number 6).
+    fn claims(
         &self,
         metadata: &ProviderMetadata,
         token: &str,
         nonce: &str,
         now_ms: u64,
-    ) -> Result<String, String> {
+    ) -> Result<Value, String> {
         let payload = token.split('.').nth(1).and_then(|payload| BASE64.decode(payload).ok());
         let claims: Value = payload
             .and_then(|payload| serde_json::from_slice(&payload).ok())
@@ -179,14 +263,7 @@ impl Provider {
         if expires * 1_000.0 <= now_ms as f64 {
             return Err("the provider's id_token has expired: check for clock skew".to_owned());
         }
-        if self.claim == "email" && claims.get("email_verified") == Some(&Value::Bool(false)) {
-            return Err("the provider has not verified the mail address".to_owned());
-        }
-        match text(&self.claim).trim() {
-            "" => Err(format!("the provider's id_token has no {}", self.claim)),
-            user if user.contains(char::is_control) => Err("the user name is not valid".to_owned()),
-            user => Ok(user.to_owned()),
-        }
+        Ok(claims)
     }
 
     async fn describe(&self, now_ms: u64) -> Result<ProviderMetadata, String> {
@@ -196,7 +273,7 @@ impl Provider {
             return Ok(known.clone());
         }
         let url = format!("{}/.well-known/openid-configuration", self.issuer);
-        let answer = self.web.get(&url).await?;
+        let answer = self.web.get(&url, None).await?;
         let new: ProviderMetadata =
             serde_json::from_slice(&answer).map_err(|error| format!("{url}: {error}"))?;
         if new.issuer.trim_end_matches('/') != self.issuer {
@@ -219,44 +296,82 @@ mod tests {
 
     use super::*;
 
-    /// A provider that puts these claims into its tokens.
+    /// A provider with one user.
     #[derive(Default)]
-    struct Fake(Mutex<Value>);
+    struct Fake {
+        claims: Mutex<Value>,
+        userinfo: Mutex<Value>,
+        /// The client is registered for `client_secret_basic`.
+        is_basic: bool,
+        methods: Option<Vec<&'static str>>,
+    }
 
     #[async_trait]
     impl Web for Fake {
-        async fn get(&self, url: &str) -> Result<Vec<u8>, String> {
+        async fn get(&self, url: &str, authorization: Option<&str>) -> Result<Vec<u8>, String> {
+            if url == "https://id.example/me" {
+                assert_eq!(authorization, Some("Bearer access"));
+                return Ok(self.userinfo.lock().unwrap().to_string().into_bytes());
+            }
             assert_eq!(url, "https://id.example/.well-known/openid-configuration");
             let metadata = json!({
                 "issuer": "https://id.example/",
                 "authorization_endpoint": "https://id.example/sign-in?tenant=1",
                 "token_endpoint": "https://id.example/token",
+                "userinfo_endpoint": "https://id.example/me",
+                "token_endpoint_auth_methods_supported": self.methods,
             });
             Ok(metadata.to_string().into_bytes())
         }
 
-        async fn send_form(&self, url: &str, form: &str) -> Result<Vec<u8>, String> {
+        async fn send_form(
+            &self,
+            url: &str,
+            form: &str,
+            authorization: Option<&str>,
+        ) -> Result<Vec<u8>, String> {
             assert_eq!(url, "https://id.example/token");
-            assert!(
-                form.contains("code=c%26d&") && form.contains("client_secret=secret"),
-                "{form}"
-            );
-            let claims = BASE64.encode(self.0.lock().unwrap().to_string());
-            Ok(json!({ "id_token": format!("e30.{claims}.c2ln") }).to_string().into_bytes())
+            assert!(form.contains("code=c%26d&"), "{form}");
+            let basic = format!("Basic {}", BASE64_STANDARD.encode("ppswitch:se%3Acret"));
+            let found = (authorization == Some(&*basic), form.contains("client_secret=se%3Acret"));
+            if found != (self.is_basic, !self.is_basic) {
+                return Err("401".to_owned());
+            }
+            let claims = BASE64.encode(self.claims.lock().unwrap().to_string());
+            let id_token = format!("e30.{claims}.c2ln");
+            Ok(json!({ "id_token": id_token, "access_token": "access" }).to_string().into_bytes())
+        }
+    }
+
+    fn provider(web: &Arc<Fake>) -> Provider {
+        let secret = Zeroizing::new("se:cret".to_owned());
+        let claim = UserClaim { name: "preferred_username".to_owned(), is_trusted: false };
+        let web = Arc::clone(web);
+        Provider::new("https://id.example/", "ppswitch".to_owned(), secret, claim, web)
+    }
+
+    #[tokio::test]
+    async fn user_may_come_from_userinfo_after_basic_authentication() {
+        let both = vec!["client_secret_basic", "client_secret_post"];
+        for methods in [None, Some(vec!["client_secret_basic"]), Some(both)] {
+            let web = Arc::new(Fake { is_basic: true, methods, ..Fake::default() });
+            let (provider, request) = (provider(&web), AuthRequest::new());
+            *web.claims.lock().unwrap() = json!({
+                "iss": "https://id.example/", "aud": "ppswitch", "exp": 2_000, "nonce": request.nonce, "sub": "1",
+            });
+            for (subject, expected) in [("1", Some("spqr5")), ("2", None)] {
+                *web.userinfo.lock().unwrap() =
+                    json!({ "sub": subject, "preferred_username": "spqr5" });
+                let user = provider.end(&request, "c&d", "", 1_000_000).await;
+                assert_eq!(user.as_deref().ok(), expected, "{user:?}");
+            }
         }
     }
 
     #[tokio::test]
     async fn token_names_the_user_if_it_is_ours() {
-        let web = Arc::new(Fake::default());
-        let secret = Zeroizing::new("secret".to_owned());
-        let provider = Provider::new(
-            "https://id.example/",
-            "ppswitch".to_owned(),
-            secret,
-            "preferred_username".to_owned(),
-            Arc::clone(&web) as _,
-        );
+        let web = Arc::new(Fake { userinfo: Mutex::new(json!({ "sub": "1" })), ..Fake::default() });
+        let provider = provider(&web);
         let auth_request = AuthRequest::new();
         assert_eq!(AuthRequest::from_text(&auth_request.to_text()), Some(auth_request.clone()));
         let back = "https://mail.example/manage/oidc/return";
@@ -267,7 +382,7 @@ mod tests {
         );
         let good = json!({
             "iss": "https://id.example/", "aud": "ppswitch", "exp": 2_000, "nonce": auth_request.nonce,
-            "preferred_username": "spqr5",
+            "sub": "1", "preferred_username": "spqr5",
         });
         let with = |name: &str, value: Value| {
             let mut claims = good.clone();
@@ -285,7 +400,7 @@ mod tests {
             (with("preferred_username", json!("")), Err("no preferred_username")),
             (with("preferred_username", json!("a\nb")), Err("not valid")),
         ] {
-            *web.0.lock().unwrap() = claims.clone();
+            *web.claims.lock().unwrap() = claims.clone();
             let user = provider.end(&auth_request, "c&d", back, 1_000_000).await;
             match expected {
                 Ok(name) => assert_eq!(user.as_deref(), Ok(name), "{claims}"),

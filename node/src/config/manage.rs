@@ -33,8 +33,12 @@ pub struct ManageConfig {
     pub oidc_secret_file: Option<PathBuf>,
     /// CA certificates (PEM) to trust for the OpenID provider. Defaults to the public web CAs.
     pub oidc_ca_file: Option<PathBuf>,
-    /// ID token claim that contains the user name or the mail address.
+    /// Claim that contains the user name or the mail address. An address in `email` or
+    /// `preferred_username` counts only if the provider has verified it.
     pub oidc_claim: String,
+    /// Accept `oidc_claim` without the provider's verification. Set this only if users cannot choose
+    /// its value themselves.
+    pub oidc_trust_claim: bool,
     /// HTTP header in which a trusted reverse proxy, such as Apache with Shibboleth, passes the user
     /// name. The proxy must strip this header from incoming requests.
     pub front_field: Option<String>,
@@ -61,6 +65,7 @@ impl Default for ManageConfig {
             oidc_secret_file: None,
             oidc_ca_file: None,
             oidc_claim: "preferred_username".to_owned(),
+            oidc_trust_claim: false,
             front_field: None,
             front_key_file: None,
             auth_key_file: None,

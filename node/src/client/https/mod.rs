@@ -15,7 +15,7 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::{
-    HeaderMap, Request, Response, StatusCode,
+    HeaderMap, Method, Request, Response, StatusCode,
     body::{Body, Incoming},
     client::conn::http1,
     header::{self, HeaderName, HeaderValue},
@@ -416,13 +416,28 @@ impl HttpsFetcher {
         content: Bytes,
         ca_pem: &str,
     ) -> Result<Vec<u8>, String> {
+        self.send(Method::POST, url, &[(header::CONTENT_TYPE, media_type)], content, ca_pem).await
+    }
+
+    /// Like [`Self::post`], with any method and header fields.
+    pub(crate) async fn send(
+        &self,
+        method: Method,
+        url: &str,
+        fields: &[(HeaderName, &str)],
+        content: Bytes,
+        ca_pem: &str,
+    ) -> Result<Vec<u8>, String> {
         let deadline = Instant::now() + self.fetch_limits.whole;
         let url = Url::parse(url)?;
         let answer = async {
             let tls = self.trust(ca_pem)?;
             let mut connection = self.connect(url.as_url(), &tls, deadline).await?;
-            let request = head(Request::post(path(url.as_url())), url.as_url())
-                .header(header::CONTENT_TYPE, media_type)
+            let mut request = Request::builder().method(method).uri(path(url.as_url()));
+            for (name, value) in fields {
+                request = request.header(name, *value);
+            }
+            let request = head(request, url.as_url())
                 .body(Full::from(content))
                 .map_err(|error| FetchError::Unusable(format!("the URL: {error}")))?;
             let sent = connection.sender.send_request(request);

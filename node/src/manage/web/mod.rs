@@ -13,7 +13,7 @@ use axum::{
     middleware::{Next, from_fn},
 };
 use ppsw_control::{Plane, secrets::TokenKeys};
-use ppsw_manage::{Provider, ReverseProxy, Settings, Site};
+use ppsw_manage::{Provider, ReverseProxy, Settings, Site, UserClaim};
 use ppsw_policy::{Configuration, dns::Dns, submission_domains};
 use tokio::sync::watch;
 use zeroize::Zeroizing;
@@ -125,7 +125,13 @@ fn provider(manage: &ManageConfig, dns: Arc<dyn Dns>) -> io::Result<Option<Provi
         None => String::new(),
     };
     let web = Arc::new(ProviderWeb::new(dns, ca_pem).map_err(io::Error::other)?);
-    let claim = manage.oidc_claim.clone();
+    let claim = UserClaim { name: manage.oidc_claim.clone(), is_trusted: manage.oidc_trust_claim };
+    if claim.is_doubtful() {
+        tracing::warn!(
+            "anybody who can choose their preferred_username at the OpenID provider can pose as a manager: \
+             set oidc_claim to \"email\", or set oidc_trust_claim if only administrators assign user names"
+        );
+    }
     Ok(Some(Provider::new(issuer, client.clone(), secret(file)?, claim, web)))
 }
 

@@ -3,6 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
+use bytes::Bytes;
+use hyper::{Method, header};
 use ppsw_control::https::{Password, Url};
 use ppsw_manage::Web;
 use ppsw_policy::dns::Dns;
@@ -10,7 +12,6 @@ use ppsw_policy::dns::Dns;
 use crate::client::{
     connect::TcpConnector,
     https::{Fetch as _, FetchLimits, Fetched, HttpsFetcher, Source},
-    traits::SendForm as _,
 };
 
 /// Somebody waits for these answers, which are short.
@@ -34,7 +35,12 @@ impl ProviderWeb {
 
 #[async_trait]
 impl Web for ProviderWeb {
-    async fn get(&self, url: &str) -> Result<Vec<u8>, String> {
+    async fn get(&self, url: &str, authorization: Option<&str>) -> Result<Vec<u8>, String> {
+        // This follows no redirection, which could lead the token elsewhere.
+        if let Some(authorization) = authorization {
+            let fields = [(header::AUTHORIZATION, authorization)];
+            return self.fetcher.send(Method::GET, url, &fields, Bytes::new(), &self.ca_pem).await;
+        }
         let source = Source {
             url: Url::parse(url)?,
             user: String::new(),
@@ -48,7 +54,15 @@ impl Web for ProviderWeb {
         }
     }
 
-    async fn send_form(&self, url: &str, form: &str) -> Result<Vec<u8>, String> {
-        self.fetcher.send_form(url, form, &self.ca_pem).await
+    async fn send_form(
+        &self,
+        url: &str,
+        form: &str,
+        authorization: Option<&str>,
+    ) -> Result<Vec<u8>, String> {
+        let mut fields = vec![(header::CONTENT_TYPE, "application/x-www-form-urlencoded")];
+        fields.extend(authorization.map(|value| (header::AUTHORIZATION, value)));
+        let form = Bytes::copy_from_slice(form.as_bytes());
+        self.fetcher.send(Method::POST, url, &fields, form, &self.ca_pem).await
     }
 }
