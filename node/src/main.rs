@@ -143,9 +143,8 @@ enum Command {
     },
     /// Send mail like sendmail, for cron, PHP and other programs.
     ///
-    /// Understands -t -i -f -F -bs -bp and -q, and reads /etc/ppswd/sendmail.toml. A link to ppswd with the name sendmail does the
+    /// Takes the options of Postfix's sendmail, and reads /etc/ppswd/sendmail.toml. A link to ppswd with the name sendmail does the
     /// same. Exit codes are those of sysexits.h.
-    #[command(disable_help_flag = true)]
     Sendmail {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "ARGUMENT")]
         arguments: Vec<String>,
@@ -177,13 +176,17 @@ fn main() -> ExitCode {
     if ["sendmail", "mailq", "newaliases"].contains(&name) {
         return ExitCode::from(sendmail::run(name, words.collect()));
     }
+    // clap would swallow a leading `--`, and refuse a name that is not UTF-8.
+    if let Some((command, arguments)) = words.collect::<Vec<_>>().split_first()
+        && command == "sendmail"
+        && arguments != ["--help"]
+    {
+        return ExitCode::from(sendmail::run(command, arguments.to_vec()));
+    }
     let args = Args::parse();
     run::prepare_process();
     if let Command::ExplodeList { smtp } = args.command {
         return explode(smtp);
-    }
-    if let Command::Sendmail { arguments } = args.command {
-        return ExitCode::from(sendmail::run("sendmail", arguments));
     }
     let done = match args.command {
         Command::Run { config, die_with_parent } => {

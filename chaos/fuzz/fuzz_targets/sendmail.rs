@@ -1,4 +1,4 @@
-//! The input of `sendmail`: arguments, a message, or an SMTP dialogue.
+//! The input of `sendmail`: arguments, aliases, a message, or an SMTP dialogue.
 #![no_main]
 
 use std::io;
@@ -8,15 +8,24 @@ use ppsw_mail::message::{HeaderScan, field_values};
 use ppsw_spool::env::UnixMs;
 
 // The rest of `ppswd` would double the time of the build.
+#[path = "../../../node/src/tools/sendmail/aliases.rs"]
+mod aliases;
 #[path = "../../../node/src/tools/sendmail/compose.rs"]
 mod compose;
 #[path = "../../../node/src/tools/sendmail/dialogue.rs"]
 mod dialogue;
 #[path = "../../../node/src/tools/sendmail/options.rs"]
 mod options;
+#[path = "../../../node/src/tools/sendmail/report.rs"]
+mod report;
 
-const AUTHOR: compose::Author<'static> =
-    compose::Author { sender: "root", name: Some("Root"), domain: "x.example", now: UnixMs(0) };
+const AUTHOR: compose::Author<'static> = compose::Author {
+    sender: "root@x.example",
+    name: "Root",
+    domain: "x.example",
+    relays: false,
+    now: UnixMs(0),
+};
 
 const ENVELOPE: &[u8] = b"EHLO h\r\nMAIL FROM:<a@x.example>\r\nRCPT TO:<b@x.example>\r\nDATA\r\n";
 
@@ -27,20 +36,27 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
         let arguments: Vec<_> =
             String::from_utf8_lossy(data).split(' ').map(str::to_owned).collect();
         let _ = options::Options::parse("sendmail", arguments);
-        send(compose::before_dot(&text), &[]);
+        let _ = aliases::Aliases::parse(&String::from_utf8_lossy(data), &|path| Ok(path.into()));
+        if let Ok(Some(text)) = compose::read_message(&text[..], false, 1 << 20) {
+            send(&text);
+        }
         let input = [ENVELOPE, &text, b"\r\n.\r\n"].concat();
         let accept = |dialogue::Dictated { sender, recipients, content }| {
-            send(&content, &recipients);
-            format!("250 {sender}")
+            send(&content);
+            format!("250 {sender} {}", recipients.len())
         };
         let _ = dialogue::speak(&input[..], io::sink(), "x.example", 4 << 10, accept);
     });
 });
 
-fn send(text: &[u8], recipients: &[String]) {
-    let message = AUTHOR.compose(text, recipients, true);
-    let end = HeaderScan::default().end(&message.content).expect("the header has an end");
-    let header = &message.content[..end.fields];
+fn send(text: &[u8]) {
+    let recipients = compose::named_recipients(compose::header_of(text));
+    let content = AUTHOR.compose(text);
+    let end = HeaderScan::default().end(&content).expect("the header has an end");
+    let header = &content[..end.fields];
     assert!(field_values(header, "Bcc").next().is_none(), "hidden recipients are visible");
-    let _ = compose::report(&message, &[("b@x.example".to_owned(), "550 no".to_owned())], &AUTHOR);
+    let sender = AUTHOR.sender.to_owned();
+    let message = compose::Message { sender, recipients, content, ..Default::default() };
+    let refused = [report::Refusal { address: "b@x.example".into(), why: "550 no".into() }];
+    let _ = report::bounce(&message, &refused, AUTHOR.domain, UnixMs(0), UnixMs(0));
 }

@@ -24,6 +24,7 @@ mod reputation;
 mod satellite;
 mod senders;
 mod sendmail;
+mod sendmail_peer;
 mod signing;
 mod submitters;
 mod trust;

@@ -33,8 +33,9 @@ fn mail_of_programs_survives_a_cluster_that_is_down() {
     let dir = tempfile::tempdir().unwrap();
     fs::set_permissions(dir.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
     let (config, spool) = (dir.path().join("sendmail.toml"), dir.path().join("spool"));
+    let aliases = dir.path().join("aliases");
     let text = format!(
-        "address = [\"127.10.9.9:1\", \"{}\"]\nspool = {spool:?}\ndomain = \"example.org\"\n",
+        "address = [\"127.10.9.9:1\", \"{}\"]\nspool = {spool:?}\ndomain = \"example.org\"\naliases = {aliases:?}\n",
         cluster.node(1).smart
     );
     fs::write(&config, text).unwrap();
@@ -48,8 +49,6 @@ fn mail_of_programs_survives_a_cluster_that_is_down() {
     assert!(sent.status.success(), "{sent:?}");
     let php = "To: a@example.org\nBcc: b@example.org\nSubject: php\n\nx\n";
     assert!(sendmail(&config, NOBODY, &["-t", "-i"], php).status.success());
-    let refused = sendmail(&config, 0, &["nobody@nosuchdomain.invalid", "-f", "a@b@c"], "x\n");
-    assert_eq!(refused.status.code(), Some(69), "{refused:?}");
     let mut maildir = cluster.maildir();
     let mut arrived = |subject: &str| {
         let is_it = |content: &[u8]| field(content, "Subject").as_deref() == Some(subject);
@@ -63,6 +62,8 @@ fn mail_of_programs_survives_a_cluster_that_is_down() {
     );
     let (recipients, text) = wait_for("mail of PHP", PATIENCE, || arrived("php"));
     assert!(recipients == 2 && !text.contains("b@example.org\r\nSubject"), "{text}");
+
+    refused_mail_is_returned_or_held(&cluster, &config, &aliases);
 
     cluster.kill(1);
     for (user, subject) in [(0, "of root"), (NOBODY, "of nobody")] {
@@ -84,4 +85,38 @@ fn mail_of_programs_survives_a_cluster_that_is_down() {
         let listed = sendmail(&config, 0, &["-bp"], "");
         String::from_utf8_lossy(&listed.stdout).contains("no mail waits").then_some(())
     });
+}
+
+fn refused_mail_is_returned_or_held(cluster: &Cluster, config: &Path, aliases: &Path) {
+    let mut maildir = cluster.maildir();
+    let mut arrives = |sender: &str, to: &str, text: &str| {
+        wait_for(text, PATIENCE, || {
+            let mut all = maildir.messages().filter(|m| m.sender == sender && m.recipients == [to]);
+            all.any(|m| String::from_utf8_lossy(&m.content).contains(text)).then_some(())
+        });
+    };
+    // The caller hears of no failure if somebody gets the message.
+    fs::write(aliases, "root: admin@example.org\nrobot: |/bin/true\n").unwrap();
+    assert_eq!(sendmail(config, 0, &["-bi"], "").status.code(), Some(65));
+    assert!(sendmail(config, 0, &["robot,x@example.org"], "partly\n").status.success());
+    arrives("root@example.org", "x@example.org", "partly");
+    arrives("", "admin@example.org", "partly");
+
+    // The node refuses this sender, and the bounce has nowhere to go until the aliases are corrected.
+    fs::write(aliases, "job: /var/log/job\n").unwrap();
+    let unknown = with_domain(config, "nosuchdomain.invalid");
+    let refused = sendmail(&unknown, 0, &["-f", "job", "x@example.org"], "precious\n");
+    assert_eq!(refused.status.code(), Some(69), "{refused:?}");
+    let listed = sendmail(config, 0, &["-bp"], "");
+    assert!(String::from_utf8_lossy(&listed.stdout).contains("held in"), "{listed:?}");
+    fs::write(aliases, "job: owner@example.org\n").unwrap();
+    assert!(sendmail(&unknown, 0, &["-q"], "").status.success());
+    arrives("", "owner@example.org", "precious");
+}
+
+/// Writes a copy of the settings with another domain.
+fn with_domain(config: &Path, domain: &str) -> std::path::PathBuf {
+    let other = config.with_file_name("other.toml");
+    fs::write(&other, fs::read_to_string(config).unwrap().replace("example.org", domain)).unwrap();
+    other
 }

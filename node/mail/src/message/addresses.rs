@@ -296,7 +296,7 @@ impl Mailbox {
 
 /// Whether the words are separated by dots. Dots in wrong places are accepted, because such
 /// addresses exist (`a..b@docomo.ne.jp`).
-fn is_dotted(words: &[(Token, Range<usize>)], quoted: bool) -> bool {
+pub(super) fn is_dotted(words: &[(Token, Range<usize>)], quoted: bool) -> bool {
     let mut after_word = false;
     words.iter().all(|(token, _)| match token {
         Token::Atom => !std::mem::replace(&mut after_word, true),
@@ -310,7 +310,7 @@ fn is_dotted(words: &[(Token, Range<usize>)], quoted: bool) -> bool {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Token {
+pub(super) enum Token {
     Atom,
     Quoted,
     /// A domain literal, `[…]`.
@@ -320,16 +320,16 @@ enum Token {
 }
 
 /// Splits a value into tokens (RFC 5322 §3.2) and skips white space.
-struct Tokens<'a> {
-    text: &'a [u8],
-    at: usize,
+pub(super) struct Tokens<'a> {
+    pub(super) text: &'a [u8],
+    pub(super) at: usize,
 }
 
 /// A comment, quoted string or literal is not closed.
-struct Endless;
+pub(super) struct Endless;
 
 impl Tokens<'_> {
-    fn next(&mut self) -> Option<Result<(Token, Range<usize>), Endless>> {
+    pub(super) fn next(&mut self) -> Option<Result<(Token, Range<usize>), Endless>> {
         let blank = |byte: &u8| matches!(byte, b' ' | b'\t' | b'\r' | b'\n');
         while self.text.get(self.at).is_some_and(blank) {
             self.at += 1;

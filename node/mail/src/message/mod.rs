@@ -1,5 +1,6 @@
 //! Reads, changes and creates the content of messages.
 
+mod address_list;
 mod addresses;
 mod authors;
 pub mod bounce;
@@ -18,6 +19,7 @@ mod text;
 mod values;
 mod xtext;
 
+pub use address_list::{listed_addresses, qualified_header};
 pub use addresses::{AddressField, Replacement, replace_addresses};
 pub use authors::{Authors, FromForm};
 pub use builder::{HeaderBuilder, OwnMessage, copied_field, local_origin, plain, tagged_subject};

@@ -1,10 +1,18 @@
 //! Makes a complete message from what a program writes.
 
+use std::{
+    io::{self, BufRead},
+    sync::atomic::{AtomicU16, Ordering},
+};
+
 use ppsw_mail::message::{
-    Header, HeaderBuilder, Mailbox, Submitter, field_values, fix_up, header_and_body, mailboxes,
-    rfc5322_date,
+    Header, HeaderBuilder, Submitter, field_values, fix_up, header_and_body, listed_addresses,
+    qualified_header, rfc5322_date,
 };
 use ppsw_spool::{env::UnixMs, queue::MessageId};
+
+/// Fields that are hidden, or that only the final delivery may write.
+const DROPPED: [&str; 4] = ["Bcc", "Resent-Bcc", "Return-Path", "Content-Length"];
 
 /// A message with its envelope.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -12,137 +20,131 @@ pub(super) struct Message {
     /// Return path, empty for a report.
     pub(super) sender: String,
     pub(super) recipients: Vec<String>,
+    pub(super) notifications: Notifications,
     /// With CRLF as line ends.
     pub(super) content: Vec<u8>,
 }
 
+/// The sender's request for delivery status notifications, as parameters of SMTP (RFC 3461). Texts
+/// are empty if they are not given.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Notifications {
+    pub(super) notify: String,
+    pub(super) headers_only: bool,
+    pub(super) envelope_id: String,
+}
+
 /// The user who sends.
 pub(super) struct Author<'a> {
+    /// Return path with its domain, or empty.
     pub(super) sender: &'a str,
     /// Full name, for a message without `From`.
-    pub(super) name: Option<&'a str>,
+    pub(super) name: &'a str,
     /// Added to addresses without a domain.
     pub(super) domain: &'a str,
+    /// The user only passes on the message of somebody else.
+    pub(super) relays: bool,
     pub(super) now: UnixMs,
 }
 
 impl Author<'_> {
-    pub(super) fn complete(&self, address: &str) -> String {
-        let address = address.trim().trim_matches(['<', '>']);
-        if address.is_empty() || address.contains('@') {
-            address.to_owned()
-        } else {
-            format!("{address}@{}", self.domain)
+    /// Completes a message whose lines end with CRLF.
+    pub(super) fn compose(&self, text: &[u8]) -> Vec<u8> {
+        let (header, body) = header_and_body(without_separator(text));
+        let mut header = Header::new(header.to_vec());
+        for name in DROPPED {
+            header.remove(name, |_| true);
         }
+        let header = header.into_bytes();
+        let header = if self.relays { header } else { self.complete(header) };
+        [&header[..], b"\r\n", body].concat()
     }
 
-    /// Completes a message. `reads_recipients`: its header names recipients, too.
-    pub(super) fn compose(
-        &self,
-        text: &[u8],
-        recipients: &[String],
-        reads_recipients: bool,
-    ) -> Message {
-        let text = with_crlf(text);
-        let (head, body) = header_and_body(&text);
-        let mut all: Vec<String> = recipients.iter().map(|to| self.complete(to)).collect();
-        if reads_recipients {
-            all.extend(named(head).iter().map(|to| self.complete(to)));
+    fn complete(&self, mut header: Vec<u8>) -> Vec<u8> {
+        // A change would break the signature.
+        if field_values(&header, "DKIM-Signature").next().is_none() {
+            header = qualified_header(&header, self.domain);
         }
-        all.retain(|address| !address.is_empty());
-        let mut seen = std::collections::BTreeSet::new();
-        all.retain(|address| seen.insert(address.to_lowercase()));
-
-        let mut header = Header::new(head.to_vec());
-        header.remove("Bcc", |_| true);
-        header.remove("Resent-Bcc", |_| true);
-        let mut header = header.into_bytes();
-        let sender = self.complete(self.sender);
-        let has_from = field_values(&header, "From").next().is_some();
-        let mut content = Vec::new();
-        if let Some(name) = self.name.filter(|_| !has_from) {
-            content = HeaderBuilder::default().mailbox("From", name, &sender).finish().into_bytes();
-        }
-        let second = self.now.0 / 1_000;
-        let id = MessageId { second, counter: u64::from(std::process::id()), node: 0 };
-        let date = rfc5322_date(self.now);
+        let from = match (self.sender, self.name) {
+            ("", _) => format!("MAILER-DAEMON@{}", self.domain),
+            (sender, "") => sender.to_owned(),
+            (sender, name) => {
+                let field = HeaderBuilder::default().mailbox("From", name, sender).finish();
+                field.trim_start_matches("From:").replace("\r\n", "").trim().to_owned()
+            }
+        };
         let by = Submitter {
             authenticated: None,
-            envelope_sender: if content.is_empty() { &sender } else { "" },
+            envelope_sender: &from,
             sender_retain: true,
-            id,
+            id: new_id(self.now),
             host_name: self.domain,
-            date: &date,
+            date: &rfc5322_date(self.now),
         };
         let added = fix_up(&mut header, &by);
-        content.extend_from_slice(added.as_bytes());
-        content.extend_from_slice(&header);
-        content.extend_from_slice(b"\r\n");
-        content.extend_from_slice(body);
-        Message { sender, recipients: all, content }
+        [added.as_bytes(), &header].concat()
     }
 }
 
-/// Returns the text before the first line with a single dot.
-pub(super) fn before_dot(text: &[u8]) -> &[u8] {
-    let lines = text.split_inclusive(|byte| *byte == b'\n');
-    let before = lines.take_while(|line| !matches!(*line, b"." | b".\n" | b".\r\n"));
-    &text[..before.map(<[u8]>::len).sum()]
+/// Returns an id that no other message of this machine has.
+pub(super) fn new_id(now: UnixMs) -> MessageId {
+    static COUNT: AtomicU16 = AtomicU16::new(0);
+    let node = COUNT.fetch_add(1, Ordering::Relaxed) % (62 * 62);
+    MessageId { second: now.0 / 1_000, counter: u64::from(std::process::id()), node }
 }
 
-fn with_crlf(text: &[u8]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(text.len() + text.len() / 32);
-    let mut before = 0;
-    for byte in text {
-        if *byte == b'\n' && before != b'\r' {
-            out.push(b'\r');
+/// Reads a message to the end, or to a line with a single dot, and ends its lines with CRLF. `None`: it
+/// has more than `bytes_max` bytes.
+pub(super) fn read_message(
+    input: impl BufRead,
+    ignores_dots: bool,
+    bytes_max: usize,
+) -> io::Result<Option<Vec<u8>>> {
+    let mut input = input.take(bytes_max as u64 + 1);
+    let mut text = Vec::new();
+    loop {
+        let start = text.len();
+        if input.read_until(b'\n', &mut text)? == 0 {
+            return Ok((input.limit() > 0 && text.len() <= bytes_max).then_some(text));
         }
-        out.push(*byte);
-        before = *byte;
+        // Programs that convert line ends once too often write CR CR LF.
+        while text.len() > start && matches!(text.last(), Some(b'\n' | b'\r')) {
+            text.pop();
+        }
+        if !ignores_dots && text[start..] == *b"." && input.limit() > 0 {
+            text.truncate(start);
+            return Ok((text.len() <= bytes_max).then_some(text));
+        }
+        text.extend_from_slice(b"\r\n");
     }
-    if !out.is_empty() && !out.ends_with(b"\n") {
-        out.extend_from_slice(b"\r\n");
-    }
-    out
 }
 
-/// Returns the recipients in a header: those in the `Resent-*` headers, if there are any.
-fn named(header: &[u8]) -> Vec<String> {
-    let of = |names: [&'static str; 3]| -> Vec<String> {
-        let values = names.into_iter().filter_map(|name| field_values(header, name).last());
-        // A local user without a domain looks like a name.
-        let local = |name: &String| !name.contains(char::is_whitespace);
-        let address = |Mailbox { name, address }| address.or_else(|| name.filter(local));
-        values.flat_map(mailboxes).filter_map(address).collect()
+/// Skips the `From ` line with which a message begins in a mailbox file, also if it is quoted.
+fn without_separator(mut text: &[u8]) -> &[u8] {
+    while let Some(line) = text.split_inclusive(|byte| *byte == b'\n').next() {
+        let quotes = line.iter().take_while(|byte| **byte == b'>').count();
+        match line[quotes..].strip_prefix(b"From ") {
+            // `From :` is an old form of the field.
+            Some(rest) if !rest.trim_ascii_start().starts_with(b":") => text = &text[line.len()..],
+            _ => break,
+        }
+    }
+    text
+}
+
+/// Returns the header of a text that a program has written.
+pub(super) fn header_of(text: &[u8]) -> &[u8] {
+    header_and_body(without_separator(text)).0
+}
+
+/// Returns the recipients in a header: those in the `Resent-*` fields, if there are any.
+pub(super) fn named_recipients(header: &[u8]) -> Vec<String> {
+    let values = |names: [&'static str; 3]| -> Vec<&[u8]> {
+        names.into_iter().flat_map(|name| field_values(header, name)).collect()
     };
-    let resent = of(["Resent-To", "Resent-Cc", "Resent-Bcc"]);
-    if resent.is_empty() { of(["To", "Cc", "Bcc"]) } else { resent }
-}
-
-/// Returns a bounce for the failed recipients of a message. A bounce is never bounced.
-pub(super) fn report(
-    message: &Message,
-    refused: &[(String, String)],
-    by: &Author<'_>,
-) -> Option<Message> {
-    if message.sender.is_empty() {
-        return None;
-    }
-    let mut text = HeaderBuilder::default()
-        .mailbox("From", "Mail system", &format!("postmaster@{}", by.domain))
-        .mailbox("To", "", &message.sender)
-        .text("Subject", "Mail could not be delivered")
-        .field("Auto-Submitted", "auto-replied")
-        .body("Your message was not delivered to:\n\n");
-    for (address, why) in refused {
-        text += &format!("  {address}\n    {why}\n");
-    }
-    text += "\nIts header:\n\n";
-    let (header, _) = header_and_body(&message.content);
-    let header = String::from_utf8_lossy(&header[..header.len().min(16_384)]);
-    text += &header.replace('\r', "");
-    let nobody = Author { sender: "", name: None, ..*by };
-    Some(nobody.compose(text.as_bytes(), std::slice::from_ref(&message.sender), false))
+    let resent = values(["Resent-To", "Resent-Cc", "Resent-Bcc"]);
+    let values = if resent.is_empty() { values(["To", "Cc", "Bcc"]) } else { resent };
+    values.into_iter().flat_map(listed_addresses).collect()
 }
 
 #[cfg(test)]
@@ -150,46 +152,48 @@ mod tests {
     use super::*;
 
     const AUTHOR: Author<'_> = Author {
-        sender: "anna",
-        name: Some("Anna \"A\""),
+        sender: "anna@host.example",
+        name: "Anna \"A\"",
         domain: "host.example",
+        relays: false,
         now: UnixMs(1_795_464_000_000),
     };
 
-    fn text(message: &Message) -> &str {
-        str::from_utf8(&message.content).unwrap()
+    fn composed(author: &Author<'_>, text: &str) -> String {
+        String::from_utf8(author.compose(text.as_bytes())).unwrap()
     }
 
     #[test]
     fn message_is_completed() {
-        let message = AUTHOR.compose(b"hello\nthere", &["root".to_owned()], false);
-        assert_eq!(
-            (&*message.sender, &*message.recipients),
-            ("anna@host.example", &["root@host.example".to_owned()][..])
-        );
-        let text = text(&message);
-        assert!(
-            text.starts_with("From: \"Anna \\\"A\\\"\" <anna@host.example>\r\nDate: "),
-            "{text}"
-        );
-        assert!(text.contains("\r\nMessage-ID: <") && text.ends_with("\r\n\r\nhello\r\nthere\r\n"));
+        let text = composed(&AUTHOR, "hello\r\n");
+        assert!(text.starts_with("Date: ") && text.contains("\r\nMessage-ID: <"), "{text}");
+        assert!(text.ends_with("From: \"Anna \\\"A\\\"\" <anna@host.example>\r\n\r\nhello\r\n"));
+        assert_ne!(text, composed(&AUTHOR, "hello\r\n"), "each has its own Message-ID");
     }
 
     #[test]
-    fn recipients_come_from_the_header_and_bcc_disappears() {
-        let text_in = b"From: x@y.example\nTo: A <a@b.example>, local\nBCC: c@d.example,\n e@f.example\n\nbody\n";
-        let message = AUTHOR.compose(text_in, &["A@b.example".to_owned()], true);
-        let expected = ["A@b.example", "local@host.example", "c@d.example", "e@f.example"];
-        assert_eq!(message.recipients, expected);
-        let text = text(&message);
-        assert!(!text.to_lowercase().contains("bcc") && !text.contains("f.example"), "{text}");
-        assert_eq!(text.matches("From:").count(), 1);
-        let resent = b"Resent-Bcc: x@y.example\nSubject: x\n\nbody\n";
-        let resent = AUTHOR.compose(resent, &[], true);
-        assert_eq!(resent.recipients, ["x@y.example"]);
-        assert!(!self::text(&resent).contains("x@y.example"));
-        let report = report(&message, &[("a@b.example".into(), "550 no".into())], &AUTHOR).unwrap();
-        assert_eq!((&*report.sender, &*report.recipients[0]), ("", "anna@host.example"));
-        assert!(super::report(&report, &[], &AUTHOR).is_none());
+    fn signed_and_relayed_headers_keep_their_addresses() {
+        let text = "To: root\r\nBcc: b\r\n\r\nx\r\n";
+        assert!(composed(&AUTHOR, text).ends_with("To: root@host.example\r\n\r\nx\r\n"));
+        assert_eq!(composed(&Author { relays: true, ..AUTHOR }, text), "To: root\r\n\r\nx\r\n");
+        let signed = composed(&AUTHOR, &format!("DKIM-Signature: v=1\r\n{text}"));
+        assert!(signed.ends_with("To: root\r\n\r\nx\r\n"), "{signed}");
+    }
+
+    #[test]
+    fn recipients_come_from_all_fields() {
+        let text =
+            b"From a Fri\r\nTo: A <a@x>, local\r\nBCC: c@y,\r\n e@f\r\nTo: g\r\n\r\nCc: h\r\n";
+        assert_eq!(named_recipients(header_of(text)), ["a@x", "local", "g", "c@y", "e@f"]);
+        assert_eq!(named_recipients(b"To: a\r\nResent-Bcc: b\r\n"), ["b"]);
+    }
+
+    #[test]
+    fn message_ends_at_a_single_dot_or_at_its_limit() {
+        let text = b"A: b\r\r\n\n..\n.\nrest";
+        let read = |ignores_dots, most| read_message(&text[..], ignores_dots, most).unwrap();
+        assert_eq!(read(false, 100).unwrap(), b"A: b\r\n\r\n..\r\n");
+        assert_eq!(read(true, 100).unwrap(), b"A: b\r\n\r\n..\r\n.\r\nrest\r\n");
+        assert_eq!(read(true, 12), None);
     }
 }

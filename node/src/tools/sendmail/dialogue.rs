@@ -4,7 +4,7 @@ use std::io::{self, BufRead, Write};
 
 use ppsw_mail::smtp::{
     address::Path,
-    command::{Command, parse},
+    command::{Command, parse_qualifying},
 };
 
 /// A message as the client wrote it.
@@ -36,7 +36,8 @@ pub(super) fn speak(
     say(&format!("220 {name} ESMTP"))?;
     let (mut sender, mut recipients) = (None, Vec::new());
     while let Some(line) = read_line(&mut input)? {
-        let reply = match parse(&line, true) {
+        // This domain stands for the users of this machine.
+        let reply = match parse_qualifying(&line, true, Some("localhost")) {
             Ok(Command::Ehlo(_)) => format!("250-{name}\r\n250-8BITMIME\r\n250 PIPELINING"),
             Ok(Command::Helo(_)) => format!("250 {name}"),
             Ok(Command::Mail { sender: path, .. }) => {
@@ -129,13 +130,13 @@ mod tests {
         let replies = String::from_utf8(output).unwrap();
         let codes: Vec<&str> = replies.lines().map(|line| &line[..4]).collect();
         let expected = [
-            "220 ", "250-", "250-", "250 ", "503 ", "250 ", "501 ", "250 ", "354 ", "250 ", "221 ",
+            "220 ", "250-", "250-", "250 ", "503 ", "250 ", "250 ", "250 ", "354 ", "250 ", "221 ",
         ];
         assert_eq!(codes, expected, "{replies}");
         assert_eq!(
             (&*got[0].sender, &*got[0].content),
             ("a@b.example", b"A: b\r\n\r\n.dot\r\n".as_slice())
         );
-        assert_eq!(got[0].recipients, ["c@d.example"]);
+        assert_eq!(got[0].recipients, ["root@localhost", "c@d.example"]);
     }
 }

@@ -15,10 +15,14 @@ use std::{
 use rustix::fs::OFlags;
 use serde::{Deserialize, Serialize};
 
-use super::{MESSAGE_BYTES_MAX, compose::Message};
+use super::{
+    MESSAGE_BYTES_MAX,
+    compose::{Message, Notifications},
+};
 
-/// File name suffix of a complete message.
-const EXTENSION: &str = "mail";
+/// File name suffixes of complete messages.
+const WAITING: &str = "mail";
+const HELD: &str = "held";
 
 /// Lock file of the queue runner.
 const SERVICE: &str = "service";
@@ -36,6 +40,22 @@ struct Envelope {
     recipients: Vec<String>,
     /// When the message was sent, in milliseconds since 1970.
     since: u64,
+    #[serde(default)]
+    notify: String,
+    #[serde(default)]
+    headers_only: bool,
+    #[serde(default)]
+    envelope_id: String,
+    /// The reason why the message is held.
+    held: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum State {
+    /// The queue runner tries to send it.
+    Waiting,
+    /// It was refused for this reason, and its sender could not be told.
+    Held(String),
 }
 
 /// A message on disk, which this process has locked.
@@ -44,17 +64,24 @@ pub(super) struct Kept {
     pub(super) path: PathBuf,
     pub(super) message: Message,
     pub(super) since: u64,
+    pub(super) state: State,
     _lock: File,
 }
 
 impl Kept {
     /// Writes a new message. It survives a power failure when this returns.
-    pub(super) fn create(dir: &Path, message: Message, since: u64) -> io::Result<Self> {
+    pub(super) fn create(
+        dir: &Path,
+        message: Message,
+        since: u64,
+        state: State,
+    ) -> io::Result<Self> {
         static COUNT: AtomicU64 = AtomicU64::new(0);
         let count = COUNT.fetch_add(1, Ordering::Relaxed);
-        let path = dir.join(format!("{since}-{}-{count}.{EXTENSION}", std::process::id()));
-        let lock = write(&path, &message, since)?;
-        Ok(Self { path, message, since, _lock: lock })
+        let extension = if state == State::Waiting { WAITING } else { HELD };
+        let path = dir.join(format!("{since}-{}-{count}.{extension}", std::process::id()));
+        let lock = write(&path, &message, since, &state)?;
+        Ok(Self { path, message, since, state, _lock: lock })
     }
 
     /// Opens a message. `None`: another process is sending it, or it is gone.
@@ -82,10 +109,13 @@ impl Kept {
             return Err(io::Error::other("the file is too large for a message"));
         }
         let end = memchr::memchr(b'\n', &text).unwrap_or(text.len());
-        let Envelope { sender, recipients, since } = serde_json::from_slice(&text[..end])?;
+        let Envelope { sender, recipients, since, notify, headers_only, envelope_id, held } =
+            serde_json::from_slice(&text[..end])?;
         let content = text.split_off((end + 1).min(text.len()));
-        let message = Message { sender, recipients, content };
-        Ok(Some(Self { path: path.to_owned(), message, since, _lock: file }))
+        let notifications = Notifications { notify, headers_only, envelope_id };
+        let message = Message { sender, recipients, notifications, content };
+        let state = held.map_or(State::Waiting, State::Held);
+        Ok(Some(Self { path: path.to_owned(), message, since, state, _lock: file }))
     }
 
     /// Keeps the message for these recipients only.
@@ -94,7 +124,7 @@ impl Kept {
             return Ok(());
         }
         self.message.recipients = recipients;
-        write(&self.path, &self.message, self.since).map(drop)
+        write(&self.path, &self.message, self.since, &self.state).map(drop)
     }
 
     pub(super) fn remove(self) -> io::Result<()> {
@@ -102,13 +132,20 @@ impl Kept {
     }
 }
 
-fn write(path: &Path, message: &Message, since: u64) -> io::Result<File> {
+fn write(path: &Path, message: &Message, since: u64, state: &State) -> io::Result<File> {
     let new = path.with_extension(format!("{}.new", std::process::id()));
     let mut file = File::options().write(true).create_new(true).mode(0o600).open(&new)?;
     let written = (|| {
         file.try_lock()?;
         let (sender, recipients) = (message.sender.clone(), message.recipients.clone());
-        let mut line = serde_json::to_vec(&Envelope { sender, recipients, since })?;
+        let Notifications { notify, headers_only, envelope_id } = message.notifications.clone();
+        let held = match state {
+            State::Waiting => None,
+            State::Held(why) => Some(why.clone()),
+        };
+        let envelope =
+            Envelope { sender, recipients, since, notify, headers_only, envelope_id, held };
+        let mut line = serde_json::to_vec(&envelope)?;
         line.push(b'\n');
         file.write_all(&line)?;
         file.write_all(&message.content)?;
@@ -126,12 +163,21 @@ fn write(path: &Path, message: &Message, since: u64) -> io::Result<File> {
     Ok(file)
 }
 
-/// Returns the files of all messages, oldest first.
+/// Returns the files of the waiting messages, oldest first.
 pub(super) fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    files_with(dir, WAITING)
+}
+
+/// Returns the files of the held messages, oldest first.
+pub(super) fn list_held(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    files_with(dir, HELD)
+}
+
+fn files_with(dir: &Path, extension: &str) -> io::Result<Vec<PathBuf>> {
     let mut all = Vec::new();
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
-        if path.extension().is_some_and(|end| end == EXTENSION) {
+        if path.extension().is_some_and(|end| end == extension) {
             all.push(path);
         }
     }
@@ -167,12 +213,21 @@ mod tests {
     use super::*;
 
     #[test]
+    fn files_of_earlier_releases_are_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("7-1-0.mail");
+        fs::write(&path, "{\"sender\":\"a\",\"recipients\":[\"b\"],\"since\":7}\nx").unwrap();
+        let kept = Kept::open(&path).unwrap().unwrap();
+        assert_eq!((kept.state, &*kept.message.content), (State::Waiting, &b"x"[..]));
+    }
+
+    #[test]
     fn message_is_sent_by_one_process_at_a_time() {
         let dir = tempfile::tempdir().unwrap();
         let recipients = vec!["a@b.example".to_owned(), "c@d.example".to_owned()];
-        let message =
-            Message { sender: "x".into(), recipients, content: b"A: b\r\n\r\nx\n".to_vec() };
-        let kept = Kept::create(dir.path(), message.clone(), 7).unwrap();
+        let content = b"A: b\r\n\r\nx\n".to_vec();
+        let message = Message { sender: "x".into(), recipients, content, ..Message::default() };
+        let kept = Kept::create(dir.path(), message.clone(), 7, State::Waiting).unwrap();
         let path = kept.path.clone();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         assert!(Kept::open(&path).unwrap().is_none());

@@ -1,11 +1,20 @@
 //! The command line of sendmail, as cron, PHP and mail programs write it.
 
-use std::time::Duration;
+use std::{fmt::Write as _, path::PathBuf, time::Duration};
+
+use super::compose::Notifications;
+
+/// Options that take a value, which is the rest of their argument or the next one.
+const WITH_VALUE: &str = "ABCFLNORVXbefhopr";
+
+/// Longest envelope identifier after its encoding (RFC 3461 §4.4).
+const ENVELOPE_ID_BYTES_MAX: usize = 100;
 
 /// Tasks of the program.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) enum Task {
     /// Send the message on standard input.
+    #[default]
     Send,
     /// Speak SMTP on standard input and output (`-bs`).
     Speak,
@@ -13,11 +22,13 @@ pub(super) enum Task {
     List,
     /// Run the queue, repeatedly if an interval is given (`-q10s`).
     Flush(Option<Duration>),
-    /// `newaliases`: the aliases are those of the cluster.
+    /// Check the aliases file (`-bi`, `newaliases`).
+    CheckAliases,
+    /// Show or forget the status of hosts (`-bh`, `-bH`), which is not kept.
     Nothing,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Options {
     pub(super) task: Task,
     /// `-f`: the return path.
@@ -28,7 +39,15 @@ pub(super) struct Options {
     pub(super) reads_recipients: bool,
     /// `-i` or `-oi`: a line with a single dot does not end the message.
     pub(super) ignores_dots: bool,
+    /// `-G`: the message comes from elsewhere, so its header is not completed.
+    pub(super) is_relayed: bool,
+    /// `-oA`: another aliases file.
+    pub(super) aliases: Option<PathBuf>,
+    pub(super) notifications: Notifications,
+    /// Each is a list of addresses.
     pub(super) recipients: Vec<String>,
+    /// Values that were ignored.
+    pub(super) warnings: Vec<String>,
 }
 
 impl Options {
@@ -37,62 +56,119 @@ impl Options {
         program: &str,
         arguments: impl IntoIterator<Item = String>,
     ) -> Result<Self, String> {
-        let mut options = Self {
-            task: match program {
-                "mailq" => Task::List,
-                "newaliases" => Task::Nothing,
-                _ => Task::Send,
-            },
-            sender: None,
-            name: None,
-            reads_recipients: false,
-            ignores_dots: false,
-            recipients: Vec::new(),
+        let task = match program {
+            "mailq" => Task::List,
+            "newaliases" => Task::CheckAliases,
+            _ => Task::Send,
         };
+        let mut options = Self { task, ..Self::default() };
         let mut arguments = arguments.into_iter();
         while let Some(argument) = arguments.next() {
-            let Some(option) = argument.strip_prefix('-').filter(|option| !option.is_empty())
-            else {
-                options.recipients.push(argument);
-                continue;
-            };
-            let (message, rest) = option.split_at(option.chars().next().map_or(0, char::len_utf8));
-            // The value may be the next argument.
-            let mut value = || match rest {
-                "" => arguments.next().ok_or_else(|| format!("-{message} needs a value")),
-                rest => Ok(rest.to_owned()),
-            };
-            match (message, rest) {
-                ("-", "") => {
-                    options.recipients.extend(arguments);
-                    break;
-                }
-                ("t", "" | "i") => {
-                    options.reads_recipients = true;
-                    options.ignores_dots |= rest == "i";
-                }
-                ("i", "") | ("o", "i" | "itrue") => options.ignores_dots = true,
-                ("f" | "r", _) => options.sender = Some(value()?),
-                ("F", _) => options.name = Some(value()?),
-                ("b", "m") => options.task = Task::Send,
-                ("b", "s") => options.task = Task::Speak,
-                ("b", "p") => options.task = Task::List,
-                ("b", "i") => options.task = Task::Nothing,
-                ("q", "") => options.task = Task::Flush(None),
-                ("q", time) => {
-                    let time = humantime::parse_duration(time);
-                    let time =
-                        time.map_err(|_| format!("-{option}: expected a time like -q10s"))?;
-                    options.task = Task::Flush(Some(time.max(Duration::from_secs(1))));
-                }
-                // About notifications, which the node decides, and the character set.
-                ("B" | "N" | "R" | "V", _) => drop(value()?),
-                // How to report errors and when to deliver, verbosity, and other legacy options.
-                ("o" | "e" | "v" | "m" | "n" | "G" | "U" | "h", _) => {}
-                _ => return Err(format!("unknown option -{option}")),
+            match argument.strip_prefix('-') {
+                Some("-") => options.recipients.extend(arguments.by_ref()),
+                Some("") | None => options.recipients.push(argument),
+                Some(letters) => options.read_letters(letters, &mut arguments)?,
             }
         }
         Ok(options)
+    }
+
+    /// Reads an argument that may combine several options, such as `-tif`.
+    fn read_letters(
+        &mut self,
+        letters: &str,
+        arguments: &mut impl Iterator<Item = String>,
+    ) -> Result<(), String> {
+        let mut letters = letters.chars();
+        while let Some(letter) = letters.next() {
+            match letter {
+                't' => self.reads_recipients = true,
+                'i' => self.ignores_dots = true,
+                'G' => self.is_relayed = true,
+                'I' => self.task = Task::CheckAliases,
+                'q' => return self.read_queue_run(letters.as_str()),
+                // Verbosity, and options that only the original Sendmail needs.
+                'c' | 'm' | 'n' | 'U' | 'v' | 'x' => {}
+                _ if WITH_VALUE.contains(letter) => {
+                    let value = Some(letters.as_str().to_owned()).filter(|rest| !rest.is_empty());
+                    let value = value.or_else(|| arguments.next());
+                    let value = value.ok_or_else(|| format!("-{letter} needs a value"))?;
+                    return self.read_value(letter, value);
+                }
+                _ => return Err(format!("unknown option -{letter}")),
+            }
+        }
+        Ok(())
+    }
+
+    fn read_queue_run(&mut self, value: &str) -> Result<(), String> {
+        // `-qRsite` and `-qIid` select messages, but trying all of them does no harm.
+        if value.is_empty() || value.starts_with(['R', 'I']) {
+            self.task = Task::Flush(None);
+            return Ok(());
+        }
+        let time = humantime::parse_duration(value);
+        let time = time.map_err(|_| format!("-q{value}: expected a time like -q10s"))?;
+        self.task = Task::Flush(Some(time.max(Duration::from_secs(1))));
+        Ok(())
+    }
+
+    fn read_value(&mut self, letter: char, value: String) -> Result<(), String> {
+        match (letter, value.chars().next()) {
+            ('f' | 'r', _) => self.sender = Some(value),
+            ('F', _) => self.name = Some(value),
+            ('o', Some('i')) => self.ignores_dots = true,
+            ('o', Some('A')) if value.len() > 1 => self.aliases = Some(value[1..].into()),
+            ('b', Some('m')) => self.task = Task::Send,
+            ('b', Some('s')) => self.task = Task::Speak,
+            ('b', Some('p')) => self.task = Task::List,
+            ('b', Some('i')) => self.task = Task::CheckAliases,
+            ('b', Some('h' | 'H')) => self.task = Task::Nothing,
+            ('b', Some('v')) => return Err("-bv is not supported: use `ppswctl route`".to_owned()),
+            ('b' | 'X', _) => return Err(format!("-{letter}{value} is not supported")),
+            ('N' | 'R' | 'V', _) => {
+                if let Err(expected) = self.read_notification(letter, &value) {
+                    let warning = format!("ignoring -{letter} {value:?}: expected {expected}");
+                    self.warnings.push(warning);
+                }
+            }
+            // They concern the configuration of other mail servers, or what the node finds out itself.
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Reads a request for delivery status notifications (RFC 3461). An error is the expected form.
+    fn read_notification(&mut self, letter: char, value: &str) -> Result<(), &'static str> {
+        let upper = value.to_ascii_uppercase();
+        match letter {
+            'N' => {
+                let words: Vec<_> = upper.split([',', ' ']).filter(|w| !w.is_empty()).collect();
+                let is_event = |word: &&str| ["SUCCESS", "FAILURE", "DELAY"].contains(word);
+                if words != ["NEVER"] && !words.iter().all(is_event) {
+                    return Err("never, or some of success, failure and delay");
+                }
+                self.notifications.notify = words.join(",");
+            }
+            'R' if upper == "HDRS" || upper == "FULL" => {
+                self.notifications.headers_only = upper == "HDRS";
+            }
+            'R' => return Err("hdrs or full"),
+            _ => {
+                let mut id = String::new();
+                for byte in value.bytes() {
+                    match byte.is_ascii_graphic() && !b"+=".contains(&byte) {
+                        true => id.push(byte.into()),
+                        false => _ = write!(id, "+{byte:02X}"),
+                    }
+                }
+                if id.len() > ENVELOPE_ID_BYTES_MAX {
+                    return Err("at most 100 characters");
+                }
+                self.notifications.envelope_id = id;
+            }
+        }
+        Ok(())
     }
 }
 
@@ -117,8 +193,24 @@ mod tests {
         assert_eq!(mutt.recipients, ["-odd@example.org", "b@example.org"]);
         assert_eq!(parse("-bp").unwrap().task, Task::List);
         assert_eq!(parse("-q30m").unwrap().task, Task::Flush(Some(Duration::from_secs(1_800))));
-        for wrong in ["-f", "-bd", "-x", "-qsoon", "-é"] {
+        for wrong in ["-f", "-bd", "-z", "-qsoon", "-é", "-XV"] {
             assert!(parse(wrong).is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn options_can_be_combined_and_ignored() {
+        let plain = parse("-t -i -f a");
+        for line in ["-itfa", "-vtif a", "-ti -r a -h 10 -L tag -Am -O x=y", "-t -o i -e m -fa"] {
+            assert_eq!(parse(line), plain, "{line}");
+        }
+    }
+
+    #[test]
+    fn requests_for_notifications_take_the_form_of_smtp() {
+        let options = parse("-N success,delay -R hdrs -V a=b -N never,delay").unwrap();
+        let Notifications { notify, headers_only, envelope_id } = options.notifications;
+        assert_eq!((&*notify, headers_only, &*envelope_id), ("SUCCESS,DELAY", true, "a+3Db"));
+        assert_eq!(options.warnings.len(), 1);
     }
 }

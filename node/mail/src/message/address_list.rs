@@ -1,0 +1,209 @@
+//! Reads lists of addresses as local programs write them: users may lack a domain, and commas may be
+//! missing. The rules are those of Postfix, which such programs were written for.
+
+use std::ops::Range;
+
+use super::{
+    addresses::{Token, Tokens, is_dotted},
+    reader::{fields, name_and_value},
+};
+
+/// Fields that contain addresses, also with the prefix `Resent-`.
+const FIELDS: [&str; 11] = [
+    "From",
+    "Sender",
+    "Reply-To",
+    "To",
+    "Cc",
+    "Bcc",
+    "Apparently-To",
+    "Disposition-Notification-To",
+    "Errors-To",
+    "Mail-Followup-To",
+    "Return-Receipt-To",
+];
+
+type Word = (Token, Range<usize>);
+
+/// An address in a list.
+struct Listed {
+    words: Vec<Word>,
+    /// The place behind the previous address at which a comma is missing.
+    missing_comma: Option<usize>,
+}
+
+/// Returns the addresses of a list, without names, comments and groups. They are not validated, so
+/// that the caller can report those that are malformed.
+#[must_use]
+pub fn listed_addresses(list: &[u8]) -> Vec<String> {
+    let text = |listed: Listed| {
+        let (mut text, mut after_word) = (Vec::new(), false);
+        for (token, range) in listed.words {
+            if std::mem::replace(&mut after_word, is_word(token)) && is_word(token) {
+                text.push(b' ');
+            }
+            text.extend(list[range].iter().filter(|byte| !matches!(byte, b'\r' | b'\n')));
+        }
+        String::from_utf8_lossy(&text).into_owned()
+    };
+    split(list).into_iter().map(text).collect()
+}
+
+/// Returns a header in which each address has a domain, and commas separate all addresses. Everything
+/// else stays as it is. `header` must not include the body.
+#[must_use]
+pub fn qualified_header(header: &[u8], domain: &str) -> Vec<u8> {
+    let mut out = Vec::with_capacity(header.len());
+    for field in fields(header) {
+        let found = name_and_value(field.bytes).filter(|(name, _)| has_addresses(name));
+        let Some(colon) = found.and_then(|_| memchr::memchr(b':', field.bytes)) else {
+            out.extend_from_slice(field.bytes);
+            continue;
+        };
+        let (name, value) = field.bytes.split_at(colon + 1);
+        out.extend_from_slice(name);
+        let mut copied = 0;
+        for Listed { words, missing_comma } in split(value) {
+            let end = words.last().filter(|_| is_dotted(&words, true)).map(|(_, last)| last.end);
+            for (at, added) in [(missing_comma, [",", ""]), (end, ["@", domain])] {
+                let Some(at) = at else { continue };
+                out.extend_from_slice(&value[copied..at]);
+                out.extend_from_slice(added.concat().as_bytes());
+                copied = at;
+            }
+        }
+        out.extend_from_slice(&value[copied..]);
+    }
+    out
+}
+
+fn has_addresses(name: &[u8]) -> bool {
+    let name = match name.split_at_checked("Resent-".len()) {
+        Some((prefix, rest)) if prefix.eq_ignore_ascii_case(b"Resent-") => rest,
+        _ => name,
+    };
+    FIELDS.iter().any(|known| known.as_bytes().eq_ignore_ascii_case(name))
+}
+
+const fn is_word(token: Token) -> bool {
+    !matches!(token, Token::Special(_))
+}
+
+fn split(list: &[u8]) -> Vec<Listed> {
+    let mut splitter = Splitter::default();
+    let mut tokens = Tokens { text: list, at: 0 };
+    let mut end = 0;
+    while let Some(token) = tokens.next() {
+        match token {
+            Ok((token, range)) => {
+                end = range.end;
+                splitter.push(token, range);
+            }
+            // An open comment takes the rest. An open quotation makes a malformed address of it.
+            Err(_) => {
+                let rest = list[end..].trim_ascii_start();
+                if !rest.starts_with(b"(") {
+                    let start = list.len() - rest.len();
+                    splitter.push(Token::Literal, start..start + rest.trim_ascii_end().len());
+                }
+            }
+        }
+    }
+    splitter.finish_words();
+    splitter.found
+}
+
+/// Collects tokens until it is clear whether they are addresses or a name.
+#[derive(Default)]
+struct Splitter {
+    found: Vec<Listed>,
+    words: Vec<Word>,
+    /// One of the words is an `@`.
+    has_at: bool,
+    in_brackets: bool,
+    /// The end of the previous address, unless a separator has followed it.
+    previous_end: Option<usize>,
+}
+
+impl Splitter {
+    fn push(&mut self, token: Token, range: Range<usize>) {
+        let is_at = |word: &Word| word.0 == Token::Special(b'@');
+        let in_route = self.in_brackets && self.words.first().is_some_and(is_at);
+        match token {
+            Token::Comment => {}
+            Token::Special(b'<') => {
+                self.drop_words();
+                self.in_brackets = true;
+            }
+            Token::Special(b'>') => {
+                self.finish_words();
+                self.previous_end = self.previous_end.map(|_| range.end);
+            }
+            Token::Special(b',' | b';') if !in_route => {
+                self.finish_words();
+                self.previous_end = None;
+            }
+            // The end of a source route, or of the name of a group.
+            Token::Special(b':') if in_route || !self.has_at => self.drop_words(),
+            token => {
+                self.has_at |= token == Token::Special(b'@');
+                self.words.push((token, range));
+            }
+        }
+    }
+
+    fn drop_words(&mut self) {
+        self.words.clear();
+        self.has_at = false;
+    }
+
+    /// Outside of brackets, a word that directly follows another one begins the next address.
+    fn finish_words(&mut self) {
+        let is_one = std::mem::take(&mut self.in_brackets);
+        let words = std::mem::take(&mut self.words);
+        self.has_at = false;
+        for words in words.chunk_by(|a, b| is_one || !(is_word(a.0) && is_word(b.0))) {
+            let end = words.last().map(|(_, last)| last.end);
+            let missing_comma = std::mem::replace(&mut self.previous_end, end);
+            self.found.push(Listed { words: words.to_vec(), missing_comma });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lists_are_read_leniently() {
+        for (list, expected) in [
+            ("a@x,b@y", &["a@x", "b@y"][..]),
+            ("root admin", &["root", "admin"]),
+            ("a@x b.c@y; d", &["a@x", "b.c@y", "d"]),
+            ("\"B, C\" <b@y> D. E <d> (x, y) f", &["b@y", "d", "f"]),
+            ("Team: a@x, b;, nobody:;", &["a@x", "b"]),
+            ("<@r.example,@s.example:a@x>", &["a@x"]),
+            ("\"a b\"@x,\r\n c@[192.0.2.1]", &["\"a b\"@x", "c@[192.0.2.1]"]),
+            ("<a@x, b (open", &["a@x", "b"]),
+            ("<>, ,", &[]),
+            ("<a b@x>, a@x:b, \"open, c@y", &["a b@x", "a@x:b", "\"open, c@y"]),
+        ] {
+            assert_eq!(listed_addresses(list.as_bytes()), expected, "{list}");
+        }
+    }
+
+    #[test]
+    fn header_gets_only_domains_and_commas() {
+        for (field, expected) in [
+            ("From: root (Cron Daemon)", "From: root@d (Cron Daemon)"),
+            ("resent-to: A <a> b,\r\n\tc@x", "resent-to: A <a@d>, b@d,\r\n\tc@x"),
+            ("Cc: Team: a.b, \"c d\";", "Cc: Team: a.b@d, \"c d\"@d;"),
+            ("To: undisclosed-recipients:;", "To: undisclosed-recipients:;"),
+            ("To: \"open \\", "To: \"open \\"),
+            ("Subject: root admin", "Subject: root admin"),
+        ] {
+            let header = qualified_header(format!("{field}\r\n").as_bytes(), "d");
+            assert_eq!(String::from_utf8(header).unwrap(), format!("{expected}\r\n"));
+        }
+    }
+}

@@ -1,0 +1,165 @@
+//! Reads `/etc/aliases`, which says where the mail of this machine's users goes. Pure.
+
+use std::{collections::BTreeMap, io};
+
+use ppsw_mail::{AddrSpec, message::listed_addresses, smtp::address::mailbox_fault};
+
+/// Limits for `:include:`, which may be nested.
+const INCLUDE_DEPTH_MAX: usize = 10;
+const INCLUDES_MAX: usize = 1_000;
+
+/// A destination of an alias.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Target {
+    /// It may lack a domain.
+    Address(String),
+    /// A program, a file, or a list that cannot be read.
+    Undeliverable(String),
+}
+
+/// The entries of an aliases file.
+#[derive(Debug, Default)]
+pub(super) struct Aliases {
+    /// Keyed by the name in lower case. An entry without targets discards mail.
+    entries: BTreeMap<String, Vec<Target>>,
+    /// Errors with their line numbers. The other lines still apply.
+    pub(super) faults: Vec<(usize, String)>,
+}
+
+/// Reads the file of an `:include:`.
+pub(super) type Include<'a> = &'a dyn Fn(&str) -> io::Result<String>;
+
+impl Aliases {
+    pub(super) fn parse(text: &str, include: Include<'_>) -> Self {
+        let mut aliases = Self::default();
+        let mut reader = TargetReader { include, includes: 0, faults: Vec::new() };
+        for (number, line) in logical_lines(text) {
+            let entry = line.split_once(':').map(|(name, value)| (name.trim(), value));
+            let is_entry = |(name, value): &(&str, &str)| {
+                !name.is_empty() && !name.contains(char::is_whitespace) && !items(value).is_empty()
+            };
+            let Some((name, value)) = entry.filter(is_entry) else {
+                let why = format!("expected `name: address, address`, found {:?}", line.trim());
+                aliases.faults.push((number, why));
+                continue;
+            };
+            let name = name.trim_matches('"').to_lowercase();
+            if AddrSpec::new(&name).parts().is_some() {
+                reader.faults.push(format!("expected a name without a domain, found {name:?}"));
+            } else if aliases.get(&name).is_some() {
+                reader.faults.push(format!("{name} has an earlier entry: join the two"));
+            } else {
+                aliases.entries.insert(name, reader.targets(value, 0));
+            }
+            aliases.faults.extend(reader.faults.drain(..).map(|why| (number, why)));
+        }
+        aliases
+    }
+
+    pub(super) fn get(&self, name: &str) -> Option<&[Target]> {
+        self.entries.get(&name.to_lowercase()).map(Vec::as_slice)
+    }
+}
+
+/// Joins lines with those after them that begin with white space, and leaves out comments.
+fn logical_lines(text: &str) -> Vec<(usize, String)> {
+    let mut lines: Vec<(usize, String)> = Vec::new();
+    for (at, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
+        let begins_comment = |at: &usize| *at == 0 || line[..*at].ends_with([' ', '\t']);
+        let comment = line.match_indices('#').map(|(at, _)| at).find(begins_comment);
+        let line = &line[..comment.unwrap_or(line.len())];
+        match lines.last_mut() {
+            _ if line.trim().is_empty() => {}
+            Some((_, last)) if line.starts_with([' ', '\t']) => last.push_str(line),
+            _ => lines.push((at + 1, line.to_owned())),
+        }
+    }
+    lines
+}
+
+/// Splits a value at the commas outside of quotes.
+fn items(value: &str) -> Vec<&str> {
+    let mut quoted = false;
+    let items = value.split(|c| {
+        quoted ^= c == '"';
+        c == ',' && !quoted
+    });
+    items.map(str::trim).filter(|item| !item.is_empty()).collect()
+}
+
+/// Reads the right sides of entries.
+struct TargetReader<'a> {
+    include: Include<'a>,
+    includes: usize,
+    faults: Vec<String>,
+}
+
+impl TargetReader<'_> {
+    fn targets(&mut self, value: &str, depth: usize) -> Vec<Target> {
+        let mut targets = Vec::new();
+        for item in items(value) {
+            let bare = item.trim_matches('"');
+            if let Some(path) = bare.strip_prefix(":include:") {
+                targets.extend(self.included(path.trim(), depth));
+            } else if !bare.starts_with(['|', '/', ':']) {
+                // A backslash stops further aliasing in Sendmail, which an alias of itself does here.
+                let addresses = listed_addresses(item.trim_start_matches('\\').as_bytes());
+                self.faults.extend(addresses.iter().filter_map(|address| fault(address)));
+                targets.extend(addresses.into_iter().map(Target::Address));
+            } else if bare != "/dev/null" {
+                self.faults.push(format!(
+                    "expected an address, found {bare:?}: mail cannot be delivered to programs or files"
+                ));
+                targets.push(Target::Undeliverable(bare.to_owned()));
+            }
+        }
+        targets
+    }
+
+    fn included(&mut self, path: &str, depth: usize) -> Vec<Target> {
+        self.includes += 1;
+        let text = match depth < INCLUDE_DEPTH_MAX && self.includes <= INCLUDES_MAX {
+            true => (self.include)(path),
+            false => Err(io::Error::other("there are too many includes, or they form a loop")),
+        };
+        match text {
+            Ok(text) => {
+                let lines = logical_lines(&text);
+                lines.iter().flat_map(|(_, line)| self.targets(line, depth + 1)).collect()
+            }
+            Err(error) => {
+                self.faults.push(format!("cannot include {path}: {error}"));
+                vec![Target::Undeliverable(format!(":include:{path}"))]
+            }
+        }
+    }
+}
+
+fn fault(address: &str) -> Option<String> {
+    let (local, domain) = AddrSpec::new(address).parts_or("localhost");
+    let why = mailbox_fault(&format!("{local}@{}", domain.trim_end_matches('.')))?;
+    Some(format!("expected an address, found {address:?}: {why}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn faults_are_found_and_the_rest_applies() {
+        let text = "# comment\nRoot: a@x, # first\n\t\"B, C\" <b@x>, \\root\n\nno colon\nroot: c@x\n\
+                    null: /dev/null\nlist: :include:/list, \"|run a, b\"\nempty:\nbad: a@@x\nloop: :include:/loop\n";
+        let aliases = Aliases::parse(text, &|path| match path {
+            "/list" => Ok("d@x\n# nobody\ne, f\n".to_owned()),
+            other => Ok(format!(":include:{other}")),
+        });
+        let address = |text: &str| Target::Address(text.to_owned());
+        assert_eq!(aliases.get("ROOT").unwrap(), ["a@x", "b@x", "root"].map(address));
+        assert_eq!(aliases.get("null").unwrap(), []);
+        let program = Target::Undeliverable("|run a, b".to_owned());
+        let list = [address("d@x"), address("e"), address("f"), program];
+        assert_eq!(aliases.get("list").unwrap(), list);
+        let lines: Vec<usize> = aliases.faults.iter().map(|(line, _)| *line).collect();
+        assert_eq!(lines, [5, 6, 8, 9, 10, 11], "{:?}", aliases.faults);
+    }
+}

@@ -1,0 +1,215 @@
+//! Sends messages, and looks after those that no node accepts.
+//!
+//! A message leaves the disk only when each recipient was accepted by a node, or named in a bounce that
+//! is on its way. If no bounce is possible, the message is held until somebody runs `sendmail -q`.
+
+use std::{
+    io,
+    os::unix::process::CommandExt as _,
+    path::PathBuf,
+    process::{Command, Stdio},
+    time::Duration,
+};
+
+use ppsw_spool::env::{Clock as _, SystemClock, UnixMs};
+
+use super::{
+    compose::Message,
+    kept::{self, Kept, State},
+    report::{Refusal, bounce},
+    settings::Settings,
+    submit::{Answers, Nodes, Patience},
+};
+use crate::sys::files;
+
+/// Retry interval of the queue runner.
+const RETRY: Duration = Duration::from_secs(10);
+
+/// How long a message waits for a node.
+const LIFETIME_MS: u64 = 5 * 86_400_000;
+
+/// The result of a first attempt.
+pub(super) struct Sent {
+    pub(super) refused: Vec<Refusal>,
+    /// What was done about the refusals.
+    pub(super) remedy: Remedy,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Remedy {
+    /// None was needed, or none was possible because the spool cannot be written.
+    None,
+    Bounced,
+    Held(PathBuf),
+}
+
+pub(super) struct Outbox<'a> {
+    settings: &'a Settings,
+    nodes: Nodes<'a>,
+    /// Files that this process has left waiting.
+    waiting: Vec<PathBuf>,
+}
+
+impl<'a> Outbox<'a> {
+    pub(super) fn new(settings: &'a Settings) -> Self {
+        let nodes = Nodes { addresses: settings.nodes.clone(), name: &settings.domain };
+        Self { settings, nodes, waiting: Vec::new() }
+    }
+
+    /// Sends a message now, or queues it.
+    ///
+    /// # Errors
+    /// The message can neither be sent nor stored.
+    pub(super) fn send(&mut self, message: &Message) -> io::Result<Sent> {
+        let (dir, now) = (&self.settings.spool, SystemClock.now());
+        _ = kept::prepare(dir);
+        let sent = match Kept::create(dir, message.clone(), now.0, State::Waiting) {
+            Ok(kept) => self.attempt(kept, Patience::Brief),
+            Err(error) => {
+                let Answers { waiting, why, refused } = self.nodes.ask(message, Patience::Long);
+                if !waiting.is_empty() {
+                    let dir = dir.display();
+                    let why = format!("{why}; cannot queue the message in {dir}: {error}");
+                    return Err(io::Error::other(why));
+                }
+                let is_told = self.bounce(message, &refused, now, Patience::Long);
+                Ok(Sent { refused, remedy: if is_told { Remedy::Bounced } else { Remedy::None } })
+            }
+        };
+        self.retry_later();
+        sent
+    }
+
+    /// Tries to send a message that is on disk, and keeps it for the recipients that still wait.
+    fn attempt(&mut self, kept: Kept, patience: Patience) -> io::Result<Sent> {
+        let Answers { mut waiting, why, mut refused } = self.nodes.ask(&kept.message, patience);
+        if kept.since.saturating_add(LIFETIME_MS) < SystemClock.now().0 {
+            let why = format!("4.4.7 No node has accepted the message in time: {why}");
+            refused.extend(waiting.drain(..).map(|address| Refusal { address, why: why.clone() }));
+        }
+        self.waiting.push(kept.path.clone());
+        let remedy = if refused.is_empty() {
+            Ok(Remedy::None)
+        } else if self.bounce(&kept.message, &refused, UnixMs(kept.since), patience) {
+            Ok(Remedy::Bounced)
+        } else {
+            self.hold(&kept, &refused).map(Remedy::Held)
+        };
+        if remedy.is_err() {
+            waiting.extend(refused.iter().map(|refusal| refusal.address.clone()));
+        }
+        if waiting.is_empty() { kept.remove() } else { kept.keep_for(waiting) }?;
+        Ok(Sent { refused, remedy: remedy? })
+    }
+
+    /// Tells the sender about refusals. Returns whether a node has the bounce, or it is queued.
+    fn bounce(
+        &mut self,
+        message: &Message,
+        refused: &[Refusal],
+        since: UnixMs,
+        patience: Patience,
+    ) -> bool {
+        let (settings, now) = (self.settings, SystemClock.now());
+        let content = (!refused.is_empty())
+            .then(|| bounce(message, refused, &settings.domain, since, now))
+            .flatten();
+        let Some(content) = content else { return false };
+        let sender = std::slice::from_ref(&message.sender);
+        let recipients = settings.users().0.completed_recipients(sender);
+        let mut report = Message { recipients, content, ..Message::default() };
+        let Answers { waiting, refused, .. } = self.nodes.ask(&report, patience);
+        if waiting.is_empty() {
+            return refused.len() < report.recipients.len();
+        }
+        report.recipients = waiting;
+        let queued = Kept::create(&settings.spool, report, now.0, State::Waiting);
+        queued.map(|report| self.waiting.push(report.path)).is_ok()
+    }
+
+    fn hold(&self, kept: &Kept, refused: &[Refusal]) -> io::Result<PathBuf> {
+        let recipients = refused.iter().map(|refusal| refusal.address.clone()).collect();
+        let why = refused.first().map(|refusal| refusal.why.clone()).unwrap_or_default();
+        let message = Message { recipients, ..kept.message.clone() };
+        Ok(Kept::create(&self.settings.spool, message, kept.since, State::Held(why))?.path)
+    }
+
+    /// Starts a queue runner for the files that still wait. It gets their names, because most users
+    /// cannot list the directory.
+    fn retry_later(&mut self) {
+        let mut waiting = std::mem::take(&mut self.waiting);
+        waiting.retain(|path| files::exists(path));
+        if waiting.is_empty() || kept::is_served(&self.settings.spool) {
+            return;
+        }
+        let Ok(program) = std::env::current_exe() else { return };
+        let mut command = Command::new(program);
+        command.args(["sendmail", &format!("-q{}s", RETRY.as_secs())]);
+        command.args(waiting).process_group(0);
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        // If it cannot start, the next message or the service sends these, too.
+        _ = command.spawn();
+    }
+
+    /// Tries all messages once, including the held ones. These may have a new alias by now.
+    pub(super) fn flush(&mut self) -> io::Result<()> {
+        let settings = self.settings;
+        let (users, _) = settings.users();
+        for path in kept::list_held(&settings.spool)? {
+            let Ok(Some(held)) = Kept::open(&path) else { continue };
+            let recipients = users.completed_recipients(&held.message.recipients);
+            let message = Message { recipients, ..held.message.clone() };
+            Kept::create(&settings.spool, message, SystemClock.now().0, State::Waiting)?;
+            held.remove()?;
+        }
+        self.attempt_all(&kept::list(&settings.spool)?);
+        self.retry_later();
+        Ok(())
+    }
+
+    /// Runs the queue at intervals. If messages are named, ends once none of this user's messages is
+    /// left.
+    pub(super) fn run(&mut self, every: Duration, mut named: Vec<PathBuf>) -> io::Result<()> {
+        let dir = &self.settings.spool;
+        if kept::list(dir).is_err() && !named.is_empty() {
+            while !named.is_empty() {
+                self.attempt_all(&named);
+                // An attempt may have queued a bounce.
+                named.append(&mut self.waiting);
+                named.sort();
+                named.dedup();
+                named.retain(|path| files::exists(path));
+                std::thread::sleep(every);
+            }
+            return Ok(());
+        }
+        // A message that arrives while this process ends relies on it: look again without the lock.
+        while named.is_empty() || !kept::list(dir)?.is_empty() {
+            // Two processes do no harm, because each message has a lock. So nobody can keep the service
+            // from its work.
+            let service = kept::serve(dir).ok().flatten();
+            if service.is_none() && !named.is_empty() {
+                return Ok(());
+            }
+            loop {
+                self.attempt_all(&kept::list(dir)?);
+                if !named.is_empty() && kept::list(dir)?.is_empty() {
+                    break;
+                }
+                std::thread::sleep(every);
+            }
+        }
+        Ok(())
+    }
+
+    fn attempt_all(&mut self, paths: &[PathBuf]) {
+        *self = Self::new(self.settings);
+        for path in paths {
+            // A file that cannot be read or changed stays for the next run, and must not keep the others
+            // waiting.
+            if let Ok(Some(kept)) = Kept::open(path) {
+                _ = self.attempt(kept, Patience::Long);
+            }
+        }
+    }
+}
