@@ -34,6 +34,19 @@ pub struct Clause {
     pub text: String,
 }
 
+/// Replaces the router `lists` of the example by the routers of `deploy/list-program.kdl`. `options` are
+/// those of the `pipe` transport that name the program and its user.
+pub fn with_list_program(policy: &str, options: &str) -> String {
+    let program = include_str!("../../deploy/list-program.kdl")
+        .replace("command=\"/opt/exim/sbin/explode_list\"", options);
+    let block = |start: &str| program.split_once(start).unwrap().1.split_once("\n}").unwrap().0;
+    let own = "lists \"lists\" domains=\"lists.cam.ac.uk\"";
+    assert!(policy.contains(own), "{policy}");
+    policy
+        .replace(own, block("\nrouters {"))
+        .replace("\ntransports {", &format!("\ntransports {{{}", block("\ntransports {")))
+}
+
 /// Returns the cases, in their order, except those about content, which `tests/dmarc.rs` tests.
 pub fn cases() -> Vec<Case> {
     let lines: Vec<&str> = CASES.lines().collect();

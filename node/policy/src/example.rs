@@ -1,5 +1,7 @@
-//! The policy of `deploy/cambridge`, changed so that all remote mail goes to one sink. `ppswd dev`
-//! clusters and tests use it.
+//! The policy of `deploy/cambridge` for one machine. `ppswd dev` clusters and tests use it.
+//!
+//! All rules and routers are those of the example. Only values that depend on the site differ: the port
+//! of remote hosts, DNS lists, limits, and the servers of content filters.
 
 mod world;
 
@@ -46,6 +48,7 @@ const KEPT: [(&str, &str); 14] = [
 ];
 const POLICY: &str = include_str!("../../../deploy/cambridge/policy.kdl");
 const BAD_NETS: &str = include_str!("../../../deploy/cambridge/tables/bad_nets");
+const SETTINGS: &str = include_str!("../../../deploy/cambridge/users/settings");
 const SPECIAL_ROUTES: &str = include_str!("../../../deploy/cambridge/tables/special_routes");
 
 /// One DNS list that replaces all lists of the policy.
@@ -55,6 +58,8 @@ const CONNECTIONS_PER_RELAY_HOST: i128 = 200;
 /// Limits of the load average. They are set to a value that is never reached.
 const LOAD_LIMITS: [&str; 3] = ["smtp_load_reserve", "queue_only_load", "deliver_queue_load_max"];
 const LOAD_RESERVE: i128 = 10_000;
+/// Kinds of filters that look for spam.
+const SCORING: [&str; 2] = ["rspamd", "spamd"];
 /// Time that a filter has to answer.
 const FILTER_TIMEOUT: &str = "10s";
 
@@ -63,7 +68,7 @@ const FILTER_TIMEOUT: &str = "10s";
 /// `sink` receives all remote mail, and `lmtp` is the message store of every user. Node N, from 1
 /// to `nodes`, has the addresses 127.10.N.1 (mx), 127.10.N.2 (smart) and 127.10.N.3 (submit).
 /// `accounts` contains users and their crypt(3) hashes. `filters` contains kinds of content filters,
-/// each with its server. `program` expands mailing lists and runs as `user`.
+/// each with its server.
 ///
 /// # Errors
 /// If the example's policy is not valid KDL.
@@ -73,8 +78,6 @@ pub fn content(
     nodes: u16,
     accounts: &[(String, String)],
     filters: &[(&str, &str)],
-    program: &str,
-    user: Option<&str>,
 ) -> io::Result<Vec<(&'static str, String)>> {
     let mut files: Vec<(&str, String)> =
         KEPT.iter().map(|(name, content)| (*name, (*content).to_owned())).collect();
@@ -86,7 +89,7 @@ pub fn content(
         }
         text
     };
-    files.push(("policy.kdl", policy(sink.port(), filters, program, user)?));
+    files.push(("policy.kdl", policy(sink.port(), filters)?));
     files.push(("tables/addrparams", addrparams(nodes)));
     files.push(("tables/bad_nets", without_loopback(BAD_NETS)));
     files.push(("tables/cudn_nets", "# Who may relay.\n127.0.0.0/9\n".to_owned()));
@@ -95,6 +98,8 @@ pub fn content(
     files.push(("users/cam_aliases", users(&|user, _| format!("{user}@hermes.cam.ac.uk"))));
     files.push(("users/passwd", users(&|_, hash| hash.to_owned())));
     files.push(("users/cancelled", "# Users whose accounts are cancelled.\n".to_owned()));
+    let comments = SETTINGS.split_inclusive('\n').filter(|line| line.starts_with('#'));
+    files.push(("users/settings", comments.collect()));
     Ok(files)
 }
 
@@ -126,15 +131,9 @@ fn to_sink(routes: &str, sink: SocketAddr) -> String {
     domains.map(|domain| format!("{domain} {sink}\n")).collect()
 }
 
-/// Changes the port, DNS lists, limits, filters and list program in the example's policy.
-fn policy(
-    smtp_port: u16,
-    filters: &[(&str, &str)],
-    program: &str,
-    user: Option<&str>,
-) -> io::Result<String> {
+/// Changes the port, DNS lists, limits and filters in the example's policy.
+fn policy(smtp_port: u16, filters: &[(&str, &str)]) -> io::Result<String> {
     let mut document = KdlDocument::parse_v2(POLICY).map_err(io::Error::other)?;
-    let names = filters.iter().map(|(kind, _)| *kind).collect::<Vec<_>>().join(" ");
     if let Some(block) = document.get_mut("filters") {
         let define = |&(kind, server): &(&str, &str)| {
             format!("    {kind} {kind:?} server={server:?} timeout={FILTER_TIMEOUT:?}\n")
@@ -158,17 +157,14 @@ fn policy(
                 replace(entry, KdlValue::Integer(LOAD_RESERVE));
             });
         }
-        if name == "pipe"
-            && let Some(user) = user
-        {
-            node.push(KdlEntry::new_prop("user", user));
-        }
         for entry in node.entries_mut() {
             match (name.as_str(), entry.name().map(|name| name.value())) {
                 ("smtp", Some("port")) => replace(entry, KdlValue::Integer(smtp_port.into())),
-                ("pipe", Some("command")) => replace(entry, KdlValue::String(program.to_owned())),
-                (_, Some("passes")) if !filters.is_empty() => {
-                    replace(entry, KdlValue::String(names.clone()));
+                (_, Some("passes")) => {
+                    let names = running(entry.value().as_string().unwrap_or_default(), filters);
+                    if !names.is_empty() {
+                        replace(entry, KdlValue::String(names));
+                    }
                 }
                 (_, Some("dnslists")) => {
                     let lists = entry.value().as_string().map(dns_lists).unwrap_or_default();
@@ -178,33 +174,32 @@ fn policy(
             }
         }
     });
-    use_own_lists(&mut document)?;
-    let text = document.to_string();
-    if !filters.is_empty() {
-        return Ok(text);
+    // `/-` turns off what needs a filter that does not run, so that people still see how to use it.
+    let mut text = document.to_string();
+    let has_scores = filters.iter().any(|(kind, _)| SCORING.contains(kind));
+    for (is_possible, start) in [
+        (!filters.is_empty(), "filters {"),
+        (!filters.is_empty(), "require passes=\"virus spam\""),
+        (has_scores, "deny    score-over="),
+    ] {
+        if !is_possible {
+            text = text.replace(start, &format!("/- {start}"));
+        }
     }
-    // These filters do not run. `/-` turns a statement off, so that people see how to use them.
-    Ok(text
-        .replace("\nfilters {", "\n/- filters {")
-        .replace("require passes=", "/- require passes="))
+    if running("virus", filters).is_empty() {
+        text = text
+            .replace("require passes=\"virus\"", "/- require passes=\"virus\"")
+            .replace("endpass=#true passes=", "/- endpass=#true /- passes=");
+    }
+    Ok(text)
 }
 
-/// Replaces the routers for a list program by that for the lists of the node itself.
-fn use_own_lists(document: &mut KdlDocument) -> io::Result<()> {
-    let parse = |text: &str| KdlDocument::parse_v2(text).map_err(io::Error::other);
-    let router = parse("\n    lists \"lists\" domains=\"lists.cam.ac.uk\"\n")?;
-    if let Some(routers) = document.get_mut("routers").and_then(|node| node.children_mut().as_mut())
-    {
-        let is_replaced = |node: &KdlNode| {
-            let name = node.entry(0).and_then(|entry| entry.value().as_string());
-            name.is_some_and(|name| name.starts_with("lists_") && name != "lists_error")
-        };
-        let first = routers.nodes().iter().position(is_replaced);
-        let first = first.unwrap_or_else(|| routers.nodes().len());
-        routers.nodes_mut().retain(|node| !is_replaced(node));
-        routers.nodes_mut().splice(first..first, router.nodes().to_vec());
-    }
-    Ok(())
+/// Returns the running filters that stand for the example's filters `virus` and `spam`.
+fn running(names: &str, filters: &[(&str, &str)]) -> String {
+    let stands_for = |kind: &&str| if SCORING.contains(kind) { "spam" } else { "virus" };
+    let kinds = filters.iter().map(|(kind, _)| *kind);
+    let kinds = kinds.filter(|kind| names.split(' ').any(|name| name == stands_for(kind)));
+    kinds.collect::<Vec<_>>().join(" ")
 }
 
 /// Replaces a DNS list. Lists of names keep their subject.
@@ -247,37 +242,48 @@ pub(crate) mod tests {
         let accounts: Vec<_> =
             (1..=9).map(|n| (format!("spqr{n}"), format!("$6$rounds=5000$x${n}"))).collect();
         let (sink, lmtp) = ("127.10.0.1:2525".parse(), "127.10.0.1:2424".parse());
-        let program = "/usr/sbin/ppswd explode-list";
-        let files =
-            content(sink.unwrap(), lmtp.unwrap(), 3, &accounts, &[], program, None).unwrap();
+        let files = content(sink.unwrap(), lmtp.unwrap(), 3, &accounts, &[]).unwrap();
         let files = files.into_iter().map(|(name, text)| (name.to_owned(), text.into_bytes()));
         let files: BTreeMap<_, _> = files.collect();
         Configuration::from_files(&files).unwrap_or_else(|errors| panic!("{errors:?}"))
     }
 
     #[test]
-    fn filters_are_those_that_run() {
+    fn all_personalities_scan_for_viruses_and_only_the_mx_for_spam() {
         let names = |filters: &[(&str, &str)]| {
-            let (sink, program) =
-                ("127.10.0.1:2525".parse().unwrap(), "/usr/sbin/ppswd explode-list");
-            let files = content(sink, sink, 3, &[], filters, program, None).unwrap();
+            let sink = "127.10.0.1:2525".parse().unwrap();
+            let files = content(sink, sink, 3, &[], filters).unwrap();
             let files = files.into_iter().map(|(name, text)| (name.to_owned(), text.into_bytes()));
             let configuration = Configuration::from_files(&files.collect()).unwrap();
-            ["mx", "submit", "smart"].map(|acl| {
+            ["mx", "submit", "smart", "local"].map(|acl| {
                 let needs = configuration.inspects_content(acl);
-                needs.map(|needs| needs.filters.iter().map(|f| f.name.clone()).collect::<Vec<_>>())
+                let filters = needs.iter().flat_map(|needs| &needs.filters);
+                let mut names: Vec<&str> = filters.map(|filter| &*filter.name).collect();
+                names.sort_unstable();
+                names.join(" ")
             })
         };
-        assert_eq!(names(&[]), [Some(vec![]), None, None]);
-        let all = [("clamd", "127.0.0.1:3310"), ("milter", "/run/milter")];
-        let both = Some(vec!["clamd".to_owned(), "milter".to_owned()]);
-        assert_eq!(names(&all), [both.clone(), both, None]);
+        let [clamd, spamd] = [("clamd", "127.0.0.1:3310"), ("spamd", "127.0.0.1:783")];
+        assert_eq!(names(&[]), [""; 4]);
+        assert_eq!(names(&[spamd]), ["spamd", "", "", ""]);
+        assert_eq!(names(&[clamd, spamd]), ["clamd spamd", "clamd", "clamd", "clamd"]);
+        assert_eq!(names(&[clamd, ("milter", "/run/milter")]), ["clamd milter"; 4]);
+    }
+
+    #[test]
+    fn only_values_of_the_site_differ_from_the_example() {
+        let text = policy(2525, &[]).unwrap().replace("/- ", "");
+        assert_eq!(text.lines().count(), POLICY.lines().count());
+        let site = ["dnslists=", "smtp \"smtp\" port=", "smtp_accept_max_per_relay_host"];
+        for (ours, example) in text.lines().zip(POLICY.lines()) {
+            let is_of_site = site.iter().chain(&LOAD_LIMITS).any(|word| example.contains(word));
+            assert!(ours == example || is_of_site, "{ours}");
+        }
     }
 
     #[test]
     fn no_route_or_dns_list_leaves_the_machine() {
-        let text = policy(2525, &[], "/usr/sbin/ppswd explode-list", None).unwrap();
-        assert!(text.contains("command=\"/usr/sbin/ppswd explode-list\""), "{text}");
+        let text = policy(2525, &[]).unwrap();
         assert!(text.contains("smtp \"smtp\" port=2525"), "{text}");
         assert!(text.contains("smtp_accept_max_per_relay_host 200"));
         let lists = text.lines().filter(|line| line.contains("dnslists="));

@@ -70,23 +70,25 @@ fn connection(client: &str, server: &str, helo: &str, user: &str) -> Connection 
 }
 
 /// The result that a case gives for a check, such as `dmarc:reject`, or for a filter, such as
-/// `virus:deny`. Others have none.
+/// `virus:deny` or the score `spam:12`. Others have none.
 #[derive(Clone, Debug)]
 enum Checked {
     Check(Check, &'static [&'static str]),
-    Filter { name: String, verdict: Verdict },
+    Filter { name: String, verdict: Verdict, score: Option<i32> },
 }
 
 impl Checked {
     fn parse(text: &str) -> Arc<dyn Checks> {
         let (check, word) = text.split_once(':').unwrap();
         let Some((_, check)) = CHECKS.into_iter().find(|(name, _)| *name == check) else {
+            let score = word.parse().ok().map(|points: i32| points * 100);
             let verdict = match word {
                 "deny" => Verdict::Deny(format!("Refused by {check}")),
                 "defer" => Verdict::Defer(format!("No answer from {check}")),
-                _ => panic!("{text}: expected deny or defer"),
+                _ if score.is_some() => Verdict::Accept,
+                _ => panic!("{text}: expected deny, defer or a score"),
             };
-            return Arc::new(Self::Filter { name: check.to_owned(), verdict });
+            return Arc::new(Self::Filter { name: check.to_owned(), verdict, score });
         };
         let at = check.words().iter().position(|known| *known == word).unwrap();
         Arc::new(Self::Check(check, &check.words()[at..=at]))
@@ -114,8 +116,8 @@ impl Checks for Checked {
 
     async fn filter_result(&self, filter: &Arc<Filter>, _: &[Edit]) -> FilterResult {
         match self {
-            Self::Filter { name, verdict } if *name == filter.name => {
-                FilterResult { verdict: verdict.clone(), ..FilterResult::default() }
+            Self::Filter { name, verdict, score } if *name == filter.name => {
+                FilterResult { verdict: verdict.clone(), score: *score, ..FilterResult::default() }
             }
             _ => FilterResult::default(),
         }
@@ -162,6 +164,7 @@ async fn explained_reply(
             sender: sender.to_owned(),
             recipient: recipient.map(str::to_owned),
             checks: checks.clone().filter(|_| stage == Stage::Data),
+            settings: decision.settings.clone(),
             ..Transaction::default()
         };
         let explanation;

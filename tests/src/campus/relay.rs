@@ -41,8 +41,11 @@ impl Relay {
         // The campus has no content filters. The tests in `smtp::filters` start real ones.
         let policy = config.join("policy.kdl");
         let text = std::fs::read_to_string(&policy).unwrap();
-        assert_eq!(text.matches("require passes=").count(), 2);
-        let mut text = text.replace("require passes=", "/- require passes=");
+        assert_eq!(text.matches("require passes=").count(), 4);
+        let mut text = text
+            .replace("require passes=", "/- require passes=")
+            .replace("endpass=#true passes=", "/- endpass=#true /- passes=")
+            .replace("deny    score-over=", "/- deny    score-over=");
         // The load of the machine comes from other tests, and must not stop deliveries.
         for limit in ["smtp_load_reserve 15", "queue_only_load 10", "deliver_queue_load_max 20"] {
             assert!(text.contains(limit), "{limit}");

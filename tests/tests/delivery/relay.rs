@@ -122,8 +122,9 @@ fn held_mail_and_a_dead_server_are_no_load() {
     let _never_greets = TcpListener::bind(silent).unwrap();
     let hosts = [("silent", silent), ("refusing", refusing)];
     lead(&cluster, &hosts.map(|(name, host)| (name.to_owned(), vec![host.ip()])));
-    let smart = "acl \"smart\" {";
-    let holding = format!("{smart} data {{ warn header=\"X-Hold\" hold=\"test\"; accept }};");
+    // The smarthost's rules for content begin here.
+    let smart = "what they have not scanned.\n";
+    let holding = format!("{smart}warn header=\"X-Hold\" hold=\"test\"\n");
     let limits = "shed_queue_over 2\nsmtp_accept_max 400";
     change_policy(
         &cluster,

@@ -14,6 +14,7 @@ use std::{
 use ppsw_tests::{
     campus::{Campus, MACHINE, Setup},
     client::Client,
+    golden::with_list_program,
     process::{Guard, program},
     sink::{ID_FIELD, Maildir, field},
     wait_for,
@@ -97,7 +98,7 @@ fn records() -> String {
     zone
 }
 
-/// Replaces the university's list program by that of ppswitch, which runs as `nobody`.
+/// Leaves lists to a program, as the golden routes do. It is that of ppswitch, and runs as `nobody`.
 fn use_our_list_program(config: &Path) {
     let dir = config.parent().unwrap();
     let path = dir.join("explode_list");
@@ -105,9 +106,7 @@ fn use_our_list_program(config: &Path) {
     let policy = config.join("policy.kdl");
     let text = fs::read_to_string(&policy).unwrap();
     let ours = format!("command=\"{} explode-list\" user=\"65534:65534\"", path.display());
-    let changed = text.replace("command=\"/opt/exim/sbin/explode_list\"", &ours);
-    assert_ne!(text, changed);
-    fs::write(policy, changed).unwrap();
+    fs::write(policy, with_list_program(&text, &ours)).unwrap();
 }
 
 fn campus() -> Campus {

@@ -1,12 +1,14 @@
-//! Mailing lists with a list program beside the node, as the policy of Cambridge has them: expansions that survive changes of the list
+//! Mailing lists with a list program beside the node, as `deploy/list-program.kdl` has them: expansions that survive changes of the list
 //! and of the leader, and the cost of a long list.
 
-use std::{collections::BTreeMap, fs, net::SocketAddr, path::Path, time::Duration};
+use std::{collections::BTreeMap, fs, net::SocketAddr, time::Duration};
 
 use ppsw_tests::{
     client::{Client, send_message},
     cluster::{Cluster, PATIENCE},
+    golden::with_list_program,
     hops,
+    process::program,
     sink::{Filed, field},
     wait_for,
 };
@@ -32,15 +34,10 @@ fn write_list(cluster: &Cluster, list: &str, members: &[String]) {
 /// Starts a cluster that leaves its lists to a program, with the routers of Cambridge.
 fn start() -> Cluster {
     let cluster = Cluster::start();
-    let cambridge = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/cambridge/policy.kdl");
-    let cambridge = fs::read_to_string(cambridge).unwrap();
-    let begin = cambridge.find("redirect \"lists_outgoing\"").unwrap();
-    let end = cambridge.find("redirect \"lists_error\"").unwrap();
     let file = cluster.dir().join("config/policy.kdl");
-    let policy = fs::read_to_string(&file).unwrap();
-    let own = "lists \"lists\" domains=\"lists.cam.ac.uk\"";
-    assert!(policy.contains(own), "{policy}");
-    fs::write(&file, policy.replace(own, &cambridge[begin..end])).unwrap();
+    let user = if rustix::process::geteuid().is_root() { "user=\"root\"" } else { "" };
+    let options = format!("command=\"{} explode-list\" {user}", program("ppswd").display());
+    fs::write(&file, with_list_program(&fs::read_to_string(&file).unwrap(), &options)).unwrap();
     cluster.apply_config();
     cluster
 }

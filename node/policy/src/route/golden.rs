@@ -1,5 +1,6 @@
 //! Golden tests of routing. `golden/cambridge.txt` contains addresses and where the policy of
-//! `deploy/cambridge` sends them.
+//! `deploy/cambridge` sends them. Its lists have the routers of the paper, which are in
+//! `deploy/list-program.kdl`.
 
 #![allow(clippy::disallowed_methods, reason = "files of the repository")]
 
@@ -17,6 +18,7 @@ const CASES: &str = include_str!("golden/cambridge.txt");
 const WORLD: &str = include_str!("golden/world.txt");
 /// Aliases that are refused in new versions, but may exist in stored ones.
 const STORED: &str = include_str!("golden/hills-aliases");
+const LIST_PROGRAM: &str = include_str!("../../../../deploy/list-program.kdl");
 
 /// The file of cases must contain at least this number of addresses.
 const ADDRESSES_MIN: usize = 200;
@@ -25,6 +27,13 @@ fn configuration() -> Arc<Configuration> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/cambridge");
     let mut files = crate::files::read_tree(&dir).unwrap();
     files.get_mut("domains/hills.cam.ac.uk/aliases").unwrap().extend(STORED.bytes());
+    let policy = files.get_mut("policy.kdl").unwrap();
+    let block =
+        |start: &str| LIST_PROGRAM.split_once(start).unwrap().1.split_once("\n}").unwrap().0;
+    *policy = String::from_utf8_lossy(policy)
+        .replace("lists \"lists\" domains=\"lists.cam.ac.uk\"", block("\nrouters {"))
+        .replace("\ntransports {", &format!("\ntransports {{{}", block("\ntransports {")))
+        .into_bytes();
     Configuration::from_files(&files).unwrap_or_else(|errors| panic!("{errors:?}"))
 }
 

@@ -21,11 +21,7 @@ pub fn dev_configuration(
     filters: &[(&str, &str)],
 ) -> io::Result<()> {
     let dir = dir.join("config");
-    // The path may contain spaces, but no quotation marks.
-    let program = format!("\"{}\" explode-list", std::env::current_exe()?.display());
-    // If root starts a dev cluster, root also runs the list program, which is this same executable.
-    let user = rustix::process::geteuid().is_root().then_some("root");
-    for (name, content) in example::content(sink, lmtp, nodes, accounts, filters, &program, user)? {
+    for (name, content) in example::content(sink, lmtp, nodes, accounts, filters)? {
         files::write(&dir.join(name), content.as_bytes())?;
     }
     Ok(())
@@ -49,10 +45,7 @@ pub(crate) mod tests {
         let accounts: Vec<_> =
             (1..=9).map(|n| (format!("spqr{n}"), format!("$6$rounds=5000$x${n}"))).collect();
         let (sink, lmtp) = ("127.10.0.1:2525".parse(), "127.10.0.1:2424".parse());
-        let program = "/usr/sbin/ppswd explode-list";
-        let files =
-            example::content(sink.unwrap(), lmtp.unwrap(), 3, &accounts, &[], program, None)
-                .unwrap();
+        let files = example::content(sink.unwrap(), lmtp.unwrap(), 3, &accounts, &[]).unwrap();
         let files = files.into_iter().map(|(name, text)| (name.to_owned(), text.into_bytes()));
         let mut files: BTreeMap<_, _> = files.collect();
         let other = |(name, text): &(&str, &str)| ((*name).to_owned(), text.as_bytes().to_vec());
