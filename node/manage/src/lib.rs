@@ -25,6 +25,7 @@ mod import;
 mod list;
 mod members;
 mod oidc;
+mod oidc_claims;
 mod pages;
 mod people;
 mod random;
@@ -48,6 +49,7 @@ pub use expiry::remove_expired;
 pub use history::trim as trim_history;
 pub use members::{count_bounces, set_member};
 pub use oidc::{Provider, Web};
+pub use oidc_claims::UserClaim;
 pub use site::{Client, ReverseProxy, Settings, Site, SiteDeps};
 
 /// Returns the pages.
