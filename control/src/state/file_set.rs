@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{BlobHash, PAGES_LEVEL};
+use super::{BANS_LEVEL, BlobHash, PAGES_LEVEL};
 use crate::limits;
 
 /// Hashes of all active files: a version, and the changes of single files made since.
@@ -29,6 +29,7 @@ pub(crate) fn level_of(path: &str) -> Option<u32> {
         ["domains" | "lists", _, "history" | "tokens"] | ["lists", _, "settings" | "bounces"] => {
             Some(PAGES_LEVEL)
         }
+        ["lists", _, "bans"] => Some(BANS_LEVEL),
         ["tables" | "users", _] => Some(PAGES_LEVEL),
         _ => None,
     }
@@ -59,6 +60,7 @@ mod tests {
             ("lists/p-1/moderators", 0),
             ("domains/a/history", PAGES_LEVEL),
             ("lists/p/settings", PAGES_LEVEL),
+            ("lists/p/bans", BANS_LEVEL),
             ("tables/domainlist", PAGES_LEVEL),
             ("users/passwd", PAGES_LEVEL),
         ] {

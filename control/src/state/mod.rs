@@ -70,6 +70,9 @@ pub const TLS_DEMAND_LEVEL: u32 = 4;
 /// Level of the user tables that the pages for managers write.
 pub const PAGES_LEVEL: u32 = 5;
 
+/// Level of the table `lists/NAME/bans`.
+const BANS_LEVEL: u32 = 6;
+
 /// Level of the queue entries that create a message of any size from another one, exactly once, and of
 /// `OperatePage::searched`.
 pub(crate) const DERIVE_LEVEL: u32 = 6;

@@ -4,7 +4,9 @@
 //! A message to `LIST@DOMAIN` becomes a new one for `LIST-outgoing@DOMAIN`, whose router leads to the members. If a
 //! moderator has to decide, the queue holds this new message until then.
 
+mod admission;
 mod compose;
+mod escape;
 mod footer;
 mod join;
 mod member;
@@ -15,13 +17,14 @@ mod received;
 mod settings;
 mod verdict;
 
+pub use admission::{Admission, admission, ban, is_banned};
 pub use compose::{Author, Composed, Post, compose, personal_fields};
 pub use join::Join;
 pub use member::{failed_members, return_path};
 pub use notice::{Notice, Writer};
 pub use purpose::{Purpose, purpose};
 pub use received::Received;
-pub use settings::{Posting, Settings, Subscription};
+pub use settings::{InvalidSetting, Posting, SETTINGS, SettingError, Settings, Subscription};
 pub use verdict::{Verdict, judge, judge_envelope};
 
 /// Protocol of the messages that lists make, in logs and envelopes.

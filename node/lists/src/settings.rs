@@ -2,7 +2,13 @@
 
 use ppsw_policy::tables::Tables;
 
-use crate::List;
+use crate::{
+    List,
+    escape::{escaped, unescaped},
+};
+
+/// The table with the settings of a list.
+pub const SETTINGS: &str = "settings";
 
 /// The people who may post without a moderator.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -56,6 +62,49 @@ pub(crate) const SIZE_KIB_MAX: u64 = 50 << 10;
 /// Longest text of a setting.
 const TEXT_BYTES_MAX: usize = 2_000;
 
+/// Longest description and subject prefix. They are in the header of every post.
+const DESCRIPTION_CHARS_MAX: usize = 200;
+const PREFIX_CHARS_MAX: usize = 60;
+
+/// Longest line of a footer (RFC 5322 §2.1.1).
+pub(crate) const FOOTER_LINE_BYTES_MAX: usize = 998;
+
+const KEYS: [&str; 9] = [
+    "posting",
+    "subscription",
+    "description",
+    "prefix",
+    "footer",
+    "replies",
+    "size",
+    "automatic",
+    "notices",
+];
+
+/// The reason why a setting is refused.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SettingError {
+    #[error("there is no such setting; expected one of {}", KEYS.join(", "))]
+    UnknownKey,
+    #[error("expected one of {}, but found {found:?}", expected.join(", "))]
+    UnknownWord { expected: Vec<&'static str>, found: String },
+    #[error("expected a number of KiB from 1 to {SIZE_KIB_MAX}, but found {0:?}")]
+    Size(String),
+    #[error("expected at most {max} {unit}, but found {found}; shorten the text")]
+    TooLong { max: usize, found: usize, unit: &'static str },
+    #[error("expected one line of text, but found the control character {0:?}; remove it")]
+    NotOneLine(char),
+}
+
+/// An entry of the table `settings` that cannot be read.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{key}: {error}")]
+pub struct InvalidSetting {
+    pub key: String,
+    pub line: usize,
+    pub error: SettingError,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
     pub posting: Posting,
@@ -70,6 +119,10 @@ pub struct Settings {
     pub replies_to_list: bool,
     /// Maximum message size.
     pub size_kib: u64,
+    /// Posts that a program has generated need approval.
+    pub holds_automatic: bool,
+    /// When many posts are held, the moderators get a summary instead of a notice about each.
+    pub batches_notices: bool,
 }
 
 impl Default for Settings {
@@ -82,74 +135,127 @@ impl Default for Settings {
             footer: String::new(),
             replies_to_list: false,
             size_kib: SIZE_KIB,
+            holds_automatic: true,
+            batches_notices: true,
         }
     }
 }
 
 impl Settings {
-    /// Reads the settings of a list. Invalid values are ignored, so that they cannot stop mail.
+    pub const REPLIES: [(bool, &str, &str); 2] =
+        [(false, "author", "The author"), (true, "list", "The list")];
+    pub const AUTOMATIC: [(bool, &str, &str); 2] =
+        [(true, "hold", "Hold them for a moderator"), (false, "allow", "Treat them like other posts")];
+    pub const NOTICES: [(bool, &str, &str); 2] = [
+        (true, "batched", "An hourly summary when many posts are held"),
+        (false, "each", "One notification for each held post"),
+    ];
+
+    /// Returns the settings that apply to a list. If one cannot be read, nobody knows what the
+    /// managers wanted, so the list is moderated and closed until it is corrected.
     #[must_use]
     pub fn of(tables: &Tables, list: &List<'_>) -> Self {
-        let mut settings = Self::default();
-        for (key, value, _) in tables.entries(&list.table("settings")) {
-            let _ = settings.set(key, &value.replace("\\n", "\n"));
+        match Self::read(tables, &list.table(SETTINGS)) {
+            (settings, invalid) if invalid.is_empty() => settings,
+            (settings, _) => {
+                Self { posting: Posting::Moderated, subscription: Subscription::Closed, ..settings }
+            }
         }
-        settings
     }
 
-    /// Changes one setting.
+    /// Returns the entries that cannot be read in a table such as `lists/NAME/settings`.
+    #[must_use]
+    pub fn invalid(tables: &Tables, table: &str) -> Vec<InvalidSetting> {
+        Self::read(tables, table).1
+    }
+
+    fn read(tables: &Tables, table: &str) -> (Self, Vec<InvalidSetting>) {
+        let (mut settings, mut invalid) = (Self::default(), Vec::new());
+        for (key, value, line) in tables.entries(table) {
+            if let Err(error) = settings.assign(key, &unescaped(value)) {
+                invalid.push(InvalidSetting { key: key.to_owned(), line, error });
+            }
+        }
+        (settings, invalid)
+    }
+
+    /// Changes one setting to a text that somebody has typed.
     ///
     /// # Errors
-    /// A text that names the expected form.
-    pub fn set(&mut self, key: &str, value: &str) -> Result<(), String> {
-        let value = value.trim();
-        if value.len() > TEXT_BYTES_MAX {
-            return Err(format!("expected at most {TEXT_BYTES_MAX} bytes"));
+    /// The key or the value is invalid. The settings stay as they were.
+    pub fn set(&mut self, key: &str, value: &str) -> Result<(), SettingError> {
+        // Earlier versions have stored longer texts, so these limits do not apply to reading.
+        let characters = value.trim().chars().count();
+        match key {
+            "description" => at_most(DESCRIPTION_CHARS_MAX, characters, "characters")?,
+            "prefix" => at_most(PREFIX_CHARS_MAX, characters, "characters")?,
+            "footer" => {
+                let longest = value.lines().map(str::len).max().unwrap_or_default();
+                at_most(FOOTER_LINE_BYTES_MAX, longest, "bytes on each line")?;
+            }
+            _ => {}
         }
-        let is_line = !value.chars().any(char::is_control);
-        let line = || {
-            if is_line { Ok(value.to_owned()) } else { Err("expected one line of text".to_owned()) }
+        self.assign(key, value)
+    }
+
+    fn assign(&mut self, key: &str, typed: &str) -> Result<(), SettingError> {
+        let typed = typed.replace("\r\n", "\n").replace('\r', "\n");
+        at_most(TEXT_BYTES_MAX, typed.len(), "bytes")?;
+        let value = typed.trim();
+        let line = || match value.chars().find(|c| c.is_control()) {
+            Some(control) => Err(SettingError::NotOneLine(control)),
+            None => Ok(value.to_owned()),
         };
         match key {
             "posting" => self.posting = word(Posting::ALL, value)?,
             "subscription" => self.subscription = word(Subscription::ALL, value)?,
             "description" => self.description = line()?,
             "prefix" => self.prefix = line()?,
-            "footer" => value.clone_into(&mut self.footer),
-            "replies" => {
-                self.replies_to_list = match value {
-                    "list" => true,
-                    "author" | "" => false,
-                    _ => return Err("expected list or author".to_owned()),
-                }
-            }
+            "footer" if value.is_empty() => self.footer.clear(),
+            "footer" => self.footer.clone_from(&typed),
+            "replies" if value.is_empty() => self.replies_to_list = false,
+            "replies" => self.replies_to_list = word(Self::REPLIES, value)?,
+            "automatic" => self.holds_automatic = word(Self::AUTOMATIC, value)?,
+            "notices" => self.batches_notices = word(Self::NOTICES, value)?,
             "size" => {
                 let size = value.parse().ok().filter(|size| (1..=SIZE_KIB_MAX).contains(size));
-                self.size_kib = size.ok_or_else(|| format!("expected 1 to {SIZE_KIB_MAX} KiB"))?;
+                self.size_kib = size.ok_or_else(|| SettingError::Size(value.to_owned()))?;
             }
-            _ => return Err(format!("there is no setting {key}")),
+            _ => return Err(SettingError::UnknownKey),
         }
         Ok(())
     }
 
-    /// Returns the settings as the table has them: key and value.
+    /// Returns the settings as the table has them: the key, and the value with its escapes.
     #[must_use]
-    pub fn values(&self) -> [(&'static str, String); 7] {
+    pub fn values(&self) -> [(&'static str, String); 9] {
         [
             ("posting", text(Posting::ALL, self.posting).to_owned()),
             ("subscription", text(Subscription::ALL, self.subscription).to_owned()),
-            ("description", self.description.clone()),
-            ("prefix", self.prefix.clone()),
-            ("footer", self.footer.replace("\r\n", "\n").replace('\n', "\\n")),
-            ("replies", if self.replies_to_list { "list" } else { "author" }.to_owned()),
+            ("description", escaped(&self.description)),
+            ("prefix", escaped(&self.prefix)),
+            ("footer", escaped(&self.footer)),
+            ("replies", text(Self::REPLIES, self.replies_to_list).to_owned()),
             ("size", self.size_kib.to_string()),
+            ("automatic", text(Self::AUTOMATIC, self.holds_automatic).to_owned()),
+            ("notices", text(Self::NOTICES, self.batches_notices).to_owned()),
         ]
     }
 }
 
-fn word<T: Copy, const N: usize>(all: [(T, &str, &str); N], value: &str) -> Result<T, String> {
-    let found = all.iter().find(|(_, word, _)| *word == value).map(|(meaning, ..)| *meaning);
-    found.ok_or_else(|| format!("expected {}", all.map(|(_, word, _)| word).join(", ")))
+const fn at_most(max: usize, found: usize, unit: &'static str) -> Result<(), SettingError> {
+    if found > max { Err(SettingError::TooLong { max, found, unit }) } else { Ok(()) }
+}
+
+fn word<T: Copy, const N: usize>(
+    all: [(T, &'static str, &str); N],
+    value: &str,
+) -> Result<T, SettingError> {
+    let found = all.iter().find(|(_, word, _)| word.eq_ignore_ascii_case(value));
+    found.map(|(meaning, ..)| *meaning).ok_or_else(|| SettingError::UnknownWord {
+        expected: all.map(|(_, word, _)| word).to_vec(),
+        found: value.to_owned(),
+    })
 }
 
 fn text<T: PartialEq, const N: usize>(all: [(T, &'static str, &str); N], value: T) -> &'static str {
@@ -158,35 +264,81 @@ fn text<T: PartialEq, const N: usize>(all: [(T, &'static str, &str); N], value: 
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
+
+    const LIST: List<'static> = List { name: "punting", domain: "l.example" };
+
+    fn tables(lines: &str) -> Tables {
+        Tables::from_files(&[(LIST.table(SETTINGS), lines.as_bytes().to_vec())].into()).unwrap()
+    }
+
+    fn stored(settings: &Settings) -> Settings {
+        let lines = settings.values().map(|(key, value)| format!("{key}: {value}\n")).concat();
+        Settings::of(&tables(&lines), &LIST)
+    }
 
     #[test]
     fn settings_are_read_as_they_are_written() {
         let mut settings = Settings::default();
         for (key, value) in [
-            ("posting", "moderated"),
+            ("posting", "members"),
             ("subscription", "open"),
-            ("description", "Punts & poles: all of it"),
-            ("prefix", "[punting]"),
-            ("footer", "-- \r\nSee #punting\nBye"),
+            ("description", r"Punts & poles: \\server\notes"),
+            ("prefix", "# news"),
+            ("footer", "  -- \r\nRoom # 5, Old Court\nBye\n"),
             ("replies", "list"),
             ("size", "100"),
+            ("automatic", "allow"),
+            ("notices", "each"),
         ] {
             settings.set(key, value).unwrap();
         }
-        let lines = settings.values().map(|(key, value)| format!("{key}: {value}\n")).concat();
-        let files = [("lists/punting/settings".to_owned(), lines.into_bytes())];
-        let tables = Tables::from_files(&files.into()).unwrap();
-        let list = List { name: "punting", domain: "l.example" };
-        let read = Settings::of(&tables, &list);
-        assert_eq!(read, Settings { footer: "-- \nSee #punting\nBye".to_owned(), ..settings });
-        assert_eq!(Settings::of(&Tables::default(), &list), Settings::default());
-        let mut settings = Settings::default();
-        for (key, value) in
-            [("posting", "nobody"), ("prefix", "a\nb"), ("size", "0"), ("replies", "me"), ("x", "")]
-        {
+        assert_eq!(settings.footer, "  -- \nRoom # 5, Old Court\nBye\n");
+        assert_eq!(stored(&settings), settings);
+        assert_eq!(Settings::of(&Tables::default(), &LIST), Settings::default());
+    }
+
+    #[test]
+    fn invalid_values_change_nothing() {
+        let (mut settings, long) = (Settings::default(), "x".repeat(1_200));
+        for (key, value) in [
+            ("posting", "nobody"),
+            ("prefix", "a\nb"),
+            ("size", "0"),
+            ("replies", "me"),
+            ("x", ""),
+            ("description", &long),
+            ("prefix", &long),
+            ("footer", &long),
+        ] {
             assert!(settings.set(key, value).is_err(), "{key}");
         }
         assert_eq!(settings, Settings::default());
+        let earlier = Settings::of(&tables(&format!("description: {long}\n")), &LIST);
+        assert_eq!(earlier, Settings { description: long, ..settings });
+    }
+
+    #[test]
+    fn typo_makes_a_list_moderated_and_closed() {
+        for typo in ["posting: moderatd", "postng: moderated", "posting:", "size: 1 MB"] {
+            let tables = tables(&format!("subscription: open\n{typo}\n"));
+            let Settings { posting, subscription, .. } = Settings::of(&tables, &LIST);
+            assert_eq!((posting, subscription), (Posting::Moderated, Subscription::Closed));
+            let invalid = Settings::invalid(&tables, &LIST.table(SETTINGS));
+            assert_eq!(invalid.iter().map(|entry| entry.line).collect::<Vec<_>>(), [2], "{typo}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn any_text_survives_the_table(text in "([ #:nu{}23\\\\\n\t\u{a0}\u{ad}\u{feff}]|.){0,30}") {
+            let mut settings = Settings::default();
+            settings.set("footer", &text).unwrap();
+            // A prefix has no control characters.
+            let _ = settings.set("prefix", &text);
+            prop_assert_eq!(stored(&settings), settings);
+        }
     }
 }

@@ -60,7 +60,7 @@ pub(crate) async fn change(
         if let Some(value) = posted.form.all(key).last()
             && let Err(why) = settings.set(key, value)
         {
-            problems.push(Problem::new(key, why));
+            problems.push(Problem::new(key, why.to_string()));
         }
     }
     if !problems.is_empty() {

@@ -91,7 +91,8 @@ impl Lists {
         let _ = self.0.set(program);
     }
 
-    /// Decides about a held message of a list. Returns false if it is no longer held.
+    /// Decides about a held message of a list. Returns false if it is no longer held. The author of a
+    /// rejected message is told the `reason`, which may be empty or have several lines.
     ///
     /// # Errors
     /// Why it did not work.
@@ -101,9 +102,10 @@ impl Lists {
         id: MessageId,
         decision: Decision,
         by: &str,
+        reason: &str,
     ) -> Result<bool, String> {
         let program = self.0.get().ok_or("this node is starting")?;
-        program.parts.decide(list, id, decision, by, "").await
+        program.parts.decide(list, id, decision, by, reason).await
     }
 }
 

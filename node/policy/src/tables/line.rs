@@ -30,9 +30,8 @@ pub(super) fn place(path: &str) -> Option<(&str, Kind)> {
         ["domains" | "lists", _, "tokens"] | ["lists", _, "settings" | "bounces"] => {
             Some((path, Kind::Map))
         }
-        ["domains", _, "managers"] | ["lists", _, "members" | "moderators" | "managers"] => {
-            Some((path, Kind::List))
-        }
+        ["domains", _, "managers"]
+        | ["lists", _, "members" | "moderators" | "managers" | "bans"] => Some((path, Kind::List)),
         _ => None,
     }
 }

@@ -127,7 +127,7 @@ impl<'a> File<'a> {
             self.error(
                 0,
                 "not a valid path for a table; expected tables/NAME, users/NAME, \
-                 domains/DOMAIN/{aliases,managers} or lists/NAME/{members,moderators,managers,settings}",
+                 domains/DOMAIN/{aliases,managers} or lists/NAME/{members,moderators,managers,settings,bans}",
             );
         }
         place

@@ -189,7 +189,7 @@ impl Cluster for Node {
         by: &str,
     ) -> Result<bool, String> {
         let Ok(id) = id.parse() else { return Ok(false) };
-        self.lists.decide(list, id, decision, by).await
+        self.lists.decide(list, id, decision, by, "").await
     }
 
     fn now_ms(&self) -> u64 {

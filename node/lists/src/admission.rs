@@ -1,0 +1,116 @@
+//! Decides who may join a list, and who is banned from it.
+
+use ppsw_mail::AddrSpec;
+use ppsw_policy::tables::{Tables, canonical};
+
+use crate::{List, Settings, Subscription, membership::BANS};
+
+/// The answer to an address that wants to join.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Admission {
+    /// It joins as soon as its owner confirms.
+    Open,
+    /// A moderator has to agree as well.
+    NeedsApproval,
+    Closed,
+    Banned,
+}
+
+/// Decides by the current settings and bans whether an address may join.
+#[must_use]
+pub fn admission(tables: &Tables, list: &List<'_>, address: &str) -> Admission {
+    if is_banned(tables, list, address) {
+        return Admission::Banned;
+    }
+    match Settings::of(tables, list).subscription {
+        Subscription::Open => Admission::Open,
+        Subscription::Approved => Admission::NeedsApproval,
+        Subscription::Closed => Admission::Closed,
+    }
+}
+
+/// Checks if a line of the table `bans` covers an address. An address covers itself with any `+tag`,
+/// and a domain covers its subdomains.
+#[must_use]
+pub fn is_banned(tables: &Tables, list: &List<'_>, address: &str) -> bool {
+    let address = AddrSpec::new(address).key();
+    let (local, domain) = AddrSpec::new(&address).parts_or("");
+    let is_within = |inner: &str, outer: &str| {
+        inner.strip_suffix(outer).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+    };
+    let covers = |ban: String| match AddrSpec::new(&ban).parts() {
+        Some((name, host)) => {
+            let tag = local.strip_prefix(name);
+            host == domain && tag.is_some_and(|tag| tag.is_empty() || tag.starts_with('+'))
+        }
+        None => is_within(domain, &ban),
+    };
+    let lines = tables.lines(&list.table(BANS)).unwrap_or_default();
+    lines.iter().filter_map(|line| ban(line)).any(covers)
+}
+
+/// Returns the normal form of a line of the table `bans`: an address or a domain, in lower case. A
+/// domain may be written after `@`, `*@` or `*.`. `None`: the line is neither.
+#[must_use]
+pub fn ban(line: &str) -> Option<String> {
+    let line = line.trim();
+    let named = line.strip_suffix('>').and_then(|rest| rest.rsplit_once('<'));
+    let line = named.map_or(line, |(_, address)| address);
+    let line = ["*@", "@", "*."].iter().find_map(|mark| line.strip_prefix(mark)).unwrap_or(line);
+    let is_domain = |domain: &str| {
+        let is_letter = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
+        domain.split('.').all(|label| !label.is_empty() && label.bytes().all(is_letter))
+    };
+    let address = AddrSpec::new(line);
+    match address.parts() {
+        Some((local, domain)) => {
+            let is_one = !local.is_empty() && !local.contains([' ', '\t', ',', ';', '*']);
+            (is_one && is_domain(&canonical(domain))).then(|| address.key())
+        }
+        None => Some(canonical(line).into_owned()).filter(|domain| is_domain(domain)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIST: List<'static> = List { name: "p", domain: "l.example" };
+
+    fn tables(subscription: &str) -> Tables {
+        let files = [
+            ("lists/p/settings", format!("subscription: {subscription}\n")),
+            ("lists/p/bans", "Eve <Eve@X.example>\n@spam.example\nbücher.example\n".to_owned()),
+        ];
+        Tables::from_files(&files.map(|(path, text)| (path.to_owned(), text.into())).into())
+            .unwrap()
+    }
+
+    #[test]
+    fn settings_decide_about_those_who_are_not_banned() {
+        for (subscription, expected) in [
+            ("open", Admission::Open),
+            ("approved", Admission::NeedsApproval),
+            ("closed", Admission::Closed),
+            ("opn", Admission::Closed),
+        ] {
+            let tables = tables(subscription);
+            for free in ["evelyn@x.example", "eve@a.x.example", "a@nospam.example", ""] {
+                assert_eq!(admission(&tables, &LIST, free), expected, "{free}");
+            }
+            for banned in
+                ["EVE@x.example", "eve+2@x.example", "a@b.Spam.example", "a@xn--bcher-kva.example"]
+            {
+                assert_eq!(admission(&tables, &LIST, banned), Admission::Banned, "{banned}");
+            }
+        }
+    }
+
+    #[test]
+    fn ban_is_one_address_or_domain() {
+        assert_eq!(ban("*@X.example").as_deref(), Some("x.example"));
+        for line in ["", "@", "a@", "two words", "a@x.example, b@x.example", "a*@x.example"] {
+            assert_eq!(ban(line), None, "{line}");
+        }
+    }
+}
