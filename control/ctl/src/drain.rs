@@ -11,7 +11,9 @@ use tokio::time::{sleep, timeout};
 use crate::{
     Failure,
     address::{self, Cluster},
-    names, status,
+    names,
+    plural::counted,
+    status,
 };
 
 /// Interval between two status requests.
@@ -176,8 +178,9 @@ fn describe(progress: &DrainProgress) -> String {
                 .map(|p| match p.partition {
                     0 => "control group".to_owned(),
                     id => format!(
-                        "partition {id} ({} messages, {} attempts in flight)",
-                        p.messages, p.attempts
+                        "partition {id} ({}, {} in flight)",
+                        counted(p.messages, "message"),
+                        counted(p.attempts, "attempt")
                     ),
                 })
                 .collect();

@@ -24,6 +24,7 @@ mod names;
 mod node;
 mod operate;
 mod pages;
+mod plural;
 mod policy;
 mod preview;
 mod queue;

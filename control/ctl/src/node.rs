@@ -10,7 +10,9 @@ use crate::{
     Failure,
     address::{self, Admin, Cluster},
     drain::{POLL, poll_status},
-    names, status,
+    names,
+    plural::counted,
+    status,
 };
 
 /// A request to remove a node.
@@ -60,7 +62,8 @@ pub(crate) async fn remove(
     say!("{name}: removed from the cluster; its number will not be reused");
     if let Some(partition) = partition {
         say!(
-            "partition {node} still has {messages} messages; node {} delivers them",
+            "partition {node} still has {}, which node {} delivers",
+            counted(messages, "message"),
             partition.leader
         );
     }

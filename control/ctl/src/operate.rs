@@ -10,6 +10,7 @@ use crate::{
     Failure,
     address::Admin,
     args::{QueueCommand, Selection},
+    plural::counted,
     preview::{self, Plan, Preview},
     queue, standing,
 };
@@ -122,7 +123,7 @@ pub(crate) async fn operate(
         for id in &missing {
             say!("{}", gaps.not_found(id));
         }
-        say!("{done} messages {past}, {refused} refused");
+        say!("{} {past}, {refused} refused", counted(done, "message"));
     }
     let all_done = refused == 0 && gaps.is_empty() && missing.is_empty();
     Ok(if all_done { ExitCode::SUCCESS } else { ExitCode::FAILURE })

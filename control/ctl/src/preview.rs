@@ -18,6 +18,7 @@ use crate::{
     Failure,
     address::Admin,
     gaps::{Gaps, LeadersBefore},
+    plural::counted,
 };
 
 /// Whether a user can be asked to confirm.
@@ -89,15 +90,12 @@ impl Preview {
 
     /// `12 messages from 3 senders (15 recipients)`
     fn totals(&self) -> String {
-        let count = |number: u64, what: &str| {
-            format!("{number} {what}{}", if number == 1 { "" } else { "s" })
-        };
         let senders = u64::try_from(self.senders.len()).unwrap_or(u64::MAX);
         format!(
             "{} from {} ({})",
-            count(self.messages, "message"),
-            count(senders, "sender"),
-            count(self.recipients, "recipient")
+            counted(self.messages, "message"),
+            counted(senders, "sender"),
+            counted(self.recipients, "recipient")
         )
     }
 

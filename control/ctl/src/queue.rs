@@ -17,7 +17,9 @@ use crate::{
     age::{Age, now_ms, rfc3339, span},
     args::Filter,
     gaps::{Gaps, LeadersBefore},
-    mail_log, status,
+    mail_log,
+    plural::counted,
+    status,
 };
 
 /// A list is requested again when a partition has changed its leader meanwhile, up to this many times.
@@ -64,12 +66,13 @@ pub(crate) async fn summary(
     say!("{table}");
     let unconfirmed = match summary.unconfirmed {
         0 => String::new(),
+        1 => "; 1 message is unconfirmed".to_owned(),
         messages => format!("; {messages} messages are unconfirmed"),
     };
     say!(
-        "{} messages, {} recipients, {} bytes{unconfirmed}",
-        summary.messages,
-        summary.recipients,
+        "{}, {}, {} bytes{unconfirmed}",
+        counted(summary.messages, "message"),
+        counted(summary.recipients, "recipient"),
         summary.bytes
     );
     gaps.check()

@@ -148,10 +148,10 @@ fn irreversible_commands_ask_on_a_terminal() {
     let (code, text) = on_terminal(&cluster, "n\n", &with(&["hold"], &[]));
     assert!(code == 0 && text.contains("3 messages held"), "{code} {text}");
     let (code, text) = cluster.ctl(&["queue", "drop", "--sender", "c@*", "--reason", "x"]);
-    assert!(code == 0 && text.contains("1 messages dropped"), "{code} {text}");
+    assert!(code == 0 && text.contains("1 message dropped"), "{code} {text}");
     let (code, text) =
         on_terminal(&cluster, "n\n", &with(&["drop", "--sender", "b@*"], &["--yes"]));
-    assert!(code == 0 && text.contains("1 messages dropped"), "{code} {text}");
+    assert!(code == 0 && text.contains("1 message dropped"), "{code} {text}");
     let (code, text) = on_terminal(&cluster, "Yes\n", &with(&["drop"], &[]));
     assert!(code == 0 && text.contains("2 messages dropped"), "{code} {text}");
     assert_eq!(waiting(), 0);

@@ -76,7 +76,7 @@ fn operators_can_change_queued_messages() {
     // names that node.
     let redirect = ["queue", "redirect", "--recipient", "a1@*", "--to", "moved@example.org"];
     let (code, text) = cluster.ctl(&[&redirect[..], &["--reason", "moved"]].concat());
-    let done = text.contains("1 messages redirected, 0 refused");
+    let done = text.contains("1 message redirected, 0 refused");
     assert!(code == 0 && done && !text.contains("did not answer"), "{code} {text}");
     let (code, text) = cluster.ctl(&["queue", "hold", "--node", "2"]);
     assert!(code == 1 && text.contains("node 2 did not answer"), "{code} {text}");
@@ -98,7 +98,7 @@ fn operators_can_change_queued_messages() {
     // The first attempt for the bounce failed, and the next would follow after 15 minutes.
     wait_for("the bounce to be tried again", PATIENCE, || {
         let (code, text) = cluster.ctl(&["queue", "retry", "--sender", "<>"]);
-        let done = text.contains("1 messages retried") || states(&cluster).is_empty();
+        let done = text.contains("1 message retried") || states(&cluster).is_empty();
         (code == 0 && done).then_some(())
     });
     let mut maildir = cluster.maildir();

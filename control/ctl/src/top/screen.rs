@@ -11,6 +11,7 @@ use ratatui::{
 };
 
 use super::snapshot::View;
+use crate::plural::counted;
 
 /// Maximum rows for nodes and for groups; the queue gets the rest of the screen.
 const ROWS_MAX: usize = 12;
@@ -134,10 +135,10 @@ impl Screen {
             partitions => format!(", {partitions} partitions unknown"),
         };
         let text = format!(
-            "{}: {} messages, {} recipients, {} held, oldest {}",
+            "{}: {}, {}, {} held, oldest {}",
             self.view.status.cluster,
-            queue.messages,
-            queue.recipients,
+            counted(queue.messages, "message"),
+            counted(queue.recipients, "recipient"),
             queue.held,
             self.view.age(queue.oldest_ms)
         );

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use crate::{
     age::{rfc3339, span},
     names,
+    plural::counted,
 };
 
 /// Senders of each kind to show.
@@ -153,7 +154,7 @@ impl View {
 
     /// Plain text, for output that is not a terminal.
     pub(super) fn to_text(&self) -> String {
-        let mut text = format!("{} messages in the queue", self.queue.messages);
+        let mut text = format!("{} in the queue", counted(self.queue.messages, "message"));
         if self.queue.unconfirmed > 0 {
             // Writing to a string cannot fail.
             let _ = write!(text, ", {} of them unconfirmed", self.queue.unconfirmed);
@@ -179,11 +180,17 @@ impl View {
             } else {
                 format!("led by node {}", group.leader)
             };
-            let _ = writeln!(text, "partition {}: {leader}, {} messages", group.id, group.messages);
+            let _ = writeln!(
+                text,
+                "partition {}: {leader}, {}",
+                group.id,
+                counted(group.messages, "message")
+            );
         }
         for (kind, sender) in self.busy() {
-            let (name, recipients) = (sender.name.escape_debug(), sender.recipients);
-            let _ = writeln!(text, "{kind} {name}: {recipients} recipients in the last hour");
+            let (name, recipients) =
+                (sender.name.escape_debug(), counted(sender.recipients, "recipient"));
+            let _ = writeln!(text, "{kind} {name}: {recipients} in the last hour");
         }
         text.truncate(text.trim_end().len());
         text

@@ -86,7 +86,7 @@ const OPERATED: [&str; 5] = ["done", "messages", "missing", "silent", "missing_p
 
 pub(crate) fn hold(stage: &mut Stage) {
     let id = &stage.names["id1"];
-    let words = [format!("{id}: held, 2 recipients"), "1 messages held, 0 refused".to_owned()];
+    let words = [format!("{id}: held, 2 recipients"), "1 message held, 0 refused".to_owned()];
     stage.human(0, &["queue", "hold", id], &[&words[0], &words[1]]);
     let others = [stage.names["id2"].as_str(), stage.names["id3"].as_str()];
     let held = stage.json(0, &[&["queue", "hold"], &others[..]].concat(), &OPERATED);
@@ -139,7 +139,7 @@ pub(crate) fn redirect(stage: &mut Stage) {
     let to =
         |to| ["queue", "redirect", "--recipient", "a1@example.org", "--to", to, "--reason", "x"];
     stage.human(1, &to("nowhere"), &["expected --to with an address"]);
-    stage.human(0, &to("new@example.org"), &["1 messages redirected, 0 refused"]);
+    stage.human(0, &to("new@example.org"), &["1 message redirected, 0 refused"]);
     let none = stage.json(0, &to("new@example.org"), &OPERATED);
     assert_eq!(none["messages"], json!([]), "there is none any more");
 }

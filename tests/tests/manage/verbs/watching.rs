@@ -28,7 +28,7 @@ pub(crate) fn log(stage: &mut Stage) {
 
 pub(crate) fn top(stage: &mut Stage) {
     let once = ["top", "--count", "1"];
-    stage.human(0, &once, &["messages in the queue", "node 1 up", "node 3 up"]);
+    stage.human(0, &once, &[" in the queue", "node 1 up", "node 3 up"]);
     let top = stage.json(0, &once, &["time", "cluster", "nodes", "partitions", "control", "queue"]);
     assert_eq!(top["nodes"].as_array().unwrap().len(), 3, "{top}");
 }
