@@ -152,7 +152,7 @@ impl Shared {
 
     fn record(&self, from: Option<u16>, mail: &Mail, answered: Option<Duration>) {
         // A moderator who answers twice is told so.
-        if mail.recipients == [ANSWERER] && mail.start().contains("too late") {
+        if mail.recipients == [ANSWERER] && mail.start().contains("no longer held") {
             return;
         }
         let content = mail.start();

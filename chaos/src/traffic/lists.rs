@@ -39,7 +39,8 @@ pub(crate) const MODERATED: List = List {
     name: "board",
     members: &["r130.board@d1.example", "r131.board@d4.example"],
     footer: "A moderator has approved this.",
-    settings: "posting: moderated\nprefix: [board]\n",
+    // The moderator answers each notice, and reads no summaries.
+    settings: "posting: moderated\nprefix: [board]\nnotices: each\n",
 };
 
 pub(crate) const ALL: [List; 4] = [OPEN[0], OPEN[1], OPEN[2], MODERATED];

@@ -416,6 +416,9 @@ pub(crate) enum ListsCommand {
         /// Managers of the list, one address per line.
         #[arg(long, value_name = "FILE")]
         managers: Option<PathBuf>,
+        /// Settings of the list, one `key: value` per line.
+        #[arg(long, value_name = "FILE")]
+        settings: Option<PathBuf>,
         /// Reason; stored with the change.
         #[arg(long)]
         reason: Option<String>,

@@ -271,9 +271,13 @@ async fn operate(args: Args) -> Result<(), Failure> {
             }
         },
         Command::Lists { command } => match command {
-            ListsCommand::Set { list, members, moderators, managers, reason, force } => {
-                let files =
-                    [("members", members), ("moderators", moderators), ("managers", managers)];
+            ListsCommand::Set { list, members, moderators, managers, settings, reason, force } => {
+                let files = [
+                    ("members", members),
+                    ("moderators", moderators),
+                    ("managers", managers),
+                    ("settings", settings),
+                ];
                 tables::set(&mut admin, &format!("lists/{list}"), &files, reason, force, json).await
             }
             ListsCommand::Reset { list, reason } => {

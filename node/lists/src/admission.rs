@@ -1,9 +1,9 @@
 //! Decides who may join a list, and who is banned from it.
 
 use ppsw_mail::AddrSpec;
-use ppsw_policy::tables::{Tables, canonical};
+use ppsw_policy::tables::Tables;
 
-use crate::{List, Settings, Subscription, membership::BANS};
+use crate::{List, Settings, Subscription, ban, membership::BANS};
 
 /// The answer to an address that wants to join.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,28 +49,6 @@ pub fn is_banned(tables: &Tables, list: &List<'_>, address: &str) -> bool {
     lines.iter().filter_map(|line| ban(line)).any(covers)
 }
 
-/// Returns the normal form of a line of the table `bans`: an address or a domain, in lower case. A
-/// domain may be written after `@`, `*@` or `*.`. `None`: the line is neither.
-#[must_use]
-pub fn ban(line: &str) -> Option<String> {
-    let line = line.trim();
-    let named = line.strip_suffix('>').and_then(|rest| rest.rsplit_once('<'));
-    let line = named.map_or(line, |(_, address)| address);
-    let line = ["*@", "@", "*."].iter().find_map(|mark| line.strip_prefix(mark)).unwrap_or(line);
-    let is_domain = |domain: &str| {
-        let is_letter = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
-        domain.split('.').all(|label| !label.is_empty() && label.bytes().all(is_letter))
-    };
-    let address = AddrSpec::new(line);
-    match address.parts() {
-        Some((local, domain)) => {
-            let is_one = !local.is_empty() && !local.contains([' ', '\t', ',', ';', '*']);
-            (is_one && is_domain(&canonical(domain))).then(|| address.key())
-        }
-        None => Some(canonical(line).into_owned()).filter(|domain| is_domain(domain)),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -103,14 +81,6 @@ mod tests {
             {
                 assert_eq!(admission(&tables, &LIST, banned), Admission::Banned, "{banned}");
             }
-        }
-    }
-
-    #[test]
-    fn ban_is_one_address_or_domain() {
-        assert_eq!(ban("*@X.example").as_deref(), Some("x.example"));
-        for line in ["", "@", "a@", "two words", "a@x.example, b@x.example", "a*@x.example"] {
-            assert_eq!(ban(line), None, "{line}");
         }
     }
 }

@@ -4,7 +4,10 @@ use ppsw_mail::message::{
     Header, HeaderBuilder, copied_field, field_values, header_and_body, tagged_subject,
 };
 
-use crate::{List, Received, Settings, footer, received::LOOP_FIELD};
+use crate::{
+    List, Received, Settings, footer,
+    received::{LOOP_FIELD, ORIGINAL_FROM},
+};
 
 /// Headers that a list replaces or strips. A receipt request would make every member send one.
 const REMOVED: [&str; 14] = [
@@ -32,14 +35,6 @@ pub enum Author {
     List,
 }
 
-impl Settings {
-    /// Checks if the list changes the body or subject, which breaks the author's DKIM signatures.
-    #[must_use]
-    pub fn changes_messages(&self) -> bool {
-        !self.prefix.is_empty() || !self.footer.is_empty()
-    }
-}
-
 /// The message for the members. Its body is that of the post, with something before and after it, so
 /// the post need not be in memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,6 +55,8 @@ pub struct Post<'a> {
     pub eight_bit: bool,
     /// A text that is unique to it.
     pub id: &'a str,
+    /// The envelope sender.
+    pub sender: &'a str,
 }
 
 /// Returns the message for the members.
@@ -80,26 +77,58 @@ pub fn compose(
         header.add(&tagged_subject(&settings.prefix, first("Subject").unwrap_or_default()));
     }
     if author == Author::List {
-        let name = match received.name.as_str() {
-            "" => received.authors.first().map_or("", String::as_str),
-            name => name,
-        };
-        header.remove("From", |_| true);
-        let name = format!("{name} via {}", list.name);
-        header.add(&HeaderBuilder::default().mailbox("From", &name, &list.address()).finish());
+        replace_author(&mut header, post, received, list, settings);
     }
     if settings.replies_to_list {
         header.remove("Reply-To", |_| true);
         header.add(&HeaderBuilder::default().field("Reply-To", &list.address()).finish());
-    } else if author == Author::List && first("Reply-To").is_none() {
-        header.add(&copied_field("Reply-To", first("From").unwrap_or_default()));
     }
     header.add(&own_fields(list, settings));
-    let (before, after) = match settings.footer.as_str() {
-        "" => footer::unchanged(header.into_bytes()),
-        text => footer::add(header.into_bytes(), post.eight_bit, text, &format!("=_{}", post.id)),
+    // Mail programs warn of any text outside of inline PGP.
+    let (before, after) = if settings.footer.is_empty()
+        || received.text.trim_start().starts_with("-----BEGIN PGP ")
+    {
+        footer::unchanged(header.into_bytes())
+    } else {
+        footer::add(
+            header.into_bytes(),
+            post.eight_bit,
+            &settings.footer,
+            &format!("=_{}", post.id),
+        )
     };
     Composed { before, body_start: post.head.len() - body.len(), after }
+}
+
+/// Puts the list into `From`, and the author where members can see and use the address: into
+/// `Reply-To` if that is free, or else into `Cc`.
+fn replace_author(
+    header: &mut Header,
+    post: Post<'_>,
+    received: &Received,
+    list: &List<'_>,
+    settings: &Settings,
+) {
+    let old = header_and_body(post.head).0;
+    let from = field_values(old, "From").next();
+    let (address, mailbox) = match received.authors.first().zip(from) {
+        Some((address, from)) => (address.as_str(), from),
+        None => (post.sender, post.sender.as_bytes()),
+    };
+    let name = Some(received.name.trim()).filter(|name| !name.is_empty()).unwrap_or(address);
+    for replaced in ["From", ORIGINAL_FROM] {
+        header.remove(replaced, |_| true);
+    }
+    let name = format!("{name} via {}", list.name);
+    header.add(&HeaderBuilder::default().mailbox("From", &name, &list.address()).finish());
+    header.add(&copied_field(ORIGINAL_FROM, from.unwrap_or(mailbox)));
+    if !settings.replies_to_list && field_values(old, "Reply-To").next().is_none() {
+        return header.add(&copied_field("Reply-To", mailbox));
+    }
+    let others = field_values(old, "Cc").map(<[u8]>::trim_ascii).filter(|value| !value.is_empty());
+    let all: Vec<&[u8]> = [mailbox.trim_ascii()].into_iter().chain(others).collect();
+    header.remove("Cc", |_| true);
+    header.add(&copied_field("Cc", &all.join(&b",\r\n "[..])));
 }
 
 /// The fields of a list that are the same for all members (RFC 2369, RFC 2919).
@@ -142,7 +171,8 @@ mod tests {
 
     fn composed(settings: &Settings, author: Author) -> String {
         let received = Received::read(MESSAGE.as_bytes());
-        let post = Post { head: MESSAGE.as_bytes(), eight_bit: false, id: "1" };
+        let post =
+            Post { head: MESSAGE.as_bytes(), eight_bit: false, id: "1", sender: "s@x.example" };
         let Composed { before, body_start, after } =
             compose(post, &received, &LIST, settings, author);
         String::from_utf8([&before, &post.head[body_start..], &after].concat()).unwrap()
@@ -178,12 +208,39 @@ mod tests {
     }
 
     #[test]
+    fn replaced_author_stays_visible() {
+        let copy = |head: &str, replies_to_list| {
+            let settings = Settings { replies_to_list, ..Settings::default() };
+            let post =
+                Post { head: head.as_bytes(), eight_bit: false, id: "1", sender: "s@x.example" };
+            let header =
+                compose(post, &Received::read(post.head), &LIST, &settings, Author::List).before;
+            String::from_utf8(header).unwrap()
+        };
+        for (fields, replies_to_list, expected) in [
+            (
+                "From: J <j@x.example>\r\nCc: k@x.example",
+                true,
+                "Cc: J <j@x.example>,\r\n k@x.example\r\n",
+            ),
+            ("From: j@x.example\r\nReply-To: k@x.example", false, "Cc: j@x.example\r\n"),
+            ("From: <>", false, "From: \"s@x.example via punting\" <punting@l.example>\r\n"),
+            ("To: a@x.example", false, "Reply-To: s@x.example\r\n"),
+        ] {
+            let header = copy(&format!("{fields}\r\n\r\n"), replies_to_list);
+            assert!(header.contains(expected) && header.matches("Cc:").count() <= 1, "{header}");
+        }
+        let header = copy("From: J <j@x.example>\r\nX-Original-From: k@x.example\r\n\r\n", false);
+        assert_eq!(Received::read(header.as_bytes()).original_authors, ["j@x.example"]);
+    }
+
+    #[test]
     fn subject_keeps_its_bytes_and_name_adds_no_field() {
         let head =
             b"From: =?utf-8?Q?A=0D=0AX-Added:_yes?= <a@x.example>\r\nSubject: \xf0\xd2\r\n\r\n";
         let settings = Settings { prefix: "[p]".to_owned(), ..Settings::default() };
         let received = Received { name: "A\r\nX-Added: yes".to_owned(), ..Received::read(head) };
-        let post = Post { head, eight_bit: true, id: "1" };
+        let post = Post { head, eight_bit: true, id: "1", sender: "s@x.example" };
         let header = compose(post, &received, &LIST, &settings, Author::List).before;
         assert!(field_values(&header, "Subject").eq([b"[p] \xf0\xd2"]));
         assert_eq!(field_values(&header, "X-Added").count(), 0);

@@ -19,15 +19,27 @@ pub(crate) fn add(
     let encoding = field_values(&header, "Content-Transfer-Encoding").next().unwrap_or_default();
     let encoding = String::from_utf8_lossy(encoding).to_ascii_lowercase();
     let media = MediaType::of(&header);
-    if media.main == "multipart" && matches!(&*media.sub, "signed" | "encrypted") {
+    if is_protected(&media) {
         return unchanged(header);
     }
     let footer: String = footer.lines().flat_map(|line| [line, "\r\n"]).collect();
     let charset = media.parameter("charset").map(str::to_ascii_lowercase);
     let is_eight_bit = matches!(encoding.as_str(), "8bit" | "binary");
-    let fits = footer.is_ascii() || (is_eight_bit && charset.as_deref() == Some("utf-8"));
+    let fits = match charset.as_deref().unwrap_or_default() {
+        "utf-8" => is_eight_bit || footer.is_ascii(),
+        // These encode even ASCII characters in their own way.
+        other
+            if other.starts_with("utf-") || other.contains("ucs-") || other.contains("unicode") =>
+        {
+            false
+        }
+        _ => footer.is_ascii(),
+    };
+    let is_file = field_values(&header, "Content-Disposition")
+        .any(|value| !value.trim_ascii().eq_ignore_ascii_case(b"inline"))
+        || field_values(&header, "Content-MD5").next().is_some();
     let is_open = matches!(encoding.as_str(), "" | "7bit" | "8bit" | "binary");
-    if media.main == "text" && media.sub == "plain" && is_open && fits {
+    if media.main == "text" && media.sub == "plain" && is_open && fits && !is_file {
         return (unchanged(header).0, format!("\r\n{footer}").into_bytes());
     }
     // The message becomes the first part of a new one.
@@ -41,12 +53,16 @@ pub(crate) fn add(
         };
         to.extend_from_slice(field);
     }
-    let eight_bit = if footer.is_ascii() && !eight_bit { "7bit" } else { "8bit" };
+    let label = if footer.is_ascii() && !eight_bit { "7bit" } else { "8bit" };
     let mut added = HeaderBuilder::default();
     let kind = format!("multipart/mixed; boundary=\"{boundary}\"");
-    outer.extend(added.field("MIME-Version", "1.0").content(&[&kind], eight_bit).finish().bytes());
+    outer.extend(added.field("MIME-Version", "1.0").content(&[&kind], label).finish().bytes());
     if field_values(&header, "Content-Type").next().is_none_or(<[u8]>::is_empty) {
-        inner.extend(added.field("Content-Type", "text/plain; charset=us-ascii").finish().bytes());
+        // Without a character set, readers can still guess that of raw 8-bit text.
+        inner.extend(added.field("Content-Type", "text/plain").finish().bytes());
+    }
+    if eight_bit && encoding.is_empty() {
+        inner.extend(added.field("Content-Transfer-Encoding", "8bit").finish().bytes());
     }
     let end = HeaderBuilder::part(boundary)
         .text_content()
@@ -54,6 +70,20 @@ pub(crate) fn add(
         .body(&format!("{footer}--{boundary}--\r\n"));
     let begin = format!("--{boundary}\r\n");
     ([&outer[..], b"\r\n", begin.as_bytes(), &inner, b"\r\n"].concat(), end.into_bytes())
+}
+
+/// Checks for types that mail programs can verify, decrypt or reassemble only as a whole message.
+fn is_protected(media: &MediaType) -> bool {
+    match (&*media.main, &*media.sub) {
+        ("multipart", "signed" | "encrypted")
+        | ("application", "pkcs7-mime" | "x-pkcs7-mime" | "pgp" | "pgp-encrypted")
+        | ("message", "partial") => true,
+        // RFC 8551 §3.10
+        ("application", "octet-stream") => {
+            media.parameter("name").is_some_and(|name| name.to_ascii_lowercase().ends_with(".p7m"))
+        }
+        _ => false,
+    }
 }
 
 #[cfg(test)]
@@ -95,7 +125,25 @@ mod tests {
             );
             assert_eq!(text.matches("MIME-Version").count(), 1, "{text}");
         }
-        let signed = "Content-Type: multipart/signed; boundary=y\r\n\r\n--y--\r\n";
-        assert_eq!(with_footer(signed, "bye"), signed);
+    }
+
+    #[test]
+    fn footer_changes_no_protected_message_and_no_file() {
+        for kind in [
+            "multipart/signed; boundary=y",
+            "Application/PKCS7-Mime; smime-type=enveloped-data",
+            "application/x-pkcs7-mime",
+            "application/octet-stream; name=smime.p7m",
+        ] {
+            let content = format!("Content-Type: {kind}\r\n\r\nx\r\n");
+            assert_eq!(with_footer(&content, "bye"), content);
+        }
+        for field in [
+            "Content-Type: text/plain; charset=UTF-16",
+            "Content-Disposition: attachment; filename=a.txt",
+        ] {
+            let text = with_footer(&format!("{field}\r\n\r\nx\r\n"), "bye");
+            assert!(text.contains("\r\n\r\nx\r\n\r\n--=_b\r\n"), "{text}");
+        }
     }
 }

@@ -13,6 +13,17 @@ use crate::{List, Received};
 /// Lines of a held message that a moderator sees.
 const LINES_SHOWN: usize = 30;
 
+/// The first words of a notice about a held message. In a reply, they show where the quotation begins.
+pub(crate) const HELD_OPENING: &str = "A post to ";
+
+/// A held message in a summary.
+#[derive(Clone, Debug)]
+pub struct Waiting {
+    pub message: Received,
+    /// The address that takes the decision.
+    pub decide: String,
+}
+
 /// A notice from a list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Notice {
@@ -36,6 +47,15 @@ fn paragraph(text: &str) -> String {
     wrap(&plain(text), "", "") + "\r\n"
 }
 
+/// Names the authors of a post, or of the list's copy of it.
+fn authors(list: &List<'_>, message: &Received) -> String {
+    let is_replaced = message.authors == [list.address()] && !message.original_authors.is_empty();
+    match if is_replaced { &message.original_authors } else { &message.authors } {
+        authors if authors.is_empty() => "an unknown author".to_owned(),
+        authors => plain(&authors.join(", ")),
+    }
+}
+
 impl Notice {
     /// Asks the moderators about a held message. Replies go to `decide`. `page` shows all held messages.
     #[must_use]
@@ -46,9 +66,9 @@ impl Notice {
         decide: String,
         page: Option<&str>,
     ) -> Self {
-        let address = list.address();
+        let (address, authors) = (list.address(), authors(list, message));
         let mut body =
-            paragraph(&format!("A post to {address} needs your approval, because {why}."));
+            paragraph(&format!("{HELD_OPENING}{address} needs your approval, because {why}."));
         body += &paragraph(
             "Reply with the first word \"approve\" to send it to the list, \"reject\" to return it \
              to its author, or \"discard\" to delete it silently. The first reply decides.",
@@ -56,14 +76,37 @@ impl Notice {
         if let Some(page) = page {
             let _ = write!(body, "All held messages: {}\r\n\r\n", plain(page));
         }
-        let _ = write!(body, "From: {}\r\n", plain(&message.authors.join(", ")));
-        let _ = write!(body, "Subject: {}\r\n\r\n", plain(&message.subject));
+        let _ = write!(body, "From: {authors}\r\n");
+        body += &paragraph(&format!("Subject: {}", message.subject));
         for line in message.text.lines().take(LINES_SHOWN) {
             body += &wrap(&plain(line), "> ", "> ");
         }
-        let subject =
-            format!("{address}: post from {} needs approval", plain(&message.authors.join(", ")));
+        let subject = format!("{address}: post from {authors} needs approval");
         Self { to: list.other("moderators"), reply_to: decide, subject, body }
+    }
+
+    /// Tells the moderators that `count` messages are held, and shows the newest of them.
+    #[must_use]
+    pub fn summary(list: &List<'_>, count: usize, newest: &[Waiting], page: Option<&str>) -> Self {
+        let address = list.address();
+        let needs = if count == 1 { "post needs" } else { "posts need" };
+        let mut body = paragraph(&format!(
+            "{count} {needs} your approval for {address}. To decide about a post, write to the address \
+             below it, with \"approve\", \"reject\" or \"discard\" as the first word of your text."
+        ));
+        if let Some(page) = page {
+            let _ = write!(body, "All held messages: {}\r\n\r\n", plain(page));
+        }
+        for Waiting { message, decide } in newest {
+            body += &wrap(&authors(list, message), "From: ", "  ");
+            body += &wrap(&plain(&message.subject), "Subject: ", "  ");
+            let _ = write!(body, "Decide: {decide}\r\n\r\n");
+        }
+        if newest.len() < count {
+            body += &paragraph(&format!("This summary shows {} of {count}.", newest.len()));
+        }
+        let subject = format!("{address}: {count} {needs} approval");
+        Self { to: list.other("moderators"), reply_to: list.other("owner"), subject, body }
     }
 
     /// Asks the author whether a message should go to so many people.
@@ -92,7 +135,9 @@ impl Notice {
         let text = format!("A moderator of {address} has rejected your message \"{subject}\".");
         let mut body = paragraph(&text);
         if !reason.trim().is_empty() {
-            body += &paragraph(&format!("Reason: {reason}"));
+            for line in format!("Reason: {}", reason.trim()).lines() {
+                body += &wrap(&plain(line), "", "");
+            }
         }
         let subject = format!("{address}: your message was not approved");
         Self { to: to.to_owned(), reply_to: list.other("owner"), subject, body }
@@ -170,6 +215,22 @@ mod tests {
     use mail_parser::MessageParser;
 
     use super::*;
+
+    #[test]
+    fn summary_and_rejection_keep_their_lines() {
+        let list = List { name: "p", domain: "l.example" };
+        let copy = b"From: p@l.example\r\nX-Original-From: a@x.example\r\nSubject: tea\r\n\r\n";
+        let newest = [Waiting { message: Received::read(copy), decide: "d@l.example".to_owned() }];
+        assert_eq!(
+            Notice::summary(&list, 1, &newest, None).subject,
+            "p@l.example: 1 post needs approval"
+        );
+        let body = Notice::summary(&list, 3, &newest, None).body;
+        let end = "From: a@x.example\r\nSubject: tea\r\nDecide: d@l.example\r\n\r\nThis summary shows 1 of 3.";
+        assert!(body.contains(end), "{body}");
+        let body = Notice::rejected(&list, "a@x.example", "tea", "Too dry.\r\n\nAnna").body;
+        assert!(body.ends_with("Reason: Too dry.\r\n\r\nAnna\r\n"), "{body}");
+    }
 
     #[test]
     fn moderators_see_texts_of_strangers_as_text() {

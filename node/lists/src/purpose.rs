@@ -1,5 +1,9 @@
 //! The addresses of a list.
 
+use ppsw_policy::lists::SHORT_NAME_PREFIX;
+
+use crate::{List, member::LOCAL_PART_BYTES_MAX};
+
 /// Purpose of an address of a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose<'a> {
@@ -40,9 +44,49 @@ pub fn purpose<'a>(
     exists(name).then_some((name, purpose))
 }
 
+/// Returns an address such as `LIST-confirm+KEY@DOMAIN`. If providers would refuse it as too long, a
+/// short name takes the place of the list's.
+#[must_use]
+pub fn short_reply_address(list: &List<'_>, ending: &str) -> String {
+    let short = short_name(list.name);
+    let fits = list.name.len() + 1 + ending.len() <= LOCAL_PART_BYTES_MAX;
+    let name = if fits || list.name.len() <= short.len() { list.name } else { &short };
+    List { name, ..*list }.other(ending)
+}
+
+/// Replaces the short name in a local part by that of one of these lists. `None`: it has no such name.
+#[must_use]
+pub fn with_full_name<'a>(local: &str, mut lists: impl Iterator<Item = &'a str>) -> Option<String> {
+    let (short, ending) = local.split_once('-')?;
+    let short =
+        Some(short.to_ascii_lowercase()).filter(|short| short.starts_with(SHORT_NAME_PREFIX))?;
+    lists.find(|name| short_name(name) == short).map(|name| format!("{name}-{ending}"))
+}
+
+/// Hashes a name with FNV-1a. A collision gains nothing, because each key is valid for one list only.
+fn short_name(name: &str) -> String {
+    let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
+    let hash = name.bytes().fold(0xcbf2_9ce4_8422_2325, step);
+    format!("{SHORT_NAME_PREFIX}{:010x}", hash & 0xff_ffff_ffff)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn long_name_is_shortened_and_found_again() {
+        let ending = "moderate+6b2f7a10.3f.1.abcdefghijklmnop";
+        let tea = List { name: "tea", domain: "l.example" };
+        assert_eq!(short_reply_address(&tea, ending), tea.other(ending));
+        let names = ["department-of-earth-sciences-staff", "department-of-earth-sciences-students"];
+        let address = short_reply_address(&List { name: names[1], ..tea }, ending);
+        let local = address.strip_suffix("@l.example").unwrap();
+        assert!(local.len() <= LOCAL_PART_BYTES_MAX, "{local}");
+        let full = with_full_name(&local.to_uppercase(), names.into_iter()).unwrap();
+        assert_eq!(full.to_lowercase(), format!("{}-{ending}", names[1]));
+        assert_eq!(with_full_name("tea-request", names.into_iter()), None);
+    }
 
     #[test]
     fn endings_say_what_an_address_is_for() {

@@ -2,29 +2,37 @@
 
 use ppsw_mail::{
     AddrSpec,
-    message::{Authors, field_texts, field_values, first_text, header_and_body, mailboxes},
+    message::{
+        Authors, copied_field, field_texts, field_values, first_text, header_and_body, mailboxes,
+    },
 };
 
-use crate::List;
+use crate::{Automatic, List};
 
 /// Header for loop detection.
 pub(crate) const LOOP_FIELD: &str = "X-Loop";
+
+/// Header for the `From` that a list has replaced.
+pub(crate) const ORIGINAL_FROM: &str = "X-Original-From";
 
 /// A message that came to one of a list's addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Received {
     /// The authors (`From`), in lower case. Empty if the field is unreadable.
     pub authors: Vec<String>,
+    /// The authors in `X-Original-From`. They mean something only if `From` names a list.
+    pub original_authors: Vec<String>,
     /// Name of the first author.
     pub name: String,
     pub subject: String,
-    /// The message is an auto-reply (RFC 3834).
-    pub is_automatic_reply: bool,
+    pub automatic: Automatic,
+    /// The button of a mail program has sent it, to unsubscribe. Apple Mail marks that as an auto-reply.
+    pub is_unsubscribe_button: bool,
     /// A filter considers it to be spam.
     pub is_spam: bool,
     /// Lists that it has been through.
     pub lists: Vec<String>,
-    /// The beginning of its text, without quotations and HTML.
+    /// The beginning of its text, without HTML.
     pub text: String,
     /// In bytes.
     pub size: usize,
@@ -47,16 +55,21 @@ impl Received {
         };
         let from = field_values(header, "From").last().map(mailboxes).unwrap_or_default();
         let name = from.first().and_then(|first| first.name.as_deref()).unwrap_or_default();
-        let authors = Authors::of(header);
-        let authors = authors.addresses().iter();
-        let subject = texts("Subject").pop().unwrap_or_default();
-        let auto = |text: &str| text.to_ascii_lowercase().starts_with("auto-replied");
+        let authors = |header: &[u8]| -> Vec<String> {
+            Authors::of(header).addresses().iter().map(|one| AddrSpec::new(one).key()).collect()
+        };
+        let original = field_values(header, ORIGINAL_FROM).next();
+        let original = original.map(|value| copied_field("From", value)).unwrap_or_default();
+        let subject = one_line(&texts("Subject").pop().unwrap_or_default());
         Self {
-            authors: authors.map(|address| AddrSpec::new(address).key()).collect(),
+            authors: authors(header),
+            original_authors: authors(&original),
             name: one_line(name),
-            subject: one_line(&subject),
-            is_automatic_reply: is("Auto-Submitted", &auto)
-                || is("X-Autoreply", &|text| text.eq_ignore_ascii_case("yes")),
+            automatic: Automatic::of(header, &subject),
+            is_unsubscribe_button: is("X-Apple-Unsubscribe", &|text| {
+                text.eq_ignore_ascii_case("true")
+            }) || subject.eq_ignore_ascii_case("unsubscribe"),
+            subject,
             is_spam: is("X-Spam", &|text| text.eq_ignore_ascii_case("yes"))
                 || is("X-Spam-Flag", &|text| text.eq_ignore_ascii_case("yes")),
             lists: texts(LOOP_FIELD).iter().map(|text| AddrSpec::new(text.trim()).key()).collect(),
@@ -98,7 +111,7 @@ mod tests {
         );
         assert_eq!(message.authors, ["joerg@x.example", "b@y.example"]);
         assert_eq!((message.name.as_str(), message.subject.as_str()), ("Jörg", "Hä"));
-        assert!(message.is_spam && message.is_automatic_reply);
+        assert!(message.is_spam && message.automatic == Automatic::Reply);
         assert!(message.has_been_through(&List { name: "punting", domain: "l.example" }));
         assert!(!message.has_been_through(&List { name: "rowing", domain: "l.example" }));
         let answer =

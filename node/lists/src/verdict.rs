@@ -2,7 +2,7 @@
 
 use ppsw_policy::Configuration;
 
-use crate::{List, Posting, Received, Settings};
+use crate::{Automatic, List, Posting, Received, SETTINGS, Settings, is_banned};
 
 /// List size above which the author must confirm a post, because a mistake would reach so many people.
 const LARGE_LIST: usize = 10_000;
@@ -17,8 +17,8 @@ pub enum Verdict {
     Confirm(usize),
     /// The sender gets it back with this reason.
     Refuse(String),
-    /// The message is dropped silently, which avoids backscatter.
-    Discard,
+    /// The message is dropped silently, which avoids backscatter. The text says why, for the log.
+    Discard(&'static str),
 }
 
 /// Decides about a message by its envelope sender and its size, before any of it is parsed. `None`:
@@ -31,7 +31,7 @@ pub fn judge_envelope(
     size: u64,
 ) -> Option<Verdict> {
     if sender.is_empty() {
-        return Some(Verdict::Discard);
+        return Some(Verdict::Discard("it is a bounce or an automatic reply"));
     }
     (size > settings.size_kib << 10).then(|| {
         let (list, size) = (list.address(), settings.size_kib);
@@ -50,47 +50,65 @@ pub fn judge(
     sender: &str,
     message: &Received,
 ) -> Verdict {
+    let tables = configuration.tables();
+    let mut senders = message.authors.iter().map(String::as_str).chain([sender]);
+    if senders.any(|address| is_banned(tables, list, address)) {
+        return Verdict::Discard("its sender is banned from the list");
+    }
     if message.has_been_through(list) {
         let list = list.address();
         return Verdict::Refuse(format!(
             "5.4.6 mail loop: this message has been through the list {list} already"
         ));
     }
-    if message.is_automatic_reply {
-        return Verdict::Discard;
+    if message.automatic == Automatic::Reply {
+        return Verdict::Discard("it is an automatic reply");
     }
     if let Some(verdict) = judge_envelope(list, settings, sender, message.size as u64) {
         return verdict;
     }
-    let tables = configuration.tables();
-    let is_in = |table: &str| {
-        let table = list.table(table);
-        message
-            .authors
-            .iter()
-            .any(|author| tables.find(&table, author).is_some_and(|found| !found.is_empty()))
+    if let Some(invalid) = Settings::invalid(tables, &list.table(SETTINGS)).first() {
+        return Verdict::Moderate(format!(
+            "the settings of the list have an error in line {}",
+            invalid.line
+        ));
+    }
+    let is_allowed = |author: &String| {
+        let is_in = |table: &str| {
+            tables.find(&list.table(table), author).is_some_and(|found| !found.is_empty())
+        };
+        let is_owner = || is_in("managers") || is_in("moderators");
+        match settings.posting {
+            Posting::Everybody => true,
+            Posting::Members => is_in("members") || is_owner(),
+            Posting::Staff => configuration.is_staff(author) || is_owner(),
+            Posting::Owners => is_owner(),
+            Posting::Moderated => false,
+        }
     };
-    let is_owner = || is_in("managers") || is_in("moderators");
-    let may_post = match settings.posting {
-        Posting::Everybody => true,
-        Posting::Members => is_in("members") || is_owner(),
-        Posting::Staff => message.authors.iter().any(|a| configuration.is_staff(a)) || is_owner(),
-        Posting::Owners => is_owner(),
-        Posting::Moderated => false,
+    // Anybody can add a second author, and only one of them may have been authenticated.
+    let may_post = match message.authors.as_slice() {
+        [author] => is_allowed(author),
+        _ => settings.posting == Posting::Everybody,
     };
     if !may_post {
         return Verdict::Moderate(match settings.posting {
             Posting::Moderated => "this list is moderated".to_owned(),
             _ if message.authors.is_empty() => "its From header has no address".to_owned(),
+            _ if message.authors.len() > 1 => "it has several authors".to_owned(),
             _ => format!("{} may not post without approval", message.authors.join(", ")),
         });
     }
     if message.is_spam {
         return Verdict::Moderate("it looks like spam".to_owned());
     }
+    if message.automatic == Automatic::Generated && settings.holds_automatic {
+        return Verdict::Moderate("a program has written it".to_owned());
+    }
     match tables.len(&list.table("members")) {
-        members if members > LARGE_LIST => Verdict::Confirm(members),
-        _ => Verdict::Distribute,
+        ..=LARGE_LIST => Verdict::Distribute,
+        members if message.authors.len() == 1 => Verdict::Confirm(members),
+        _ => Verdict::Moderate("it has no single author who could confirm it".to_owned()),
     }
 }
 
@@ -106,6 +124,7 @@ mod tests {
             ("policy.kdl", "qualify_domain \"l.example\"\nlists_staff \"*@staff.example\""),
             ("lists/p/members", "Anna <anna@x.example>\nben@x.example\n"),
             ("lists/p/managers", "carl@x.example\n"),
+            ("lists/p/bans", "spam.example\n"),
             ("lists/p/settings", settings.as_str()),
         ];
         let files = files.map(|(path, text)| (path.to_owned(), text.as_bytes().to_vec()));
@@ -120,6 +139,7 @@ mod tests {
             ("staff", &["carl", "dora"]),
             ("owners", &["carl"]),
             ("moderated", &[]),
+            ("moderatd", &[]),
         ] {
             let configuration = configuration(posting);
             let settings = Settings::of(configuration.tables(), &LIST);
@@ -138,6 +158,25 @@ mod tests {
     }
 
     #[test]
+    fn second_address_neither_grants_rights_nor_lifts_a_ban() {
+        let configuration = configuration("owners");
+        let settings = Settings::of(configuration.tables(), &LIST);
+        let judge = |sender: &str, from: &str| {
+            let message = Received::read(format!("From: {from}\r\n\r\n").as_bytes());
+            judge(&configuration, &LIST, &settings, sender, &message)
+        };
+        for from in ["eve@y.example, carl@x.example", "carl@x.example\r\nFrom: eve@y.example", "<>"]
+        {
+            assert!(matches!(judge("eve@y.example", from), Verdict::Moderate(_)), "{from}");
+        }
+        for (sender, from) in
+            [("a@spam.example", "carl@x.example"), ("a@x.example", "a@x.example, a@spam.example")]
+        {
+            assert!(matches!(judge(sender, from), Verdict::Discard(why) if why.contains("banned")));
+        }
+    }
+
+    #[test]
     fn loops_and_automatic_replies_end() {
         let configuration = configuration("everybody");
         let settings = Settings::of(configuration.tables(), &LIST);
@@ -149,9 +188,14 @@ mod tests {
         assert!(
             matches!(judge("a@x.example", looping), Verdict::Refuse(why) if why.contains("has been through"))
         );
-        assert_eq!(judge("", message.clone()), Verdict::Discard);
-        let reply = Received { is_automatic_reply: true, ..message.clone() };
-        assert_eq!(judge("a@x.example", reply), Verdict::Discard);
+        assert!(matches!(judge("", message.clone()), Verdict::Discard(_)));
+        let reply = Received { automatic: Automatic::Reply, ..message.clone() };
+        assert!(matches!(judge("a@x.example", reply), Verdict::Discard(_)));
+        let report = Received { automatic: Automatic::Generated, ..message.clone() };
+        assert!(matches!(judge("a@x.example", report.clone()), Verdict::Moderate(_)));
+        let allowing = Settings { holds_automatic: false, ..settings.clone() };
+        let verdict = super::judge(&configuration, &LIST, &allowing, "a@x.example", &report);
+        assert_eq!(verdict, Verdict::Distribute);
         let large = Received { size: 2_000, ..message.clone() };
         assert!(
             matches!(judge("a@x.example", large), Verdict::Refuse(why) if why.contains("1 KiB"))

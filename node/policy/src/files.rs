@@ -13,8 +13,9 @@ use ppsw_control::versions::canonical_path;
 
 use crate::limits;
 
+pub(crate) use text::is_invisible;
 pub use text::{NoText, as_utf8, text};
-pub use text::{control, control_character, is_invisible, typographic_quote};
+pub use text::{control, control_character, typographic_quote};
 
 /// Maximum depth of directories below the configuration directory, as in `domains/DOMAIN/`.
 const CONFIGURATION_DEPTH_MAX: usize = 2;

@@ -18,6 +18,7 @@ pub mod files;
 mod golden;
 mod language;
 pub mod limits;
+pub mod lists;
 pub mod pages;
 pub mod rate;
 pub mod retry;

@@ -89,7 +89,7 @@ pub(crate) trait ListProgram: Send + Sync + 'static {
         address: &str,
     ) -> Processed;
     /// Writes the notice for the author of a post that is rejected or has expired. `None`: this is
-    /// another verb, or no list holds the message.
+    /// another verb, or no list holds the message. Empty: the author is not told.
     ///
     /// # Errors
     /// Why there is no notice now, so that the post has to stay.
@@ -98,7 +98,7 @@ pub(crate) trait ListProgram: Send + Sync + 'static {
         replica: &Arc<Replica>,
         message: &QueuedMessage,
         verb: &Verb,
-    ) -> Result<Option<Created>, String>;
+    ) -> Result<Option<Vec<Created>>, String>;
     /// Returns the fields by which a member leaves the list with this return path. Without `member`, those
     /// that are the same for all.
     fn member_fields(&self, return_path: &str, member: Option<&str>) -> String;

@@ -98,7 +98,7 @@ pub(super) async fn give_up(
     let routing = context.parts.router.current();
     let attempted = context.attempted(message, &*routing);
     match context.parts.lists.notice(replica, message, &wanted.verb).await? {
-        Some(notice) => outcome.creates.push(notice),
+        Some(notices) => outcome.creates.extend(notices),
         None if tells => {
             let added = context.add_reports(replica, &attempted, &results, &mut outcome).await;
             added.map_err(|error| error.to_string())?;

@@ -1,9 +1,70 @@
 //! Decides whether a post can keep its author in `From` (DMARC).
 
-use ppsw_auth::dmarc::{self, Policy};
-use ppsw_policy::dns::Dns;
+use std::sync::Arc;
 
-use crate::auth::verify::Records;
+use ppsw_auth::{
+    dkim::{self, DkimResult},
+    dmarc::{self, Policy},
+};
+use ppsw_mail::message::header_and_body;
+use ppsw_policy::dns::Dns;
+use ppsw_spool::{
+    env::UnixMs,
+    log::LogError,
+    queue::{AuthResult, Provenance},
+};
+
+use crate::{
+    auth::verify::{BodyHashes, Records},
+    client::traits::BodySource,
+    sys::blocking,
+};
+
+/// Checks if the sender is known to be entitled to the author's address.
+pub(super) fn is_proven(provenance: &Provenance) -> bool {
+    provenance.signs
+        || provenance.authentication.as_ref().is_some_and(|found| found.dmarc == AuthResult::Pass)
+}
+
+/// Returns the domains whose DKIM signatures are valid on a copy. Its first chunk contains its whole
+/// header. `added` are the fields that delivery puts before it.
+pub(super) async fn valid_signers(
+    dns: &Arc<dyn Dns>,
+    copy: &mut dyn BodySource,
+    added: &str,
+    authors: Vec<String>,
+    now: UnixMs,
+) -> Result<Vec<String>, LogError> {
+    let first = copy.next().await?.unwrap_or_default();
+    let (header, body) = header_and_body(&first);
+    if !dkim::is_signed(header) {
+        return Ok(Vec::new());
+    }
+    let header = [added.as_bytes(), header].concat();
+    let mut hashes = BodyHashes::for_header(&header);
+    hashes.add(body).await;
+    while let Some(chunk) = copy.next().await? {
+        hashes.add(&chunk).await;
+    }
+    let (dns, hashes) = (Arc::clone(dns), hashes.finish());
+    let verify = async move {
+        dkim::verify(&Records(&*dns), &header, &hashes, &authors, now.0 / 1_000).await
+    };
+    let signatures = Box::pin(blocking::drive(verify)).await.into_iter();
+    Ok(signatures.filter(|one| one.result == DkimResult::Pass).map(|one| one.domain).collect())
+}
+
+/// Checks if one of these confirmed domains makes DMARC pass for `domain`. Assumes not if that is unknown.
+pub(super) async fn passes(dns: &dyn Dns, domain: &str, confirmed: &[String]) -> bool {
+    for other in confirmed {
+        if other == domain
+            || dmarc::are_aligned(&Records(dns), domain, other).await.unwrap_or(false)
+        {
+            return true;
+        }
+    }
+    false
+}
 
 /// Checks if a modified message would be refused under DMARC. Assumes so if that is unknown.
 pub(super) async fn forbids_changes(dns: &dyn Dns, domain: &str) -> bool {

@@ -6,10 +6,10 @@ use std::{
 };
 
 use ppsw_control::sync::MutexExt as _;
-use ppsw_lists::{Notice, failed_members};
+use ppsw_lists::{Notice, failed_members, is_from_mail_system};
 use ppsw_manage::count_bounces;
 
-use super::{DONE, Job};
+use super::{Job, discarded, done};
 use crate::client::envelope::RecipientResult;
 
 /// Bounces that are not counted yet.
@@ -38,16 +38,21 @@ impl Job<'_> {
     pub(super) async fn bounced(&mut self, member: &str) -> Result<RecipientResult, String> {
         let (program, list) = (self.program, self.list.name);
         let member = member.to_owned();
+        if !is_from_mail_system(&self.message.envelope.sender) && !self.is_automatic() {
+            // Some mail programs send a person's reply to the return path.
+            return self.pass_to_managers().await;
+        }
         let failed = self.head.parse(move |head| failed_members(&member, head)).await;
         if failed.is_empty() {
-            return DONE;
+            return Ok(discarded("it reports no failure of a member's address"));
         }
+        let counted = done(format!("counted as a bounce of {}", failed.join(", ")));
         program.bounces.add(list, failed);
         let _turn = program.bounces.writing.lock().await;
         let members = program.bounces.take(list);
         // Empty: another bounce was written together with this one.
         if members.is_empty() {
-            return DONE;
+            return Ok(counted);
         }
         let (site, name, failed) = (program.parts.site.clone(), list.to_owned(), members.clone());
         let count = async move { count_bounces(&site, &name, &failed).await };
@@ -60,14 +65,14 @@ impl Job<'_> {
         };
         if !suspended.is_empty() {
             let text = format!(
-                "Delivery to these members has been disabled, because their mail keeps bouncing:\n\n{}\n\nTo enable it again, \
-                 add them back as members.",
+                "Delivery to these members has been suspended, because their mail keeps bouncing:\n\n{}\n\nYou can resume \
+                 it on the list's page Members, or by adding them again.",
                 suspended.join(", ")
             );
             let owner = self.list.other("owner");
-            self.send(&Notice::note(&self.list, &owner, "members disabled by bounces", &text))
+            self.send(&Notice::note(&self.list, &owner, "members suspended by bounces", &text))
                 .await?;
         }
-        DONE
+        Ok(counted)
     }
 }

@@ -28,6 +28,11 @@ fn holder(message: &QueuedMessage) -> Option<(List<'_>, &str)> {
     Some((List { name, domain }, why))
 }
 
+/// Returns the patterns for the recipients of held posts and of held requests to subscribe.
+pub(super) fn held_recipients(list: &List<'_>) -> [String; 2] {
+    [list.other("outgoing"), list.other("confirm+*")]
+}
+
 /// Whether a message waits for a moderator or a confirmation, and not for an operator.
 pub(crate) fn is_held_by_list(message: &QueuedMessage) -> bool {
     holder(message).is_some()
@@ -40,7 +45,7 @@ impl Job<'_> {
         let key =
             self.parts().site.keys.truncated_mac(MODERATE, &format!("{} {number}", self.list.name));
         let key = key.ok_or("this node has not loaded the cluster's secrets yet")?;
-        Ok(self.list.other(&format!("moderate+{number}.{key}")))
+        Ok(self.parts().reply_address(&self.list, &format!("moderate+{number}.{key}")))
     }
 
     /// Returns the message that a key is about. `None`: the key is not ours.
@@ -74,7 +79,7 @@ impl ListDeps {
         };
         let reason = format!("{done} by a moderator of {}", list.address());
         let wanted = Wanted { verb, by: format!("moderator {by}"), reason };
-        for recipient in [list.other("outgoing"), list.other("confirm+*")] {
+        for recipient in held_recipients(list) {
             if self.plane.decide(id.to_string(), recipient, &wanted).await? {
                 return Ok(true);
             }
@@ -88,7 +93,7 @@ impl ListDeps {
         replica: &Arc<Replica>,
         message: &QueuedMessage,
         verb: &Verb,
-    ) -> Result<Option<Created>, String> {
+    ) -> Result<Option<Vec<Created>>, String> {
         let Some((list, why)) = holder(message) else { return Ok(None) };
         let head = Head::read(replica, message).await.map_err(|error| error.to_string())?;
         let post = head.received().await;
@@ -98,8 +103,10 @@ impl ListDeps {
         let to = author.unwrap_or(&message.envelope.sender);
         let notice = match verb {
             Verb::Reject { explanation } => Notice::rejected(&list, to, &post.subject, explanation),
+            // Most posts that expire are spam with a forged author.
+            _ if !self.may_reply_to(&AddrSpec::new(to).key()).await => return Ok(Some(Vec::new())),
             _ => Notice::expired(&list, to, &post.subject, why),
         };
-        self.write(replica, &list, &notice).await.map(Some)
+        Ok(Some(vec![self.write(replica, &list, &notice).await?]))
     }
 }

@@ -9,7 +9,10 @@ mod bounces;
 mod content;
 pub(crate) mod expiry;
 mod held;
+mod limits;
+mod moderators;
 mod post;
+mod subscribe;
 
 use std::{
     sync::{Arc, OnceLock},
@@ -17,14 +20,18 @@ use std::{
 };
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use ppsw_control::{Plane, Verb};
 use ppsw_lists::{
-    Join, List, Notice, PROTOCOL, Purpose, Received, Settings, Writer, judge_envelope,
-    personal_fields, purpose,
+    Join, List, Notice, PROTOCOL, Purpose, Received, SUMMARY_LEVEL, Settings, Writer, is_banned,
+    judge_envelope, personal_fields, purpose, short_reply_address, with_full_name,
 };
-use ppsw_mail::{AddrSpec, message::local_origin};
+use ppsw_mail::{
+    AddrSpec,
+    message::{HeaderBuilder, local_origin},
+};
 use ppsw_manage::{Decision, Site};
-use ppsw_policy::{Configuration, dns::Dns, retry::Cause, tables::canonical_address};
+use ppsw_policy::{Configuration, dns::Dns, rate::Rates, retry::Cause, tables::canonical_address};
 use ppsw_spool::{
     env::{Clock, SystemClock, UnixMs},
     queue::{
@@ -35,9 +42,12 @@ use ppsw_spool::{
 use tokio::sync::watch;
 
 use crate::{
-    auth::sign,
+    auth::{provenance::kind_of, sign},
     client::{envelope::RecipientResult, traits::Whole},
-    deliver::traits::{ListProgram, Processed},
+    deliver::{
+        own_mail::OwnMail,
+        traits::{ListProgram, Processed},
+    },
 };
 use bounces::Bounces;
 use content::{Head, derive};
@@ -50,6 +60,8 @@ const RETRY_MAX: Duration = Duration::from_secs(600);
 /// Message age up to which the shorter delay applies.
 const SOON_MAX: Duration = Duration::from_secs(24 * 3_600);
 
+const TOO_MANY_REPLIES: &str = "its sender has had too many automatic replies today";
+
 /// The dependencies of the list program.
 pub(crate) struct ListDeps {
     pub(crate) plane: Plane,
@@ -61,6 +73,8 @@ pub(crate) struct ListDeps {
     /// Keys that sign mail.
     pub(crate) keys: sign::Keys,
     pub(crate) host_name: String,
+    pub(crate) rates: Arc<Rates>,
+    pub(crate) own_mail: OwnMail,
 }
 
 /// The list program. Until its node has started, messages wait. Clones share it.
@@ -77,6 +91,8 @@ struct Job<'a> {
     program: &'a Program,
     configuration: Arc<Configuration>,
     list: List<'a>,
+    /// The address of the list to which the message has come.
+    address: &'a str,
     replica: &'a Arc<Replica>,
     message: &'a QueuedMessage,
     head: Head,
@@ -124,6 +140,11 @@ impl ListProgram for Lists {
         let configuration = program.parts.configuration.borrow().clone();
         let address = canonical_address(address);
         let (local, domain) = AddrSpec::new(&address).parts_or("");
+        let tables = configuration.tables().names();
+        let lists =
+            tables.filter_map(|table| table.strip_prefix("lists/")?.strip_suffix("/members"));
+        let full = with_full_name(local, lists);
+        let local = full.as_deref().unwrap_or(local);
         let exists = |name: &str| configuration.tables().has(&format!("lists/{name}/members"));
         let Some((name, purpose)) = purpose(local, exists) else {
             return Processed::from(RecipientResult::Failed(format!(
@@ -132,7 +153,10 @@ impl ListProgram for Lists {
         };
         let name = name.to_ascii_lowercase();
         let list = List { name: &name, domain };
-        if let Purpose::Post = purpose {
+        // A banned sender gets no bounce, whatever the size of the post.
+        if purpose == Purpose::Post
+            && !is_banned(configuration.tables(), &list, &message.envelope.sender)
+        {
             let settings = Settings::of(configuration.tables(), &list);
             let verdict = judge_envelope(&list, &settings, &message.envelope.sender, message.size);
             if let Some(answer) = verdict.as_ref().and_then(post::refusal) {
@@ -148,7 +172,9 @@ impl ListProgram for Lists {
         received.is_spam |= filters >= Some(FilterVerdict::Spam);
         let received = Arc::new(received);
         let (configuration, made) = (Arc::clone(&configuration), Vec::new());
-        let mut job = Job { program, configuration, list, replica, message, head, received, made };
+        let address = &*address;
+        let mut job =
+            Job { program, configuration, list, address, replica, message, head, received, made };
         let answer = match purpose {
             Purpose::Post => job.post().await,
             Purpose::Request => job.request().await,
@@ -170,7 +196,7 @@ impl ListProgram for Lists {
         replica: &Arc<Replica>,
         message: &QueuedMessage,
         verb: &Verb,
-    ) -> Result<Option<Created>, String> {
+    ) -> Result<Option<Vec<Created>>, String> {
         if !matches!(verb, Verb::Reject { .. } | Verb::Expire) || !is_held_by_list(message) {
             return Ok(None);
         }
@@ -199,6 +225,14 @@ impl ListDeps {
         Some(join.url(url, &join.sign(&self.site.keys, self.clock.now().0)?))
     }
 
+    /// Returns the address at which a list takes the reply to a notice.
+    fn reply_address(&self, list: &List<'_>, ending: &str) -> String {
+        match self.plane.supports(SUMMARY_LEVEL) {
+            true => short_reply_address(list, ending),
+            false => list.other(ending),
+        }
+    }
+
     fn origin(&self) -> Origin {
         Origin { protocol: PROTOCOL.into(), ..local_origin(&self.host_name) }
     }
@@ -215,10 +249,20 @@ impl ListDeps {
         notice: &Notice,
     ) -> Result<Created, String> {
         let id = self.new_id()?;
-        let writer = Writer { host_name: &self.host_name, id, now: self.clock.now() };
+        let (envelope, content) = self.message(list, notice, id, self.clock.now());
+        derive(replica, id, envelope, &mut Whole(Some(content))).await
+    }
+
+    fn message(
+        &self,
+        list: &List<'_>,
+        notice: &Notice,
+        id: MessageId,
+        now: UnixMs,
+    ) -> (Envelope, Bytes) {
+        let writer = Writer { host_name: &self.host_name, id, now };
         let (envelope, content) = notice.to_message(list, &writer);
-        let envelope = Envelope { origin: self.origin(), ..envelope };
-        derive(replica, id, envelope, &mut Whole(Some(content.into()))).await
+        (Envelope { origin: self.origin(), ..envelope }, content.into())
     }
 }
 
@@ -233,11 +277,41 @@ fn later(message: &QueuedMessage, now: UnixMs, text: String) -> RecipientResult 
     RecipientResult::Suspended { text, until: now.plus(wait) }
 }
 
-const DONE: Result<RecipientResult, String> = Ok(RecipientResult::Delivered(String::new()));
+/// Ends the delivery to a list's address. The mail log shows the text, which says what the list has done.
+fn done(text: impl Into<String>) -> RecipientResult {
+    RecipientResult::Delivered(text.into())
+}
+
+fn discarded(why: &str) -> RecipientResult {
+    done(format!("discarded: {why}"))
+}
 
 impl Job<'_> {
     fn parts(&self) -> &ListDeps {
         &self.program.parts
+    }
+
+    /// Checks if the list itself has queued the message for this address. The post of another list can
+    /// come here too, as to a member.
+    fn is_own(&self) -> bool {
+        let envelope = &self.message.envelope;
+        let is_here = |first: &Recipient| AddrSpec::new(&first.address).is_same(self.address);
+        kind_of(envelope) == SenderKind::ListPost
+            && envelope.recipients.first().is_some_and(is_here)
+    }
+
+    /// Queues a message without a body for another address of the list. It comes back to this program.
+    async fn queue_own(
+        &mut self,
+        envelope: Envelope,
+        from: &str,
+        subject: &str,
+    ) -> Result<MessageId, String> {
+        let id = self.parts().new_id()?;
+        let content =
+            HeaderBuilder::default().field("From", from).text("Subject", subject).body("");
+        self.made.push(derive(self.replica, id, envelope, &mut Whole(Some(content.into()))).await?);
+        Ok(id)
     }
 
     /// Returns the envelope with which this message goes on to another address of the list.
@@ -265,5 +339,28 @@ impl Job<'_> {
         let created = self.parts().write(self.replica, &self.list, notice).await?;
         self.made.push(created);
         Ok(())
+    }
+
+    /// Counts an automatic reply to an address that anybody could have written.
+    async fn may_reply_to(&self, to: &str) -> bool {
+        let parts = self.parts();
+        parts.is_repeated(self.message.id, self.address).await || parts.may_reply_to(to).await
+    }
+
+    /// Sends an automatic reply, unless its recipient has had too many.
+    async fn reply(&mut self, notice: &Notice) -> Result<RecipientResult, String> {
+        if !self.may_reply_to(&notice.to).await {
+            return Ok(discarded(TOO_MANY_REPLIES));
+        }
+        self.send(notice).await?;
+        Ok(done("answered"))
+    }
+
+    /// Refuses a command. The bounce is an automatic reply, too.
+    async fn refuse(&self, text: &str) -> RecipientResult {
+        match self.may_reply_to(&AddrSpec::new(&self.message.envelope.sender).key()).await {
+            true => RecipientResult::Failed(text.to_owned()),
+            false => discarded(TOO_MANY_REPLIES),
+        }
     }
 }

@@ -3,14 +3,17 @@
 use std::sync::Arc;
 
 use ppsw_control::HOLD_LEVEL;
-use ppsw_lists::{Author, Composed, List, Notice, Post, Settings, Verdict, compose, judge};
+use ppsw_lists::{
+    Author, Composed, List, Notice, Post, Settings, Verdict, compose, judge, personal_fields,
+};
 use ppsw_mail::message::{Authors, header_and_body};
 use ppsw_policy::tables::canonical;
-use ppsw_spool::queue::{AuthResult, Envelope, MessageId, Provenance};
+use ppsw_spool::queue::{Envelope, MessageId, Provenance};
 
 use super::{
-    DONE, Job, author,
+    Job, author,
     content::{Copy, derive},
+    discarded, done,
     held::quarantine,
 };
 use crate::{
@@ -25,9 +28,7 @@ use crate::{
 pub(super) fn refusal(verdict: &Verdict) -> Option<RecipientResult> {
     match verdict {
         Verdict::Refuse(why) => Some(RecipientResult::Failed(why.clone())),
-        Verdict::Discard => {
-            Some(RecipientResult::Delivered("discarded: it is an automatic reply".to_owned()))
-        }
+        Verdict::Discard(why) => Some(discarded(why)),
         Verdict::Distribute | Verdict::Moderate(_) | Verdict::Confirm(_) => None,
     }
 }
@@ -52,25 +53,29 @@ impl Job<'_> {
             return Err("held messages need a newer ppswd on every node".to_owned());
         }
         let provenance = self.provenance().await;
-        let author = self.author(&settings, &provenance).await;
-        let mut composed = self.compose(settings, author).await;
+        let mut composed = self.compose(settings.clone(), Author::Kept).await;
         if composed.body_start == self.head.bytes.len() && !self.head.is_whole() {
             let text = "5.3.4 the header is too long, or no empty line separates it from the body";
             return Ok(RecipientResult::Failed(text.to_owned()));
         }
-        if author == Author::Kept {
-            self.sign(&mut composed, &provenance).await?;
+        match Box::pin(self.author(&settings, &provenance, &composed)).await? {
+            Author::Kept => self.sign(&mut composed, &provenance).await?,
+            Author::List => composed = self.compose(settings, Author::List).await,
         }
         let id = self.parts().new_id()?;
         if let Some(why) = &why {
             self.ask_about(id, &verdict, why).await?;
         }
+        let text = match &why {
+            Some(why) => format!("held for approval as {id}, because {why}"),
+            None => format!("queued for the members as {id}"),
+        };
         // A footer or description may add 8-bit characters.
         let quarantine = why.map(|why| quarantine(&self.list, &why));
         let envelope = Envelope { eight_bit: true, quarantine, ..self.envelope_to("outgoing") };
         let mut copy = Copy::new(self.replica, self.message, &composed);
         self.made.push(derive(self.replica, id, envelope, &mut copy).await?);
-        DONE
+        Ok(done(text))
     }
 
     /// Asks the moderators or the author whether the held copy should go out.
@@ -80,19 +85,15 @@ impl Job<'_> {
         verdict: &Verdict,
         why: &str,
     ) -> Result<(), String> {
-        let decide = self.decision_address(copy)?;
-        let notice = match (verdict, self.received.authors.first()) {
-            (Verdict::Confirm(members), Some(author)) => {
-                Notice::large(&self.list, author, *members, &self.received, decide)
-            }
-            _ => {
-                let url = &self.parts().site.settings.url;
-                let page = format!("{url}/manage/lists/{}/held", self.list.name);
-                let page = Some(page.as_str()).filter(|_| !url.is_empty());
-                Notice::held(&self.list, &self.received, why, decide, page)
-            }
-        };
-        self.send(&notice).await
+        if let (Verdict::Confirm(members), Some(author)) = (verdict, self.received.authors.first())
+            && !self.is_automatic()
+            && self.may_reply_to(author).await
+        {
+            let decide = self.decision_address(copy)?;
+            let notice = Notice::large(&self.list, author, *members, &self.received, decide);
+            return self.send(&notice).await;
+        }
+        self.tell_moderators(copy, why).await
     }
 
     async fn provenance(&self) -> Provenance {
@@ -104,48 +105,81 @@ impl Job<'_> {
         Box::pin(inferred(&self.configuration, envelope, authors)).await
     }
 
-    /// Decides whose address is in `From` of the members' copy.
-    async fn author(&self, settings: &Settings, provenance: &Provenance) -> Author {
+    /// Decides whose address is in `From` of the members' copy. `kept` is the copy with the author's.
+    async fn author(
+        &self,
+        settings: &Settings,
+        provenance: &Provenance,
+        kept: &Composed,
+    ) -> Result<Author, String> {
         let (dns, ring) = (&*self.parts().dns, self.parts().keys.current().await);
-        let is_proven = provenance.signs
-            || provenance
-                .authentication
-                .as_ref()
-                .is_some_and(|found| found.dmarc == AuthResult::Pass);
+        let is_proven = author::is_proven(provenance);
         // The list's DKIM signature must not vouch for an unauthenticated author in our domains.
         let signer = ring.of(self.list.domain).first().filter(|_| !is_proven);
         let authors = self.head.parse(|head| Authors::of(header_and_body(head).0)).await;
         if authors.addresses().is_empty() && (settings.changes_messages() || signer.is_some()) {
-            return Author::List;
+            return Ok(Author::List);
         }
+        let mut strict = Vec::new();
         for domain in authors.domains() {
-            let domain = canonical(domain);
-            let is_rewritten = match signer {
-                Some(key) if author::is_vouched_for(dns, &domain, &key.domain).await => true,
-                _ => settings.changes_messages() && author::forbids_changes(dns, &domain).await,
-            };
-            if is_rewritten {
-                return Author::List;
+            let domain = canonical(domain).into_owned();
+            if let Some(key) = signer
+                && author::is_vouched_for(dns, &domain, &key.domain).await
+            {
+                return Ok(Author::List);
+            }
+            if author::forbids_changes(dns, &domain).await {
+                strict.push(domain);
             }
         }
-        Author::Kept
+        if strict.is_empty() {
+            return Ok(Author::Kept);
+        }
+        if settings.changes_messages() {
+            return Ok(Author::List);
+        }
+        // The author's SPF never covers a list, and a signature may cover fields that the list adds.
+        let added = personal_fields(&self.list, Some("https://list.invalid/"));
+        let (mut copy, now) =
+            (Copy::new(self.replica, self.message, kept), self.parts().clock.now());
+        let signers =
+            author::valid_signers(&self.parts().dns, &mut copy, &added, strict.clone(), now);
+        let mut confirmed = signers.await.map_err(|error| error.to_string())?;
+        let own = self.signing_domain(provenance).and_then(|domain| ring.of(domain).first());
+        confirmed.extend(own.map(|key| key.domain.to_string()));
+        confirmed.extend(is_proven.then(|| self.list.domain.to_owned()));
+        for domain in &strict {
+            if !author::passes(dns, domain, &confirmed).await {
+                return Ok(Author::List);
+            }
+        }
+        Ok(Author::Kept)
+    }
+
+    fn signing_domain<'a>(&self, provenance: &'a Provenance) -> Option<&'a str> {
+        signing_domain(provenance).filter(|own| self.configuration.signs_for(own))
     }
 
     async fn compose(&self, settings: Settings, author: Author) -> Composed {
         let (name, domain) = (self.list.name.to_owned(), self.list.domain.to_owned());
         let (id, eight_bit) = (self.message.id.to_string(), self.message.envelope.eight_bit);
-        let received = Arc::clone(&self.received);
+        let (received, sender) = (Arc::clone(&self.received), self.message.envelope.sender.clone());
         let work = move |head: &[u8]| {
             let list = List { name: &name, domain: &domain };
-            compose(Post { head, eight_bit, id: &id }, &received, &list, &settings, author)
+            compose(
+                Post { head, eight_bit, id: &id, sender: &sender },
+                &received,
+                &list,
+                &settings,
+                author,
+            )
         };
         self.head.parse(work).await
     }
 
     /// Signs a copy for its author, if this cluster would do so without the list. Otherwise it could fail DMARC.
     async fn sign(&self, composed: &mut Composed, provenance: &Provenance) -> Result<(), String> {
-        let domain = signing_domain(provenance).filter(|own| self.configuration.signs_for(own));
-        let Some(domain) = domain else { return Ok(()) };
+        let Some(domain) = self.signing_domain(provenance) else { return Ok(()) };
         let (ring, now) = (self.parts().keys.current().await, self.parts().clock.now());
         let mut copy = Copy::new(self.replica, self.message, composed);
         let signature = sign(&ring, Signer::Dkim(domain), &mut copy, Form::default(), now).await;

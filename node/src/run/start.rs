@@ -411,6 +411,8 @@ impl Node<'_> {
             spool: self.plane.spool(),
             keys,
             host_name: self.name(),
+            rates: Arc::clone(&front.eval_context.rates),
+            own_mail: self.own_mail(),
         });
         Ok(pages.router)
     }

@@ -49,7 +49,7 @@ pub fn text(content: &[u8]) -> Result<Cow<'_, str>, NoText> {
 /// Invisible characters, which often come along when text is copied from a web page or a mail. An
 /// address that contains one would be a different address. IDNA also removes them from domain names
 /// (UTS 46).
-pub fn is_invisible(c: char) -> bool {
+pub(crate) fn is_invisible(c: char) -> bool {
     matches!(c, '\u{ad}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{2060}' | '\u{feff}')
         || ('\u{202a}'..='\u{202e}').contains(&c)
         || ('\u{2066}'..='\u{2069}').contains(&c)

@@ -133,6 +133,13 @@ impl Address {
         self.ancestors().any(|ancestor| ancestor.key == key)
     }
 
+    /// Whether an address with another local part has led to this one.
+    pub(super) fn has_changed_local_part(&self) -> bool {
+        self.ancestors().any(|ancestor| {
+            !AddrSpec::new(&ancestor.text).local().eq_ignore_ascii_case(&self.local)
+        })
+    }
+
     /// The addresses between the recipient and this one, recipient first. Empty if no router
     /// changed the address.
     pub(super) fn parents(&self) -> Vec<String> {

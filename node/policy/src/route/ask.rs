@@ -1,6 +1,6 @@
 //! Asks a single router about an address.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, collections::HashSet};
 
 use ppsw_mail::AddrSpec;
 use ppsw_spool::queue::SenderKind;
@@ -100,7 +100,8 @@ impl AddressResolver<'_> {
                     // An external list program hands its posts back by SMTP.
                     _ => self.routes.definitions.is_for_programs(view.context.personality),
                 };
-                is_approved == *wanted
+                // Approval is for one list. The managers of another can make any address a member.
+                (is_approved && !view.address.has_changed_local_part()) == *wanted
             }
             Precondition::Fraction(of) => {
                 view.context.id.is_some_and(|id| super::resolver::sample(id, *of))
@@ -204,12 +205,12 @@ impl AddressResolver<'_> {
         taken: &[usize],
         data: &[Cow<'_, str>],
     ) -> Outcome {
-        let Action::Redirect { allow_fail, check_ancestor, .. } = router.action else {
+        let Action::Redirect { ref to, allow_fail, check_ancestor, .. } = router.action else {
             return declines("it is not a redirection");
         };
         let (name, routers) = (&router.name, &self.routes.routing.routers);
         let from = view.address.ancestor(taken);
-        let mut children = Vec::new();
+        let (mut children, mut members) = (Vec::new(), HashSet::new());
         for item in data.iter().flat_map(|text| redirect::items(text)) {
             let text = match item {
                 Item::Address(text) => text,
@@ -225,6 +226,10 @@ impl AddressResolver<'_> {
                 return Outcome::Defer(format!("{text:?} in the data of router {name}"));
             };
             let child = self.rewritten(child);
+            // Two spellings of a member are one entry of the table.
+            if matches!(to, To::Lines(_)) && !members.insert(child.key()) {
+                continue;
+            }
             let child = if check_ancestor && view.address.has_ancestor(&child) {
                 view.address.again(None)
             } else {

@@ -23,6 +23,7 @@ use crate::{
         template::{Facts, Placeholder, Template},
     },
     limits::CONFIGURATION_ERRORS_MAX,
+    lists::{SETTINGS, Settings, ban},
     tables::{
         TableError, Tables,
         line::{looks_like_net, net},
@@ -97,7 +98,34 @@ impl Routes<'_> {
         found
     }
 
+    /// Checks the settings or the bans of a list. Returns false for any other table.
+    fn list_faults(&self, table: &str, faults: &mut Faults) -> bool {
+        let tables = &self.definitions.tables;
+        match table.strip_prefix("lists/").and_then(|rest| rest.split_once('/')) {
+            Some((_, SETTINGS)) => {
+                for invalid in Settings::invalid(tables, table) {
+                    faults.add(invalid.line, invalid.to_string());
+                }
+            }
+            Some((_, "bans")) => {
+                for (text, line) in tables.numbered_lines(table) {
+                    if ban(text).is_none() {
+                        faults.add(
+                            line,
+                            format!("expected one address or domain, but found {text:?}"),
+                        );
+                    }
+                }
+            }
+            _ => return false,
+        }
+        true
+    }
+
     fn table_faults(&self, table: &str, faults: &mut Faults) {
+        if self.list_faults(table, faults) {
+            return;
+        }
         for (line, what) in self.definitions.tables.doubts(table) {
             faults.add(*line, what.clone());
         }
@@ -382,6 +410,12 @@ transports { smtp "smtp" port=25; }
             ),
             // The router of this table has `allow-fail`.
             ("users/people", "gone :fail: moved\nann a@x b@x\n", &["users/people:2: \"a@x b@x\""]),
+            (
+                "lists/p/settings",
+                "size: 1\nposting: moderatd\n",
+                &["lists/p/settings:2: posting: expected"],
+            ),
+            ("lists/p/bans", "@x.example\ntwo words\n", &["lists/p/bans:2: expected one address"]),
             ("lists/p/members", "a@x\n\na@x;b@x\n", &["lists/p/members:3: \"a@x;b@x\""]),
             (
                 "tables/routes",

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use ppsw_spool::queue::MessageId;
+use ppsw_spool::queue::{MessageId, SenderKind};
 
 use super::*;
 use crate::{
@@ -582,6 +582,27 @@ async fn routing_stops_at_an_expansion_that_must_be_recorded() {
     assert_eq!(targets[0].parents, ["both@d.example", "l-out@d.example"]);
     // An `errors-to` address that cannot be routed is not used.
     assert_eq!(routed(&c, "m-out").await, "a@w.example dns a.example:26 b.example:26");
+}
+
+#[tokio::test]
+async fn approval_is_for_one_list_and_one_copy_for_each_member() {
+    let c = configuration(
+        &format!(
+            "qualify_domain \"d.example\"\ndomains \"local\" \"d.example\"\n\
+             routers {{ {LIST} list-approved=#true\n{DNS} }}\ntransports {{ smtp \"smtp\" port=26 }}"
+        ),
+        &[("lists/l/members", "A@W.example\na@w.example\n")],
+    );
+    for (kind, ancestors, expected) in [
+        (SenderKind::ListPost, vec![], "expands to A@w.example"),
+        (SenderKind::ListPost, vec!["m-out@d.example"], "Unrouteable address"),
+        (SenderKind::Notice, vec![], "Unrouteable address"),
+    ] {
+        let context = MessageContext { kind: Some(kind), ..MessageContext::default() };
+        let asked = [QueuedRecipient { address: "l-out@d.example", ancestors }];
+        let result = shown(&route_recipients(c.routes(), &names(), &context, &asked).await[0]);
+        assert!(result.ends_with(expected), "{kind:?}: {result}");
+    }
 }
 
 #[tokio::test]

@@ -1,6 +1,6 @@
 //! Messages that lists make of other ones: none is lost or made twice, whatever its size.
 
-use std::{fs, io::Write as _, net::TcpListener};
+use std::{fs, net::TcpListener};
 
 use ppsw_tests::{
     client::send_message,
@@ -8,9 +8,7 @@ use ppsw_tests::{
     wait_for,
 };
 
-use super::{AUTHOR, address, arrived, field, send, write_list};
-
-const MANAGER: &str = "spqr5@hermes.cam.ac.uk";
+use super::{AUTHOR, MANAGER, add_records, address, append, arrived, field, send, write_list};
 
 /// Returns numbered lines, so that a missing or repeated piece shows.
 fn text(bytes: usize) -> String {
@@ -20,22 +18,6 @@ fn text(bytes: usize) -> String {
 fn post(cluster: &Cluster, to: &[&str], subject: &str, text: &str) {
     let content = format!("From: {AUTHOR}\r\nSubject: {subject}\r\n\r\n{text}");
     send_message(cluster.node(1).smart, AUTHOR, to, content.as_bytes()).unwrap();
-}
-
-fn append(cluster: &Cluster, path: &str, text: &str) {
-    let mut file = fs::OpenOptions::new().append(true).open(cluster.dir().join(path)).unwrap();
-    file.write_all(text.as_bytes()).unwrap();
-}
-
-/// Adds records to `example.org`, and waits until the DNS server has loaded them.
-fn add_records(cluster: &Cluster, records: &str) {
-    append(cluster, "dns/example.org.zone", &format!("{records}*.loaded A 127.66.7.2\n"));
-    // Each question is about a new name, because nodes remember that a name does not exist.
-    let mut number = 0;
-    wait_for("the new records", PATIENCE, || {
-        number += 1;
-        (cluster.ctl(&["route", &format!("a@n{number}.loaded.example.org")]).0 == 0).then_some(())
-    });
 }
 
 fn wait_empty(cluster: &Cluster) {

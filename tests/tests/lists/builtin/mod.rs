@@ -1,8 +1,9 @@
 //! Mailing lists of the node itself: who may post, moderation, subscriptions and bounces.
 
 mod copies;
+mod strangers;
 
-use std::{collections::BTreeMap, fs, time::Duration};
+use std::{collections::BTreeMap, fs, io::Write as _, time::Duration};
 
 use ppsw_tests::{
     client::send_message,
@@ -12,6 +13,23 @@ use ppsw_tests::{
 };
 
 const AUTHOR: &str = "author@example.org";
+const MANAGER: &str = "spqr5@hermes.cam.ac.uk";
+
+fn append(cluster: &Cluster, path: &str, text: &str) {
+    let mut file = fs::OpenOptions::new().append(true).open(cluster.dir().join(path)).unwrap();
+    file.write_all(text.as_bytes()).unwrap();
+}
+
+/// Adds records to `example.org`, and waits until the DNS server has loaded them.
+fn add_records(cluster: &Cluster, records: &str) {
+    append(cluster, "dns/example.org.zone", &format!("{records}*.loaded A 127.66.7.2\n"));
+    // Each question is about a new name, because nodes remember that a name does not exist.
+    let mut number = 0;
+    wait_for("the new records", PATIENCE, || {
+        number += 1;
+        (cluster.ctl(&["route", &format!("a@n{number}.loaded.example.org")]).0 == 0).then_some(())
+    });
+}
 
 /// Writes the tables of a list.
 fn write_list(cluster: &Cluster, list: &str, members: &[String], settings: &str) {

@@ -3,6 +3,7 @@
 use kdl::KdlNode;
 use miette::SourceSpan;
 
+pub(super) use crate::lists::TRANSPORT;
 use crate::{
     language::{
         compiler::Compiler,
@@ -11,11 +12,9 @@ use crate::{
         source::{Setting, place},
         template::{Scope, Template},
     },
+    lists::SHORT_NAME_PREFIX,
     route::router::{Action, Affix, Precondition, Prefix, Router, Suffix, To},
 };
-
-/// Name of the transport that gives messages to the node's own list program.
-pub(super) const TRANSPORT: &str = "lists";
 
 const MEMBERS: &str = "lists/{local_part}/members";
 const MODERATORS: &str = "lists/{local_part}/moderators";
@@ -100,7 +99,13 @@ impl Builder<'_, '_> {
             let exists = Precondition::HasTable { negated: false, name: self.template(MEMBERS)? };
             router.conditions.push((exists, format!("has-table={MEMBERS:?}").into()));
         }
-        Some(vec![members, moderators, owner, managers, commands, verify, posts])
+
+        // Only the list program can tell which list a short name stands for.
+        let mut replies = self.router("_replies", self.program());
+        let prefixes = vec![Prefix::parse(SHORT_NAME_PREFIX)];
+        replies.affix = Some(Affix { prefixes, ..with_suffixes(&["-confirm+*", "-moderate+*"]) });
+
+        Some(vec![members, moderators, owner, managers, commands, verify, posts, replies])
     }
 
     /// Builds a router that replaces an address, once, by the lines of a table.

@@ -5,10 +5,10 @@
 
 use std::fmt::Write as _;
 
-use ppsw_policy::files::is_invisible;
+use crate::files::is_invisible;
 
 /// Escapes only the characters that a table would drop or misread.
-pub(crate) fn escaped(text: &str) -> String {
+pub(super) fn escaped(text: &str) -> String {
     let mut value = String::with_capacity(text.len());
     for (at, c) in text.char_indices() {
         let (before, after) = (&text[..at], &text[at + c.len_utf8()..]);
@@ -34,7 +34,7 @@ pub(crate) fn escaped(text: &str) -> String {
     value
 }
 
-pub(crate) fn unescaped(mut value: &str) -> String {
+pub(super) fn unescaped(mut value: &str) -> String {
     let mut text = String::with_capacity(value.len());
     while let Some((before, after)) = value.split_once('\\') {
         let (c, rest) = escape(after).unwrap_or(('\\', after));

@@ -1,11 +1,10 @@
 //! The settings of a list, in its table `settings`: one `key: value` on each line.
 
-use ppsw_policy::tables::Tables;
-
-use crate::{
+use super::{
     List,
     escape::{escaped, unescaped},
 };
+use crate::tables::Tables;
 
 /// The table with the settings of a list.
 pub const SETTINGS: &str = "settings";
@@ -57,7 +56,7 @@ impl Subscription {
 const SIZE_KIB: u64 = 10 << 10;
 
 /// Largest limit that managers can set.
-pub(crate) const SIZE_KIB_MAX: u64 = 50 << 10;
+const SIZE_KIB_MAX: u64 = 50 << 10;
 
 /// Longest text of a setting.
 const TEXT_BYTES_MAX: usize = 2_000;
@@ -67,7 +66,7 @@ const DESCRIPTION_CHARS_MAX: usize = 200;
 const PREFIX_CHARS_MAX: usize = 60;
 
 /// Longest line of a footer (RFC 5322 §2.1.1).
-pub(crate) const FOOTER_LINE_BYTES_MAX: usize = 998;
+const FOOTER_LINE_BYTES_MAX: usize = 998;
 
 const KEYS: [&str; 9] = [
     "posting",
@@ -94,6 +93,9 @@ pub enum SettingError {
     TooLong { max: usize, found: usize, unit: &'static str },
     #[error("expected one line of text, but found the control character {0:?}; remove it")]
     NotOneLine(char),
+    /// The line is no entry of a table.
+    #[error("{0}")]
+    Syntax(String),
 }
 
 /// An entry of the table `settings` that cannot be read.
@@ -144,8 +146,10 @@ impl Default for Settings {
 impl Settings {
     pub const REPLIES: [(bool, &str, &str); 2] =
         [(false, "author", "The author"), (true, "list", "The list")];
-    pub const AUTOMATIC: [(bool, &str, &str); 2] =
-        [(true, "hold", "Hold them for a moderator"), (false, "allow", "Treat them like other posts")];
+    pub const AUTOMATIC: [(bool, &str, &str); 2] = [
+        (true, "hold", "Hold them for a moderator"),
+        (false, "allow", "Treat them like other posts"),
+    ];
     pub const NOTICES: [(bool, &str, &str); 2] = [
         (true, "batched", "An hourly summary when many posts are held"),
         (false, "each", "One notification for each held post"),
@@ -176,7 +180,18 @@ impl Settings {
                 invalid.push(InvalidSetting { key: key.to_owned(), line, error });
             }
         }
+        invalid.extend(tables.doubts(table).iter().map(|(line, what)| InvalidSetting {
+            key: format!("line {line}"),
+            line: *line,
+            error: SettingError::Syntax(what.clone()),
+        }));
         (settings, invalid)
+    }
+
+    /// Checks if the list changes the body or subject, which breaks the author's DKIM signatures.
+    #[must_use]
+    pub const fn changes_messages(&self) -> bool {
+        !self.prefix.is_empty() || !self.footer.is_empty()
     }
 
     /// Changes one setting to a text that somebody has typed.

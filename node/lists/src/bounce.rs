@@ -1,0 +1,224 @@
+//! Tells reports of failed deliveries from the other mail that comes to a return path, such as
+//! out-of-office replies and warnings of delay.
+
+use ppsw_mail::{
+    AddrSpec,
+    message::{Authors, delivery_status, field_texts, first_text, header_and_body},
+};
+
+use crate::automatic::has_responder_prefix;
+
+/// Members that one bounce can name: all recipients of a transaction.
+const FAILED_MAX: usize = 100;
+
+/// Lines of a report in free text that are searched.
+const LINES_MAX: usize = 200;
+
+/// Local parts from which mail servers write, without punctuation.
+const MAIL_SYSTEMS: [&str; 5] =
+    ["mailerdaemon", "maildaemon", "postmaster", "mdaemon", "maildelivery"];
+
+/// Signs of a warning in a subject, and in a text.
+const DELAY_TITLES: [&str; 4] = ["warning", "delay", "deferred", "still being"];
+const DELAY_PHRASES: [&str; 9] = [
+    "warning only",
+    "only a warning",
+    "not yet been delivered",
+    "not been delivered yet",
+    "has been delayed",
+    "will be retried",
+    "will retry",
+    "will keep trying",
+    "attempts will continue",
+];
+
+/// Signs of a failure, in a subject or a text.
+const FAILURE_PHRASES: [&str; 20] = [
+    "undeliver",
+    "unzustellbar",
+    "non remis",
+    "returned mail",
+    "failure notice",
+    "delivery fail",
+    "delivery has failed",
+    "(failure)",
+    "permanent error",
+    "permanent fatal error",
+    "failed permanently",
+    "not be delivered",
+    "n't be delivered",
+    "unable to deliver",
+    "able to deliver your message",
+    "user unknown",
+    "unknown user",
+    "no such user",
+    "does not exist",
+    "mailbox is full",
+];
+
+/// Checks if an address is one from which mail servers send their reports.
+#[must_use]
+pub fn is_from_mail_system(sender: &str) -> bool {
+    let local = AddrSpec::new(sender).local().to_ascii_lowercase().replace(['-', '_', '.'], "");
+    sender.is_empty() || MAIL_SYSTEMS.contains(&local.as_str())
+}
+
+/// Returns the members to whom a delivery has failed, according to a message from a mail server.
+/// `extra` comes from its address ([`crate::Purpose::Bounces`]). `content` may be cut anywhere in its body.
+#[must_use]
+pub fn failed_members(extra: &str, content: &[u8]) -> Vec<String> {
+    let (header, body) = header_and_body(content);
+    let reports = reported(header, body);
+    let mut failed = if reports.is_empty() {
+        let Some(named) = described(header, body) else { return Vec::new() };
+        named
+    } else {
+        let failed = reports.into_iter().filter_map(|(address, counts)| counts.then_some(address));
+        let failed: Vec<String> = failed.collect();
+        if failed.is_empty() {
+            return failed;
+        }
+        failed
+    };
+    // The report may name an address to which the member forwards.
+    if let Some((local, domain)) = extra.rsplit_once('=') {
+        return vec![normal(&format!("{local}@{domain}"))];
+    }
+    failed.truncate(FAILED_MAX);
+    failed
+}
+
+/// Reads the recipients of a delivery status notification (RFC 3464), and whether each counts as a bounce.
+fn reported(header: &[u8], body: &[u8]) -> Vec<(String, bool)> {
+    let text = delivery_status(header, body).unwrap_or_default().replace("\r\n", "\n");
+    let mut found = Vec::new();
+    for group in text.split("\n\n") {
+        let field = |name: &str| {
+            let mut lines = group.lines().filter_map(|line| line.split_once(':'));
+            lines
+                .find(|(key, _)| key.trim().eq_ignore_ascii_case(name))
+                .map(|(_, value)| value.trim())
+        };
+        let word = |name: &str| field(name).and_then(|value| value.split([' ', '\t', '(']).next());
+        let address =
+            |value: &str| normal(value.rsplit_once(';').map_or(value, |(_, address)| address));
+        let recipient = field("Original-Recipient").or_else(|| field("Final-Recipient"));
+        // A server that gives up after temporary failures reports `failed` with a status of class 4.
+        let counts = word("Action").is_some_and(|action| action.eq_ignore_ascii_case("failed"))
+            && !word("Status").is_some_and(blames_the_post);
+        found.extend(recipient.map(|recipient| (address(recipient), counts)));
+    }
+    found
+}
+
+/// Checks if a status is about the size, content or authentication of one post (RFC 3463, RFC 7372).
+/// Otherwise an author could have members suspended whose addresses work.
+fn blames_the_post(status: &str) -> bool {
+    let mut numbers = status.split('.').skip(1).map(|number| number.parse::<u16>().ok());
+    let code = numbers.next().flatten().zip(numbers.next().flatten());
+    matches!(code, Some((2, 3) | (3, 4) | (6, _) | (7, 20..=26)))
+}
+
+/// Reads a report in free text. Returns the addresses that it clearly names, or `None` if it reports
+/// no failure.
+fn described(header: &[u8], body: &[u8]) -> Option<Vec<String>> {
+    let listed = field_texts(header, "X-Failed-Recipients");
+    if !listed.is_empty() {
+        return Some(listed.iter().flat_map(|value| value.split(',')).map(normal).collect());
+    }
+    let subject = field_texts(header, "Subject").pop().unwrap_or_default().to_lowercase();
+    // The subject of the post may follow the colon.
+    let title = subject.split(':').next().unwrap_or_default();
+    let is_person = Authors::of(header).addresses().iter().any(|from| !is_from_mail_system(from));
+    if is_person || has_responder_prefix(&subject) {
+        return None;
+    }
+    let text = first_text(header, body).to_lowercase();
+    let is_own = |line: &&str| !line.starts_with("received:") && !line.starts_with("return-path:");
+    let lines: Vec<&str> = text.lines().take(LINES_MAX).map(str::trim).take_while(is_own).collect();
+    let text = lines.join(" ");
+    let says = |text: &str, phrases: &[&str]| phrases.iter().any(|phrase| text.contains(phrase));
+    let is_warning = says(title, &DELAY_TITLES) || says(&text, &DELAY_PHRASES);
+    let has_failed = says(title, &FAILURE_PHRASES) || says(&text, &FAILURE_PHRASES);
+    // qmail and Postfix begin a line with each address.
+    let named = lines.iter().filter_map(|line| line.strip_prefix('<')?.split_once(">:"));
+    (has_failed && !is_warning).then(|| named.map(|(address, _)| normal(address)).collect())
+}
+
+fn normal(address: &str) -> String {
+    AddrSpec::new(address.trim().trim_matches(['<', '>'])).key()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_failures_count_among_texts() {
+        let daemon = "From: Mailer-Daemon@x.example\r\nAuto-Submitted: auto-replied";
+        for (fields, subject, text, counts) in [
+            (daemon, "failure notice", "<anna@x.example>:\r\nNo mailbox here.", true),
+            (daemon, "Undeliverable: a warning", "Sorry.", true),
+            ("From: <>", "Your mail", "It could not be\r\ndelivered.", true),
+            ("From: a@x.example\r\nX-Failed-Recipients: anna@x.example", "", "", true),
+            (daemon, "Returned mail", "Sorry.\r\nReceived: by x\r\n\r\nIt has been delayed.", true),
+            (daemon, "Warning: could not send message", "It could not be delivered.", false),
+            (daemon, "Your mail", "It could not be delivered. We will keep trying.", false),
+            (daemon, "Delivered: undeliverable parcels", "It has arrived.", false),
+            (daemon, "Automatic reply: tea", "Parcels cannot be delivered.", false),
+            ("From: anna@x.example", "Away", "My mailbox is full.", false),
+            ("To: a@x.example", "", "", false),
+        ] {
+            let content = format!("{fields}\r\nSubject: {subject}\r\n\r\n{text}\r\n");
+            let failed = failed_members("anna=x.example", content.as_bytes());
+            assert_eq!(failed, ["anna@x.example"][..usize::from(counts)], "{content}");
+        }
+        let qmail = b"Subject: failure notice\r\n\r\n<Ben@y.example>:\r\nNo mailbox.\r\n";
+        assert_eq!(failed_members("", qmail), ["ben@y.example"]);
+        assert!(is_from_mail_system("") && is_from_mail_system("MAILER-DAEMON@x.example"));
+        assert!(!is_from_mail_system("anna@x.example"));
+    }
+
+    #[test]
+    fn reports_name_members_that_have_failed() {
+        let report = |action: &str, status: &str| {
+            format!(
+                "From: <>\r\nMIME-Version: 1.0\r\nContent-Type: multipart/report; report-type=delivery-status; boundary=x\r\n\r\n\
+                 --x\r\n\r\nsorry\r\n--x\r\nContent-Type: message/delivery-status\r\n\r\nReporting-MTA: dns; m\r\n\r\n\
+                 Final-Recipient: rfc822; Anna@X.example\r\nAction: {action}\r\nStatus: {status}\r\n\r\n\
+                 Original-Recipient: rfc822;ben@y.example\r\nFinal-Recipient: rfc822; b2@y.example\r\nAction: failed\r\n\
+                 Status: 5.1.1\r\n\r\n--x--\r\n"
+            )
+        };
+        let failed = |extra: &str, action: &str, status: &str| {
+            failed_members(extra, report(action, status).as_bytes())
+        };
+        assert_eq!(failed("", "failed", "5.1.1"), ["anna@x.example", "ben@y.example"]);
+        assert_eq!(failed("", "delayed", "4.4.1"), ["ben@y.example"]);
+        assert_eq!(failed("anna=x.example", "failed", "5.1.1"), ["anna@x.example"]);
+        assert_eq!(failed("", "failed", "4.4.7"), ["anna@x.example", "ben@y.example"]);
+        for status in ["5.7.26", "5.3.4 (too large)", "5.6.0"] {
+            assert_eq!(failed("", "failed", status), ["ben@y.example"], "{status}");
+        }
+        let late = report("delayed", "4.4.1").replace("Action: failed", "Action: delayed");
+        assert!(failed_members("anna=x.example", late.as_bytes()).is_empty());
+    }
+
+    #[test]
+    fn cut_or_enclosed_reports_name_nobody_else() {
+        let header = "Content-Type: multipart/report; boundary=x\r\n\r\n";
+        let body = "--x\r\nContent-Type: message/delivery-status\r\n\r\nReporting-MTA: dns; m\r\n\r\n\
+                    Action: failed\r\nFinal-Recipient: rfc822; anna@x.example.org\r\n\r\n--x--\r\n";
+        let complete = body.find(".org\r\n").unwrap() + 6;
+        for length in 0..=body.len() {
+            let failed = failed_members("", format!("{header}{}", &body[..length]).as_bytes());
+            assert_eq!(
+                failed,
+                ["anna@x.example.org"][..usize::from(length >= complete)],
+                "{length}"
+            );
+        }
+        let enclosed = format!("Content-Type: message/rfc822\r\n\r\n{header}{body}");
+        assert!(failed_members("", enclosed.as_bytes()).is_empty());
+    }
+}

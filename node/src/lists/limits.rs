@@ -1,0 +1,69 @@
+//! Limits on the mail that strangers can make lists send. The counters are those of `rate-over`, so
+//! all nodes share them.
+
+use std::time::Duration;
+
+use ppsw_lists::{Join, List};
+use ppsw_policy::rate::Rate;
+use ppsw_spool::{env::UnixMs, queue::MessageId};
+
+use super::ListDeps;
+
+const MINUTE: Duration = Duration::from_secs(60);
+const HOUR: Duration = Duration::from_secs(3_600);
+const DAY: Duration = Duration::from_secs(24 * 3_600);
+
+/// Automatic replies to one address on one day. The nodes of a cluster together allow a quarter more
+/// than a rate says, which makes ten.
+const REPLIES_MAX: u32 = 8;
+
+/// Notices about single held posts that the moderators of a list get in a row. Then one is allowed
+/// each hour.
+const NOTICES_MAX: u32 = 10;
+
+/// Summaries that they then get within a minute. Further ones come on the hour.
+const PROMPT_SUMMARIES_MAX: u32 = 2;
+
+impl ListDeps {
+    /// Counts an event. `burst` of them are allowed at once, and then one in each `pause`.
+    async fn allows(&self, burst: u32, pause: Duration, key: &str) -> bool {
+        let Some(rate) = Rate::new(burst, pause * burst) else { return true };
+        !self.rates.is_over(rate, &format!("\0lists {key}")).await
+    }
+
+    /// Checks if an earlier attempt has handled this message for this address. Its outcome was not
+    /// stored, so the mail that it has counted was never sent, and the limits must not apply again.
+    pub(super) async fn is_repeated(&self, id: MessageId, address: &str) -> bool {
+        !self.allows(1, HOUR, &format!("attempt {id} {address}")).await
+    }
+
+    /// Counts an automatic reply of any list.
+    pub(super) async fn may_reply_to(&self, address: &str) -> bool {
+        let day = u128::from(self.clock.now().0) / DAY.as_millis();
+        self.allows(REPLIES_MAX, DAY, &format!("reply {day} {address}")).await
+    }
+
+    /// Counts a request for confirmation. The earlier one is still valid when this refuses another.
+    pub(super) async fn may_ask(&self, Join { joins, list, address }: &Join) -> bool {
+        self.allows(1, DAY, &format!("question {joins} {list} {address}")).await
+    }
+
+    /// Counts a notice about one held message.
+    pub(super) async fn may_notify(&self, list: &List<'_>) -> bool {
+        self.allows(NOTICES_MAX, HOUR, &format!("notice {}", list.name)).await
+    }
+
+    /// Returns the time for a new summary. `None`: one that is queued will cover what is held now.
+    pub(super) async fn next_summary(&self, list: &List<'_>) -> Option<UnixMs> {
+        let (now, name) = (self.clock.now().0, list.name);
+        let end_of = |period: Duration| (now + 1).next_multiple_of(period.as_secs() * 1_000);
+        let (minute, hour) = (end_of(MINUTE), end_of(HOUR));
+        if !self.allows(1, HOUR, &format!("minute {minute} {name}")).await {
+            return None;
+        }
+        if self.allows(PROMPT_SUMMARIES_MAX, 6 * HOUR, &format!("summary {name}")).await {
+            return Some(UnixMs(minute));
+        }
+        self.allows(1, HOUR, &format!("hour {hour} {name}")).await.then_some(UnixMs(hour))
+    }
+}
