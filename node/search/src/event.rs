@@ -48,6 +48,9 @@ pub struct Event {
     pub parents: Vec<String>,
     #[serde(skip_serializing_if = "is_default")]
     pub host: String,
+    /// Only in the mail log.
+    #[serde(skip_serializing_if = "is_default")]
+    pub transport: String,
     /// Reply of the host, or the node's own reason.
     #[serde(skip_serializing_if = "is_default")]
     pub text: String,

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use ppsw_mail::message::clean;
+use ppsw_policy::lists::TRANSPORT as LIST_TRANSPORT;
 use ppsw_search::{Event, Kind};
 
 use super::history::{MessageHistory, State};
@@ -65,6 +66,10 @@ fn describe(event: &Event) -> Option<String> {
     };
     Some(match event.kind {
         Kind::Arrival => arrival(event),
+        // The text says whether the list has distributed, held or discarded the message.
+        Kind::Delivery if event.transport == LIST_TRANSPORT && event.host.is_empty() => {
+            attempt("handled by the list")
+        }
         Kind::Delivery => attempt("delivered to"),
         Kind::Failure => attempt("bounced:"),
         Kind::Deferral => attempt("deferred:"),
@@ -96,6 +101,9 @@ fn describe(event: &Event) -> Option<String> {
 fn arrival(event: &Event) -> String {
     let mut text = if event.about.is_empty() {
         "received".to_owned()
+    } else if event.sender.as_ref().is_some_and(|sender| !sender.is_empty()) {
+        // Reports and notices have no sender.
+        format!("copy of {}", event.about)
     } else {
         format!("report about {}", event.about)
     };
@@ -161,6 +169,14 @@ mod tests {
             describe(&delivery).unwrap(),
             "delivered to a@y for list@x by host mx.y: 250 ok"
         );
+        let (transport, host, parents) = (text("lists"), String::new(), Vec::new());
+        let held = Event { transport, host, parents, text: text("held"), ..delivery };
+        assert_eq!(describe(&held).unwrap(), "handled by the list a@y: held");
+        for (sender, expected) in [("a@x", "copy of 1"), ("", "report about 1")] {
+            let (about, sender) = (text("1"), Some(text(sender)));
+            let made = Event { kind: Kind::Arrival, about, sender, ..Event::default() };
+            assert_eq!(describe(&made).unwrap(), expected);
+        }
         let dropped = Event {
             kind: Kind::Operator,
             verb: text("dropped"),
