@@ -13,6 +13,7 @@ use ppsw_control::versions::canonical_path;
 
 use crate::limits;
 
+pub(crate) use text::is_invisible;
 pub use text::{NoText, as_utf8, text};
 pub use text::{control, control_character, typographic_quote};
 
