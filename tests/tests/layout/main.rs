@@ -18,7 +18,7 @@ use std::{
 };
 
 /// Folders of the crates that follow the rules.
-const CRATES: [&str; 15] = [
+const CRATES: [&str; 16] = [
     "proto",
     "spool",
     "control",
@@ -26,6 +26,7 @@ const CRATES: [&str; 15] = [
     "node/auth",
     "node/policy",
     "node/filter",
+    "node/import",
     "node/lists",
     "node/manage",
     "node/search",

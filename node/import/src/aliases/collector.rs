@@ -1,0 +1,116 @@
+//! Collects aliases, and merges the rows of each.
+
+use std::collections::{HashMap, HashSet};
+
+use jiff::civil::Date;
+use ppsw_mail::{AddrSpec, smtp::mailbox_fault};
+
+use crate::{
+    report::{Outcome, Report, quoted},
+    table::{Line, Table},
+};
+
+/// Begins the last day of an alias in the comment of its line.
+pub const UNTIL: &str = "until=";
+
+/// The notes of further rows are added to that of an alias up to this length.
+const NOTE_BYTES_MAX: usize = 1_000;
+
+/// Formats the line of an alias.
+#[must_use]
+pub fn alias_line(alias: &str, targets: &str, note: &str, until: Option<Date>) -> String {
+    let until = until.map(|date| format!("{UNTIL}{date}")).unwrap_or_default();
+    match format!("{until} {note}").trim() {
+        "" => format!("{alias}: {targets}"),
+        comment => format!("{alias}: {targets}  # {comment}"),
+    }
+}
+
+/// An alias, or a line without one if the name is empty.
+#[derive(Default)]
+pub(super) struct Alias {
+    pub(super) row: usize,
+    pub(super) name: String,
+    /// Empty if the line has something other than addresses.
+    pub(super) targets: Vec<String>,
+    pub(super) note: String,
+    pub(super) until: Option<Date>,
+    /// The line of the file, if the table can have it as it is.
+    pub(super) line: Option<String>,
+}
+
+pub(super) struct Collector<'a> {
+    pub(super) domain: &'a str,
+    pub(super) report: Report,
+    all: Vec<Alias>,
+    /// Positions in `all` by name, in lower case.
+    places: HashMap<String, usize>,
+}
+
+impl<'a> Collector<'a> {
+    pub(super) fn new(domain: &'a str, report: Report) -> Self {
+        Self { domain, report, all: Vec::new(), places: HashMap::new() }
+    }
+
+    /// Returns the name of an alias, which may be written as a whole address of the domain.
+    pub(super) fn name(&self, text: &str) -> Result<String, String> {
+        let odd = |why: &str| Err(format!("{} cannot be an alias: {why}", quoted(text)));
+        let (name, domain) = AddrSpec::new(text).parts_or(self.domain);
+        if !AddrSpec::new(&format!("x@{domain}")).is_same(&format!("x@{}", self.domain)) {
+            return odd(&format!("it is not in the domain {}", self.domain));
+        }
+        if name.is_empty() {
+            return odd("it has no part before the @, and addresses that catch all mail are not supported");
+        }
+        if name.starts_with('#') || name.contains(['"', '|']) || mailbox_fault(&format!("{name}@alias.invalid")).is_some() {
+            return odd("use letters, digits, dots and hyphens, without blanks");
+        }
+        Ok(name.to_owned())
+    }
+
+    pub(super) fn refuse(&mut self, row: usize, faults: Vec<String>) {
+        // One remark for each row, so that the remarks count the rows.
+        let mut text = faults.iter().take(3).map(String::as_str).collect::<Vec<_>>().join("; ");
+        if faults.len() > 3 {
+            text += &format!("; and {} more", faults.len() - 3);
+        }
+        self.report.add(row, Outcome::Invalid, text);
+    }
+
+    /// Keeps a comment or an empty line.
+    pub(super) fn keep(&mut self, row: usize, line: &str) {
+        self.all.push(Alias { row, line: Some(line.to_owned()), ..Alias::default() });
+    }
+
+    pub(super) fn add(&mut self, new: Alias) {
+        let place = *self.places.entry(new.name.to_lowercase()).or_insert(self.all.len());
+        let Some(first) = self.all.get_mut(place) else { return self.all.push(new) };
+        let again = format!("{} is already in row {}", quoted(&new.name), first.row);
+        if first.targets.is_empty() || new.targets.is_empty() {
+            return self.report.add(new.row, Outcome::Invalid, format!("{again}; remove one of them"));
+        }
+        if first.until.zip(new.until).is_some_and(|(one, other)| one != other) {
+            return self.report.add(new.row, Outcome::Invalid, format!("{again}, with another last day; give both the same"));
+        }
+        first.line = None;
+        first.targets.extend(new.targets);
+        first.until = first.until.or(new.until);
+        if first.note.len() < NOTE_BYTES_MAX && !first.note.contains(&new.note) {
+            first.note = [first.note.as_str(), &new.note].join(if first.note.is_empty() { "" } else { "; " });
+        }
+        self.report.add(new.row, Outcome::Used, format!("{again}, so its mail goes to the addresses of both rows"));
+    }
+
+    pub(super) fn finish(self) -> Table {
+        let line = |alias: Alias| {
+            let Alias { row, name, mut targets, note, until, line } = alias;
+            let text = line.unwrap_or_else(|| {
+                let mut seen = HashSet::new();
+                targets.retain(|target| seen.insert(target.clone()));
+                alias_line(&name, &targets.join(", "), &note, until)
+            });
+            Line { row, text }
+        };
+        Table { lines: self.all.into_iter().map(line).collect(), report: self.report }
+    }
+}

@@ -1,0 +1,182 @@
+//! Aliases in the rows of a spreadsheet.
+
+use super::collector::{Alias, Collector, UNTIL};
+use crate::{
+    date::{Order, is_date},
+    delimited::Row,
+    heading::{self, MAIL, Names, Titles},
+    report::{Outcome, quoted},
+    scan::{is_mistyped, targets},
+    table::one_line,
+};
+
+const ALIAS: [&str; 9] =
+    ["alias", "aliases", "aliasname", "aliasaddress", "localpart", "source", "from", "virtual", "role"];
+const TARGETS: [&str; 19] = [
+    "target", "targets", "targetaddress", "forwardsto", "forwardto", "forward", "forwards", "forwarding",
+    "forwardingaddress", "destination", "destinations", "goto", "to", "recipient", "recipients", "members", "deliverto",
+    "ziel", "weiterleitung",
+];
+/// Names that fit both the alias and its targets.
+const ADDRESS: [&str; 4] = ["address", "addresses", "adresse", "mailbox"];
+const NOTE: [&str; 7] = ["note", "notes", "comment", "comments", "description", "notiz", "name"];
+const LAST_DAY: [&str; 10] = [
+    "until", "validuntil", "lastday", "expires", "expiry", "expirydate", "expiration", "expirationdate", "enddate", "bis",
+];
+
+/// Without a heading, the last day is in the fourth column, as in our own exports.
+const USUAL_LAST_DAY: usize = 3;
+
+pub(super) struct Columns {
+    alias: usize,
+    /// In ascending order.
+    targets: Vec<usize>,
+    note: Option<usize>,
+    until: Option<usize>,
+}
+
+impl Columns {
+    pub(super) fn of(names: &Names, _below: &[Row]) -> Option<Self> {
+        let mut addresses = names.matching(|name| ADDRESS.contains(&name) || MAIL.contains(&name));
+        let mut targets = names.all(&TARGETS);
+        let name = names.best(&["name"]);
+        let alias = names.best(&ALIAS).or_else(|| match targets.is_empty() && addresses.len() == 1 {
+            true => name,
+            false => addresses.first().copied().or(name),
+        })?;
+        if targets.is_empty() {
+            addresses.retain(|column| *column != alias);
+            targets = addresses;
+        }
+        let note = names.best(&NOTE).filter(|column| *column != alias);
+        (!targets.is_empty()).then(|| Self { alias, targets, note, until: names.best(&LAST_DAY) })
+    }
+
+    fn has(&self, column: usize) -> bool {
+        [Some(self.alias), self.note, self.until].contains(&Some(column)) || self.targets.binary_search(&column).is_ok()
+    }
+}
+
+/// The cells of a row by their meaning.
+#[derive(Default)]
+struct Cells<'a> {
+    alias: &'a str,
+    targets: Vec<&'a str>,
+    notes: Vec<&'a str>,
+    until: &'a str,
+}
+
+pub(super) fn read(rows: &[Row], aliases: &mut Collector<'_>) {
+    match heading::find(rows, Columns::of) {
+        Some((at, columns)) => {
+            heading::report_titles(&rows[..at], &mut aliases.report);
+            with_heading(&rows[at], &columns, &rows[at + 1..], aliases);
+        }
+        None => without_heading(rows, aliases),
+    }
+}
+
+fn with_heading(heading: &Row, columns: &Columns, rows: &[Row], aliases: &mut Collector<'_>) {
+    let until = |row| columns.until.map_or("", |column| Row::cell(row, column));
+    let order = Order::of(rows.iter().map(until));
+    let mut unused = std::collections::BTreeSet::new();
+    for row in rows.iter().filter(|row| row.cells != heading.cells) {
+        if skips_comment(row, aliases) {
+            continue;
+        }
+        let mut cells = Cells { alias: row.cell(columns.alias), until: until(row), ..Cells::default() };
+        for (column, cell) in row.filled() {
+            // Further targets spill into columns without a name.
+            let spills = !columns.has(column) && heading.cell(column).is_empty() && cell.contains('@');
+            if spills || columns.targets.binary_search(&column).is_ok() {
+                cells.targets.push(cell);
+            } else if Some(column) == columns.note {
+                cells.notes.push(cell);
+            } else if !columns.has(column) {
+                unused.insert(column);
+            }
+        }
+        if cells.notes.iter().any(|note| targets(note).is_ok()) {
+            aliases.report.add(row.number, Outcome::Used, "the note is an address, which gets no mail; if it should, move it to the targets");
+        }
+        add(row.number, &cells, order, aliases);
+    }
+    for column in unused {
+        let text = format!(
+            "column {} ({}) is left out; the known headings are alias, targets, note and until",
+            column + 1,
+            quoted(heading.cell(column))
+        );
+        aliases.report.add(heading.number, Outcome::Used, text);
+    }
+}
+
+fn without_heading(rows: &[Row], aliases: &mut Collector<'_>) {
+    let first_column = |row: &Row| row.filled().next().map(|(column, _)| column);
+    let left = rows.iter().filter(|row| row.has_at_sign()).filter_map(first_column).min().unwrap_or_default();
+    let order = Order::of(rows.iter().map(|row| row.cell(left + USUAL_LAST_DAY)));
+    let mut titles = Titles::default();
+    for row in rows {
+        if skips_comment(row, aliases) {
+            continue;
+        }
+        if !row.has_at_sign() && !row.filled().any(|(column, cell)| column > left && is_mistyped(cell)) {
+            titles.add(row.number, &row.text(", "), &mut aliases.report);
+            continue;
+        }
+        titles.end(&mut aliases.report);
+        let mut cells = Cells { alias: row.cell(left), ..Cells::default() };
+        for (column, cell) in row.filled().filter(|(column, _)| *column > left) {
+            let is_first = cells.targets.is_empty();
+            if targets(cell).is_ok() || cell.contains('@') && (is_first || !cell.contains(' ')) || is_mistyped(cell) && cells.notes.is_empty() {
+                cells.targets.push(cell);
+            } else if is_date(cell) && column == left + USUAL_LAST_DAY {
+                cells.until = cell;
+            } else {
+                if is_date(cell) || cell.contains('@') {
+                    let text = format!("{} is taken for a note; name the columns in a first row, such as alias, targets, until", quoted(cell));
+                    aliases.report.add(row.number, Outcome::Used, text);
+                }
+                cells.notes.push(cell);
+            }
+        }
+        add(row.number, &cells, order, aliases);
+    }
+    titles.refuse(&mut aliases.report);
+}
+
+fn skips_comment(row: &Row, aliases: &mut Collector<'_>) -> bool {
+    if row.is_comment() {
+        let text = format!("{} is a comment, because it begins with #", quoted(&row.text(", ")));
+        aliases.report.add(row.number, Outcome::Skipped, text);
+    }
+    row.is_comment()
+}
+
+fn add(row: usize, cells: &Cells<'_>, order: Order, aliases: &mut Collector<'_>) {
+    let mut faults = Vec::new();
+    let mut alias = Alias { row, note: one_line(&cells.notes.join("\n")), ..Alias::default() };
+    match aliases.name(cells.alias) {
+        _ if cells.alias.is_empty() => faults.push("expected an alias, found an empty cell".to_owned()),
+        Ok(name) => alias.name = name.to_lowercase(),
+        Err(why) => faults.push(why),
+    }
+    for cell in &cells.targets {
+        match targets(cell) {
+            Ok(more) => alias.targets.extend(more),
+            Err(more) => faults.extend(more),
+        }
+    }
+    if cells.targets.is_empty() {
+        faults.push(format!("{} has no address to forward to", quoted(cells.alias)));
+    }
+    match order.read(cells.until) {
+        _ if cells.until.is_empty() => {}
+        Ok(date) => alias.until = Some(date),
+        Err(why) => faults.push(why),
+    }
+    if alias.until.is_none() && alias.note.starts_with(UNTIL) {
+        faults.push(format!("a note cannot begin with {UNTIL}; put the date into the column until"));
+    }
+    if faults.is_empty() { aliases.add(alias) } else { aliases.refuse(row, faults) }
+}

@@ -1,0 +1,126 @@
+//! Splits a text into rows and cells (RFC 4180).
+//!
+//! The `csv` crate does not fit: it takes no blank before a quoted cell, and a stray quotation mark makes it swallow the
+//! following rows without an error.
+
+use std::borrow::Cow;
+
+use crate::error::Unreadable;
+
+/// Cells of a file. Each takes memory, even if it is empty. Address books have about a hundred in each row.
+pub(crate) const CELLS_MAX: usize = 5_000_000;
+
+/// The usual separators of cells.
+pub(crate) const SEPARATORS: [char; 4] = [',', ';', '\t', '|'];
+
+/// A row that has at least one cell with content.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Row {
+    /// The number of its line, or that which a spreadsheet shows.
+    pub(crate) number: usize,
+    /// Without surrounding blanks.
+    pub(crate) cells: Vec<String>,
+}
+
+impl Row {
+    pub(crate) fn cell(&self, column: usize) -> &str {
+        self.cells.get(column).map_or("", String::as_str)
+    }
+
+    /// Returns the cells with content, and their columns.
+    pub(crate) fn filled(&self) -> impl Iterator<Item = (usize, &str)> {
+        self.cells.iter().map(String::as_str).enumerate().filter(|(_, cell)| !cell.is_empty())
+    }
+
+    pub(crate) fn has_at_sign(&self) -> bool {
+        self.cells.iter().any(|cell| cell.contains('@'))
+    }
+
+    /// Whether it begins with `#`, other than as a number (`#1`) or as the heading of numbers.
+    pub(crate) fn is_comment(&self) -> bool {
+        let rest = self.cell(0).strip_prefix('#');
+        rest.is_some_and(|rest| !rest.trim().bytes().all(|byte| byte.is_ascii_digit()))
+    }
+
+    /// Joins the cells with content.
+    pub(crate) fn text(&self, separator: &str) -> String {
+        self.filled().map(|(_, cell)| cell).collect::<Vec<_>>().join(separator)
+    }
+}
+
+/// Returns the first `most` rows with content.
+pub(crate) fn rows(text: &str, separator: char, most: usize) -> Result<Vec<Row>, Unreadable> {
+    let (mut rows, mut cells) = (Vec::new(), Vec::new());
+    let (mut rest, mut line, mut first_line, mut count) = (text, 1, 1, 0);
+    while !rest.is_empty() && rows.len() < most {
+        count += 1;
+        if count > CELLS_MAX {
+            return Err(Unreadable::Cells(CELLS_MAX));
+        }
+        let (content, length) = cell(rest, separator);
+        cells.push(without_formula_guard(content.trim()).to_owned());
+        line += rest[..length].matches('\n').count();
+        let mut after = rest[length..].chars();
+        let ends_row = after.next() != Some(separator) || after.as_str().is_empty();
+        rest = after.as_str();
+        if ends_row {
+            let row = Row { number: first_line, cells: std::mem::take(&mut cells) };
+            if row.filled().next().is_some() {
+                rows.push(row);
+            }
+            line += 1;
+            first_line = line;
+        }
+    }
+    Ok(rows)
+}
+
+/// Returns the content of the first cell, and the offset of the separator or line end after it.
+fn cell(text: &str, separator: char) -> (Cow<'_, str>, usize) {
+    let end_after = |from: usize| text[from..].find([separator, '\n']).map_or(text.len(), |at| from + at);
+    let mut from = 0;
+    if let Some(inner) = text.trim_start_matches(' ').strip_prefix('"')
+        && let Some(length) = quoted_length(inner)
+    {
+        let after = text.len() - inner.len() + length + 1;
+        let end = end_after(after);
+        if text[after..end].trim().is_empty() {
+            return (Cow::Owned(inner[..length].replace("\"\"", "\"")), end);
+        }
+        // The quotation marks belong to the content, as in `"Smith, Anna" <anna@example.org>`.
+        if !inner[..length].contains('\n') {
+            from = after;
+        }
+    }
+    let end = end_after(from);
+    (Cow::Borrowed(&text[..end]), end)
+}
+
+/// Finds the quotation mark that closes a cell.
+fn quoted_length(text: &str) -> Option<usize> {
+    let mut at = 0;
+    loop {
+        at += text[at..].find('"')?;
+        if !text[at + 1..].starts_with('"') {
+            return Some(at);
+        }
+        at += 2;
+    }
+}
+
+/// Exports put an apostrophe before a cell that a spreadsheet would take for a formula.
+fn without_formula_guard(cell: &str) -> &str {
+    cell.strip_prefix('\'').filter(|rest| rest.starts_with(['=', '+', '-', '@'])).unwrap_or(cell)
+}
+
+/// Removes the invisible characters that come along when text is copied from a web page or a mail.
+pub(crate) fn visible(text: &str) -> Cow<'_, str> {
+    let is_invisible = |c: char| {
+        matches!(c, '\u{ad}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{feff}' | '\u{2060}')
+            || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    };
+    match !text.is_ascii() && text.contains(is_invisible) {
+        true => Cow::Owned(text.replace(is_invisible, "")),
+        false => Cow::Borrowed(text),
+    }
+}

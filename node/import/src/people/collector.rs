@@ -1,0 +1,116 @@
+//! Collects people, each of them once.
+
+use std::collections::{HashMap, hash_map::Entry};
+
+use ppsw_mail::AddrSpec;
+
+use crate::{
+    error::Unreadable,
+    heading::Titles,
+    report::{Outcome, Report, quoted},
+    scan::{Mailbox, Scan, is_mistyped, lacks_domain},
+    table::{Author, Line, Table, one_line},
+};
+
+/// Longest name that is kept.
+const NAME_CHARS_MAX: usize = 200;
+
+pub(super) struct Collector {
+    pub(super) author: Author,
+    pub(super) report: Report,
+    lines: Vec<Line>,
+    /// The row in which each address first appears.
+    rows: HashMap<String, usize>,
+    titles: Titles,
+}
+
+impl Collector {
+    pub(super) fn new(author: Author, report: Report) -> Self {
+        Self { author, report, lines: Vec::new(), rows: HashMap::new(), titles: Titles::default() }
+    }
+
+    /// Keeps a comment or an empty line.
+    pub(super) fn keep(&mut self, row: usize, line: &str) {
+        self.lines.push(Line { row, text: line.to_owned() });
+    }
+
+    /// Adds a person whose line is ready.
+    pub(super) fn add_line(&mut self, row: usize, address: &str, line: &str) {
+        self.titles.end(&mut self.report);
+        if self.rows.len() > self.author.rows_max() {
+            return;
+        }
+        match self.rows.entry(AddrSpec::new(address).key()) {
+            Entry::Occupied(first) => {
+                let text = format!("{} is already in row {}", quoted(address), first.get());
+                return self.report.add(row, Outcome::Skipped, text);
+            }
+            Entry::Vacant(free) => free.insert(row),
+        };
+        // Such addresses are valid, but more often a bullet or a wrong keyboard layout has got into them.
+        let local = AddrSpec::new(address).local();
+        let is_unusual = !local.is_ascii() || !local.starts_with(|c: char| c.is_ascii_alphanumeric());
+        if is_unusual && self.author == Author::Manager {
+            self.report.add(row, Outcome::Used, format!("{} has unusual characters; check that it is right", quoted(address)));
+        }
+        self.keep(row, line);
+    }
+
+    pub(super) fn add(&mut self, row: usize, address: &str, name: &str) {
+        let name: String = one_line(name).chars().take(NAME_CHARS_MAX).collect();
+        match name.trim_matches(['\'', ' ']) {
+            "" => self.add_line(row, address, address),
+            name => self.add_line(row, address, &format!("{address}  # {name}")),
+        }
+    }
+
+    /// Adds everybody in a field that is meant for addresses. `name` is from another field.
+    pub(super) fn add_field(&mut self, row: usize, field: &str, name: &str) -> Vec<Mailbox> {
+        let Scan { found, mut faults, strays, .. } = Scan::of(field);
+        faults.extend(strays.iter().map(|stray| lacks_domain(stray)));
+        if found.is_empty() && faults.is_empty() {
+            faults.push(lacks_domain(field));
+        }
+        faults.into_iter().for_each(|fault| self.report.add(row, Outcome::Invalid, fault));
+        if found.len() > 1 && !name.is_empty() {
+            let text = format!("{} has {} addresses, and all of them are used", quoted(name), found.len());
+            self.report.add(row, Outcome::Used, text);
+        }
+        for one in &found {
+            self.add(row, &one.address, if name.is_empty() { &one.name } else { name });
+        }
+        found
+    }
+
+    /// Adds everybody in a row whose columns have no names.
+    pub(super) fn add_row(&mut self, row: usize, text: &str, comment: &str) {
+        let Scan { found, mut faults, strays, has_brackets, .. } = Scan::of(text);
+        let (mistyped, strays): (Vec<_>, Vec<_>) = strays.into_iter().partition(|stray| is_mistyped(stray));
+        faults.extend(mistyped.iter().map(|word| lacks_domain(word)));
+        if found.is_empty() && faults.is_empty() {
+            return self.titles.add(row, text, &mut self.report);
+        }
+        faults.into_iter().for_each(|fault| self.report.add(row, Outcome::Invalid, fault));
+        let strays = strays.iter().map(String::as_str).filter(|stray| stray.contains(char::is_alphabetic));
+        let mut name = comment.to_owned();
+        if has_brackets || found.len() > 1 {
+            for stray in strays {
+                self.report.add(row, Outcome::Skipped, format!("{} has no mail address", quoted(stray)));
+            }
+        } else if name.is_empty() {
+            // The other cells of the row, of which the first two are usually the name.
+            name = strays.take(2).collect::<Vec<_>>().join(" ");
+        }
+        for one in &found {
+            self.add(row, &one.address, if one.name.is_empty() { &name } else { &one.name });
+        }
+    }
+
+    pub(super) fn finish(mut self) -> Result<Table, Unreadable> {
+        if self.rows.len() > self.author.rows_max() {
+            return Err(Unreadable::Rows(self.author.rows_max()));
+        }
+        self.titles.refuse(&mut self.report);
+        Ok(Table { lines: self.lines, report: self.report })
+    }
+}

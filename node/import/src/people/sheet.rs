@@ -1,0 +1,108 @@
+//! People in the rows of a spreadsheet or an address book. The heading says which column has their addresses.
+
+use std::collections::HashSet;
+
+use ppsw_mail::AddrSpec;
+
+use super::collector::Collector;
+use crate::{
+    delimited::Row,
+    heading::{self, MAIL, Names},
+    report::{Outcome, quoted},
+    scan::{Mailbox, Scan},
+};
+
+/// Names of a column that may have mail addresses, but also postal ones or names.
+const VAGUE: [&str; 8] = ["address", "addresses", "adresse", "member", "members", "subscriber", "subscribers", "recipient"];
+
+const FULL_NAME: [&str; 5] = ["name", "fullname", "displayname", "realname", "gecos"];
+const GIVEN_NAME: [&str; 5] = ["firstname", "givenname", "forename", "vorname", "prénom"];
+const FAMILY_NAME: [&str; 5] = ["lastname", "familyname", "surname", "nachname", "nom"];
+
+/// Columns with addresses that are considered. Address books have three or four.
+const ADDRESS_COLUMNS_MAX: usize = 16;
+
+pub(super) struct Columns {
+    /// The first of them that has content counts.
+    addresses: Vec<usize>,
+    /// Together, they are the name.
+    name: Vec<usize>,
+    /// Outlook's "E-mail Display Name", which has the real address of an Exchange contact.
+    display: Option<usize>,
+}
+
+impl Columns {
+    pub(super) fn of(names: &Names, below: &[Row]) -> Option<Self> {
+        let has_addresses = |column: &usize| below.iter().take(heading::HEAD_ROWS).any(|row| row.cell(*column).contains('@'));
+        let display = names.best(&["emaildisplayname"]);
+        let mut addresses = names.all(&MAIL);
+        addresses.truncate(ADDRESS_COLUMNS_MAX);
+        if addresses.is_empty() {
+            // Such as "College e-mail". A second one may be that of a parent or a supervisor.
+            let mut likely = names.all(&VAGUE).into_iter().chain(names.matching(|name| name.contains("mail")));
+            addresses.push(likely.find(has_addresses)?);
+        }
+        let mut name: Vec<usize> = [names.best(&GIVEN_NAME), names.best(&FAMILY_NAME)].into_iter().flatten().collect();
+        if name.len() < 2 {
+            name.extend(names.best(&FULL_NAME));
+        }
+        Some(Self { addresses, name, display })
+    }
+}
+
+/// Whether a line is the heading of a single column.
+pub(super) fn is_heading(line: &str) -> bool {
+    let rows = [Row { number: 1, cells: vec![line.to_owned()] }];
+    heading::find(&rows, |names, _| names.best(&MAIL).or_else(|| names.best(&VAGUE))).is_some()
+}
+
+pub(super) fn read(rows: &[Row], people: &mut Collector) {
+    let Some((at, columns)) = heading::find(rows, Columns::of) else {
+        return rows.iter().for_each(|row| people.add_row(row.number, &row.text("\t"), ""));
+    };
+    heading::report_titles(&rows[..at], &mut people.report);
+    let heading = &rows[at];
+    // Exports of several pages repeat their heading.
+    for row in rows[at + 1..].iter().filter(|row| row.cells != heading.cells) {
+        if row.is_comment() {
+            let text = format!("{} is a comment, because it begins with #", quoted(&row.text(", ")));
+            people.report.add(row.number, Outcome::Skipped, text);
+        } else {
+            person(row, heading, &columns, people);
+        }
+    }
+}
+
+fn person(row: &Row, heading: &Row, columns: &Columns, people: &mut Collector) {
+    let parts = columns.name.iter().map(|column| row.cell(*column)).filter(|part| !part.is_empty());
+    let name = parts.collect::<Vec<_>>().join(" ");
+    let Some(mut column) = columns.addresses.iter().copied().find(|column| !row.cell(*column).is_empty()) else {
+        let wanted = quoted(columns.addresses.first().map_or("", |column| heading.cell(*column)));
+        let text = format!("{} has no address in the column {wanted}", quoted(&row.text(", ")));
+        return people.report.add(row.number, Outcome::Skipped, text);
+    };
+    if row.cell(column).get(..3).is_some_and(|start| start.eq_ignore_ascii_case("/o=")) {
+        let Some(display) = columns.display.filter(|column| row.cell(*column).contains('@')) else {
+            let text = format!("{} has only an internal Exchange address; enter the mail address instead", quoted(&name));
+            return people.report.add(row.number, Outcome::Invalid, text);
+        };
+        column = display;
+    }
+    let found = match Some(column) == columns.display {
+        true => {
+            let found = Scan::of(row.cell(column)).found;
+            let field = found.first().map_or_else(|| row.cell(column), |one| one.address.as_str());
+            people.add_field(row.number, field, &name)
+        }
+        false => people.add_field(row.number, row.cell(column), &name),
+    };
+    let key = |one: &Mailbox| AddrSpec::new(&one.address).key();
+    let used: HashSet<String> = found.iter().map(key).collect();
+    for (other, cell) in row.filled().filter(|(other, cell)| *other != column && cell.contains('@')) {
+        if let Some(unused) = Scan::of(cell).found.iter().find(|one| !used.contains(&key(one))) {
+            let (address, place) = (quoted(&unused.address), quoted(heading.cell(column)));
+            let text = format!("{address} in column {} is left out, because the column {place} is used", other + 1);
+            people.report.add(row.number, Outcome::Used, text);
+        }
+    }
+}

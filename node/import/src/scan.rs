@@ -1,0 +1,267 @@
+//! Finds the addresses and names in a cell or a line, as people type and paste them.
+//!
+//! The parsers for header fields do not fit: blanks also separate addresses here, names may follow them, and whatever is
+//! not understood has to be reported.
+
+use ppsw_mail::{AddrSpec, smtp::mailbox_fault};
+
+use crate::report::quoted;
+
+/// Longest cell or line. A `To` line of 20,000 people fits.
+const TEXT_BYTES_MAX: usize = 1 << 20;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Mailbox {
+    pub(crate) address: String,
+    pub(crate) name: String,
+}
+
+/// Everything that a text contains.
+#[derive(Debug, Default)]
+pub(crate) struct Scan {
+    pub(crate) found: Vec<Mailbox>,
+    /// Explanations of what was meant as an address, but is none.
+    pub(crate) faults: Vec<String>,
+    /// Pieces between separators that have no address.
+    pub(crate) strays: Vec<String>,
+    /// An address is in angle brackets, so the text is a list of people and not a row of cells.
+    pub(crate) has_brackets: bool,
+    /// Words that were taken for a name, although no brackets or quotes say so.
+    loose: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Token<'a> {
+    Word(&'a str),
+    Quoted(&'a str),
+    Angle(&'a str),
+    Comment(&'a str),
+    Separator(char),
+}
+
+/// Reads the addresses to which an alias leads. Names are allowed only where they cannot be mistyped addresses.
+///
+/// # Errors
+/// An explanation of each mistake.
+pub fn targets(text: &str) -> Result<Vec<String>, Vec<String>> {
+    if is_special(text) {
+        return Err(vec![format!("{} cannot be an address: only addresses are allowed", quoted(text))]);
+    }
+    let Scan { found, mut faults, strays, loose, .. } = Scan::of(text);
+    faults.extend(strays.iter().chain(&loose).map(|text| lacks_domain(text)));
+    if found.is_empty() && faults.is_empty() {
+        faults.push("expected at least one address".to_owned());
+    }
+    if faults.is_empty() { Ok(found.into_iter().map(|one| one.address).collect()) } else { Err(faults) }
+}
+
+/// Whether a list has an item for which other mail systems would run a program, use a file, or refuse the mail.
+pub(crate) fn is_special(text: &str) -> bool {
+    text.split(',').any(|item| item.trim_start().trim_start_matches('"').starts_with(['|', '/', ':']))
+}
+
+/// Whether a word looks like an address that has lost its `@`.
+pub(crate) fn is_mistyped(word: &str) -> bool {
+    let is_ending = |ending: &str| ending.len() >= 2 && ending.bytes().all(|byte| byte.is_ascii_lowercase());
+    !word.contains([' ', '/']) && word.rsplit_once('.').is_some_and(|(_, ending)| is_ending(ending))
+}
+
+pub(crate) fn lacks_domain(text: &str) -> String {
+    format!("{} cannot be an address: add the @ and the domain", quoted(text))
+}
+
+impl Scan {
+    pub(crate) fn of(text: &str) -> Self {
+        let mut scan = Self::default();
+        if text.len() > TEXT_BYTES_MAX {
+            scan.faults.push(format!("expected at most {TEXT_BYTES_MAX} bytes; put each address on its own line"));
+            return scan;
+        }
+        let tokens = tokens(text);
+        let is_separator = |token: &Token<'_>| matches!(token, Token::Separator(_));
+        let (mut at, mut surname) = (0, None);
+        for piece in tokens.split(is_separator) {
+            at += piece.len() + 1;
+            let rest = tokens.get(at..).unwrap_or_default();
+            let next = rest.split(is_separator).next().unwrap_or_default();
+            let has_comma = matches!(tokens.get(at - 1), Some(Token::Separator(',')));
+            if has_comma && surname.is_none() && is_surname(piece, next) {
+                surname = Some(piece);
+            } else {
+                scan.piece(piece, surname.take(), next);
+            }
+        }
+        scan
+    }
+
+    /// Reads the tokens between two separators.
+    fn piece(&mut self, tokens: &[Token<'_>], surname: Option<&[Token<'_>]>, next_piece: &[Token<'_>]) {
+        let (found, faults) = (self.found.len(), self.faults.len());
+        let (mut words, mut comments) = (Vec::new(), Vec::new());
+        let mut surname = surname.map(|tokens| tokens.iter().filter_map(word).collect::<Vec<_>>().join(" "));
+        for (at, token) in tokens.iter().enumerate() {
+            let next = tokens.get(at + 1);
+            match (*token, next) {
+                (Token::Angle(inner), _) => {
+                    let name = std::mem::take(&mut words).join(" ");
+                    self.has_brackets = true;
+                    self.push(inner, surname.take().map_or_else(|| name.clone(), |last| format!("{last}, {name}")));
+                }
+                // Mail programs repeat the address if they know no name.
+                (Token::Word(text) | Token::Quoted(text), Some(Token::Angle(inner))) if text.contains('@') => {
+                    if address(text).is_ok_and(|shown| !address(inner).is_ok_and(|real| AddrSpec::new(&real).is_same(&shown))) {
+                        self.faults.push(format!("{} stands where the name of {} belongs; put a comma between them", quoted(text), quoted(inner)));
+                    }
+                }
+                (Token::Word(text), _) if text.contains('@') => {
+                    let after = next.or_else(|| next_piece.first()).and_then(word);
+                    self.bare(&std::mem::take(&mut words), text, after);
+                }
+                (Token::Word(text), _) if is_filler(text) => {}
+                (Token::Word(text) | Token::Quoted(text), _) => words.push(text),
+                (Token::Comment(text), _) => comments.push(text),
+                (Token::Separator(_), _) => {}
+            }
+        }
+        let rest = words.join(" ");
+        if self.faults.len() > faults {
+            return;
+        }
+        if self.found.len() > found {
+            self.name_last(rest, &words, &comments);
+        } else if let Some(inner) = comments.iter().find(|comment| comment.contains('@')) {
+            // Outlook shows `Anna Smith (anna@example.org)`.
+            self.push(inner, rest);
+        } else if !rest.is_empty() {
+            self.strays.push(rest);
+        }
+    }
+
+    /// Uses the words or the comment after an address as its name.
+    fn name_last(&mut self, rest: String, words: &[&str], comments: &[&str]) {
+        if let Some(word) = words.iter().find(|word| is_mistyped(word)) {
+            return self.faults.push(lacks_domain(word));
+        }
+        if let Some(last) = self.found.last_mut().filter(|last| last.name.is_empty()) {
+            last.name = if rest.is_empty() { comments.join(" ") } else { rest.clone() };
+        }
+        if !rest.is_empty() {
+            self.loose = Some(rest);
+        }
+    }
+
+    /// Takes an address without brackets, unless the words around it may be parts of it.
+    fn bare(&mut self, before: &[&str], text: &str, after: Option<&str>) {
+        let is_lower = |word: &str| word.starts_with(char::is_lowercase);
+        let is_cut = !AddrSpec::new(text.trim_end_matches('.')).domain().contains('.');
+        let torn = match (before, after) {
+            ([.., last], _) if is_lower(last) || last.ends_with('.') || before.len() == 1 && !is_lower(text) => {
+                Some(format!("{last} {text}"))
+            }
+            (_, Some(next)) if is_cut && is_lower(next) && !next.contains('@') => Some(format!("{text} {next}")),
+            _ => None,
+        };
+        if let Some(torn) = torn {
+            let why = "it has a blank or a separator in it; write a name as Name <address>";
+            return self.faults.push(format!("{} cannot be an address: {why}", quoted(&torn)));
+        }
+        if !before.is_empty() {
+            self.loose = Some(before.join(" "));
+        }
+        self.push(text, before.join(" "));
+    }
+
+    fn push(&mut self, text: &str, name: String) {
+        match address(text) {
+            Ok(address) => self.found.push(Mailbox { address, name }),
+            Err(why) => self.faults.push(why),
+        }
+    }
+}
+
+/// Checks an address, and removes what programs put around it.
+fn address(text: &str) -> Result<String, String> {
+    let text = text.trim();
+    let inner = text.strip_prefix('\'').and_then(|rest| rest.strip_suffix('\'')).unwrap_or(text);
+    // A label such as `mailto:`, `SMTP:` or `To:`.
+    let label = AddrSpec::new(inner).local().split_once(':').map(|(label, _)| label);
+    let inner = match label.filter(|label| !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_alphabetic())) {
+        Some(label) => inner[label.len() + 1..].split('?').next().unwrap_or_default(),
+        None => inner,
+    };
+    let inner = inner.trim_end_matches('.');
+    if !inner.contains('@') {
+        return Err(lacks_domain(text));
+    }
+    let fault = match inner.starts_with(['/', '.', '#', '|']) {
+        true => Some("it begins with a punctuation mark".to_owned()),
+        false => mailbox_fault(inner),
+    };
+    fault.map_or_else(|| Ok(inner.to_owned()), |why| Err(format!("{} cannot be an address: {why}", quoted(text))))
+}
+
+/// Whether a piece is the first half of `Jones, Ben <ben@example.org>`.
+fn is_surname(piece: &[Token<'_>], next: &[Token<'_>]) -> bool {
+    let is_name = |token: &Token<'_>| word(token).is_some_and(|word| !word.contains('@') && !is_mistyped(word));
+    let given = next.iter().take_while(|token| is_name(token)).count();
+    piece.iter().all(is_name)
+        && piece.last().and_then(word).is_some_and(|word| word.starts_with(|c: char| c.is_alphabetic() && !c.is_lowercase()))
+        && matches!(next.get(given), Some(Token::Angle(_)))
+        && (given == 1 || given > 1 && piece.len() == 1)
+}
+
+/// Whether a word is a bullet, a number, a label such as `To:`, or joins two addresses.
+fn is_filler(word: &str) -> bool {
+    let is_mark = |c: char| !c.is_alphanumeric();
+    let is_number = word.strip_suffix('.').is_some_and(|number| number.bytes().all(|byte| byte.is_ascii_digit()));
+    word.chars().all(is_mark) || is_number || word.ends_with(':') || word == "and"
+}
+
+fn word<'a>(token: &Token<'a>) -> Option<&'a str> {
+    match *token {
+        Token::Word(word) => Some(word),
+        _ => None,
+    }
+}
+
+/// Splits a text in linear time. Brackets and quotation marks that are not closed are left out.
+fn tokens(text: &str) -> Vec<Token<'_>> {
+    let word_length =
+        |text: &str| text.find(|c: char| c.is_whitespace() || ",;|<>()\"".contains(c)).unwrap_or(text.len());
+    let (mut all, mut rest) = (Vec::new(), text);
+    while let Some(first) = rest.chars().next() {
+        let after = &rest[first.len_utf8()..];
+        let close = match first {
+            '<' => Some('>'),
+            '(' => Some(')'),
+            '[' => Some(']'),
+            '"' => Some('"'),
+            _ => None,
+        };
+        let end = close.and_then(|close| after.find([first, close]).filter(|end| after[*end..].starts_with(close)));
+        let mut length = end.map_or_else(|| first.len_utf8(), |end| end + 2);
+        match (first, end.map(|end| &after[..end])) {
+            (',' | ';' | '|' | '\t' | '\n', _) => all.push(Token::Separator(first)),
+            ('<', Some(inner)) => all.push(Token::Angle(inner)),
+            ('[', Some(inner)) if inner.starts_with("mailto:") => all.push(Token::Angle(inner)),
+            ('(' | '[', Some(inner)) => all.push(Token::Comment(inner)),
+            ('"', Some(_)) if rest[length..].starts_with('@') => {
+                length += word_length(&rest[length..]);
+                all.push(Token::Word(&rest[..length]));
+            }
+            // A quoted cell. It has no quotation marks, so this recurses only once.
+            ('"', Some(inner)) if inner.contains('@') && !rest[length..].trim_start().starts_with('<') => {
+                all.extend(tokens(inner));
+            }
+            ('"', Some(inner)) if !inner.trim().is_empty() => all.push(Token::Quoted(inner.trim())),
+            _ if close.is_some() || word_length(&rest[..length]) == 0 => {}
+            _ => {
+                length = word_length(rest);
+                // Google Contacts separates the values of a cell by three colons.
+                all.push(if &rest[..length] == ":::" { Token::Separator(';') } else { Token::Word(&rest[..length]) });
+            }
+        }
+        rest = &rest[length..];
+    }
+    all
+}

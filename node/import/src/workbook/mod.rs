@@ -1,0 +1,227 @@
+//! Reads the cells of an Excel workbook (Office Open XML, ECMA-376). Formulas are not run: their last results are used.
+
+mod xml;
+mod zip;
+
+use std::collections::HashMap;
+
+use jiff::{Span, civil::{Date, date}};
+
+use self::{
+    xml::{Attributes, Event, events, unescaped},
+    zip::Archive,
+};
+use crate::{
+    delimited::{CELLS_MAX, Row, visible},
+    error::Unreadable,
+    report::{Outcome, Report, quoted},
+};
+
+/// Returns the rows of the first visible sheet that has addresses, and reports the other sheets that have some.
+pub(crate) fn read(file: &[u8], rows_max: usize, report: &mut Report) -> Result<Vec<Row>, Unreadable> {
+    let mut archive = Archive::open(file)?;
+    let Some(index) = archive.text("xl/workbook.xml")? else {
+        return Err(Unreadable::Format(match () {
+            () if archive.has("content.xml") => "an OpenDocument file",
+            () if archive.has("word/document.xml") => "a Word document",
+            () if archive.has("xl/workbook.bin") => "a binary workbook (.xlsb)",
+            () => "a ZIP archive without a workbook",
+        }));
+    };
+    let paths = paths(&archive.text("xl/_rels/workbook.xml.rels")?.unwrap_or_default());
+    let is_1904 = elements(&index, "workbookPr").any(|settings| settings.is_set("date1904"));
+    let mut book = Workbook {
+        strings: strings(&archive.text("xl/sharedStrings.xml")?.unwrap_or_default())?,
+        date_styles: date_styles(&archive.text("xl/styles.xml")?.unwrap_or_default()),
+        epoch: if is_1904 { date(1904, 1, 1) } else { date(1899, 12, 30) },
+        cells: 0,
+        rows_max,
+        archive,
+    };
+    let mut chosen: Option<(Vec<Row>, bool)> = None;
+    for sheet in elements(&index, "sheet") {
+        let path = sheet.get("id").and_then(|id| paths.get(&id));
+        let content = path.map(|path| book.archive.text(path)).transpose()?.flatten();
+        let name = quoted(&sheet.get("name").unwrap_or_default());
+        let (rows, hidden_rows) = book.rows(&content.ok_or(Unreadable::Damaged("a sheet is missing"))?)?;
+        let has_addresses = rows.iter().any(Row::has_at_sign);
+        let is_hidden = sheet.get("state").is_some_and(|state| state != "visible");
+        if has_addresses && (is_hidden || matches!(chosen, Some((_, true)))) {
+            let text = format!("the sheet {name} has addresses, but only the first visible sheet with addresses is read");
+            report.add(None, Outcome::Skipped, text);
+        } else if has_addresses || !is_hidden && chosen.as_ref().is_none_or(|(rows, _)| rows.is_empty()) {
+            if has_addresses && hidden_rows {
+                report.add(None, Outcome::Used, format!("the sheet {name} has hidden or filtered rows, which are read too"));
+            }
+            chosen = Some((rows, has_addresses));
+        }
+    }
+    chosen.map(|(rows, _)| rows).ok_or(Unreadable::Damaged("it has no visible sheet"))
+}
+
+fn elements<'a>(document: &'a str, wanted: &'a str) -> impl Iterator<Item = Attributes<'a>> {
+    events(document).filter_map(move |event| match event {
+        Event::Start(name, attributes) if name == wanted => Some(attributes),
+        _ => None,
+    })
+}
+
+/// Returns the paths of the workbook's parts by their ids.
+fn paths(relationships: &str) -> HashMap<String, String> {
+    let path = |relationship: Attributes<'_>| {
+        let target = relationship.get("Target")?;
+        let path = target.strip_prefix('/').map_or_else(|| format!("xl/{target}"), str::to_owned);
+        Some((relationship.get("Id")?, path))
+    };
+    elements(relationships, "Relationship").filter_map(path).collect()
+}
+
+/// Collects the value of a cell or a shared string, which may consist of several runs.
+#[derive(Default)]
+struct Value {
+    text: String,
+    is_open: bool,
+    /// Within a reading aid for Japanese, which is not part of the text.
+    is_phonetic: bool,
+}
+
+impl Value {
+    fn add(&mut self, event: Event<'_>) {
+        match event {
+            Event::Start("t" | "v", _) => self.is_open = !self.is_phonetic,
+            Event::End("t" | "v") => self.is_open = false,
+            Event::Start("rPh", _) => self.is_phonetic = true,
+            Event::End("rPh") => self.is_phonetic = false,
+            Event::Text(text) if self.is_open => self.text.push_str(&unescaped(text)),
+            Event::Literal(text) if self.is_open => self.text.push_str(text),
+            _ => {}
+        }
+    }
+
+    fn take(&mut self) -> String {
+        let text = std::mem::take(&mut self.text);
+        // Excel writes the carriage return of a line break in this way.
+        visible(&text).replace("_x000D_", "").trim().to_owned()
+    }
+}
+
+/// Reads the texts to which cells refer by number.
+fn strings(document: &str) -> Result<Vec<String>, Unreadable> {
+    let (mut all, mut value) = (Vec::new(), Value::default());
+    for event in events(document) {
+        match event {
+            Event::End("si") if all.len() == CELLS_MAX => return Err(Unreadable::Cells(CELLS_MAX)),
+            Event::End("si") => all.push(value.take()),
+            event => value.add(event),
+        }
+    }
+    Ok(all)
+}
+
+/// Returns for each style whether it shows numbers as dates.
+fn date_styles(document: &str) -> Vec<bool> {
+    let format = |format: Attributes<'_>| {
+        let code = format.get("formatCode")?.to_lowercase();
+        Some((format.number("numFmtId")?, code.contains("yy") || code.contains("mmm") || code.contains("dd")))
+    };
+    let own: HashMap<usize, bool> = elements(document, "numFmt").filter_map(format).collect();
+    let styles = events(document).skip_while(|event| !matches!(event, Event::Start("cellXfs", _)));
+    let styles = styles.take_while(|event| *event != Event::End("cellXfs"));
+    let is_date = |id: usize| own.get(&id).copied().unwrap_or(matches!(id, 14..=17 | 22));
+    let style = |event| match event {
+        Event::Start("xf", style) => Some(style.number("numFmtId").is_some_and(is_date)),
+        _ => None,
+    };
+    styles.filter_map(style).collect()
+}
+
+struct Workbook<'a> {
+    archive: Archive<'a>,
+    strings: Vec<String>,
+    date_styles: Vec<bool>,
+    /// The day from which dates are counted.
+    epoch: Date,
+    /// Cells of all sheets so far, including the empty ones before a cell with content.
+    cells: usize,
+    rows_max: usize,
+}
+
+impl Workbook<'_> {
+    /// Reads a sheet. Also returns whether it hides rows with content.
+    fn rows(&mut self, sheet: &str) -> Result<(Vec<Row>, bool), Unreadable> {
+        let (mut rows, mut row, mut value) = (Vec::new(), Row::default(), Value::default());
+        let (mut cell, mut next_column) = (None, 0);
+        let (mut is_hidden, mut hides_rows, mut is_open) = (false, false, false);
+        for event in events(sheet) {
+            match event {
+                Event::Start("sheetData", _) => is_open = true,
+                Event::End("sheetData") => is_open = false,
+                Event::Start("row", attributes) => {
+                    row.number = attributes.number("r").unwrap_or_else(|| row.number.saturating_add(1));
+                    (is_hidden, next_column) = (attributes.is_set("hidden"), 0);
+                }
+                Event::End("row") if !row.cells.is_empty() => {
+                    if rows.len() == self.rows_max {
+                        return Err(Unreadable::Rows(self.rows_max));
+                    }
+                    hides_rows |= is_hidden;
+                    rows.push(Row { number: row.number, cells: std::mem::take(&mut row.cells) });
+                }
+                Event::Start("c", attributes) => cell = Some(attributes),
+                Event::End("c") => {
+                    let Some(attributes) = cell.take() else { continue };
+                    let column = attributes.get("r").and_then(|name| column(&name)).unwrap_or(next_column);
+                    next_column = column + 1;
+                    let text = self.shown(attributes, value.take())?;
+                    self.place(&mut row, column, text)?;
+                }
+                event if cell.is_some() => value.add(event),
+                _ => {}
+            }
+        }
+        if is_open { Err(Unreadable::Damaged("a sheet is incomplete")) } else { Ok((rows, hides_rows)) }
+    }
+
+    fn place(&mut self, row: &mut Row, column: usize, text: String) -> Result<(), Unreadable> {
+        if text.is_empty() {
+            return Ok(());
+        }
+        let Some(gap) = column.checked_sub(row.cells.len()) else {
+            return Err(Unreadable::Damaged("the cells of a row are out of order"));
+        };
+        self.cells += gap + 1;
+        if self.cells > CELLS_MAX {
+            return Err(Unreadable::Cells(CELLS_MAX));
+        }
+        row.cells.resize(column, String::new());
+        row.cells.push(text);
+        Ok(())
+    }
+
+    /// Returns the text of a cell with this value.
+    fn shown(&mut self, cell: Attributes<'_>, value: String) -> Result<String, Unreadable> {
+        let is_date = cell.number("s").is_some_and(|style| self.date_styles.get(style) == Some(&true));
+        match cell.get("t").as_deref() {
+            Some("s") if !value.is_empty() => {
+                let text = value.parse().ok().and_then(|number: usize| self.strings.get(number));
+                let text = text.ok_or(Unreadable::Damaged("the text of a cell is missing"))?;
+                // Many cells can refer to one long text.
+                self.archive.spend(text.len())?;
+                Ok(text.clone())
+            }
+            None | Some("n") if is_date => {
+                let days = value.split('.').next().and_then(|days| days.parse::<i32>().ok());
+                let span = days.and_then(|days| Span::new().try_days(days).ok());
+                let date = span.and_then(|span| self.epoch.checked_add(span).ok());
+                Ok(date.map_or(value, |date| date.to_string()))
+            }
+            _ => Ok(value),
+        }
+    }
+}
+
+/// Returns the column of a cell such as `AB12`, from 0.
+fn column(name: &str) -> Option<usize> {
+    let letters = name.bytes().take_while(u8::is_ascii_uppercase).take(4);
+    letters.fold(0_usize, |column, letter| column * 26 + usize::from(letter - b'A') + 1).checked_sub(1)
+}
