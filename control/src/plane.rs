@@ -466,6 +466,11 @@ impl Plane {
         held::list(&self.context, recipient, most).await
     }
 
+    /// Whether each partition has a leader that answers now, so that [`Self::held`] misses nothing.
+    pub async fn are_all_partitions_led(&self) -> bool {
+        held::are_all_led(&self.context).await
+    }
+
     /// Releases, returns or drops a message that is held for this recipient. Returns false if it is not.
     ///
     /// # Errors

@@ -12,6 +12,7 @@ use crate::{
     state::{
         DERIVE_LEVEL,
         operate::{Verb, Wanted},
+        overview::group_status,
     },
 };
 
@@ -39,6 +40,13 @@ pub(crate) async fn list(
         }
     }
     found
+}
+
+/// Whether each partition has a leader that answers. Otherwise a listing lacks the messages of some.
+pub(crate) async fn are_all_led(context: &Context) -> bool {
+    let state = context.last_state();
+    let reports = context.ask_all(&state).await;
+    state.partitions.keys().all(|id| group_status(*id, &state, &reports).leader != 0)
 }
 
 /// Applies a verb to one message, if it is held for this recipient. Returns whether it was.
