@@ -52,18 +52,26 @@ pub fn write(path: &Path, content: &[u8]) -> io::Result<()> {
 /// ([`as_utf8`]). Skips hidden files and backups of editors (`name~`), and follows symbolic links.
 /// Returns all errors.
 pub fn read_tree(dir: &Path) -> Result<BTreeMap<String, Vec<u8>>, Vec<FileError>> {
-    let mut tree = Tree::default();
+    read_tree_with(dir, &mut |_, content| content)
+}
+
+/// Like [`read_tree`], but first passes the path and the raw content of each file to `convert`.
+pub fn read_tree_with(
+    dir: &Path,
+    convert: &mut dyn FnMut(&str, Vec<u8>) -> Vec<u8>,
+) -> Result<BTreeMap<String, Vec<u8>>, Vec<FileError>> {
+    let mut tree = Tree { files: BTreeMap::new(), errors: Vec::new(), convert };
     tree.directory(dir, "", 0);
     if tree.errors.is_empty() { Ok(tree.files) } else { Err(tree.errors) }
 }
 
-#[derive(Default)]
-struct Tree {
+struct Tree<'a> {
     files: BTreeMap<String, Vec<u8>>,
     errors: Vec<FileError>,
+    convert: &'a mut dyn FnMut(&str, Vec<u8>) -> Vec<u8>,
 }
 
-impl Tree {
+impl Tree<'_> {
     fn directory(&mut self, dir: &Path, prefix: &str, depth: usize) {
         let entries = match fs::read_dir(dir).and_then(Iterator::collect::<io::Result<Vec<_>>>) {
             Ok(entries) => entries,
@@ -97,11 +105,11 @@ impl Tree {
     }
 
     fn file(&mut self, path: &Path, key: &str, content: Vec<u8>) {
-        let content = match as_utf8(content) {
+        let key = canonical_path(key);
+        let content = match as_utf8((self.convert)(&key, content)) {
             Ok(content) => content,
             Err(error) => return self.error(path, error.to_string()),
         };
-        let key = canonical_path(key);
         if self.files.insert(key.to_string(), content).is_some() {
             self.error(
                 path,

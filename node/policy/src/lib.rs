@@ -44,7 +44,7 @@ pub use configuration::{
     callouts::{Answer, Callouts, Question},
     decoy::Decoy,
     open_relay::OpenRelay,
-    review::{faults, review},
+    review::{faults, faults_of, review},
     signing::Signing,
 };
 pub use files::POLICY;

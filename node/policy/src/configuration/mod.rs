@@ -188,7 +188,12 @@ impl Configuration {
     /// Returns all errors and warnings about the configuration in a directory. Also checks whether
     /// it is an open relay.
     pub async fn problems(dir: &Path) -> Vec<Problem> {
-        match Self::load(dir) {
+        Self::problems_of(&Self::load(dir)).await
+    }
+
+    /// Like [`Self::problems`], for the result of loading a configuration.
+    pub async fn problems_of(loaded: &Result<Arc<Self>, Vec<miette::Report>>) -> Vec<Problem> {
+        match loaded {
             Err(reports) => reports.iter().map(Problem::of_report).collect(),
             Ok(configuration) => {
                 let doubts = configuration.doubts.iter().cloned();

@@ -1,6 +1,6 @@
 //! Checks files for content that loads, but that mail delivery cannot use.
 
-use std::path::Path;
+use std::{collections::BTreeMap, path::Path};
 
 use ppsw_control::versions::{Files, Review};
 
@@ -18,8 +18,13 @@ const LOGGED_MAX: usize = 20;
 /// [`Configuration::problems`] reports the errors.
 #[must_use]
 pub fn faults(dir: &Path) -> Vec<TableError> {
-    let Ok(files) = files::read_tree(dir) else { return Vec::new() };
-    let Ok(configuration) = Configuration::from_files(&files) else { return Vec::new() };
+    files::read_tree(dir).map(|files| faults_of(&files)).unwrap_or_default()
+}
+
+/// Like [`faults`], for the contents of files by their paths.
+#[must_use]
+pub fn faults_of(files: &BTreeMap<String, Vec<u8>>) -> Vec<TableError> {
+    let Ok(configuration) = Configuration::from_files(files) else { return Vec::new() };
     let policy = files.get(POLICY).map(|text| configuration.routes().policy_faults(text));
     let mut faults = policy.unwrap_or_default();
     faults.extend(configuration.routes().faults(&|_| true));
