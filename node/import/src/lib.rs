@@ -19,7 +19,7 @@ mod workbook;
 
 pub use aliases::{UNTIL, alias_line, aliases};
 pub use error::Unreadable;
-pub use people::people;
+pub use people::{people, words};
 pub use report::{Outcome, Remark, Report};
 pub use scan::targets;
 pub use table::{Author, Line, Table};

@@ -5,7 +5,7 @@
 
 use ppsw_mail::{AddrSpec, smtp::mailbox_fault};
 
-use crate::report::quoted;
+use crate::{delimited::visible, report::quoted};
 
 /// Longest cell or line. A `To` line of 20,000 people fits.
 const TEXT_BYTES_MAX: usize = 1 << 20;
@@ -47,7 +47,7 @@ pub fn targets(text: &str) -> Result<Vec<String>, Vec<String>> {
     if is_special(text) {
         return Err(vec![format!("{} cannot be an address: only addresses are allowed", quoted(text))]);
     }
-    let Scan { found, mut faults, strays, loose, .. } = Scan::of(text);
+    let Scan { found, mut faults, strays, loose, .. } = Scan::of(&visible(text));
     faults.extend(strays.iter().chain(&loose).map(|text| lacks_domain(text)));
     if found.is_empty() && faults.is_empty() {
         faults.push("expected at least one address".to_owned());

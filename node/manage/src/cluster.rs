@@ -1,6 +1,6 @@
 //! The interface between the pages and their node.
 
-use std::{net::IpAddr, sync::Arc};
+use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -41,9 +41,14 @@ pub trait Cluster: Send + Sync + 'static {
     async fn fault(&self, address: &str) -> Option<String>;
     /// Returns the URL from which the aliases of a domain are fetched, if they are.
     fn fetched_from(&self, domain: &str) -> Option<String>;
-    /// Returns the messages that wait for a moderator of a list, and the beginning of each.
-    async fn held(&self, list: &List<'_>) -> Vec<Held>;
-    /// Decides about a held message of a list. Returns false if it was already moderated.
+    /// Lists the messages that wait for a moderator of a list.
+    async fn held(&self, list: &List<'_>) -> Waiting;
+    /// Counts the messages that wait for the moderators of the lists in a domain, by list. Some may be missed.
+    async fn held_counts(&self, domain: &str) -> BTreeMap<String, usize>;
+    /// Returns the beginning of a message that [`Self::held`] has listed. `None`: no node that answers has it.
+    async fn held_content(&self, id: &str, bytes_max: usize) -> Option<Vec<u8>>;
+    /// Decides about a held message of a list. The author of a rejected one gets `reason`. Returns false if it was already
+    /// moderated.
     ///
     /// # Errors
     /// Why it did not work.
@@ -53,9 +58,25 @@ pub trait Cluster: Send + Sync + 'static {
         id: &str,
         decision: Decision,
         by: &str,
+        reason: &str,
     ) -> Result<bool, String>;
+    /// Answers an address as if it had written to the list's `-subscribe` address, within the same limits.
+    ///
+    /// # Errors
+    /// Why it did not work, for the user.
+    async fn ask_to_subscribe(&self, list: &List<'_>, address: &str) -> Result<(), String>;
     /// Returns the time in milliseconds since 1970.
     fn now_ms(&self) -> u64;
+}
+
+/// The messages that wait for the moderators of a list.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Waiting {
+    pub messages: Vec<Held>,
+    /// The whole queue was searched. During a failover, a part of it has no leader.
+    pub is_complete: bool,
+    /// There are too many to list them all.
+    pub has_more: bool,
 }
 
 /// A message that waits for a moderator.
@@ -65,8 +86,10 @@ pub struct Held {
     pub received_ms: u64,
     /// Why it waits.
     pub reason: String,
-    /// The beginning of its content.
-    pub content: Vec<u8>,
+    /// The sender in its envelope.
+    pub sender: String,
+    /// In bytes.
+    pub size: u64,
 }
 
 /// Decision of a moderator.

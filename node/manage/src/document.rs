@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
+use ppsw_lists::membership::Suspended;
 use ppsw_policy::{
     route::redirect::{Item, items},
     tables::{
@@ -98,7 +99,8 @@ impl Document {
 pub(crate) fn key(kind: Kind, line: &str) -> Option<String> {
     let content = line::content(line, kind).unwrap_or_else(|_| line.trim());
     if content.is_empty() {
-        return None;
+        // The line of a suspended member is a comment, but it goes when the member resumes or leaves.
+        return Suspended::read(line).filter(|_| kind == Kind::List).map(|member| member.address);
     }
     if kind != Kind::List {
         return Some(folded(line::split(content).0).into_owned());

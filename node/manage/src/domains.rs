@@ -4,6 +4,8 @@ use axum::{
     extract::{Path, RawQuery, State},
     response::Response,
 };
+use ppsw_mail::AddrSpec;
+use ppsw_policy::{aliases::addresses_of, tables::canonical};
 
 use crate::{
     document::Document,
@@ -14,13 +16,15 @@ use crate::{
     history::Record,
     pages::{
         self, Visitor,
-        domain::{Domain, SHOWN, Typed},
+        domain::{Domain, Typed},
+        paging::Paging,
     },
-    review::{faults, review, saved, split},
+    review::{Findings, review, saved, stamp},
     rights::{Kind, ManagedObject},
     session::{SignedIn, User},
     site::Site,
     subjects::managed,
+    warnings::faults,
 };
 
 const TABLE: &str = "aliases";
@@ -35,11 +39,13 @@ pub(crate) async fn page(
     let query = Form::parse(query.unwrap_or_default().as_bytes());
     let mut draft = Draft::open(&site, &subject, &[TABLE]).await?;
     let document = draft.table(TABLE).ok_or(PageError::NotFound)?;
-    let edited = document.get(query.get("edit")).map(Entry::read).unwrap_or_default();
+    let line = document.get(query.get("edit"));
+    let (edited, opened) = (line.map(Entry::read).unwrap_or_default(), line.map(stamp).unwrap_or_default());
     let targets = split(&edited.targets).join("\n");
     let until = edited.until.map(|until| until.to_string()).unwrap_or_default();
     let typed = Typed {
         was: &edited.alias,
+        opened: &opened,
         alias: &edited.alias,
         targets: if targets.is_empty() { &edited.targets } else { &targets },
         note: &edited.note,
@@ -47,7 +53,7 @@ pub(crate) async fn page(
         problems: &[],
     };
     let saved = saved(&site, &subject, query.get("saved")).await;
-    Ok(show(&site, &user, &subject, document, (query.get("q"), saved.as_ref()), typed))
+    Ok(show(&site, &user, &subject, document, (&query, saved.as_ref()), typed))
 }
 
 pub(crate) async fn change(
@@ -58,19 +64,38 @@ pub(crate) async fn change(
     let subject = managed(&site, &posted.user, Kind::Domain, &name)?;
     let mut draft = Draft::open(&site, &subject, &[TABLE]).await?;
     let document = draft.table(TABLE).ok_or(PageError::NotFound)?;
-    if let Err(problems) = apply(&posted.form, &subject, document) {
-        let form = &posted.form;
+    let form = &posted.form;
+    let notices = Vec::from_iter(conflict(form, document));
+    let applied = if form.is_going_back() { Err(Vec::new()) } else { apply(form, &subject, document) };
+    if let Err(problems) = applied {
         let typed = Typed {
             was: form.get("was"),
+            opened: form.get("opened"),
             alias: form.get("alias"),
             targets: form.get("targets"),
             note: form.get("note"),
             until: form.get("until"),
             problems: &problems,
         };
-        return Ok(show(&site, &posted.user, &subject, document, ("", None), typed));
+        return Ok(show(&site, &posted.user, &subject, document, (&Form::default(), None), typed));
     }
-    review(&site, &posted, &subject, draft, (&subject.page(), &subject.page())).await
+    let findings = Findings { notices, ..Findings::default() };
+    review(&site, &posted, &subject, (draft, findings), (&subject.page(), &subject.page())).await
+}
+
+/// Says if the address has changed since its form was opened.
+fn conflict(form: &Form, document: &Document) -> Option<String> {
+    let (was, opened) = (form.get("was").to_lowercase(), form.get("opened"));
+    match document.get(&was) {
+        _ if opened.is_empty() => None,
+        None => Some(format!("Somebody else has removed {was} since you opened it.")),
+        Some(line) => (stamp(line) != opened)
+            .then(|| format!("Somebody else has changed {was} since you opened it. Saving replaces their change.")),
+    }
+}
+
+fn split(targets: &str) -> Vec<String> {
+    addresses_of(targets).map(str::to_owned).collect()
 }
 
 /// Says what is wrong with an address while it is typed.
@@ -127,18 +152,22 @@ fn show(
     user: &User,
     subject: &ManagedObject,
     document: &Document,
-    (search, saved): (&str, Option<&Record>),
+    (query, saved): (&Form, Option<&Record>),
     form: Typed<'_>,
 ) -> Response {
+    let search = query.get("q");
     let wanted = search.trim().to_lowercase();
-    let all = document.entries();
-    let fits = all.iter().filter(|(_, line)| line.to_lowercase().contains(&wanted));
-    let entries: Vec<Entry> = fits.clone().take(SHOWN).map(|(_, line)| Entry::read(line)).collect();
+    // The lines do not have the domain of the alias, but people search for the whole address.
+    let whole = AddrSpec::new(&wanted).parts().filter(|(_, domain)| subject.name.starts_with(&*canonical(domain)));
+    let mut found = document.entries();
+    found.retain(|(key, line)| whole.is_some_and(|(alias, _)| key.ends_with(alias)) || line.to_lowercase().contains(&wanted));
+    let paging = Paging::of_table(query.get("page"), found.len());
+    let entries: Vec<Entry> = paging.of(&found).iter().map(|(_, line)| Entry::read(line)).collect();
     let fetched_from = site.cluster.fetched_from(&subject.name);
     let domain = Domain {
         subject,
         entries: &entries,
-        found: fits.count(),
+        paging,
         search,
         fetched_from: fetched_from.as_deref(),
         saved,

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 
 use jiff::civil::Date;
+use ppsw_import::UNTIL;
 use ppsw_mail::AddrSpec;
 use ppsw_policy::{
     aliases,
@@ -10,10 +11,8 @@ use ppsw_policy::{
     tables::line::{self, Kind},
 };
 
-use crate::sheet::MISTAKES_MAX;
-
-/// Begins the last day of an address in the comment of its line.
-const UNTIL: &str = "until=";
+/// Mistakes in one field that are listed.
+const MISTAKES_MAX: usize = 20;
 
 /// Longest note: a line in the table of a page.
 const NOTE_CHARS_MAX: usize = 200;
@@ -79,21 +78,10 @@ impl Entry {
             problems.push(Problem::new("alias", why));
             String::new()
         });
-        let typed = targets.split([',', ';', '\n']).map(str::trim).filter(|text| !text.is_empty());
-        let (mut good, mut seen) = (Vec::new(), HashSet::new());
-        for text in typed {
-            if problems.len() >= MISTAKES_MAX {
-                break;
-            }
-            match address(text) {
-                Ok(address) if !seen.insert(address.clone()) => {}
-                Ok(address) => good.push(address),
-                Err(why) => problems.push(Problem::new("targets", why)),
-            }
-        }
-        if good.is_empty() && !problems.iter().any(|problem| problem.field == "targets") {
-            problems.push(Problem::new("targets", "expected at least one address"));
-        }
+        let good = addresses(targets).unwrap_or_else(|faults| {
+            problems.extend(faults.into_iter().map(|why| Problem::new("targets", why)));
+            Vec::new()
+        });
         let note = note.trim();
         if let Some(odd) = control(note) {
             problems.push(Problem::new("note", format!("must not contain {odd:?}")));
@@ -110,6 +98,10 @@ impl Entry {
                 None
             }),
         };
+        if until.is_none() && note.starts_with(UNTIL) {
+            let text = format!("must not begin with {UNTIL}, which stands for the expiry date; use its field");
+            problems.push(Problem::new("note", text));
+        }
         let (targets, note) = (good.join(", "), note.to_owned());
         let entry = Self { alias, targets, note, until };
         if problems.is_empty()
@@ -122,25 +114,26 @@ impl Entry {
 
     /// Formats the line of a file.
     pub(crate) fn to_line(&self) -> String {
-        let Self { alias, targets, note, until } = self;
-        let until = until.map(|date| format!("{UNTIL}{date}"));
-        let comment: Vec<&str> = until
-            .iter()
-            .map(String::as_str)
-            .chain([note.as_str()])
-            .filter(|t| !t.is_empty())
-            .collect();
-        match comment.is_empty() {
-            true => format!("{alias}: {targets}"),
-            false => format!("{alias}: {targets}  # {}", comment.join(" ")),
-        }
+        ppsw_import::alias_line(&self.alias, &self.targets, &self.note, self.until)
     }
 }
 
-/// Checks one address, which may have a name before it, as mail programs copy it.
-pub(crate) fn address(text: &str) -> Result<String, String> {
-    let inner = text.rsplit_once('<').and_then(|(_, rest)| rest.trim_end().strip_suffix('>'));
-    aliases::address(inner.unwrap_or(text).trim())
+/// Reads the addresses in a field, each of them once. They may have names, as mail programs copy them.
+///
+/// # Errors
+/// The first mistakes.
+pub(crate) fn addresses(text: &str) -> Result<Vec<String>, Vec<String>> {
+    let (found, mut faults) = ppsw_import::targets(text).map_or_else(|faults| (Vec::new(), faults), |found| (found, Vec::new()));
+    let (mut good, mut seen) = (Vec::new(), HashSet::new());
+    for address in found {
+        match aliases::address(&address) {
+            Ok(address) if !seen.insert(address.clone()) => {}
+            Ok(address) => good.push(address),
+            Err(why) => faults.push(why),
+        }
+    }
+    faults.truncate(MISTAKES_MAX);
+    if faults.is_empty() { Ok(good) } else { Err(faults) }
 }
 
 #[cfg(test)]

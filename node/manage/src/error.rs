@@ -13,6 +13,10 @@ use crate::pages;
 pub(crate) enum PageError {
     /// There is no such domain or list, or the user does not manage it. The reply does not reveal which.
     NotFound,
+    /// There is no page at this path for anybody.
+    NoPage,
+    /// The settings of a list do not allow the request.
+    Refused(String),
     /// A form cannot be used.
     Form(String),
     /// The cluster cannot do it now.
@@ -23,7 +27,8 @@ impl std::fmt::Display for PageError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::NotFound => f.write_str("there is no such domain or list"),
-            Self::Form(text) | Self::Unavailable(text) => f.write_str(text),
+            Self::NoPage => f.write_str("there is no such page"),
+            Self::Refused(text) | Self::Form(text) | Self::Unavailable(text) => f.write_str(text),
         }
     }
 }
@@ -37,6 +42,8 @@ impl IntoResponse for PageError {
                 "This page does not exist, or you are not a manager of this domain or list."
                     .to_owned(),
             ),
+            Self::NoPage => (StatusCode::NOT_FOUND, "Page not found", "There is no page at this address. Check that the link is complete.".to_owned()),
+            Self::Refused(text) => (StatusCode::FORBIDDEN, "Not possible", text),
             Self::Form(text) => (StatusCode::BAD_REQUEST, "Request failed", text),
             Self::Unavailable(text) => {
                 (StatusCode::SERVICE_UNAVAILABLE, "Temporarily unavailable", text)

@@ -6,20 +6,21 @@ use axum::{
     http::{HeaderMap, StatusCode, header},
     response::{IntoResponse as _, Response},
 };
+use ppsw_import::Outcome;
 
 use crate::{
     cluster::WriteError,
     draft::Draft,
-    entry::Entry,
     error::PageError,
     form::Form,
-    import, people,
+    people,
     rights::{Kind, ManagedObject},
     scripts,
     session::{SignedIn, User},
-    sheet,
+    sheet::{self, Reader},
     site::Site,
     subjects::{kind, managed},
+    upload::{Content, Upload},
 };
 
 /// Answers with the page of a table, or with its file if the name ends in `.txt` or `.csv`.
@@ -52,23 +53,8 @@ pub(crate) async fn get(
     let (media, text) = match form {
         "txt" => ("text/plain; charset=utf-8", document.to_text()),
         _ => {
-            let entries = document.entries();
-            let read: Vec<Entry> = entries.iter().map(|(_, line)| Entry::read(line)).collect();
-            let dates: Vec<String> =
-                read.iter().map(|e| e.until.map(|d| d.to_string()).unwrap_or_default()).collect();
-            let rows: Vec<Vec<&str>> = match table {
-                "aliases" => {
-                    let rows = read.iter().zip(&dates).map(|(entry, until)| {
-                        [&entry.alias, &entry.targets, &entry.note, until]
-                            .map(String::as_str)
-                            .to_vec()
-                    });
-                    let heading = vec!["alias", "targets", "note", "until"];
-                    std::iter::once(heading).chain(rows).collect()
-                }
-                _ => entries.iter().map(|(key, _)| vec![*key]).collect(),
-            };
-            ("text/csv; charset=utf-8", sheet::write(rows))
+            let reader = if by_token { Reader::Script } else { Reader::Spreadsheet };
+            ("text/csv; charset=utf-8", sheet::export(table, document, reader))
         }
     };
     let disposition = format!("attachment; filename=\"{}-{file}\"", subject.name);
@@ -93,24 +79,22 @@ pub(crate) async fn put(
         Err(rejection) => return Ok(rejection.into_response()),
     };
     let wrong = |lines: Vec<String>| (StatusCode::UNPROCESSABLE_ENTITY, lines.join("\n") + "\n");
-    let text = match ppsw_policy::files::text(&body) {
-        Ok(text) => text.into_owned(),
-        Err(error) => return Ok(wrong(vec![error.to_string()]).into_response()),
-    };
-    let read = match table {
-        "aliases" => import::read(&text, &subject.name),
-        _ => people::read(&text),
-    };
-    let new = match read {
-        Ok(new) => new,
-        Err(lines) => return Ok(wrong(lines).into_response()),
-    };
     let mut draft = Draft::open(&site, &subject, &[table]).await?;
     let document = draft.table(table).ok_or(PageError::NotFound)?;
-    import::apply(document, new, true);
+    let Upload { entries, report } = match Upload::read(&body, Content::of(&subject.name, table), document) {
+        Ok(upload) => upload,
+        Err(error) => return Ok(wrong(vec![error.to_string()]).into_response()),
+    };
+    let remarks = report.remarks().into_iter().map(ToString::to_string);
+    // No person sees a preview here, so a row with a mistake refuses the whole file.
+    if report.count(Outcome::Invalid) > 0 {
+        return Ok(wrong(remarks.collect()).into_response());
+    }
+    let remarks: String = remarks.map(|remark| remark + "\n").collect();
+    *document = entries;
     let count = draft.changes().len();
     if count == 0 {
-        return Ok("nothing changed\n".into_response());
+        return Ok(format!("nothing changed\n{remarks}").into_response());
     }
     let query = Form::parse(query.unwrap_or_default().as_bytes());
     if draft.removes_much() && !query.has("force") {
@@ -118,7 +102,7 @@ pub(crate) async fn put(
         return Ok(wrong(vec![text.to_owned()]).into_response());
     }
     Ok(match draft.save(&site, &User::program(by), None).await {
-        Ok(_) => format!("{count} changed\n").into_response(),
+        Ok(_) => format!("{count} changed\n{remarks}").into_response(),
         Err(WriteError::Refused(lines)) => wrong(lines).into_response(),
         Err(error @ WriteError::Changed) => {
             (StatusCode::CONFLICT, format!("{error}\n")).into_response()

@@ -6,7 +6,6 @@ use axum::{
     http::{HeaderMap, header, request::Parts},
     response::{IntoResponse as _, Response},
 };
-use ppsw_policy::files;
 use url::form_urlencoded;
 
 use crate::{
@@ -20,35 +19,56 @@ use crate::{
 /// Fields of a form. A page has one for each entry that it shows, and a few more.
 const FIELDS_MAX: usize = 10_000;
 
-/// The fields of a form in their order. The content of a file is the value of its field.
+/// Files of a form. Each is unpacked within limits of its own.
+const FILES_MAX: usize = 1;
+
+/// The fields of a form in their order, and its files.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Form(Vec<(String, String)>);
+pub(crate) struct Form {
+    fields: Vec<(String, String)>,
+    files: Vec<Bytes>,
+}
 
 impl Form {
     /// Reads the query of a URL, or a form in the same encoding. Stops after one field too many.
     pub(crate) fn parse(text: &[u8]) -> Self {
-        Self(form_urlencoded::parse(text).into_owned().take(FIELDS_MAX + 1).collect())
+        Self { fields: form_urlencoded::parse(text).into_owned().take(FIELDS_MAX + 1).collect(), files: Vec::new() }
     }
 
-    /// Returns the last value that is not empty. A field and a file can have the same name.
+    /// Returns the last value that is not empty.
     pub(crate) fn get(&self, name: &str) -> &str {
         self.all(name).filter(|value| !value.is_empty()).last().unwrap_or_default()
     }
 
     pub(crate) fn all(&self, name: &str) -> impl Iterator<Item = &str> {
-        self.0.iter().filter(move |(key, _)| key == name).map(|(_, value)| value.as_str())
+        self.fields.iter().filter(move |(key, _)| key == name).map(|(_, value)| value.as_str())
     }
 
     pub(crate) fn has(&self, name: &str) -> bool {
         self.all(name).next().is_some()
     }
 
-    pub(crate) fn add(&mut self, name: &str, value: &str) {
-        self.0.push((name.to_owned(), value.to_owned()));
+    /// Replaces the values of a field.
+    pub(crate) fn set(&mut self, name: &str, value: String) {
+        self.fields.retain(|(key, _)| key != name);
+        self.fields.push((name.to_owned(), value));
+    }
+
+    pub(crate) fn has_files(&self) -> bool {
+        !self.files.is_empty()
+    }
+
+    pub(crate) fn take_files(&mut self) -> Vec<Bytes> {
+        std::mem::take(&mut self.files)
+    }
+
+    /// Whether the user returns from a preview, in order to change the input.
+    pub(crate) fn is_going_back(&self) -> bool {
+        self.get("action") == "edit"
     }
 
     pub(crate) fn fields(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.0.iter().map(|(key, value)| (key.as_str(), value.as_str()))
+        self.fields.iter().map(|(key, value)| (key.as_str(), value.as_str()))
     }
 
     async fn read(request: Request, site: &Site) -> Result<Self, PageError> {
@@ -60,24 +80,28 @@ impl Form {
         let mut parts = Multipart::from_request(request, site)
             .await
             .map_err(|error| PageError::Form(error.body_text()))?;
-        let mut fields = Vec::new();
+        let mut form = Self::default();
         let wrong =
             |error: axum::extract::multipart::MultipartError| PageError::Form(error.body_text());
-        while fields.len() <= FIELDS_MAX
+        while form.fields.len() <= FIELDS_MAX
             && let Some(part) = parts.next_field().await.map_err(wrong)?
         {
             let name = part.name().unwrap_or_default().to_owned();
+            let is_file = part.file_name().is_some();
             let content = part.bytes().await.map_err(wrong)?;
-            let text = files::text(&content).map_err(|error| {
-                PageError::Form(format!("Line {} of the file: {}", error.line, error.what))
-            })?;
-            fields.push((name, text.into_owned()));
+            if !is_file || content.is_empty() {
+                form.fields.push((name, String::from_utf8_lossy(&content).into_owned()));
+            } else if form.files.len() < FILES_MAX {
+                form.files.push(content);
+            } else {
+                return Err(PageError::Form("The form has several files. Upload one at a time.".to_owned()));
+            }
         }
-        Self(fields).complete()
+        form.complete()
     }
 
     fn complete(self) -> Result<Self, PageError> {
-        if self.0.len() > FIELDS_MAX {
+        if self.fields.len() > FIELDS_MAX {
             let text = format!(
                 "The form has more than {FIELDS_MAX} fields. Make fewer changes at a time."
             );

@@ -2,19 +2,20 @@
 
 use ppsw_policy::tables::line::Kind;
 
-use crate::{document::Document, form::Form, import, people};
+use crate::{
+    document::Document,
+    form::Form,
+    upload::{Content, Upload},
+};
 
 /// Reads an uploaded file as addresses and as people, and applies it to a table.
 pub fn upload(file: &[u8]) {
     let _ = Form::parse(file);
-    let Ok(text) = ppsw_policy::files::text(file) else { return };
-    let read =
-        [(Kind::Aliases, import::read(&text, "d.example")), (Kind::List, people::read(&text))];
-    for (kind, new) in read {
-        let Ok(new) = new else { continue };
+    for (kind, content) in [(Kind::Aliases, Content::Aliases("d.example")), (Kind::List, Content::People)] {
         let mut table = Document::parse(kind, "");
-        import::apply(&mut table, new.clone(), false);
+        let Ok(new) = Upload::read(file, content, &table) else { continue };
+        new.add_to(&mut table);
         let saved = Document::parse(kind, &table.to_text());
-        assert_eq!(saved.entries().len(), new.entries().len(), "saving changes the entries");
+        assert_eq!(saved.entries().len(), new.entries.entries().len(), "saving changes the entries");
     }
 }

@@ -1,7 +1,7 @@
 //! Web pages on which managers look after their own mail domains and lists (`/manage`), and access to the same tables for
 //! their programs.
 //!
-//! From the bottom up: `document`, `entry`, `sheet` and `history` read and write texts; `rights` says who manages what;
+//! From the bottom up: `document`, `entry`, `person`, `sheet`, `upload` and `history` read and write texts; `rights` says who manages what;
 //! [`Cluster`] is what the pages need from their node; `session` knows who sends a request, and `body` limits it; `draft` is a change that is not
 //! saved yet; `pages` has the HTML; the other modules answer requests.
 
@@ -26,6 +26,7 @@ mod members;
 mod oidc;
 mod pages;
 mod people;
+mod person;
 mod random;
 mod review;
 mod rights;
@@ -35,14 +36,17 @@ mod sheet;
 mod sign_in;
 mod site;
 mod subjects;
+mod subscribe;
 mod undo;
+mod upload;
+mod warnings;
 
 use axum::{
     Router,
     routing::{get, post},
 };
 
-pub use cluster::{Cluster, Decision, Held, NewFile, SignInError, WriteError};
+pub use cluster::{Cluster, Decision, Held, NewFile, SignInError, Waiting, WriteError};
 pub use expiry::remove_expired;
 pub use members::{count_bounces, set_member};
 pub use oidc::{Provider, Web};
@@ -56,7 +60,7 @@ pub fn router(site: Site) -> Router {
         .route("/manage/oidc/return", get(sign_in::from_provider))
         .route("/manage/sign-out", post(sign_in::sign_out));
     // For members, who have no account here. Signed links say who they are.
-    let public = Router::new().route("/lists/{name}/{action}", get(list::ask).post(list::confirm));
+    let public = Router::new().route("/lists/{name}", get(subscribe::page).post(subscribe::request)).route("/lists/{name}/{action}", get(subscribe::ask).post(subscribe::confirm));
     let signed_in = Router::new()
         .route("/manage", get(subjects::home))
         .route("/manage/", get(subjects::home))
@@ -72,7 +76,7 @@ pub fn router(site: Site) -> Router {
             "/manage/{kind}/{name}/{table}",
             get(files::get).post(people::change).put(files::put),
         );
-    body::SMALL.limit(signing_in.merge(public)).merge(body::LARGE.limit(signed_in)).with_state(site)
+    body::SMALL.limit(signing_in.merge(public)).merge(body::LARGE.limit(signed_in)).fallback(|| async { error::PageError::NoPage }).with_state(site)
 }
 
 #[cfg(test)]

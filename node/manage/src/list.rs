@@ -1,33 +1,62 @@
-//! The settings of a list, and the pages on which members confirm that they want to join or leave.
+//! The settings of a list.
 
 use axum::{
-    body::Bytes,
     extract::{Path, RawQuery, State},
-    response::Response,
+    response::{IntoResponse as _, Redirect, Response},
 };
-use ppsw_lists::{Join, List, Settings};
+use ppsw_lists::{List, SETTINGS, Settings};
+use ppsw_policy::tables::Tables;
 
 use crate::{
-    draft::Draft,
+    document::Document,
+    draft::{self, Draft},
     entry::Problem,
     error::PageError,
     form::{Form, Posted},
-    members::set_member,
-    pages::{self, Visitor},
-    review::{review, saved},
+    history::Record,
+    pages::{self, Visitor, list::SettingsForm},
+    review::{Findings, review, saved, stamp},
     rights::{Kind, ManagedObject},
-    session::SignedIn,
+    session::{SignedIn, User},
     site::Site,
-    subjects::managed,
+    subjects::{list_domain, managed},
 };
 
-const TABLE: &str = "settings";
+/// The settings as they are saved now.
+struct Stored {
+    settings: Settings,
+    /// The keys of the entries that cannot be read, and why.
+    invalid: Vec<(String, String)>,
+}
 
-/// Returns the address of a list, whose domain is an option of the policy.
-pub(crate) fn domain(site: &Site) -> String {
-    let configuration = site.cluster.configuration();
-    let options = configuration.options();
-    options.lists_domain.clone().unwrap_or_else(|| options.qualify_domain.clone())
+impl Stored {
+    /// Reads the table itself, because the configuration of this node may not have the last change yet.
+    fn read(site: &Site, subject: &ManagedObject, table: &Document) -> Self {
+        let (path, configuration) = (subject.path(SETTINGS), site.cluster.configuration());
+        let own = Tables::from_files(&[(path.clone(), table.to_text().into_bytes())].into());
+        let tables = own.as_ref().unwrap_or_else(|_| configuration.tables());
+        let invalid = Settings::invalid(tables, &path).into_iter();
+        Self {
+            settings: Settings::of(tables, &List { name: &subject.name, domain: "" }),
+            invalid: invalid.map(|setting| (setting.key.to_lowercase(), setting.to_string())).collect(),
+        }
+    }
+}
+
+/// Returns the keys and the values of the form's fields.
+fn fields(settings: &Settings) -> Vec<(&'static str, String)> {
+    let as_typed = |(key, value)| match key {
+        "description" => (key, settings.description.clone()),
+        "prefix" => (key, settings.prefix.clone()),
+        "footer" => (key, settings.footer.clone()),
+        _ => (key, value),
+    };
+    settings.values().into_iter().map(as_typed).collect()
+}
+
+/// Identifies the value that a field had when the form was opened.
+fn field_stamp(key: &str, value: &str) -> String {
+    stamp(&format!("{key}: {}", value.replace("\r\n", "\n")))
 }
 
 pub(crate) async fn page(
@@ -38,12 +67,31 @@ pub(crate) async fn page(
 ) -> Result<Response, PageError> {
     let subject = managed(&site, &user, Kind::List, &name)?;
     let query = Form::parse(query.unwrap_or_default().as_bytes());
-    let domain = domain(&site);
-    let list = List { name: &subject.name, domain: &domain };
-    let settings = Settings::of(site.cluster.configuration().tables(), &list);
     let saved = saved(&site, &subject, query.get("saved")).await;
-    let visitor = Visitor::new(&site, &user);
-    Ok(pages::list::settings(&visitor, &subject, &list, &settings, saved.as_ref(), &[]))
+    let mut draft = Draft::open(&site, &subject, &[SETTINGS]).await?;
+    let stored = Stored::read(&site, &subject, draft.table(SETTINGS).ok_or(PageError::NotFound)?);
+    Ok(show(&site, &user, (&subject, &stored), (&fields(&stored.settings), &[]), saved.as_ref()))
+}
+
+fn show(
+    site: &Site,
+    user: &User,
+    (subject, stored): (&ManagedObject, &Stored),
+    (values, problems): (&[(&'static str, String)], &[Problem]),
+    saved: Option<&Record>,
+) -> Response {
+    let stamps: Vec<String> = fields(&stored.settings).iter().map(|(key, value)| field_stamp(key, value)).collect();
+    let form = SettingsForm {
+        subject,
+        address: &List { name: &subject.name, domain: &list_domain(site) }.address(),
+        public_page: &format!("{}/lists/{}", site.settings.url, subject.name),
+        values,
+        was: &stamps.join(" "),
+        invalid: &stored.invalid,
+        saved,
+        problems,
+    };
+    pages::list::settings(&Visitor::new(site, user), &form)
 }
 
 pub(crate) async fn change(
@@ -52,79 +100,43 @@ pub(crate) async fn change(
     mut posted: Posted,
 ) -> Result<Response, PageError> {
     let subject = managed(&site, &posted.user, Kind::List, &name)?;
-    let domain = domain(&site);
-    let list = List { name: &subject.name, domain: &domain };
-    let mut settings = Settings::of(site.cluster.configuration().tables(), &list);
-    let mut problems = Vec::new();
-    for (key, _) in settings.values() {
-        if let Some(value) = posted.form.all(key).last()
-            && let Err(why) = settings.set(key, value)
-        {
+    let mut draft = Draft::open(&site, &subject, &[SETTINGS]).await?;
+    let table = draft.table(SETTINGS).ok_or(PageError::NotFound)?;
+    let stored = Stored::read(&site, &subject, table);
+    let (mut settings, mut values, mut problems) = (stored.settings.clone(), fields(&stored.settings), Vec::new());
+    let was: Vec<&str> = posted.form.get("was").split_whitespace().collect();
+    for (key, value) in &mut values {
+        let key = *key;
+        let Some(typed) = posted.form.all(key).last() else { continue };
+        let (mine, present) = (field_stamp(key, typed), field_stamp(key, value));
+        // A field that the user has not touched must not take back the change of somebody else.
+        if mine == present || was.contains(&mine.as_str()) {
+            continue;
+        }
+        if !was.is_empty() && !was.contains(&present.as_str()) {
+            let text = format!("Somebody else has changed this to \"{value}\" in the meantime. Save again to replace it.");
+            problems.push(Problem::new(key, text));
+        } else if let Err(why) = settings.set(key, typed) {
             problems.push(Problem::new(key, why.to_string()));
         }
+        typed.clone_into(value);
     }
-    if !problems.is_empty() {
-        let visitor = Visitor::new(&site, &posted.user);
-        return Ok(pages::list::settings(&visitor, &subject, &list, &settings, None, &problems));
+    if !problems.is_empty() || posted.form.is_going_back() {
+        return Ok(show(&site, &posted.user, (&subject, &stored), (&values, &problems), None));
     }
-    let mut draft = Draft::open(&site, &subject, &[TABLE]).await?;
-    let table = draft.table(TABLE).ok_or(PageError::NotFound)?;
-    let default = Settings::default().values();
-    for ((key, value), (_, usual)) in settings.values().into_iter().zip(default) {
+    stored.invalid.iter().for_each(|(key, _)| table.set(key, None));
+    for ((key, value), (_, usual)) in settings.values().into_iter().zip(Settings::default().values()) {
         let line = format!("{key}: {value}");
         // The table has only what somebody has chosen.
         table.set(key, (value != usual).then_some(&line));
     }
+    let changes = draft.changes();
+    if changes.is_empty() {
+        return Ok(Redirect::to(&subject.page()).into_response());
+    }
     // A few settings need no preview: `seen` is what this form does.
     if posted.form.get("action") == "save" && !posted.form.has("seen") {
-        posted.form.add("seen", &crate::draft::fingerprint(&draft.changes()));
+        posted.form.set("seen", draft::fingerprint(&changes));
     }
-    review(&site, &posted, &subject, draft, (&subject.page(), &subject.page())).await
-}
-
-/// Reads a signed link. `None`: it is not ours, or too old.
-fn read(site: &Site, name: &str, action: &str, query: &Form) -> Option<(ManagedObject, Join)> {
-    let joins = match action {
-        "join" => true,
-        "leave" => false,
-        _ => return None,
-    };
-    let subject = ManagedObject { kind: Kind::List, name: name.to_lowercase() };
-    let join =
-        Join { joins, list: subject.name.clone(), address: query.get("address").to_lowercase() };
-    join.is_signed(&site.keys, query.get("key"), site.cluster.now_ms()).then_some((subject, join))
-}
-
-/// Asks a member to confirm. Link scanners follow links, so a GET changes nothing.
-pub(crate) async fn ask(
-    State(site): State<Site>,
-    Path((name, action)): Path<(String, String)>,
-    RawQuery(query): RawQuery,
-) -> Result<Response, PageError> {
-    let query = Form::parse(query.unwrap_or_default().as_bytes());
-    let (_, join) = read(&site, &name, &action, &query).ok_or_else(old_link)?;
-    let address = List { name: &join.list, domain: &domain(&site) }.address();
-    Ok(pages::list::confirm(&join, &address))
-}
-
-/// Does what a signed link says. Mail clients use it for one-click unsubscription (RFC 8058).
-pub(crate) async fn confirm(
-    State(site): State<Site>,
-    Path((name, action)): Path<(String, String)>,
-    RawQuery(query): RawQuery,
-    _body: Bytes,
-) -> Result<Response, PageError> {
-    let query = Form::parse(query.unwrap_or_default().as_bytes());
-    let (subject, join) = read(&site, &name, &action, &query).ok_or_else(old_link)?;
-    set_member(&site, &subject.name, &join.address, join.joins)
-        .await
-        .map_err(PageError::Unavailable)?;
-    let address = List { name: &join.list, domain: &domain(&site) }.address();
-    Ok(pages::list::confirmed(&join, &address))
-}
-
-fn old_link() -> PageError {
-    PageError::Form(
-        "This link is incomplete or has expired. Ask the list for a new one.".to_owned(),
-    )
+    review(&site, &posted, &subject, (draft, Findings::default()), (&subject.page(), &subject.page())).await
 }

@@ -1,35 +1,31 @@
-//! People in a table: managers, members and moderators.
+//! People in a table: managers, members, moderators, and those who are banned.
 
 use axum::{
     extract::{Path, State},
-    response::Response,
+    response::{IntoResponse as _, Redirect, Response},
 };
+use ppsw_import::{Outcome, Report};
+use ppsw_lists::membership::{self, BANS, BOUNCES, MEMBERS, Suspended};
 
 use crate::{
     document::Document,
     draft::Draft,
-    entry::{Problem, address},
+    entry::Problem,
     error::PageError,
     form::{Form, Posted},
-    import::apply,
-    pages::{
-        self, Visitor,
-        people::{People, SHOWN},
-    },
-    review::{review, saved},
+    pages::{self, Visitor, import::Pasted, paging::Paging, people::People},
+    person::{self, Person},
+    review::{Findings, review, save, saved},
     rights::{Kind, ManagedObject},
     session::User,
-    sheet,
     site::Site,
     subjects::{kind, managed},
+    upload::{self, Content, Upload},
 };
-
-/// Problems that a page lists.
-const PROBLEMS_MAX: usize = 20;
 
 /// Whether a domain or list has a table with people of this name.
 pub(crate) fn is_table(kind: Kind, table: &str) -> bool {
-    table == "managers" || kind == Kind::List && matches!(table, "members" | "moderators")
+    table == "managers" || kind == Kind::List && matches!(table, MEMBERS | BANS | "moderators")
 }
 
 /// Shows the people of a table.
@@ -40,131 +36,118 @@ pub(crate) async fn page(
     table: &str,
     query: &Form,
 ) -> Result<Response, PageError> {
-    let mut draft = Draft::open(site, subject, &[table]).await?;
-    let document = draft.table(table).ok_or(PageError::NotFound)?;
+    show(site, user, (subject, table), query, None).await
+}
+
+/// `pasted` is the content of the form, if the user has to go on with it.
+async fn show(
+    site: &Site,
+    user: &User,
+    (subject, table): (&ManagedObject, &str),
+    query: &Form,
+    pasted: Option<Pasted<'_>>,
+) -> Result<Response, PageError> {
     let saved = saved(site, subject, query.get("saved")).await;
+    let mut draft = Draft::open(site, subject, &[table]).await?;
+    let wanted = query.get("q").trim().to_lowercase();
+    let mut suspended = suspended(&mut draft);
+    suspended.retain(|member| member.address.contains(&wanted));
+    let mut found = person::active(draft.table(table).ok_or(PageError::NotFound)?);
+    let fits = |person: &Person<'_>| [person.key, person.address, person.name].iter().any(|text| text.to_lowercase().contains(&wanted));
+    found.retain(fits);
+    let paging = Paging::of_table(query.get("page"), found.len());
     let people = People {
         subject,
         table,
-        entries: &[],
-        found: 0,
+        entries: paging.of(&found),
+        suspended: &suspended,
+        paging,
         search: query.get("q"),
         saved: saved.as_ref(),
-        text: "",
-        problems: &[],
+        user_domains: &site.cluster.user_domains(),
+        pasted,
     };
-    Ok(show(site, user, document, people))
+    Ok(pages::people::people(&Visitor::new(site, user), &people))
 }
 
-fn show(site: &Site, user: &User, document: &Document, people: People<'_>) -> Response {
-    let wanted = people.search.trim().to_lowercase();
-    let all = document.entries();
-    let fits = all.iter().filter(|(_, line)| line.to_lowercase().contains(&wanted));
-    let entries: Vec<(String, String)> = fits
-        .clone()
-        .take(SHOWN)
-        .map(|(key, line)| ((*key).to_owned(), (*line).to_owned()))
-        .collect();
-    let people = People { entries: &entries, found: fits.count(), ..people };
-    pages::people::people(&Visitor::new(site, user), &people)
+/// Returns the suspended members, if the draft has the table of members.
+fn suspended(draft: &mut Draft) -> Vec<Suspended> {
+    let text = draft.table(MEMBERS).map(|members| members.to_text()).unwrap_or_default();
+    membership::suspended(&*draft, &text)
 }
 
 pub(crate) async fn change(
     State(site): State<Site>,
     Path((path, name, table)): Path<(String, String, String)>,
-    posted: Posted,
+    mut posted: Posted,
 ) -> Result<Response, PageError> {
     let kind = kind(&path)?;
     let subject = managed(&site, &posted.user, kind, &name)?;
     if !is_table(kind, &table) {
         return Err(PageError::NotFound);
     }
+    let page = format!("{}/{table}", subject.page());
+    if table == MEMBERS && posted.form.has("resume") {
+        return resume(&site, &posted, &subject, &page).await;
+    }
     let mut draft = Draft::open(&site, &subject, &[&table]).await?;
     let document = draft.table(&table).ok_or(PageError::NotFound)?;
-    let form = &posted.form;
-    form.all("remove").for_each(|key| document.set(key, None));
-    let mut problems = match read(form.get("text")) {
-        Ok(new) => {
-            apply(document, new, form.get("mode") == "replace" && !form.get("text").is_empty());
-            Vec::new()
-        }
-        Err(problems) => problems,
+    let applied = match posted.form.is_going_back() {
+        true => Err(Vec::new()),
+        false => apply(&mut posted.form, (&subject, &table), document),
     };
-    if table == "managers" && document.entries().is_empty() {
-        problems.push("the last manager cannot be removed: add another one first".to_owned());
+    match applied {
+        Ok(report) => {
+            let findings = Findings { report, ..Findings::default() };
+            review(&site, &posted, &subject, (draft, findings), (&page, &page)).await
+        }
+        Err(problems) => {
+            let text = upload::typed(&posted.form);
+            let pasted = Pasted { text: &text, mode: posted.form.get("mode"), problems: &problems };
+            let pasted = (!text.is_empty() || !problems.is_empty()).then_some(pasted);
+            show(&site, &posted.user, (&subject, &table), &Form::default(), pasted).await
+        }
     }
-    if !problems.is_empty() {
-        let problems = problems.into_iter().take(PROBLEMS_MAX);
-        let problems: Vec<_> = problems.map(|text| Problem::new("text", text)).collect();
-        let text = form.get("text");
-        let people = People {
-            subject: &subject,
-            table: &table,
-            entries: &[],
-            found: 0,
-            search: "",
-            saved: None,
-            text,
-            problems: &problems,
-        };
-        let mut now = Draft::open(&site, &subject, &[&table]).await?;
-        let document = now.table(&table).ok_or(PageError::NotFound)?;
-        return Ok(show(&site, &posted.user, document, people));
-    }
-    let page = format!("{}/{table}", subject.page());
-    review(&site, &posted, &subject, draft, (&page, &page)).await
 }
 
-/// Reads people from a text or a spreadsheet. The first mail address of a row counts.
-///
-/// # Errors
-/// The mistakes, with row numbers.
-pub(crate) fn read(text: &str) -> Result<Document, Vec<String>> {
-    let (mut lines, mut errors) = (String::new(), Vec::new());
-    for (number, row) in sheet::read(text).map_err(|error| vec![error])?.iter().enumerate() {
-        if errors.len() >= sheet::MISTAKES_MAX {
-            break;
-        }
-        if row.iter().all(String::is_empty) || row.first().is_some_and(|cell| cell.starts_with('#'))
-        {
-            continue;
-        }
-        let Some(cell) = row.iter().find(|cell| cell.contains('@')) else {
-            // The first row of a spreadsheet names its columns.
-            if number > 0 || row.len() == 1 {
-                errors.push(format!("row {}: expected a mail address", number + 1));
+/// Removes the selected people, and adds, removes or keeps those who were pasted or uploaded.
+fn apply(
+    form: &mut Form,
+    (subject, table): (&ManagedObject, &str),
+    document: &mut Document,
+) -> Result<Report, Vec<Problem>> {
+    form.all("remove").for_each(|key| document.set(key, None));
+    let mut report = Report::default();
+    if !form.has("remove") || form.has_files() || !upload::typed(form).trim().is_empty() {
+        let upload = Upload::of_form(form, Content::of(&subject.name, table), document)?;
+        report = upload.report.clone();
+        match form.get("mode") {
+            "replace" => *document = upload.entries,
+            "remove" => {
+                for (key, _) in upload.entries.entries() {
+                    if document.get(key).is_none() {
+                        report.add(None, Outcome::Skipped, format!("{key} is not among the {table}"));
+                    }
+                    document.set(key, None);
+                }
             }
-            continue;
-        };
-        // A comment, as in our own files.
-        let cell = cell.split(" #").next().unwrap_or(cell);
-        match address(cell) {
-            Ok(address) => lines.extend([address.as_str(), "\n"]),
-            Err(why) => errors.push(format!("row {}: {why}", number + 1)),
+            _ => upload.add_to(document),
         }
     }
-    let document = Document::parse(ppsw_policy::tables::line::Kind::List, &lines);
-    if errors.is_empty() { Ok(document) } else { Err(errors) }
+    if table == "managers" && person::active(document).is_empty() {
+        return Err(vec![Problem::new("text", "the last manager cannot be removed: add another one first")]);
+    }
+    Ok(report)
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn people_come_from_texts_and_spreadsheets() {
-        let read = |text: &str| read(text).map(|document| document.to_text());
-        let expected = "anna@x.example\nben@x.example\n";
-        for text in [
-            "anna@x.example\nben@x.example",
-            "# Ours\r\n\r\nAnna Smith <anna@x.example>\r\nben@x.example # new\r\n",
-            "Name,Mail,Room\nAnna,anna@x.example,5\nBen,ben@x.example,6\n",
-            "Nachname;Vorname;Mail\nSmith;Anna;anna@x.example\nJones;Ben;ben@x.example\n",
-        ] {
-            assert_eq!(read(text).as_deref(), Ok(expected), "{text}");
-        }
-        assert_eq!(read("").as_deref(), Ok(""));
-        let errors = read("anna@x.example\nben\nc@x..example").unwrap_err();
-        assert!(errors.len() == 2 && errors[0].starts_with("row 2: "), "{errors:?}");
+/// Lets a suspended member receive mail again. It can be undone, so it needs no preview.
+async fn resume(site: &Site, posted: &Posted, subject: &ManagedObject, page: &str) -> Result<Response, PageError> {
+    let address = posted.form.get("resume");
+    let mut draft = Draft::open(site, subject, &[MEMBERS, BOUNCES]).await?;
+    if !suspended(&mut draft).iter().any(|member| member.address == address) {
+        return Err(PageError::Form(format!("{address} is no longer suspended. Somebody has resumed or removed it in the meantime.")));
     }
+    membership::resume(&mut draft, address);
+    let number = save(site, &posted.user, draft).await?;
+    Ok(Redirect::to(&format!("{page}?saved={number}")).into_response())
 }

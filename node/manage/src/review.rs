@@ -1,57 +1,65 @@
 //! Shows what a form would change, and saves exactly that when the user agrees.
 
 use axum::response::{IntoResponse as _, Redirect, Response};
-use futures::future::join_all;
+use ppsw_import::Report;
+use sha2::{Digest as _, Sha256};
 
 use crate::{
     cluster::WriteError,
     draft::{self, Draft},
-    entry::Entry,
     error::PageError,
     form::Posted,
-    history::{self, Changed, Record},
+    history::{self, Record},
     pages::{self, Visitor, preview::Preview},
     rights::ManagedObject,
+    session::User,
     site::Site,
+    warnings::{Proposal, Warnings},
 };
 
-/// Addresses that a preview checks. Each may take a DNS lookup.
-const CHECKED_MAX: usize = 50;
+/// The things that a handler has noticed in its form, for the preview.
+#[derive(Default)]
+pub(crate) struct Findings {
+    pub(crate) notices: Vec<String>,
+    /// The account of the rows that were pasted or uploaded.
+    pub(crate) report: Report,
+}
 
 /// Answers a form whose changes are in `draft`. It is sent to `action`, and `page` opens after it is saved.
 pub(crate) async fn review(
     site: &Site,
     posted: &Posted,
     subject: &ManagedObject,
-    draft: Draft,
+    (mut draft, findings): (Draft, Findings),
     (action, page): (&str, &str),
 ) -> Result<Response, PageError> {
     let (user, form) = (&posted.user, &posted.form);
     let (changes, removes_much) = (draft.changes(), draft.removes_much());
     let seen = draft::fingerprint(&changes);
-    let mut notices = Vec::new();
-    if form.get("action") == "save" {
-        if form.get("seen") != seen {
-            notices.push(
-                "Somebody else has changed this in the meantime. Review your change again."
-                    .to_owned(),
-            );
-        } else if removes_much && !form.has("confirm") {
-            notices.push("Confirm that you want to remove this many entries.".to_owned());
-        } else {
-            match draft.save(site, user, None).await {
-                Ok(number) => {
-                    return Ok(Redirect::to(&format!("{page}?saved={number}")).into_response());
-                }
-                Err(WriteError::Refused(lines)) => notices.extend(lines),
-                Err(error @ WriteError::Changed) => {
-                    notices.push(format!("This was not saved, because {error}. Save it again."));
-                }
-                Err(WriteError::Unable(why)) => return Err(PageError::Unavailable(why)),
-            }
+    let Findings { mut notices, report } = findings;
+    let (mut unchecked, is_saving) = (0, form.get("action") == "save");
+    if !is_saving || form.get("seen") != seen {
+        if is_saving {
+            notices.insert(0, "Somebody else has changed this in the meantime. Review your change again.".to_owned());
         }
+        let aliases = draft.table("aliases").map(|aliases| &*aliases);
+        let proposal = Proposal { subject, changes: &changes, aliases, opened: form.get("was") };
+        let warnings = Warnings::of(site, user, &proposal).await;
+        notices.extend(warnings.texts);
+        unchecked = warnings.unchecked;
+    } else if removes_much && !form.has("confirm") {
+        notices.push("Confirm that you want to remove this many entries.".to_owned());
     } else {
-        notices = warnings(site, &changes).await;
+        match draft.save(site, user, None).await {
+            Ok(number) => {
+                return Ok(Redirect::to(&format!("{page}?saved={number}")).into_response());
+            }
+            Err(WriteError::Refused(lines)) => notices.extend(lines),
+            Err(error @ WriteError::Changed) => {
+                notices.push(format!("This was not saved, because {error}. Save it again."));
+            }
+            Err(WriteError::Unable(why)) => return Err(PageError::Unavailable(why)),
+        }
     }
     let preview = Preview {
         subject,
@@ -60,45 +68,24 @@ pub(crate) async fn review(
         action,
         form,
         notices: &notices,
+        report: &report,
+        unchecked,
         removes_much,
     };
     Ok(pages::preview::preview(&Visitor::new(site, user), &preview))
 }
 
-/// Returns what users should know before they save.
-async fn warnings(site: &Site, changes: &[Changed]) -> Vec<String> {
-    let mut warnings = Vec::new();
-    let mut targets = Vec::new();
-    for changed in changes {
-        let is_alias = changed.table == "aliases";
-        match &changed.after {
-            None if is_alias && ppsw_policy::aliases::REQUIRED.contains(&changed.key.as_str()) => {
-                warnings.push(format!("Every domain should have the address {}.", changed.key));
-            }
-            Some(line) if is_alias => targets.extend(split(&Entry::read(line).targets)),
-            Some(_) if changed.table != "settings" => targets.push(changed.key.clone()),
-            _ => {}
-        }
-    }
-    targets.sort_unstable();
-    targets.dedup();
-    targets.truncate(CHECKED_MAX);
-    warnings.extend(faults(site, &targets).await);
-    warnings
+/// Saves a change that needs no preview. Returns its number in the history.
+pub(crate) async fn save(site: &Site, user: &User, draft: Draft) -> Result<u64, PageError> {
+    draft.save(site, user, None).await.map_err(|error| match error {
+        WriteError::Unable(why) => PageError::Unavailable(why),
+        error => PageError::Form(format!("This was not saved: {error}")),
+    })
 }
 
-/// Returns the known problems of these addresses.
-pub(crate) async fn faults(site: &Site, addresses: &[String]) -> Vec<String> {
-    let asked = addresses.iter().map(|address| async move {
-        let fault = site.cluster.fault(address).await?;
-        Some(format!("Mail to {address} would fail: {fault}"))
-    });
-    join_all(asked).await.into_iter().flatten().collect()
-}
-
-/// Splits the targets of an entry.
-pub(crate) fn split(targets: &str) -> Vec<String> {
-    ppsw_policy::aliases::addresses_of(targets).map(str::to_owned).collect()
+/// Identifies a value that a form was opened with, so that a later change by somebody else is noticed.
+pub(crate) fn stamp(value: &str) -> String {
+    Sha256::digest(value).iter().take(8).map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Finds the change that was just saved, by the query of the page.

@@ -1,6 +1,8 @@
-//! Tables as spreadsheets save them (CSV, RFC 4180).
+//! Exports tables for spreadsheets (CSV, RFC 4180).
 
-use csv::{ReaderBuilder, Terminator, WriterBuilder};
+use csv::{Terminator, WriterBuilder};
+
+use crate::{document::Document, entry::Entry, person};
 
 /// A cell that begins with one of these is a formula for a spreadsheet.
 const FORMULA: [char; 6] = ['=', '+', '-', '@', '\t', '\r'];
@@ -8,39 +10,41 @@ const FORMULA: [char; 6] = ['=', '+', '-', '@', '\t', '\r'];
 /// Prefix that prevents CSV injection: spreadsheets show the rest of the cell as text.
 const TEXT: char = '\'';
 
-/// Rows of a file that people upload. A whole university has fewer people.
-const ROWS_MAX: usize = 500_000;
+/// The program that opens an export.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reader {
+    /// It needs a byte order mark to recognize UTF-8, and people want to see names in it.
+    Spreadsheet,
+    /// It uses a token, and relies on the documented columns.
+    Script,
+}
 
-/// Cells of such a file. Each takes memory, even if it is empty. Address books have about a hundred in each row.
-const CELLS_MAX: usize = 5_000_000;
-
-/// Mistakes after which a file is not read any further.
-pub(crate) const MISTAKES_MAX: usize = 1_000;
-
-/// Checks that an uploaded text or spreadsheet is not absurdly long.
-///
-/// # Errors
-/// A text that names the limit that was exceeded.
-pub(crate) fn check_size(text: &str) -> Result<(), String> {
-    let count = |marks: &[u8]| text.bytes().filter(|byte| marks.contains(byte)).count();
-    let (rows, cells) = (count(b"\n").max(count(b"\r")), count(b",;\t"));
-    match (rows > ROWS_MAX, cells > CELLS_MAX) {
-        (true, _) => Err(format!("expected at most {ROWS_MAX} rows, found {rows}: split the file")),
-        (_, true) => Err(format!(
-            "expected at most {CELLS_MAX} cells, found {cells}: remove the columns that are not needed"
-        )),
-        _ => Ok(()),
-    }
+/// Formats the table with this name.
+pub(crate) fn export(table: &str, document: &Document, reader: Reader) -> String {
+    let text = if table == "aliases" {
+        let row = |(_, line)| {
+            let Entry { alias, targets, note, until } = Entry::read(line);
+            vec![alias, targets, note, until.map(|date| date.to_string()).unwrap_or_default()]
+        };
+        let heading = ["alias", "targets", "note", "until"].map(str::to_owned).to_vec();
+        write(std::iter::once(heading).chain(document.entries().into_iter().map(row)))
+    } else {
+        write(person::active(document).into_iter().map(|person| match reader {
+            Reader::Spreadsheet if !person.name.is_empty() => vec![person.key.to_owned(), person.name.to_owned()],
+            _ => vec![person.key.to_owned()],
+        }))
+    };
+    if reader == Reader::Spreadsheet { format!("\u{feff}{text}") } else { text }
 }
 
 /// Formats rows. No cell begins a formula.
-pub(crate) fn write<'a>(rows: impl IntoIterator<Item = Vec<&'a str>>) -> String {
+fn write(rows: impl Iterator<Item = Vec<String>>) -> String {
     let mut writer =
         WriterBuilder::new().flexible(true).terminator(Terminator::CRLF).from_writer(Vec::new());
     for row in rows {
-        let safe = |cell: &str| match cell.starts_with(FORMULA) {
+        let safe = |cell: String| match cell.starts_with(FORMULA) {
             true => format!("{TEXT}{cell}"),
-            false => cell.to_owned(),
+            false => cell,
         };
         // Writing to memory cannot fail.
         let _ = writer.write_record(row.into_iter().map(safe));
@@ -48,55 +52,24 @@ pub(crate) fn write<'a>(rows: impl IntoIterator<Item = Vec<&'a str>>) -> String 
     String::from_utf8(writer.into_inner().unwrap_or_default()).unwrap_or_default()
 }
 
-/// Reads rows whose cells are separated by commas, semicolons or tabs: the first line decides.
-///
-/// # Errors
-/// The line that cannot be read, or the file is too long.
-pub(crate) fn read(text: &str) -> Result<Vec<Vec<String>>, String> {
-    check_size(text)?;
-    let first = text.lines().find(|line| !line.trim().is_empty()).unwrap_or_default();
-    let count = |mark: char| first.matches(mark).count();
-    let mark = [',', ';', '\t'].into_iter().max_by_key(|mark| (count(*mark), *mark != ','));
-    let delimiter = u8::try_from(mark.unwrap_or(',')).unwrap_or(b',');
-    let mut reader = ReaderBuilder::new()
-        .has_headers(false)
-        .flexible(true)
-        .delimiter(delimiter)
-        .from_reader(text.as_bytes());
-    let cell = |cell: &str| {
-        let inner = cell.strip_prefix(TEXT).filter(|inner| inner.starts_with(FORMULA));
-        inner.unwrap_or(cell).trim().to_owned()
-    };
-    let row = |row: Result<csv::StringRecord, csv::Error>| {
-        row.map(|row| row.iter().map(cell).collect()).map_err(|error| error.to_string())
-    };
-    reader.records().map(row).collect()
-}
-
 #[cfg(test)]
 mod tests {
+    use ppsw_import::Author;
+    use ppsw_policy::tables::line::Kind;
+
     use super::*;
 
     #[test]
-    fn formulas_are_written_as_text_and_read_back() {
-        let rows = vec![
-            vec!["alias", "targets"],
-            vec!["-x", "=cmd|' /C calc'!A0"],
-            vec!["a", "b@x.example, \"c\"\nd"],
-            vec!["'quoted'", "+44"],
-        ];
-        let text = write(rows.clone());
-        for line in text.lines().flat_map(|line| line.split(',')) {
-            assert!(!line.trim_start_matches('"').starts_with(['=', '+', '-', '@']), "{text}");
-        }
-        assert_eq!(read(&text).unwrap(), rows);
-    }
+    fn exports_begin_no_formula_and_are_read_back() {
+        let text = "-x: a@x.example, b@x.example  # =cmd|' /C calc'!A0\ny: c@x.example  # until=2027-01-31 \"Zoë\", +44\n";
+        let file = export("aliases", &Document::parse(Kind::Aliases, text), Reader::Spreadsheet);
+        assert!(file.starts_with("\u{feff}alias,") && file.contains("\r\n'-x,") && file.contains(",'=cmd"), "{file}");
+        assert_eq!(ppsw_import::aliases(file.as_bytes(), "d.example", Author::Manager).unwrap().text(), text);
 
-    #[test]
-    fn separators_of_other_countries_are_known() {
-        assert_eq!(read("a;b, c\r\nd;e\r\n").unwrap(), [["a", "b, c"], ["d", "e"]]);
-        assert_eq!(read("a\tb\n").unwrap(), [["a", "b"]]);
-        assert_eq!(read("a@x.example\nb@x.example").unwrap().len(), 2);
-        assert!(read("").unwrap().is_empty());
+        let text = "a@x.example  # Lee, Zoë\nb@x.example\n";
+        let document = Document::parse(Kind::List, text);
+        let file = export("members", &document, Reader::Spreadsheet);
+        assert_eq!(ppsw_import::people(file.as_bytes(), Author::Manager).unwrap().text(), text);
+        assert_eq!(export("members", &document, Reader::Script), "a@x.example\r\nb@x.example\r\n");
     }
 }

@@ -1,5 +1,7 @@
 //! The start page, and the domains and lists that a user may open.
 
+use std::collections::BTreeMap;
+
 use axum::{extract::State, response::Response};
 use ppsw_policy::tables::canonical;
 
@@ -13,20 +15,36 @@ use crate::{
 
 pub(crate) async fn home(State(site): State<Site>, SignedIn(user): SignedIn) -> Response {
     let configuration = site.cluster.configuration();
+    let all = rights::managed(&configuration, &user.addresses);
+    let moderated = rights::only_moderated(&configuration, &user.addresses);
+    let held = match all.iter().chain(&moderated).any(|subject| subject.kind == Kind::List) {
+        true => site.cluster.held_counts(&list_domain(&site)).await,
+        false => BTreeMap::new(),
+    };
+    let waiting = |list: &ManagedObject| {
+        held.get(&list.name).map(|count| counted(*count, "message waits for moderation", "messages wait for moderation"))
+    };
     let about = |subject: &ManagedObject| match subject.kind {
         Kind::Domain => {
             let count = configuration.tables().len(&subject.path("aliases"));
             counted(count, "address", "addresses")
         }
         Kind::List => {
-            let count = configuration.tables().len(&subject.path("members"));
-            counted(count, "member", "members")
+            let members = counted(configuration.tables().len(&subject.path("members")), "member", "members");
+            waiting(subject).into_iter().fold(members, |members, waiting| format!("{members}, {waiting}"))
         }
     };
-    let all = rights::managed(&configuration, &user.addresses).into_iter();
-    let all: Vec<_> = all.map(|subject| (subject.clone(), about(&subject))).collect();
-    let moderated = rights::only_moderated(&configuration, &user.addresses);
+    let all: Vec<_> = all.iter().map(|subject| (subject.clone(), about(subject))).collect();
+    let about = |list: &ManagedObject| waiting(list).unwrap_or_else(|| "Held messages".to_owned());
+    let moderated: Vec<_> = moderated.iter().map(|list| (list.clone(), about(list))).collect();
     pages::home::home(&Visitor::new(&site, &user), &all, &moderated)
+}
+
+/// Returns the domain of all lists, which is an option of the policy.
+pub(crate) fn list_domain(site: &Site) -> String {
+    let configuration = site.cluster.configuration();
+    let options = configuration.options();
+    options.lists_domain.clone().unwrap_or_else(|| options.qualify_domain.clone())
 }
 
 /// Returns a domain or list if the user manages it.

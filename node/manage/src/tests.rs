@@ -25,6 +25,8 @@ use zeroize::Zeroizing;
 
 use super::*;
 
+mod daily;
+
 const ALIASES: &str = "domains/a.example/aliases";
 
 /// Every user's password is their name.
@@ -32,6 +34,7 @@ const ALIASES: &str = "domains/a.example/aliases";
 struct Memory {
     files: Mutex<BTreeMap<String, Vec<u8>>>,
     reasons: Mutex<Vec<String>>,
+    waiting: Mutex<Waiting>,
 }
 
 impl Memory {
@@ -90,10 +93,17 @@ impl Cluster for Memory {
         None
     }
 
-    async fn held(&self, list: &List<'_>) -> Vec<Held> {
-        let content =
-            format!("From: a@x.example\r\nSubject: <b>to {}</b>\r\n\r\nhello\r\n", list.address());
-        vec![Held { id: "1".to_owned(), content: content.into_bytes(), ..Held::default() }]
+    async fn held(&self, _: &List<'_>) -> Waiting {
+        self.waiting.lock().unwrap().clone()
+    }
+
+    async fn held_counts(&self, _: &str) -> BTreeMap<String, usize> {
+        [("punting".to_owned(), self.waiting.lock().unwrap().messages.len())].into()
+    }
+
+    async fn held_content(&self, id: &str, _: usize) -> Option<Vec<u8>> {
+        let waiting = self.waiting.lock().unwrap();
+        Some(daily::post(&waiting.messages.iter().find(|held| held.id == id)?.sender).into_bytes())
     }
 
     async fn decide(
@@ -102,9 +112,18 @@ impl Cluster for Memory {
         id: &str,
         decision: Decision,
         by: &str,
+        reason: &str,
     ) -> Result<bool, String> {
-        self.reasons.lock().unwrap().push(format!("{by}: {decision:?} {id} {}", list.address()));
-        Ok(id == "1")
+        let text = format!("{by}: {decision:?} {id} {} {reason}", list.address());
+        self.reasons.lock().unwrap().push(text.trim_end().to_owned());
+        let messages = &mut self.waiting.lock().unwrap().messages;
+        let place = messages.iter().position(|held| held.id == id);
+        Ok(place.map(|place| messages.remove(place)).is_some())
+    }
+
+    async fn ask_to_subscribe(&self, list: &List<'_>, address: &str) -> Result<(), String> {
+        self.reasons.lock().unwrap().push(format!("asked {address} about {}", list.name));
+        Ok(())
     }
 
     fn now_ms(&self) -> u64 {
@@ -328,7 +347,7 @@ async fn members_change_and_managers_stay() {
     let seen = world.post(&anna, path, &typed).await.field("seen");
     let save = [&typed[..], &[("action", "save"), ("seen", &seen)]].concat();
     assert_eq!(world.post(&anna, path, &save).await.location, format!("{path}?saved=1"));
-    assert_eq!(world.memory.text("lists/punting/members"), "dora@x.example\n");
+    assert_eq!(world.memory.text("lists/punting/members"), "dora@x.example  # Dora\n");
     let fields = [("key", key.as_str()), ("remove", "anna@u.example")];
     let answer = world.post(&anna, "/manage/lists/punting/managers", &fields).await;
     assert!(answer.text.contains("the last manager cannot be removed"), "{}", answer.text);
@@ -406,9 +425,10 @@ async fn list_has_settings_and_held_messages() {
         "posting: moderated\nfooter: bye\\nlist\n"
     );
     let wrong = [("key", key.as_str()), ("size", "huge"), ("action", "save")];
-    assert!(world.post(&anna, path, &wrong).await.text.contains("expected 1 to"));
+    assert!(world.post(&anna, path, &wrong).await.text.contains("from 1 to"));
 
     // Moderators see held messages, and nothing else.
+    world.hold(&["a@x.example"]);
     world.memory.set("lists/punting/moderators", "ben@u.example\n");
     let ben = world.sign_in_to("ben", "/manage").await;
     assert_eq!(world.get(&ben, path).await.status, StatusCode::NOT_FOUND);
@@ -416,7 +436,7 @@ async fn list_has_settings_and_held_messages() {
     assert!(world.get(&ben, "/manage").await.text.contains(&link));
     let page = world.get(&ben, &format!("{path}/held")).await;
     assert!(!page.text.contains("/history"), "a link that leads nowhere: {}", page.text);
-    assert!(page.text.contains("&lt;b&gt;to punting@own.example&lt;/b&gt;"), "{}", page.text);
+    assert!(page.text.contains("&lt;b&gt;Minutes&lt;/b&gt;"), "{}", page.text);
     let decision =
         [("key", page.field("key")), ("id", "1".to_owned()), ("decision", "approve".to_owned())];
     let decision: Vec<_> = decision.iter().map(|(name, value)| (*name, value.as_str())).collect();
@@ -440,6 +460,7 @@ async fn members_leave_by_a_signed_link() {
     let forged = world.post("", &path.replace("carl", "dora"), &one_click).await;
     assert_eq!(forged.status, StatusCode::BAD_REQUEST);
     join.joins = true;
+    world.memory.set("lists/punting/settings", "subscription: open\n");
     let key = join.sign(&world.site.keys, 1_800_000_000_000).unwrap();
     world.post("", &join.url("", &key), &[]).await;
     assert_eq!(world.memory.text("lists/punting/members"), "carl@x.example\n");
@@ -502,16 +523,10 @@ async fn bodies_are_read_only_with_rights_and_until_a_deadline() {
 }
 
 #[tokio::test]
-async fn uploads_have_limits_on_fields_rows_and_cells() {
+async fn forms_have_a_limit_on_fields() {
     let world = World::new();
     let anna = world.sign_in("anna").await;
     let answer =
         world.post(&anna, "/manage/lists/punting/members", &[("remove", "x"); 10_001]).await;
     assert!(answer.text.contains("more than 10000 fields"), "{}", answer.text);
-    for (text, what) in [("a\r".repeat(500_001), "rows"), (",".repeat(5_000_001), "cells")] {
-        for read in [import::read(&text, "a.example"), people::read(&text)] {
-            assert!(matches!(&read.unwrap_err()[..], [one] if one.contains(what)), "{what}");
-        }
-    }
-    assert_eq!(people::read(&"nobody\n".repeat(5_000)).unwrap_err().len(), sheet::MISTAKES_MAX);
 }

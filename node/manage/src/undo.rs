@@ -63,7 +63,7 @@ pub(crate) async fn undo(
 /// Returns the page that shows the tables of a change.
 fn shown_at(subject: &ManagedObject, record: &Record) -> String {
     match record.entries.first().map(|entry| entry.table.as_str()) {
-        Some(table @ ("members" | "moderators" | "managers")) => {
+        Some(table @ ("members" | "moderators" | "managers" | "bans")) => {
             format!("{}/{table}", subject.page())
         }
         _ => subject.page(),

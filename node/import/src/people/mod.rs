@@ -12,7 +12,7 @@ use crate::{
     heading,
     report::Report,
     source::Source,
-    table::{Author, Table},
+    table::{Author, Line, Table, one_line},
 };
 
 /// Converts a file to a table of people.
@@ -37,4 +37,25 @@ pub fn people(file: &[u8], author: Author) -> Result<Table, Unreadable> {
         table.distrust_accents();
     }
     Ok(table)
+}
+
+/// Converts a file to a table whose entries are single words, such as addresses and domains. Each line or cell is one entry, and the
+/// caller checks them.
+///
+/// # Errors
+/// The format is unknown, or the file is damaged or too large.
+pub fn words(file: &[u8], author: Author) -> Result<Table, Unreadable> {
+    let mut report = Report::default();
+    let rows = match Source::read(file, author, &mut report)? {
+        Source::Sheet(rows) => rows,
+        Source::Text(text) => delimited::rows(&text.content, text.separator.unwrap_or(','), usize::MAX)?,
+    };
+    let mut lines = Vec::new();
+    for row in &rows {
+        match row.is_comment() {
+            true => lines.push(Line { row: row.number, text: one_line(&row.text(", ")) }),
+            false => lines.extend(row.filled().map(|(_, cell)| Line { row: row.number, text: one_line(cell) })),
+        }
+    }
+    Ok(Table { lines, report })
 }

@@ -3,23 +3,19 @@
 use axum::response::Response;
 use maud::{Markup, html};
 
-use super::{Visitor, counted, field, heading, page};
+use super::{Visitor, fields::Field, heading, page, paging::{Paging, search}, query};
 use crate::{
     entry::{Entry, Problem},
     history::Record,
     rights::ManagedObject,
 };
 
-/// Addresses that the page lists. People search for the others.
-pub(crate) const SHOWN: usize = 200;
-
 /// The content of the page.
 pub(crate) struct Domain<'a> {
     pub(crate) subject: &'a ManagedObject,
-    /// The addresses that fit the search, up to [`SHOWN`].
+    /// The addresses on this page.
     pub(crate) entries: &'a [Entry],
-    /// How many fit.
-    pub(crate) found: usize,
+    pub(crate) paging: Paging,
     pub(crate) search: &'a str,
     /// URL from which the addresses are fetched, so that they cannot be changed here.
     pub(crate) fetched_from: Option<&'a str>,
@@ -33,6 +29,8 @@ pub(crate) struct Domain<'a> {
 pub(crate) struct Typed<'a> {
     /// The address that is changed. Empty: a new one.
     pub(crate) was: &'a str,
+    /// Identifies its line at the time when the form was opened.
+    pub(crate) opened: &'a str,
     pub(crate) alias: &'a str,
     pub(crate) targets: &'a str,
     pub(crate) note: &'a str,
@@ -41,7 +39,9 @@ pub(crate) struct Typed<'a> {
 }
 
 pub(crate) fn domain(visitor: &Visitor, what: &Domain<'_>) -> Response {
-    let name = &what.subject.name;
+    let (name, path) = (&what.subject.name, what.subject.page());
+    let typed = &what.form;
+    let is_busy = !typed.alias.is_empty() || !typed.targets.is_empty() || !typed.problems.is_empty();
     let body = html! {
         (heading(what.subject, name, "Addresses"))
         @if let Some(record) = what.saved { (saved(visitor, what.subject, record)) }
@@ -49,20 +49,15 @@ pub(crate) fn domain(visitor: &Visitor, what: &Domain<'_>) -> Response {
             div.notice.warn {
                 p { "These addresses are fetched from " span.code { (url) } ". Change them there." }
             }
-        } @else {
+        } @else if is_busy {
             (form(visitor, what.subject, &what.form))
         }
         section {
             h2 { "Addresses" }
-            form.row method="get" action=(what.subject.page()) role="search" {
-                input type="search" name="q" value=(what.search) aria-label="Search for an address, a target or a note";
-                button.quiet { "Search" }
-            }
+            @if what.fetched_from.is_none() && !is_busy { p { a href="#add" { "Add an address" } } }
+            (search(&path, what.search, "Address, target or note"))
             table {
-                caption {
-                    (counted(what.found, "address", "addresses"))
-                    @if what.found > what.entries.len() { ", the first " (what.entries.len()) " are shown" }
-                }
+                caption { (what.paging.caption("address", "addresses")) }
                 thead {
                     tr {
                         th scope="col" { "Address" } th scope="col" { "Forwards to" } th scope="col" { "Note" }
@@ -80,7 +75,7 @@ pub(crate) fn domain(visitor: &Visitor, what: &Domain<'_>) -> Response {
                             }
                             td {
                                 @if what.fetched_from.is_none() {
-                                    a href={ (what.subject.page()) "?" (edit(&entry.alias)) } aria-label={ "Change " (entry.alias) } {
+                                    a href={ (path) "?" (query(&[("edit", &entry.alias.to_lowercase())])) } aria-label={ "Change " (entry.alias) } {
                                         "Change"
                                     }
                                 }
@@ -89,14 +84,11 @@ pub(crate) fn domain(visitor: &Visitor, what: &Domain<'_>) -> Response {
                     }
                 }
             }
+            (what.paging.links(&path, what.search))
         }
+        @if what.fetched_from.is_none() && !is_busy { (form(visitor, what.subject, typed)) }
     };
     page(name, Some(visitor), body)
-}
-
-/// The query that opens the form for an address.
-fn edit(alias: &str) -> String {
-    url::form_urlencoded::Serializer::new(String::new()).append_pair("edit", alias).finish()
 }
 
 /// Says what was saved, and offers to undo it.
@@ -115,36 +107,31 @@ pub(crate) fn saved(visitor: &Visitor, subject: &ManagedObject, record: &Record)
 
 fn form(visitor: &Visitor, subject: &ManagedObject, typed: &Typed<'_>) -> Markup {
     let is_new = typed.was.is_empty();
+    let field = |name, label, hint| Field { name, label, hint, problems: typed.problems };
     html! {
-        section {
+        section #add {
             h2 { @if is_new { "Add an address" } @else { "Change " bdi { (typed.was) } } }
             form method="post" action=(subject.page()) data-check={ (subject.page()) "/check" } {
                 (visitor.key_field())
                 input type="hidden" name="was" value=(typed.was);
-                (field("alias", "Address", "The part before the @.", typed.problems, |ids| html! {
+                input type="hidden" name="opened" value=(typed.opened);
+                (field("alias", "Address", "The part before the @.").around(|control| html! {
                     div.with {
-                        input #alias name="alias" value=(typed.alias) aria-describedby=(ids) autocapitalize="none" spellcheck="false"
+                        input #alias name="alias" value=(typed.alias) aria-describedby=(control.described_by)
+                            aria-invalid=[control.invalid] autofocus[control.has_focus] autocapitalize="none" spellcheck="false"
                             autocomplete="off" required;
                         span { "@" (subject.name) }
                     }
                 }))
-                (field("targets", "Forwards to", "Mail addresses, separated by commas or line breaks.", typed.problems, |ids| html! {
-                    textarea #targets name="targets" rows="3" aria-describedby=(ids) autocapitalize="none" spellcheck="false" required {
-                        "\n" (typed.targets)
-                    }
-                }))
-                (field("note", "Note", "For managers only. Optional.", typed.problems, |ids| html! {
-                    input #note name="note" value=(typed.note) aria-describedby=(ids) maxlength="200";
-                }))
-                (field("until", "Expiry date", "The address is removed after this day. Optional.", typed.problems, |ids| html! {
-                    input #until name="until" type="date" value=(typed.until) aria-describedby=(ids);
-                }))
+                (field("targets", "Forwards to", "Mail addresses, separated by commas or line breaks.").addresses(3, typed.targets))
+                (field("note", "Note", "For managers only. Optional.").input("text", typed.note))
+                (field("until", "Expiry date", "The address is removed after this day. Optional.").input("date", typed.until))
                 p.soft data-told="" role="status" {}
                 div.row {
                     button name="action" value="preview" { "Preview" }
                     @if !is_new {
                         button.quiet name="delete" value="yes" formnovalidate { "Delete this address" }
-                        a href=(subject.page()) { "Add another address instead" }
+                        a href=(subject.page()) { "Cancel" }
                     }
                 }
             }

@@ -6,11 +6,11 @@ use maud::html;
 use super::{Visitor, page};
 use crate::rights::{Kind, ManagedObject};
 
-/// `subjects` with a few words about each, and the lists that the user only moderates.
+/// `subjects`, and the lists that the user only moderates, with a few words about each.
 pub(crate) fn home(
     visitor: &Visitor,
     subjects: &[(ManagedObject, String)],
-    moderated: &[ManagedObject],
+    moderated: &[(ManagedObject, String)],
 ) -> Response {
     let of = |kind: Kind| subjects.iter().filter(move |(subject, _)| subject.kind == kind);
     let body = html! {
@@ -34,8 +34,8 @@ pub(crate) fn home(
             section {
                 h2 { "Lists that you moderate" }
                 ul.plain {
-                    @for list in moderated {
-                        li { a href={ (list.page()) "/held" } { bdi { (list.name) } span.soft { "Held messages" } } }
+                    @for (list, about) in moderated {
+                        li { a href={ (list.page()) "/held" } { bdi { (list.name) } span.soft { (about) } } }
                     }
                 }
             }

@@ -1,18 +1,22 @@
 //! Many addresses at once.
 
 use axum::response::Response;
-use maud::html;
+use maud::{Markup, html};
 
-use super::{Visitor, field, heading, page};
+use super::{Visitor, fields::Field, heading, page};
 use crate::{entry::Problem, rights::ManagedObject};
 
-pub(crate) fn import(
-    visitor: &Visitor,
-    subject: &ManagedObject,
-    text: &str,
-    problems: &[Problem],
-) -> Response {
-    let hint = "One address per line, such as \"office: anna@example.org, ben@example.org\".";
+/// The user's input so far, and its mistakes.
+#[derive(Default)]
+pub(crate) struct Pasted<'a> {
+    pub(crate) text: &'a str,
+    pub(crate) mode: &'a str,
+    pub(crate) problems: &'a [Problem],
+}
+
+pub(crate) fn import(visitor: &Visitor, subject: &ManagedObject, pasted: &Pasted<'_>) -> Response {
+    let hint = "Lines such as \"office: anna@example.org, ben@example.org\", or cells copied from a spreadsheet.";
+    let modes = [("add", "Keep them"), ("replace", "Remove them")];
     let body = html! {
         (heading(subject, &subject.name, "Import and export"))
         section {
@@ -26,17 +30,9 @@ pub(crate) fn import(
             h2 { "Import" }
             form method="post" action={ (subject.page()) "/import" } enctype="multipart/form-data" {
                 (visitor.key_field())
-                (field("text", "Addresses", hint, problems, |ids| html! {
-                    textarea #text name="text" rows="10" aria-describedby=(ids) autocapitalize="none" spellcheck="false" {
-                        "\n" (text)
-                    }
-                }))
-                div.field {
-                    label for="file" { "Or upload a file" }
-                    div.hint #file-hint { "Text or CSV, as exported here." }
-                    input #file type="file" name="text" accept=".txt,.csv,text/plain,text/csv" aria-describedby="file-hint";
-                }
-                (mode("addresses"))
+                (Field { name: "text", label: "Addresses", hint, problems: pasted.problems }.addresses(10, pasted.text))
+                (file("An Excel workbook, CSV or text. Name the columns alias, targets, note and until."))
+                (mode("Existing addresses that are not in the import", &modes, pasted.mode))
                 button name="action" value="preview" { "Preview" }
             }
         }
@@ -44,13 +40,26 @@ pub(crate) fn import(
     page("Import and export", Some(visitor), body)
 }
 
-/// Whether the old entries stay.
-pub(crate) fn mode(what: &str) -> maud::Markup {
+/// The field for a file. It offers files of all names, because their content shows the format.
+pub(crate) fn file(hint: &str) -> Markup {
+    html! {
+        div.field {
+            label for="file" { "Or upload a file" }
+            div.hint #file-hint { (hint) }
+            input #file type="file" name="text" aria-describedby="file-hint";
+        }
+    }
+}
+
+/// The choice of what an import does. `modes` has values and texts, of which the first is the default.
+pub(crate) fn mode(legend: &str, modes: &[(&str, &str)], chosen: &str) -> Markup {
+    let chosen = modes.iter().position(|(value, _)| *value == chosen).unwrap_or_default();
     html! {
         fieldset {
-            legend { "Existing " (what) " that are not in the import" }
-            div { label { input type="radio" name="mode" value="add" checked; "Keep them" } }
-            div { label { input type="radio" name="mode" value="replace"; "Remove them" } }
+            legend { (legend) }
+            @for (at, (value, text)) in modes.iter().enumerate() {
+                div { label { input type="radio" name="mode" value=(value) checked[at == chosen]; (text) } }
+            }
         }
     }
 }

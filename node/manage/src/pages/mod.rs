@@ -1,14 +1,18 @@
 //! The pages as HTML. maud escapes every text.
 
 pub(crate) mod domain;
+mod fields;
+pub(crate) mod held;
 pub(crate) mod history;
 pub(crate) mod home;
 pub(crate) mod import;
 pub(crate) mod list;
+pub(crate) mod paging;
 pub(crate) mod people;
 pub(crate) mod preview;
 pub(crate) mod scripts;
 pub(crate) mod sign_in;
+pub(crate) mod subscribe;
 
 use std::sync::LazyLock;
 
@@ -22,7 +26,6 @@ use maud::{DOCTYPE, Markup, PreEscaped, html};
 use sha2::{Digest as _, Sha256};
 
 use crate::{
-    entry::Problem,
     rights::{Kind, ManagedObject},
     session::User,
     site::Site,
@@ -117,6 +120,7 @@ pub(crate) fn heading(subject: &ManagedObject, title: &str, here: &str) -> Marku
             ("Held messages", "/held"),
             ("Managers", "/managers"),
             ("Moderators", "/moderators"),
+            ("Bans", "/bans"),
             ("History", "/history"),
             ("API tokens", "/scripts"),
         ],
@@ -135,29 +139,10 @@ pub(crate) fn heading(subject: &ManagedObject, title: &str, here: &str) -> Marku
     }
 }
 
-/// A labelled field with its problems. `control` gets the ids that describe it.
-pub(crate) fn field(
-    name: &str,
-    label: &str,
-    hint: &str,
-    problems: &[Problem],
-    control: impl FnOnce(&str) -> Markup,
-) -> Markup {
-    let mine: Vec<&Problem> = problems.iter().filter(|problem| problem.field == name).collect();
-    let described = match mine.is_empty() {
-        true => format!("{name}-hint"),
-        false => format!("{name}-hint {name}-problem"),
-    };
-    html! {
-        div.field {
-            label for=(name) { (label) }
-            div.hint id={ (name) "-hint" } { (hint) }
-            @if !mine.is_empty() {
-                ul.problem id={ (name) "-problem" } { @for problem in mine { li { (problem.text) } } }
-            }
-            (control(&described))
-        }
-    }
+/// Formats the query of a URL, without the fields that are empty.
+pub(crate) fn query(fields: &[(&str, &str)]) -> String {
+    let filled = fields.iter().filter(|(_, value)| !value.is_empty());
+    url::form_urlencoded::Serializer::new(String::new()).extend_pairs(filled).finish()
 }
 
 /// Date and time in UTC.

@@ -1,96 +1,132 @@
-//! People: managers of a domain, and members, managers and moderators of a list.
+//! People: managers of a domain, and members, managers, moderators and bans of a list.
 
 use axum::response::Response;
-use maud::html;
+use maud::{Markup, html};
+use ppsw_lists::membership::{BANS, MEMBERS, Suspended};
 
-use super::{Visitor, counted, domain::saved, field, heading, import::mode, page};
-use crate::{entry::Problem, history::Record, rights::ManagedObject};
+use super::{
+    Visitor, counted,
+    domain::saved,
+    fields::Field,
+    heading,
+    import::{Pasted, file, mode},
+    page,
+    paging::{Paging, search},
+};
+use crate::{history::Record, person::Person, rights::ManagedObject};
 
-/// People that the page lists. Users search for the others.
-pub(crate) const SHOWN: usize = 200;
+/// Suspended members that the page lists. Users search for the others.
+const SUSPENDED_SHOWN: usize = 100;
 
 /// The content of the page.
 pub(crate) struct People<'a> {
     pub(crate) subject: &'a ManagedObject,
     /// Name of the table, such as `members`.
     pub(crate) table: &'a str,
-    /// Keys and lines that fit the search, up to [`SHOWN`].
-    pub(crate) entries: &'a [(String, String)],
-    /// How many fit.
-    pub(crate) found: usize,
+    /// Those on this page.
+    pub(crate) entries: &'a [Person<'a>],
+    /// All that fit the search.
+    pub(crate) suspended: &'a [Suspended],
+    pub(crate) paging: Paging,
     pub(crate) search: &'a str,
     pub(crate) saved: Option<&'a Record>,
-    /// The user's input, and its mistakes.
-    pub(crate) text: &'a str,
-    pub(crate) problems: &'a [Problem],
+    /// The domains in which users have the addresses by which they are recognized.
+    pub(crate) user_domains: &'a [String],
+    /// The content of the form, if the user has to go on with it. It then comes first.
+    pub(crate) pasted: Option<Pasted<'a>>,
 }
 
 pub(crate) fn people(visitor: &Visitor, what: &People<'_>) -> Response {
     let (table, path) = (what.table, format!("{}/{}", what.subject.page(), what.table));
-    let title = match table {
-        "members" => "Members",
-        "moderators" => "Moderators",
-        _ => "Managers",
-    };
-    let about = match table {
-        "members" => "Mail to the list goes to these addresses.",
-        "moderators" => {
-            "Moderators approve or reject held messages. If there are none, the managers do."
-        }
-        _ => "They can use these pages.",
+    let (title, about) = match table {
+        MEMBERS => ("Members", "Mail to the list goes to these addresses."),
+        BANS => ("Bans", "These addresses and domains can neither post nor subscribe."),
+        "moderators" => ("Moderators", "Moderators approve or reject held messages. If there are none, the managers do."),
+        _ => ("Managers", "They can use these pages."),
     };
     let body = html! {
         (heading(what.subject, &what.subject.name, title))
         @if let Some(record) = what.saved { (saved(visitor, what.subject, record)) }
-        section {
-            h2 { "Add " (table) }
-            form method="post" action=(path) enctype="multipart/form-data" {
-                (visitor.key_field())
-                (field("text", "Mail addresses", "One per line.", what.problems, |ids| html! {
-                    textarea #text name="text" rows="4" aria-describedby=(ids) autocapitalize="none" spellcheck="false" {
-                        "\n" (what.text)
-                    }
-                }))
-                @if table == "members" {
-                    div.field {
-                        label for="file" { "Or upload a file" }
-                        div.hint #file-hint { "Text or CSV. The first mail address in each row is used." }
-                        input #file type="file" name="text" accept=".txt,.csv,text/plain,text/csv" aria-describedby="file-hint";
-                    }
-                    (mode(table))
-                }
-                button name="action" value="preview" { "Preview" }
-            }
-        }
+        @if let Some(pasted) = &what.pasted { (form(visitor, what, &path, pasted)) }
         section {
             h2 { (title) }
-            p.soft { (about) }
-            form.row method="get" action=(path) role="search" {
-                input type="search" name="q" value=(what.search) aria-label="Search for an address";
-                button.quiet { "Search" }
-            }
+            p.soft { (about) " " a href="#add" { "Add " (table) } }
+            (search(&path, what.search, "Address or name"))
+            @if !what.suspended.is_empty() { (suspended(visitor, what.suspended, &path)) }
             form method="post" action=(path) {
                 (visitor.key_field())
                 table {
                     caption {
-                        (counted(what.found, "address", "addresses"))
-                        @if what.found > what.entries.len() { ", the first " (what.entries.len()) " are shown" }
+                        (what.paging.caption("address", "addresses"))
                         ". " a href={ (path) ".txt" } { "Export as text" } " or " a href={ (path) ".csv" } { "CSV" }
                     }
                     tbody {
-                        @for (key, line) in what.entries {
+                        @for person in what.entries {
                             tr {
-                                td { label { input type="checkbox" name="remove" value=(key); bdi { (line) } } }
+                                td { label { input type="checkbox" name="remove" value=(person.key); bdi { (person.address) } } }
+                                td { bdi { (person.name) } }
                             }
                         }
                     }
                 }
+                (what.paging.links(&path, what.search))
                 @if !what.entries.is_empty() {
                     p {}
                     button.quiet name="action" value="preview" { "Remove the selected " (table) }
                 }
             }
         }
+        @if what.pasted.is_none() { (form(visitor, what, &path, &Pasted::default())) }
     };
     page(title, Some(visitor), body)
+}
+
+fn suspended(visitor: &Visitor, members: &[Suspended], path: &str) -> Markup {
+    html! {
+        form.suspended method="post" action=(path) {
+            (visitor.key_field())
+            table {
+                caption {
+                    (counted(members.len(), "suspended member gets", "suspended members get")) " no mail, because it has bounced."
+                    @if members.len() > SUSPENDED_SHOWN { " The first " (SUSPENDED_SHOWN) " are shown; search for the others." }
+                }
+                tbody {
+                    @for member in members.iter().take(SUSPENDED_SHOWN) {
+                        tr {
+                            th scope="row" { bdi { (member.address) } }
+                            td { "since " (member.since) }
+                            td {
+                                button.quiet name="resume" value=(member.address) aria-label={ "Resume " (member.address) } { "Resume" }
+                                " "
+                                button.quiet name="remove" value=(member.address) aria-label={ "Remove " (member.address) } { "Remove" }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn form(visitor: &Visitor, what: &People<'_>, path: &str, pasted: &Pasted<'_>) -> Markup {
+    let (label, hint) = match what.table {
+        MEMBERS => ("Mail addresses", "One on each line, a pasted To line, or cells copied from a spreadsheet.".to_owned()),
+        BANS => ("Addresses or domains", "One on each line. A domain includes its subdomains.".to_owned()),
+        _ => ("Mail addresses", format!("One on each line. Users are recognized by their address at {}.", what.user_domains.join(" or "))),
+    };
+    let modes = [("add", "Add them"), ("remove", "Remove them"), ("replace", "Add them, and remove all other members")];
+    html! {
+        section #add {
+            h2 { "Add " @if what.table == MEMBERS { "or remove " } (what.table) }
+            form method="post" action=(path) enctype="multipart/form-data" {
+                (visitor.key_field())
+                (Field { name: "text", label, hint: &hint, problems: pasted.problems }.addresses(4, pasted.text))
+                @if what.table == MEMBERS {
+                    (file("An Excel workbook, CSV or text, or an export of Outlook, Google Contacts, Mailman or Sympa."))
+                    (mode("What should happen to these addresses?", &modes, pasted.mode))
+                }
+                button name="action" value="preview" { "Preview" }
+            }
+        }
+    }
 }

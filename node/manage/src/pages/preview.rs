@@ -2,12 +2,16 @@
 
 use axum::response::Response;
 use maud::{Markup, html};
+use ppsw_import::{Outcome, Report};
 
 use super::{Visitor, counted, heading, page};
 use crate::{form::Form, history::Changed, rights::ManagedObject};
 
 /// Changed entries that the page lists.
 const SHOWN: usize = 500;
+
+/// Remarks about rows that the page lists.
+const REMARKS_SHOWN: usize = 200;
 
 /// Fields of a form that a preview does not repeat.
 const OWN_FIELDS: [&str; 4] = ["key", "action", "seen", "confirm"];
@@ -23,47 +27,81 @@ pub(crate) struct Preview<'a> {
     pub(crate) form: &'a Form,
     /// Why it was not saved, or what to know before.
     pub(crate) notices: &'a [String],
+    /// The account of the rows that were pasted or uploaded.
+    pub(crate) report: &'a Report,
+    /// New addresses of which it is not known whether mail would reach them.
+    pub(crate) unchecked: usize,
     /// Whether the user has to confirm that much is removed.
     pub(crate) removes_much: bool,
 }
 
 pub(crate) fn preview(visitor: &Visitor, what: &Preview<'_>) -> Response {
     let removed = what.changes.iter().filter(|changed| changed.after.is_none()).count();
+    let added = what.changes.iter().filter(|changed| changed.before.is_none()).count();
+    let skipped = what.report.count(Outcome::Invalid) + what.report.count(Outcome::Skipped);
     let body = html! {
         (heading(what.subject, &what.subject.name, ""))
         h2 { "Preview" }
+        p {
+            @if what.changes.is_empty() { "Nothing would change. " }
+            (added) " added, " (what.changes.len().saturating_sub(added + removed)) " changed, " (removed) " removed, "
+            (skipped) " skipped."
+        }
         @if !what.notices.is_empty() {
             div.notice.warn role="status" { ul { @for notice in what.notices { li { (notice) } } } }
         }
-        @if what.changes.is_empty() {
-            p { "Nothing would change." }
-        } @else {
-            (differences(what.changes))
-            form method="post" action=(what.action) {
-                (visitor.key_field())
-                input type="hidden" name="seen" value=(what.seen);
-                @for (name, value) in what.form.fields().filter(|(name, _)| !OWN_FIELDS.contains(name)) {
-                    @if value.contains(['\n', '\r']) {
-                        // A hidden input would lose the line ends.
-                        textarea name=(name) hidden { "\n" (value) }
-                    } @else {
-                        input type="hidden" name=(name) value=(value);
+        (remarks(what.report))
+        @if what.unchecked > 0 {
+            p.soft { "For " (counted(what.unchecked, "address", "addresses")) ", it was not checked whether mail would arrive." }
+        }
+        // Multipart, because percent-encoding could make a large import exceed the limit that its upload has met.
+        form method="post" action=(what.action) enctype="multipart/form-data" {
+            (visitor.key_field())
+            @for (name, value) in what.form.fields().filter(|(name, _)| !OWN_FIELDS.contains(name)) {
+                @if value.contains(['\n', '\r']) {
+                    // A hidden input would lose the line ends.
+                    textarea name=(name) hidden { "\n" (value) }
+                } @else {
+                    input type="hidden" name=(name) value=(value);
+                }
+            }
+            @if what.removes_much {
+                div.field {
+                    label {
+                        input type="checkbox" name="confirm" value="yes" required;
+                        "Yes, remove " (counted(removed, "entry", "entries"))
                     }
                 }
-                @if what.removes_much {
-                    div.field {
-                        label {
-                            input type="checkbox" name="confirm" value="yes" required;
-                            "Yes, remove " (counted(removed, "entry", "entries"))
-                        }
-                    }
+            }
+            div.row {
+                @if !what.changes.is_empty() {
+                    input type="hidden" name="seen" value=(what.seen);
+                    button name="action" value="save" { "Save" }
                 }
-                button name="action" value="save" { "Save" }
+                button.quiet name="action" value="edit" formnovalidate { "Back without saving" }
             }
         }
-        p { a href=(what.subject.page()) { "Back without saving" } }
+        @if !what.changes.is_empty() { (differences(what.changes)) }
     };
     page("Preview", Some(visitor), body)
+}
+
+/// Lists the rows that are left out, and those that the user should check.
+fn remarks(report: &Report) -> Markup {
+    let remarks = report.remarks();
+    let more = report.total().saturating_sub(REMARKS_SHOWN);
+    html! {
+        @if !remarks.is_empty() {
+            div.notice.warn role="status" {
+                ul.long tabindex="0" aria-label="Remarks about the input" {
+                    @for remark in remarks.iter().take(REMARKS_SHOWN) {
+                        li { strong { @if remark.outcome == Outcome::Used { "Check" } @else { "Skipped" } } " – " (remark.to_string()) }
+                    }
+                    @if more > 0 { li { "and " (more) " more" } }
+                }
+            }
+        }
+    }
 }
 
 /// A table of changed entries.

@@ -1,0 +1,84 @@
+//! Labelled fields of forms, with their problems.
+
+use maud::{Markup, html};
+
+use crate::entry::Problem;
+
+/// A field of a form.
+pub(crate) struct Field<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) label: &'a str,
+    pub(crate) hint: &'a str,
+    /// Those of the whole form.
+    pub(crate) problems: &'a [Problem],
+}
+
+/// The attributes by which screen readers connect a control with its hint and its problems.
+pub(crate) struct Control {
+    pub(crate) described_by: String,
+    pub(crate) invalid: Option<&'static str>,
+    /// It has the first problem of the form.
+    pub(crate) has_focus: bool,
+}
+
+impl Field<'_> {
+    /// Puts the label, the hint and the problems before a control.
+    pub(crate) fn around(&self, control: impl FnOnce(Control) -> Markup) -> Markup {
+        let Self { name, label, hint, problems } = *self;
+        let mine: Vec<&Problem> = problems.iter().filter(|problem| problem.field == name).collect();
+        let attributes = Control {
+            described_by: if mine.is_empty() { format!("{name}-hint") } else { format!("{name}-hint {name}-problem") },
+            invalid: (!mine.is_empty()).then_some("true"),
+            has_focus: problems.first().is_some_and(|problem| problem.field == name),
+        };
+        html! {
+            div.field {
+                label for=(name) { (label) }
+                div.hint id={ (name) "-hint" } { (hint) }
+                @if !mine.is_empty() {
+                    div id={ (name) "-problem" } role="alert" { ul.problem { @for problem in mine { li { (problem.text) } } } }
+                }
+                (control(attributes))
+            }
+        }
+    }
+
+    /// One line. `kind` is the type of the input.
+    pub(crate) fn input(&self, kind: &str, value: &str) -> Markup {
+        self.around(|control| html! {
+            input id=(self.name) type=(kind) name=(self.name) value=(value) aria-describedby=(control.described_by)
+                aria-invalid=[control.invalid] autofocus[control.has_focus];
+        })
+    }
+
+    /// Several lines of prose.
+    pub(crate) fn text(&self, rows: usize, value: &str) -> Markup {
+        self.area(rows, value, false)
+    }
+
+    /// Several lines of addresses, which browsers must not correct.
+    pub(crate) fn addresses(&self, rows: usize, value: &str) -> Markup {
+        self.area(rows, value, true)
+    }
+
+    fn area(&self, rows: usize, value: &str, is_literal: bool) -> Markup {
+        self.around(|control| html! {
+            textarea id=(self.name) name=(self.name) rows=(rows) aria-describedby=(control.described_by)
+                aria-invalid=[control.invalid] autofocus[control.has_focus] autocapitalize=[is_literal.then_some("none")]
+                spellcheck=[is_literal.then_some("false")] {
+                // Browsers drop the first line end.
+                "\n" (value)
+            }
+        })
+    }
+
+    /// One of these options, which have a meaning, a value and a text.
+    pub(crate) fn choice<T>(&self, options: &[(T, &str, &str)], chosen: &str) -> Markup {
+        self.around(|control| html! {
+            select id=(self.name) name=(self.name) aria-describedby=(control.described_by) aria-invalid=[control.invalid]
+                autofocus[control.has_focus] {
+                @for (_, value, text) in options { option value=(value) selected[*value == chosen] { (text) } }
+            }
+        })
+    }
+}

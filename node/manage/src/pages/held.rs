@@ -1,0 +1,162 @@
+//! The messages that wait for a moderator.
+
+use axum::response::Response;
+use maud::{Markup, html};
+use ppsw_mail::message::Part;
+
+use super::{
+    Visitor, heading, page,
+    paging::{Paging, search},
+    time,
+};
+use crate::{cluster::Held, rights::ManagedObject};
+
+/// Attachments of a message that are listed.
+const ATTACHMENTS_MAX: usize = 20;
+
+/// The content of the page.
+pub(crate) struct HeldPage<'a> {
+    pub(crate) subject: &'a ManagedObject,
+    /// Moderators who are not managers cannot open the other pages of the list.
+    pub(crate) is_manager: bool,
+    pub(crate) posts: &'a [Post<'a>],
+    pub(crate) paging: Paging,
+    pub(crate) search: &'a str,
+    /// The whole queue could be searched.
+    pub(crate) is_complete: bool,
+    /// More messages wait than were listed.
+    pub(crate) has_more: bool,
+    /// The result of the last decision.
+    pub(crate) done: Option<String>,
+    /// The reason that was typed for a decision that has failed.
+    pub(crate) reason: &'a str,
+    pub(crate) problem: Option<&'a str>,
+}
+
+/// A message as a moderator sees it.
+pub(crate) struct Post<'a> {
+    pub(crate) held: &'a Held,
+    /// A node that has the content answered.
+    pub(crate) is_readable: bool,
+    pub(crate) authors: Vec<String>,
+    pub(crate) subject: String,
+    pub(crate) text: String,
+    pub(crate) header: String,
+    pub(crate) parts: Vec<Part>,
+    /// The message is too large or too odd for all its parts to be known.
+    pub(crate) may_have_more: bool,
+}
+
+pub(crate) fn held(visitor: &Visitor, what: &HeldPage<'_>) -> Response {
+    let path = format!("{}/held", what.subject.page());
+    let hidden = html! {
+        (visitor.key_field())
+        input type="hidden" name="q" value=(what.search);
+        input type="hidden" name="page" value=(what.paging.number);
+    };
+    let ids: Vec<&str> = what.posts.iter().map(|post| post.held.id.as_str()).collect();
+    let body = html! {
+        @if what.is_manager {
+            (heading(what.subject, &what.subject.name, "Held messages"))
+        } @else {
+            h1 { bdi { (what.subject.name) } }
+        }
+        @if let Some(done) = &what.done { div.notice.good role="status" { p { (done) } } }
+        @if let Some(problem) = what.problem { div.notice.bad role="alert" { p { (problem) } } }
+        @if !what.is_complete {
+            div.notice.warn role="alert" {
+                p { "A part of the queue cannot be searched at the moment, so messages may be missing here. Reload this page in a minute." }
+            }
+        }
+        @if !ids.is_empty() || !what.search.is_empty() {
+            (search(&path, what.search, "Sender or reason"))
+            p {
+                (what.paging.caption("message", "messages")) ", the newest first."
+                @if what.has_more { " More are waiting, and will appear when these are moderated." }
+            }
+        } @else if what.is_complete {
+            p { "No messages are waiting for moderation." }
+        }
+        (what.paging.links(&path, what.search))
+        @if ids.len() > 1 {
+            section {
+                h2 { "Selected messages" }
+                form #selected method="post" action=(path) {
+                    (hidden)
+                    div.field { label { input type="checkbox" name="id" value=(ids.join(" ")); "All " (ids.len()) " messages on this page" } }
+                    (choices(what.reason, " selected"))
+                }
+            }
+        }
+        @for post in what.posts {
+            section {
+                @let subject = if post.subject.is_empty() { "(no subject)" } else { post.subject.as_str() };
+                h2 {
+                    @if ids.len() > 1 {
+                        label { input type="checkbox" form="selected" name="id" value=(post.held.id); bdi { (subject) } }
+                    } @else {
+                        bdi { (subject) }
+                    }
+                }
+                (details(post))
+                form method="post" action=(path) {
+                    (hidden)
+                    input type="hidden" name="id" value=(post.held.id);
+                    (choices(if ids.len() == 1 { what.reason } else { "" }, ""))
+                }
+            }
+        }
+        (what.paging.links(&path, what.search))
+    };
+    page("Held messages", Some(visitor), body)
+}
+
+fn details(post: &Post<'_>) -> Markup {
+    let Held { sender, size, received_ms, reason, .. } = post.held;
+    let is_attached = |part: &&Part| !part.names.is_empty() || !matches!(part.content_type.as_str(), "text/plain" | "text/html");
+    let attachments: Vec<&Part> = post.parts.iter().filter(is_attached).collect();
+    html! {
+        p.soft {
+            "From " bdi { @if post.authors.is_empty() { (sender) } @else { (post.authors.join(", ")) } }
+            ", " (time(*received_ms)) ", " (size.div_ceil(1_024)) " KiB"
+            br; (reason)
+        }
+        @if !post.is_readable { p.problem { "The content cannot be read at the moment. Reload this page before you decide." } }
+        @if !attachments.is_empty() {
+            p {
+                "Attachments: "
+                @for (at, part) in attachments.iter().take(ATTACHMENTS_MAX).enumerate() {
+                    @if at > 0 { ", " }
+                    bdi { (part.names.join(" or ")) } " (" (part.content_type) ")"
+                }
+                @if attachments.len() > ATTACHMENTS_MAX { " and " (attachments.len() - ATTACHMENTS_MAX) " more" }
+            }
+        }
+        @if post.may_have_more { p { "This message is large or unusual, and may have attachments that are not listed." } }
+        @if post.parts.len() > 1 && post.parts.iter().any(|part| part.content_type == "text/html") {
+            p.soft { "It has an HTML part, which members may see instead of this text." }
+        }
+        details { summary { "Text" } pre { (post.text) } }
+        details { summary { "Header" } pre { "Envelope sender: <" (sender) ">\n" (post.header) } }
+    }
+}
+
+/// The buttons for a decision, and the reason for a rejection. It is no single line, in which Enter would approve.
+fn choices(reason: &str, whom: &str) -> Markup {
+    html! {
+        div.field {
+            label.soft {
+                "Reason for a rejection, which the author gets"
+                textarea name="reason" rows="1" maxlength="2000" { "\n" (reason) }
+            }
+        }
+        div.row {
+            button name="decision" value="approve" { "Approve" (whom) }
+            button.quiet name="decision" value="reject" { "Reject" (whom) }
+            button.quiet name="decision" value="discard" { "Discard" (whom) }
+            button.quiet name="decision" value="ban" {
+                @if whom.is_empty() { "Ban the sender and discard all their messages" } @else { "Ban the senders and discard all their messages" }
+            }
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! Searches and pages for long tables.
+
+use maud::{Markup, html};
+
+use super::{counted, query};
+
+/// Entries of a table on one page.
+const TABLE_ROWS: usize = 200;
+
+/// The part of a table that is shown.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Paging {
+    /// From 1.
+    pub(crate) number: usize,
+    /// Entries on all pages.
+    pub(crate) found: usize,
+    size: usize,
+}
+
+impl Paging {
+    /// `asked` is the number of a page in a query. The nearest page that exists is shown.
+    pub(crate) fn new(asked: &str, found: usize, size: usize) -> Self {
+        let first = Self { number: 1, found, size };
+        Self { number: asked.parse().unwrap_or(1).clamp(1, first.last()), ..first }
+    }
+
+    pub(crate) fn of_table(asked: &str, found: usize) -> Self {
+        Self::new(asked, found, TABLE_ROWS)
+    }
+
+    fn last(self) -> usize {
+        self.found.div_ceil(self.size).max(1)
+    }
+
+    /// Returns the entries of this page.
+    pub(crate) fn of<T>(self, all: &[T]) -> &[T] {
+        all.chunks(self.size).nth(self.number - 1).unwrap_or_default()
+    }
+
+    /// Says how many entries there are, and which of them are shown.
+    pub(crate) fn caption(self, one: &str, several: &str) -> String {
+        let (all, end) = (counted(self.found, one, several), self.number * self.size);
+        match self.last() {
+            1 => all,
+            _ => format!("{} to {} of {all}", end - self.size + 1, end.min(self.found)),
+        }
+    }
+
+    /// Links to the other pages of the table at `path`.
+    pub(crate) fn links(self, path: &str, search: &str) -> Markup {
+        let link = |number: usize, text: &str| {
+            html! { a href={ (path) "?" (query(&[("q", search), ("page", &number.to_string())])) } { (text) } }
+        };
+        html! {
+            @if self.last() > 1 {
+                p.row.pages {
+                    @if self.number > 1 { (link(1, "First")) (link(self.number - 1, "Previous")) }
+                    span.soft { "Page " (self.number) " of " (self.last()) }
+                    @if self.number < self.last() { (link(self.number + 1, "Next")) (link(self.last(), "Last")) }
+                }
+            }
+        }
+    }
+}
+
+/// The form that searches the table at `path`.
+pub(crate) fn search(path: &str, text: &str, label: &str) -> Markup {
+    html! {
+        form.row method="get" action=(path) role="search" {
+            input type="search" name="q" value=(text) aria-label=(label) placeholder=(label);
+            button.quiet { "Search" }
+            @if !text.is_empty() { a href=(path) { "Show all" } }
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! The pages on which people without an account join or leave a list.
+
+use axum::{
+    body::Bytes,
+    extract::{Path, RawQuery, State},
+    response::Response,
+};
+use ppsw_lists::{Admission, Join, List, Settings, Subscription, admission, membership::MEMBERS};
+
+use crate::{
+    entry::{Problem, addresses},
+    error::PageError,
+    form::Form,
+    members::set_member,
+    pages,
+    site::Site,
+    subjects::list_domain,
+};
+
+/// Whether mail for a list is accepted. Its settings may outlive it.
+fn exists(site: &Site, list: &List<'_>) -> bool {
+    let configuration = site.cluster.configuration();
+    [MEMBERS, "managers"].iter().any(|table| configuration.tables().has(&list.table(table)))
+}
+
+/// Returns the settings of a list that anybody may ask to join. Other lists do not reveal that they exist.
+fn public_settings(site: &Site, list: &List<'_>) -> Result<Settings, PageError> {
+    let settings = Settings::of(site.cluster.configuration().tables(), list);
+    let is_public = settings.subscription != Subscription::Closed && exists(site, list);
+    is_public.then_some(settings).ok_or(PageError::NoPage)
+}
+
+pub(crate) async fn page(State(site): State<Site>, Path(name): Path<String>) -> Result<Response, PageError> {
+    let list = List { name: &name.to_lowercase(), domain: &list_domain(&site) };
+    Ok(pages::subscribe::form(&list, &public_settings(&site, &list)?, "", &[]))
+}
+
+/// Asks the owner of an address by mail whether they want to join. The page never says who is a member or is banned.
+pub(crate) async fn request(
+    State(site): State<Site>,
+    Path(name): Path<String>,
+    body: Bytes,
+) -> Result<Response, PageError> {
+    let list = List { name: &name.to_lowercase(), domain: &list_domain(&site) };
+    let settings = public_settings(&site, &list)?;
+    let form = Form::parse(&body);
+    let typed = form.get("address");
+    let faults = match addresses(typed) {
+        Ok(all) if all.len() == 1 => {
+            let address = all.concat();
+            site.cluster.ask_to_subscribe(&list, &address).await.map_err(PageError::Unavailable)?;
+            return Ok(pages::subscribe::asked(&list, &address));
+        }
+        Ok(_) => vec!["expected one address, found several".to_owned()],
+        Err(faults) => faults,
+    };
+    let problems: Vec<_> = faults.into_iter().map(|text| Problem::new("address", text)).collect();
+    Ok(pages::subscribe::form(&list, &settings, typed, &problems))
+}
+
+/// Reads a signed link, and checks that the list allows now what it asks for.
+fn read_link(site: &Site, name: &str, action: &str, query: Option<String>) -> Result<(Join, String), PageError> {
+    let joins = match action {
+        "join" => true,
+        "leave" => false,
+        _ => return Err(PageError::NoPage),
+    };
+    let query = Form::parse(query.unwrap_or_default().as_bytes());
+    let join = Join { joins, list: name.to_lowercase(), address: query.get("address").to_lowercase() };
+    if !join.is_signed(&site.keys, query.get("key"), site.cluster.now_ms()) {
+        return Err(PageError::Form("This link is incomplete or has expired. Ask the list for a new one.".to_owned()));
+    }
+    let list = List { name: &join.list, domain: &list_domain(site) };
+    let address = list.address();
+    let refusal = match admission(site.cluster.configuration().tables(), &list, &join.address) {
+        _ if !joins => None,
+        Admission::Open if exists(site, &list) => None,
+        Admission::NeedsApproval => Some(format!(
+            "A moderator has to approve new members of {address}. To ask for that, reply to the mail that asked you to confirm."
+        )),
+        _ => Some(format!("This link no longer subscribes you to {address}. Ask its managers at {}.", list.other("owner"))),
+    };
+    refusal.map_or(Ok((join, address)), |text| Err(PageError::Refused(text)))
+}
+
+/// Asks a member to confirm. Link scanners follow links, so a GET changes nothing.
+pub(crate) async fn ask(
+    State(site): State<Site>,
+    Path((name, action)): Path<(String, String)>,
+    RawQuery(query): RawQuery,
+) -> Result<Response, PageError> {
+    let (join, address) = read_link(&site, &name, &action, query)?;
+    Ok(pages::subscribe::confirm(&join, &address))
+}
+
+/// Does what a signed link says. Mail clients use it for one-click unsubscription (RFC 8058).
+pub(crate) async fn confirm(
+    State(site): State<Site>,
+    Path((name, action)): Path<(String, String)>,
+    RawQuery(query): RawQuery,
+    _body: Bytes,
+) -> Result<Response, PageError> {
+    let (join, address) = read_link(&site, &name, &action, query)?;
+    set_member(&site, &join.list, &join.address, join.joins).await.map_err(PageError::Unavailable)?;
+    Ok(pages::subscribe::confirmed(&join, &address))
+}

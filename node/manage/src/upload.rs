@@ -1,0 +1,161 @@
+//! Reads what a manager has typed or uploaded, and leaves out the entries that managers may not make.
+
+use ppsw_import::{Author, Line, Outcome, Report, Table, Unreadable};
+use ppsw_policy::{
+    aliases::{self, Aliases},
+    files,
+    route::redirect::{Item, items},
+    tables::line::Kind,
+};
+
+use crate::{
+    document::{Document, key},
+    entry::{Entry, Problem},
+    form::Form,
+    person::Person,
+};
+
+/// The field in which a preview carries the uploaded files, as the lines of a table.
+pub(crate) const CONVERTED: &str = "converted";
+
+/// Problems that a form lists.
+const PROBLEMS_MAX: usize = 20;
+
+/// The kind of table that an upload is for.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Content<'a> {
+    /// Those of this domain.
+    Aliases(&'a str),
+    People,
+    Bans,
+}
+
+impl<'a> Content<'a> {
+    /// `name` is that of the table's domain or list.
+    pub(crate) fn of(name: &'a str, table: &str) -> Self {
+        match table {
+            "aliases" => Self::Aliases(name),
+            ppsw_lists::membership::BANS => Self::Bans,
+            _ => Self::People,
+        }
+    }
+
+    const fn kind(self) -> Kind {
+        match self {
+            Self::Aliases(_) => Kind::Aliases,
+            Self::People | Self::Bans => Kind::List,
+        }
+    }
+
+    fn convert(self, file: &[u8]) -> Result<Table, Unreadable> {
+        match self {
+            Self::Aliases(domain) => ppsw_import::aliases(file, domain, Author::Manager),
+            Self::People => ppsw_import::people(file, Author::Manager),
+            Self::Bans => ppsw_import::words(file, Author::Manager),
+        }
+    }
+
+    /// Explains why a manager may not add a line. `old` is the present line of its entry: whatever an operator has put there may
+    /// stay, so that exports can be imported.
+    fn fault(self, line: &str, old: Option<&str>) -> Option<String> {
+        if let Some(odd) = files::control(line) {
+            return Some(files::control_character(odd));
+        }
+        let address = Person::read("", line).address;
+        match self {
+            Self::Aliases(_) => alias_fault(&Entry::read(line), old.map(Entry::read).as_ref()),
+            Self::People if old.is_some() || address.is_empty() => None,
+            Self::People => aliases::address(address).err(),
+            Self::Bans => ppsw_lists::ban(address)
+                .is_none()
+                .then(|| format!("expected an address or a domain, found {}", aliases::shown(line))),
+        }
+    }
+}
+
+fn alias_fault(new: &Entry, old: Option<&Entry>) -> Option<String> {
+    if old.is_some_and(|old| old.targets == new.targets) {
+        return None;
+    }
+    let address = |item| match item {
+        Item::Address(address) => Some(address),
+        Item::Fail(_) | Item::Forbidden(_) => None,
+    };
+    // The syntax for managers has no names before addresses.
+    let addresses: Option<Vec<&str>> = items(&new.targets).into_iter().map(address).collect();
+    let targets = addresses.map_or_else(|| new.targets.clone(), |addresses| addresses.join(", "));
+    let errors = Aliases::parse(format!("{}:{targets}", new.alias).as_bytes()).err()?;
+    errors.into_iter().next().map(|error| format!("{}: {}", aliases::shown(&new.alias), error.what))
+}
+
+/// The entries that can be used, and the account of the others.
+#[derive(Debug)]
+pub(crate) struct Upload {
+    pub(crate) entries: Document,
+    pub(crate) report: Report,
+}
+
+impl Upload {
+    /// Reads one file for a table that now has the content `present`.
+    pub(crate) fn read(file: &[u8], content: Content<'_>, present: &Document) -> Result<Self, Unreadable> {
+        let mut table = content.convert(file)?;
+        let Table { lines, report } = &mut table;
+        lines.retain(|Line { row, text }| {
+            let fault = key(content.kind(), text).and_then(|key| content.fault(text, present.get(&key)));
+            fault.map(|why| report.add(*row, Outcome::Invalid, why)).is_none()
+        });
+        Ok(Self { entries: Document::parse(content.kind(), &table.text()), report: table.report })
+    }
+
+    /// Reads the box `text` and the files of a form. The files move into the field [`CONVERTED`], which a preview can send again.
+    ///
+    /// # Errors
+    /// A file cannot be read, or there is no entry at all.
+    pub(crate) fn of_form(form: &mut Form, content: Content<'_>, present: &Document) -> Result<Self, Vec<Problem>> {
+        let refused = |error: Unreadable| vec![Problem::new("text", error.to_string())];
+        let mut all = Self::read(form.get("text").as_bytes(), content, present).map_err(refused)?;
+        let mut files = form.take_files();
+        files.push(form.get(CONVERTED).to_owned().into());
+        let mut converted = String::new();
+        for file in files {
+            let upload = Self::read(&file, content, present).map_err(refused)?;
+            converted += &upload.entries.to_text();
+            all.report.append(upload.report);
+        }
+        if !converted.is_empty() {
+            // An entry can be both in the box and in a file.
+            let both = content.convert((all.entries.to_text() + &converted).as_bytes()).map_err(refused)?;
+            let conflicts = both.report.remarks().into_iter().filter(|remark| remark.outcome == Outcome::Invalid);
+            conflicts.for_each(|remark| all.report.add(None, remark.outcome, remark.text.as_str()));
+            all.entries = Document::parse(content.kind(), &both.text());
+            form.set(CONVERTED, converted);
+        }
+        if !all.entries.entries().is_empty() {
+            return Ok(all);
+        }
+        let remarks = all.report.remarks().into_iter().take(PROBLEMS_MAX).map(ToString::to_string);
+        let mut problems: Vec<_> = remarks.map(|text| Problem::new("text", text)).collect();
+        if problems.is_empty() {
+            problems.push(Problem::new("text", "found no addresses: type some, or choose a file that has them"));
+        }
+        Err(problems)
+    }
+
+    /// Adds the entries to a table, or replaces those with the same key. A person keeps a name that the upload does not have.
+    pub(crate) fn add_to(&self, document: &mut Document) {
+        for (key, line) in self.entries.entries() {
+            let is_known = |old: &str| Person::read(key, old).address.eq_ignore_ascii_case(line) && !line.contains(' ');
+            if !document.get(key).is_some_and(is_known) {
+                document.set(key, Some(line));
+            }
+        }
+    }
+}
+
+/// Returns the text for the box of a form to which the user returns from a preview.
+pub(crate) fn typed(form: &Form) -> String {
+    match (form.get("text"), form.get(CONVERTED)) {
+        (text, "") | ("", text) => text.to_owned(),
+        (text, converted) => format!("{}\n{converted}", text.trim_end()),
+    }
+}
