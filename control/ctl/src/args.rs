@@ -407,7 +407,7 @@ pub(crate) enum ListsCommand {
     Set {
         #[arg(value_parser = NonEmpty::new())]
         list: String,
-        /// Recipients of the list, one address per line.
+        /// Recipients of the list: one address per line, CSV, or an Excel workbook.
         #[arg(long, value_name = "FILE")]
         members: Option<PathBuf>,
         /// Moderators of the list, one address per line.
@@ -490,7 +490,7 @@ pub(crate) enum TokenCommand {
 pub(crate) struct SetDomain {
     #[arg(value_parser = NonEmpty::new())]
     pub(crate) domain: String,
-    /// Aliases, one per line: `alias: address, address`.
+    /// Aliases: lines of the form `alias: address, address`, CSV, or an Excel workbook.
     #[arg(long, value_name = "FILE", conflicts_with = "url")]
     pub(crate) aliases: Option<PathBuf>,
     /// Managers of the domain, one address per line.

@@ -16,6 +16,7 @@ use crate::{
     address::{Admin, read},
     age::rfc3339,
     args::SetDomain,
+    plural::counted,
     tables,
 };
 
@@ -48,7 +49,7 @@ pub(crate) async fn show(admin: &mut Admin, domain: &str, as_json: bool) -> Resu
             return Ok(());
         }
         say!("{}", info.domain);
-        say!("  aliases:       {} with {} addresses", info.aliases, info.addresses);
+        say!("  aliases:       {} with {}", info.aliases, counted(info.addresses, "address"));
         say!("  managers:      {}", info.managers);
         match &info.https {
             None => say!("  source:        not fetched from a web server"),
@@ -136,9 +137,9 @@ pub(crate) async fn fetch(
             }
             (Some(live), _) => {
                 say!(
-                    "{domain}: {word}, {} aliases with {} addresses",
-                    live.aliases,
-                    live.addresses
+                    "{domain}: {word}, {} with {}",
+                    counted(live.aliases, "alias"),
+                    counted(live.addresses, "address")
                 );
                 live.remarks.iter().for_each(|remark| say!("  {remark}"));
             }
@@ -171,7 +172,12 @@ pub(crate) async fn check(
         );
         return Ok(());
     }
-    say!("{}: {} aliases, {} warnings", reply.domain, reply.aliases, reply.warnings.len());
+    say!(
+        "{}: {}, {}",
+        reply.domain,
+        counted(reply.aliases, "alias"),
+        counted(reply.warnings.len(), "warning")
+    );
     reply.warnings.iter().for_each(|warning| say!("  {warning}"));
     reply.incomplete.iter().for_each(|text| say!("  not fully checked: {text}"));
     if let Some(problem) = reply.problem {

@@ -64,7 +64,10 @@ fn needed_for(kept: &KeptLog) -> String {
         Some(Reason::Upload(id)) => format!("message {id}, still being received"),
         Some(Reason::History(_)) => "recent entries".to_owned(),
         Some(Reason::Checkpoint(entries)) => {
-            format!("nothing; the next checkpoint frees {entries} entries")
+            format!(
+                "nothing; the next checkpoint frees {}",
+                crate::plural::counted(entries, "entry")
+            )
         }
         Some(Reason::Voter(voter)) => match voter.silent_ms {
             Some(ms) => {

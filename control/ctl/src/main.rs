@@ -18,6 +18,7 @@ mod drain;
 mod events;
 mod explain;
 mod gaps;
+mod import;
 mod log;
 mod mail_log;
 mod names;

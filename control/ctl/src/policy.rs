@@ -2,13 +2,23 @@
 
 use std::{path::Path, process::ExitCode};
 
-use ppsw_policy::{Configuration, Problem, faults, tables::TableError};
+use ppsw_policy::{Configuration, Problem, faults_of, tables::TableError};
 use serde_json::{Value, json};
+
+use crate::import::Import;
 
 /// Reports all errors of a policy and its tables, including those for which only a push is refused. Exit code 1 if there are any.
 pub(crate) async fn check(dir: &Path, as_json: bool) -> ExitCode {
-    let problems = Configuration::problems(dir).await;
-    let faults = faults(dir);
+    let mut import = Import::default();
+    let files = import.read_tree(dir);
+    let loaded = match &files {
+        Ok(files) => Configuration::from_files(files),
+        Err(errors) => Err(Configuration::file_errors(errors)),
+    };
+    let problems = Configuration::problems_of(&loaded).await;
+    import.print_warnings();
+    let mut faults = import.errors;
+    faults.extend(files.iter().flat_map(faults_of));
     if as_json {
         say!("{}", Value::from_iter(problems.iter().map(problem).chain(faults.iter().map(fault))));
     } else {
@@ -21,7 +31,9 @@ pub(crate) async fn check(dir: &Path, as_json: bool) -> ExitCode {
         match problems.len() + faults.len() {
             0 => {
                 say!("{}: good", dir.display());
-                print_signing(dir).await;
+                if let Ok(configuration) = &loaded {
+                    print_signing(configuration).await;
+                }
             }
             1 => eprintln!("ppswctl: 1 error in {}", dir.display()),
             n => eprintln!("ppswctl: {n} errors in {}", dir.display()),
@@ -31,8 +43,7 @@ pub(crate) async fn check(dir: &Path, as_json: bool) -> ExitCode {
 }
 
 /// Says whose mail will be signed. Scripts read standard output, so this goes to standard error.
-async fn print_signing(dir: &Path) {
-    let Ok(configuration) = Configuration::load(dir) else { return };
+async fn print_signing(configuration: &Configuration) {
     eprintln!("DKIM signing:");
     for line in configuration.signing_summary().await {
         eprintln!("  {line}");

@@ -77,7 +77,7 @@ pub(crate) async fn restart(
     if as_json {
         say!("{}", json!({ "restarted": nodes }));
     } else {
-        say!("{} nodes restarted", nodes.len());
+        say!("{} restarted", crate::plural::counted(nodes.len(), "node"));
     }
     Ok(())
 }

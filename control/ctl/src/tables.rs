@@ -14,7 +14,7 @@ use ppsw_proto::control::{
 };
 use serde_json::{Value, json};
 
-use crate::{Failure, address::Admin, age::rfc3339};
+use crate::{Failure, address::Admin, age::rfc3339, import::Import, plural::counted};
 
 /// Author and reason of a change, and whether to override safety checks.
 pub(crate) struct Change {
@@ -29,10 +29,12 @@ pub(crate) async fn push(
     change: Change,
     as_json: bool,
 ) -> Result<(), Failure> {
-    let read = files::read_tree(dir).map_err(|errors| {
+    let mut import = Import::default();
+    let read = import.read_tree(dir).map_err(|errors| {
         let lines: Vec<String> = errors.iter().map(ToString::to_string).collect();
         Failure::Usage(lines.join("\n"))
     })?;
+    import.finish()?;
     let Change { author, reason, force } = change;
     let files = read.into_iter().map(|(path, content)| {
         let content = normalize(&path, content);
@@ -43,7 +45,7 @@ pub(crate) async fn push(
     let pushed = client::push(admin, version).await?;
     let sent = json!({ "files": pushed.sent_files, "bytes": pushed.sent_bytes });
     if !as_json && pushed.sent_files > 0 {
-        say!("sent {} files, {} bytes", pushed.sent_files, pushed.sent_bytes);
+        say!("sent {}, {}", counted(pushed.sent_files, "file"), counted(pushed.sent_bytes, "byte"));
     }
     report(pushed.done, Some(sent), as_json)
 }
@@ -82,17 +84,18 @@ pub(crate) async fn set(
     force: bool,
     as_json: bool,
 ) -> Result<(), Failure> {
-    let mut contents = Vec::new();
+    let (mut contents, mut import) = (Vec::new(), Import::default());
     for (table, file) in files {
         let Some(file) = file else { continue };
         let content = files::read(file, TABLE_BYTES_MAX)
             .map_err(|e| Failure::Usage(format!("cannot read {}: {e}", file.display())))?;
-        let content = files::as_utf8(content)
-            .map_err(|e| Failure::Usage(format!("{}:{}: {}", file.display(), e.line, e.what)))?;
         let path = canonical_path(&format!("{place}/{table}")).into_owned();
+        let content = files::as_utf8(import.convert(&path, content))
+            .map_err(|e| Failure::Usage(format!("{}:{}: {}", file.display(), e.line, e.what)))?;
         let content = normalize(&path, content);
         contents.push((path, Some(Bytes::from(content))));
     }
+    import.finish()?;
     if contents.is_empty() {
         let names: Vec<String> = files.iter().map(|(table, _)| format!("--{table} FILE")).collect();
         return Err(Failure::Usage(format!("expected {}", names.join(" or "))));
@@ -156,11 +159,11 @@ fn report(done: Done, sent: Option<Value>, as_json: bool) -> Result<(), Failure>
     }
     let nodes: Vec<String> = done.running.iter().map(ToString::to_string).collect();
     say!(
-        "version {} (generation {}) runs on nodes {}: {} entries, {} ms to prepare, {} ms in all",
+        "version {} (generation {}) runs on nodes {}: {}, {} ms to prepare, {} ms in all",
         done.version,
         done.generation,
         nodes.join(", "),
-        done.entries,
+        counted(done.entries, "entry"),
         done.prepared_ms,
         done.took_ms
     );
@@ -305,7 +308,7 @@ pub(crate) async fn diff(
         }
     }
     if reply.omitted > 0 {
-        say!("… and {} more files", reply.omitted);
+        say!("… and {}", counted(reply.omitted, "more file"));
     }
     Ok(())
 }
@@ -358,8 +361,9 @@ pub(crate) async fn get(
         return Ok(ExitCode::SUCCESS);
     }
     eprintln!(
-        "ppswctl: {key:?} not found in {table}, which has {} entries in version {}",
-        reply.entries, reply.version
+        "ppswctl: {key:?} not found in {table}, which has {} in version {}",
+        counted(reply.entries, "entry"),
+        reply.version
     );
     Ok(ExitCode::FAILURE)
 }

@@ -78,7 +78,7 @@ fn print_lost(node: u64, lost: u64, as_json: bool) {
     if lost > 0 && as_json {
         say!("{}", json!({ "node": node, "lost": lost }));
     } else if lost > 0 {
-        say!("node-{node}: {lost} lines lost");
+        say!("node-{node}: {} lost", crate::plural::counted(lost, "line"));
     }
 }
 

@@ -68,7 +68,7 @@ fn problem_of_group(group: &GroupStatus, status: &StatusReply) -> Option<String>
     let last = |node: u64| replica(node).and_then(|replica| replica.last_index).unwrap_or(0);
     let behind = |node: u64| last(group.leader).saturating_sub(last(node));
     let late = group.voters.iter().find(|node| behind(**node) > LEARNER_LAG_MAX)?;
-    Some(format!("node {late} lacks {} entries of {name}", behind(*late)))
+    Some(format!("node {late} lacks {} of {name}", crate::plural::counted(behind(*late), "entry")))
 }
 
 #[cfg(test)]

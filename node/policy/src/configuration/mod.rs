@@ -111,10 +111,14 @@ impl Configuration {
     /// Loads `policy.kdl` and the tables below `dir`. Returns all errors, with file, line and
     /// column.
     pub fn load(dir: &Path) -> Result<Arc<Self>, Vec<miette::Report>> {
-        let files = files::read_tree(dir).map_err(|errors| {
-            errors.into_iter().map(|e| PlainError(e.to_string()).into()).collect::<Vec<_>>()
-        })?;
+        let files = files::read_tree(dir).map_err(|errors| Self::file_errors(&errors))?;
         Self::from_files(&files)
+    }
+
+    /// Converts the errors of reading a directory to those of loading it.
+    #[must_use]
+    pub fn file_errors(errors: &[files::FileError]) -> Vec<miette::Report> {
+        errors.iter().map(|error| PlainError(error.to_string()).into()).collect()
     }
 
     /// Creates a configuration from the contents of files. The keys are paths relative to the

@@ -34,7 +34,7 @@ pub(crate) fn push(stage: &mut Stage) {
     let unchanged = stage.json(0, &["tables", "push", &same, "--reason", "x"], &fields);
     assert_eq!(unchanged["changed"], false);
     let second = stage.changed_config("second");
-    let words = ["sent 1 files", "version 2 (generation 2) runs on nodes 1, 2, 3"];
+    let words = ["sent 1 file,", "version 2 (generation 2) runs on nodes 1, 2, 3"];
     stage.human(0, &["tables", "push", &second, "--reason", "more"], &words);
     let third = stage.changed_config("third");
     let fields = ["changed", "version", "generation", "nodes", "behind", "kept", "entries", "sent"];

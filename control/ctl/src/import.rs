@@ -1,0 +1,110 @@
+//! Converts the files for aliases and people with the reader that the managers' pages use.
+
+use std::{collections::BTreeMap, path::Path};
+
+use ppsw_import::{Author, Outcome};
+use ppsw_policy::{
+    files::{self, FileError},
+    tables::TableError,
+};
+
+use crate::Failure;
+
+/// Converts files, and collects what there is to say about their rows.
+#[derive(Default)]
+pub(crate) struct Import {
+    /// Rows that were meant as entries, but cannot be used.
+    pub(crate) errors: Vec<TableError>,
+    /// Rows without an entry, and those that the operator should check.
+    warnings: Vec<TableError>,
+}
+
+impl Import {
+    /// Returns the content of the table at `path`. Files for other kinds of tables stay as they are.
+    pub(crate) fn convert(&mut self, path: &str, file: Vec<u8>) -> Vec<u8> {
+        let read = match *path.split('/').collect::<Vec<_>>().as_slice() {
+            ["domains", domain, "aliases"] => ppsw_import::aliases(&file, domain, Author::Operator),
+            ["domains", _, "managers"] | ["lists", _, "members" | "moderators" | "managers"] => {
+                ppsw_import::people(&file, Author::Operator)
+            }
+            _ => return file,
+        };
+        let at = |row: Option<usize>, what: String| TableError {
+            file: path.to_owned(),
+            line: row.unwrap_or(0),
+            what,
+        };
+        let table = read.unwrap_or_else(|error| {
+            self.errors.push(at(None, error.to_string()));
+            ppsw_import::Table::default()
+        });
+        let remarks = table.report.remarks();
+        for remark in &remarks {
+            match remark.outcome {
+                Outcome::Invalid => self.errors.push(at(remark.row, remark.text.clone())),
+                Outcome::Skipped => {
+                    self.warnings.push(at(remark.row, format!("skipped: {}", remark.text)))
+                }
+                Outcome::Used => self.warnings.push(at(remark.row, remark.text.clone())),
+            }
+        }
+        if table.report.total() > remarks.len() {
+            self.warnings
+                .push(at(None, format!("and {} more", table.report.total() - remarks.len())));
+        }
+        let text = table.text();
+        // A table that differs only in its line ends keeps its hash, and with it its place in the caches of the nodes.
+        let is_same = std::str::from_utf8(&file).is_ok_and(|file| file.lines().eq(text.lines()));
+        if is_same { file } else { text.into_bytes() }
+    }
+
+    /// Reads the policy and the tables of a directory.
+    pub(crate) fn read_tree(
+        &mut self,
+        dir: &Path,
+    ) -> Result<BTreeMap<String, Vec<u8>>, Vec<FileError>> {
+        files::read_tree_with(dir, &mut |path, file| self.convert(path, file))
+    }
+
+    /// Scripts read standard output, so warnings go to standard error.
+    pub(crate) fn print_warnings(&self) {
+        self.warnings.iter().for_each(|warning| eprintln!("ppswctl: warning: {warning}"));
+    }
+
+    /// Prints the warnings. There is no preview, so a row with a mistake refuses all files.
+    pub(crate) fn finish(self) -> Result<(), Failure> {
+        self.print_warnings();
+        let errors: Vec<String> = self.errors.iter().map(ToString::to_string).collect();
+        if errors.is_empty() { Ok(()) } else { Err(Failure::Refused(errors.join("\n"))) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_are_converted_by_their_place() {
+        let mut import = Import::default();
+        let mut convert =
+            |path: &str, text: &str| String::from_utf8(import.convert(path, text.into())).unwrap();
+        assert_eq!(
+            convert("domains/d.example/aliases", "desk@d.example a@x.example"),
+            "desk: a@x.example\n"
+        );
+        assert_eq!(
+            convert("lists/p/members", "Email\nA <a@x.example>; b@x.example"),
+            "a@x.example  # A\nb@x.example\n"
+        );
+        for path in ["lists/p/members", "tables/t"] {
+            assert_eq!(
+                convert(path, "# Ours\r\nida\r\na@x.example"),
+                "# Ours\r\nida\r\na@x.example"
+            );
+        }
+        assert!(import.errors.is_empty() && import.warnings.is_empty());
+        import.convert("lists/p/members", b"Name,Email\nPlumber,\nJo,jo.x.example\n".to_vec());
+        assert!(import.warnings[0].to_string().starts_with("lists/p/members:2: skipped: "));
+        assert!(import.finish().unwrap_err().to_string().starts_with("lists/p/members:3: "));
+    }
+}
