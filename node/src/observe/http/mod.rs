@@ -16,7 +16,7 @@ use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 use axum::{
     Router,
     extract::State,
-    http::{StatusCode, header},
+    http::{StatusCode, Uri, header},
     response::{Html, IntoResponse, Response},
     routing::get,
 };
@@ -129,7 +129,7 @@ async fn metrics(State(endpoints): State<Endpoints>) -> impl IntoResponse {
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text)
 }
 
-async fn status_page(State(endpoints): State<Endpoints>) -> Response {
+async fn status_page(State(endpoints): State<Endpoints>, uri: Uri) -> Response {
     let Some(view) = (endpoints.views)().await else {
         return (StatusCode::SERVICE_UNAVAILABLE, "this node is shutting down\n").into_response();
     };
@@ -139,7 +139,9 @@ async fn status_page(State(endpoints): State<Endpoints>) -> Response {
         (header::REFERRER_POLICY, "no-referrer"),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
     ];
-    (headers, Html(page::render(&(endpoints.ready)(), &view))).into_response()
+    let refreshes = uri.query() != Some(page::PAUSED);
+    let refresh = refreshes.then(|| [(header::REFRESH, page::PAGE_REFRESH.as_secs().to_string())]);
+    (headers, refresh, Html(page::render(&(endpoints.ready)(), &view, refreshes))).into_response()
 }
 
 #[cfg(test)]

@@ -18,7 +18,10 @@ use sha2::{Digest, Sha256};
 use self::health::Health;
 
 /// How often browsers reload the status page. All of them get the same cached view.
-const PAGE_REFRESH: Duration = Duration::from_secs(10);
+pub(super) const PAGE_REFRESH: Duration = Duration::from_secs(10);
+
+/// The query with which the page does not reload. Readers must be able to stop that (WCAG 2.2.1).
+pub(super) const PAUSED: &str = "refresh=off";
 
 const STYLE: &str = include_str!("page.css");
 
@@ -31,7 +34,7 @@ pub(super) static POLICY: LazyLock<String> = LazyLock::new(|| {
 });
 
 /// Renders the page. `reasons` are those of `/readyz` and current; the view may be a few seconds old.
-pub(super) fn render(reasons: &[String], view: &ClusterView) -> String {
+pub(super) fn render(reasons: &[String], view: &ClusterView, refreshes: bool) -> String {
     let health = Health::of(view);
     let cluster = words::name(&view.status.cluster);
     let page = html! {
@@ -40,7 +43,6 @@ pub(super) fn render(reasons: &[String], view: &ClusterView) -> String {
             head {
                 meta charset="utf-8";
                 meta name="viewport" content="width=device-width, initial-scale=1";
-                meta http-equiv="refresh" content=(PAGE_REFRESH.as_secs());
                 meta name="robots" content="noindex";
                 title { (health.word()) " · " (cluster) " · ppswitch" }
                 style { (PreEscaped(STYLE)) }
@@ -49,6 +51,13 @@ pub(super) fn render(reasons: &[String], view: &ClusterView) -> String {
                 header {
                     h1 { "ppswitch cluster " bdi { (cluster) } }
                     p.note { "Reported by " (reporter(view)) " at " (words::clock(view.taken.0)) }
+                    p.note {
+                        @if refreshes {
+                            "This page refreshes every " (PAGE_REFRESH.as_secs()) " s. " a href={ "?" (PAUSED) } { "Stop refreshing" }
+                        } @else {
+                            a href="?" { "Refresh every " (PAGE_REFRESH.as_secs()) " s" }
+                        }
+                    }
                 }
                 main {
                     (health.markup())
@@ -96,7 +105,7 @@ fn footer(reasons: &[String], view: &ClusterView) -> Markup {
             }
             p {
                 "For this node only: " a href="/readyz" { "readiness" } ", " a href="/metrics" { "metrics" }
-                ". This page refreshes every " (PAGE_REFRESH.as_secs()) " s."
+                "."
             }
         }
     }

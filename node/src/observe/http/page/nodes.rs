@@ -143,7 +143,7 @@ pub(super) fn groups(view: &ClusterView) -> Markup {
     let groups: Vec<&GroupStatus> =
         view.status.control.iter().chain(&view.status.partitions).collect();
     html! {
-        div.box {
+        div.box tabindex="0" role="region" aria-label="Table of groups" {
             table {
                 thead { tr {
                     th { "group" } th { "leader" } th.n { "term" } th { "voters" } th.n { "messages" }

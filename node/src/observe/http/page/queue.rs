@@ -95,7 +95,7 @@ pub(super) fn ages(view: &ClusterView) -> Markup {
     };
     html! {
         table {
-            thead { tr { th { "age" } th.n { "messages" } th {} } }
+            thead { tr { th { "age" } th.n { "messages" } td {} } }
             tbody {
                 @for (place, age) in ages.iter().enumerate() {
                     tr {
@@ -129,7 +129,7 @@ pub(super) fn destinations(view: &ClusterView) -> Markup {
         @if domains.is_empty() && is_incomplete(view) { p.soft { "Unknown." } }
         @else if domains.is_empty() { p.soft { "The queue is empty." } }
         @else {
-            div.box {
+            div.box tabindex="0" role="region" aria-label="Table of destinations" {
                 table.lines {
                     thead { tr {
                         th { "domain" } th.n { "recipients" } th.n { "deferred" } th.n { "oldest" }

@@ -64,7 +64,7 @@ fn view() -> ClusterView {
 
 #[test]
 fn healthy_cluster_is_shown_as_such() {
-    let page = render(&[], &view());
+    let page = render(&[], &view(), true);
     assert!(page.contains(r#"class="health good"><strong>healthy</strong></div>"#), "{page}");
     assert!(page.contains("node 2 (relay2)") && page.contains("2026-11-29 09:24:29 UTC"), "{page}");
     assert!(page.contains("partition 1; control group"), "{page}");
@@ -108,7 +108,7 @@ fn problems_are_sorted_by_severity() {
             ..StandingRule::default()
         },
     ];
-    let page = render(&["this node is drained".to_owned()], &view);
+    let page = render(&["this node is drained".to_owned()], &view, true);
     let at = |text: &str| page.find(text).unwrap_or_else(|| panic!("{text} is not in {page}"));
     // Two of three voters answer.
     let unknown = at("partition 3 has no leader at the moment. Its contents are unknown");
@@ -133,7 +133,7 @@ fn destinations_say_why_mail_waits() {
     let mut view = view();
     // Older nodes do not report these.
     view.queue.domains = vec![domain("old.example", 9)];
-    let page = render(&[], &view);
+    let page = render(&[], &view, true);
     assert!(page.contains(r#"data-label="next retry">–</td><td class="why">–</td>"#), "{page}");
     assert!(page.contains(r#"data-label="free disk"><div>–</div>"#), "{page}");
     assert!(page.contains("Rates appear when the page refreshes."), "{page}");
@@ -148,7 +148,7 @@ fn destinations_say_why_mail_waits() {
     }];
     let report = view.status.nodes[0].report.as_mut().unwrap();
     report.disk = Some(DiskSpace { free_bytes: 3 << 30, low: true });
-    let page = render(&[], &view);
+    let page = render(&[], &view, true);
     for text in [
         "in\u{a0}12\u{a0}min</td><td class=\"why\"><bdi>451 &lt;b&gt;later&lt;/b&gt;\\u{202e}</bdi>",
         "undeliverable bounces: 7",
@@ -174,7 +174,7 @@ fn many_deferred_messages_are_a_warning() {
             ages: ages.map(|(from_ms, messages)| AgeSummary { from_ms, messages }).into(),
             ..QueueSummary::default()
         };
-        let page = render(&[], &view);
+        let page = render(&[], &view, true);
         let warned = page.contains(" messages are deferred</li>");
         assert_eq!(warned, !page.contains("<strong>healthy"), "{page}");
         warned
@@ -199,13 +199,13 @@ fn certificates_that_expire_first_are_shown() {
     };
     report(&mut view, 0, info("node", "node-1", 300));
     view.status.certificates = vec![info("ca", "x", 3_000), info("credential", "anna", 299)];
-    let page = render(&[], &view);
+    let page = render(&[], &view, true);
     let first = "Next to expire: the credential of an operator, in 299 days.";
     assert!(page.contains(first) && page.contains("healthy"), "{page}");
     view.status.certificates[1] = info("credential", "anna", 20);
     report(&mut view, 0, info("smtp", "mx.example", 5));
     report(&mut view, 2, info("smtp", "mx.example", 5));
-    let page = render(&[], &view);
+    let page = render(&[], &view, true);
     let lines = "<li>the certificate of mx.example expires in 5 days (nodes 1, 3)</li>\
                  <li>the credential of an operator expires in 20 days</li>";
     assert_eq!(page.matches(lines).count(), 2, "in the headline and below: {page}");
@@ -216,13 +216,13 @@ fn certificates_that_expire_first_are_shown() {
 fn busiest_senders_are_shown_without_their_addresses() {
     let sender = |name: &str, recipients| BusySender { name: name.to_owned(), recipients };
     let mut view = view();
-    assert!(render(&[], &view).contains("No mail in the last hour."));
+    assert!(render(&[], &view, true).contains("No mail in the last hour."));
     view.status.busy = Some(BusySenders {
         users: vec![sender("anna@home.example", 2_000), sender("<b>", 1)],
         senders: vec![sender("x@a.example", 7), sender("y@b.example", 6), sender("z@b.example", 5)],
         clients: vec![sender("192.0.2.7", 9)],
     });
-    let page = render(&[], &view);
+    let page = render(&[], &view, true);
     for row in [
         "<td>user</td><td><bdi>anna</bdi></td><td class=\"n\">2\u{202f}000</td>",
         "<td><bdi>b.example</bdi></td><td class=\"n\">11</td>",
@@ -236,7 +236,7 @@ fn busiest_senders_are_shown_without_their_addresses() {
 
 #[test]
 fn unknown_partitions_are_not_shown_as_empty() {
-    let page = render(&[], &view());
+    let page = render(&[], &view(), true);
     assert!(page.contains("The queue is empty.") && !page.contains("unconfirmed"), "{page}");
     let mut view = view();
     for node in &mut view.status.nodes[..2] {
@@ -244,7 +244,7 @@ fn unknown_partitions_are_not_shown_as_empty() {
     }
     (view.status.control.as_mut().unwrap().leader, view.status.partitions[1].leader) = (0, 0);
     view.queue.unconfirmed = 31;
-    let page = render(&[], &view);
+    let page = render(&[], &view, true);
     for text in [
         "<li>the control group has no majority: nodes 1, 2 are down</li>",
         "partition 2 has no majority: nodes 1, 2 are down. Its contents are unknown",
@@ -271,7 +271,7 @@ fn names_are_escaped_and_lists_truncated() {
     // Such a rule can no longer be created, but one may still be stored.
     let destination = "<img src=x onerror=alert(1)>".to_owned();
     view.standing = vec![StandingRule { destination, until_ms: NOW + HOUR, ..<_>::default() }];
-    let page = render(&[], &view);
+    let page = render(&[], &view, true);
     assert!(page.contains("deliveries to <bdi>&lt;img src=x onerror=alert(1)&gt;</bdi>"), "{page}");
     assert!(page.contains("&lt;script&gt;alert(1)&lt;/script&gt;\\u{202e}.example"), "{page}");
     assert!(!page.contains("<script") && !page.contains("<b>"), "{page}");
@@ -282,4 +282,11 @@ fn names_are_escaped_and_lists_truncated() {
     assert_eq!(page.matches("<tr id=\"node-").count(), PAGE_NODES_MAX);
     assert!(page.contains("and 49 more") && page.contains("and 12 more"), "{page}");
     assert!(page.len() < 200_000, "{} bytes", page.len());
+}
+
+#[test]
+fn refreshing_can_be_stopped() {
+    let (running, paused) = (render(&[], &view(), true), render(&[], &view(), false));
+    assert!(running.contains(r#"<a href="?refresh=off">Stop refreshing"#), "{running}");
+    assert!(paused.contains("Refresh every 10 s") && !running.contains("http-equiv"), "{paused}");
 }
