@@ -27,6 +27,14 @@ const PIECES: &[&str] = &[
     "ä",
     "İ",
     "xn--",
+    "Name,Email\r\n",
+    "sep=;\n",
+    "email m#@x.example\n",
+    "BEGIN:VCARD\nEMAIL:",
+    "31/03/2027",
+    "PK\x03\x04",
+    "PK\x01\x02",
+    "PK\x05\x06",
 ];
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {

@@ -5,7 +5,17 @@ use jiff::civil::Date;
 use crate::report::quoted;
 
 const MONTHS: [&str; 12] = [
-    "january", "february", "march", "april", "may", "june", "july", "august", "september", "october", "november",
+    "january",
+    "february",
+    "march",
+    "april",
+    "may",
+    "june",
+    "july",
+    "august",
+    "september",
+    "october",
+    "november",
     "december",
 ];
 
@@ -37,21 +47,29 @@ impl Order {
             return Err(format!("expected a date like 2027-01-31, found {}", quoted(cell)));
         };
         let date = match (self.has_day_first, self.has_month_first) {
-            _ if day_first == month_first || day_first.is_none() != month_first.is_none() => day_first.or(month_first),
+            _ if day_first == month_first || day_first.is_none() != month_first.is_none() => {
+                day_first.or(month_first)
+            }
             (true, false) => day_first,
             (false, true) => month_first,
             _ => None,
         };
         date.ok_or_else(|| {
-            format!("the date {} can begin with the day or the month; write it like 2027-01-31", quoted(cell))
+            format!(
+                "the date {} can begin with the day or the month; write it like 2027-01-31",
+                quoted(cell)
+            )
         })
     }
 }
 
 /// Whether a cell is a date, or three numbers that were probably meant as one.
 pub(crate) fn is_date(cell: &str) -> bool {
-    let is_number = |part: &str| (1..=4).contains(&part.len()) && part.bytes().all(|byte| byte.is_ascii_digit());
-    meanings(cell).is_some() || cell.split(['-', '/', '.']).count() == 3 && cell.split(['-', '/', '.']).all(is_number)
+    let is_number = |part: &str| {
+        (1..=4).contains(&part.len()) && part.bytes().all(|byte| byte.is_ascii_digit())
+    };
+    meanings(cell).is_some()
+        || cell.split(['-', '/', '.']).count() == 3 && cell.split(['-', '/', '.']).all(is_number)
 }
 
 /// Returns `None` if there is no meaning at all.
@@ -60,7 +78,9 @@ fn meanings(cell: &str) -> Option<Meanings> {
     let mut parts = lower.split(['-', '/', '.', ',', ' ']).filter(|part| !part.is_empty());
     let (first, second, third) = (parts.next()?, parts.next()?, parts.next()?);
     // A time of day may follow.
-    let (third, time) = third.split_once('t').map_or_else(|| (third, parts.next()), |(day, time)| (day, Some(time)));
+    let (third, time) = third
+        .split_once('t')
+        .map_or_else(|| (third, parts.next()), |(day, time)| (day, Some(time)));
     if time.is_some_and(|time| !time.contains(':')) {
         return None;
     }
@@ -97,8 +117,16 @@ mod tests {
     #[test]
     fn usual_forms_are_read() {
         for cell in [
-            "2027-03-31", "2027/03/31", "31/03/2027", "3/31/2027", "31.03.2027", "31 Mar 2027", "31-Mar-27",
-            "March 31st, 2027", "2027-03-31T00:00:00", "31/03/2027 00:00",
+            "2027-03-31",
+            "2027/03/31",
+            "31/03/2027",
+            "3/31/2027",
+            "31.03.2027",
+            "31 Mar 2027",
+            "31-Mar-27",
+            "March 31st, 2027",
+            "2027-03-31T00:00:00",
+            "31/03/2027 00:00",
         ] {
             assert_eq!(Order::default().read(cell), Ok(jiff::civil::date(2027, 3, 31)), "{cell}");
         }
@@ -109,7 +137,9 @@ mod tests {
 
     #[test]
     fn other_dates_of_the_column_settle_the_order() {
-        let read = |others: &[&str]| Order::of(others.iter().copied()).read("05/11/2027").map(|date| date.month());
+        let read = |others: &[&str]| {
+            Order::of(others.iter().copied()).read("05/11/2027").map(|date| date.month())
+        };
         assert_eq!(read(&["31/03/2027", "2027-01-01"]), Ok(11));
         assert_eq!(read(&["3/31/2027"]), Ok(5));
         for others in [&["2027-03-31"][..], &["31/03/2027", "3/31/2027"]] {

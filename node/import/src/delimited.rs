@@ -77,7 +77,8 @@ pub(crate) fn rows(text: &str, separator: char, most: usize) -> Result<Vec<Row>,
 
 /// Returns the content of the first cell, and the offset of the separator or line end after it.
 fn cell(text: &str, separator: char) -> (Cow<'_, str>, usize) {
-    let end_after = |from: usize| text[from..].find([separator, '\n']).map_or(text.len(), |at| from + at);
+    let end_after =
+        |from: usize| text[from..].find([separator, '\n']).map_or(text.len(), |at| from + at);
     let mut from = 0;
     if let Some(inner) = text.trim_start_matches(' ').strip_prefix('"')
         && let Some(length) = quoted_length(inner)

@@ -41,13 +41,29 @@ impl Names {
 
 /// Usual names of a column with mail addresses.
 pub(crate) const MAIL: [&str; 16] = [
-    "email", "emails", "emailaddress", "emailaddresses", "emailvalue", "emailadresse", "mail", "mailaddress",
-    "mailadresse", "primaryemail", "primarysmtpaddress", "smtpaddress", "adresseemail", "courriel", "correo",
+    "email",
+    "emails",
+    "emailaddress",
+    "emailaddresses",
+    "emailvalue",
+    "emailadresse",
+    "mail",
+    "mailaddress",
+    "mailadresse",
+    "primaryemail",
+    "primarysmtpaddress",
+    "smtpaddress",
+    "adresseemail",
+    "courriel",
+    "correo",
     "correoelectrónico",
 ];
 
 /// Returns the position of the heading and the meaning of the columns. `columns` gets a possible heading and the rows below it.
-pub(crate) fn find<C>(rows: &[Row], columns: impl Fn(&Names, &[Row]) -> Option<C>) -> Option<(usize, C)> {
+pub(crate) fn find<C>(
+    rows: &[Row],
+    columns: impl Fn(&Names, &[Row]) -> Option<C>,
+) -> Option<(usize, C)> {
     // The last candidate above the data wins, because a title or a row of group names can look like a heading.
     let mut found = None;
     for (at, row) in rows.iter().enumerate().take(HEAD_ROWS) {
@@ -88,7 +104,9 @@ pub(crate) fn report_titles(rows: &[Row], report: &mut Report) {
     for row in rows {
         let text = quoted(&row.text(", "));
         if row.has_at_sign() && !row.is_comment() {
-            let text = format!("{text} has an address, but is above the heading; move it below, or remove it");
+            let text = format!(
+                "{text} has an address, but is above the heading; move it below, or remove it"
+            );
             report.add(row.number, Outcome::Invalid, text);
         } else {
             report.add(row.number, Outcome::Skipped, format!("{text} is above the heading"));
@@ -116,7 +134,11 @@ impl Titles {
     pub(crate) fn end(&mut self, report: &mut Report) {
         self.are_over = true;
         for (row, text) in self.rows.drain(..) {
-            report.add(row, Outcome::Skipped, format!("{text} has no mail address, and is taken for a title"));
+            report.add(
+                row,
+                Outcome::Skipped,
+                format!("{text} has no mail address, and is taken for a title"),
+            );
         }
     }
 

@@ -46,7 +46,12 @@ pub struct Report {
 }
 
 impl Report {
-    pub fn add(&mut self, row: impl Into<Option<usize>>, outcome: Outcome, text: impl Into<String>) {
+    pub fn add(
+        &mut self,
+        row: impl Into<Option<usize>>,
+        outcome: Outcome,
+        text: impl Into<String>,
+    ) {
         self.counts[outcome as usize] += 1;
         if self.count(outcome) <= REMARKS_MAX {
             self.remarks.push(Remark { row: row.into(), outcome, text: text.into() });

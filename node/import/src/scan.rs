@@ -45,24 +45,33 @@ enum Token<'a> {
 /// An explanation of each mistake.
 pub fn targets(text: &str) -> Result<Vec<String>, Vec<String>> {
     if is_special(text) {
-        return Err(vec![format!("{} cannot be an address: only addresses are allowed", quoted(text))]);
+        return Err(vec![format!(
+            "{} cannot be an address: only addresses are allowed",
+            quoted(text)
+        )]);
     }
     let Scan { found, mut faults, strays, loose, .. } = Scan::of(&visible(text));
     faults.extend(strays.iter().chain(&loose).map(|text| lacks_domain(text)));
     if found.is_empty() && faults.is_empty() {
         faults.push("expected at least one address".to_owned());
     }
-    if faults.is_empty() { Ok(found.into_iter().map(|one| one.address).collect()) } else { Err(faults) }
+    if faults.is_empty() {
+        Ok(found.into_iter().map(|one| one.address).collect())
+    } else {
+        Err(faults)
+    }
 }
 
 /// Whether a list has an item for which other mail systems would run a program, use a file, or refuse the mail.
 pub(crate) fn is_special(text: &str) -> bool {
-    text.split(',').any(|item| item.trim_start().trim_start_matches('"').starts_with(['|', '/', ':']))
+    text.split(',')
+        .any(|item| item.trim_start().trim_start_matches('"').starts_with(['|', '/', ':']))
 }
 
 /// Whether a word looks like an address that has lost its `@`.
 pub(crate) fn is_mistyped(word: &str) -> bool {
-    let is_ending = |ending: &str| ending.len() >= 2 && ending.bytes().all(|byte| byte.is_ascii_lowercase());
+    let is_ending =
+        |ending: &str| ending.len() >= 2 && ending.bytes().all(|byte| byte.is_ascii_lowercase());
     !word.contains([' ', '/']) && word.rsplit_once('.').is_some_and(|(_, ending)| is_ending(ending))
 }
 
@@ -74,7 +83,9 @@ impl Scan {
     pub(crate) fn of(text: &str) -> Self {
         let mut scan = Self::default();
         if text.len() > TEXT_BYTES_MAX {
-            scan.faults.push(format!("expected at most {TEXT_BYTES_MAX} bytes; put each address on its own line"));
+            scan.faults.push(format!(
+                "expected at most {TEXT_BYTES_MAX} bytes; put each address on its own line"
+            ));
             return scan;
         }
         let tokens = tokens(text);
@@ -95,22 +106,41 @@ impl Scan {
     }
 
     /// Reads the tokens between two separators.
-    fn piece(&mut self, tokens: &[Token<'_>], surname: Option<&[Token<'_>]>, next_piece: &[Token<'_>]) {
+    fn piece(
+        &mut self,
+        tokens: &[Token<'_>],
+        surname: Option<&[Token<'_>]>,
+        next_piece: &[Token<'_>],
+    ) {
         let (found, faults) = (self.found.len(), self.faults.len());
         let (mut words, mut comments) = (Vec::new(), Vec::new());
-        let mut surname = surname.map(|tokens| tokens.iter().filter_map(word).collect::<Vec<_>>().join(" "));
+        let mut surname =
+            surname.map(|tokens| tokens.iter().filter_map(word).collect::<Vec<_>>().join(" "));
         for (at, token) in tokens.iter().enumerate() {
             let next = tokens.get(at + 1);
             match (*token, next) {
                 (Token::Angle(inner), _) => {
                     let name = std::mem::take(&mut words).join(" ");
                     self.has_brackets = true;
-                    self.push(inner, surname.take().map_or_else(|| name.clone(), |last| format!("{last}, {name}")));
+                    self.push(
+                        inner,
+                        surname
+                            .take()
+                            .map_or_else(|| name.clone(), |last| format!("{last}, {name}")),
+                    );
                 }
                 // Mail programs repeat the address if they know no name.
-                (Token::Word(text) | Token::Quoted(text), Some(Token::Angle(inner))) if text.contains('@') => {
-                    if address(text).is_ok_and(|shown| !address(inner).is_ok_and(|real| AddrSpec::new(&real).is_same(&shown))) {
-                        self.faults.push(format!("{} stands where the name of {} belongs; put a comma between them", quoted(text), quoted(inner)));
+                (Token::Word(text) | Token::Quoted(text), Some(Token::Angle(inner)))
+                    if text.contains('@') =>
+                {
+                    if address(text).is_ok_and(|shown| {
+                        !address(inner).is_ok_and(|real| AddrSpec::new(&real).is_same(&shown))
+                    }) {
+                        self.faults.push(format!(
+                            "{} stands where the name of {} belongs; put a comma between them",
+                            quoted(text),
+                            quoted(inner)
+                        ));
                     }
                 }
                 (Token::Word(text), _) if text.contains('@') => {
@@ -155,10 +185,16 @@ impl Scan {
         let is_lower = |word: &str| word.starts_with(char::is_lowercase);
         let is_cut = !AddrSpec::new(text.trim_end_matches('.')).domain().contains('.');
         let torn = match (before, after) {
-            ([.., last], _) if is_lower(last) || last.ends_with('.') || before.len() == 1 && !is_lower(text) => {
+            ([.., last], _)
+                if is_lower(last)
+                    || last.ends_with('.')
+                    || before.len() == 1 && !is_lower(text) =>
+            {
                 Some(format!("{last} {text}"))
             }
-            (_, Some(next)) if is_cut && is_lower(next) && !next.contains('@') => Some(format!("{text} {next}")),
+            (_, Some(next)) if is_cut && is_lower(next) && !next.contains('@') => {
+                Some(format!("{text} {next}"))
+            }
             _ => None,
         };
         if let Some(torn) = torn {
@@ -185,7 +221,9 @@ fn address(text: &str) -> Result<String, String> {
     let inner = text.strip_prefix('\'').and_then(|rest| rest.strip_suffix('\'')).unwrap_or(text);
     // A label such as `mailto:`, `SMTP:` or `To:`.
     let label = AddrSpec::new(inner).local().split_once(':').map(|(label, _)| label);
-    let inner = match label.filter(|label| !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_alphabetic())) {
+    let inner = match label
+        .filter(|label| !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_alphabetic()))
+    {
         Some(label) => inner[label.len() + 1..].split('?').next().unwrap_or_default(),
         None => inner,
     };
@@ -197,15 +235,23 @@ fn address(text: &str) -> Result<String, String> {
         true => Some("it begins with a punctuation mark".to_owned()),
         false => mailbox_fault(inner),
     };
-    fault.map_or_else(|| Ok(inner.to_owned()), |why| Err(format!("{} cannot be an address: {why}", quoted(text))))
+    fault.map_or_else(
+        || Ok(inner.to_owned()),
+        |why| Err(format!("{} cannot be an address: {why}", quoted(text))),
+    )
 }
 
 /// Whether a piece is the first half of `Jones, Ben <ben@example.org>`.
 fn is_surname(piece: &[Token<'_>], next: &[Token<'_>]) -> bool {
-    let is_name = |token: &Token<'_>| word(token).is_some_and(|word| !word.contains('@') && !is_mistyped(word));
+    let is_name = |token: &Token<'_>| {
+        word(token).is_some_and(|word| !word.contains('@') && !is_mistyped(word))
+    };
     let given = next.iter().take_while(|token| is_name(token)).count();
     piece.iter().all(is_name)
-        && piece.last().and_then(word).is_some_and(|word| word.starts_with(|c: char| c.is_alphabetic() && !c.is_lowercase()))
+        && piece
+            .last()
+            .and_then(word)
+            .is_some_and(|word| word.starts_with(|c: char| c.is_alphabetic() && !c.is_lowercase()))
         && matches!(next.get(given), Some(Token::Angle(_)))
         && (given == 1 || given > 1 && piece.len() == 1)
 }
@@ -213,7 +259,9 @@ fn is_surname(piece: &[Token<'_>], next: &[Token<'_>]) -> bool {
 /// Whether a word is a bullet, a number, a label such as `To:`, or joins two addresses.
 fn is_filler(word: &str) -> bool {
     let is_mark = |c: char| !c.is_alphanumeric();
-    let is_number = word.strip_suffix('.').is_some_and(|number| number.bytes().all(|byte| byte.is_ascii_digit()));
+    let is_number = word
+        .strip_suffix('.')
+        .is_some_and(|number| number.bytes().all(|byte| byte.is_ascii_digit()));
     word.chars().all(is_mark) || is_number || word.ends_with(':') || word == "and"
 }
 
@@ -226,8 +274,9 @@ fn word<'a>(token: &Token<'a>) -> Option<&'a str> {
 
 /// Splits a text in linear time. Brackets and quotation marks that are not closed are left out.
 fn tokens(text: &str) -> Vec<Token<'_>> {
-    let word_length =
-        |text: &str| text.find(|c: char| c.is_whitespace() || ",;|<>()\"".contains(c)).unwrap_or(text.len());
+    let word_length = |text: &str| {
+        text.find(|c: char| c.is_whitespace() || ",;|<>()\"".contains(c)).unwrap_or(text.len())
+    };
     let (mut all, mut rest) = (Vec::new(), text);
     while let Some(first) = rest.chars().next() {
         let after = &rest[first.len_utf8()..];
@@ -238,7 +287,9 @@ fn tokens(text: &str) -> Vec<Token<'_>> {
             '"' => Some('"'),
             _ => None,
         };
-        let end = close.and_then(|close| after.find([first, close]).filter(|end| after[*end..].starts_with(close)));
+        let end = close.and_then(|close| {
+            after.find([first, close]).filter(|end| after[*end..].starts_with(close))
+        });
         let mut length = end.map_or_else(|| first.len_utf8(), |end| end + 2);
         match (first, end.map(|end| &after[..end])) {
             (',' | ';' | '|' | '\t' | '\n', _) => all.push(Token::Separator(first)),
@@ -250,7 +301,9 @@ fn tokens(text: &str) -> Vec<Token<'_>> {
                 all.push(Token::Word(&rest[..length]));
             }
             // A quoted cell. It has no quotation marks, so this recurses only once.
-            ('"', Some(inner)) if inner.contains('@') && !rest[length..].trim_start().starts_with('<') => {
+            ('"', Some(inner))
+                if inner.contains('@') && !rest[length..].trim_start().starts_with('<') =>
+            {
                 all.extend(tokens(inner));
             }
             ('"', Some(inner)) if !inner.trim().is_empty() => all.push(Token::Quoted(inner.trim())),
@@ -258,7 +311,11 @@ fn tokens(text: &str) -> Vec<Token<'_>> {
             _ => {
                 length = word_length(rest);
                 // Google Contacts separates the values of a cell by three colons.
-                all.push(if &rest[..length] == ":::" { Token::Separator(';') } else { Token::Word(&rest[..length]) });
+                all.push(if &rest[..length] == ":::" {
+                    Token::Separator(';')
+                } else {
+                    Token::Word(&rest[..length])
+                });
             }
         }
         rest = &rest[length..];

@@ -14,7 +14,10 @@ use crate::{
 
 /// The first bytes of files that people mistake for tables.
 const OTHER_FORMATS: [(&[u8], &str); 8] = [
-    (b"\xd0\xcf\x11\xe0", "an old Excel workbook (.xls), one with a password, or another Office file"),
+    (
+        b"\xd0\xcf\x11\xe0",
+        "an old Excel workbook (.xls), one with a password, or another Office file",
+    ),
     (b"%PDF-", "a PDF document"),
     (b"{\\rtf", "a document in Rich Text Format"),
     (b"!BDN", "an Outlook data file (.pst)"),
@@ -44,7 +47,11 @@ pub(crate) struct Text {
 }
 
 impl Source {
-    pub(crate) fn read(file: &[u8], author: Author, report: &mut Report) -> Result<Self, Unreadable> {
+    pub(crate) fn read(
+        file: &[u8],
+        author: Author,
+        report: &mut Report,
+    ) -> Result<Self, Unreadable> {
         if file.starts_with(b"PK\x03\x04") {
             return workbook::read(file, author.rows_max(), report).map(Self::Sheet);
         }
@@ -54,7 +61,10 @@ impl Source {
         let (text, is_guessed) = decode(file)?;
         let text = visible(&text).replace("\r\n", "\n").replace('\r', "\n");
         let start = text.trim_start().chars().take(14).collect::<String>().to_lowercase();
-        if start.starts_with("<!doctype") || start.starts_with("<html>") || start.starts_with("<html ") {
+        if start.starts_with("<!doctype")
+            || start.starts_with("<html>")
+            || start.starts_with("<html ")
+        {
             return Err(Unreadable::Format("a web page"));
         }
         if text.lines().count() > author.rows_max() {
@@ -104,7 +114,8 @@ fn decode(file: &[u8]) -> Result<(Cow<'_, str>, bool), Unreadable> {
         let text = encoding.decode_without_bom_handling_and_without_replacement(&file[mark..]);
         return text.map(|text| (text, false)).ok_or_else(|| Unreadable::Encoding(encoding.name()));
     }
-    let controls = sample.iter().filter(|byte| **byte < b' ' && !byte.is_ascii_whitespace()).count();
+    let controls =
+        sample.iter().filter(|byte| **byte < b' ' && !byte.is_ascii_whitespace()).count();
     if controls > 8 && controls * 16 > sample.len() {
         return Err(Unreadable::Format("binary data"));
     }

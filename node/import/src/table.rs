@@ -54,7 +54,8 @@ impl Table {
         report.add(None, Outcome::Used, text);
         lines.retain(|line| {
             let words = line.text.split_whitespace().take_while(|word| !word.starts_with('#'));
-            let mut addresses = words.enumerate().filter(|(at, word)| *at == 0 || word.contains('@'));
+            let mut addresses =
+                words.enumerate().filter(|(at, word)| *at == 0 || word.contains('@'));
             let Some((_, odd)) = addresses.find(|(_, word)| !word.is_ascii()) else { return true };
             let text = format!("the letters of {} depend on the encoding; {advice}", quoted(odd));
             report.add(line.row, Outcome::Invalid, text);
@@ -66,7 +67,11 @@ impl Table {
 /// Reports a comment that a manager may have meant as an entry.
 pub(crate) fn report_comment(report: &mut Report, author: Author, row: usize, line: &str) {
     if author == Author::Manager && line.contains('@') {
-        report.add(row, Outcome::Skipped, format!("{} is a comment, because it begins with #", quoted(line)));
+        report.add(
+            row,
+            Outcome::Skipped,
+            format!("{} is a comment, because it begins with #", quoted(line)),
+        );
     }
 }
 

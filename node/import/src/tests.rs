@@ -18,7 +18,12 @@ fn members(file: impl AsRef<[u8]>) -> Table {
 }
 
 fn addresses(table: &Table) -> Vec<&str> {
-    table.lines.iter().filter_map(|line| line.text.split_whitespace().next()).filter(|word| *word != "#").collect()
+    table
+        .lines
+        .iter()
+        .filter_map(|line| line.text.split_whitespace().next())
+        .filter(|word| *word != "#")
+        .collect()
 }
 
 fn domain(file: impl AsRef<[u8]>) -> Table {
@@ -71,12 +76,18 @@ fn names_become_comments() {
 fn rows_of_people_that_are_not_used_are_reported() {
     use Outcome::{Invalid, Skipped, Used};
     for (file, expected) in [
-        ("Spring term\n\nName,Email\nIda,ida@x.example\nPlumber,\n", &[(1, Skipped), (5, Skipped)][..]),
+        (
+            "Spring term\n\nName,Email\nIda,ida@x.example\nPlumber,\n",
+            &[(1, Skipped), (5, Skipped)][..],
+        ),
         ("Notes,Email\nAssistant: Pat <pat@x.example>,ida@x.example\n", &[(2, Used)]),
         ("Name,Email\nJo,jo.x.example\nIda,ida@x.example\n", &[(2, Invalid)]),
         ("Jo,jo.x.example\nIda,ida@x.example\n", &[(1, Invalid)]),
         ("ida@x.example\nIDA@x.example\n#jo@x.example is away\n", &[(2, Skipped), (3, Skipped)]),
-        ("ida@x.example\njo kim@x.example\njo@x,example\njo@x..example\nJo Kim\n", &[(2, Invalid), (3, Invalid), (4, Invalid), (5, Invalid)]),
+        (
+            "ida@x.example\njo kim@x.example\njo@x,example\njo@x..example\nJo Kim\n",
+            &[(2, Invalid), (3, Invalid), (4, Invalid), (5, Invalid)],
+        ),
         ("Jo Kim; Ida Lee <ida@x.example>", &[(1, Skipped)]),
         ("Name,E-mail Address\nJo,/o=Org/cn=jo\nIda,ida@x.example\n", &[(2, Invalid)]),
     ] {
@@ -140,7 +151,10 @@ fn headings_decide_about_notes_and_last_days() {
         ("desk,a@x.example,'=1+1", "=1+1"),
     ] {
         let table = domain(file);
-        assert_eq!((table.text(), table.report.total()), (format!("desk: a@x.example  # {comment}\n"), 0));
+        assert_eq!(
+            (table.text(), table.report.total()),
+            (format!("desk: a@x.example  # {comment}\n"), 0)
+        );
     }
 }
 
@@ -150,7 +164,10 @@ fn rows_of_aliases_that_are_not_used_are_reported() {
         ("gate,c.x.example\ndesk,a@x.example\n", "add the @"),
         ("gate@other.example c@x.example\ndesk: a@x.example\n", "not in the domain"),
         ("@d.example c@x.example\ndesk: a@x.example\n", "catch all"),
-        ("alias,targets,until\ngate,c@x.example,01/02/2027\ndesk,a@x.example,\n", "the day or the month"),
+        (
+            "alias,targets,until\ngate,c@x.example,01/02/2027\ndesk,a@x.example,\n",
+            "the day or the month",
+        ),
         ("alias,targets\ngate,\ndesk,a@x.example\n", "no address"),
         ("alias,targets\n,c@x.example\ndesk,a@x.example\n", "expected an alias"),
         ("alias,targets\nthe gate,c@x.example\ndesk,a@x.example\n", "without blanks"),
@@ -160,7 +177,10 @@ fn rows_of_aliases_that_are_not_used_are_reported() {
         let table = domain(file);
         assert_eq!(table.text(), "desk: a@x.example\n", "{file}");
         let remarks = table.report.remarks();
-        assert!(matches!(remarks[..], [one] if one.outcome == Outcome::Invalid && one.text.contains(cause)), "{file}: {remarks:?}");
+        assert!(
+            matches!(remarks[..], [one] if one.outcome == Outcome::Invalid && one.text.contains(cause)),
+            "{file}: {remarks:?}"
+        );
     }
 }
 
@@ -176,7 +196,10 @@ fn tables_of_operators_stay_as_they_are() {
     let table = people(b"Email\nKim, Jo <jo@x.example>\n", Author::Operator).unwrap();
     assert_eq!(table.text(), "jo@x.example  # Kim, Jo\n");
     let table = people(b"ida, jo@x.example\n", Author::Operator).unwrap();
-    assert_eq!((table.text().as_str(), remarks(&table)), ("ida\njo@x.example\n", vec![(1, Outcome::Used)]));
+    assert_eq!(
+        (table.text().as_str(), remarks(&table)),
+        ("ida\njo@x.example\n", vec![(1, Outcome::Used)])
+    );
 }
 
 /// Packs files. `claimed` replaces their sizes.
@@ -187,10 +210,18 @@ fn zip(files: &[(&str, &str)], claimed: Option<u32>) -> Vec<u8> {
         encoder.write_all(content.as_bytes()).unwrap();
         let (packed, mut crc) = (encoder.finish().unwrap(), Crc::new());
         crc.update(content.as_bytes());
-        let sizes = [crc.sum(), packed.len() as u32, claimed.unwrap_or(content.len() as u32), name.len() as u32];
-        let shared = [&[20, 0, 0, 0, 8, 0, 0, 0, 0, 0][..], &sizes.map(u32::to_le_bytes).concat()].concat();
+        let sizes = [
+            crc.sum(),
+            packed.len() as u32,
+            claimed.unwrap_or(content.len() as u32),
+            name.len() as u32,
+        ];
+        let shared =
+            [&[20, 0, 0, 0, 8, 0, 0, 0, 0, 0][..], &sizes.map(u32::to_le_bytes).concat()].concat();
         let offset = (out.len() as u32).to_le_bytes();
-        directory.extend([&b"PK\x01\x02\x14\0"[..], &shared, &[0; 10], &offset, name.as_bytes()].concat());
+        directory.extend(
+            [&b"PK\x01\x02\x14\0"[..], &shared, &[0; 10], &offset, name.as_bytes()].concat(),
+        );
         out.extend([&b"PK\x03\x04"[..], &shared, name.as_bytes(), &packed].concat());
     }
     let count = (files.len() as u16).to_le_bytes();
@@ -201,9 +232,13 @@ fn zip(files: &[(&str, &str)], claimed: Option<u32>) -> Vec<u8> {
 /// Makes a workbook with three sheets, which have these rows.
 fn workbook(strings: &str, sheets: [&str; 3], claimed: Option<u32>) -> Vec<u8> {
     let each = |element: &str| [1, 2, 3].map(|n| element.replace('N', &n.to_string())).concat();
-    let index = format!("<workbook><sheets>{}</sheets></workbook>", each("<sheet name='a > N' r:id='rN'/>"));
+    let index = format!(
+        "<workbook><sheets>{}</sheets></workbook>",
+        each("<sheet name='a > N' r:id='rN'/>")
+    );
     let paths = each("<Relationship Id=\"rN\" Target=\"worksheets/sN.xml\"/>");
-    let sheets = sheets.map(|rows| format!("<x:worksheet><x:sheetData>{rows}</x:sheetData></x:worksheet>"));
+    let sheets =
+        sheets.map(|rows| format!("<x:worksheet><x:sheetData>{rows}</x:sheetData></x:worksheet>"));
     let files = [
         ("xl/workbook.xml", index.as_str()),
         ("xl/_rels/workbook.xml.rels", &paths),
@@ -222,16 +257,25 @@ fn workbooks_are_read() {
     let inline = |text: &str| format!("<row><c t=\"inlineStr\"><is><t>{text}</t></is></c></row>");
     let data = "<row r=\"4\"><c r=\"B4\" t=\"s\"><v>0</v></c><c r=\"C4\" t=\"s\"><v>1</v></c>\
                 <c t=\"str\"><f>A1</f><v>R&amp;D &#233;</v></c><c r=\"E4\" s=\"1\"><v>46477</v></c><c r=\"F4\" s=\"1\"/></row>";
-    let table = domain(workbook(strings, [&inline("Read me"), data, &inline("old@x.example")], None));
-    assert_eq!(table.lines, [Line { row: 4, text: "desk: a@x.example  # until=2027-03-31 R&D é".to_owned() }]);
-    assert!(matches!(table.report.remarks()[..], [one] if one.text.contains("the sheet \"a > 3\"")));
+    let table =
+        domain(workbook(strings, [&inline("Read me"), data, &inline("old@x.example")], None));
+    assert_eq!(
+        table.lines,
+        [Line { row: 4, text: "desk: a@x.example  # until=2027-03-31 R&D é".to_owned() }]
+    );
+    assert!(
+        matches!(table.report.remarks()[..], [one] if one.text.contains("the sheet \"a > 3\""))
+    );
 }
 
 #[test]
 fn workbooks_cannot_take_much_memory() {
     let read = |file: Vec<u8>| people(&file, Author::Manager).unwrap_err();
     assert!(matches!(read(workbook("", [""; 3], Some(u32::MAX))), Unreadable::Unpacked(_)));
-    assert!(matches!(read(workbook("", [""; 3], Some(10))), Unreadable::Damaged(_)), "more than it claims");
+    assert!(
+        matches!(read(workbook("", [""; 3], Some(10))), Unreadable::Damaged(_)),
+        "more than it claims"
+    );
     let long = format!("<si><t>{}</t></si>", "x".repeat(1 << 20));
     let repeated = "<row><c t=\"s\"><v>0</v></c></row>".repeat(100);
     assert!(matches!(read(workbook(&long, [&repeated, "", ""], None)), Unreadable::Unpacked(_)));

@@ -40,7 +40,8 @@ pub(crate) async fn page(
     let mut draft = Draft::open(&site, &subject, &[TABLE]).await?;
     let document = draft.table(TABLE).ok_or(PageError::NotFound)?;
     let line = document.get(query.get("edit"));
-    let (edited, opened) = (line.map(Entry::read).unwrap_or_default(), line.map(stamp).unwrap_or_default());
+    let (edited, opened) =
+        (line.map(Entry::read).unwrap_or_default(), line.map(stamp).unwrap_or_default());
     let targets = split(&edited.targets).join("\n");
     let until = edited.until.map(|until| until.to_string()).unwrap_or_default();
     let typed = Typed {
@@ -66,7 +67,8 @@ pub(crate) async fn change(
     let document = draft.table(TABLE).ok_or(PageError::NotFound)?;
     let form = &posted.form;
     let notices = Vec::from_iter(conflict(form, document));
-    let applied = if form.is_going_back() { Err(Vec::new()) } else { apply(form, &subject, document) };
+    let applied =
+        if form.is_going_back() { Err(Vec::new()) } else { apply(form, &subject, document) };
     if let Err(problems) = applied {
         let typed = Typed {
             was: form.get("was"),
@@ -89,8 +91,11 @@ fn conflict(form: &Form, document: &Document) -> Option<String> {
     match document.get(&was) {
         _ if opened.is_empty() => None,
         None => Some(format!("Somebody else has removed {was} since you opened it.")),
-        Some(line) => (stamp(line) != opened)
-            .then(|| format!("Somebody else has changed {was} since you opened it. Saving replaces their change.")),
+        Some(line) => (stamp(line) != opened).then(|| {
+            format!(
+                "Somebody else has changed {was} since you opened it. Saving replaces their change."
+            )
+        }),
     }
 }
 
@@ -158,9 +163,14 @@ fn show(
     let search = query.get("q");
     let wanted = search.trim().to_lowercase();
     // The lines do not have the domain of the alias, but people search for the whole address.
-    let whole = AddrSpec::new(&wanted).parts().filter(|(_, domain)| subject.name.starts_with(&*canonical(domain)));
+    let whole = AddrSpec::new(&wanted)
+        .parts()
+        .filter(|(_, domain)| subject.name.starts_with(&*canonical(domain)));
     let mut found = document.entries();
-    found.retain(|(key, line)| whole.is_some_and(|(alias, _)| key.ends_with(alias)) || line.to_lowercase().contains(&wanted));
+    found.retain(|(key, line)| {
+        whole.is_some_and(|(alias, _)| key.ends_with(alias))
+            || line.to_lowercase().contains(&wanted)
+    });
     let paging = Paging::of_table(query.get("page"), found.len());
     let entries: Vec<Entry> = paging.of(&found).iter().map(|(_, line)| Entry::read(line)).collect();
     let fetched_from = site.cluster.fetched_from(&subject.name);

@@ -99,7 +99,9 @@ impl Entry {
             }),
         };
         if until.is_none() && note.starts_with(UNTIL) {
-            let text = format!("must not begin with {UNTIL}, which stands for the expiry date; use its field");
+            let text = format!(
+                "must not begin with {UNTIL}, which stands for the expiry date; use its field"
+            );
             problems.push(Problem::new("note", text));
         }
         let (targets, note) = (good.join(", "), note.to_owned());
@@ -123,7 +125,8 @@ impl Entry {
 /// # Errors
 /// The first mistakes.
 pub(crate) fn addresses(text: &str) -> Result<Vec<String>, Vec<String>> {
-    let (found, mut faults) = ppsw_import::targets(text).map_or_else(|faults| (Vec::new(), faults), |found| (found, Vec::new()));
+    let (found, mut faults) = ppsw_import::targets(text)
+        .map_or_else(|faults| (Vec::new(), faults), |found| (found, Vec::new()));
     let (mut good, mut seen) = (Vec::new(), HashSet::new());
     for address in found {
         match aliases::address(&address) {

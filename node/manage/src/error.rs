@@ -42,7 +42,11 @@ impl IntoResponse for PageError {
                 "This page does not exist, or you are not a manager of this domain or list."
                     .to_owned(),
             ),
-            Self::NoPage => (StatusCode::NOT_FOUND, "Page not found", "There is no page at this address. Check that the link is complete.".to_owned()),
+            Self::NoPage => (
+                StatusCode::NOT_FOUND,
+                "Page not found",
+                "There is no page at this address. Check that the link is complete.".to_owned(),
+            ),
             Self::Refused(text) => (StatusCode::FORBIDDEN, "Not possible", text),
             Self::Form(text) => (StatusCode::BAD_REQUEST, "Request failed", text),
             Self::Unavailable(text) => {

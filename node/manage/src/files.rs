@@ -81,10 +81,11 @@ pub(crate) async fn put(
     let wrong = |lines: Vec<String>| (StatusCode::UNPROCESSABLE_ENTITY, lines.join("\n") + "\n");
     let mut draft = Draft::open(&site, &subject, &[table]).await?;
     let document = draft.table(table).ok_or(PageError::NotFound)?;
-    let Upload { entries, report } = match Upload::read(&body, Content::of(&subject.name, table), document) {
-        Ok(upload) => upload,
-        Err(error) => return Ok(wrong(vec![error.to_string()]).into_response()),
-    };
+    let Upload { entries, report } =
+        match Upload::read(&body, Content::of(&subject.name, table), document) {
+            Ok(upload) => upload,
+            Err(error) => return Ok(wrong(vec![error.to_string()]).into_response()),
+        };
     let remarks = report.remarks().into_iter().map(ToString::to_string);
     // No person sees a preview here, so a row with a mistake refuses the whole file.
     if report.count(Outcome::Invalid) > 0 {

@@ -32,7 +32,10 @@ pub(crate) struct Form {
 impl Form {
     /// Reads the query of a URL, or a form in the same encoding. Stops after one field too many.
     pub(crate) fn parse(text: &[u8]) -> Self {
-        Self { fields: form_urlencoded::parse(text).into_owned().take(FIELDS_MAX + 1).collect(), files: Vec::new() }
+        Self {
+            fields: form_urlencoded::parse(text).into_owned().take(FIELDS_MAX + 1).collect(),
+            files: Vec::new(),
+        }
     }
 
     /// Returns the last value that is not empty.
@@ -94,7 +97,9 @@ impl Form {
             } else if form.files.len() < FILES_MAX {
                 form.files.push(content);
             } else {
-                return Err(PageError::Form("The form has several files. Upload one at a time.".to_owned()));
+                return Err(PageError::Form(
+                    "The form has several files. Upload one at a time.".to_owned(),
+                ));
             }
         }
         form.complete()

@@ -11,11 +11,17 @@ use crate::{
 /// Reads an uploaded file as addresses and as people, and applies it to a table.
 pub fn upload(file: &[u8]) {
     let _ = Form::parse(file);
-    for (kind, content) in [(Kind::Aliases, Content::Aliases("d.example")), (Kind::List, Content::People)] {
+    for (kind, content) in
+        [(Kind::Aliases, Content::Aliases("d.example")), (Kind::List, Content::People)]
+    {
         let mut table = Document::parse(kind, "");
         let Ok(new) = Upload::read(file, content, &table) else { continue };
         new.add_to(&mut table);
         let saved = Document::parse(kind, &table.to_text());
-        assert_eq!(saved.entries().len(), new.entries.entries().len(), "saving changes the entries");
+        assert_eq!(
+            saved.entries().len(),
+            new.entries.entries().len(),
+            "saving changes the entries"
+        );
     }
 }

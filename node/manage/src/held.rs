@@ -65,16 +65,27 @@ pub(crate) async fn page(
     Ok(show(&site, &user, &subject, &Form::parse(query.unwrap_or_default().as_bytes()), None).await)
 }
 
-async fn show(site: &Site, user: &User, subject: &ManagedObject, query: &Form, problem: Option<&str>) -> Response {
-    let mut waiting = site.cluster.held(&List { name: &subject.name, domain: &list_domain(site) }).await;
+async fn show(
+    site: &Site,
+    user: &User,
+    subject: &ManagedObject,
+    query: &Form,
+    problem: Option<&str>,
+) -> Response {
+    let list = List { name: &subject.name, domain: &list_domain(site) };
+    let mut waiting = site.cluster.held(&list).await;
     let wanted = query.get("q").trim().to_lowercase();
-    waiting.messages.retain(|held| [&held.sender, &held.reason].iter().any(|text| text.to_lowercase().contains(&wanted)));
-    waiting.messages.sort_by(|one, other| (other.received_ms, &other.id).cmp(&(one.received_ms, &one.id)));
+    waiting.messages.retain(|held| {
+        [&held.sender, &held.reason].iter().any(|text| text.to_lowercase().contains(&wanted))
+    });
+    waiting
+        .messages
+        .sort_by(|one, other| (other.received_ms, &other.id).cmp(&(one.received_ms, &one.id)));
     let paging = Paging::new(query.get("page"), waiting.messages.len(), SHOWN);
     let page = HeldPage {
         subject,
         is_manager: manages(&site.cluster.configuration(), &user.addresses, subject),
-        posts: &read(site, paging.of(&waiting.messages)).await,
+        posts: &read(site, &list, paging.of(&waiting.messages)).await,
         paging,
         search: query.get("q"),
         is_complete: waiting.is_complete,
@@ -95,21 +106,28 @@ fn done(query: &Form) -> Option<String> {
         text += &format!(" and banned {}", counted(number("banned"), "sender", "senders"));
     }
     if number("gone") > 0 {
-        text += &format!(". {} had already been moderated, or had expired", counted(number("gone"), "message", "messages"));
+        text += &format!(
+            ". {} had already been moderated, or had expired",
+            counted(number("gone"), "message", "messages")
+        );
     }
     Some(text + ".")
 }
 
-async fn read<'a>(site: &Site, messages: &'a [Held]) -> Vec<Post<'a>> {
+async fn read<'a>(site: &Site, list: &List<'_>, messages: &'a [Held]) -> Vec<Post<'a>> {
     let mut posts = Vec::new();
     for some in messages.chunks(CONCURRENT_MAX) {
-        let contents = join_all(some.iter().map(|held| site.cluster.held_content(&held.id, READ_BYTES_MAX))).await;
-        posts.extend(some.iter().zip(contents).map(|(held, content)| post(held, content.as_deref())));
+        let contents =
+            join_all(some.iter().map(|held| site.cluster.held_content(&held.id, READ_BYTES_MAX)))
+                .await;
+        posts.extend(
+            some.iter().zip(contents).map(|(held, content)| post(list, held, content.as_deref())),
+        );
     }
     posts
 }
 
-fn post<'a>(held: &'a Held, content: Option<&[u8]>) -> Post<'a> {
+fn post<'a>(list: &List<'_>, held: &'a Held, content: Option<&[u8]>) -> Post<'a> {
     let whole = content.unwrap_or_default();
     let (header, body) = header_and_body(whole);
     let mut scan = MimeScan::new(header);
@@ -117,7 +135,8 @@ fn post<'a>(held: &'a Held, content: Option<&[u8]>) -> Post<'a> {
     let parts = scan.finish();
     let received = Received::read(whole);
     // The list may have put its own address into `From`, because of DMARC.
-    let authors = if received.original_authors.is_empty() { &received.authors } else { &received.original_authors };
+    let is_replaced = received.authors == [list.address()] && !received.original_authors.is_empty();
+    let authors = if is_replaced { &received.original_authors } else { &received.authors };
     Post {
         held,
         is_readable: content.is_some(),
@@ -137,20 +156,26 @@ pub(crate) async fn decide(
 ) -> Result<Response, PageError> {
     let subject = moderated(&site, &posted.user, &name)?;
     let (form, user) = (&posted.form, &posted.user);
-    let Some((choice, _, decision)) = CHOICES.into_iter().find(|(choice, ..)| *choice == form.get("decision")) else {
+    let Some((choice, _, decision)) =
+        CHOICES.into_iter().find(|(choice, ..)| *choice == form.get("decision"))
+    else {
         return Err(PageError::Form("Choose what to do with the message.".to_owned()));
     };
     // The box that selects a whole page has all its ids.
-    let mut ids: BTreeSet<String> = form.all("id").flat_map(str::split_whitespace).map(str::to_owned).collect();
+    let mut ids: BTreeSet<String> =
+        form.all("id").flat_map(str::split_whitespace).map(str::to_owned).collect();
     if ids.is_empty() || ids.len() > DECIDED_MAX {
         let problem = format!("Select between 1 and {DECIDED_MAX} messages first.");
         return Ok(show(&site, user, &subject, form, Some(&problem)).await);
     }
     let list = List { name: &subject.name, domain: &list_domain(&site) };
-    let banned = if choice == BAN { ban(&site, user, (&subject, &list), &mut ids).await? } else { 0 };
+    let banned =
+        if choice == BAN { ban(&site, user, (&subject, &list), &mut ids).await? } else { 0 };
     let (mut count, mut gone, mut failure) = (0, 0, None);
     for some in Vec::from_iter(&ids).chunks(CONCURRENT_MAX) {
-        let asked = some.iter().map(|id| site.cluster.decide(&list, id, decision, &user.name, form.get("reason").trim()));
+        let asked = some.iter().map(|id| {
+            site.cluster.decide(&list, id, decision, &user.name, form.get("reason").trim())
+        });
         for result in join_all(asked).await {
             match result {
                 Ok(true) => count += 1,
@@ -163,11 +188,17 @@ pub(crate) async fn decide(
         }
     }
     if let Some(why) = failure {
-        let problem = format!("The request failed after {count} of {}: {why}", counted(ids.len(), "message", "messages"));
+        let problem = format!(
+            "The request failed after {count} of {}: {why}",
+            counted(ids.len(), "message", "messages")
+        );
         return Ok(show(&site, user, &subject, form, Some(&problem)).await);
     }
     let place = pages::query(&[("q", form.get("q")), ("page", form.get("page"))]);
-    let to = format!("{}/held?done={choice}&count={count}&gone={gone}&banned={banned}&{place}", subject.page());
+    let to = format!(
+        "{}/held?done={choice}&count={count}&gone={gone}&banned={banned}&{place}",
+        subject.page()
+    );
     Ok(Redirect::to(to.trim_end_matches('&')).into_response())
 }
 
@@ -179,15 +210,19 @@ async fn ban(
     ids: &mut BTreeSet<String>,
 ) -> Result<usize, PageError> {
     let waiting = site.cluster.held(list).await.messages;
-    let (chosen, others): (Vec<Held>, Vec<Held>) = waiting.into_iter().partition(|held| ids.contains(&held.id));
+    let (chosen, others): (Vec<Held>, Vec<Held>) =
+        waiting.into_iter().partition(|held| ids.contains(&held.id));
     let mut senders = BTreeSet::new();
-    for post in read(site, &chosen).await {
+    for post in read(site, list, &chosen).await {
         // Of several authors, all but one may be forged to get them banned.
         let sender = match post.authors.as_slice() {
             [author] => author,
             _ => &post.held.sender,
         };
-        senders.extend(ppsw_lists::ban(sender).filter(|ban| ban.contains('@') && !AddrSpec::new(ban).is_same(&list.address())));
+        senders.extend(
+            ppsw_lists::ban(sender)
+                .filter(|ban| ban.contains('@') && !AddrSpec::new(ban).is_same(&list.address())),
+        );
     }
     let mut draft = Draft::open(site, subject, &[BANS]).await?;
     let bans = draft.table(BANS).ok_or(PageError::NotFound)?;
@@ -199,7 +234,8 @@ async fn ban(
     if !draft.changes().is_empty() {
         save(site, user, draft).await?;
     }
-    let theirs = others.into_iter().filter(|held| senders.contains(&AddrSpec::new(&held.sender).key()));
+    let theirs =
+        others.into_iter().filter(|held| senders.contains(&AddrSpec::new(&held.sender).key()));
     let room = DECIDED_MAX.saturating_sub(ids.len());
     ids.extend(theirs.take(room).map(|held| held.id));
     Ok(senders.len())

@@ -44,7 +44,11 @@ pub(crate) async fn change(
         Ok(upload) => upload,
         Err(problems) => {
             let pasted = Pasted { text: &upload::typed(&posted.form), mode, problems: &problems };
-            return Ok(pages::import::import(&Visitor::new(&site, &posted.user), &subject, &pasted));
+            return Ok(pages::import::import(
+                &Visitor::new(&site, &posted.user),
+                &subject,
+                &pasted,
+            ));
         }
     };
     match mode {

@@ -60,7 +60,9 @@ pub fn router(site: Site) -> Router {
         .route("/manage/oidc/return", get(sign_in::from_provider))
         .route("/manage/sign-out", post(sign_in::sign_out));
     // For members, who have no account here. Signed links say who they are.
-    let public = Router::new().route("/lists/{name}", get(subscribe::page).post(subscribe::request)).route("/lists/{name}/{action}", get(subscribe::ask).post(subscribe::confirm));
+    let public = Router::new()
+        .route("/lists/{name}", get(subscribe::page).post(subscribe::request))
+        .route("/lists/{name}/{action}", get(subscribe::ask).post(subscribe::confirm));
     let signed_in = Router::new()
         .route("/manage", get(subjects::home))
         .route("/manage/", get(subjects::home))
@@ -76,7 +78,11 @@ pub fn router(site: Site) -> Router {
             "/manage/{kind}/{name}/{table}",
             get(files::get).post(people::change).put(files::put),
         );
-    body::SMALL.limit(signing_in.merge(public)).merge(body::LARGE.limit(signed_in)).fallback(|| async { error::PageError::NoPage }).with_state(site)
+    body::SMALL
+        .limit(signing_in.merge(public))
+        .merge(body::LARGE.limit(signed_in))
+        .fallback(|| async { error::PageError::NoPage })
+        .with_state(site)
 }
 
 #[cfg(test)]

@@ -38,7 +38,9 @@ impl Stored {
         let invalid = Settings::invalid(tables, &path).into_iter();
         Self {
             settings: Settings::of(tables, &List { name: &subject.name, domain: "" }),
-            invalid: invalid.map(|setting| (setting.key.to_lowercase(), setting.to_string())).collect(),
+            invalid: invalid
+                .map(|setting| (setting.key.to_lowercase(), setting.to_string()))
+                .collect(),
         }
     }
 }
@@ -80,7 +82,8 @@ fn show(
     (values, problems): (&[(&'static str, String)], &[Problem]),
     saved: Option<&Record>,
 ) -> Response {
-    let stamps: Vec<String> = fields(&stored.settings).iter().map(|(key, value)| field_stamp(key, value)).collect();
+    let stamps: Vec<String> =
+        fields(&stored.settings).iter().map(|(key, value)| field_stamp(key, value)).collect();
     let form = SettingsForm {
         subject,
         address: &List { name: &subject.name, domain: &list_domain(site) }.address(),
@@ -103,7 +106,8 @@ pub(crate) async fn change(
     let mut draft = Draft::open(&site, &subject, &[SETTINGS]).await?;
     let table = draft.table(SETTINGS).ok_or(PageError::NotFound)?;
     let stored = Stored::read(&site, &subject, table);
-    let (mut settings, mut values, mut problems) = (stored.settings.clone(), fields(&stored.settings), Vec::new());
+    let (mut settings, mut values, mut problems) =
+        (stored.settings.clone(), fields(&stored.settings), Vec::new());
     let was: Vec<&str> = posted.form.get("was").split_whitespace().collect();
     for (key, value) in &mut values {
         let key = *key;
@@ -114,7 +118,9 @@ pub(crate) async fn change(
             continue;
         }
         if !was.is_empty() && !was.contains(&present.as_str()) {
-            let text = format!("Somebody else has changed this to \"{value}\" in the meantime. Save again to replace it.");
+            let text = format!(
+                "Somebody else has changed this to \"{value}\" in the meantime. Save again to replace it."
+            );
             problems.push(Problem::new(key, text));
         } else if let Err(why) = settings.set(key, typed) {
             problems.push(Problem::new(key, why.to_string()));
@@ -125,7 +131,9 @@ pub(crate) async fn change(
         return Ok(show(&site, &posted.user, (&subject, &stored), (&values, &problems), None));
     }
     stored.invalid.iter().for_each(|(key, _)| table.set(key, None));
-    for ((key, value), (_, usual)) in settings.values().into_iter().zip(Settings::default().values()) {
+    for ((key, value), (_, usual)) in
+        settings.values().into_iter().zip(Settings::default().values())
+    {
         let line = format!("{key}: {value}");
         // The table has only what somebody has chosen.
         table.set(key, (value != usual).then_some(&line));
@@ -138,5 +146,12 @@ pub(crate) async fn change(
     if posted.form.get("action") == "save" && !posted.form.has("seen") {
         posted.form.set("seen", draft::fingerprint(&changes));
     }
-    review(&site, &posted, &subject, (draft, Findings::default()), (&subject.page(), &subject.page())).await
+    review(
+        &site,
+        &posted,
+        &subject,
+        (draft, Findings::default()),
+        (&subject.page(), &subject.page()),
+    )
+    .await
 }

@@ -53,7 +53,11 @@ async fn show(
     let mut suspended = suspended(&mut draft);
     suspended.retain(|member| member.address.contains(&wanted));
     let mut found = person::active(draft.table(table).ok_or(PageError::NotFound)?);
-    let fits = |person: &Person<'_>| [person.key, person.address, person.name].iter().any(|text| text.to_lowercase().contains(&wanted));
+    let fits = |person: &Person<'_>| {
+        [person.key, person.address, person.name]
+            .iter()
+            .any(|text| text.to_lowercase().contains(&wanted))
+    };
     found.retain(fits);
     let paging = Paging::of_table(query.get("page"), found.len());
     let people = People {
@@ -126,7 +130,11 @@ fn apply(
             "remove" => {
                 for (key, _) in upload.entries.entries() {
                     if document.get(key).is_none() {
-                        report.add(None, Outcome::Skipped, format!("{key} is not among the {table}"));
+                        report.add(
+                            None,
+                            Outcome::Skipped,
+                            format!("{key} is not among the {table}"),
+                        );
                     }
                     document.set(key, None);
                 }
@@ -135,17 +143,27 @@ fn apply(
         }
     }
     if table == "managers" && person::active(document).is_empty() {
-        return Err(vec![Problem::new("text", "the last manager cannot be removed: add another one first")]);
+        return Err(vec![Problem::new(
+            "text",
+            "the last manager cannot be removed: add another one first",
+        )]);
     }
     Ok(report)
 }
 
 /// Lets a suspended member receive mail again. It can be undone, so it needs no preview.
-async fn resume(site: &Site, posted: &Posted, subject: &ManagedObject, page: &str) -> Result<Response, PageError> {
+async fn resume(
+    site: &Site,
+    posted: &Posted,
+    subject: &ManagedObject,
+    page: &str,
+) -> Result<Response, PageError> {
     let address = posted.form.get("resume");
     let mut draft = Draft::open(site, subject, &[MEMBERS, BOUNCES]).await?;
     if !suspended(&mut draft).iter().any(|member| member.address == address) {
-        return Err(PageError::Form(format!("{address} is no longer suspended. Somebody has resumed or removed it in the meantime.")));
+        return Err(PageError::Form(format!(
+            "{address} is no longer suspended. Somebody has resumed or removed it in the meantime."
+        )));
     }
     membership::resume(&mut draft, address);
     let number = save(site, &posted.user, draft).await?;

@@ -24,6 +24,7 @@ impl<'a> Person<'a> {
 
 /// Returns the people of a table by address, except suspended members.
 pub(crate) fn active(document: &Document) -> Vec<Person<'_>> {
-    let entries = document.entries().into_iter().filter(|(_, line)| Suspended::read(line).is_none());
+    let entries =
+        document.entries().into_iter().filter(|(_, line)| Suspended::read(line).is_none());
     entries.map(|(key, line)| Person::read(key, line)).collect()
 }

@@ -40,7 +40,11 @@ pub(crate) async fn review(
     let (mut unchecked, is_saving) = (0, form.get("action") == "save");
     if !is_saving || form.get("seen") != seen {
         if is_saving {
-            notices.insert(0, "Somebody else has changed this in the meantime. Review your change again.".to_owned());
+            notices.insert(
+                0,
+                "Somebody else has changed this in the meantime. Review your change again."
+                    .to_owned(),
+            );
         }
         let aliases = draft.table("aliases").map(|aliases| &*aliases);
         let proposal = Proposal { subject, changes: &changes, aliases, opened: form.get("was") };

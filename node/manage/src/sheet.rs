@@ -30,7 +30,9 @@ pub(crate) fn export(table: &str, document: &Document, reader: Reader) -> String
         write(std::iter::once(heading).chain(document.entries().into_iter().map(row)))
     } else {
         write(person::active(document).into_iter().map(|person| match reader {
-            Reader::Spreadsheet if !person.name.is_empty() => vec![person.key.to_owned(), person.name.to_owned()],
+            Reader::Spreadsheet if !person.name.is_empty() => {
+                vec![person.key.to_owned(), person.name.to_owned()]
+            }
             _ => vec![person.key.to_owned()],
         }))
     };
@@ -63,8 +65,16 @@ mod tests {
     fn exports_begin_no_formula_and_are_read_back() {
         let text = "-x: a@x.example, b@x.example  # =cmd|' /C calc'!A0\ny: c@x.example  # until=2027-01-31 \"Zoë\", +44\n";
         let file = export("aliases", &Document::parse(Kind::Aliases, text), Reader::Spreadsheet);
-        assert!(file.starts_with("\u{feff}alias,") && file.contains("\r\n'-x,") && file.contains(",'=cmd"), "{file}");
-        assert_eq!(ppsw_import::aliases(file.as_bytes(), "d.example", Author::Manager).unwrap().text(), text);
+        assert!(
+            file.starts_with("\u{feff}alias,")
+                && file.contains("\r\n'-x,")
+                && file.contains(",'=cmd"),
+            "{file}"
+        );
+        assert_eq!(
+            ppsw_import::aliases(file.as_bytes(), "d.example", Author::Manager).unwrap().text(),
+            text
+        );
 
         let text = "a@x.example  # Lee, Zoë\nb@x.example\n";
         let document = Document::parse(Kind::List, text);

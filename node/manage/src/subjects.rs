@@ -22,7 +22,9 @@ pub(crate) async fn home(State(site): State<Site>, SignedIn(user): SignedIn) -> 
         false => BTreeMap::new(),
     };
     let waiting = |list: &ManagedObject| {
-        held.get(&list.name).map(|count| counted(*count, "message waits for moderation", "messages wait for moderation"))
+        held.get(&list.name).map(|count| {
+            counted(*count, "message waits for moderation", "messages wait for moderation")
+        })
     };
     let about = |subject: &ManagedObject| match subject.kind {
         Kind::Domain => {
@@ -30,8 +32,11 @@ pub(crate) async fn home(State(site): State<Site>, SignedIn(user): SignedIn) -> 
             counted(count, "address", "addresses")
         }
         Kind::List => {
-            let members = counted(configuration.tables().len(&subject.path("members")), "member", "members");
-            waiting(subject).into_iter().fold(members, |members, waiting| format!("{members}, {waiting}"))
+            let members =
+                counted(configuration.tables().len(&subject.path("members")), "member", "members");
+            waiting(subject)
+                .into_iter()
+                .fold(members, |members, waiting| format!("{members}, {waiting}"))
         }
     };
     let all: Vec<_> = all.iter().map(|subject| (subject.clone(), about(subject))).collect();

@@ -30,7 +30,10 @@ fn public_settings(site: &Site, list: &List<'_>) -> Result<Settings, PageError> 
     is_public.then_some(settings).ok_or(PageError::NoPage)
 }
 
-pub(crate) async fn page(State(site): State<Site>, Path(name): Path<String>) -> Result<Response, PageError> {
+pub(crate) async fn page(
+    State(site): State<Site>,
+    Path(name): Path<String>,
+) -> Result<Response, PageError> {
     let list = List { name: &name.to_lowercase(), domain: &list_domain(&site) };
     Ok(pages::subscribe::form(&list, &public_settings(&site, &list)?, "", &[]))
 }
@@ -59,16 +62,24 @@ pub(crate) async fn request(
 }
 
 /// Reads a signed link, and checks that the list allows now what it asks for.
-fn read_link(site: &Site, name: &str, action: &str, query: Option<String>) -> Result<(Join, String), PageError> {
+fn read_link(
+    site: &Site,
+    name: &str,
+    action: &str,
+    query: Option<String>,
+) -> Result<(Join, String), PageError> {
     let joins = match action {
         "join" => true,
         "leave" => false,
         _ => return Err(PageError::NoPage),
     };
     let query = Form::parse(query.unwrap_or_default().as_bytes());
-    let join = Join { joins, list: name.to_lowercase(), address: query.get("address").to_lowercase() };
+    let join =
+        Join { joins, list: name.to_lowercase(), address: query.get("address").to_lowercase() };
     if !join.is_signed(&site.keys, query.get("key"), site.cluster.now_ms()) {
-        return Err(PageError::Form("This link is incomplete or has expired. Ask the list for a new one.".to_owned()));
+        return Err(PageError::Form(
+            "This link is incomplete or has expired. Ask the list for a new one.".to_owned(),
+        ));
     }
     let list = List { name: &join.list, domain: &list_domain(site) };
     let address = list.address();
@@ -78,7 +89,10 @@ fn read_link(site: &Site, name: &str, action: &str, query: Option<String>) -> Re
         Admission::NeedsApproval => Some(format!(
             "A moderator has to approve new members of {address}. To ask for that, reply to the mail that asked you to confirm."
         )),
-        _ => Some(format!("This link no longer subscribes you to {address}. Ask its managers at {}.", list.other("owner"))),
+        _ => Some(format!(
+            "This link no longer subscribes you to {address}. Ask its managers at {}.",
+            list.other("owner")
+        )),
     };
     refusal.map_or(Ok((join, address)), |text| Err(PageError::Refused(text)))
 }
@@ -101,6 +115,8 @@ pub(crate) async fn confirm(
     _body: Bytes,
 ) -> Result<Response, PageError> {
     let (join, address) = read_link(&site, &name, &action, query)?;
-    set_member(&site, &join.list, &join.address, join.joins).await.map_err(PageError::Unavailable)?;
+    set_member(&site, &join.list, &join.address, join.joins)
+        .await
+        .map_err(PageError::Unavailable)?;
     Ok(pages::subscribe::confirmed(&join, &address))
 }

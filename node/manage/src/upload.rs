@@ -66,9 +66,9 @@ impl<'a> Content<'a> {
             Self::Aliases(_) => alias_fault(&Entry::read(line), old.map(Entry::read).as_ref()),
             Self::People if old.is_some() || address.is_empty() => None,
             Self::People => aliases::address(address).err(),
-            Self::Bans => ppsw_lists::ban(address)
-                .is_none()
-                .then(|| format!("expected an address or a domain, found {}", aliases::shown(line))),
+            Self::Bans => ppsw_lists::ban(address).is_none().then(|| {
+                format!("expected an address or a domain, found {}", aliases::shown(line))
+            }),
         }
     }
 }
@@ -97,11 +97,16 @@ pub(crate) struct Upload {
 
 impl Upload {
     /// Reads one file for a table that now has the content `present`.
-    pub(crate) fn read(file: &[u8], content: Content<'_>, present: &Document) -> Result<Self, Unreadable> {
+    pub(crate) fn read(
+        file: &[u8],
+        content: Content<'_>,
+        present: &Document,
+    ) -> Result<Self, Unreadable> {
         let mut table = content.convert(file)?;
         let Table { lines, report } = &mut table;
         lines.retain(|Line { row, text }| {
-            let fault = key(content.kind(), text).and_then(|key| content.fault(text, present.get(&key)));
+            let fault =
+                key(content.kind(), text).and_then(|key| content.fault(text, present.get(&key)));
             fault.map(|why| report.add(*row, Outcome::Invalid, why)).is_none()
         });
         Ok(Self { entries: Document::parse(content.kind(), &table.text()), report: table.report })
@@ -111,7 +116,11 @@ impl Upload {
     ///
     /// # Errors
     /// A file cannot be read, or there is no entry at all.
-    pub(crate) fn of_form(form: &mut Form, content: Content<'_>, present: &Document) -> Result<Self, Vec<Problem>> {
+    pub(crate) fn of_form(
+        form: &mut Form,
+        content: Content<'_>,
+        present: &Document,
+    ) -> Result<Self, Vec<Problem>> {
         let refused = |error: Unreadable| vec![Problem::new("text", error.to_string())];
         let mut all = Self::read(form.get("text").as_bytes(), content, present).map_err(refused)?;
         let mut files = form.take_files();
@@ -124,8 +133,14 @@ impl Upload {
         }
         if !converted.is_empty() {
             // An entry can be both in the box and in a file.
-            let both = content.convert((all.entries.to_text() + &converted).as_bytes()).map_err(refused)?;
-            let conflicts = both.report.remarks().into_iter().filter(|remark| remark.outcome == Outcome::Invalid);
+            let both = content
+                .convert((all.entries.to_text() + &converted).as_bytes())
+                .map_err(refused)?;
+            let conflicts = both
+                .report
+                .remarks()
+                .into_iter()
+                .filter(|remark| remark.outcome == Outcome::Invalid);
             conflicts.for_each(|remark| all.report.add(None, remark.outcome, remark.text.as_str()));
             all.entries = Document::parse(content.kind(), &both.text());
             form.set(CONVERTED, converted);
@@ -136,7 +151,10 @@ impl Upload {
         let remarks = all.report.remarks().into_iter().take(PROBLEMS_MAX).map(ToString::to_string);
         let mut problems: Vec<_> = remarks.map(|text| Problem::new("text", text)).collect();
         if problems.is_empty() {
-            problems.push(Problem::new("text", "found no addresses: type some, or choose a file that has them"));
+            problems.push(Problem::new(
+                "text",
+                "found no addresses: type some, or choose a file that has them",
+            ));
         }
         Err(problems)
     }
@@ -144,7 +162,9 @@ impl Upload {
     /// Adds the entries to a table, or replaces those with the same key. A person keeps a name that the upload does not have.
     pub(crate) fn add_to(&self, document: &mut Document) {
         for (key, line) in self.entries.entries() {
-            let is_known = |old: &str| Person::read(key, old).address.eq_ignore_ascii_case(line) && !line.contains(' ');
+            let is_known = |old: &str| {
+                Person::read(key, old).address.eq_ignore_ascii_case(line) && !line.contains(' ')
+            };
             if !document.get(key).is_some_and(is_known) {
                 document.set(key, Some(line));
             }

@@ -64,7 +64,12 @@ impl Warnings {
     }
 
     /// Returns the new targets about which only the routers know.
-    fn of_aliases(&mut self, proposal: &Proposal<'_>, aliases: &Document, today: Option<Date>) -> Vec<String> {
+    fn of_aliases(
+        &mut self,
+        proposal: &Proposal<'_>,
+        aliases: &Document,
+        today: Option<Date>,
+    ) -> Vec<String> {
         let domain = proposal.subject.name.as_str();
         let (mut required, mut replaced, mut past) = (Vec::new(), Vec::new(), Vec::new());
         let (mut removed, mut changed, mut targets) = (HashSet::new(), Vec::new(), Vec::new());
@@ -76,11 +81,20 @@ impl Warnings {
                 removed.insert(key.as_str());
                 continue;
             };
-            let old = before.as_deref().map(Entry::read).filter(|_| !key.eq_ignore_ascii_case(proposal.opened));
-            if let Some(old) = old.filter(|old| !addresses_of(&old.targets).eq(addresses_of(&new.targets))) {
-                replaced.push(format!("{key} already exists and forwards to {}. Saving replaces it.", old.targets));
+            let old = before
+                .as_deref()
+                .map(Entry::read)
+                .filter(|_| !key.eq_ignore_ascii_case(proposal.opened));
+            if let Some(old) =
+                old.filter(|old| !addresses_of(&old.targets).eq(addresses_of(&new.targets)))
+            {
+                replaced.push(format!(
+                    "{key} already exists and forwards to {}. Saving replaces it.",
+                    old.targets
+                ));
             }
-            if let Some(until) = new.until.filter(|until| today.is_some_and(|today| *until < today)) {
+            if let Some(until) = new.until.filter(|until| today.is_some_and(|today| *until < today))
+            {
                 past.push(format!("The last day of {key}, {until}, is in the past, so it will be removed within minutes."));
             }
             changed.push(key.as_str());
@@ -89,21 +103,34 @@ impl Warnings {
         let graph = Graph::of(aliases, domain);
         let broken = graph.sources.iter().filter(|(target, _)| removed.contains(target.as_str()));
         let mut broken: Vec<String> = broken
-            .flat_map(|(target, sources)| sources.iter().map(move |source| format!("{source} forwards to {target}@{domain}, which will no longer exist.")))
+            .flat_map(|(target, sources)| {
+                sources.iter().map(move |source| {
+                    format!("{source} forwards to {target}@{domain}, which will no longer exist.")
+                })
+            })
             .collect();
         broken.sort_unstable();
         changed.retain(|alias| !graph.delivered.contains(alias));
-        let loops = changed.iter().map(|alias| format!("Mail to {alias} would go round in a loop and reach nobody.")).collect();
+        let loops = changed
+            .iter()
+            .map(|alias| format!("Mail to {alias} would go round in a loop and reach nobody."))
+            .collect();
         for texts in [required, replaced, broken, loops, past] {
             self.list(texts);
         }
-        let is_judged = |alias: String| aliases.get(&alias).is_some() || removed.contains(alias.as_str());
+        let is_judged =
+            |alias: String| aliases.get(&alias).is_some() || removed.contains(alias.as_str());
         targets.retain(|target| !own_alias(target, domain).is_some_and(is_judged));
         targets
     }
 
     /// Returns the new addresses.
-    fn of_people(&mut self, changes: &[Changed], user: &User, user_domains: &[String]) -> Vec<String> {
+    fn of_people(
+        &mut self,
+        changes: &[Changed],
+        user: &User,
+        user_domains: &[String],
+    ) -> Vec<String> {
         let (mut added, mut strangers, mut resumed) = (Vec::new(), Vec::new(), Vec::new());
         for Changed { table, key, before, after } in changes {
             let signs_in = matches!(table.as_str(), "managers" | "moderators");
@@ -114,7 +141,8 @@ impl Warnings {
                 }
                 (None, Some(_)) => {
                     added.push(key.clone());
-                    let is_user = rights::addresses(AddrSpec::new(key).local(), user_domains).contains(key);
+                    let is_user =
+                        rights::addresses(AddrSpec::new(key).local(), user_domains).contains(key);
                     if signs_in && !is_user {
                         strangers.push(format!(
                             "{key} can open these pages only with an account that has this whole address as its user name. \
@@ -123,8 +151,12 @@ impl Warnings {
                         ));
                     }
                 }
-                (Some(old), Some(new)) if Suspended::read(old).is_some() && Suspended::read(new).is_none() => {
-                    resumed.push(format!("{key} is suspended because its mail bounced. Saving resumes it."));
+                (Some(old), Some(new))
+                    if Suspended::read(old).is_some() && Suspended::read(new).is_none() =>
+                {
+                    resumed.push(format!(
+                        "{key} is suspended because its mail bounced. Saving resumes it."
+                    ));
                 }
                 _ => {}
             }
@@ -148,13 +180,18 @@ impl<'a> Graph<'a> {
         let (mut sources, mut open) = (HashMap::<String, Vec<&str>>::new(), Vec::new());
         for (alias, line) in aliases.entries() {
             let entry = Entry::read(line);
-            let own: Vec<_> = addresses_of(&entry.targets).map(|target| own_alias(target, domain)).collect();
+            let own: Vec<_> =
+                addresses_of(&entry.targets).map(|target| own_alias(target, domain)).collect();
             // An alias that names itself goes on to the next router, which may have a mailbox.
-            let is_inner = |target: &Option<String>| target.as_ref().is_some_and(|name| name != alias && aliases.get(name).is_some());
+            let is_inner = |target: &Option<String>| {
+                target.as_ref().is_some_and(|name| name != alias && aliases.get(name).is_some())
+            };
             if own.is_empty() || !own.iter().all(is_inner) {
                 open.push(alias);
             }
-            own.into_iter().flatten().for_each(|target| sources.entry(target).or_default().push(alias));
+            own.into_iter()
+                .flatten()
+                .for_each(|target| sources.entry(target).or_default().push(alias));
         }
         sources.values_mut().for_each(Vec::dedup);
         let mut delivered = HashSet::new();

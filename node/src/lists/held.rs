@@ -23,13 +23,18 @@ pub(super) fn quarantine(list: &List<'_>, why: &str) -> Quarantine {
 fn holder(message: &QueuedMessage) -> Option<(List<'_>, &str)> {
     let envelope =
         Some(&message.envelope).filter(|envelope| kind_of(envelope) == SenderKind::ListPost)?;
-    let (address, why) = envelope.quarantine.as_ref()?.reason.split_once(": ")?;
+    holder_in(&envelope.quarantine.as_ref()?.reason)
+}
+
+/// Splits the reason of [`quarantine`] into the list and its own reason.
+pub(crate) fn holder_in(reason: &str) -> Option<(List<'_>, &str)> {
+    let (address, why) = reason.split_once(": ")?;
     let (name, domain) = AddrSpec::new(address).parts()?;
     Some((List { name, domain }, why))
 }
 
 /// Returns the patterns for the recipients of held posts and of held requests to subscribe.
-pub(super) fn held_recipients(list: &List<'_>) -> [String; 2] {
+pub(crate) fn held_recipients(list: &List<'_>) -> [String; 2] {
     [list.other("outgoing"), list.other("confirm+*")]
 }
 

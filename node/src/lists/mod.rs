@@ -51,7 +51,8 @@ use crate::{
 };
 use bounces::Bounces;
 use content::{Head, derive};
-pub(crate) use held::is_held_by_list;
+pub(crate) use held::{held_recipients, holder_in, is_held_by_list};
+pub(crate) use subscribe::Asked;
 
 /// Retry delays for a message that could not be handled: at first, and later.
 const RETRY_MIN: Duration = Duration::from_secs(3);

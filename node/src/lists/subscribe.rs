@@ -51,7 +51,6 @@ impl Lists {
     ///
     /// # Errors
     /// Why nothing could be sent.
-    #[expect(dead_code, reason = "the public page of a list will call it")]
     pub(crate) async fn ask_to_subscribe(
         &self,
         list: &List<'_>,

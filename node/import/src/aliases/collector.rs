@@ -60,9 +60,14 @@ impl<'a> Collector<'a> {
             return odd(&format!("it is not in the domain {}", self.domain));
         }
         if name.is_empty() {
-            return odd("it has no part before the @, and addresses that catch all mail are not supported");
+            return odd(
+                "it has no part before the @, and addresses that catch all mail are not supported",
+            );
         }
-        if name.starts_with('#') || name.contains(['"', '|']) || mailbox_fault(&format!("{name}@alias.invalid")).is_some() {
+        if name.starts_with('#')
+            || name.contains(['"', '|'])
+            || mailbox_fault(&format!("{name}@alias.invalid")).is_some()
+        {
             return odd("use letters, digits, dots and hyphens, without blanks");
         }
         Ok(name.to_owned())
@@ -87,18 +92,34 @@ impl<'a> Collector<'a> {
         let Some(first) = self.all.get_mut(place) else { return self.all.push(new) };
         let again = format!("{} is already in row {}", quoted(&new.name), first.row);
         if first.targets.is_empty() || new.targets.is_empty() {
-            return self.report.add(new.row, Outcome::Invalid, format!("{again}; remove one of them"));
+            return self.report.add(
+                new.row,
+                Outcome::Invalid,
+                format!("{again}; remove one of them"),
+            );
         }
         if first.until.zip(new.until).is_some_and(|(one, other)| one != other) {
-            return self.report.add(new.row, Outcome::Invalid, format!("{again}, with another last day; give both the same"));
+            return self.report.add(
+                new.row,
+                Outcome::Invalid,
+                format!("{again}, with another last day; give both the same"),
+            );
         }
         first.line = None;
         first.targets.extend(new.targets);
         first.until = first.until.or(new.until);
         if first.note.len() < NOTE_BYTES_MAX && !first.note.contains(&new.note) {
-            first.note = [first.note.as_str(), &new.note].join(if first.note.is_empty() { "" } else { "; " });
+            first.note = [first.note.as_str(), &new.note].join(if first.note.is_empty() {
+                ""
+            } else {
+                "; "
+            });
         }
-        self.report.add(new.row, Outcome::Used, format!("{again}, so its mail goes to the addresses of both rows"));
+        self.report.add(
+            new.row,
+            Outcome::Used,
+            format!("{again}, so its mail goes to the addresses of both rows"),
+        );
     }
 
     pub(super) fn finish(self) -> Table {

@@ -12,8 +12,11 @@ use crate::{
 /// Returns the separator of cells if a text without a heading is a spreadsheet. The character after the alias shows it.
 pub(super) fn separator(text: &str) -> Option<char> {
     let has_addresses = text.contains('@');
-    let lines = text.lines().filter(|line| !line.starts_with(' ')).map(|line| without_comment(line).0);
-    let lines = lines.filter(|line| !line.is_empty() && line.contains('@') == has_addresses).take(HEAD_ROWS);
+    let lines =
+        text.lines().filter(|line| !line.starts_with(' ')).map(|line| without_comment(line).0);
+    let lines = lines
+        .filter(|line| !line.is_empty() && line.contains('@') == has_addresses)
+        .take(HEAD_ROWS);
     let marks: Vec<char> = lines.filter_map(mark).collect();
     let count = |wanted: char| marks.iter().filter(|mark| **mark == wanted).count();
     SEPARATORS.into_iter().max_by_key(|mark| count(*mark)).filter(|mark| count(*mark) > count(':'))
@@ -64,21 +67,28 @@ fn entry(
     line: Option<&str>,
     aliases: &mut Collector<'_>,
 ) -> Result<(), Vec<String>> {
-    let (key, rest) = content.split_at(content.find(|c: char| c == ':' || c.is_whitespace()).unwrap_or(content.len()));
+    let (key, rest) = content
+        .split_at(content.find(|c: char| c == ':' || c.is_whitespace()).unwrap_or(content.len()));
     let value = match rest.trim_start().strip_prefix(':') {
         // In `gone :fail: moved`, the colon belongs to the value.
         Some(after) if rest.starts_with(':') || !begins_with_keyword(after) => after.trim(),
         _ => rest.trim(),
     };
     if key.eq_ignore_ascii_case(aliases.domain) && !value.contains('@') {
-        aliases.report.add(row, Outcome::Skipped, "this line declares the domain for Postfix, and is not needed");
+        aliases.report.add(
+            row,
+            Outcome::Skipped,
+            "this line declares the domain for Postfix, and is not needed",
+        );
         return Ok(());
     }
     let is_table_key = !key.is_empty() && !key.contains(['@', ',', ';']);
-    let name = if is_table_key { key.to_owned() } else { aliases.name(key).map_err(|why| vec![why])? };
+    let name =
+        if is_table_key { key.to_owned() } else { aliases.name(key).map_err(|why| vec![why])? };
     let (until, note) = last_day(comment);
     if until.is_none() && comment.starts_with(UNTIL) {
-        let text = format!("{} is only a note; write a last day like {UNTIL}2027-01-31", quoted(comment));
+        let text =
+            format!("{} is only a note; write a last day like {UNTIL}2027-01-31", quoted(comment));
         aliases.report.add(row, Outcome::Used, text);
     }
     let line = line.filter(|_| is_table_key).map(str::to_owned);
@@ -97,7 +107,9 @@ fn entry(
 }
 
 fn begins_with_keyword(text: &str) -> bool {
-    text.split_once(':').is_some_and(|(word, _)| !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_alphabetic()))
+    text.split_once(':').is_some_and(|(word, _)| {
+        !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_alphabetic())
+    })
 }
 
 /// Splits a value if a table would understand it in the same way as its author.
@@ -108,20 +120,27 @@ fn table_items(value: &str) -> Option<Vec<String>> {
         c == ',' && !is_quoted
     });
     let items: Vec<&str> = items.map(str::trim).filter(|item| !item.is_empty()).collect();
-    let is_word = |text: &str| !text.contains(|c: char| c.is_whitespace() || ";:|<>()\"".contains(c));
+    let is_word =
+        |text: &str| !text.contains(|c: char| c.is_whitespace() || ";:|<>()\"".contains(c));
     let is_named = |item: &str| {
         let parts = item.strip_suffix('>').and_then(|rest| rest.split_once('<'));
         parts.is_some_and(|(name, address)| !name.contains(['@', ';']) && is_word(address))
     };
     // As in `Jones, Ben <ben@example.org>`.
-    let is_surname = |pair: &[&str]| pair[0].starts_with(char::is_uppercase) && !pair[0].contains(['@', '<']) && is_named(pair[1]);
-    let fits = items.iter().all(|item| is_word(item) || is_named(item)) && !items.windows(2).any(is_surname);
+    let is_surname = |pair: &[&str]| {
+        pair[0].starts_with(char::is_uppercase)
+            && !pair[0].contains(['@', '<'])
+            && is_named(pair[1])
+    };
+    let fits = items.iter().all(|item| is_word(item) || is_named(item))
+        && !items.windows(2).any(is_surname);
     (fits && !items.is_empty()).then(|| items.into_iter().map(str::to_owned).collect())
 }
 
 /// Splits off a comment, which begins with a `#` at the start of the line or after a blank.
 fn without_comment(line: &str) -> (&str, &str) {
-    let begins = |(at, _): &(usize, &str)| line[..*at].chars().next_back().is_none_or(char::is_whitespace);
+    let begins =
+        |(at, _): &(usize, &str)| line[..*at].chars().next_back().is_none_or(char::is_whitespace);
     let found = line.match_indices('#').find(begins);
     found.map_or_else(|| (line.trim(), ""), |(at, _)| (line[..at].trim(), line[at + 1..].trim()))
 }

@@ -28,7 +28,10 @@ pub fn aliases(file: &[u8], domain: &str, author: Author) -> Result<Table, Unrea
         Source::Text(text) => {
             let separator = heading::separator(text, sheet::Columns::of)?;
             match separator.or_else(|| lines::separator(&text.content)) {
-                Some(separator) => sheet::read(&delimited::rows(&text.content, separator, usize::MAX)?, &mut aliases),
+                Some(separator) => sheet::read(
+                    &delimited::rows(&text.content, separator, usize::MAX)?,
+                    &mut aliases,
+                ),
                 None => lines::read(&text.content, author, &mut aliases),
             }
         }

@@ -10,18 +10,52 @@ use crate::{
     table::one_line,
 };
 
-const ALIAS: [&str; 9] =
-    ["alias", "aliases", "aliasname", "aliasaddress", "localpart", "source", "from", "virtual", "role"];
+const ALIAS: [&str; 9] = [
+    "alias",
+    "aliases",
+    "aliasname",
+    "aliasaddress",
+    "localpart",
+    "source",
+    "from",
+    "virtual",
+    "role",
+];
 const TARGETS: [&str; 19] = [
-    "target", "targets", "targetaddress", "forwardsto", "forwardto", "forward", "forwards", "forwarding",
-    "forwardingaddress", "destination", "destinations", "goto", "to", "recipient", "recipients", "members", "deliverto",
-    "ziel", "weiterleitung",
+    "target",
+    "targets",
+    "targetaddress",
+    "forwardsto",
+    "forwardto",
+    "forward",
+    "forwards",
+    "forwarding",
+    "forwardingaddress",
+    "destination",
+    "destinations",
+    "goto",
+    "to",
+    "recipient",
+    "recipients",
+    "members",
+    "deliverto",
+    "ziel",
+    "weiterleitung",
 ];
 /// Names that fit both the alias and its targets.
 const ADDRESS: [&str; 4] = ["address", "addresses", "adresse", "mailbox"];
 const NOTE: [&str; 7] = ["note", "notes", "comment", "comments", "description", "notiz", "name"];
 const LAST_DAY: [&str; 10] = [
-    "until", "validuntil", "lastday", "expires", "expiry", "expirydate", "expiration", "expirationdate", "enddate", "bis",
+    "until",
+    "validuntil",
+    "lastday",
+    "expires",
+    "expiry",
+    "expirydate",
+    "expiration",
+    "expirationdate",
+    "enddate",
+    "bis",
 ];
 
 /// Without a heading, the last day is in the fourth column, as in our own exports.
@@ -40,10 +74,11 @@ impl Columns {
         let mut addresses = names.matching(|name| ADDRESS.contains(&name) || MAIL.contains(&name));
         let mut targets = names.all(&TARGETS);
         let name = names.best(&["name"]);
-        let alias = names.best(&ALIAS).or_else(|| match targets.is_empty() && addresses.len() == 1 {
-            true => name,
-            false => addresses.first().copied().or(name),
-        })?;
+        let alias =
+            names.best(&ALIAS).or_else(|| match targets.is_empty() && addresses.len() == 1 {
+                true => name,
+                false => addresses.first().copied().or(name),
+            })?;
         if targets.is_empty() {
             addresses.retain(|column| *column != alias);
             targets = addresses;
@@ -53,7 +88,8 @@ impl Columns {
     }
 
     fn has(&self, column: usize) -> bool {
-        [Some(self.alias), self.note, self.until].contains(&Some(column)) || self.targets.binary_search(&column).is_ok()
+        [Some(self.alias), self.note, self.until].contains(&Some(column))
+            || self.targets.binary_search(&column).is_ok()
     }
 }
 
@@ -84,10 +120,12 @@ fn with_heading(heading: &Row, columns: &Columns, rows: &[Row], aliases: &mut Co
         if skips_comment(row, aliases) {
             continue;
         }
-        let mut cells = Cells { alias: row.cell(columns.alias), until: until(row), ..Cells::default() };
+        let mut cells =
+            Cells { alias: row.cell(columns.alias), until: until(row), ..Cells::default() };
         for (column, cell) in row.filled() {
             // Further targets spill into columns without a name.
-            let spills = !columns.has(column) && heading.cell(column).is_empty() && cell.contains('@');
+            let spills =
+                !columns.has(column) && heading.cell(column).is_empty() && cell.contains('@');
             if spills || columns.targets.binary_search(&column).is_ok() {
                 cells.targets.push(cell);
             } else if Some(column) == columns.note {
@@ -97,7 +135,11 @@ fn with_heading(heading: &Row, columns: &Columns, rows: &[Row], aliases: &mut Co
             }
         }
         if cells.notes.iter().any(|note| targets(note).is_ok()) {
-            aliases.report.add(row.number, Outcome::Used, "the note is an address, which gets no mail; if it should, move it to the targets");
+            aliases.report.add(
+                row.number,
+                Outcome::Used,
+                "the note is an address, which gets no mail; if it should, move it to the targets",
+            );
         }
         add(row.number, &cells, order, aliases);
     }
@@ -113,14 +155,21 @@ fn with_heading(heading: &Row, columns: &Columns, rows: &[Row], aliases: &mut Co
 
 fn without_heading(rows: &[Row], aliases: &mut Collector<'_>) {
     let first_column = |row: &Row| row.filled().next().map(|(column, _)| column);
-    let left = rows.iter().filter(|row| row.has_at_sign()).filter_map(first_column).min().unwrap_or_default();
+    let left = rows
+        .iter()
+        .filter(|row| row.has_at_sign())
+        .filter_map(first_column)
+        .min()
+        .unwrap_or_default();
     let order = Order::of(rows.iter().map(|row| row.cell(left + USUAL_LAST_DAY)));
     let mut titles = Titles::default();
     for row in rows {
         if skips_comment(row, aliases) {
             continue;
         }
-        if !row.has_at_sign() && !row.filled().any(|(column, cell)| column > left && is_mistyped(cell)) {
+        if !row.has_at_sign()
+            && !row.filled().any(|(column, cell)| column > left && is_mistyped(cell))
+        {
             titles.add(row.number, &row.text(", "), &mut aliases.report);
             continue;
         }
@@ -128,13 +177,19 @@ fn without_heading(rows: &[Row], aliases: &mut Collector<'_>) {
         let mut cells = Cells { alias: row.cell(left), ..Cells::default() };
         for (column, cell) in row.filled().filter(|(column, _)| *column > left) {
             let is_first = cells.targets.is_empty();
-            if targets(cell).is_ok() || cell.contains('@') && (is_first || !cell.contains(' ')) || is_mistyped(cell) && cells.notes.is_empty() {
+            if targets(cell).is_ok()
+                || cell.contains('@') && (is_first || !cell.contains(' '))
+                || is_mistyped(cell) && cells.notes.is_empty()
+            {
                 cells.targets.push(cell);
             } else if is_date(cell) && column == left + USUAL_LAST_DAY {
                 cells.until = cell;
             } else {
                 if is_date(cell) || cell.contains('@') {
-                    let text = format!("{} is taken for a note; name the columns in a first row, such as alias, targets, until", quoted(cell));
+                    let text = format!(
+                        "{} is taken for a note; name the columns in a first row, such as alias, targets, until",
+                        quoted(cell)
+                    );
                     aliases.report.add(row.number, Outcome::Used, text);
                 }
                 cells.notes.push(cell);
@@ -157,7 +212,9 @@ fn add(row: usize, cells: &Cells<'_>, order: Order, aliases: &mut Collector<'_>)
     let mut faults = Vec::new();
     let mut alias = Alias { row, note: one_line(&cells.notes.join("\n")), ..Alias::default() };
     match aliases.name(cells.alias) {
-        _ if cells.alias.is_empty() => faults.push("expected an alias, found an empty cell".to_owned()),
+        _ if cells.alias.is_empty() => {
+            faults.push("expected an alias, found an empty cell".to_owned())
+        }
         Ok(name) => alias.name = name.to_lowercase(),
         Err(why) => faults.push(why),
     }
@@ -176,7 +233,8 @@ fn add(row: usize, cells: &Cells<'_>, order: Order, aliases: &mut Collector<'_>)
         Err(why) => faults.push(why),
     }
     if alias.until.is_none() && alias.note.starts_with(UNTIL) {
-        faults.push(format!("a note cannot begin with {UNTIL}; put the date into the column until"));
+        faults
+            .push(format!("a note cannot begin with {UNTIL}; put the date into the column until"));
     }
     if faults.is_empty() { aliases.add(alias) } else { aliases.refuse(row, faults) }
 }

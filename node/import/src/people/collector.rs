@@ -49,9 +49,14 @@ impl Collector {
         };
         // Such addresses are valid, but more often a bullet or a wrong keyboard layout has got into them.
         let local = AddrSpec::new(address).local();
-        let is_unusual = !local.is_ascii() || !local.starts_with(|c: char| c.is_ascii_alphanumeric());
+        let is_unusual =
+            !local.is_ascii() || !local.starts_with(|c: char| c.is_ascii_alphanumeric());
         if is_unusual && self.author == Author::Manager {
-            self.report.add(row, Outcome::Used, format!("{} has unusual characters; check that it is right", quoted(address)));
+            self.report.add(
+                row,
+                Outcome::Used,
+                format!("{} has unusual characters; check that it is right", quoted(address)),
+            );
         }
         self.keep(row, line);
     }
@@ -73,7 +78,8 @@ impl Collector {
         }
         faults.into_iter().for_each(|fault| self.report.add(row, Outcome::Invalid, fault));
         if found.len() > 1 && !name.is_empty() {
-            let text = format!("{} has {} addresses, and all of them are used", quoted(name), found.len());
+            let text =
+                format!("{} has {} addresses, and all of them are used", quoted(name), found.len());
             self.report.add(row, Outcome::Used, text);
         }
         for one in &found {
@@ -85,17 +91,23 @@ impl Collector {
     /// Adds everybody in a row whose columns have no names.
     pub(super) fn add_row(&mut self, row: usize, text: &str, comment: &str) {
         let Scan { found, mut faults, strays, has_brackets, .. } = Scan::of(text);
-        let (mistyped, strays): (Vec<_>, Vec<_>) = strays.into_iter().partition(|stray| is_mistyped(stray));
+        let (mistyped, strays): (Vec<_>, Vec<_>) =
+            strays.into_iter().partition(|stray| is_mistyped(stray));
         faults.extend(mistyped.iter().map(|word| lacks_domain(word)));
         if found.is_empty() && faults.is_empty() {
             return self.titles.add(row, text, &mut self.report);
         }
         faults.into_iter().for_each(|fault| self.report.add(row, Outcome::Invalid, fault));
-        let strays = strays.iter().map(String::as_str).filter(|stray| stray.contains(char::is_alphabetic));
+        let strays =
+            strays.iter().map(String::as_str).filter(|stray| stray.contains(char::is_alphabetic));
         let mut name = comment.to_owned();
         if has_brackets || found.len() > 1 {
             for stray in strays {
-                self.report.add(row, Outcome::Skipped, format!("{} has no mail address", quoted(stray)));
+                self.report.add(
+                    row,
+                    Outcome::Skipped,
+                    format!("{} has no mail address", quoted(stray)),
+                );
             }
         } else if name.is_empty() {
             // The other cells of the row, of which the first two are usually the name.

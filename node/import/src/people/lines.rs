@@ -39,21 +39,29 @@ fn without_comment(line: &str) -> (&str, &str) {
         return if is_numbered { (after, "") } else { ("", rest) };
     }
     let begins = |(at, _): &(usize, &str)| {
-        line[..*at].ends_with(char::is_whitespace) && line[at + 1..].chars().next().is_none_or(char::is_whitespace)
+        line[..*at].ends_with(char::is_whitespace)
+            && line[at + 1..].chars().next().is_none_or(char::is_whitespace)
     };
-    line.match_indices('#').find(begins).map_or((line, ""), |(at, _)| (line[..at].trim_end(), line[at + 1..].trim()))
+    line.match_indices('#')
+        .find(begins)
+        .map_or((line, ""), |(at, _)| (line[..at].trim_end(), line[at + 1..].trim()))
 }
 
 fn is_plain_address(text: &str) -> bool {
-    !text.contains('|') && !text.starts_with(['/', '.']) && !text.ends_with('.') && mailbox_fault(text).is_none()
+    !text.contains('|')
+        && !text.starts_with(['/', '.'])
+        && !text.ends_with('.')
+        && mailbox_fault(text).is_none()
 }
 
 /// Adds a line that names users without their domain, as tables may. Returns false if it is no such line.
 fn local_users(row: usize, content: &str, line: &str, people: &mut Collector) -> bool {
     let is_user = |item: &str| {
-        item.starts_with(char::is_alphanumeric) && item.chars().all(|c| c.is_alphanumeric() || "._+-".contains(c))
+        item.starts_with(char::is_alphanumeric)
+            && item.chars().all(|c| c.is_alphanumeric() || "._+-".contains(c))
     };
-    let is_lower = |item: &str| item.starts_with(char::is_lowercase) && !item.contains(char::is_uppercase);
+    let is_lower =
+        |item: &str| item.starts_with(char::is_lowercase) && !item.contains(char::is_uppercase);
     let items = || content.split(',').map(str::trim).filter(|item| !item.is_empty());
     let is_alone = is_user(content);
     // Next to addresses, a word is more often a name. Only operators have a reason to mix them.
@@ -66,7 +74,10 @@ fn local_users(row: usize, content: &str, line: &str, people: &mut Collector) ->
     for item in items() {
         let is_doubtful = is_user(item) && (!is_alone || !is_lower(item) || is_mistyped(item));
         if is_doubtful && people.author == Author::Operator {
-            let text = format!("{} has no domain, so it is taken for a user in the qualify_domain", quoted(item));
+            let text = format!(
+                "{} has no domain, so it is taken for a user in the qualify_domain",
+                quoted(item)
+            );
             people.report.add(row, Outcome::Used, text);
         }
         people.add_line(row, item, if is_alone { line.trim() } else { item });

@@ -25,10 +25,16 @@ pub fn people(file: &[u8], author: Author) -> Result<Table, Unreadable> {
     let mut people = Collector::new(author, report);
     match &source {
         Source::Sheet(rows) => sheet::read(rows, &mut people),
-        Source::Text(text) if records::is_vcard(&text.content) => records::vcards(&text.content, &mut people),
-        Source::Text(text) if records::is_sympa(&text.content) => records::sympa(&text.content, &mut people),
+        Source::Text(text) if records::is_vcard(&text.content) => {
+            records::vcards(&text.content, &mut people)
+        }
+        Source::Text(text) if records::is_sympa(&text.content) => {
+            records::sympa(&text.content, &mut people)
+        }
         Source::Text(text) => match heading::separator(text, sheet::Columns::of)? {
-            Some(separator) => sheet::read(&delimited::rows(&text.content, separator, usize::MAX)?, &mut people),
+            Some(separator) => {
+                sheet::read(&delimited::rows(&text.content, separator, usize::MAX)?, &mut people)
+            }
             None => lines::read(&text.content, &mut people),
         },
     }
@@ -48,13 +54,17 @@ pub fn words(file: &[u8], author: Author) -> Result<Table, Unreadable> {
     let mut report = Report::default();
     let rows = match Source::read(file, author, &mut report)? {
         Source::Sheet(rows) => rows,
-        Source::Text(text) => delimited::rows(&text.content, text.separator.unwrap_or(','), usize::MAX)?,
+        Source::Text(text) => {
+            delimited::rows(&text.content, text.separator.unwrap_or(','), usize::MAX)?
+        }
     };
     let mut lines = Vec::new();
     for row in &rows {
         match row.is_comment() {
             true => lines.push(Line { row: row.number, text: one_line(&row.text(", ")) }),
-            false => lines.extend(row.filled().map(|(_, cell)| Line { row: row.number, text: one_line(cell) })),
+            false => lines.extend(
+                row.filled().map(|(_, cell)| Line { row: row.number, text: one_line(cell) }),
+            ),
         }
     }
     Ok(Table { lines, report })

@@ -28,7 +28,8 @@ pub(super) fn is_sympa(text: &str) -> bool {
         key.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_') || line.starts_with('#')
     };
     let first = || text.lines().map(str::trim).filter(|line| !line.is_empty()).take(12);
-    first().any(|line| line.starts_with("email ") && line.contains('@')) && first().all(is_attribute)
+    first().any(|line| line.starts_with("email ") && line.contains('@'))
+        && first().all(is_attribute)
 }
 
 pub(super) fn sympa(text: &str, people: &mut Collector) {
@@ -42,11 +43,17 @@ pub(super) fn sympa(text: &str, people: &mut Collector) {
                 ("email", address) => record.addresses.push(address),
                 ("gecos", name) => record.name = name,
                 ("reception", "nomail") | ("suspend", "1") => {
-                    let text = format!("this member gets no mail from Sympa ({line}), but will get it here");
+                    let text = format!(
+                        "this member gets no mail from Sympa ({line}), but will get it here"
+                    );
                     people.report.add(row, Outcome::Used, text);
                 }
                 _ if line.contains('@') => {
-                    people.report.add(row, Outcome::Skipped, format!("{} is not an email line of Sympa", quoted(line)));
+                    people.report.add(
+                        row,
+                        Outcome::Skipped,
+                        format!("{} is not an email line of Sympa", quoted(line)),
+                    );
                 }
                 _ => {}
             }

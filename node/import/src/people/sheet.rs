@@ -13,7 +13,16 @@ use crate::{
 };
 
 /// Names of a column that may have mail addresses, but also postal ones or names.
-const VAGUE: [&str; 8] = ["address", "addresses", "adresse", "member", "members", "subscriber", "subscribers", "recipient"];
+const VAGUE: [&str; 8] = [
+    "address",
+    "addresses",
+    "adresse",
+    "member",
+    "members",
+    "subscriber",
+    "subscribers",
+    "recipient",
+];
 
 const FULL_NAME: [&str; 5] = ["name", "fullname", "displayname", "realname", "gecos"];
 const GIVEN_NAME: [&str; 5] = ["firstname", "givenname", "forename", "vorname", "prénom"];
@@ -33,16 +42,20 @@ pub(super) struct Columns {
 
 impl Columns {
     pub(super) fn of(names: &Names, below: &[Row]) -> Option<Self> {
-        let has_addresses = |column: &usize| below.iter().take(heading::HEAD_ROWS).any(|row| row.cell(*column).contains('@'));
+        let has_addresses = |column: &usize| {
+            below.iter().take(heading::HEAD_ROWS).any(|row| row.cell(*column).contains('@'))
+        };
         let display = names.best(&["emaildisplayname"]);
         let mut addresses = names.all(&MAIL);
         addresses.truncate(ADDRESS_COLUMNS_MAX);
         if addresses.is_empty() {
             // Such as "College e-mail". A second one may be that of a parent or a supervisor.
-            let mut likely = names.all(&VAGUE).into_iter().chain(names.matching(|name| name.contains("mail")));
+            let mut likely =
+                names.all(&VAGUE).into_iter().chain(names.matching(|name| name.contains("mail")));
             addresses.push(likely.find(has_addresses)?);
         }
-        let mut name: Vec<usize> = [names.best(&GIVEN_NAME), names.best(&FAMILY_NAME)].into_iter().flatten().collect();
+        let mut name: Vec<usize> =
+            [names.best(&GIVEN_NAME), names.best(&FAMILY_NAME)].into_iter().flatten().collect();
         if name.len() < 2 {
             name.extend(names.best(&FULL_NAME));
         }
@@ -65,7 +78,8 @@ pub(super) fn read(rows: &[Row], people: &mut Collector) {
     // Exports of several pages repeat their heading.
     for row in rows[at + 1..].iter().filter(|row| row.cells != heading.cells) {
         if row.is_comment() {
-            let text = format!("{} is a comment, because it begins with #", quoted(&row.text(", ")));
+            let text =
+                format!("{} is a comment, because it begins with #", quoted(&row.text(", ")));
             people.report.add(row.number, Outcome::Skipped, text);
         } else {
             person(row, heading, &columns, people);
@@ -76,14 +90,19 @@ pub(super) fn read(rows: &[Row], people: &mut Collector) {
 fn person(row: &Row, heading: &Row, columns: &Columns, people: &mut Collector) {
     let parts = columns.name.iter().map(|column| row.cell(*column)).filter(|part| !part.is_empty());
     let name = parts.collect::<Vec<_>>().join(" ");
-    let Some(mut column) = columns.addresses.iter().copied().find(|column| !row.cell(*column).is_empty()) else {
+    let Some(mut column) =
+        columns.addresses.iter().copied().find(|column| !row.cell(*column).is_empty())
+    else {
         let wanted = quoted(columns.addresses.first().map_or("", |column| heading.cell(*column)));
         let text = format!("{} has no address in the column {wanted}", quoted(&row.text(", ")));
         return people.report.add(row.number, Outcome::Skipped, text);
     };
     if row.cell(column).get(..3).is_some_and(|start| start.eq_ignore_ascii_case("/o=")) {
         let Some(display) = columns.display.filter(|column| row.cell(*column).contains('@')) else {
-            let text = format!("{} has only an internal Exchange address; enter the mail address instead", quoted(&name));
+            let text = format!(
+                "{} has only an internal Exchange address; enter the mail address instead",
+                quoted(&name)
+            );
             return people.report.add(row.number, Outcome::Invalid, text);
         };
         column = display;
@@ -98,10 +117,14 @@ fn person(row: &Row, heading: &Row, columns: &Columns, people: &mut Collector) {
     };
     let key = |one: &Mailbox| AddrSpec::new(&one.address).key();
     let used: HashSet<String> = found.iter().map(key).collect();
-    for (other, cell) in row.filled().filter(|(other, cell)| *other != column && cell.contains('@')) {
+    for (other, cell) in row.filled().filter(|(other, cell)| *other != column && cell.contains('@'))
+    {
         if let Some(unused) = Scan::of(cell).found.iter().find(|one| !used.contains(&key(one))) {
             let (address, place) = (quoted(&unused.address), quoted(heading.cell(column)));
-            let text = format!("{address} in column {} is left out, because the column {place} is used", other + 1);
+            let text = format!(
+                "{address} in column {} is left out, because the column {place} is used",
+                other + 1
+            );
             people.report.add(row.number, Outcome::Used, text);
         }
     }

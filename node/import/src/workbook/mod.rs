@@ -5,7 +5,10 @@ mod zip;
 
 use std::collections::HashMap;
 
-use jiff::{Span, civil::{Date, date}};
+use jiff::{
+    Span,
+    civil::{Date, date},
+};
 
 use self::{
     xml::{Attributes, Event, events, unescaped},
@@ -18,7 +21,11 @@ use crate::{
 };
 
 /// Returns the rows of the first visible sheet that has addresses, and reports the other sheets that have some.
-pub(crate) fn read(file: &[u8], rows_max: usize, report: &mut Report) -> Result<Vec<Row>, Unreadable> {
+pub(crate) fn read(
+    file: &[u8],
+    rows_max: usize,
+    report: &mut Report,
+) -> Result<Vec<Row>, Unreadable> {
     let mut archive = Archive::open(file)?;
     let Some(index) = archive.text("xl/workbook.xml")? else {
         return Err(Unreadable::Format(match () {
@@ -43,15 +50,24 @@ pub(crate) fn read(file: &[u8], rows_max: usize, report: &mut Report) -> Result<
         let path = sheet.get("id").and_then(|id| paths.get(&id));
         let content = path.map(|path| book.archive.text(path)).transpose()?.flatten();
         let name = quoted(&sheet.get("name").unwrap_or_default());
-        let (rows, hidden_rows) = book.rows(&content.ok_or(Unreadable::Damaged("a sheet is missing"))?)?;
+        let (rows, hidden_rows) =
+            book.rows(&content.ok_or(Unreadable::Damaged("a sheet is missing"))?)?;
         let has_addresses = rows.iter().any(Row::has_at_sign);
         let is_hidden = sheet.get("state").is_some_and(|state| state != "visible");
         if has_addresses && (is_hidden || matches!(chosen, Some((_, true)))) {
-            let text = format!("the sheet {name} has addresses, but only the first visible sheet with addresses is read");
+            let text = format!(
+                "the sheet {name} has addresses, but only the first visible sheet with addresses is read"
+            );
             report.add(None, Outcome::Skipped, text);
-        } else if has_addresses || !is_hidden && chosen.as_ref().is_none_or(|(rows, _)| rows.is_empty()) {
+        } else if has_addresses
+            || !is_hidden && chosen.as_ref().is_none_or(|(rows, _)| rows.is_empty())
+        {
             if has_addresses && hidden_rows {
-                report.add(None, Outcome::Used, format!("the sheet {name} has hidden or filtered rows, which are read too"));
+                report.add(
+                    None,
+                    Outcome::Used,
+                    format!("the sheet {name} has hidden or filtered rows, which are read too"),
+                );
             }
             chosen = Some((rows, has_addresses));
         }
@@ -122,7 +138,10 @@ fn strings(document: &str) -> Result<Vec<String>, Unreadable> {
 fn date_styles(document: &str) -> Vec<bool> {
     let format = |format: Attributes<'_>| {
         let code = format.get("formatCode")?.to_lowercase();
-        Some((format.number("numFmtId")?, code.contains("yy") || code.contains("mmm") || code.contains("dd")))
+        Some((
+            format.number("numFmtId")?,
+            code.contains("yy") || code.contains("mmm") || code.contains("dd"),
+        ))
     };
     let own: HashMap<usize, bool> = elements(document, "numFmt").filter_map(format).collect();
     let styles = events(document).skip_while(|event| !matches!(event, Event::Start("cellXfs", _)));
@@ -157,7 +176,8 @@ impl Workbook<'_> {
                 Event::Start("sheetData", _) => is_open = true,
                 Event::End("sheetData") => is_open = false,
                 Event::Start("row", attributes) => {
-                    row.number = attributes.number("r").unwrap_or_else(|| row.number.saturating_add(1));
+                    row.number =
+                        attributes.number("r").unwrap_or_else(|| row.number.saturating_add(1));
                     (is_hidden, next_column) = (attributes.is_set("hidden"), 0);
                 }
                 Event::End("row") if !row.cells.is_empty() => {
@@ -170,7 +190,8 @@ impl Workbook<'_> {
                 Event::Start("c", attributes) => cell = Some(attributes),
                 Event::End("c") => {
                     let Some(attributes) = cell.take() else { continue };
-                    let column = attributes.get("r").and_then(|name| column(&name)).unwrap_or(next_column);
+                    let column =
+                        attributes.get("r").and_then(|name| column(&name)).unwrap_or(next_column);
                     next_column = column + 1;
                     let text = self.shown(attributes, value.take())?;
                     self.place(&mut row, column, text)?;
@@ -179,7 +200,11 @@ impl Workbook<'_> {
                 _ => {}
             }
         }
-        if is_open { Err(Unreadable::Damaged("a sheet is incomplete")) } else { Ok((rows, hides_rows)) }
+        if is_open {
+            Err(Unreadable::Damaged("a sheet is incomplete"))
+        } else {
+            Ok((rows, hides_rows))
+        }
     }
 
     fn place(&mut self, row: &mut Row, column: usize, text: String) -> Result<(), Unreadable> {
@@ -200,7 +225,8 @@ impl Workbook<'_> {
 
     /// Returns the text of a cell with this value.
     fn shown(&mut self, cell: Attributes<'_>, value: String) -> Result<String, Unreadable> {
-        let is_date = cell.number("s").is_some_and(|style| self.date_styles.get(style) == Some(&true));
+        let is_date =
+            cell.number("s").is_some_and(|style| self.date_styles.get(style) == Some(&true));
         match cell.get("t").as_deref() {
             Some("s") if !value.is_empty() => {
                 let text = value.parse().ok().and_then(|number: usize| self.strings.get(number));
@@ -223,5 +249,7 @@ impl Workbook<'_> {
 /// Returns the column of a cell such as `AB12`, from 0.
 fn column(name: &str) -> Option<usize> {
     let letters = name.bytes().take_while(u8::is_ascii_uppercase).take(4);
-    letters.fold(0_usize, |column, letter| column * 26 + usize::from(letter - b'A') + 1).checked_sub(1)
+    letters
+        .fold(0_usize, |column, letter| column * 26 + usize::from(letter - b'A') + 1)
+        .checked_sub(1)
 }

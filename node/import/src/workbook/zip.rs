@@ -60,7 +60,9 @@ impl<'a> Archive<'a> {
             0 => content.extend_from_slice(packed),
             8 => {
                 let mut unpacked = DeflateDecoder::new(packed).take(size as u64 + 1);
-                unpacked.read_to_end(&mut content).map_err(|_| Unreadable::Damaged("it cannot be unpacked"))?;
+                unpacked
+                    .read_to_end(&mut content)
+                    .map_err(|_| Unreadable::Damaged("it cannot be unpacked"))?;
             }
             _ => return Err(Unreadable::Damaged("it is packed in an unusual way")),
         }
@@ -69,12 +71,15 @@ impl<'a> Archive<'a> {
         if content.len() != size || crc.sum() as usize != number(header, 16, 4)? {
             return Err(Unreadable::Damaged("a checksum is wrong"));
         }
-        String::from_utf8(content).map(Some).map_err(|_| Unreadable::Damaged("a part of it is not in UTF-8"))
+        String::from_utf8(content)
+            .map(Some)
+            .map_err(|_| Unreadable::Damaged("a part of it is not in UTF-8"))
     }
 
     /// Counts bytes that the content takes in memory.
     pub(super) fn spend(&mut self, bytes: usize) -> Result<(), Unreadable> {
-        self.budget = self.budget.checked_sub(bytes).ok_or(Unreadable::Unpacked(UNPACKED_MIB_MAX))?;
+        self.budget =
+            self.budget.checked_sub(bytes).ok_or(Unreadable::Unpacked(UNPACKED_MIB_MAX))?;
         Ok(())
     }
 }

@@ -3,7 +3,13 @@
 use axum::response::Response;
 use maud::{Markup, html};
 
-use super::{Visitor, fields::Field, heading, page, paging::{Paging, search}, query};
+use super::{
+    Visitor,
+    fields::Field,
+    heading, page,
+    paging::{Paging, search},
+    query,
+};
 use crate::{
     entry::{Entry, Problem},
     history::Record,
@@ -41,7 +47,8 @@ pub(crate) struct Typed<'a> {
 pub(crate) fn domain(visitor: &Visitor, what: &Domain<'_>) -> Response {
     let (name, path) = (&what.subject.name, what.subject.page());
     let typed = &what.form;
-    let is_busy = !typed.alias.is_empty() || !typed.targets.is_empty() || !typed.problems.is_empty();
+    let is_busy =
+        !typed.alias.is_empty() || !typed.targets.is_empty() || !typed.problems.is_empty();
     let body = html! {
         (heading(what.subject, name, "Addresses"))
         @if let Some(record) = what.saved { (saved(visitor, what.subject, record)) }

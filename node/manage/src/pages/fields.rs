@@ -27,7 +27,11 @@ impl Field<'_> {
         let Self { name, label, hint, problems } = *self;
         let mine: Vec<&Problem> = problems.iter().filter(|problem| problem.field == name).collect();
         let attributes = Control {
-            described_by: if mine.is_empty() { format!("{name}-hint") } else { format!("{name}-hint {name}-problem") },
+            described_by: if mine.is_empty() {
+                format!("{name}-hint")
+            } else {
+                format!("{name}-hint {name}-problem")
+            },
             invalid: (!mine.is_empty()).then_some("true"),
             has_focus: problems.first().is_some_and(|problem| problem.field == name),
         };

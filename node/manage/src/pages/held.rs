@@ -113,7 +113,9 @@ pub(crate) fn held(visitor: &Visitor, what: &HeldPage<'_>) -> Response {
 
 fn details(post: &Post<'_>) -> Markup {
     let Held { sender, size, received_ms, reason, .. } = post.held;
-    let is_attached = |part: &&Part| !part.names.is_empty() || !matches!(part.content_type.as_str(), "text/plain" | "text/html");
+    let is_attached = |part: &&Part| {
+        !part.names.is_empty() || !matches!(part.content_type.as_str(), "text/plain" | "text/html")
+    };
     let attachments: Vec<&Part> = post.parts.iter().filter(is_attached).collect();
     html! {
         p.soft {

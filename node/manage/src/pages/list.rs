@@ -24,9 +24,12 @@ pub(crate) struct SettingsForm<'a> {
 }
 
 pub(crate) fn settings(visitor: &Visitor, what: &SettingsForm<'_>) -> Response {
-    let value = |name: &str| what.values.iter().find(|(key, _)| *key == name).map_or("", |(_, value)| value.as_str());
+    let value = |name: &str| {
+        what.values.iter().find(|(key, _)| *key == name).map_or("", |(_, value)| value.as_str())
+    };
     let field = |name, label, hint| Field { name, label, hint, problems: what.problems };
-    let joining = format!("Unless nobody may, people subscribe by mail or at {}.", what.public_page);
+    let joining =
+        format!("Unless nobody may, people subscribe by mail or at {}.", what.public_page);
     let body = html! {
         (heading(what.subject, what.address, "Settings"))
         @if let Some(record) = what.saved { (saved(visitor, what.subject, record)) }

@@ -41,7 +41,10 @@ pub(crate) fn people(visitor: &Visitor, what: &People<'_>) -> Response {
     let (title, about) = match table {
         MEMBERS => ("Members", "Mail to the list goes to these addresses."),
         BANS => ("Bans", "These addresses and domains can neither post nor subscribe."),
-        "moderators" => ("Moderators", "Moderators approve or reject held messages. If there are none, the managers do."),
+        "moderators" => (
+            "Moderators",
+            "Moderators approve or reject held messages. If there are none, the managers do.",
+        ),
         _ => ("Managers", "They can use these pages."),
     };
     let body = html! {
@@ -110,11 +113,27 @@ fn suspended(visitor: &Visitor, members: &[Suspended], path: &str) -> Markup {
 
 fn form(visitor: &Visitor, what: &People<'_>, path: &str, pasted: &Pasted<'_>) -> Markup {
     let (label, hint) = match what.table {
-        MEMBERS => ("Mail addresses", "One on each line, a pasted To line, or cells copied from a spreadsheet.".to_owned()),
-        BANS => ("Addresses or domains", "One on each line. A domain includes its subdomains.".to_owned()),
-        _ => ("Mail addresses", format!("One on each line. Users are recognized by their address at {}.", what.user_domains.join(" or "))),
+        MEMBERS => (
+            "Mail addresses",
+            "One on each line, a pasted To line, or cells copied from a spreadsheet.".to_owned(),
+        ),
+        BANS => (
+            "Addresses or domains",
+            "One on each line. A domain includes its subdomains.".to_owned(),
+        ),
+        _ => (
+            "Mail addresses",
+            format!(
+                "One on each line. Users are recognized by their address at {}.",
+                what.user_domains.join(" or ")
+            ),
+        ),
     };
-    let modes = [("add", "Add them"), ("remove", "Remove them"), ("replace", "Add them, and remove all other members")];
+    let modes = [
+        ("add", "Add them"),
+        ("remove", "Remove them"),
+        ("replace", "Add them, and remove all other members"),
+    ];
     html! {
         section #add {
             h2 { "Add " @if what.table == MEMBERS { "or remove " } (what.table) }

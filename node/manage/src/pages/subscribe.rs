@@ -8,7 +8,12 @@ use super::{fields::Field, page};
 use crate::entry::Problem;
 
 /// The public page of a list.
-pub(crate) fn form(list: &List<'_>, settings: &Settings, typed: &str, problems: &[Problem]) -> Response {
+pub(crate) fn form(
+    list: &List<'_>,
+    settings: &Settings,
+    typed: &str,
+    problems: &[Problem],
+) -> Response {
     let hint = "You will get a mail that asks you to confirm.";
     let body = html! {
         h1 { "Subscribe to " bdi { (list.address()) } }

@@ -1,6 +1,6 @@
 //! The cluster as the pages see it.
 
-use std::{net::IpAddr, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -10,7 +10,7 @@ use ppsw_control::{
     versions::{BlobHash, Expected, NewContent, NewContents, VersionError},
 };
 use ppsw_lists::List;
-use ppsw_manage::{Cluster, Decision, Held, NewFile, SignInError, WriteError};
+use ppsw_manage::{Cluster, Decision, Held, NewFile, SignInError, Waiting, WriteError};
 use ppsw_policy::{
     Configuration,
     dns::Dns,
@@ -24,7 +24,7 @@ use tokio::{
 use zeroize::Zeroizing;
 
 use crate::{
-    lists::Lists,
+    lists::{Asked, Lists, held_recipients, holder_in},
     smtp::{FrontEnd, Login, check_password},
 };
 
@@ -37,11 +37,11 @@ const ROUTE_TIME: Duration = Duration::from_secs(3);
 /// The author of a change, in the cluster's audit trail.
 const MANAGER: &str = "manager";
 
-/// Held messages of a list that a page shows.
-const HELD_MAX: usize = 100;
+/// Held messages that are listed, for one list or for the start page.
+const HELD_MAX: usize = 10_000;
 
-/// Bytes of each: the header, and enough of the text to decide.
-const HELD_BYTES_MAX: usize = 64 << 10;
+/// Time to count held messages. The start page is useful without their number.
+const COUNT_TIME: Duration = Duration::from_secs(2);
 
 /// Longest name in these records.
 const NAME_BYTES_MAX: usize = 200;
@@ -163,22 +163,44 @@ impl Cluster for Node {
         domains.get(domain).map(|domain| domain.url.clone())
     }
 
-    async fn held(&self, list: &List<'_>) -> Vec<Held> {
+    async fn held(&self, list: &List<'_>) -> Waiting {
+        // A partition may lose its leader, or get one, while the queue is listed.
+        let was_complete = self.plane.are_all_partitions_led().await;
         let mut items = Vec::new();
-        for recipient in [list.other("outgoing"), list.other("confirm+*")] {
+        for recipient in held_recipients(list) {
             items.extend(self.plane.held(recipient, HELD_MAX).await);
         }
-        let mut all = Vec::new();
-        for item in items.into_iter().take(HELD_MAX) {
-            let content = self.plane.read_message(item.id.clone(), HELD_BYTES_MAX).await;
-            all.push(Held {
-                id: item.id,
-                received_ms: item.received_ms,
-                reason: item.reason,
-                content: content.unwrap_or_default(),
-            });
+        let has_more = items.len() >= HELD_MAX;
+        // During a handover, two nodes can list the same message.
+        items.sort_by(|one, other| one.id.cmp(&other.id));
+        items.dedup_by(|one, other| one.id == other.id);
+        let own = format!("{}: ", list.address());
+        let held = |item: pb::QueueItem| Held {
+            reason: item.reason.strip_prefix(&own).unwrap_or(&item.reason).to_owned(),
+            id: item.id,
+            received_ms: item.received_ms,
+            sender: item.sender,
+            size: item.size,
+        };
+        let is_complete = was_complete && self.plane.are_all_partitions_led().await;
+        Waiting { messages: items.into_iter().map(held).collect(), is_complete, has_more }
+    }
+
+    async fn held_counts(&self, domain: &str) -> BTreeMap<String, usize> {
+        let items = timeout(COUNT_TIME, self.plane.held(format!("*@{domain}"), HELD_MAX)).await;
+        let mut counts = BTreeMap::new();
+        for item in items.unwrap_or_default() {
+            if let Some((list, _)) =
+                holder_in(&item.reason).filter(|(list, _)| list.domain == domain)
+            {
+                *counts.entry(list.name.to_owned()).or_default() += 1;
+            }
         }
-        all
+        counts
+    }
+
+    async fn held_content(&self, id: &str, bytes_max: usize) -> Option<Vec<u8>> {
+        self.plane.read_message(id.to_owned(), bytes_max).await
     }
 
     async fn decide(
@@ -187,9 +209,20 @@ impl Cluster for Node {
         id: &str,
         decision: Decision,
         by: &str,
+        reason: &str,
     ) -> Result<bool, String> {
         let Ok(id) = id.parse() else { return Ok(false) };
-        self.lists.decide(list, id, decision, by, "").await
+        self.lists.decide(list, id, decision, by, reason).await
+    }
+
+    async fn ask_to_subscribe(&self, list: &List<'_>, address: &str) -> Result<(), String> {
+        match self.lists.ask_to_subscribe(list, address).await? {
+            Asked::Sent | Asked::Withheld => Ok(()),
+            Asked::InvalidAddress => Err(format!(
+                "{address} cannot confirm by mail. Ask {} to add it.",
+                list.other("owner")
+            )),
+        }
     }
 
     fn now_ms(&self) -> u64 {
