@@ -1,6 +1,6 @@
 //! Saves the changes that [`membership`] makes to the tables of a list.
 
-use ppsw_lists::membership::{self, BOUNCES, MEMBERS, Tables as _};
+use ppsw_lists::membership::{self, BOUNCES, MEMBERS};
 
 use crate::{
     batch::Subscription,
@@ -38,7 +38,7 @@ async fn save(
     Err(WriteError::Changed)
 }
 
-/// Returns the line of a member, if the address is one.
+/// Returns the line of a member, who may be suspended.
 fn member(draft: &mut Draft, key: &str) -> Option<String> {
     draft.table(MEMBERS)?.get(key).map(str::to_owned)
 }
@@ -94,10 +94,10 @@ pub async fn count_bounces(
     let change = |draft: &mut Draft| {
         let mut records = Vec::new();
         for key in addresses {
-            let before = draft.line(MEMBERS, key).map(str::to_owned);
+            let before = member(draft, key);
             if !membership::count_bounces(draft, std::slice::from_ref(key), now_ms).is_empty() {
                 let changed =
-                    Changed { table: MEMBERS.to_owned(), key: key.clone(), before, after: None };
+                    Changed { table: MEMBERS.to_owned(), key: key.clone(), before, after: member(draft, key) };
                 let what = format!("suspended {key}");
                 records.push(Record { what, ..draft::record(site, BY_BOUNCES, vec![changed]) });
             }
