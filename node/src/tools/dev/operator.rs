@@ -1,7 +1,7 @@
 //! Lets `dev` act as an operator of its own cluster: it creates join tokens, pushes the
 //! configuration, and asks for the status.
 
-use std::{net::SocketAddr, path::Path, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr, path::Path, time::Duration};
 
 use ppsw_control::client::{self, Credentials};
 use ppsw_proto::control::{GroupStatus, activate_reply::Result as Done};
@@ -25,6 +25,9 @@ struct PartitionStatus {
     leader: u64,
     voters: Vec<u64>,
 }
+
+/// On a busy machine, a connection may miss a ping and be closed. Repeating a push is harmless.
+const PUSH_TRIES: usize = 3;
 
 /// Number of voters of a partition, if there are enough nodes.
 const VOTERS: usize = 3;
@@ -80,13 +83,20 @@ impl Operator {
         let files = files::read_tree(dir).map_err(|errors| {
             errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
         })?;
-        let version = client::NewVersion {
-            files: files.into_iter().map(|(path, content)| (path, content.into())).collect(),
-            reason: "ppswd dev".to_owned(),
-            ..client::NewVersion::default()
-        };
+        let files: BTreeMap<_, _> =
+            files.into_iter().map(|(path, content)| (path, content.into())).collect();
         let mut admin = self.client.admin();
-        let push = client::push(&mut admin, version);
+        let push = async {
+            let mut tries = 1..PUSH_TRIES;
+            loop {
+                let (files, reason) = (files.clone(), "ppswd dev".to_owned());
+                let version = client::NewVersion { files, reason, ..client::NewVersion::default() };
+                match client::push(&mut admin, version).await {
+                    Err(_) if tries.next().is_some() => {}
+                    pushed => return pushed,
+                }
+            }
+        };
         let pushed = timeout(DEV_START_MAX, push).await.map_err(|_| "no answer to a push")?;
         match pushed.map_err(|status| text(&status))?.done {
             Done::Refused(refusal) => Err(refusal.lines.join("\n")),
