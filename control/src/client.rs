@@ -15,7 +15,7 @@ use crate::{
 
 mod push;
 
-pub use push::{NewVersion, Pushed, change, push};
+pub use push::{NewVersion, Pushed, change, push, restore};
 
 /// Why a connection failed.
 #[derive(Debug, thiserror::Error)]

@@ -6,7 +6,7 @@ use std::{
     net::SocketAddr,
     path::PathBuf,
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -39,9 +39,11 @@ use crate::{
     pki::{self, PkiError},
     secrets::vault::Vault,
     state::{ControlMachine, FEATURE_LEVEL, State, filter::Filter, rules::RuleCache},
+    sync::MutexExt as _,
     versions::store::VersionStore,
 };
 
+pub(crate) mod clock;
 mod command;
 pub(crate) mod recall;
 
@@ -79,6 +81,7 @@ pub(crate) struct Context {
     pub(crate) server_tls: watch::Sender<Arc<ServerConfig>>,
     pub(crate) options: PlaneOptions,
     pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) clock_check: Mutex<clock::ClockCheck>,
     pub(crate) hooks: Arc<dyn NodeHooks>,
     pub(crate) dialer: Arc<Dialer>,
     pub(crate) groups: Groups,
@@ -183,6 +186,7 @@ impl Context {
         if self.draining() {
             reasons.push(NotReady::Other("this node is drained".to_owned()));
         }
+        reasons.extend(self.wrong_clock().map(NotReady::Other));
         if !self.state().known() {
             reasons.push(NotReady::Other("the control group has not answered yet".to_owned()));
         }
@@ -232,6 +236,7 @@ impl Context {
         let groups = std::iter::once(group_report(&self.control, 0))
             .chain(partitions.iter().map(partition_report))
             .collect();
+        let clock_offset_ms = self.clock_check.locked().offset_ms;
         let Unconfigured { lacks_policy, reasons: unconfigured } = self.unconfigured();
         pb::NodeReport {
             node: self.node,
@@ -244,6 +249,8 @@ impl Context {
                 .collect(),
             unconfigured,
             lacks_policy,
+            clock_offset_ms,
+            clock_in_doubt: self.confirmed_clock().is_none(),
             drain: Some(self.drain_progress.borrow().clone()),
             groups,
             started_ms: self.started.0,

@@ -240,6 +240,14 @@ fn named(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
+/// Replaces a file atomically and durably by one that only its owner can read.
+///
+/// # Errors
+/// If it cannot be written. Then the old file stays.
+pub fn write_secret_file(path: &Path, content: &[u8]) -> io::Result<()> {
+    write(path, content, Access::Secret)
+}
+
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::PermissionsExt;

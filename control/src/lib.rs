@@ -46,6 +46,7 @@ pub use context::PlaneOptions;
 pub use credential::{NewCredential, make_credential};
 pub use enrol::{init, join};
 pub use error::PlaneError;
+pub use files::write_secret_file;
 pub use hooks::{
     CompileError, Compiled, ConfigurationHooks, DiagnosticHooks, DrainHooks, DryRun, HookError,
     NodeHooks, QueueHooks, SharedStateHooks, StatusHooks, Unconfigured,

@@ -114,6 +114,9 @@ pub const EDIT_BYTES_MAX: usize = 128 << 10;
 /// Size of the journal. It is folded at a quarter of this, so it only fills up if folding fails.
 pub const JOURNAL_BYTES_MAX: usize = 1 << 20;
 
+/// Format of a backup: the one that is written, and the newest that is read.
+pub const BACKUP_VERSION: u32 = 1;
+
 /// Largest chunk of a blob on the wire: a compromise between wake-ups and memory.
 pub const BLOB_CHUNK_BYTES: usize = 256 << 10;
 

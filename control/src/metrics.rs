@@ -6,6 +6,14 @@ use metrics::{Unit, describe_counter, describe_gauge, describe_histogram};
 
 pub(crate) fn describe() {
     describe_gauge!("ppsw_drained", "1 if this node is drained or being drained.");
+    describe_gauge!(
+        "ppsw_clock_offset_seconds",
+        "How far the clock of this node is ahead of the median of all nodes."
+    );
+    describe_gauge!(
+        "ppsw_backup_timestamp_seconds",
+        "When the last backup was written. 0 if there has never been one."
+    );
     describe_gauge!("ppsw_led_partitions", "Partitions that this node leads.");
     describe_gauge!(
         "ppsw_away_nodes",

@@ -38,7 +38,7 @@ use crate::{
     https::Password,
     identity::{AddressBook, Identity},
     limits, metrics, outcome,
-    reconcile::{agent::Agent, certificates, health},
+    reconcile::{agent::Agent, certificates, clocks, health},
     secrets::{self, Secrets, vault::Purpose},
     serve::{
         self, held,
@@ -164,6 +164,7 @@ impl Plane {
             server_tls: watch::Sender::new(server_tls),
             options,
             clock,
+            clock_check: Mutex::default(),
             hooks,
             dialer,
             groups,
@@ -193,11 +194,13 @@ impl Plane {
         let agent = tokio::spawn(Agent::new(Arc::clone(&context), book).run());
         let health = tokio::spawn(health::run(Arc::clone(&context)));
         let tables = tokio::spawn(follow::run(Arc::clone(&context), ran));
+        let clocks = tokio::spawn(clocks::run(Arc::clone(&context)));
         let folds = tokio::spawn(fold::run(Arc::clone(&context)));
         let events = tokio::spawn(observe::run(Arc::clone(&context)));
         let gauges = tokio::spawn(metrics::gauges::run(Arc::clone(&context)));
         let certificates = tokio::spawn(certificates::run(Arc::clone(&context), strangers));
-        let tasks = vec![agent, health, tables, folds, events, gauges, certificates, served];
+        let tasks =
+            vec![agent, health, tables, clocks, folds, events, gauges, certificates, served];
         let context = Opaque::new(context);
         Ok(Self { context, views: Views::default(), tasks: Arc::new(Mutex::new(tasks)) })
     }
@@ -470,6 +473,13 @@ impl Plane {
     /// `Refused` if the change is not allowed. `Unable` if it is not possible now.
     pub async fn change(&self, new: NewContents) -> Result<versions::Outcome, VersionError> {
         change::change(&self.context, new).await
+    }
+
+    /// Returns a number if a majority of the members has confirmed the wall clock of this node. Nothing may expire
+    /// without that. The number grows with each confirmation after a doubt.
+    #[must_use]
+    pub fn confirmed_clock(&self) -> Option<u64> {
+        self.context.confirmed_clock()
     }
 
     /// Returns the current point in the history of the state. Take it before reading tables that are to be edited.

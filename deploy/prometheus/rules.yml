@@ -111,6 +111,25 @@ groups:
           summary: "a certificate ({{ $labels.kind }}) of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           description: "`ppswctl status` names it. Nodes renew their own; all others are for you to replace."
           runbook_url: https://ppswitch.example/docs/runbook.md#ppswcertificateexpires
+      - alert: PpswClockWrong
+        expr: abs(ppsw_clock_offset_seconds) > 5
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "the clock of {{ $labels.instance }} differs from the others by {{ $value | humanizeDuration }}"
+          description: "Check its time synchronisation. At more than a minute, the node takes no mail."
+          runbook_url: https://ppswitch.example/docs/runbook.md#ppswclockwrong
+      - alert: PpswBackupOld
+        # Also if there has never been one, after a day.
+        expr: time() - max(ppsw_backup_timestamp_seconds) > 26 * 3600
+        for: 24h
+        labels:
+          severity: warning
+        annotations:
+          summary: "the cluster has had no backup for two days"
+          description: "DKIM keys, list members and the edits of managers exist only in the cluster."
+          runbook_url: https://ppswitch.example/docs/runbook.md#ppswbackupold
       - alert: PpswJoinRefused
         expr: increase(ppsw_control_refused_joins_total[15m]) > 0 or (ppsw_control_refused_joins_total unless max_over_time(ppsw_control_refused_joins_total[10m] offset 15m))
         labels:

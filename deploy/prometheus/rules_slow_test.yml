@@ -25,3 +25,13 @@ tests:
         eval_time: 49h
         exp_samples:
           - { labels: 'ALERTS{alertname="PpswHeldForgotten",alertstate="firing",severity="info"}', value: 1 }
+  - name: "PpswBackupOld: one backup may fail"
+    interval: 30m
+    input_series:
+      - { series: 'ppsw_backup_timestamp_seconds{instance="a"}', values: 3600x110 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertname="PpswBackupOld",alertstate="firing"}', eval_time: 50h, exp_samples: [] }
+      - expr: 'ALERTS{alertname="PpswBackupOld",alertstate="firing"}'
+        eval_time: 53h
+        exp_samples:
+          - { labels: 'ALERTS{alertname="PpswBackupOld",alertstate="firing",severity="warning"}', value: 1 }

@@ -538,3 +538,14 @@ tests:
         eval_time: 3h
         exp_samples:
           - { labels: 'ALERTS{alertname="PpswDomainsFailing",alertstate="firing",instance="a",severity="warning"}', value: 1 }
+  - name: "PpswClockWrong: b is only a second off"
+    interval: 1m
+    input_series:
+      - { series: 'ppsw_clock_offset_seconds{instance="a"}', values: 0x5 -30x20 }
+      - { series: 'ppsw_clock_offset_seconds{instance="b"}', values: 1x25 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertname="PpswClockWrong",alertstate="firing"}', eval_time: 7m, exp_samples: [] }
+      - expr: 'ALERTS{alertname="PpswClockWrong",alertstate="firing"}'
+        eval_time: 9m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="PpswClockWrong",alertstate="firing",instance="a",severity="warning"}', value: 1 }

@@ -53,6 +53,12 @@ pub mod control {
         }
     }
 
+    impl std::fmt::Debug for StoredSecrets {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.debug_struct("StoredSecrets").finish_non_exhaustive()
+        }
+    }
+
     impl std::fmt::Debug for OpenPathSecret {
         fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
             f.debug_struct("OpenPathSecret").field("number", &self.number).finish_non_exhaustive()

@@ -7,12 +7,14 @@ use ppsw_control::Pattern;
 
 use crate::age;
 
+mod backup;
 mod clients;
 mod credentials;
 mod dkim;
 mod log;
 mod queue;
 
+pub(crate) use backup::{BackupFile, Restore};
 pub(crate) use clients::{ClientFilter, ClientsCommand, Period};
 pub(crate) use credentials::{CaCommand, CredentialsCommand};
 pub(crate) use dkim::{DkimCommand, NewKey};
@@ -175,6 +177,10 @@ pub(crate) enum Command {
         #[command(subcommand)]
         command: DkimCommand,
     },
+    /// Write everything but the queue into an encrypted file: policy, tables, edits, DKIM keys and secrets.
+    Backup(BackupFile),
+    /// Load a backup into a new cluster.
+    Restore(Restore),
     /// Replace the secret that marks return paths (SRS and BATV), so that bounces come back.
     Secrets {
         #[command(subcommand)]

@@ -10,6 +10,7 @@ macro_rules! say {
 mod address;
 mod age;
 mod args;
+mod backup;
 mod clients;
 mod credentials;
 mod dkim;
@@ -197,6 +198,9 @@ async fn run(args: Args) -> Result<ExitCode, Failure> {
         let mut admin = address::connect(&address::find(&args)?).await?;
         return domains::fetch(&mut admin, domain, *force, args.json).await;
     }
+    if let Command::Restore(restore) = &args.command {
+        return backup::restore(&args, restore).await.map(|()| ExitCode::SUCCESS);
+    }
     if let Command::Top { count } = &args.command {
         return top::top(&address::find(&args)?, *count, args.json)
             .await
@@ -315,6 +319,7 @@ async fn operate(args: Args) -> Result<(), Failure> {
             ClientsCommand::List(filter) => clients::list(&mut admin, filter, json).await,
             ClientsCommand::Forget { client } => clients::forget(&mut admin, client, json).await,
         },
+        Command::Backup(file) => backup::backup(&mut admin, &file, json).await,
         Command::Dkim { command } => dkim::run(&mut admin, command, json).await,
         Command::Secrets { command: SecretsCommand::Rotate } => {
             dkim::rotate_secret(&mut admin, json).await
@@ -332,6 +337,7 @@ async fn operate(args: Args) -> Result<(), Failure> {
         Command::Session(session) => explain::session(&mut admin, session, json).await,
         // Handled by `run`.
         Command::Route { .. }
+        | Command::Restore(_)
         | Command::Top { .. }
         | Command::Policy { .. }
         | Command::Completions { .. }

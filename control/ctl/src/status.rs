@@ -10,6 +10,9 @@ use serde_json::{Value, json};
 
 use crate::{Failure, address::Admin, age::rfc3339, names};
 
+/// A smaller offset may be an error of the measurement.
+const CLOCK_OFFSET_SHOWN_MS: u64 = 3_000;
+
 pub(crate) async fn status(admin: &mut Admin, as_json: bool) -> Result<(), Failure> {
     let status = ask(admin).await?;
     let unknown = unknown_partitions(&status);
@@ -160,6 +163,7 @@ fn node_json(node: &NodeStatus) -> Value {
             "percent": shedding.percent,
         })),
         "certificates": report.map(|r| certificates_json(&r.certificates)),
+        "clock_offset_seconds": report.and_then(|r| r.clock_offset_ms).map(|ms| ms as f64 / 1000.0),
         "away_since": node.away.as_ref().map(|away| away.since_ms),
         "removing": node.removal.as_ref().map(|removal| json!({
             "since": removal.since_ms,
@@ -217,6 +221,11 @@ fn notes(node: &NodeStatus) -> String {
         notes.push("unreachable; other nodes have taken over its votes".to_owned());
     }
     notes.extend(node.report.iter().flat_map(|report| report.not_ready.iter().cloned()));
+    let offset = node.report.as_ref().and_then(|report| report.clock_offset_ms);
+    if let Some(ms) = offset.filter(|ms| ms.unsigned_abs() > CLOCK_OFFSET_SHOWN_MS) {
+        let side = if ms > 0 { "ahead" } else { "behind" };
+        notes.push(format!("its clock is {} s {side}", ms.unsigned_abs() / 1000));
+    }
     if let Some(shedding) = node.report.as_ref().and_then(|report| report.shedding.as_ref()) {
         let (signal, percent) = (&shedding.signal, shedding.percent);
         notes.push(format!("sheds {percent} % of the sessions of mx ({signal})"));

@@ -87,6 +87,30 @@ pub async fn change(
     answered(admin.change(change).await?.into_inner())
 }
 
+/// Loads a backup into a cluster. `replace`: even if it has keys or edits of its own.
+///
+/// # Errors
+/// The answer of the node.
+pub async fn restore(
+    admin: &mut AdminClient<Channel>,
+    mut backup: pb::BackupContent,
+    replace: bool,
+) -> Result<Done, Status> {
+    let mut blobs = BTreeMap::new();
+    for file in &mut backup.files {
+        let (hash, content) = (BlobHash::of(&file.content), std::mem::take(&mut file.content));
+        (file.sha256, file.bytes) = (hash.to_bytes(), content.len() as u64);
+        blobs.insert(hash, content);
+    }
+    // One upload has at most as many files as a version, and a backup has the changed tables too.
+    for some in Vec::from_iter(blobs).chunks(limits::VERSION_FILES_MAX / 10) {
+        upload(admin, some.to_vec()).await?;
+    }
+    answered(
+        admin.restore(pb::RestoreRequest { backup: Some(backup), replace }).await?.into_inner(),
+    )
+}
+
 fn answered(reply: pb::ActivateReply) -> Result<Done, Status> {
     reply.result.ok_or_else(|| Status::internal("the node's answer is empty: update ppswctl"))
 }

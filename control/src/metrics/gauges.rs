@@ -32,6 +32,7 @@ pub(crate) async fn run(context: Arc<Context>) {
     let stop = context.stop.clone();
     for round in 0_u32.. {
         tell_leaderless(&context);
+        gauge!("ppsw_backup_timestamp_seconds").set(context.last_state().backup_ms as f64 / 1000.0);
         if round % LONG_INTERVAL == 0 {
             tell_lags(&context, &mut told);
             tell_certificates(&context);

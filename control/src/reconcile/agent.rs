@@ -196,10 +196,12 @@ impl Agent {
     }
 
     fn follow_drain(&mut self, state: &State) {
-        let drained = state.drained(self.context.node);
+        // A node with a wrong clock steps back in the same way, but at once.
+        let is_wrong = self.context.wrong_clock().is_some();
+        let drained = is_wrong || state.drained(self.context.node);
         // A node that was already drained when it started has no sessions to wait for.
-        let notice =
-            if self.reported_drained { Duration::ZERO } else { self.context.options.drain_notice };
+        let at_once = is_wrong || self.reported_drained;
+        let notice = if at_once { Duration::ZERO } else { self.context.options.drain_notice };
         if !drained && self.reported_drained {
             self.context.spool.reset_outage();
             self.context.hooks.set_draining(false);
@@ -212,7 +214,7 @@ impl Agent {
             self.context.drain_progress.send_replace(pb::DrainProgress::default());
             self.context.spool.partitions().iter().for_each(|partition| partition.resume());
         }
-        metrics::gauge!("ppsw_drained").set(u8::from(drained));
+        metrics::gauge!("ppsw_drained").set(u8::from(state.drained(self.context.node)));
         metrics::gauge!("ppsw_led_partitions").set(self.context.led().len() as f64);
     }
 
@@ -321,7 +323,7 @@ impl Agent {
 
     fn reconcile_partitions(&mut self, state: &Arc<State>) {
         let node = self.context.node;
-        let drained = state.drained(node);
+        let drained = state.drained(node) || self.context.wrong_clock().is_some();
         for partition in self.context.spool.partitions() {
             let id = partition.id();
             if self.changing.contains_key(&id) {

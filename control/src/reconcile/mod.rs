@@ -2,6 +2,7 @@
 
 pub(crate) mod agent;
 pub(crate) mod certificates;
+pub(crate) mod clocks;
 mod drain;
 mod group;
 pub(crate) mod health;

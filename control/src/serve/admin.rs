@@ -451,7 +451,31 @@ impl Admin for Service {
         tables::diff(&self.0, request.into_inner()).await.map(Response::new)
     }
 
-    type ExportStream = BoxStream<'static, Result<pb::ExportChunk, Status>>;
+    type BackupStream = tables::Chunks;
+
+    async fn backup(
+        &self,
+        request: Request<pb::BackupRequest>,
+    ) -> Result<Response<Self::BackupStream>, Status> {
+        tables::backup(&self.0, &caller(&request)).await.map(Response::new)
+    }
+
+    async fn backup_stored(
+        &self,
+        _: Request<pb::BackupRequest>,
+    ) -> Result<Response<pb::BackupStoredReply>, Status> {
+        tables::backup_stored(&self.0).await.map(Response::new)
+    }
+
+    async fn restore(
+        &self,
+        request: Request<pb::RestoreRequest>,
+    ) -> Result<Response<pb::ActivateReply>, Status> {
+        let by = caller(&request);
+        tables::restore(&self.0, by, request.into_inner()).await.map(Response::new)
+    }
+
+    type ExportStream = tables::Chunks;
 
     async fn export(
         &self,

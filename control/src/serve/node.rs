@@ -142,6 +142,10 @@ impl Node for Service {
         Ok(Response::new(pb::StateReply { state: is_news.then(|| state.to_proto()) }))
     }
 
+    async fn time(&self, _: Request<pb::TimeRequest>) -> Result<Response<pb::TimeReply>, Status> {
+        Ok(Response::new(pb::TimeReply { now_ms: self.0.now().0 }))
+    }
+
     async fn await_edit(
         &self,
         request: Request<pb::AwaitEditRequest>,

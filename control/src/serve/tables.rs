@@ -1,4 +1,4 @@
-//! Versions of policy and tables, for operators.
+//! Versions of policy and tables, and backups, for operators.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -12,11 +12,11 @@ use crate::{
     context::Context,
     events, limits,
     state::{
-        BlobHash, State, canonical_path, is_bookkeeping,
+        BACKUP_LEVEL, BlobHash, State, canonical_path, is_bookkeeping,
         versions::{NOTHING_YET, not_kept},
     },
     versions::{
-        Expected, NewContent, NewContents, Outcome, VersionError, change,
+        Expected, NewContent, NewContents, Outcome, VersionError, backup, change,
         files::{self, ActiveFiles},
         manifest::Manifest,
         prepare,
@@ -24,6 +24,8 @@ use crate::{
         transfer,
     },
 };
+
+pub(super) type Chunks = BoxStream<'static, Result<pb::ExportChunk, Status>>;
 
 /// Changed entries of one file that `ppswctl tables diff` shows.
 const DIFF_ENTRIES_MAX: usize = 1_000;
@@ -262,18 +264,46 @@ fn status(error: VersionError) -> Status {
 }
 
 /// Returns the text of an active file, in chunks.
-pub(super) async fn export(
-    context: &Arc<Context>,
-    path: &str,
-) -> Result<BoxStream<'static, Result<pb::ExportChunk, Status>>, Status> {
+pub(super) async fn export(context: &Arc<Context>, path: &str) -> Result<Chunks, Status> {
     if !context.state().versions.any() {
         return Err(Status::failed_precondition(NOTHING_YET));
     }
     let file = files::one(context, &canonical_path(path)).await.map_err(status)?;
     let content = file.ok_or_else(|| no_table(path))?.content;
+    Ok(chunks(Ok(content)))
+}
+
+fn chunks(content: Result<Bytes, VersionError>) -> Chunks {
+    let content = match content {
+        Ok(content) => content,
+        Err(error) => return stream::iter([Err(status(error))]).boxed(),
+    };
     let chunks = content.chunks(limits::BLOB_CHUNK_BYTES).map(|chunk| content.slice_ref(chunk));
     let chunks: Vec<_> = chunks.map(|data| pb::ExportChunk { data }).collect();
-    Ok(stream::iter(chunks).map(Ok).boxed())
+    stream::iter(chunks).map(Ok).boxed()
+}
+
+pub(super) async fn backup(context: &Arc<Context>, by: &str) -> Result<Chunks, Status> {
+    tracing::info!(by, "backup, with all private keys");
+    Ok(backup::backup(Arc::clone(context)).await.map_err(status)?.flat_map(chunks).boxed())
+}
+
+/// Records the time of a backup. This needs a majority, so it also shows that the backup is not that of a stale node.
+pub(super) async fn backup_stored(context: &Context) -> Result<pb::BackupStoredReply, Status> {
+    if context.state().require_level(BACKUP_LEVEL).is_ok() {
+        let record = pb::RecordBackup { at_ms: context.now().0 };
+        context.command_and_wait(pb::command::Change::RecordBackup(record)).await?;
+    }
+    Ok(pb::BackupStoredReply {})
+}
+
+pub(super) async fn restore(
+    context: &Arc<Context>,
+    by: String,
+    request: pb::RestoreRequest,
+) -> Result<pb::ActivateReply, Status> {
+    tracing::info!(by, replace = request.replace, "restore");
+    reply(context, ("restore", by.clone()), backup::restore(context, by, request).await)
 }
 
 fn no_table(name: &str) -> Status {

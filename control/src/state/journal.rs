@@ -79,6 +79,11 @@ impl Journal {
         self.count_bytes();
     }
 
+    /// Drops all edits, because all files were replaced.
+    pub(super) fn clear(&mut self) {
+        *self = Self { last: self.last, folded: self.last, ..Self::default() };
+    }
+
     fn count_bytes(&mut self) {
         self.bytes = self.edits.iter().map(|edit| edit.encoded_len()).sum();
     }
@@ -140,6 +145,15 @@ impl State {
         journal.edits.retain(|edit| edit.number > relist.seen);
         journal.count_bytes();
         Ok(())
+    }
+
+    /// Returns the part of a command that replaces the listing of this state.
+    pub(crate) fn relist(&self, after: BlobHash) -> pb::Relist {
+        pb::Relist {
+            before: self.versions.listing.map(BlobHash::to_bytes).unwrap_or_default(),
+            after: after.to_bytes(),
+            seen: self.journal.last,
+        }
     }
 
     /// Checks that a new listing was made from the current one, and that no edit of the `replaced` tables has come

@@ -46,7 +46,7 @@ impl Locks {
     }
 
     /// Returns all locks, for a checkpoint.
-    pub(super) fn to_proto(&self) -> Vec<pb::UserLock> {
+    pub(crate) fn to_proto(&self) -> Vec<pb::UserLock> {
         self.0.values().cloned().collect()
     }
 

@@ -2,8 +2,10 @@
 //! keys and versions. The result of a command depends only on the state and the command, so that all replicas agree.
 
 pub(crate) mod alone;
+mod backup;
 mod blob;
 pub(crate) mod busy;
+pub(crate) mod clocks;
 mod credentials;
 pub mod dkim;
 mod domain;
@@ -80,6 +82,9 @@ const BANS_LEVEL: u32 = 6;
 /// `OperatePage::searched`.
 pub(crate) const DERIVE_LEVEL: u32 = 6;
 
+/// Level of the commands that record and restore backups.
+pub(crate) const BACKUP_LEVEL: u32 = 6;
+
 /// Level of the journal of edits, of the listing of changed tables, and of ended logins.
 pub(crate) const JOURNAL_LEVEL: u32 = 6;
 
@@ -126,6 +131,8 @@ pub struct State {
     pub dkim_keys: Arc<dkim::DkimKeys>,
     /// Secrets that mark return paths, the oldest first. Shared between states.
     pub path_secrets: Arc<Vec<pb::PathSecret>>,
+    /// When the last backup was stored. 0: never.
+    pub backup_ms: u64,
     /// Number of changes. The state with the higher revision is newer.
     pub revision: u64,
     /// The next node number. Numbers are never reused.
@@ -244,6 +251,8 @@ impl State {
             Some(Change::Activate(activate)) => return self.activate(activate),
             Some(Change::ChangePaths(change)) => return self.change_paths(change),
             Some(Change::EditTables(edit)) => return self.edit_tables(edit),
+            Some(Change::Restore(restore)) => return self.restore(restore),
+            Some(Change::RecordBackup(record)) => self.record_backup(record),
             Some(Change::FoldEdits(fold)) => self.fold_edits(fold),
             Some(Change::EndLogin(end)) => self.end_login(end),
             Some(Change::StartRemoval(removal)) => self.start_removal(removal),
@@ -315,6 +324,7 @@ impl State {
             locks: self.locks.to_proto(),
             dkim_keys: self.dkim_keys.values().cloned().collect(),
             path_secrets: self.path_secrets.to_vec(),
+            backup_ms: self.backup_ms,
         }
     }
 
@@ -357,6 +367,7 @@ impl State {
             locks: Locks::new(state.locks),
             dkim_keys: dkim::from_proto(state.dkim_keys),
             path_secrets: Arc::new(state.path_secrets),
+            backup_ms: state.backup_ms,
             revision: state.revision,
         })
     }

@@ -216,7 +216,7 @@ impl Versions {
     }
 
     /// Finds the result of a command that was applied before.
-    fn find_done(&self, id: &Bytes) -> Option<pb::Activated> {
+    pub(super) fn find_done(&self, id: &Bytes) -> Option<pb::Activated> {
         let before = self.history.iter().rev().find(|activation| activation.id == *id)?;
         Some(pb::Activated { generation: before.generation, version: before.version })
     }

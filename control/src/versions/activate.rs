@@ -48,12 +48,12 @@ pub(super) async fn up_to_date_state(context: &Arc<Context>) -> Result<Arc<State
     }
 }
 
-/// Prepares the other members, submits the command, and waits until the members run the result. `listing` is a further
-/// blob that they need. `None`: another change was faster, so the caller has to start again.
+/// Prepares the other members, submits the command, and waits until the members run the result. `blobs` are further
+/// files that they need. `None`: another change was faster, so the caller has to start again.
 pub(super) async fn everywhere(
     context: &Arc<Context>,
     state: &State,
-    (file_set, listing): (&FileSet, Option<BlobHash>),
+    (file_set, blobs): (&FileSet, &[BlobHash]),
     change: Change,
 ) -> Result<Option<pb::ActivatedEverywhere>, VersionError> {
     let begun = context.clock.instant();
@@ -61,7 +61,7 @@ pub(super) async fn everywhere(
         let elapsed = context.clock.instant().saturating_duration_since(begun);
         u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)
     };
-    let prepared = members::prepare(context, state, Some(file_set), listing.as_slice()).await?;
+    let prepared = members::prepare(context, state, Some(file_set), blobs).await?;
     let prepared_ms = elapsed_ms();
     let value = match context.command(change).await {
         Ok(value) => value,

@@ -125,10 +125,10 @@ async fn try_change(
         credit: Some(credit.clone()),
         source: new.source.into(),
         paths,
-        relist: blob.map(|hash| files.relist(hash)),
+        relist: blob.map(|hash| state.relist(hash)),
     });
     let entries = compiled.entries();
-    let done = activate::everywhere(context, state, (&file_set, blob), command).await?;
+    let done = activate::everywhere(context, state, (&file_set, blob.as_slice()), command).await?;
     Ok(done.map(|done| Outcome::Activated(pb::ActivatedEverywhere { entries, ..done })))
 }
 

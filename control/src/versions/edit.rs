@@ -139,7 +139,7 @@ pub(super) async fn trimmed(
     path: &str,
     content: Bytes,
 ) -> Result<Bytes, VersionError> {
-    if !is_history(path) {
+    if !is_history(path) || context.confirmed_clock().is_none() {
         return Ok(content);
     }
     let (hooks, now) = (Arc::clone(&context.hooks), context.now());

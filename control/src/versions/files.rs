@@ -147,15 +147,6 @@ impl ActiveFiles {
             generation: self.state.versions.generation,
         }
     }
-
-    /// Returns the part of a command that replaces the listing.
-    pub(crate) fn relist(&self, after: BlobHash) -> pb::Relist {
-        pb::Relist {
-            before: self.state.versions.listing.map(BlobHash::to_bytes).unwrap_or_default(),
-            after: after.to_bytes(),
-            seen: self.state.journal.last,
-        }
-    }
 }
 
 async fn listing(context: &Arc<Context>, hash: BlobHash) -> Result<Arc<Listing>, VersionError> {

@@ -91,7 +91,8 @@ async fn fold(context: &Arc<Context>, state: Arc<State>) -> Result<(), VersionEr
     // The journal is the only durable copy of the edits until a majority has the files.
     members::prepare(context, &files.state, None, &hashes).await?;
     let generation = files.state.versions.generation;
-    let command = Change::FoldEdits(pb::FoldEdits { generation, relist: Some(files.relist(hash)) });
+    let command =
+        Change::FoldEdits(pb::FoldEdits { generation, relist: Some(files.state.relist(hash)) });
     let done = context.command_and_wait(command).await;
     done.map(drop).map_err(|error| VersionError::Unable(error.to_string()))
 }

@@ -89,6 +89,18 @@ impl Manifest {
         pb::Manifest { version: VERSION, files: files.collect() }.encode_to_vec().into()
     }
 
+    /// Describes the version with this manifest, which has the given hash.
+    pub(crate) fn version(&self, hash: BlobHash, entries: u64) -> pb::NewVersion {
+        pb::NewVersion {
+            manifest: hash.to_bytes(),
+            // At most VERSION_FILES_MAX.
+            files: u32::try_from(self.len()).unwrap_or(u32::MAX),
+            bytes: self.bytes(),
+            entries,
+            forced: false,
+        }
+    }
+
     /// Returns the hash of the file at a path.
     pub(crate) fn get(&self, path: &str) -> Option<BlobHash> {
         self.files.get(path).map(|(hash, _)| *hash)

@@ -4,6 +4,7 @@
 
 mod activate;
 pub(crate) mod active;
+pub(crate) mod backup;
 mod blobs;
 pub(crate) mod change;
 mod checks;

@@ -91,21 +91,14 @@ async fn try_push(
         }
     }
     let entries = compiled.entries();
-    let version = pb::NewVersion {
-        manifest: hash.to_bytes(),
-        // At most VERSION_FILES_MAX.
-        files: u32::try_from(manifest.len()).unwrap_or(u32::MAX),
-        bytes: manifest.bytes(),
-        entries,
-        forced: push.force,
-    };
+    let version = pb::NewVersion { forced: push.force, ..manifest.version(hash, entries) };
     let command = Change::Activate(pb::Activate {
         id: command_id(),
         expected: state.versions.generation,
         credit: Some(push.credit.clone()),
         version: Some(Which::Push(version)),
     });
-    let done = activate::everywhere(context, state, (&file_set, None), command).await?;
+    let done = activate::everywhere(context, state, (&file_set, &[]), command).await?;
     let kept = before.map(|files| differing(files, manifest)).unwrap_or_default();
     Ok(done.map(|done| Outcome::Activated(pb::ActivatedEverywhere { kept, entries, ..done })))
 }
@@ -139,8 +132,7 @@ pub(crate) async fn roll_back(
             credit: Some(credit.clone()),
             version: Some(Which::Rollback(version)),
         });
-        if let Some(done) = activate::everywhere(context, state, (&file_set, None), command).await?
-        {
+        if let Some(done) = activate::everywhere(context, state, (&file_set, &[]), command).await? {
             return Ok(Outcome::Activated(pb::ActivatedEverywhere { kept, entries, ..done }));
         }
     }

@@ -96,8 +96,12 @@ pub async fn count_bounces(
         for key in addresses {
             let before = member(draft, key);
             if !membership::count_bounces(draft, std::slice::from_ref(key), now_ms).is_empty() {
-                let changed =
-                    Changed { table: MEMBERS.to_owned(), key: key.clone(), before, after: member(draft, key) };
+                let changed = Changed {
+                    table: MEMBERS.to_owned(),
+                    key: key.clone(),
+                    before,
+                    after: member(draft, key),
+                };
                 let what = format!("suspended {key}");
                 records.push(Record { what, ..draft::record(site, BY_BOUNCES, vec![changed]) });
             }

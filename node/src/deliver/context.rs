@@ -41,6 +41,9 @@ use crate::{
     sys::load::Load,
 };
 
+/// See [`ppsw_control::Plane::confirmed_clock`].
+pub type ConfirmedClock = Arc<dyn Fn() -> Option<u64> + Send + Sync>;
+
 /// Returns the standing rules that apply now.
 pub type ActiveRulesSource = Arc<dyn Fn() -> Arc<ActiveRules> + Send + Sync>;
 
@@ -60,6 +63,7 @@ pub struct DeliveryDeps {
     pub sources: Sources,
     pub load: Arc<Load>,
     pub active_rules: ActiveRulesSource,
+    pub confirmed_clock: ConfirmedClock,
     /// Keys that sign mail.
     pub keys: Keys,
     /// Counts sessions with other mail servers.
@@ -109,7 +113,8 @@ impl DeliveryContext {
         routing: &'a dyn Routing,
     ) -> Attempted<'a> {
         let (now, name) = (self.parts.clock.now(), self.parts.name.as_str());
-        Attempted { message, routing, now, name }
+        let knows_age = (self.parts.confirmed_clock)().is_some();
+        Attempted { message, routing, now, knows_age, name }
     }
 
     /// Logs one line for each address.

@@ -46,7 +46,7 @@ mod turns;
 mod user;
 mod verbs;
 
-pub use context::{ActiveRulesSource, DeliveryDeps, Programs};
+pub use context::{ActiveRulesSource, ConfirmedClock, DeliveryDeps, Programs};
 pub(crate) use progress::totals;
 pub use schedule::Deliverer;
 pub use traits::ConfiguredRouter;

@@ -98,7 +98,13 @@ async fn reported(
     let routing = Always(result, Options::default());
     let now = UnixMs(0).plus(age);
     let plan = plan(&message, &routing, now).await;
-    let attempted = Attempted { message: &message, routing: &routing, now, name: "us.example" };
+    let attempted = Attempted {
+        message: &message,
+        routing: &routing,
+        now,
+        knows_age: true,
+        name: "us.example",
+    };
     let mut results = decided_results(&attempted, &plan);
     if let (Some(answer), Some(delivery)) = (answer, plan.deliveries.first()) {
         let (time, encryption, output) = (Duration::ZERO, <_>::default(), String::new());
@@ -204,7 +210,8 @@ fn expiry_follows_the_rules_of_the_policy() {
         sender.clone_into(&mut message.envelope.sender);
         error.clone_into(&mut message.recipients[0].last_error);
         let now = UnixMs(0);
-        Attempted { message: &message, routing: &routing, now, name: "us.example" }.expiry()
+        Attempted { message: &message, routing: &routing, now, knows_age: true, name: "us.example" }
+            .expiry()
     };
     let at = |age: Duration| Some(UnixMs(0).plus(age));
     let reply = |text: &str| format!("SMTP error from remote mail server after DATA: {text}");

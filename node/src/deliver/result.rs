@@ -89,6 +89,8 @@ pub(crate) struct Attempted<'a> {
     pub(crate) message: &'a QueuedMessage,
     pub(crate) routing: &'a dyn Routing,
     pub(crate) now: UnixMs,
+    /// Whether other nodes have confirmed the clock. If not, the message counts as new, so that it does not expire.
+    pub(crate) knows_age: bool,
     /// Host name of this node.
     pub(crate) name: &'a str,
 }
@@ -123,6 +125,11 @@ impl Attempted<'_> {
         self.now.since(self.message.envelope.received)
     }
 
+    /// The age by which the message is retried, reported as delayed, or given up.
+    fn known_age(&self) -> Duration {
+        if self.knows_age { self.age() } else { Duration::ZERO }
+    }
+
     /// Whether the message is itself a bounce, so that nobody is told of its failure.
     fn is_bounce(&self) -> bool {
         self.message.envelope.sender.is_empty()
@@ -141,7 +148,8 @@ impl Attempted<'_> {
             RecipientResult::Deferred { cause, .. } => *cause,
             _ => Cause::Other,
         };
-        let next = || self.routing.retry(address, &DeliveryError { cause, mx }).next(self.age());
+        let next =
+            || self.routing.retry(address, &DeliveryError { cause, mx }).next(self.known_age());
         let later = |wait| Verdict::Deferred { next_due: self.now.plus(wait) };
         let said = Status::of_answer;
         let (verdict, text, status) = match answer {
@@ -178,10 +186,10 @@ impl Attempted<'_> {
         };
         let text = printable(&text);
         let ignored_until = self.routing.options().ignore_bounce_errors_after;
-        if verdict == Verdict::Failed && self.is_bounce() && self.age() < ignored_until {
+        if verdict == Verdict::Failed && self.is_bounce() && self.known_age() < ignored_until {
             // Somebody may repair the table or the server that makes a bounce fail. Exim freezes
             // such a bounce until `auto_thaw`, and drops it when it is too old.
-            let left = ignored_until.saturating_sub(self.age());
+            let left = ignored_until.saturating_sub(self.known_age());
             let wait = self.routing.options().auto_thaw.min(left).max(Duration::from_secs(1));
             return Some(Judgement { verdict: later(wait), text, status });
         }
@@ -248,7 +256,7 @@ impl Attempted<'_> {
         if self.is_bounce() {
             return Vec::new();
         }
-        let warn = !self.message.warned && self.age() >= self.routing.options().delay_warning;
+        let warn = !self.message.warned && self.known_age() >= self.routing.options().delay_warning;
         let (mut failed, mut late) = (BTreeMap::new(), BTreeMap::new());
         let mut successes: BTreeMap<Kind, BTreeMap<String, Vec<ReportedAddress>>> = BTreeMap::new();
         for result in results {

@@ -139,10 +139,11 @@ pub(super) fn suspend(context: &DeliveryContext, plan: &mut Plan) {
     });
 }
 
-/// Makes mail due soon after the suspension of its destination, or the lock of its user, has ended.
-/// Never returns.
+/// Makes mail due soon after the suspension of its destination, or the lock of its user, has ended,
+/// and after a wrong clock was corrected. Never returns.
 pub(super) async fn follow_suspensions(context: &DeliveryContext) {
     let mut pending: Vec<Resumption> = Vec::new();
+    let mut clock = Some(0);
     loop {
         sleep(STANDING_POLL).await;
         let now = context.parts.clock.now();
@@ -158,6 +159,11 @@ pub(super) async fn follow_suspensions(context: &DeliveryContext) {
             context.suspended_by().extract_if(.., |rule| !suspending.contains(rule)).collect();
         context.suspended_by().extend(suspending);
         pending.extend(ended.into_iter().map(|rule| Resumption::new(Cause::Suspension(rule))));
+        let confirmed = (context.parts.confirmed_clock)();
+        if confirmed > clock {
+            clock = confirmed;
+            pending.push(Resumption::new(Cause::Clock(now.plus(RETRY_AHEAD_MAX))));
+        }
         for resumption in &mut pending {
             resumption.advance(context, now).await;
         }
@@ -165,17 +171,27 @@ pub(super) async fn follow_suspensions(context: &DeliveryContext) {
     }
 }
 
+/// An attempt that is further away than this was planned by a wrong clock. If a retry rule really waits so long, the
+/// price is one early attempt after a restart.
+const RETRY_AHEAD_MAX: Duration = Duration::from_secs(24 * 3_600);
+
 /// The reason why messages have waited.
 #[derive(Clone, Debug)]
 enum Cause {
     Lock(String),
     Suspension(u64),
+    /// A wrong clock may have planned their next attempt after this time.
+    Clock(UnixMs),
 }
 
 impl Cause {
     fn has_delayed(&self, message: &QueuedMessage) -> bool {
         match self {
             Self::Lock(user) => canonical_user(&message.envelope.origin.authenticated) == *user,
+            Self::Clock(latest) => message
+                .recipients
+                .iter()
+                .any(|attempt| attempt.is_open() && attempt.next_due > *latest),
             Self::Suspension(rule) => {
                 let mut open = message.recipients.iter().filter(|attempt| attempt.is_open());
                 open.any(|attempt| Suspension::is_by(*rule, &attempt.last_error))
@@ -184,7 +200,7 @@ impl Cause {
     }
 }
 
-/// A lock or a suspension that has ended. It is remembered for a while, because a partition may be
+/// A cause of delay that has ended. It is remembered for a while, because a partition may be
 /// between two leaders at that moment.
 struct Resumption {
     cause: Cause,
@@ -207,6 +223,8 @@ impl Resumption {
         }
         match &self.cause {
             _ if self.polls > 0 && count == 0 => {}
+            Cause::Clock(_) if count == 0 => {}
+            Cause::Clock(_) => info!(count, "retrying mail that a wrong clock has deferred"),
             Cause::Lock(user) => info!(user, count, "lock ended"),
             Cause::Suspension(rule) => info!(rule, count, "suspension ended"),
         }

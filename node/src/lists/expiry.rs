@@ -3,11 +3,11 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::{StreamExt as _, stream};
-use ppsw_control::{Verb, Wanted};
+use ppsw_control::{Plane, Verb, Wanted};
 use ppsw_policy::{Configuration, Options};
 use ppsw_spool::{
     env::{Clock, UnixMs},
-    queue::{MessageId, Partition, QueuedMessage, Spool},
+    queue::{MessageId, Partition, QueuedMessage},
 };
 use tokio::{sync::watch, time::sleep};
 
@@ -21,7 +21,7 @@ const PERIOD_MAX: Duration = Duration::from_secs(600);
 const RETURNED_AT_ONCE: usize = 16;
 
 pub(crate) struct Expiry {
-    pub(crate) spool: Spool,
+    pub(crate) plane: Plane,
     pub(crate) deliverer: Deliverer,
     pub(crate) configuration: watch::Receiver<Arc<Configuration>>,
     pub(crate) clock: Arc<dyn Clock>,
@@ -43,8 +43,8 @@ impl Expiry {
             if waited < (*shortest / 10).min(PERIOD_MAX) {
                 continue;
             }
-            for partition in self.spool.partitions() {
-                if partition.may_deliver() {
+            for partition in self.plane.spool().partitions() {
+                if partition.may_deliver() && self.plane.confirmed_clock().is_some() {
                     self.round(&partition, Arc::clone(&configuration)).await;
                 }
             }

@@ -220,6 +220,10 @@ impl Node<'_> {
                 let plane = plane.clone();
                 Arc::new(move || plane.active_rules())
             },
+            confirmed_clock: {
+                let plane = plane.clone();
+                Arc::new(move || plane.confirmed_clock())
+            },
             keys: keys.clone(),
             tls_sessions: hooks.tls_sessions.clone(),
             web: outgoing.web.clone(),
@@ -367,7 +371,7 @@ impl Node<'_> {
         };
         tasks.spawn(async move { reporter.run().await });
         let expiry = Expiry {
-            spool: self.plane.spool(),
+            plane: self.plane.clone(),
             deliverer: deliverer.clone(),
             configuration: self.configuration.clone(),
             clock: Arc::new(SystemClock),

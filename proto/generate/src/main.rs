@@ -25,6 +25,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             "ppsw.control.v1.AddDkimRequest",
             "ppsw.control.v1.OpenDkimKey",
             "ppsw.control.v1.OpenPathSecret",
+            "ppsw.control.v1.StoredSecrets",
         ])
         .out_dir(proto.join("src/generated"))
         .compile_fds(descriptors)?;

@@ -738,7 +738,7 @@ pub struct Command {
     pub version: u32,
     #[prost(
         oneof = "command::Change",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 20, 21, 22, 23, 24, 25, 40, 41, 42, 43, 60, 61, 62, 63, 80, 81, 100, 101, 102, 103, 104, 90, 91, 92, 110, 111, 112, 113"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 20, 21, 22, 23, 24, 25, 40, 41, 42, 43, 60, 61, 62, 63, 80, 81, 100, 101, 102, 103, 104, 90, 91, 92, 110, 111, 112, 113, 120, 121"
     )]
     pub change: ::core::option::Option<command::Change>,
 }
@@ -825,6 +825,11 @@ pub mod command {
         RemoveDkimKeys(super::RemoveDkimKeys),
         #[prost(message, tag = "113")]
         AddPathSecret(super::AddPathSecret),
+        /// 120 to 129: backups. From feature level 6 on.
+        #[prost(message, tag = "120")]
+        Restore(super::Restore),
+        #[prost(message, tag = "121")]
+        RecordBackup(super::RecordBackup),
     }
 }
 /// Nobody can log in as this user, whose mail waits.
@@ -1117,6 +1122,9 @@ pub struct ControlState {
     /// Absent: no majority was ever lost for good.
     #[prost(message, optional, tag = "120")]
     pub recovery: ::core::option::Option<Recovery>,
+    /// When the last backup was written. 0: never.
+    #[prost(uint64, tag = "121")]
+    pub backup_ms: u64,
 }
 /// The entries of the node that went on alone (`ppswd recover`). Other mail of the lost nodes may still be added.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2152,6 +2160,12 @@ pub struct NodeReport {
     /// There is no policy at all.
     #[prost(bool, tag = "92")]
     pub lacks_policy: bool,
+    /// How far its clock is ahead of the median of all nodes. Absent until it was measured.
+    #[prost(sint64, optional, tag = "93")]
+    pub clock_offset_ms: ::core::option::Option<i64>,
+    /// A majority has not confirmed its clock, so it must not be handed a partition.
+    #[prost(bool, tag = "94")]
+    pub clock_in_doubt: bool,
 }
 /// The disk with the log.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3726,6 +3740,91 @@ pub struct Event {
     #[prost(string, tag = "30")]
     pub host_name: ::prost::alloc::string::String,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TimeRequest {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TimeReply {
+    #[prost(uint64, tag = "1")]
+    pub now_ms: u64,
+}
+/// The content of a backup file. Every later version must read it.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BackupContent {
+    /// Format version, now 1.
+    #[prost(uint32, tag = "1")]
+    pub version: u32,
+    #[prost(string, tag = "2")]
+    pub cluster: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub created_ms: u64,
+    /// In plain text.
+    #[prost(message, optional, tag = "4")]
+    pub secrets: ::core::option::Option<StoredSecrets>,
+    #[prost(message, repeated, tag = "5")]
+    pub locks: ::prost::alloc::vec::Vec<UserLock>,
+    /// Only for information: they cannot be used with the CA of another cluster.
+    #[prost(message, repeated, tag = "6")]
+    pub credentials: ::prost::alloc::vec::Vec<Credential>,
+    /// The files of the active version, and the tables that replace some of them.
+    #[prost(message, repeated, tag = "7")]
+    pub files: ::prost::alloc::vec::Vec<BackupFile>,
+}
+/// The parts of the state that contain secrets. In a backup, their `sealed` fields are decrypted.
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct StoredSecrets {
+    #[prost(message, repeated, tag = "1")]
+    pub dkim_keys: ::prost::alloc::vec::Vec<DkimKey>,
+    #[prost(message, repeated, tag = "2")]
+    pub path_secrets: ::prost::alloc::vec::Vec<PathSecret>,
+    #[prost(message, repeated, tag = "3")]
+    pub https_domains: ::prost::alloc::vec::Vec<HttpsDomain>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupFile {
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    /// Empty in a request, which names an uploaded blob instead.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub content: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub sha256: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "4")]
+    pub bytes: u64,
+    /// Present if the table was changed without a push. Its hash and size do not count.
+    #[prost(message, optional, tag = "5")]
+    pub changed: ::core::option::Option<ChangedPath>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupRequest {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupStoredReply {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RestoreRequest {
+    #[prost(message, optional, tag = "1")]
+    pub backup: ::core::option::Option<BackupContent>,
+    /// Also if the cluster has keys or edits of its own.
+    #[prost(bool, tag = "2")]
+    pub replace: bool,
+}
+/// Replaces secrets, locks and tables at once. The result is an `Activated`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Restore {
+    /// Both are absent if the backup has no pushed version.
+    #[prost(message, optional, tag = "1")]
+    pub activate: ::core::option::Option<Activate>,
+    #[prost(message, optional, tag = "2")]
+    pub relist: ::core::option::Option<Relist>,
+    #[prost(message, optional, tag = "3")]
+    pub secrets: ::core::option::Option<StoredSecrets>,
+    #[prost(message, repeated, tag = "4")]
+    pub locks: ::prost::alloc::vec::Vec<UserLock>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordBackup {
+    #[prost(uint64, tag = "1")]
+    pub at_ms: u64,
+}
 /// The origin of a change to a users' table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -4483,6 +4582,27 @@ pub mod node_client {
                 .insert(GrpcMethod::new("ppsw.control.v1.Node", "Prepare"));
             self.inner.unary(req, path, codec).await
         }
+        /// Reads the wall clock of this node. Older nodes answer UNIMPLEMENTED.
+        pub async fn time(
+            &mut self,
+            request: impl tonic::IntoRequest<super::TimeRequest>,
+        ) -> std::result::Result<tonic::Response<super::TimeReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ppsw.control.v1.Node/Time",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("ppsw.control.v1.Node", "Time"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Answers when this node uses an edit of tables. From feature level 6 on.
         pub async fn await_edit(
             &mut self,
@@ -4889,6 +5009,11 @@ pub mod node_server {
             &self,
             request: tonic::Request<super::PrepareRequest>,
         ) -> std::result::Result<tonic::Response<super::PrepareReply>, tonic::Status>;
+        /// Reads the wall clock of this node. Older nodes answer UNIMPLEMENTED.
+        async fn time(
+            &self,
+            request: tonic::Request<super::TimeRequest>,
+        ) -> std::result::Result<tonic::Response<super::TimeReply>, tonic::Status>;
         /// Answers when this node uses an edit of tables. From feature level 6 on.
         async fn await_edit(
             &self,
@@ -5587,6 +5712,49 @@ pub mod node_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = PrepareSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ppsw.control.v1.Node/Time" => {
+                    #[allow(non_camel_case_types)]
+                    struct TimeSvc<T: Node>(pub Arc<T>);
+                    impl<T: Node> tonic::server::UnaryService<super::TimeRequest>
+                    for TimeSvc<T> {
+                        type Response = super::TimeReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::TimeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Node>::time(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = TimeSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -7312,6 +7480,78 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("ppsw.control.v1.Admin", "Diff"));
             self.inner.unary(req, path, codec).await
         }
+        /// Streams an encoded `BackupContent`, which is not encrypted yet.
+        pub async fn backup(
+            &mut self,
+            request: impl tonic::IntoRequest<super::BackupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::ExportChunk>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ppsw.control.v1.Admin/Backup",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ppsw.control.v1.Admin", "Backup"));
+            self.inner.server_streaming(req, path, codec).await
+        }
+        /// Notes that a backup has been stored.
+        pub async fn backup_stored(
+            &mut self,
+            request: impl tonic::IntoRequest<super::BackupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::BackupStoredReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ppsw.control.v1.Admin/BackupStored",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ppsw.control.v1.Admin", "BackupStored"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Loads a backup, whose files have been uploaded.
+        pub async fn restore(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RestoreRequest>,
+        ) -> std::result::Result<tonic::Response<super::ActivateReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ppsw.control.v1.Admin/Restore",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ppsw.control.v1.Admin", "Restore"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Streams the text of an active table.
         pub async fn export(
             &mut self,
@@ -7775,6 +8015,30 @@ pub mod admin_server {
             &self,
             request: tonic::Request<super::DiffRequest>,
         ) -> std::result::Result<tonic::Response<super::DiffReply>, tonic::Status>;
+        /// Server streaming response type for the Backup method.
+        type BackupStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::ExportChunk, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Streams an encoded `BackupContent`, which is not encrypted yet.
+        async fn backup(
+            &self,
+            request: tonic::Request<super::BackupRequest>,
+        ) -> std::result::Result<tonic::Response<Self::BackupStream>, tonic::Status>;
+        /// Notes that a backup has been stored.
+        async fn backup_stored(
+            &self,
+            request: tonic::Request<super::BackupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::BackupStoredReply>,
+            tonic::Status,
+        >;
+        /// Loads a backup, whose files have been uploaded.
+        async fn restore(
+            &self,
+            request: tonic::Request<super::RestoreRequest>,
+        ) -> std::result::Result<tonic::Response<super::ActivateReply>, tonic::Status>;
         /// Server streaming response type for the Export method.
         type ExportStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::ExportChunk, tonic::Status>,
@@ -9834,6 +10098,138 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DiffSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ppsw.control.v1.Admin/Backup" => {
+                    #[allow(non_camel_case_types)]
+                    struct BackupSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::ServerStreamingService<super::BackupRequest>
+                    for BackupSvc<T> {
+                        type Response = super::ExportChunk;
+                        type ResponseStream = T::BackupStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::BackupRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::backup(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = BackupSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ppsw.control.v1.Admin/BackupStored" => {
+                    #[allow(non_camel_case_types)]
+                    struct BackupStoredSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::BackupRequest>
+                    for BackupStoredSvc<T> {
+                        type Response = super::BackupStoredReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::BackupRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::backup_stored(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = BackupStoredSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ppsw.control.v1.Admin/Restore" => {
+                    #[allow(non_camel_case_types)]
+                    struct RestoreSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::RestoreRequest>
+                    for RestoreSvc<T> {
+                        type Response = super::ActivateReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RestoreRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::restore(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RestoreSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

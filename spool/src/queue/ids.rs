@@ -11,6 +11,10 @@ const NUMBER_BITS: u32 = 20;
 /// Next bits of the counter: a random number for each start. The whole counter stays below 62^6.
 const START_BITS: u32 = 15;
 
+/// Ids are not continued if they are more seconds than this ahead of the clock. The clock was wrong then, and searches of
+/// the mail log rely on the time in an id.
+const AHEAD_MAX: u64 = 3_600;
+
 /// Creates the ids of one node. All partitions share it, because an id does not name its partition.
 ///
 /// A node that starts does not know all ids that it has created: its log may lack entries that the
@@ -28,6 +32,8 @@ pub(super) struct Ids {
 struct Last {
     /// Second and number of the last new id.
     own: (u64, u64),
+    /// How often ids have gone back with the clock. Each time counts as a new start, so that no id is repeated.
+    returns: u64,
     /// The first second after all ids of earlier starts that were seen in a log.
     floor: u64,
 }
@@ -46,10 +52,18 @@ impl Ids {
     /// Returns a new id, or `None` if the node's number is too large for ids.
     ///
     /// It is greater than all earlier ids of this process, and than those of earlier starts that
-    /// were seen in a log. If the clock jumps back, the last second continues with higher counters.
+    /// were seen in a log. If the clock jumps back by less than an hour, the last second continues with
+    /// higher counters.
     pub(super) fn next(&self, now: UnixMs) -> Option<MessageId> {
         let node = self.node?;
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let latest = (now.0 / 1000).saturating_add(AHEAD_MAX);
+        if last.floor > latest {
+            last.floor = 0;
+        }
+        if last.own.0 > latest {
+            (last.own, last.returns) = ((0, 0), last.returns + 1);
+        }
         let second = (now.0 / 1000).max(last.floor);
         let (before, number) = last.own;
         last.own = if second > before {
@@ -60,13 +74,20 @@ impl Ids {
             (before + 1, 0)
         };
         let (second, number) = last.own;
-        Some(MessageId { second, counter: self.start << NUMBER_BITS | number, node })
+        Some(MessageId { second, counter: self.start(&last) << NUMBER_BITS | number, node })
+    }
+
+    fn start(&self, last: &Last) -> u64 {
+        (self.start + last.returns) & ((1 << START_BITS) - 1)
     }
 
     /// Notes an id that was found in a log.
     pub(super) fn seen(&self, id: MessageId) {
-        if Some(id.node) == self.node && id.counter >> NUMBER_BITS != self.start {
-            let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        if Some(id.node) != self.node {
+            return;
+        }
+        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        if id.counter >> NUMBER_BITS != self.start(&last) {
             last.floor = last.floor.max(id.second.saturating_add(1));
         }
     }
@@ -92,6 +113,18 @@ mod tests {
         restarted.seen(stepped_back);
         restarted.seen(MessageId { second: 900, counter: 0, node: 8 });
         assert!(restarted.next(UnixMs(50_000)).unwrap() > stepped_back);
+        assert_eq!(restarted.next(UnixMs(200_000)).unwrap().second, 200);
+    }
+
+    #[test]
+    fn ids_follow_a_corrected_clock() {
+        let (ids, year) = (Ids::of_start(7, 5), UnixMs(365 * 86_400_000));
+        let first = ids.next(UnixMs(100_000)).unwrap();
+        let wrong = ids.next(year).unwrap();
+        let corrected = ids.next(UnixMs(100_000)).unwrap();
+        assert!(corrected.second == 100 && corrected != first);
+        let restarted = Ids::of_start(7, 4);
+        restarted.seen(wrong);
         assert_eq!(restarted.next(UnixMs(200_000)).unwrap().second, 200);
     }
 

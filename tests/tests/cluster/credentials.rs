@@ -1,9 +1,8 @@
 //! Credentials of operators, certificates of the cluster, and certificates that mail clients see.
 
 use std::{
-    fs::{self, File},
+    fs,
     net::{SocketAddr, TcpListener},
-    os::unix::fs::FileExt,
     path::{Path, PathBuf},
     process::{Command, Output, Stdio},
     sync::atomic::{AtomicBool, Ordering},
@@ -21,6 +20,8 @@ use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
+
+use super::clocks::Clock;
 
 fn said(output: &Output) -> String {
     String::from_utf8_lossy(&[output.stdout.as_slice(), &output.stderr].concat()).into_owned()
@@ -143,39 +144,6 @@ fn credentials_are_created_used_and_revoked() {
     assert_eq!(code, Some(0), "{text}");
     let (code, text) = run(&cluster, &admin, &["status"]);
     assert!(code == Some(1) && text.contains("was revoked"), "{text}");
-}
-
-/// A wall clock that the test can change while programs run.
-struct Clock {
-    dir: TempDir,
-}
-
-impl Clock {
-    fn new() -> Self {
-        let clock = Self { dir: tempfile::tempdir().unwrap() };
-        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/../chaos/shim/clock.c");
-        let mut compiler = Command::new("cc");
-        compiler.args(["-std=gnu11", "-O1", "-shared", "-fPIC", "-o"]).arg(clock.path("clock.so"));
-        let output = compiler.args([source, "-ldl", "-lpthread"]).output().unwrap();
-        assert!(output.status.success(), "{}", said(&output));
-        fs::write(clock.path("offset"), 0_i64.to_ne_bytes()).unwrap();
-        clock
-    }
-
-    fn path(&self, name: &str) -> PathBuf {
-        self.dir.path().join(name)
-    }
-
-    fn environment(&self) -> [(&'static str, PathBuf); 2] {
-        [("LD_PRELOAD", self.path("clock.so")), ("PPSW_CLOCK_OFFSET", self.path("offset"))]
-    }
-
-    fn set(&self, ahead: Duration) {
-        // Write in place, because the file is mapped.
-        let file = File::options().write(true).open(self.path("offset")).unwrap();
-        let offset = i64::try_from(ahead.as_nanos()).unwrap();
-        file.write_all_at(&offset.to_ne_bytes(), 0).unwrap();
-    }
 }
 
 #[test]

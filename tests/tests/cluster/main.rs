@@ -8,6 +8,8 @@
     reason = "a test fails by panicking"
 )]
 
+mod backup;
+mod clocks;
 mod cost;
 mod credentials;
 mod damage;

@@ -173,6 +173,7 @@ impl Setting {
             connector: Arc::new(TcpConnector::default()),
             sources,
             load: Arc::new(Load::new(load)),
+            confirmed_clock: Arc::new(|| Some(0)),
             active_rules: Arc::new(move || Arc::clone(&given.lock().unwrap())),
             keys: Keys::default(),
             forward: Arc::clone(&forwarded) as _,

@@ -16,6 +16,7 @@ use ppsw_policy::{
     dns::Dns,
     route::{self, MessageContext, Verified},
 };
+use ppsw_proto::control as pb;
 use tokio::{
     sync::watch,
     time::{sleep, timeout},

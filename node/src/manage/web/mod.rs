@@ -58,7 +58,9 @@ impl Pages {
     pub(crate) fn upkeep(&self, plane: Plane) -> impl Future<Output = ()> + use<> {
         let site = self.site.clone();
         async move {
-            let mut job = OnLeader::every(UPKEEP, || plane.leads_control());
+            let mut job = OnLeader::every(UPKEEP, || {
+                plane.leads_control() && plane.confirmed_clock().is_some()
+            });
             loop {
                 job.turn().await;
                 let site = site.clone();

@@ -66,6 +66,8 @@ pub(crate) const CASES: &[Case] = &[
     ("user-list", queue::user_list),
     ("user-unlock", queue::user_unlock),
     ("dkim-add", credentials::dkim_add),
+    ("backup", credentials::backup),
+    ("restore", credentials::restore),
     ("dkim-list", credentials::dkim_list),
     ("dkim-rotate", credentials::dkim_rotate),
     ("dkim-remove", credentials::dkim_remove),

@@ -96,6 +96,27 @@ pub(crate) fn dkim_remove(stage: &mut Stage) {
     assert_eq!(removed.as_array().unwrap().len(), 2, "{removed}");
 }
 
+pub(crate) fn backup(stage: &mut Stage) {
+    // The node that is asked may be too old to know the call.
+    if stage.is_mixed() {
+        return;
+    }
+    let (file, passphrase) = (stage.path("backup"), stage.file("passphrase", "open sesame\n"));
+    let backup = ["backup", file.to_str().unwrap(), "--passphrase-file", &passphrase];
+    stage.human(0, &backup, &["._domainkey.", "was written"]);
+    stage.json(0, &backup, &["cluster", "created", "pushed_files", "dkim_keys"]);
+}
+
+pub(crate) fn restore(stage: &mut Stage) {
+    if stage.is_mixed() {
+        return;
+    }
+    let (file, passphrase) = (stage.path("backup"), stage.file("passphrase", "open sesame\n"));
+    let restore = ["restore", file.to_str().unwrap(), "--passphrase-file", &passphrase];
+    stage.human(1, &restore, &["this one has DKIM keys", "--replace"]);
+    stage.json(0, &[&restore[..], &["--dry-run"]].concat(), &["changed_tables", "credentials"]);
+}
+
 pub(crate) fn rotate_secret(stage: &mut Stage) {
     if stage.lacks_features() {
         return;

@@ -106,6 +106,13 @@ pub(crate) const TRIALS: &[Trial] = {
         trial("dkim rotate", "example.org", Administrator, NO_MAJORITY),
         trial("dkim remove", "example.org", Administrator, Fails(1, "has no such key")),
         trial("secrets rotate", "", Administrator, NO_MAJORITY),
+        trial("backup", "{new-backup} --passphrase-file {passphrase}", Administrator, NO_MAJORITY),
+        trial(
+            "restore",
+            "{backup} --passphrase-file {passphrase} --replace",
+            Administrator,
+            UNPREPARED,
+        ),
         trial("clients list", "", Viewer, Shows("client network")),
         trial("clients forget", "192.0.2.7", Operator, Shows("192.0.2.0/24 has no reputation")),
         trial("domains list", "", Viewer, Shows("botolph.cam.ac.uk")),
@@ -189,7 +196,12 @@ pub(crate) fn prepare(stage: &mut Stage) {
     stage.cluster.ctl_json(&["tables", "set", "nocallout", &few, "--force"]);
     let few = stage.file("few-aliases", "one: a@example.org\ntwo: b@example.org\n");
     stage.cluster.ctl_json(&["domains", "set", "lists.cam.ac.uk", "--aliases", &few]);
+    let backup = stage.path("backup").display().to_string();
+    stage.cluster.ctl_json(&["backup", &backup, "--passphrase-file", &password]);
     for (name, value) in [
+        ("new-backup", format!("{backup}.new")),
+        ("backup", backup),
+        ("passphrase", password),
         ("id", id),
         ("rule", rule),
         ("token", token),

@@ -1,0 +1,170 @@
+//! Encryption with a passphrase in the format of age (c2sp.org/age), so that a backup can be opened without ppswitch.
+//!
+//! The `age` crate would add 75 crates to the build, for kinds of keys and translations that we do not use. A test
+//! compares this with the `age` program.
+
+use base64::{Engine as _, prelude::BASE64_STANDARD_NO_PAD as BASE64};
+use ring::{
+    aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey},
+    hkdf, hmac,
+    rand::{SecureRandom as _, SystemRandom},
+};
+use zeroize::Zeroizing;
+
+const FIRST_LINE: &str = "age-encryption.org/v1";
+
+/// The work factor of scrypt as a power of two: 256 MiB and about a second, as in age itself.
+pub(super) const WORK: u8 = 18;
+
+/// Highest work factor that is read. It needs 4 GiB.
+const WORK_MAX: u8 = 22;
+
+const CHUNK_BYTES: usize = 64 << 10;
+const TAG_BYTES: usize = 16;
+
+/// The size of the salt, of the key of a file, and of the nonce of its payload.
+const RANDOM_BYTES: usize = 16;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum CryptError {
+    #[error("expected a file that `ppswctl backup` has written")]
+    Format,
+    #[error("the passphrase is wrong, or the beginning of the file is damaged")]
+    Passphrase,
+    #[error("the file is damaged or incomplete")]
+    Damaged,
+    #[error("the system has no random bytes")]
+    Random,
+}
+
+pub(super) fn encrypt(passphrase: &str, work: u8, plain: &[u8]) -> Result<Vec<u8>, CryptError> {
+    let (salt, file_key, nonce) = (random()?, Zeroizing::new(random()?), random()?);
+    let mut wrapped = Vec::new();
+    seal(&wrapping_key(passphrase, &salt, work)?, [0; NONCE_LEN], &*file_key, &mut wrapped)?;
+    let (salt, wrapped) = (BASE64.encode(salt), BASE64.encode(wrapped));
+    let header = format!("{FIRST_LINE}\n-> scrypt {salt} {work}\n{wrapped}\n---");
+    let mac = BASE64.encode(hmac::sign(&header_key(&*file_key)?, header.as_bytes()));
+    let mut file = [format!("{header} {mac}\n").as_bytes(), &nonce].concat();
+    let key = payload_key(&*file_key, &nonce)?;
+    let count = plain.len().div_ceil(CHUNK_BYTES).max(1);
+    for number in 0..count {
+        let chunk = &plain[number * CHUNK_BYTES..plain.len().min((number + 1) * CHUNK_BYTES)];
+        seal(&key, chunk_nonce(number, count), chunk, &mut file)?;
+    }
+    Ok(file)
+}
+
+pub(super) fn decrypt(passphrase: &str, file: &[u8]) -> Result<Vec<u8>, CryptError> {
+    let parts: Vec<&[u8]> = file.splitn(5, |byte| *byte == b'\n').collect();
+    let [first, stanza, wrapped, mac, payload] = parts[..] else { return Err(CryptError::Format) };
+    let decode = |text: Option<&[u8]>| BASE64.decode(text?).ok();
+    let arguments = stanza.strip_prefix(b"-> scrypt ").and_then(|it| str::from_utf8(it).ok());
+    let (salt, work) = arguments.and_then(|it| it.split_once(' ')).ok_or(CryptError::Format)?;
+    let work = work.parse().ok().filter(|work| *work <= WORK_MAX && first == FIRST_LINE.as_bytes());
+    let fields = (
+        work,
+        decode(Some(salt.as_bytes())),
+        decode(Some(wrapped)),
+        decode(mac.strip_prefix(b"--- ")),
+    );
+    let (Some(work), Some(salt), Some(wrapped_key), Some(mac)) = fields else {
+        return Err(CryptError::Format);
+    };
+    let mut file_key = Zeroizing::new(Vec::new());
+    open(&wrapping_key(passphrase, &salt, work)?, [0; NONCE_LEN], &wrapped_key, &mut file_key)
+        .map_err(|_| CryptError::Passphrase)?;
+    let header = [first, stanza, wrapped, b"---"].join(&b'\n');
+    hmac::verify(&header_key(&file_key)?, &header, &mac).map_err(|_| CryptError::Damaged)?;
+    let (nonce, chunks) = payload.split_at_checked(RANDOM_BYTES).ok_or(CryptError::Damaged)?;
+    let (key, chunks) = (payload_key(&file_key, nonce)?, chunks.chunks(CHUNK_BYTES + TAG_BYTES));
+    let (count, mut plain) = (chunks.len(), Vec::with_capacity(payload.len()));
+    for (number, chunk) in chunks.enumerate() {
+        open(&key, chunk_nonce(number, count), chunk, &mut plain)?;
+    }
+    if count == 0 { Err(CryptError::Damaged) } else { Ok(plain) }
+}
+
+fn random() -> Result<[u8; RANDOM_BYTES], CryptError> {
+    let mut bytes = [0; RANDOM_BYTES];
+    SystemRandom::new().fill(&mut bytes).map(|()| bytes).map_err(|_| CryptError::Random)
+}
+
+fn wrapping_key(passphrase: &str, salt: &[u8], work: u8) -> Result<LessSafeKey, CryptError> {
+    let salt = [format!("{FIRST_LINE}/scrypt").as_bytes(), salt].concat();
+    let parameters = scrypt::Params::new(work, 8, 1).map_err(|_| CryptError::Format)?;
+    let mut key = Zeroizing::new([0; 32]);
+    scrypt::scrypt(passphrase.as_bytes(), &salt, &parameters, &mut *key)
+        .map_err(|_| CryptError::Format)?;
+    UnboundKey::new(&CHACHA20_POLY1305, &*key).map(LessSafeKey::new).map_err(|_| CryptError::Format)
+}
+
+fn header_key(file_key: &[u8]) -> Result<hmac::Key, CryptError> {
+    let secret = hkdf::Salt::new(hkdf::HKDF_SHA256, b"").extract(file_key);
+    Ok(secret.expand(&[b"header"], hmac::HMAC_SHA256).map_err(|_| CryptError::Format)?.into())
+}
+
+fn payload_key(file_key: &[u8], nonce: &[u8]) -> Result<LessSafeKey, CryptError> {
+    let secret = hkdf::Salt::new(hkdf::HKDF_SHA256, nonce).extract(file_key);
+    let key = secret.expand(&[b"payload"], &CHACHA20_POLY1305).map_err(|_| CryptError::Format)?;
+    Ok(LessSafeKey::new(key.into()))
+}
+
+/// The last byte marks the last chunk, so that a truncated file is noticed.
+fn chunk_nonce(number: usize, count: usize) -> [u8; NONCE_LEN] {
+    let mut nonce = [0; NONCE_LEN];
+    nonce[3..11].copy_from_slice(&(number as u64).to_be_bytes());
+    nonce[11] = u8::from(number + 1 == count);
+    nonce
+}
+
+/// Appends the encrypted form of a chunk.
+fn seal(
+    key: &LessSafeKey,
+    nonce: [u8; NONCE_LEN],
+    plain: &[u8],
+    to: &mut Vec<u8>,
+) -> Result<(), CryptError> {
+    let (begin, nonce) = (to.len(), Nonce::assume_unique_for_key(nonce));
+    to.extend_from_slice(plain);
+    let tag = key.seal_in_place_separate_tag(nonce, Aad::empty(), &mut to[begin..]);
+    to.extend_from_slice(tag.map_err(|_| CryptError::Format)?.as_ref());
+    Ok(())
+}
+
+/// Appends the decrypted form of a chunk.
+fn open(
+    key: &LessSafeKey,
+    nonce: [u8; NONCE_LEN],
+    sealed: &[u8],
+    to: &mut Vec<u8>,
+) -> Result<(), CryptError> {
+    let (begin, nonce) = (to.len(), Nonce::assume_unique_for_key(nonce));
+    to.extend_from_slice(sealed);
+    let plain = key.open_in_place(nonce, Aad::empty(), &mut to[begin..]);
+    let length = plain.map_err(|_| CryptError::Damaged)?.len();
+    to.truncate(begin + length);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_damage_is_noticed() {
+        for length in [0, 1, CHUNK_BYTES, 2 * CHUNK_BYTES + 1] {
+            let plain = vec![7; length];
+            let file = encrypt("secret", 2, &plain).unwrap();
+            assert_eq!(decrypt("secret", &file), Ok(plain));
+            assert_eq!(decrypt("Secret", &file), Err(CryptError::Passphrase));
+            // Also at the end of a chunk.
+            let ends = (0..170).chain(file.len().saturating_sub(20)..file.len());
+            for at in ends.filter(|at| *at < file.len()) {
+                let mut changed = file.clone();
+                changed[at] ^= 1;
+                assert!(decrypt("secret", &file[..at]).is_err(), "cut at {at} of {length}");
+                assert!(decrypt("secret", &changed).is_err(), "changed at {at} of {length}");
+            }
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! The knowledge that a node has about its wall clock.
+
+use std::time::Instant;
+
+use ppsw_spool::env::{Clock, UnixMs};
+
+use super::Context;
+use crate::{state::clocks::Verdict, sync::MutexExt as _};
+
+/// The wall clock has jumped if it departs from the monotonic one by more milliseconds than this.
+const JUMP_MS: u64 = 5_000;
+
+/// The last comparison with the clocks of the other members.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ClockCheck {
+    /// Both clocks at the time of the comparison.
+    pub(crate) at: Option<(UnixMs, Instant)>,
+    pub(crate) verdict: Verdict,
+    pub(crate) offset_ms: Option<i64>,
+    /// Counts how often the clock was confirmed after a doubt.
+    pub(crate) epoch: u64,
+}
+
+impl ClockCheck {
+    pub(crate) fn has_jumped(&self, clock: &dyn Clock) -> bool {
+        self.at.is_some_and(|(wall, instant)| {
+            let expected = wall.plus(clock.instant().saturating_duration_since(instant));
+            expected.0.abs_diff(clock.now().0) > JUMP_MS
+        })
+    }
+}
+
+impl Context {
+    /// Returns a number if a majority has confirmed the wall clock, and it has not jumped since. The number grows
+    /// with each confirmation after a doubt.
+    pub(crate) fn confirmed_clock(&self) -> Option<u64> {
+        let check = *self.clock_check.locked();
+        (check.verdict == Verdict::Confirmed && !check.has_jumped(&*self.clock))
+            .then_some(check.epoch)
+    }
+
+    /// Explains the difference if a majority has another time.
+    pub(crate) fn wrong_clock(&self) -> Option<String> {
+        let check = *self.clock_check.locked();
+        let side = if check.offset_ms? > 0 { "ahead of" } else { "behind" };
+        (check.verdict == Verdict::Wrong)
+            .then(|| format!("the clock of this node is more than a minute {side} the others"))
+    }
+}

@@ -1,0 +1,209 @@
+//! Reads everything but the queue from one state of the cluster, and loads it into another cluster with one command.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use bytes::Bytes;
+use futures::{Stream, StreamExt as _, stream};
+use ppsw_proto::control::{self as pb, activate::Version as Which, command::Change};
+use ppsw_spool::limits::ENTRY_BYTES_MAX;
+use prost::Message;
+
+use super::{
+    Outcome, Review, VersionError,
+    activate::{self, TRIES, command_id, prepare_here, up_to_date_state},
+    files::{self, ActiveFiles},
+    listing::Listing,
+    manifest::Manifest,
+};
+use crate::{
+    context::Context,
+    limits,
+    secrets::vault::Purpose,
+    state::{BACKUP_LEVEL, BlobHash, FileSet, State, is_table_path},
+};
+
+/// Returns the parts of an encoded backup. Protocol Buffers merge messages that follow each other, so each file is read
+/// only when the parts before it have been sent.
+pub(crate) async fn backup(
+    context: Arc<Context>,
+) -> Result<impl Stream<Item = Result<Bytes, VersionError>> + use<>, VersionError> {
+    let state = up_to_date_state(&context).await?;
+    let vault = context.vault().map_err(VersionError::refused)?;
+    let decrypt =
+        |purpose: Purpose<'_>, sealed: &[u8]| Ok(vault.decrypt(purpose, sealed)?.to_vec());
+    let head = pb::BackupContent {
+        version: limits::BACKUP_VERSION,
+        cluster: state.cluster.clone(),
+        created_ms: context.now().0,
+        secrets: Some(convert(state.stored_secrets(), decrypt)?),
+        locks: state.locks.to_proto(),
+        credentials: state.credentials.values().filter(|it| it.revoked_ms == 0).cloned().collect(),
+        files: Vec::new(),
+    };
+    let mut wanted = Vec::new();
+    if state.versions.any() {
+        let active = Arc::new(ActiveFiles::of(&context, state).await?);
+        let mut changed = active.listing.0.clone();
+        for (path, credit) in active.edited() {
+            changed.insert(path.to_owned(), active.describe((path, b"", 0), credit));
+        }
+        let pushed = active.manifest.paths().map(|path| (path.to_owned(), None));
+        let changed = changed.into_iter().map(|(path, table)| (path, Some(table)));
+        wanted.extend(pushed.chain(changed).map(|file| (Arc::clone(&active), file)));
+    }
+    let files = stream::iter(wanted)
+        .then(move |(active, (path, changed))| file(Arc::clone(&context), active, path, changed));
+    Ok(stream::iter([Ok(head.encode_to_vec().into())]).chain(files))
+}
+
+async fn file(
+    context: Arc<Context>,
+    active: Arc<ActiveFiles>,
+    path: String,
+    changed: Option<pb::ChangedPath>,
+) -> Result<Bytes, VersionError> {
+    let content = match active.manifest.get(&path).filter(|_| changed.is_none()) {
+        Some(hash) => files::read(&context, hash).await?,
+        None => active.read(&context, &path).await?.unwrap_or_default(),
+    };
+    let files = vec![pb::BackupFile { path, content, changed, ..pb::BackupFile::default() }];
+    Ok(pb::BackupContent { files, ..pb::BackupContent::default() }.encode_to_vec().into())
+}
+
+/// Decrypts or encrypts each secret.
+fn convert(
+    mut secrets: pb::StoredSecrets,
+    convert: impl Fn(Purpose<'_>, &[u8]) -> Result<Vec<u8>, String>,
+) -> Result<pb::StoredSecrets, VersionError> {
+    let convert = |purpose: Purpose<'_>, secret: &mut Bytes| {
+        convert(purpose, secret).map(|new| *secret = new.into()).map_err(VersionError::refused)
+    };
+    for pb::DkimKey { domain, selector, sealed_key, .. } in &mut secrets.dkim_keys {
+        convert(Purpose::DkimKey { domain, selector }, sealed_key)?;
+    }
+    for secret in &mut secrets.path_secrets {
+        convert(Purpose::PathSecret(secret.number), &mut secret.sealed)?;
+    }
+    for domain in &mut secrets.https_domains {
+        convert(Purpose::Password(&domain.domain), &mut domain.sealed_password)?;
+    }
+    Ok(secrets)
+}
+
+/// Loads a backup whose files are on this node.
+pub(crate) async fn restore(
+    context: &Arc<Context>,
+    by: String,
+    request: pb::RestoreRequest,
+) -> Result<Outcome, VersionError> {
+    let backup = request.backup.unwrap_or_default();
+    if backup.version != limits::BACKUP_VERSION {
+        let (found, known) = (backup.version, limits::BACKUP_VERSION);
+        let why =
+            format!("the backup has format {found}, this node reads {known}: use a newer ppswd");
+        return Err(VersionError::refused(why));
+    }
+    let reason = format!("restored from a backup of the cluster {}", backup.cluster);
+    let credit = pb::Credit { by, author: String::new(), reason, at_ms: context.now().0 };
+    let vault = context.vault().map_err(VersionError::refused)?;
+    let encrypt = |purpose: Purpose<'_>, plain: &[u8]| vault.encrypt(purpose, plain);
+    let secrets = Some(convert(backup.secrets.unwrap_or_default(), encrypt)?);
+    let command = pb::Restore { secrets, locks: backup.locks, ..pb::Restore::default() };
+    // The rest of the command has a few hundred bytes.
+    if command.encoded_len() > ENTRY_BYTES_MAX - 4096 {
+        let why = format!("expected at most {ENTRY_BYTES_MAX} bytes of keys and fetched domains");
+        return Err(VersionError::refused(why));
+    }
+    let _one_at_a_time = context.store.coordinating.lock().await;
+    for _ in 0..TRIES {
+        let state = up_to_date_state(context).await?;
+        state.require_level(BACKUP_LEVEL).map_err(VersionError::refused)?;
+        if !request.replace {
+            check_unused(context, &state).await?;
+        }
+        if backup.files.is_empty() {
+            let done = context.command_and_wait(Change::Restore(command)).await;
+            done.map_err(|error| VersionError::Unable(error.to_string()))?;
+            return Ok(activate::unchanged(&state));
+        }
+        let done = try_restore(context, &state, &backup.files, &credit, command.clone()).await?;
+        if let Some(done) = done {
+            return Ok(Outcome::Activated(done));
+        }
+    }
+    Err(activate::gave_up())
+}
+
+/// Refuses a cluster that has something which a restore would destroy.
+async fn check_unused(context: &Arc<Context>, state: &Arc<State>) -> Result<(), VersionError> {
+    let mut tables = 0;
+    if state.versions.any() {
+        tables = ActiveFiles::of(context, Arc::clone(state)).await?.separate().len();
+    }
+    let own = [
+        ("DKIM keys", state.dkim_keys.len()),
+        // Each cluster makes its first secret by itself.
+        ("rotated SRS secrets", state.path_secrets.len().saturating_sub(1)),
+        ("fetched domains", state.https_domains.len()),
+        ("locked users", state.locks.all(context.now()).count()),
+        ("tables that were changed without a push", tables),
+    ];
+    let own = own.iter().filter(|(_, count)| *count > 0);
+    let own: Vec<String> = own.map(|(kind, count)| format!("{kind} ({count})")).collect();
+    if own.is_empty() {
+        return Ok(());
+    }
+    Err(VersionError::refused(format!(
+        "expected a new cluster, but this one has {}. To replace them with those of the backup, add --replace",
+        own.join(", ")
+    )))
+}
+
+async fn try_restore(
+    context: &Arc<Context>,
+    state: &State,
+    saved: &[pb::BackupFile],
+    credit: &pb::Credit,
+    command: pb::Restore,
+) -> Result<Option<pb::ActivatedEverywhere>, VersionError> {
+    let (mut pushed, mut changed) = (Vec::new(), BTreeMap::new());
+    let generation = state.versions.generation + 1;
+    for file in saved {
+        let (path, sha256, bytes) = (file.path.clone(), file.sha256.clone(), file.bytes);
+        match file.changed.clone() {
+            None => pushed.push(pb::FileRef { path, sha256, bytes }),
+            Some(table) if is_table_path(&path) && BlobHash::from_bytes(&sha256).is_some() => {
+                let table = pb::ChangedPath { path, sha256, bytes, generation, ..table };
+                changed.insert(table.path.clone(), table);
+            }
+            Some(_) => return Err(VersionError::refused(format!("{path:?} is not a table"))),
+        }
+    }
+    let manifest =
+        Manifest::new(pushed).map_err(|lines| VersionError::Refused { lines, forcible: false })?;
+    let (encoded, mut listing) = (manifest.encode(), Listing(changed));
+    let file_set = FileSet { manifest: BlobHash::of(&encoded), changes: listing.hashes() };
+    files::store(context, vec![encoded]).await?;
+    // These files have been active, so they get the checks of a rollback.
+    let compiled = prepare_here(context, &file_set, Review::Stored).await?;
+    listing.0.values_mut().for_each(|table| table.entries = compiled.entries_of(&table.path));
+    let encoded = listing.encode();
+    let listing = BlobHash::of(&encoded);
+    files::store(context, vec![encoded]).await?;
+    let entries = compiled.entries();
+    let command = Change::Restore(pb::Restore {
+        activate: Some(pb::Activate {
+            id: command_id(),
+            expected: state.versions.generation,
+            credit: Some(credit.clone()),
+            version: Some(Which::Push(manifest.version(file_set.manifest, entries))),
+        }),
+        relist: Some(state.relist(listing)),
+        ..command
+    });
+    // Pushed files that a changed table hides are not compiled, but a reset needs them.
+    let hidden = file_set.changes.keys().filter_map(|path| manifest.get(path));
+    let blobs: Vec<BlobHash> = hidden.chain([listing]).collect();
+    let done = activate::everywhere(context, state, (&file_set, &blobs), command).await?;
+    Ok(done.map(|done| pb::ActivatedEverywhere { entries, ..done }))
+}
