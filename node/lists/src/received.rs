@@ -26,8 +26,9 @@ pub struct Received {
     pub name: String,
     pub subject: String,
     pub automatic: Automatic,
-    /// The button of a mail program has sent it, to unsubscribe. Apple Mail marks that as an auto-reply.
-    pub is_unsubscribe_button: bool,
+    /// It has the form of the message that a mail program sends to unsubscribe. Apple Mail marks that
+    /// as an auto-reply.
+    pub asks_to_leave: bool,
     /// A filter considers it to be spam.
     pub is_spam: bool,
     /// Lists that it has been through.
@@ -66,9 +67,8 @@ impl Received {
             original_authors: authors(&original),
             name: one_line(name),
             automatic: Automatic::of(header, &subject),
-            is_unsubscribe_button: is("X-Apple-Unsubscribe", &|text| {
-                text.eq_ignore_ascii_case("true")
-            }) || subject.eq_ignore_ascii_case("unsubscribe"),
+            asks_to_leave: is("X-Apple-Unsubscribe", &|text| text.eq_ignore_ascii_case("true"))
+                || subject.eq_ignore_ascii_case("unsubscribe"),
             subject,
             is_spam: is("X-Spam", &|text| text.eq_ignore_ascii_case("yes"))
                 || is("X-Spam-Flag", &|text| text.eq_ignore_ascii_case("yes")),

@@ -102,6 +102,9 @@ pub fn judge(
     if message.is_spam {
         return Verdict::Moderate("it looks like spam".to_owned());
     }
+    if message.asks_to_leave {
+        return Verdict::Moderate("it looks like a request to unsubscribe".to_owned());
+    }
     if message.automatic == Automatic::Generated && settings.holds_automatic {
         return Verdict::Moderate("a program has written it".to_owned());
     }
@@ -200,6 +203,8 @@ mod tests {
         assert!(
             matches!(judge("a@x.example", large), Verdict::Refuse(why) if why.contains("1 KiB"))
         );
+        let leaving = Received::read(b"From: a@x.example\r\nSubject: Unsubscribe\r\n\r\n");
+        assert!(matches!(judge("a@x.example", leaving), Verdict::Moderate(_)));
         let spam = Received { is_spam: true, ..message };
         assert!(matches!(judge("a@x.example", spam), Verdict::Moderate(_)));
     }

@@ -115,9 +115,8 @@ impl Job<'_> {
 
     /// Asks the sender to confirm a subscription change.
     pub(super) async fn join_or_leave(&mut self, joins: bool) -> Result<RecipientResult, String> {
-        let is_button = !joins
-            && self.received.is_unsubscribe_button
-            && !self.message.envelope.sender.is_empty();
+        let is_button =
+            !joins && self.received.asks_to_leave && !self.message.envelope.sender.is_empty();
         if self.is_automatic() && !is_button {
             return Ok(discarded(AUTOMATIC));
         }

@@ -87,7 +87,7 @@ pub enum SettingError {
     UnknownKey,
     #[error("expected one of {}, but found {found:?}", expected.join(", "))]
     UnknownWord { expected: Vec<&'static str>, found: String },
-    #[error("expected a number of KiB from 1 to {SIZE_KIB_MAX}, but found {0:?}")]
+    #[error("expected 1 to {SIZE_KIB_MAX} KiB, but found {0:?}")]
     Size(String),
     #[error("expected at most {max} {unit}, but found {found}; shorten the text")]
     TooLong { max: usize, found: usize, unit: &'static str },

@@ -94,14 +94,14 @@ impl AddressResolver<'_> {
             }
             Precondition::ListApproved(wanted) => {
                 let is_approved = match view.context.kind {
-                    Some(SenderKind::ListPost) => true,
+                    // Approval is for one list. The managers of another can make any address a member.
+                    Some(SenderKind::ListPost) => !view.address.has_changed_local_part(),
                     // A stranger can choose the recipient of a bounce.
                     Some(SenderKind::Notice) => false,
                     // An external list program hands its posts back by SMTP.
                     _ => self.routes.definitions.is_for_programs(view.context.personality),
                 };
-                // Approval is for one list. The managers of another can make any address a member.
-                (is_approved && !view.address.has_changed_local_part()) == *wanted
+                is_approved == *wanted
             }
             Precondition::Fraction(of) => {
                 view.context.id.is_some_and(|id| super::resolver::sample(id, *of))

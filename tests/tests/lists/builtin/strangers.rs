@@ -74,7 +74,12 @@ fn typo_is_refused(cluster: &Cluster) {
 }
 
 fn post_of_another_list_is_not_approved(cluster: &Cluster) {
-    send(cluster, 1, "carl@strict.example.org", &at("open", ""), "smuggled", "Hello.");
+    send_with(
+        cluster,
+        AUTHOR,
+        &at("open", ""),
+        "From: <carl@strict.example.org>\r\nSubject: smuggled",
+    );
     // Nothing changes this post, but without a signature it would still fail DMARC.
     let copy = arrived(cluster, "ben@example.org", "smuggled").content;
     assert!(field(&copy, "From").unwrap().ends_with("<open@lists.cam.ac.uk>"));
@@ -121,7 +126,10 @@ fn only_people_confirm_and_approve(cluster: &Cluster) {
     let apple =
         format!("From: {dora}\r\nAuto-Submitted: auto-replied\r\nX-Apple-Unsubscribe: true");
     send_with(cluster, dora, &at(LONG, "-unsubscribe"), &apple);
-    arrived(cluster, dora, "Confirm: unsubscribe");
+    // It comes from a relay host, so the list asks no question.
+    wait_for("the end of the subscription", PATIENCE, || {
+        (!has(cluster, "members", dora)).then_some(())
+    });
 }
 
 fn only_failures_are_bounces(cluster: &Cluster) {
