@@ -258,7 +258,7 @@ fn is_surname(piece: &[Token<'_>], next: &[Token<'_>]) -> bool {
 
 /// Whether a word is a bullet, a number, a label such as `To:`, or joins two addresses.
 fn is_filler(word: &str) -> bool {
-    let is_mark = |c: char| !c.is_alphanumeric();
+    let is_mark = |c: char| c.is_ascii_punctuation() || "•·–—".contains(c);
     let is_number = word
         .strip_suffix('.')
         .is_some_and(|number| number.bytes().all(|byte| byte.is_ascii_digit()));

@@ -128,6 +128,8 @@ fn aliases_are_read_from_all_usual_texts() {
         "desk: a@x.example\ngate: c@x.example\nDesk: b@x.example, a@x.example\n",
         "d.example anything\ndesk@d.example a@x.example, b@x.example\ngate@D.example\tc@x.example\n",
         "desk\ta@x.example\tb@x.example\ngate\tc@x.example\n",
+        " desk ,a@x.example,b@x.example\n gate ,c@x.example\n",
+        "\"desk\"\t\"a@x.example, b@x.example\"\n\"gate\"\t\"c@x.example\"\n",
         "desk,a@x.example,b@x.example\ngate,c@x.example\n",
         "desk;a@x.example b@x.example\ngate;c@x.example\n",
         "Report,\n,\nalias,target\ndesk,a@x.example\ndesk,b@x.example\ngate,c@x.example\n",
@@ -161,6 +163,7 @@ fn headings_decide_about_notes_and_last_days() {
 #[test]
 fn rows_of_aliases_that_are_not_used_are_reported() {
     for (file, cause) in [
+        ("c@x.example,gate\ndesk,a@x.example\n", "add a heading"),
         ("gate,c.x.example\ndesk,a@x.example\n", "add the @"),
         ("gate@other.example c@x.example\ndesk: a@x.example\n", "not in the domain"),
         ("@d.example c@x.example\ndesk: a@x.example\n", "catch all"),
@@ -193,6 +196,8 @@ fn tables_of_operators_stay_as_they_are() {
     let file = "# name, email\nida\njo@ucs # Kim, Jo\n\"a b\"@x.example\n# away: al@x.example\n";
     let table = people(file.as_bytes(), Author::Operator).unwrap();
     assert_eq!((table.text().as_str(), table.report.total()), (file, 0));
+    let table = aliases(b"front desk,a@x.example", DOMAIN, Author::Operator).unwrap();
+    assert_eq!(remarks(&table), [(1, Outcome::Used)]);
     let table = people(b"Email\nKim, Jo <jo@x.example>\n", Author::Operator).unwrap();
     assert_eq!(table.text(), "jo@x.example  # Kim, Jo\n");
     let table = people(b"ida, jo@x.example\n", Author::Operator).unwrap();

@@ -88,6 +88,11 @@ impl<'a> Collector<'a> {
     }
 
     pub(super) fn add(&mut self, new: Alias) {
+        if new.line.is_none() && (!new.name.is_ascii() || new.name.ends_with('.')) {
+            let text =
+                format!("{} has unusual characters; check that it is right", quoted(&new.name));
+            self.report.add(new.row, Outcome::Used, text);
+        }
         let place = *self.places.entry(new.name.to_lowercase()).or_insert(self.all.len());
         let Some(first) = self.all.get_mut(place) else { return self.all.push(new) };
         let again = format!("{} is already in row {}", quoted(&new.name), first.row);

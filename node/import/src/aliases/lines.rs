@@ -12,8 +12,15 @@ use crate::{
 /// Returns the separator of cells if a text without a heading is a spreadsheet. The character after the alias shows it.
 pub(super) fn separator(text: &str) -> Option<char> {
     let has_addresses = text.contains('@');
-    let lines =
-        text.lines().filter(|line| !line.starts_with(' ')).map(|line| without_comment(line).0);
+    // An indented line that begins with an address may continue an entry.
+    let continues = |line: &str| {
+        line.starts_with([' ', '\t'])
+            && line
+                .split_whitespace()
+                .next()
+                .is_some_and(|word| word.ends_with(',') && word.contains('@'))
+    };
+    let lines = text.lines().filter(|line| !continues(line)).map(|line| without_comment(line).0);
     let lines = lines
         .filter(|line| !line.is_empty() && line.contains('@') == has_addresses)
         .take(HEAD_ROWS);
@@ -27,7 +34,7 @@ fn mark(line: &str) -> Option<char> {
     let rest = line.trim_start_matches(|c: char| c != ' ' && c != ':' && !SEPARATORS.contains(&c));
     let after_blanks = rest.trim_start_matches(' ');
     match after_blanks.chars().next()? {
-        '\t' => after_blanks.trim().contains('\t').then_some('\t'),
+        '\t' => (line.starts_with('"') || after_blanks.trim().contains('\t')).then_some('\t'),
         '|' if rest.len() > after_blanks.len() && !after_blanks.starts_with("| ") => Some(':'),
         mark if SEPARATORS.contains(&mark) => Some(mark),
         _ => Some(':'),
@@ -54,7 +61,7 @@ pub(super) fn read(text: &str, author: Author, aliases: &mut Collector<'_>) {
             whole.push_str(without_comment(next).0);
         }
         let unchanged = (whole.len() == content.len()).then_some(line.trim());
-        if let Err(faults) = entry(row, (&whole, comment), unchanged, aliases) {
+        if let Err(faults) = entry((row, author), (&whole, comment), unchanged, aliases) {
             aliases.refuse(row, faults);
         }
     }
@@ -62,7 +69,7 @@ pub(super) fn read(text: &str, author: Author, aliases: &mut Collector<'_>) {
 
 /// Adds an entry. `line` is its text in the file, unless that has several lines.
 fn entry(
-    row: usize,
+    (row, author): (usize, Author),
     (content, comment): (&str, &str),
     line: Option<&str>,
     aliases: &mut Collector<'_>,
@@ -98,6 +105,18 @@ fn entry(
         let comment = if comment.is_empty() { String::new() } else { format!("  # {comment}") };
         alias.line = alias.line.or_else(|| Some(format!("{}{rest}{comment}", alias.name)));
     } else if let Some(items) = table_items(value) {
+        // Without a colon, the line may as well be a title, or a row whose first cell has a blank.
+        if author == Author::Operator
+            && !rest.contains(':')
+            && let Some(user) = items.iter().find(|item| !item.contains('@'))
+        {
+            let text = format!(
+                "{} is taken for an alias of the user {}; if that is right, put a colon after it",
+                quoted(key),
+                quoted(user)
+            );
+            aliases.report.add(row, Outcome::Used, text);
+        }
         alias.targets = items;
     } else {
         (alias.targets, alias.line) = (targets(value)?, None);

@@ -174,6 +174,14 @@ fn without_heading(rows: &[Row], aliases: &mut Collector<'_>) {
             continue;
         }
         titles.end(&mut aliases.report);
+        if row.cell(left).contains('@')
+            && let Err(why) = aliases.name(row.cell(left))
+        {
+            let hint =
+                "if the aliases are not in the first column, add a heading such as targets, alias";
+            aliases.refuse(row.number, vec![why, hint.to_owned()]);
+            continue;
+        }
         let mut cells = Cells { alias: row.cell(left), ..Cells::default() };
         for (column, cell) in row.filled().filter(|(column, _)| *column > left) {
             let is_first = cells.targets.is_empty();

@@ -24,11 +24,11 @@ impl Record<'_> {
 /// Whether a text is Sympa's `member.dump`: paragraphs with a line `key value` for each attribute.
 pub(super) fn is_sympa(text: &str) -> bool {
     let is_attribute = |line: &str| {
-        let key = line.split(' ').next().unwrap_or_default();
+        let key = line.split_whitespace().next().unwrap_or_default();
         key.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_') || line.starts_with('#')
     };
     let first = || text.lines().map(str::trim).filter(|line| !line.is_empty()).take(12);
-    first().any(|line| line.starts_with("email ") && line.contains('@'))
+    first().any(|line| line.split_whitespace().next() == Some("email") && line.contains('@'))
         && first().all(is_attribute)
 }
 
@@ -39,7 +39,7 @@ pub(super) fn sympa(text: &str, people: &mut Collector) {
             record.take().into_iter().for_each(|record| record.add_to(people));
         } else if !line.starts_with('#') {
             let record = record.get_or_insert_with(|| Record { row, ..Record::default() });
-            match line.split_once(' ').unwrap_or((line, "")) {
+            match line.split_once(char::is_whitespace).unwrap_or((line, "")) {
                 ("email", address) => record.addresses.push(address),
                 ("gecos", name) => record.name = name,
                 ("reception", "nomail") | ("suspend", "1") => {
