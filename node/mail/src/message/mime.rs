@@ -1,12 +1,15 @@
 //! Finds the parts of a message while it arrives: their types, the names of attached files, and where
 //! their bodies are.
 //!
-//! This is the only reader of MIME structure, for the policy, lists and bounces. It builds no tree, does
-//! not recurse, and looks at each line once, so time is linear and memory is constant.
+//! This is the only reader of MIME structure, for the policy, lists and bounces. It builds no tree,
+//! recurses only into a few levels of encoded messages, and looks at each line once on each of these
+//! levels, so time is linear.
 
 use super::{
+    file_names::{self, NAMES_MAX},
     reader::{fields, name_and_value},
-    values::{MediaType, PARAMETERS_BYTES_MAX, decoded},
+    transfer::{Encoding, LineDecoder},
+    values::{MediaType, PARAMETERS_BYTES_MAX},
 };
 
 /// Real messages have a few dozen parts, and digests some hundred.
@@ -25,10 +28,16 @@ const HEADER_BYTES_MAX: usize = 64 * 1024;
 /// programs that use longer ones.
 const BOUNDARY_BYTES_MAX: usize = 250;
 
-/// Longest name of a file that is kept.
-const NAME_CHARS_MAX: usize = 255;
+/// Encoded messages within each other.
+const ENCODED_DEPTH_MAX: usize = 3;
 
-/// A part that is no multipart.
+/// Bytes that are kept of a line of a body, which may name a uuencoded file.
+const LINE_BYTES_MAX: usize = 1_000;
+
+/// The fault of a part with more than [`NAMES_MAX`] names.
+const MANY_NAMES: &str = "a part with too many file names";
+
+/// A part of a message.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Part {
     /// Such as `text/plain`, in lower case.
@@ -53,31 +62,13 @@ pub(super) struct Body {
     pub(super) is_enclosed: bool,
 }
 
-/// The value of `Content-Transfer-Encoding`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Encoding {
-    #[default]
-    Identity,
-    Base64,
-    QuotedPrintable,
-    Unknown,
-}
-
-impl Encoding {
-    fn read(value: &[u8]) -> Self {
-        match &*decoded(value).to_ascii_lowercase() {
-            "" | "7bit" | "8bit" | "binary" => Self::Identity,
-            "base64" => Self::Base64,
-            "quoted-printable" => Self::QuotedPrintable,
-            _ => Self::Unknown,
-        }
-    }
-}
-
 /// The parts of a message.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Parts {
+    /// The parts that contain no others.
     pub list: Vec<Part>,
+    /// The multiparts and attached messages. They can have names, too.
+    pub containers: Vec<Part>,
     /// Why there may be more parts than the list has. Mail programs may find files where a filter sees
     /// none.
     pub fault: Option<&'static str>,
@@ -90,6 +81,10 @@ struct Level {
     depth: usize,
     /// One of them is a message.
     is_enclosed: bool,
+    /// Number of those messages that are encoded.
+    encoded_depth: usize,
+    /// The innermost is a digest, whose parts are messages by default (RFC 2046 §5.1.5).
+    is_digest: bool,
 }
 
 /// Reads a message in pieces. Memory holds the header of one part.
@@ -112,6 +107,18 @@ pub struct MimeScan {
     headers: usize,
     /// There are too many parts, so the rest is not read.
     is_full: bool,
+    /// The current part is a text that is not encoded, in which mail programs find uuencoded files.
+    is_text: bool,
+    /// Set while the current part is an encoded message. Its scan has the parts in the meantime.
+    encoded: Option<Box<(LineDecoder, Self)>>,
+}
+
+/// The MIME fields of a part.
+struct Fields {
+    kind: MediaType,
+    is_attachment: bool,
+    encoding: Encoding,
+    names: Vec<String>,
 }
 
 impl MimeScan {
@@ -125,16 +132,13 @@ impl MimeScan {
 
     /// Takes the next bytes of the body.
     pub fn add(&mut self, mut bytes: &[u8]) {
-        // Nothing can follow outside of all multiparts.
-        while !bytes.is_empty()
-            && !self.is_full
-            && (!self.boundaries.is_empty() || self.header.is_some())
-        {
+        while !bytes.is_empty() && self.expects_more() {
             let end = memchr::memchr(b'\n', bytes).map_or(bytes.len(), |end| end + 1);
             let (line, rest) = bytes.split_at(end);
             bytes = rest;
             self.offset += line.len();
-            let max = if self.header.is_some() { HEADER_BYTES_MAX + 1 } else { BOUNDARY_BYTES_MAX };
+            let needs_all = self.header.is_some() || self.encoded.is_some();
+            let max = if needs_all { HEADER_BYTES_MAX + 1 } else { LINE_BYTES_MAX };
             let kept = &line[..line.len().min(max.saturating_sub(self.line.len()))];
             if !line.ends_with(b"\n") {
                 self.line.extend_from_slice(kept);
@@ -154,12 +158,32 @@ impl MimeScan {
     /// Returns the parts after the end of the message.
     #[must_use]
     pub fn finish(mut self) -> Parts {
+        self.end();
+        self.parts
+    }
+
+    /// Whether further lines can add to the parts.
+    fn expects_more(&self) -> bool {
+        let is_open = self.header.is_some() || self.encoded.is_some() || self.is_text;
+        !self.is_full && (is_open || !self.boundaries.is_empty())
+    }
+
+    fn end(&mut self) {
         let line = std::mem::take(&mut self.line);
         self.take(&line);
+        self.end_part();
+    }
+
+    fn end_part(&mut self) {
         if let Some(header) = self.header.take() {
             self.begin(&header);
         }
-        self.parts
+        if let Some(encoded) = self.encoded.take() {
+            let (_, mut inner) = *encoded;
+            inner.end();
+            (self.parts, self.headers, self.is_full) = (inner.parts, inner.headers, inner.is_full);
+        }
+        self.is_text = false;
     }
 
     /// Takes a line, perhaps cut.
@@ -167,7 +191,7 @@ impl MimeScan {
         if line.starts_with(b"--") && self.boundary(line.trim_ascii_end()) {
             return;
         }
-        let Some(header) = &mut self.header else { return };
+        let Some(header) = &mut self.header else { return self.take_body(line) };
         if !line.trim_ascii().is_empty() {
             if header.len() + line.len() > HEADER_BYTES_MAX {
                 self.parts.fault.get_or_insert("a part with a very long header");
@@ -180,6 +204,22 @@ impl MimeScan {
         self.begin(&header);
     }
 
+    fn take_body(&mut self, line: &[u8]) {
+        if let Some((decoder, inner)) = self.encoded.as_deref_mut() {
+            match decoder.decode(line).filter(|_| line.len() <= HEADER_BYTES_MAX) {
+                Some(bytes) => inner.add(&bytes),
+                None => {
+                    inner.parts.fault.get_or_insert("an attached message that cannot be decoded");
+                }
+            }
+        } else if self.is_text
+            && let Some(part) = self.parts.list.last_mut()
+            && !add_names(&mut part.names, file_names::in_text(line))
+        {
+            self.parts.fault.get_or_insert(MANY_NAMES);
+        }
+    }
+
     /// Whether a line begins or ends a part. A boundary also ends all multiparts inside its own.
     fn boundary(&mut self, line: &[u8]) -> bool {
         let found = self.boundaries.iter().rposition(|(boundary, _)| {
@@ -187,9 +227,7 @@ impl MimeScan {
             rest.is_some_and(|rest| rest.is_empty() || rest == b"--")
         });
         let Some(at) = found else { return false };
-        if let Some(header) = self.header.take() {
-            self.begin(&header);
-        }
+        self.end_part();
         if let Some(part) = self.parts.list.last_mut() {
             part.body.end.get_or_insert(self.line_start);
         }
@@ -209,24 +247,29 @@ impl MimeScan {
             self.is_full = true;
             return;
         }
-        let (kind, disposition, encoding) = self.read(header);
+        let Fields { kind, is_attachment, encoding, names } = self.read(header);
+        let body = Body {
+            start: self.offset,
+            end: None,
+            encoding,
+            charset: kind.parameter("charset").map(str::to_owned),
+            is_attachment,
+            is_enclosed: self.level.is_enclosed,
+        };
+        let part = Part { content_type: format!("{}/{}", kind.main, kind.sub), names, body };
         let is_message =
             kind.main == "message" && matches!(&*kind.sub, "rfc822" | "global" | "news");
         if kind.main != "multipart" && !is_message {
-            let body = Body {
-                start: self.offset,
-                end: None,
-                encoding,
-                charset: kind.parameter("charset").map(str::to_owned),
-                is_attachment: disposition.main == "attachment",
-                is_enclosed: self.level.is_enclosed,
-            };
-            let content_type = format!("{}/{}", kind.main, kind.sub);
-            self.parts.list.push(Part { content_type, names: names(&kind, &disposition), body });
-            return;
+            self.is_text = part.content_type == "text/plain" && encoding == Encoding::Identity;
+            return self.parts.list.push(part);
         }
-        // A header or a body that is encoded could contain anything (RFC 2045 §6.4 forbids it).
-        if encoding != Encoding::Identity {
+        self.parts.containers.push(part);
+        let is_decoded = is_message
+            && matches!(encoding, Encoding::Base64 | Encoding::QuotedPrintable)
+            && self.level.encoded_depth < ENCODED_DEPTH_MAX;
+        // RFC 2045 §6.4 forbids an encoding here, so programs disagree about the content. RFC 6532
+        // §3.7 makes one exception.
+        if encoding != Encoding::Identity && !(is_decoded && kind.sub == "global") {
             self.parts.fault.get_or_insert("an encoded multipart or message");
         }
         if self.level.depth >= DEPTH_MAX {
@@ -234,8 +277,20 @@ impl MimeScan {
             return;
         }
         self.level.depth += 1;
+        self.level.is_digest = !is_message && kind.sub == "digest";
+        self.level.is_enclosed |= is_message;
+        if is_decoded {
+            let inner = Self {
+                parts: std::mem::take(&mut self.parts),
+                level: Level { encoded_depth: self.level.encoded_depth + 1, ..self.level },
+                header: Some(Vec::new()),
+                headers: self.headers,
+                ..Self::default()
+            };
+            self.encoded = Some(Box::new((LineDecoder::new(encoding), inner)));
+            return;
+        }
         if is_message {
-            self.level.is_enclosed = true;
             self.header = Some(Vec::new());
             return;
         }
@@ -247,9 +302,10 @@ impl MimeScan {
         self.boundaries.push((boundary.trim_end().as_bytes().to_vec(), self.level));
     }
 
-    /// Returns the type, disposition and encoding of a part. Of repeated fields, the last one counts.
-    fn read(&mut self, header: &[u8]) -> (MediaType, MediaType, Encoding) {
+    /// Reads the header of a part. Of repeated fields, the last one counts, but all give names.
+    fn read(&mut self, header: &[u8]) -> Fields {
         let (mut kind, mut disposition, mut encoding) = (None, None, None);
+        let mut names = Vec::new();
         for field in fields(header) {
             let Some((name, value)) = name_and_value(field.bytes) else { continue };
             let is = |wanted: &str| name.trim_ascii().eq_ignore_ascii_case(wanted.as_bytes());
@@ -259,112 +315,41 @@ impl MimeScan {
                 }
             } else if is("Content-Disposition") {
                 disposition = Some(value);
-            } else if is("Content-Transfer-Encoding") {
-                encoding = Some(value);
+            } else {
+                encoding = is("Content-Transfer-Encoding").then_some(value).or(encoding);
+                continue;
+            }
+            if value.len() > PARAMETERS_BYTES_MAX {
+                self.parts.fault.get_or_insert("a part with a very long header");
+            }
+            if !add_names(&mut names, file_names::in_parameters(value)) {
+                self.parts.fault.get_or_insert(MANY_NAMES);
             }
         }
-        if [kind, disposition].iter().flatten().any(|value| value.len() > PARAMETERS_BYTES_MAX) {
-            self.parts.fault.get_or_insert("a part with a very long header");
-        }
+        let default = self.level.is_digest.then_some(b"message/rfc822".as_slice());
         let disposition = disposition.and_then(MediaType::read).unwrap_or_default();
-        (MediaType::or_plain(kind), disposition, encoding.map(Encoding::read).unwrap_or_default())
+        Fields {
+            kind: MediaType::or_plain(kind.or(default)),
+            is_attachment: disposition.main == "attachment",
+            encoding: encoding.map(Encoding::read).unwrap_or_default(),
+            names,
+        }
     }
 }
 
-/// Returns the names that the fields of a part give to its file.
-fn names(kind: &MediaType, disposition: &MediaType) -> Vec<String> {
-    let mut names = Vec::new();
-    for name in [disposition.parameter("filename"), kind.parameter("name")].into_iter().flatten() {
-        let name: String = decoded(name.as_bytes()).to_lowercase();
-        let name: String = name.trim().chars().take(NAME_CHARS_MAX).collect();
-        if !name.is_empty() && !names.contains(&name) {
+/// Adds the names that are new. Returns false if there are too many.
+fn add_names(names: &mut Vec<String>, found: Vec<String>) -> bool {
+    for name in found {
+        if !names.contains(&name) {
+            if names.len() >= NAMES_MAX {
+                return false;
+            }
             names.push(name);
         }
     }
-    names
+    true
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Returns the parts of a message that arrives in pieces of this size.
-    fn parts(text: &str, chunk: usize) -> Parts {
-        let (header, body) = text.split_once("\n\n").unwrap();
-        let mut scan = MimeScan::new(format!("{header}\n").as_bytes());
-        body.as_bytes().chunks(chunk).for_each(|chunk| scan.add(chunk));
-        scan.finish()
-    }
-
-    fn summary(parts: &Parts) -> String {
-        let one = |part: &Part| format!("{} {}", part.content_type, part.names.join(","));
-        let all = parts.list.iter().map(|part| one(part).trim().to_owned());
-        all.collect::<Vec<_>>().join("; ")
-    }
-
-    const NESTED: &str = "Content-Type: multipart/mixed; boundary=\"out er\"\n\n\
-        preamble\n--out er\nContent-Type: multipart/alternative;\n boundary=out\n\n\
-        --out\n\ntext\n--out \nContent-Type: text/html\n\n<--out>\n--outside\n--out--\nepilogue\n\
-        --out er\nContent-Type: message/rfc822\n\nSubject: inner\n\
-        Content-Type: application/octet-stream; name=\"a.txt\"\n\
-        Content-Disposition: attachment; filename*=utf-8''%C3%9Cbung.EXE\n\ntext\n\
-        --out er\nContent-Type: image/png; name=\"=?utf-8?Q?b=C3=A4r.png?=\"\n\n--out er--\n--out er\n\n";
-
-    #[test]
-    fn parts_and_files_are_found_whatever_the_pieces() {
-        let expected = "text/plain; text/html; application/octet-stream übung.exe,a.txt; \
-                        image/png bär.png";
-        for chunk in [1, 2, 7, 1_000] {
-            for text in
-                [NESTED.to_owned(), NESTED.replace('\n', "\r\n").replacen("\r\n\r\n", "\n\n", 1)]
-            {
-                let parts = parts(&text, chunk);
-                assert_eq!(summary(&parts), expected, "{chunk}");
-                assert_eq!(parts.fault, None);
-            }
-        }
-        assert_eq!(summary(&parts("Subject: x\n\n--a\n", 1)), "text/plain");
-    }
-
-    #[test]
-    fn hidden_parts_are_a_fault() {
-        let multipart =
-            |boundary: &str| format!("Content-Type: multipart/mixed; boundary={boundary}\n");
-        let deep: String =
-            (0..1_000).map(|n| format!("{}\n--{n}\n", multipart(&n.to_string()))).collect();
-        let many = format!("{}\n{}", multipart("a"), "--a\n\nx\n".repeat(5_000));
-        let long = format!("{}\n--a\nX: {}\n\n", multipart("a"), "x".repeat(100_000));
-        let hollow = format!("{}\n--a\n{}\n", multipart("a"), multipart("b")).repeat(6_000);
-        let padded =
-            format!("Content-Disposition: inline; x={}; filename=a.exe\n\n", "x".repeat(9_000));
-        for (text, fault) in [
-            (deep.as_str(), "more than 100 levels of parts"),
-            (&many, "more than 1,000 parts"),
-            (&hollow, "more than 1,000 parts"),
-            (&padded, "a part with a very long header"),
-            (&long, "a part with a very long header"),
-            ("Content-Type: multipart/mixed\n\n--a\n", "a multipart without a usable boundary"),
-            ("Content-Type: text/plain\nContent-Type: text/html\n\n", "a part with two types"),
-            (
-                "Content-Type: message/rfc822\nContent-Transfer-Encoding: base64\n\n",
-                "an encoded multipart or message",
-            ),
-        ] {
-            let parts = parts(text, 1_000);
-            assert_eq!(parts.fault, Some(fault), "{parts:?}");
-            assert!(parts.list.len() <= PARTS_MAX);
-        }
-    }
-
-    proptest::proptest! {
-        #[test]
-        fn anything_can_arrive(text in "(--a|--|a|\n|\r\n|Content-Type: |multipart/x; boundary=a|message/rfc822|;|=){0,60}") {
-            let header = b"Content-Type: multipart/mixed; boundary=a\r\n";
-            let mut whole = MimeScan::new(header);
-            whole.add(text.as_bytes());
-            let mut split = MimeScan::new(header);
-            text.as_bytes().chunks(3).for_each(|chunk| split.add(chunk));
-            proptest::prop_assert_eq!(whole.finish(), split.finish());
-        }
-    }
-}
+#[path = "mime_tests.rs"]
+mod tests;

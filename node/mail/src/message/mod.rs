@@ -7,6 +7,7 @@ mod builder;
 mod clean;
 pub mod date;
 mod edit;
+mod file_names;
 mod fixups;
 mod fold;
 mod header;
@@ -15,6 +16,7 @@ mod reader;
 mod received;
 mod status;
 mod text;
+mod transfer;
 mod values;
 mod xtext;
 

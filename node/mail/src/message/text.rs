@@ -7,7 +7,10 @@ use mail_parser::decoders::{
     quoted_printable::quoted_printable_decode,
 };
 
-use super::mime::{Encoding, MimeScan, Part};
+use super::{
+    mime::{MimeScan, Part},
+    transfer::Encoding,
+};
 
 /// Bytes of a part that are decoded. HTML can begin with long style sheets.
 const PART_BYTES_MAX: usize = 256 * 1024;

@@ -45,6 +45,11 @@ impl MediaType {
         self.parameters.iter().find(|(found, _)| found == name).map(|(_, value)| value.as_str())
     }
 
+    /// Returns all parameters, including repeated ones.
+    pub(super) fn parameters(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.parameters.iter().map(|(name, value)| (name.as_str(), value.as_str()))
+    }
+
     pub(super) fn or_plain(value: Option<&[u8]>) -> Self {
         let plain = || Self { main: "text".into(), sub: "plain".into(), parameters: Vec::new() };
         value.and_then(Self::read).unwrap_or_else(plain)

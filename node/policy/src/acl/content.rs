@@ -92,7 +92,7 @@ pub(super) fn regex(
 /// Returns the first file or type that matches, for people.
 pub(crate) fn attachment(parts: &Parts, globs: &[Glob]) -> Option<String> {
     let matches = |text: &str| globs.iter().any(|glob| glob.matches(text));
-    parts.list.iter().find_map(|part| {
+    parts.list.iter().chain(&parts.containers).find_map(|part| {
         let name = part.names.iter().find(|name| matches(name));
         name.or_else(|| Some(&part.content_type).filter(|kind| matches(kind))).cloned()
     })

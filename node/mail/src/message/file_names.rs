@@ -1,0 +1,86 @@
+//! The names under which mail programs may show or save a part. Programs disagree about which of
+//! several names counts, so all are collected.
+
+use super::values::{MediaType, PARAMETERS_BYTES_MAX, decoded};
+
+/// Names that are kept for one part. Real mail has at most four.
+pub(super) const NAMES_MAX: usize = 32;
+
+/// Returns the names in a value of `Content-Type` or `Content-Disposition`.
+pub(super) fn in_parameters(value: &[u8]) -> Vec<String> {
+    // The parser would append the sections of a continued name (RFC 2231 §3) to a plain name in the
+    // same field, so the sections get a parameter of their own: `filenam_*0`.
+    let mut value = value[..value.len().min(PARAMETERS_BYTES_MAX)].to_vec();
+    for at in 0..value.len() {
+        if let Some([word @ .., b'*', b'0'..=b'9']) = value.get_mut(at..at + 6)
+            && word.eq_ignore_ascii_case(b"name")
+        {
+            word[3] = b'_';
+        }
+    }
+    // Without a first word, the parser would ignore the parameters.
+    if value.starts_with(b";") {
+        value.insert(0, b'x');
+    }
+    let field = MediaType::read(&value).unwrap_or_default();
+    let is_name = |key: &str| matches!(key, "filename" | "name" | "filenam_" | "nam_");
+    let names = field.parameters().filter(|(key, _)| is_name(key));
+    names.flat_map(|(_, name)| forms(&decoded(name.as_bytes()))).collect()
+}
+
+/// Returns the names of a uuencoded file that begins with this line, such as `begin 644 a.exe`.
+pub(super) fn in_text(line: &[u8]) -> Vec<String> {
+    let Some(rest) = line.strip_prefix(b"begin ") else { return Vec::new() };
+    let digits = rest.iter().take_while(|byte| matches!(byte, b'0'..=b'7')).count();
+    match rest[digits..].strip_prefix(b" ") {
+        Some(name) if (3..=4).contains(&digits) => forms(&String::from_utf8_lossy(name)),
+        _ => Vec::new(),
+    }
+}
+
+/// Returns a name in lower case, as it is written and as a file would be called. Programs in C stop
+/// at a NUL, and Windows drops dots and spaces at the end.
+fn forms(name: &str) -> Vec<String> {
+    let name = name.trim().to_lowercase();
+    let saved = name.split('\0').next().unwrap_or_default().trim_end_matches(['.', ' ']);
+    [name.as_str(), saved].into_iter().filter(|form| !form.is_empty()).map(str::to_owned).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_form_of_a_name_is_found() {
+        let long = format!("filename={}a.exe", "x".repeat(5_000));
+        for parameters in [
+            "filename=\"A.EXE\"",
+            "name=a.exe",
+            "filename=\"a.txt\"; filename*=utf-8''a.exe",
+            "filename*=utf-8''a.txt; filename=a.exe",
+            "filename=a.txt; filename=a.exe",
+            "filename=a.txt; FILENAME*1=xe; filename*0=a.e",
+            "filename*=utf-8''a.txt; filename*0*=utf-8''a.%65; filename*1=xe",
+            "filename=\"a.exe. .\"",
+            "filename*=utf-8''a.exe%00.txt",
+            &long,
+        ] {
+            for kind in ["attachment", ""] {
+                let names = in_parameters(format!("{kind}; {parameters}").as_bytes());
+                assert!(
+                    names.iter().any(|name| name.ends_with("a.exe")),
+                    "{parameters}: {names:?}"
+                );
+            }
+        }
+        assert!(in_parameters(b"attachment; size=1; x=\"name=a.exe\"").is_empty());
+    }
+
+    #[test]
+    fn uuencoded_files_have_names() {
+        assert_eq!(in_text(b"begin 644 My File.EXE\r\n")[0], "my file.exe");
+        for line in ["begin with a.exe", "begin 1 a.exe", "begin 644", "> begin 644 a.exe"] {
+            assert!(in_text(line.as_bytes()).is_empty(), "{line}");
+        }
+    }
+}
