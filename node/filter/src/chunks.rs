@@ -7,18 +7,17 @@ use tokio::sync::mpsc;
 
 use crate::failure::Failure;
 
-/// A message up to this size is kept until the filter has answered. So it occupies no connection
-/// while it arrives, and another server can check it if the first one fails. Most messages are
-/// smaller.
+/// A message up to this size is kept until the filter has answered. So another server can check it
+/// if the first one fails. Most messages are smaller.
 const KEPT_BYTES_MAX: usize = 256 * 1024;
 
-/// Chunks on their way to a filter that is slower than the client.
+/// Chunks on their way to a filter that is slower than the spool.
 const CHUNKS_WAITING_MAX: usize = 4;
 
 /// Sends a message to a filter; `None` marks its end.
 pub(crate) type Sender = mpsc::Sender<Option<Bytes>>;
 
-/// A message that is arriving. Reading can start again from the beginning while it is short.
+/// A message that is being read. Reading can start again from the beginning while it is short.
 #[derive(Debug)]
 pub(crate) struct Chunks {
     /// The fields, without the empty line after them.
@@ -103,7 +102,7 @@ impl Chunks {
         };
         self.size = self.size.saturating_add(chunk.len() as u64);
         if self.size > self.size_max {
-            return Err(Failure::TooLarge(format!("it has more than {} bytes", self.size_max)));
+            return Err(Failure::larger_than(self.size_max));
         }
         self.waiting_bytes += chunk.len();
         self.waiting.push_back(chunk);

@@ -86,9 +86,4 @@ impl Connection {
         }
         Ok(bytes)
     }
-
-    /// Whether an idle connection can be used again. The server sends no unsolicited data.
-    pub(crate) async fn is_quiet(&mut self) -> bool {
-        timeout(Duration::ZERO, self.socket.fill_buf()).await.is_err()
-    }
 }

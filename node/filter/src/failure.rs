@@ -5,6 +5,8 @@ use std::io;
 use ppsw_mail::smtp::codes::{Codes, Enhanced};
 use ppsw_policy::{Edit, Fallback, Filter, FilterResult, Protocol, Verdict};
 
+use crate::Facts;
+
 /// A failure of this system (RFC 3463 §3.4).
 const SYSTEM_LATER: Enhanced = Enhanced::new("4.3.0");
 
@@ -42,6 +44,21 @@ impl Failure {
     pub(crate) fn answer(found: &[u8]) -> Self {
         let shown = &found[..found.len().min(80)];
         Self::Answer(format!("{:?}", String::from_utf8_lossy(shown)))
+    }
+
+    pub(crate) fn larger_than(size_max: u64) -> Self {
+        Self::TooLarge(format!("it has more than {size_max} bytes"))
+    }
+
+    pub(crate) fn unreadable(why: String) -> Self {
+        Self::Skipped(format!("cannot read the message: {why}"))
+    }
+
+    /// Logs the failure, unless it is expected or has been logged before.
+    pub(crate) fn report(&self, filter: &Filter, facts: &Facts) {
+        if !matches!(self, Self::TooLarge(_) | Self::Aborted | Self::Resting) {
+            tracing::warn!(filter = filter.name, id = facts.id, "message not checked: {self}");
+        }
     }
 
     /// Returns the result for a message that was not checked.

@@ -1,14 +1,14 @@
 //! Lets a filter answer arbitrary bytes, for the fuzz target `filter_answer`.
 
-use std::{io::Cursor, sync::Arc, time::Duration};
+use std::{io::Cursor, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use ppsw_policy::{Filter, Protocol};
+use ppsw_policy::{EnvelopeAddress, Filter, Protocol};
 
 use crate::{
-    Facts, NewBodies, chunks::Chunks, clamd, connection::Connection, failure::Failure, milter,
-    rspamd, spamd,
+    Facts, Message, NewBodies, chunks::Chunks, clamd, connection::Connection, failure::Failure,
+    milter, rspamd, spamd,
 };
 
 #[derive(Debug)]
@@ -33,7 +33,7 @@ pub fn filter_answer(data: &[u8]) {
         0 => Protocol::Clamd,
         1 => Protocol::Spamd,
         2 => Protocol::Milter,
-        _ => return drop(rspamd::read(answer, "filter")),
+        _ => return drop(rspamd::read(answer, "filter", b"Subject: x\r\n")),
     };
     let filter = Filter {
         timeout: Duration::from_millis(10),
@@ -49,7 +49,11 @@ pub fn filter_answer(data: &[u8]) {
         match protocol {
             Protocol::Clamd => clamd::check(connection, &filter, &mut chunks).await,
             Protocol::Spamd => spamd::check(connection, &filter, &mut chunks).await,
-            _ => milter::check_once(connection, &filter, &facts(), &mut chunks).await,
+            _ => {
+                let (header, body) = (chunks.header(), &Bytes::from_static(b"\r\nx\r\n"));
+                let message = Message { header, body, new_bodies: &Ignored };
+                milter::Link::negotiate(connection).await?.content(&filter, &facts(), message).await
+            }
         }
     });
 }
@@ -65,8 +69,8 @@ fn facts() -> Facts {
         server: ([192, 0, 2, 2], 25).into(),
         user: None,
         tls: None,
-        sender: String::new(),
-        recipients: vec!["a@example.org".to_owned()],
-        new_bodies: Arc::new(Ignored),
+        certificate: None,
+        sender: EnvelopeAddress::default(),
+        recipients: vec![EnvelopeAddress::new("a@example.org")],
     }
 }

@@ -1,8 +1,8 @@
-//! Asks content filters about messages while they arrive: clamd, rspamd, spamd and milters.
+//! Asks content filters about messages: clamd, rspamd, spamd and milters.
 //!
-//! [`Filters`] knows the servers. [`Filters::begin`] starts a [`Scan`] for each filter, which gets
-//! the message chunk by chunk and ends with a [`FilterResult`](ppsw_policy::FilterResult). A slow filter slows
-//! down only the client whose message it checks.
+//! [`Filters`] knows the servers. [`Filters::scan`] starts a [`Scan`] of a complete message, which ends
+//! with a [`FilterResult`](ppsw_policy::FilterResult). [`Milters`] follows a whole SMTP session. A slow
+//! filter slows down only the client whose message it checks, and a slow client slows down nobody.
 
 mod chunks;
 mod clamd;
@@ -19,12 +19,13 @@ mod spamd;
 #[cfg(test)]
 mod testing;
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{fmt::Debug, net::SocketAddr};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 
-use ppsw_policy::{Filter, FilterResult};
+pub use milter::{Event, Message, Milters, Opinion};
+use ppsw_policy::{EnvelopeAddress, Filter, FilterResult};
 pub use scan::{Filters, Scan};
 
 use failure::Failure;
@@ -36,6 +37,7 @@ pub struct Facts {
     pub host_name: String,
     /// Name of the service that the client uses.
     pub service_name: String,
+    /// Empty before `DATA`.
     pub id: String,
     pub client: SocketAddr,
     pub client_name: Option<String>,
@@ -45,10 +47,10 @@ pub struct Facts {
     pub user: Option<(String, &'static str)>,
     /// TLS version and cipher.
     pub tls: Option<String>,
-    /// Reverse-path; empty for a bounce.
-    pub sender: String,
-    pub recipients: Vec<String>,
-    pub new_bodies: Arc<dyn NewBodies>,
+    /// The subject of the client's certificate, if it is verified.
+    pub certificate: Option<String>,
+    pub sender: EnvelopeAddress,
+    pub recipients: Vec<EnvelopeAddress>,
 }
 
 /// Returns the result for a message that a filter did not check.
@@ -57,9 +59,24 @@ pub fn unchecked(filter: &Filter, why: &str) -> FilterResult {
     Failure::Skipped(why.to_owned()).filter_result(filter)
 }
 
+/// The content of a message that was not accepted yet.
+#[async_trait]
+pub trait Arrived: Debug + Send + Sync {
+    /// Returns the part with this number, from 0, or `None` behind the last one.
+    async fn part(&self, number: usize) -> Result<Option<Bytes>, String>;
+}
+
+/// Content in memory.
+#[async_trait]
+impl Arrived for Bytes {
+    async fn part(&self, number: usize) -> Result<Option<Self>, String> {
+        Ok((number == 0).then(|| self.clone()))
+    }
+}
+
 /// Stores the bodies by which filters replace those of messages.
 #[async_trait]
-pub trait NewBodies: std::fmt::Debug + Send + Sync {
+pub trait NewBodies: Debug + Send + Sync {
     /// Adds the next chunk of the body that a filter sends.
     ///
     /// # Errors
@@ -67,7 +84,14 @@ pub trait NewBodies: std::fmt::Debug + Send + Sync {
     async fn add(&self, filter: &str, chunk: Bytes) -> Result<(), String>;
 }
 
-/// Removes the brackets of an address.
+/// Removes the brackets of an address, and a name before them.
 pub(crate) fn bare(address: &str) -> String {
-    address.trim().trim_start_matches('<').trim_end_matches('>').to_owned()
+    let address = address.trim();
+    let inner = address.strip_suffix('>').and_then(|rest| rest.split_once('<'));
+    inner.map_or(address, |(_, inner)| inner).to_owned()
+}
+
+/// Whether a text can name a field (RFC 5322 §3.6.8).
+pub(crate) fn is_field_name(name: &str) -> bool {
+    !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_graphic() && byte != b':')
 }

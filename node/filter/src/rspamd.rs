@@ -95,7 +95,7 @@ async fn ask(
     if status != StatusCode::OK {
         return Err(Failure::Answer(format!("{status}")));
     }
-    let filter_result = read(&body, &filter.name)?;
+    let filter_result = read(&body, &filter.name, chunks.header())?;
     server.keep(link);
     Ok(filter_result)
 }
@@ -113,17 +113,19 @@ fn request(
         request = request.header(header::CONTENT_LENGTH, length);
     }
     let or_empty = |text: &Option<String>| text.clone().unwrap_or_default();
+    let sender = facts.sender.address.as_str();
     let mut facts_given = vec![
         ("IP", facts.client.ip().to_canonical().to_string()),
         ("Helo", facts.helo.clone()),
         ("Hostname", or_empty(&facts.client_name)),
-        ("From", facts.sender.clone()),
+        // Without it, rspamd would believe the header of a bounce.
+        ("From", if sender.is_empty() { "<>" } else { sender }.to_owned()),
         ("User", facts.user.as_ref().map(|(name, _)| name.clone()).unwrap_or_default()),
         ("Queue-Id", facts.id.clone()),
         ("MTA-Name", facts.host_name.clone()),
         ("TLS-Version", or_empty(&facts.tls)),
     ];
-    facts_given.extend(facts.recipients.iter().map(|address| ("Rcpt", address.clone())));
+    facts_given.extend(facts.recipients.iter().map(|to| ("Rcpt", to.address.clone())));
     for (name, value) in facts_given {
         // Control characters cannot be sent, and no name or address has any.
         if !value.is_empty()

@@ -1,23 +1,24 @@
-//! Passes one message on to one filter, and returns its result.
+//! Passes one message on to one scanner, and returns its result.
 
 use std::{
     collections::HashMap,
+    pin::pin,
     sync::{Arc, Mutex},
 };
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, Either, select};
 use metrics::{counter, histogram};
 use ppsw_policy::{Edit, Filter, FilterResult, Protocol, Verdict};
 use tokio::{sync::OnceCell, task::JoinHandle, time::Instant};
 
 use crate::{
-    Facts,
+    Arrived, Facts,
     chunks::{Chunks, Sender},
     clamd,
     connection::Connection,
     failure::Failure,
-    milter, rspamd,
+    rspamd,
     server::{Server, lock},
     spamd,
 };
@@ -38,9 +39,8 @@ type Check = BoxFuture<'static, FilterResult>;
 /// A server, by what its idle connections are.
 #[derive(Clone, Debug)]
 enum AnyServer {
-    /// Closes each connection after its answer.
+    /// Keeps no idle connections.
     Plain(Arc<Server<Connection>>),
-    Milter(Arc<Server<milter::Link>>),
     Http(Arc<Server<rspamd::Link>>),
 }
 
@@ -62,22 +62,60 @@ impl Filters {
         Self { wrap: Some(wrap), ..self }
     }
 
-    /// Starts to check a message with these fields. The empty line after them belongs to the rest.
+    /// Starts to check a message that has arrived. `header` begins with our `Received` field, from which
+    /// scanners learn the client. The empty line after the header belongs to `body`.
     #[must_use]
-    pub fn begin(&self, filter: &Arc<Filter>, facts: &Arc<Facts>, header: &Bytes) -> Scan {
-        let (sender, chunks) = Chunks::new(header.clone(), filter.size_max);
+    pub fn scan(
+        &self,
+        filter: &Arc<Filter>,
+        facts: &Arc<Facts>,
+        header: &[u8],
+        body: Arc<dyn Arrived>,
+    ) -> Scan {
+        let (sender, check) = self.prepare(filter, facts, header);
+        let owned = Arc::clone(filter);
+        let check = async move {
+            match select(check, pin!(feed(&*body, &sender))).await {
+                Either::Left((filter_result, _)) => filter_result,
+                Either::Right((Ok(()), check)) => check.await,
+                Either::Right((Err(failure), _)) => failure.filter_result(&owned),
+            }
+        };
+        self.spawn(filter, None, Box::pin(check))
+    }
+
+    /// Like [`Self::scan`], for a body that the caller passes on. It occupies a connection meanwhile, so
+    /// it must not wait for a client.
+    #[must_use]
+    pub fn begin(&self, filter: &Arc<Filter>, facts: &Arc<Facts>, header: &[u8]) -> Scan {
+        let (sender, check) = self.prepare(filter, facts, header);
+        self.spawn(filter, Some(sender), check)
+    }
+
+    fn prepare(&self, filter: &Arc<Filter>, facts: &Arc<Facts>, header: &[u8]) -> (Sender, Check) {
+        // SpamAssassin takes the sender from this field, and ClamAV recognizes mail by it.
+        let return_path = format!("Return-Path: <{}>\r\n", facts.sender.address);
+        let header = Bytes::from([return_path.as_bytes(), header].concat());
+        let (sender, chunks) = Chunks::new(header, filter.size_max);
         let servers = filter.servers.iter().map(|address| self.server(filter, address)).collect();
-        let check: Check = Box::pin(check(servers, Arc::clone(filter), Arc::clone(facts), chunks));
+        (sender, Box::pin(check(servers, Arc::clone(filter), Arc::clone(facts), chunks)))
+    }
+
+    fn spawn(&self, filter: &Arc<Filter>, sender: Option<Sender>, check: Check) -> Scan {
         let task = tokio::spawn(match self.wrap {
             Some(wrap) => wrap(check),
             None => check,
         });
-        Scan {
-            filter: Arc::clone(filter),
-            sender: Some(sender),
-            task: Mutex::new(Some(task)),
-            filter_result: OnceCell::new(),
-        }
+        let (filter, task) = (Arc::clone(filter), Mutex::new(Some(task)));
+        Scan { filter, sender, task, filter_result: OnceCell::new() }
+    }
+
+    pub(crate) fn milter_servers(&self, filter: &Filter) -> Vec<Arc<Server<Connection>>> {
+        let plain = |address: &String| match self.server(filter, address) {
+            AnyServer::Plain(server) => Some(server),
+            AnyServer::Http(_) => None,
+        };
+        filter.servers.iter().filter_map(plain).collect()
     }
 
     fn server(&self, filter: &Filter, address: &str) -> AnyServer {
@@ -91,10 +129,9 @@ impl Filters {
             servers.clear();
         }
         let server = match filter.protocol {
-            Protocol::Clamd | Protocol::Spamd => {
+            Protocol::Clamd | Protocol::Spamd | Protocol::Milter => {
                 AnyServer::Plain(Arc::new(Server::new(address, max)))
             }
-            Protocol::Milter => AnyServer::Milter(Arc::new(Server::new(address, max))),
             Protocol::Rspamd => AnyServer::Http(Arc::new(Server::new(address, max))),
         };
         servers.insert(key, server.clone());
@@ -155,7 +192,6 @@ async fn check(
     facts: Arc<Facts>,
     mut chunks: Chunks,
 ) -> FilterResult {
-    // A short message occupies no connection while it arrives.
     let size = chunks.whole().await;
     let begun = Instant::now();
     let asked = async {
@@ -165,22 +201,32 @@ async fn check(
     let filter_result = match asked.await {
         Ok(filter_result) => filter_result,
         Err(failure) => {
-            // An open circuit breaker has already been reported.
-            if failure.is_of_server() && !matches!(failure, Failure::Resting) {
-                tracing::warn!(
-                    filter = filter.name,
-                    id = facts.id,
-                    "message not checked: {failure}"
-                );
-            }
+            failure.report(&filter, &facts);
             failure.filter_result(&filter)
         }
     };
-    let (name, result) = (filter.name.clone(), result(&filter_result));
+    record(&filter, &filter_result, begun);
+    filter_result
+}
+
+/// Passes a body on, as far as the filter reads it.
+async fn feed(body: &dyn Arrived, sender: &Sender) -> Result<(), Failure> {
+    for number in 0.. {
+        let part = body.part(number).await.map_err(Failure::unreadable)?;
+        let is_last = part.is_none();
+        if sender.send(part).await.is_err() || is_last {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Adds a result to the metrics.
+pub(crate) fn record(filter: &Filter, filter_result: &FilterResult, begun: Instant) {
+    let (name, result) = (filter.name.clone(), result(filter_result));
     counter!("ppsw_filter_messages_total", "filter" => name.clone(), "result" => result)
         .increment(1);
     histogram!("ppsw_filter_seconds", "filter" => name).record(begun.elapsed().as_secs_f64());
-    filter_result
 }
 
 /// The result as a metric label.
@@ -231,7 +277,6 @@ macro_rules! each {
     ($any:expr, $server:ident => $call:expr) => {
         match $any {
             AnyServer::Plain($server) => $call,
-            AnyServer::Milter($server) => $call,
             AnyServer::Http($server) => $call,
         }
     };
@@ -261,6 +306,9 @@ impl AnyServer {
         chunks: &mut Chunks,
     ) -> Result<FilterResult, Failure> {
         match self {
+            Self::Plain(_) if filter.protocol == Protocol::Milter => {
+                Err(Failure::Skipped("a milter needs an SMTP session".to_owned()))
+            }
             Self::Plain(server) => {
                 let _place = server.place(filter.timeout).await?;
                 let connection = Connection::open(&server.address, filter.timeout).await?;
@@ -270,7 +318,6 @@ impl AnyServer {
                     spamd::check(connection, filter, chunks).await
                 }
             }
-            Self::Milter(server) => milter::check(server, filter, facts, chunks).await,
             Self::Http(server) => rspamd::check(server, filter, facts, chunks).await,
         }
     }

@@ -13,7 +13,7 @@ use tokio::{
 };
 
 use super::*;
-use crate::testing::{Bodies, check, close, facts, filter, garbage, half, hang, nobody, server};
+use crate::testing::{check, close, filter, garbage, half, hang, nobody, server};
 
 /// Answers like clamd: a message of more than 1 MB is too large.
 async fn clamd(mut stream: TcpStream) {
@@ -42,6 +42,8 @@ async fn spamd(mut stream: TcpStream) {
     let mut request = Vec::new();
     stream.read_to_end(&mut request).await.unwrap();
     assert!(request.starts_with(b"SYMBOLS SPAMC/1.5\r\n"));
+    let first = "\r\n\r\nReturn-Path: <s@example.org>\r\nSubject: test\r\n\r\nx";
+    assert!(String::from_utf8_lossy(&request).contains(first));
     let answer =
         b"SPAMD/1.1 0 EX_OK\r\nContent-length: 7\r\nSpam: True ; 6.5 / 5.0\r\n\r\nA,B\r\n\r\n";
     stream.write_all(answer).await.unwrap();
@@ -71,50 +73,6 @@ async fn rspamd(mut stream: TcpStream) {
         let answer = format!("HTTP/1.1 200 OK\r\nContent-Length: {length}\r\n\r\n{json}");
         stream.write_all(answer.as_bytes()).await.unwrap();
         request.clear();
-    }
-}
-
-static MILTER_CONNECTIONS: AtomicUsize = AtomicUsize::new(0);
-
-async fn packet(stream: &mut TcpStream) -> Option<(u8, Vec<u8>)> {
-    let mut data = vec![0; stream.read_u32().await.ok()? as usize];
-    stream.read_exact(&mut data).await.ok()?;
-    Some((data.remove(0), data))
-}
-
-async fn answer(stream: &mut TcpStream, kind: u8, data: &[u8]) {
-    stream.write_u32(data.len() as u32 + 1).await.unwrap();
-    stream.write_all(&[&[kind], data].concat()).await.unwrap();
-}
-
-/// A milter that asks for every kind of change.
-async fn milter(mut stream: TcpStream) {
-    MILTER_CONNECTIONS.fetch_add(1, Ordering::Relaxed);
-    let mut seen = String::new();
-    while let Some((kind, data)) = packet(&mut stream).await {
-        if kind != b'D' && !seen.ends_with(char::from(kind)) {
-            seen.push(kind.into());
-        }
-        match kind {
-            b'O' => {
-                let numbers = [6_u32, 0x1ff, 0].map(u32::to_be_bytes).concat();
-                answer(&mut stream, b'O', &numbers).await;
-            }
-            b'D' => {}
-            b'B' if data.len() == 65_535 => answer(&mut stream, b's', &[]).await,
-            b'E' => {
-                assert!(["CHMRTLNBE", "EMRTLNBE"].iter().any(|end| seen.ends_with(end)), "{seen}");
-                answer(&mut stream, b'p', &[]).await;
-                answer(&mut stream, b'+', b"<c@example.org>\0").await;
-                answer(&mut stream, b'-', b"<a@example.org>\0").await;
-                answer(&mut stream, b'h', b"X-Seen\0yes\0").await;
-                answer(&mut stream, b'b', b"new ").await;
-                answer(&mut stream, b'b', b"body\r\n").await;
-                answer(&mut stream, b'q', b"odd\0").await;
-                answer(&mut stream, b'c', &[]).await;
-            }
-            _ => answer(&mut stream, b'c', &[]).await,
-        }
     }
 }
 
@@ -162,39 +120,6 @@ async fn rspamd_is_asked_over_one_connection() {
         assert_eq!(filter_result.why, "test: add header, 7.5 points");
     }
     assert_eq!(HTTP_CONNECTIONS.load(Ordering::Relaxed), 1);
-}
-
-#[tokio::test]
-async fn milter_can_change_everything() {
-    let (filters, address) = (Filters::default(), server(milter).await);
-    let filter = Arc::new(filter(Protocol::Milter, &[&address]));
-    let bodies = Arc::<Bodies>::default();
-    for round in 1..=4 {
-        let mut facts = facts(Arc::clone(&bodies));
-        if round == 4 {
-            facts.client.set_port(5000);
-        }
-        let facts = Arc::new(facts);
-        let mut scan = filters.begin(&filter, &facts, &Bytes::from_static(b"A: 1\r\nB: 2\r\n"));
-        scan.add(&Bytes::from_static(b"\r\nfirst\r\n")).await;
-        scan.add(&Bytes::from(vec![b'x'; 200_000])).await;
-        scan.end().await;
-        let filter_result = scan.filter_result().await;
-        let expected = [
-            Edit::AddRecipient("c@example.org".to_owned()),
-            Edit::RemoveRecipient("a@example.org".to_owned()),
-            Edit::InsertField {
-                at: usize::MAX,
-                name: "X-Seen".to_owned(),
-                value: "yes".to_owned(),
-            },
-            Edit::Hold { reason: "odd".to_owned(), score: None, recheck: None },
-            Edit::ReplaceBody("test".to_owned()),
-        ];
-        assert_eq!(filter_result.edits, expected);
-        assert_eq!(*lock(&bodies.0), b"new body\r\n".repeat(round));
-    }
-    assert_eq!(MILTER_CONNECTIONS.load(Ordering::Relaxed), 2, "one for each client");
 }
 
 #[tokio::test]

@@ -39,7 +39,7 @@ pub(crate) async fn check(
 struct Answer {
     is_spam: bool,
     /// In hundredths of a point.
-    score: i32,
+    score: Option<i32>,
     rules: String,
 }
 
@@ -70,7 +70,8 @@ impl Answer {
     }
 
     fn filter_result(&self, name: &str) -> FilterResult {
-        let points = f64::from(self.score) / 100.0;
+        let points = |score| format!(", {} points", f64::from(score) / 100.0);
+        let points = self.score.map_or_else(|| ", no readable score".to_owned(), points);
         let rules = self.rules.split([',', '\r', '\n']).filter(|rule| !rule.is_empty());
         let rules = rules.take(RULES_SHOWN_MAX).collect::<Vec<_>>().join(" ");
         let mut edits = Vec::new();
@@ -78,8 +79,8 @@ impl Answer {
             edits = mark();
         }
         let word = if self.is_spam { "spam" } else { "no spam" };
-        let why = format!("{name}: {word}, {points} points ({rules})").replace(" ()", "");
-        let (spam, score) = (self.is_spam, Some(self.score));
+        let why = format!("{name}: {word}{points} ({rules})").replace(" ()", "");
+        let (spam, score) = (self.is_spam, self.score);
         FilterResult { why, spam, score, edits, ..FilterResult::default() }
     }
 }
@@ -90,16 +91,16 @@ pub(crate) fn mark() -> Vec<Edit> {
     vec![Edit::RemoveFields { name: name.clone() }, Edit::AddField { name, value }]
 }
 
-/// Reads `True ; 15.0 / 5.0`.
-fn result(text: &str) -> Option<(bool, i32)> {
-    let (word, points) = text.split_once(';')?;
+/// Reads `True ; 15.0 / 5.0`. The verdict counts even if the score cannot be read.
+fn result(text: &str) -> Option<(bool, Option<i32>)> {
+    let (word, points) = text.split_once(';').unwrap_or((text, ""));
     let is_spam = match word.trim().to_ascii_lowercase().as_str() {
         "true" | "yes" => true,
         "false" | "no" => false,
         _ => return None,
     };
-    let (score, _) = points.split_once('/')?;
-    Some((is_spam, hundredths(score.trim().parse().ok()?)?))
+    let score = points.split('/').next().and_then(|score| score.trim().parse().ok());
+    Some((is_spam, score.and_then(hundredths)))
 }
 
 /// Converts a score. Returns `None` if it is absurd.
@@ -114,15 +115,14 @@ mod tests {
 
     #[test]
     fn results_are_understood() {
-        assert_eq!(result(" True ; 15.0 / 5.0\r"), Some((true, 1_500)));
-        assert_eq!(result(" False ; -1.9 / 5.0"), Some((false, -190)));
-        for garbage in
-            ["", "True", "Maybe ; 1 / 5", "True ; x / 5", "True ; NaN / 5", "True ; 1e9 / 5"]
-        {
-            assert_eq!(result(garbage), None, "{garbage}");
+        assert_eq!(result(" True ; 15.0 / 5.0\r"), Some((true, Some(1_500))));
+        assert_eq!(result(" False ; -1.9 / 5.0"), Some((false, Some(-190))));
+        for odd in ["True", "True ; x / 5", "True ; NaN / 5", "True ; 1e9 / 5"] {
+            assert_eq!(result(odd), Some((true, None)), "{odd}");
         }
+        assert_eq!((result(""), result("Maybe ; 1 / 5")), (None, None));
         let rules = "BAYES_99,GTUBE\r\n".to_owned();
-        let filter_result = Answer { is_spam: true, score: 750, rules }.filter_result("spam");
+        let filter_result = Answer { is_spam: true, score: Some(750), rules }.filter_result("spam");
         assert_eq!(filter_result.why, "spam: spam, 7.5 points (BAYES_99 GTUBE)");
         assert_eq!((filter_result.score, filter_result.edits.len()), (Some(750), 2));
     }

@@ -5,13 +5,13 @@ use std::{future::Future, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use ppsw_policy::{Filter, FilterResult, Protocol};
+use ppsw_policy::{EnvelopeAddress, Filter, FilterResult, Protocol};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
 };
 
-use crate::{Facts, Filters, NewBodies, server::lock};
+use crate::{Arrived, Facts, Filters, Message, Milters, NewBodies, server::lock};
 
 /// Starts a server that handles each connection with `serve`. Returns its address.
 pub(crate) async fn server<F>(serve: fn(TcpStream) -> F) -> String
@@ -74,7 +74,7 @@ impl NewBodies for Bodies {
     }
 }
 
-pub(crate) fn facts(new_bodies: Arc<Bodies>) -> Facts {
+pub(crate) fn facts() -> Facts {
     Facts {
         host_name: "mx-1.example.org".to_owned(),
         service_name: "mx.example.org".to_owned(),
@@ -85,21 +85,31 @@ pub(crate) fn facts(new_bodies: Arc<Bodies>) -> Facts {
         server: "192.0.2.1:25".parse().unwrap(),
         user: None,
         tls: None,
-        sender: "s@example.org".to_owned(),
-        recipients: vec!["a@example.org".to_owned(), "b@example.org".to_owned()],
-        new_bodies,
+        certificate: None,
+        sender: EnvelopeAddress::new("s@example.org"),
+        recipients: ["a@example.org", "b@example.org"].map(EnvelopeAddress::new).to_vec(),
+    }
+}
+
+/// A body of this size, after the empty line.
+#[derive(Debug)]
+struct Filler(usize);
+
+#[async_trait]
+impl Arrived for Filler {
+    async fn part(&self, number: usize) -> Result<Option<Bytes>, String> {
+        let Some(number) = number.checked_sub(1) else { return Ok(Some(Bytes::from("\r\n"))) };
+        let size = self.0.saturating_sub(number << 16).min(1 << 16);
+        Ok((size > 0).then(|| Bytes::from(vec![b'x'; size])))
     }
 }
 
 /// Lets a filter check a message with a body of this size.
 pub(crate) async fn check(filters: &Filters, filter: &Filter, size: usize) -> FilterResult {
-    let (facts, header) = (facts(Arc::default()), Bytes::from_static(b"Subject: test\r\n"));
-    let mut scan = filters.begin(&Arc::new(filter.clone()), &Arc::new(facts), &header);
-    scan.add(&Bytes::from_static(b"\r\n")).await;
-    let chunk = Bytes::from(vec![b'x'; size.min(64 * 1024)]);
-    for _ in 0..size.div_ceil(64 * 1024) {
-        scan.add(&chunk).await;
+    let (filter, header) = (Arc::new(filter.clone()), b"Subject: test\r\n");
+    if filter.protocol == Protocol::Milter {
+        let message = Message { header, body: &Filler(size), new_bodies: &Bodies::default() };
+        return Milters::new(filters.clone()).check(&filter, &facts(), message).await.result;
     }
-    scan.end().await;
-    scan.filter_result().await
+    filters.scan(&filter, &Arc::new(facts()), header, Arc::new(Filler(size))).filter_result().await
 }

@@ -34,7 +34,7 @@ pub use acl::{
     check::{Check, Checks, FilterResult, Finding},
     connection::{ClientCertificate, Connection, DkimSwitch, Service, Transaction},
     context::LoadMetrics,
-    decision::{Decision, Edit, Stage, Submission, Verdict},
+    decision::{Decision, Edit, EnvelopeAddress, Stage, Submission, Verdict},
     evaluate::ContentNeeds,
     explanation::{AskedCondition, Explanation, TriedRule},
     settings::Settings,

@@ -3,12 +3,10 @@
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
-use async_trait::async_trait;
-use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use ppsw_control::{Verb, Wanted};
-use ppsw_filter::{Facts, Filters, NewBodies};
-use ppsw_policy::{Configuration, Edit, Filter, FilterResult, Verdict};
+use ppsw_filter::{Facts, Filters};
+use ppsw_policy::{Configuration, Edit, EnvelopeAddress, Filter, FilterResult, Verdict};
 use ppsw_spool::queue::{MessageState, Origin, Partition, Quarantine, QueuedMessage, Spool};
 use tokio::{sync::watch, time::sleep};
 
@@ -172,9 +170,13 @@ impl Rechecker {
             server: server.parse().unwrap_or_else(|_| nobody()),
             user: known(authenticated).map(|user| (user, "PLAIN")),
             tls: known(tls),
-            sender: envelope.sender.clone(),
-            recipients: envelope.recipients.iter().map(|to| to.address.clone()).collect(),
-            new_bodies: Arc::new(Unchanged),
+            certificate: None,
+            sender: EnvelopeAddress::new(&envelope.sender),
+            recipients: envelope
+                .recipients
+                .iter()
+                .map(|to| EnvelopeAddress::new(&to.address))
+                .collect(),
         }
     }
 }
@@ -184,16 +186,5 @@ fn unchecked(message: &QueuedMessage) -> &[String] {
     match &message.envelope.quarantine {
         Some(quarantine) if message.state == MessageState::Held => &quarantine.unchecked,
         _ => &[],
-    }
-}
-
-/// Filters cannot change a message any more.
-#[derive(Debug)]
-struct Unchanged;
-
-#[async_trait]
-impl NewBodies for Unchanged {
-    async fn add(&self, _: &str, _: Bytes) -> std::result::Result<(), String> {
-        Err("the message has been accepted already".to_owned())
     }
 }

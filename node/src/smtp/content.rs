@@ -301,9 +301,6 @@ impl Content {
         if let Some(mut folder) = self.folder.take() {
             self.store(&folder.finish()).await;
         }
-        if let Some(inspected) = &mut self.inspected {
-            inspected.filtering.end().await;
-        }
         self.size = self.stored;
         if self.reader.is_refused() {
             self.fail(Failure::BareLineEnd).await;
@@ -319,13 +316,13 @@ impl Content {
         }
     }
 
-    /// Returns the body that the spool has got, if a milter may want it.
-    pub(super) async fn body_for_milters(&mut self) -> Result<Arc<dyn Arrived>, String> {
+    /// Returns the body that the spool has got, if a filter may want it.
+    pub(super) async fn body_for_filters(&mut self) -> Result<Arc<dyn Arrived>, String> {
         let inspected = self.inspected.as_ref();
-        if inspected.is_some_and(|inspected| inspected.filtering.has_milters()) {
+        if inspected.is_some_and(|inspected| inspected.filtering.has_filters()) {
             self.so_far().await
         } else {
-            Err("no milter was expected".to_owned())
+            Err("the policy has changed while the message arrived".to_owned())
         }
     }
 
@@ -345,7 +342,6 @@ impl Content {
     /// Aborts the message.
     pub(super) async fn abort(&mut self) {
         self.header = Vec::new();
-        // Filters need not go on.
         (self.filtering, self.inspected) = (None, None);
         if let Some(writer) = self.writer.take() {
             writer.abort().await;
@@ -416,7 +412,7 @@ impl Content {
             // Folding would break a signature.
             self.folder = (!self.facts.signed).then(LineFolder::default);
         }
-        if let Some((mut filtering, (original, parts))) = self.filtering.take().zip(readers) {
+        if let Some((filtering, (original, parts))) = self.filtering.take().zip(readers) {
             let fields = match &mut self.folder {
                 Some(folder) => {
                     let (mut made, rest) = folder.feed(&fields);
@@ -425,7 +421,6 @@ impl Content {
                 }
                 None => fields,
             };
-            filtering.begin([self.added.as_bytes(), &fields]);
             self.inspected = Some(Inspected { original, fields, parts, filtering });
         } else {
             self.pass(&fields).await;
@@ -464,11 +459,8 @@ impl Content {
         self.stored += bytes.len() as u64;
         match timeout(COMMIT_DEADLINE, writer.write(bytes)).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => return self.fail(error.into()).await,
-            Err(_) => return self.fail(AcceptError::NoMajority.into()).await,
-        }
-        if let Some(inspected) = &mut self.inspected {
-            inspected.filtering.add(bytes).await;
+            Ok(Err(error)) => self.fail(error.into()).await,
+            Err(_) => self.fail(AcceptError::NoMajority.into()).await,
         }
     }
 

@@ -1,38 +1,49 @@
-//! Lets the filters that the rules may ask check a message. Milters read it after its end, because each
-//! gets what others have changed before. All other filters read it while it arrives.
+//! Lets the filters that the rules may ask check a message. They read it from the spool after its end,
+//! so that a slow client occupies none of their connections. Scanners all start at once. Each milter
+//! waits for its turn, because it gets what others have changed before.
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-use ppsw_filter::{Facts, Filters, Scan, unchecked};
-use ppsw_mail::message::Header;
+use ppsw_filter::{Facts, Filters, Message, Milters, Opinion, Scan, unchecked};
 use ppsw_policy::{ContentNeeds, Filter, FilterResult, Protocol};
+use tokio::sync::Mutex;
 
 use super::{intake::Arrived, new_body::NewMessages};
+
+/// The milters of a session. The session and the checks of its message take turns to use them.
+pub(super) type SharedMilters = Arc<Mutex<Milters>>;
 
 /// The filters of one message.
 #[derive(Debug)]
 pub(super) struct Filtering {
     filters: Filters,
+    /// Set if milters have taken part in the session.
+    milters: Option<SharedMilters>,
     wanted: Vec<Arc<Filter>>,
     /// Whether rules ask for the types and names of the message's parts.
     pub(super) needs_parts: bool,
     facts: Arc<Facts>,
     pub(super) new_bodies: Arc<NewMessages>,
-    /// One for each filter that reads the message while it arrives, from the end of the header on.
+    /// One for each scanner, from the end of the message on.
     scans: Vec<Scan>,
 }
 
 impl Filtering {
     pub(super) fn new(
         filters: Filters,
+        milters: Option<SharedMilters>,
         needs: ContentNeeds,
         facts: Facts,
         new_bodies: Arc<NewMessages>,
     ) -> Self {
         let ContentNeeds { filters: wanted, parts: needs_parts, .. } = needs;
         let facts = Arc::new(facts);
-        Self { filters, wanted, needs_parts, facts, new_bodies, scans: Vec::new() }
+        Self { filters, milters, wanted, needs_parts, facts, new_bodies, scans: Vec::new() }
+    }
+
+    /// Whether rules may ask a filter.
+    pub(super) fn has_filters(&self) -> bool {
+        !self.wanted.is_empty()
     }
 
     /// Whether rules may ask a milter.
@@ -40,35 +51,14 @@ impl Filtering {
         self.wanted.iter().any(|filter| filter.protocol == Protocol::Milter)
     }
 
-    /// Starts with the fields of the message. The empty line after them comes with the body.
-    pub(super) fn begin(&mut self, fields: [&[u8]; 2]) {
-        let now = self.wanted.iter().filter(|filter| filter.protocol != Protocol::Milter);
-        let mut now = now.peekable();
-        if now.peek().is_some() {
-            let fields = Bytes::from(fields.concat());
-            let begin = |filter| self.filters.begin(filter, &self.facts, &fields);
-            self.scans = now.map(begin).collect();
-        }
+    /// Starts the scanners. `header` begins with our `Received` field.
+    pub(super) fn scan(&mut self, header: &[u8], body: &Arc<dyn Arrived>) {
+        let scanners = self.wanted.iter().filter(|filter| filter.protocol != Protocol::Milter);
+        let scan = |filter| self.filters.scan(filter, &self.facts, header, Arc::clone(body));
+        self.scans = scanners.map(scan).collect();
     }
 
-    /// Waits if a filter is slower than the client.
-    pub(super) async fn add(&mut self, bytes: &[u8]) {
-        if self.scans.is_empty() {
-            return;
-        }
-        let bytes = Bytes::copy_from_slice(bytes);
-        for scan in &mut self.scans {
-            scan.add(&bytes).await;
-        }
-    }
-
-    pub(super) async fn end(&mut self) {
-        for scan in &mut self.scans {
-            scan.end().await;
-        }
-    }
-
-    /// Returns what a filter thinks that has read the message while it arrived.
+    /// Returns the opinion of a scanner.
     pub(super) async fn filter_result(&self, filter: &Filter) -> FilterResult {
         match self.scans.iter().find(|scan| scan.filter() == filter) {
             Some(scan) => scan.filter_result().await,
@@ -80,19 +70,13 @@ impl Filtering {
     pub(super) async fn ask_milter(
         &self,
         milter: &Arc<Filter>,
-        header: Header,
+        header: &[u8],
         body: &dyn Arrived,
-    ) -> FilterResult {
-        let fields = Bytes::from(header.into_bytes());
-        let mut scan = self.filters.begin(milter, &self.facts, &fields);
-        for number in 0.. {
-            match body.part(number).await {
-                Ok(Some(bytes)) if scan.add(&bytes).await => {}
-                Ok(_) => break,
-                Err(why) => return unchecked(milter, &format!("cannot read the message: {why}")),
-            }
+    ) -> Opinion {
+        let message = Message { header, body, new_bodies: &*self.new_bodies };
+        match &self.milters {
+            Some(milters) => milters.lock().await.check(milter, &self.facts, message).await,
+            None => Milters::new(self.filters.clone()).check(milter, &self.facts, message).await,
         }
-        scan.end().await;
-        scan.filter_result().await
     }
 }

@@ -1,9 +1,10 @@
 //! The spool, as sessions see it.
 
-use std::{fmt::Debug, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+pub use ppsw_filter::Arrived;
 use ppsw_spool::queue::{AcceptError, Envelope, MessageId, MessageWriter, SoFar, Spool};
 
 use crate::sys::limits::BEGIN_TIMEOUT;
@@ -39,25 +40,14 @@ pub trait Incoming: Send {
     async fn abort(self: Box<Self>);
 }
 
-/// The content of a message that was not accepted yet.
-#[async_trait]
-pub trait Arrived: Debug + Send + Sync {
-    /// Returns the part with this number, from 0, or `None` behind the last one.
-    async fn part(&self, number: usize) -> Result<Option<Bytes>, String>;
-}
+/// The content that the spool has got of a message.
+#[derive(Debug)]
+struct Spooled(SoFar);
 
 #[async_trait]
-impl Arrived for SoFar {
+impl Arrived for Spooled {
     async fn part(&self, number: usize) -> Result<Option<Bytes>, String> {
-        Self::part(self, number).await.map_err(|error| error.to_string())
-    }
-}
-
-/// Content in memory.
-#[async_trait]
-impl Arrived for Bytes {
-    async fn part(&self, number: usize) -> Result<Option<Self>, String> {
-        Ok((number == 0).then(|| self.clone()))
+        self.0.part(number).await.map_err(|error| error.to_string())
     }
 }
 
@@ -83,7 +73,7 @@ impl Incoming for MessageWriter {
     }
 
     async fn so_far(&mut self) -> Result<Arc<dyn Arrived>, AcceptError> {
-        Ok(Arc::new(Self::so_far(self).await?))
+        Ok(Arc::new(Spooled(Self::so_far(self).await?)))
     }
 
     async fn accept(

@@ -4,8 +4,8 @@ use std::{net::IpAddr, sync::Arc};
 
 use async_trait::async_trait;
 use ppsw_policy::{
-    AddressPlace, Configuration, Connection, ContentNeeds, Decision, EvaluationContext, Options,
-    Personality, Rewriting, Signing, Stage, Transaction,
+    AddressPlace, Configuration, Connection, ContentNeeds, Decision, EvaluationContext, Filter,
+    Options, Personality, Rewriting, Signing, Stage, Transaction,
 };
 use ppsw_spool::queue::SenderKind;
 
@@ -41,6 +41,16 @@ pub trait Policy: Send + Sync {
     fn inspects_content(&self, acl: &str) -> Option<ContentNeeds> {
         let _ = acl;
         None
+    }
+    /// [`Configuration::session_milters`].
+    fn session_milters(
+        &self,
+        stage: Stage,
+        connection: &Connection,
+        eval_context: &EvaluationContext,
+    ) -> Vec<Arc<Filter>> {
+        let _ = (stage, connection, eval_context);
+        Vec::new()
     }
     /// Whether mail of a user gets tagged return paths. See [`Configuration::tags`].
     fn tags(&self, _user: &str) -> bool {
@@ -142,6 +152,15 @@ impl Policy for Configuration {
 
     fn inspects_content(&self, acl: &str) -> Option<ContentNeeds> {
         Self::inspects_content(self, acl)
+    }
+
+    fn session_milters(
+        &self,
+        stage: Stage,
+        connection: &Connection,
+        eval_context: &EvaluationContext,
+    ) -> Vec<Arc<Filter>> {
+        Self::session_milters(self, stage, connection, eval_context)
     }
 
     fn tags(&self, user: &str) -> bool {

@@ -3,94 +3,16 @@
 use std::net::{IpAddr, SocketAddr};
 
 use ppsw_mail::{
-    AddrSpec,
     message::{RawField, fields},
+    smtp::codes::{Class, Codes},
 };
-use ppsw_policy::Edit;
+use ppsw_policy::{Edit, EnvelopeAddress, FilterResult, Verdict};
 
-use crate::{Facts, bare};
-
-/// The version of the protocol that we speak.
-const VERSION: u32 = 6;
-
-/// Changes that a filter may ask for: all.
-const ACTIONS: u32 = 0x1ff;
-
-/// Commands that a filter may decline, and answers that it may omit: everything in version 6, but no
-/// refused recipients.
-const OPTIONS: u32 = 0x001f_f7ff;
-
-/// The filter wants values of fields with the space after the colon.
-const LEADING_SPACE: u32 = 0x10_0000;
+use super::step::{Step, number};
+use crate::{bare, failure::Failure, is_field_name};
 
 /// Longest chunk of a body.
 pub(super) const BODY_CHUNK_BYTES_MAX: usize = 65_535;
-
-/// A command to the filter.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Step {
-    Connect,
-    Helo,
-    Mail,
-    Rcpt,
-    Data,
-    Field,
-    EndOfHeader,
-    Body,
-    EndOfMessage,
-}
-
-impl Step {
-    /// The letter of the command, the option that leaves it out, and the one that leaves out its
-    /// answer.
-    const fn codes(self) -> (u8, u32, u32) {
-        match self {
-            Self::Connect => (b'C', 0x1, 0x1000),
-            Self::Helo => (b'H', 0x2, 0x2000),
-            Self::Mail => (b'M', 0x4, 0x4000),
-            Self::Rcpt => (b'R', 0x8, 0x8000),
-            Self::Data => (b'T', 0x200, 0x1_0000),
-            Self::Field => (b'L', 0x20, 0x80),
-            Self::EndOfHeader => (b'N', 0x40, 0x4_0000),
-            Self::Body => (b'B', 0x10, 0x8_0000),
-            Self::EndOfMessage => (b'E', 0, 0),
-        }
-    }
-
-    pub(super) const fn letter(self) -> u8 {
-        self.codes().0
-    }
-}
-
-/// The result of option negotiation.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Negotiated {
-    version: u32,
-    options: u32,
-}
-
-impl Negotiated {
-    pub(super) fn offer() -> Vec<u8> {
-        [VERSION, ACTIONS, OPTIONS].iter().flat_map(|number| number.to_be_bytes()).collect()
-    }
-
-    /// Reads the answer. Behind the numbers, it may name macros that we send anyway.
-    pub(super) fn read(data: &[u8]) -> Option<Self> {
-        let number = |at| number(data.get(at..)?);
-        let (version, options) = (number(0)?, number(8)?);
-        (2..=VERSION).contains(&version).then_some(Self { version, options })
-    }
-
-    pub(super) fn wants(self, step: Step) -> bool {
-        // Version 4 brought this command.
-        let is_known = step != Step::Data || self.version >= 4;
-        is_known && self.options & step.codes().1 == 0
-    }
-
-    pub(super) fn is_answered(self, step: Step) -> bool {
-        self.options & step.codes().2 == 0
-    }
-}
 
 /// Writes a packet.
 pub(super) fn packet(command: u8, data: &[u8]) -> Vec<u8> {
@@ -123,64 +45,27 @@ pub(super) fn client(name: Option<&str>, address: SocketAddr) -> Vec<u8> {
     data
 }
 
-/// The macros that filters expect before a command, as Sendmail and Postfix send them.
-pub(super) fn macros(step: Step, facts: &Facts, recipient: &str) -> Option<Vec<u8>> {
-    let domain = |address: &str| AddrSpec::new(address).domain().to_owned();
-    let own = |text: &str| text.to_owned();
-    let ip = facts.client.ip().to_canonical();
-    let macros: Vec<(&str, String)> = match step {
-        Step::Connect => vec![
-            ("j", own(&facts.host_name)),
-            ("{daemon_name}", own(&facts.service_name)),
-            ("{daemon_addr}", facts.server.ip().to_canonical().to_string()),
-            ("{daemon_port}", facts.server.port().to_string()),
-            ("{client_addr}", ip.to_string()),
-            ("v", own(concat!("ppswitch ", env!("CARGO_PKG_VERSION")))),
-            ("_", format!("{} [{ip}]", facts.client_name.as_deref().unwrap_or("unknown"))),
-        ],
-        Step::Helo => {
-            let tls = facts.tls.as_deref().unwrap_or_default();
-            let (version, cipher) = tls.split_once(' ').unwrap_or((tls, ""));
-            vec![("{tls_version}", own(version)), ("{cipher}", own(cipher))]
-        }
-        Step::Mail => {
-            let user = facts.user.as_ref();
-            vec![
-                ("i", own(&facts.id)),
-                ("{auth_type}", user.map(|(_, how)| own(how)).unwrap_or_default()),
-                ("{auth_authen}", user.map(|(name, _)| own(name)).unwrap_or_default()),
-                ("{mail_addr}", own(&facts.sender)),
-                ("{mail_host}", domain(&facts.sender)),
-                ("{mail_mailer}", own("smtp")),
-            ]
-        }
-        Step::Rcpt => vec![
-            ("i", own(&facts.id)),
-            ("{rcpt_addr}", own(recipient)),
-            ("{rcpt_host}", domain(recipient)),
-            ("{rcpt_mailer}", own("smtp")),
-        ],
-        Step::Data | Step::EndOfHeader | Step::EndOfMessage => vec![("i", own(&facts.id))],
-        Step::Field | Step::Body => return None,
-    };
-    let known = macros.iter().filter(|(_, value)| !value.is_empty());
-    let mut data = vec![step.letter()];
-    data.extend(texts(known.flat_map(|(name, value)| [*name, value])));
-    Some(data)
+/// The arguments of `MAIL` or `RCPT`.
+pub(super) fn path(path: &EnvelopeAddress) -> Vec<u8> {
+    let mut data = texts([&*format!("<{}>", path.address)]);
+    data.extend(texts(path.parameters.iter().map(String::as_str)));
+    data
 }
 
-/// The fields of a header, each as the data of a command. Lines of a field are separated by LF.
-pub(super) fn header(header: &[u8], negotiated: Negotiated) -> Vec<Vec<u8>> {
+/// The fields of a header, each as the data of a command. Lines of a field are separated by LF. All
+/// other bytes stay as they are, because a signature may cover them.
+pub(super) fn header(header: &[u8], has_leading_space: bool) -> Vec<Vec<u8>> {
     let one = |field: RawField<'_>| {
-        let field = field.bytes.trim_ascii_end();
-        let colon = memchr_colon(field)?;
+        let field = field.bytes.strip_suffix(b"\n").unwrap_or(field.bytes);
+        let colon = field.iter().position(|byte| *byte == b':')?;
         let (name, mut value) = (field[..colon].trim_ascii_end(), &field[colon + 1..]);
-        if negotiated.options & LEADING_SPACE == 0 {
+        if !has_leading_space {
             value = value.strip_prefix(b" ").unwrap_or(value);
         }
         let mut data = Vec::with_capacity(field.len() + 2);
         data.extend_from_slice(name);
         data.push(0);
+        // A stored header has a CR only at the end of a line, and a NUL would end the value.
         data.extend(value.iter().filter(|byte| !matches!(byte, 0 | b'\r')));
         data.push(0);
         Some(data)
@@ -188,49 +73,106 @@ pub(super) fn header(header: &[u8], negotiated: Negotiated) -> Vec<Vec<u8>> {
     fields(header).filter_map(one).collect()
 }
 
-fn memchr_colon(field: &[u8]) -> Option<usize> {
-    field.iter().position(|byte| *byte == b':')
-}
-
-/// A change that a filter sends after the end of a message. `None`: the data is no such change.
-pub(super) fn edit(kind: u8, data: &[u8]) -> Option<Edit> {
-    let strings = |data: &[u8]| {
-        let mut parts =
-            data.split(|byte| *byte == 0).map(|part| String::from_utf8_lossy(part).into_owned());
-        (parts.next().unwrap_or_default(), parts.next().unwrap_or_default())
+/// A change that a milter sends after the end of a message. `None`: the data is no such change.
+pub(super) fn edit(kind: u8, data: &[u8], has_leading_space: bool) -> Option<Edit> {
+    let field = |data| {
+        let (name, value) = pair(data);
+        let name = String::from_utf8_lossy(name).into_owned();
+        is_field_name(&name).then_some((name, value))
     };
-    let field = |data: &[u8]| Some(strings(data)).filter(|(name, _)| is_name(name));
+    let space: &[u8] = if has_leading_space { b"" } else { b" " };
+    let address = || {
+        let (address, parameters) = pair(data);
+        let parameters = String::from_utf8_lossy(parameters);
+        EnvelopeAddress {
+            address: bare(&String::from_utf8_lossy(address)),
+            parameters: parameters.split_whitespace().map(str::to_owned).collect(),
+        }
+    };
     Some(match kind {
-        b'+' | b'2' => Edit::AddRecipient(bare(&strings(data).0)),
-        b'-' => Edit::RemoveRecipient(bare(&strings(data).0)),
-        b'e' => Edit::Sender(bare(&strings(data).0)),
-        b'q' => Edit::Hold { reason: strings(data).0, score: None, recheck: None },
+        b'+' | b'2' => Edit::AddRecipient(address()),
+        b'-' => Edit::RemoveRecipient(address().address),
+        b'e' => Edit::Sender(address()),
+        b'q' => {
+            let reason = String::from_utf8_lossy(pair(data).0).into_owned();
+            Edit::Hold { reason, score: None, recheck: None }
+        }
         b'h' => {
             let (name, value) = field(data)?;
-            Edit::InsertField { at: usize::MAX, name, value }
+            Edit::InsertField { at: usize::MAX, name, value: [space, value].concat() }
         }
         b'i' => {
-            let (name, value) = field(data.get(4..)?)?;
-            // Our new `Received`, which the filter has not seen, counts as the first one.
-            let at = usize::try_from(number(data)?).ok()?.saturating_sub(1);
-            Edit::InsertField { at, name, value }
+            let (at, rest) = number(data)?;
+            let (name, value) = field(rest)?;
+            // Our new `Received`, which the milter has not seen, counts as the first one.
+            let at = (at as usize).saturating_sub(1);
+            Edit::InsertField { at, name, value: [space, value].concat() }
         }
         b'm' => {
-            let (name, value) = field(data.get(4..)?)?;
-            let number = usize::try_from(number(data)?).ok()?.max(1);
-            Edit::ChangeField { name, number, value: Some(value).filter(|value| !value.is_empty()) }
+            let (number, rest) = number(data)?;
+            let (name, value) = field(rest)?;
+            let value = (!value.is_empty()).then(|| [space, value].concat());
+            Edit::ChangeField { name, number: (number as usize).max(1), value }
         }
         _ => return None,
     })
 }
 
-fn number(data: &[u8]) -> Option<u32> {
-    Some(u32::from_be_bytes(*data.first_chunk()?))
+/// Reads two texts that end with NUL. One that is missing is empty.
+fn pair(data: &[u8]) -> (&[u8], &[u8]) {
+    let mut parts = data.split(|byte| *byte == 0);
+    (parts.next().unwrap_or_default(), parts.next().unwrap_or_default())
 }
 
-/// Whether a text can name a field (RFC 5322 §3.6.8).
-fn is_name(name: &str) -> bool {
-    !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_graphic() && byte != b':')
+/// Reads the decision with which a milter answers a step.
+pub(super) fn decision(step: Step, kind: u8, data: &[u8]) -> Result<FilterResult, Failure> {
+    let unknown = || Failure::answer(&[&[kind], data].concat());
+    let subject = match step {
+        Step::Connect | Step::Helo => "Client",
+        Step::Mail => "Sender",
+        Step::Rcpt => "Recipient",
+        _ => "Message",
+    };
+    let (verdict, codes) = match kind {
+        b'a' => (Verdict::Accept, Codes::default()),
+        b'd' => (Verdict::Discard, Codes::default()),
+        b'r' => (Verdict::Deny(format!("{subject} refused")), Codes::default()),
+        b't' => {
+            let text = format!("{subject} refused for now, try again later");
+            (Verdict::Defer(text), Codes::default())
+        }
+        b'4' | b'f' => {
+            let codes = Codes { reply: Some(421), enhanced: None };
+            (Verdict::Defer("Service not available, closing connection".to_owned()), codes)
+        }
+        b'y' => reply(data).ok_or_else(unknown)?,
+        _ => return Err(unknown()),
+    };
+    Ok(FilterResult { verdict, codes, ..FilterResult::default() })
+}
+
+/// Reads a reply such as `550 5.7.1 text`, which may have several lines. `%%` stands for `%`.
+fn reply(data: &[u8]) -> Option<(Verdict, Codes)> {
+    let text = data.split(|byte| *byte == 0).next().unwrap_or_default();
+    let text = String::from_utf8_lossy(text).replace("%%", "%");
+    let mut codes = Codes::default();
+    let mut lines = Vec::new();
+    for line in text.lines() {
+        // `550-` begins a line that is not the last one.
+        let line = match line.as_bytes().get(3) {
+            Some(b'-') => format!("{} {}", line.get(..3)?, line.get(4..)?),
+            _ => line.to_owned(),
+        };
+        let (found, rest) = Codes::split(&line)?;
+        codes = codes.or(found);
+        lines.push(rest.to_owned());
+    }
+    let text = lines.join("\n");
+    let verdict = match codes.class()? {
+        Class::Never => Verdict::Deny(text),
+        Class::Later => Verdict::Defer(text),
+    };
+    Some((verdict, codes))
 }
 
 #[cfg(test)]
@@ -238,40 +180,48 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_are_sent_as_filters_expect_them() {
-        let plain = Negotiated { version: 6, options: 0 };
-        let text = b"A: 1\r\nDKIM-Signature:  v=1;\r\n\tb=x\r\nno field\r\nB:2\r\n";
-        let sent = header(text, plain);
-        assert_eq!(sent, [&b"A\x001\0"[..], b"DKIM-Signature\0 v=1;\n\tb=x\0", b"B\x002\0"]);
-        let exact = header(text, Negotiated { version: 6, options: LEADING_SPACE });
-        assert_eq!(exact[0], b"A\0 1\0");
+    fn fields_are_sent_unchanged() {
+        let text = b"A: 1 \r\nDKIM-Signature:  v=1;\r\n\tb=x\r\nno field\r\nB:\xfc\r\nC: \r\n";
+        let expected =
+            [&b"A\x001 \0"[..], b"DKIM-Signature\0 v=1;\n\tb=x\0", b"B\0\xfc\0", b"C\0\0"];
+        assert_eq!(header(text, false), expected);
+        let exact = header(text, true);
+        assert_eq!((&exact[0][..], &exact[3][..]), (&b"A\0 1 \0"[..], &b"C\0 \0"[..]));
     }
 
     #[test]
     fn changes_are_read() {
-        let insert = |index: u8| [&[0, 0, 0, index][..], b"X\0a\0"].concat();
-        let (name, value) = ("X".to_owned(), "a".to_owned());
+        let field = |index: u8| [&[0, 0, 0, index][..], b"X\0\xfc \0"].concat();
         assert_eq!(
-            edit(b'i', &insert(3)),
-            Some(Edit::InsertField { at: 2, name: name.clone(), value: value.clone() })
+            edit(b'i', &field(3), true),
+            Some(Edit::InsertField { at: 2, name: "X".to_owned(), value: b"\xfc ".to_vec() })
         );
+        let value = Some(b" \xfc ".to_vec());
         assert_eq!(
-            edit(b'm', &insert(2)),
-            Some(Edit::ChangeField { name, number: 2, value: Some(value) })
+            edit(b'm', &field(2), false),
+            Some(Edit::ChangeField { name: "X".to_owned(), number: 2, value })
         );
-        assert_eq!(edit(b'+', b"<a@x>\0"), Some(Edit::AddRecipient("a@x".to_owned())));
+        let parameters = vec!["NOTIFY=NEVER".to_owned()];
+        assert_eq!(
+            edit(b'2', b"Anna <a@x>\0NOTIFY=NEVER\0", false),
+            Some(Edit::AddRecipient(EnvelopeAddress { address: "a@x".to_owned(), parameters }))
+        );
         for (kind, data) in
             [(b'i', &b"\0\0"[..]), (b'h', b"\0\0"), (b'h', b"a b\0c\0"), (b'z', b"")]
         {
-            assert_eq!(edit(kind, data), None);
+            assert_eq!(edit(kind, data, false), None);
         }
     }
 
     #[test]
-    fn answers_of_other_versions_are_refused() {
-        let answer = |version: u32| [version, 0, 0].map(u32::to_be_bytes).concat();
-        assert!(Negotiated::read(&answer(6)).is_some());
-        assert!(Negotiated::read(&answer(2)).is_some_and(|old| !old.wants(Step::Data)));
-        assert!(Negotiated::read(&answer(7)).is_none() && Negotiated::read(b"\0").is_none());
+    fn own_replies_are_read() {
+        let (verdict, codes) = reply(b"550 5.7.1 100%% spam\0").unwrap();
+        assert_eq!(verdict, Verdict::Deny("100% spam".to_owned()));
+        assert_eq!(codes.reply, Some(550));
+        let (verdict, _) = reply(b"451-4.7.1 one\r\n451 4.7.1 two\0").unwrap();
+        assert_eq!(verdict, Verdict::Defer("one\ntwo".to_owned()));
+        assert!(
+            reply(b"250 fine\0").is_none() && reply(b"\0").is_none() && reply(b"no\0").is_none()
+        );
     }
 }

@@ -1,15 +1,18 @@
-//! The answer of rspamd, in JSON.
+//! The answer of rspamd, in JSON. Its shapes change between versions, so each member is read by
+//! itself, and none can hide the action.
 
-use std::collections::BTreeMap;
-
-use ppsw_mail::smtp::codes::{Codes, Enhanced};
-use ppsw_policy::{Edit, FilterResult, Verdict};
+use ppsw_mail::{
+    message::field_values,
+    smtp::codes::{Codes, Enhanced},
+};
+use ppsw_policy::{Edit, EnvelopeAddress, FilterResult, Verdict};
 use serde::Deserialize;
 use serde_json::Value;
 
 use crate::{
     bare,
     failure::Failure,
+    is_field_name,
     spamd::{hundredths, mark},
 };
 
@@ -20,68 +23,55 @@ const REFUSED_LATER: Enhanced = Enhanced::new("4.7.1");
 /// Names of rules that explanations quote: those with most points.
 const RULES_SHOWN_MAX: usize = 12;
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Answer {
+/// Fields that one answer may remove by their number. Each takes a search of the header.
+const REMOVALS_MAX: usize = 1_000;
+
+/// The members that are read even if others are beyond the limits of the parser.
+#[derive(Deserialize)]
+struct Essence {
     action: String,
-    score: f64,
-    symbols: BTreeMap<String, Symbol>,
-    /// New subject, if the action says so.
-    subject: String,
-    messages: Messages,
-    #[serde(rename = "dkim-signature")]
-    signature: Value,
-    milter: Changes,
+    #[serde(default)]
+    score: Value,
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Symbol {
-    score: f64,
+struct Answer<'a> {
+    /// The name of the filter.
+    name: &'a str,
+    /// The header that rspamd has seen.
+    header: &'a [u8],
+    json: Value,
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Messages {
-    smtp_message: String,
+pub(crate) fn read(body: &[u8], name: &str, header: &[u8]) -> Result<FilterResult, Failure> {
+    // The answer quotes the message, which may be in any character set.
+    let text = String::from_utf8_lossy(body);
+    let essence = serde_json::from_str::<Essence>(&text).ok();
+    let essence = essence.filter(|essence| !essence.action.is_empty());
+    let essence = essence.ok_or_else(|| Failure::answer(body))?;
+    let json = serde_json::from_str(&text).unwrap_or_else(|error| {
+        tracing::warn!(filter = name, "only the action and the score can be read: {error}");
+        Value::Null
+    });
+    Ok(Answer { name, header, json }.filter_result(&essence))
 }
 
-/// Changes that the rules of the site want.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Changes {
-    add_headers: BTreeMap<String, Value>,
-    remove_headers: BTreeMap<String, i64>,
-    change_from: String,
-    add_rcpt: Vec<String>,
-    del_rcpt: Vec<String>,
-    /// `discard` or `quarantine` instead of the action.
-    reject: String,
-}
-
-pub(crate) fn read(body: &[u8], name: &str) -> Result<FilterResult, Failure> {
-    let answer: Answer = serde_json::from_slice(body).map_err(|_| Failure::answer(body))?;
-    if answer.action.is_empty() {
-        return Err(Failure::answer(body));
-    }
-    Ok(answer.filter_result(name))
-}
-
-impl Answer {
-    fn filter_result(self, name: &str) -> FilterResult {
-        let score = hundredths(self.score);
-        let why = format!("{name}: {}, {} points ({})", self.action, self.score, self.rules())
-            .replace(" ()", "");
-        let action = match self.milter.reject.as_str() {
-            "" => self.action.as_str(),
-            instead => instead,
+impl Answer<'_> {
+    fn filter_result(&self, Essence { action, score }: &Essence) -> FilterResult {
+        let points = number(score);
+        let score = points.and_then(hundredths);
+        let points = points.map_or_else(String::new, |points| format!(", {points} points"));
+        let why = format!("{}: {action}{points} ({})", self.name, self.rules()).replace(" ()", "");
+        let spam = matches!(&**action, "reject" | "add header" | "rewrite subject" | "quarantine");
+        // The site's rules can choose another way to carry out `reject`, and only that action.
+        let action = match (action.as_str(), self.json["milter"]["reject"].as_str()) {
+            ("reject", Some(instead @ ("discard" | "quarantine"))) => instead,
+            (action, _) => action,
         };
-        let spam = matches!(action, "reject" | "add header" | "rewrite subject" | "quarantine");
         let filter_result =
             FilterResult { why: why.clone(), spam, score, ..FilterResult::default() };
-        let text = |default: &str| match self.messages.smtp_message.as_str() {
-            "" => default.to_owned(),
-            text => text.to_owned(),
+        let text = |default: &str| {
+            let own = self.json["messages"]["smtp_message"].as_str();
+            own.filter(|own| !own.is_empty()).unwrap_or(default).to_owned()
         };
         match action {
             "reject" => {
@@ -95,15 +85,14 @@ impl Answer {
             "discard" => return FilterResult { verdict: Verdict::Discard, ..filter_result },
             _ => {}
         }
-        let mut edits = self.milter.edits();
-        edits.extend(self.signatures());
-        match action {
-            "quarantine" => edits.push(Edit::Hold { reason: why, score, recheck: None }),
-            "add header" => edits.extend(mark()),
-            "rewrite subject" if !self.subject.is_empty() => {
-                let name = "Subject".to_owned();
-                edits.push(Edit::RemoveFields { name: name.clone() });
-                edits.push(Edit::AddField { name, value: self.subject });
+        let mut edits = self.removals();
+        edits.extend(self.changes());
+        match (action, self.json["subject"].as_str()) {
+            ("quarantine", _) => edits.push(Edit::Hold { reason: why, score, recheck: None }),
+            ("add header", _) => edits.extend(mark()),
+            ("rewrite subject", Some(subject)) if !subject.is_empty() => {
+                edits.push(Edit::RemoveFields { name: "Subject".to_owned() });
+                edits.push(insertion("Subject", subject));
             }
             // `no action`, `greylist` (which asks for nothing yet), and the site's own.
             _ => {}
@@ -112,59 +101,114 @@ impl Answer {
     }
 
     fn rules(&self) -> String {
+        let symbols = self.json["symbols"].as_object().into_iter().flatten();
         let mut rules: Vec<(&String, f64)> =
-            self.symbols.iter().map(|(name, symbol)| (name, symbol.score)).collect();
+            symbols.filter_map(|(name, symbol)| Some((name, number(&symbol["score"])?))).collect();
         rules.retain(|(_, score)| *score != 0.0);
         rules.sort_by(|a, b| b.1.total_cmp(&a.1));
         let names = rules.iter().take(RULES_SHOWN_MAX).map(|(name, _)| name.as_str());
         names.collect::<Vec<_>>().join(" ")
     }
 
-    fn signatures(&self) -> Vec<Edit> {
-        texts(&self.signature)
-            .map(|value| Edit::InsertField { at: 0, name: "DKIM-Signature".to_owned(), value })
-            .collect()
-    }
-}
-
-impl Changes {
-    fn edits(&self) -> Vec<Edit> {
+    /// Returns the fields to remove. Numbers count from 1, negative ones from the end, and 0 means all.
+    fn removals(&self) -> Vec<Edit> {
         let mut edits = Vec::new();
-        for (name, number) in &self.remove_headers {
-            let name = name.clone();
-            edits.push(match usize::try_from(*number) {
-                Ok(number) if number > 0 => Edit::ChangeField { name, number, value: None },
-                // 0 means all. Numbers from the end are rare, and all is the safe choice.
-                _ => Edit::RemoveFields { name },
-            });
+        for (name, numbers) in self.fields("remove_headers") {
+            let numbers: Option<Vec<i64>> = items(numbers).iter().map(Value::as_i64).collect();
+            // If in doubt, all is the safe choice: the fields are removed because they may be forged.
+            let is_usable = |numbers: &Vec<i64>| {
+                !numbers.contains(&0) && edits.len() + numbers.len() <= REMOVALS_MAX
+            };
+            let Some(numbers) = numbers.filter(is_usable) else {
+                edits.push(Edit::RemoveFields { name: name.clone() });
+                continue;
+            };
+            let values: Vec<&[u8]> = field_values(self.header, name).collect();
+            for number in numbers {
+                let distance = usize::try_from(number.unsigned_abs()).unwrap_or(usize::MAX);
+                let at = if number > 0 {
+                    Some(distance - 1)
+                } else {
+                    values.len().checked_sub(distance)
+                };
+                if let Some(value) = at.and_then(|at| values.get(at)) {
+                    edits.push(Edit::RemoveField { name: name.clone(), value: value.to_vec() });
+                }
+            }
         }
-        for (name, values) in &self.add_headers {
-            edits.extend(texts(values).map(|value| {
-                let name = name.clone();
-                Edit::InsertField { at: 0, name, value }
-            }));
-        }
-        if !self.change_from.is_empty() {
-            edits.push(Edit::Sender(bare(&self.change_from)));
-        }
-        edits.extend(self.add_rcpt.iter().map(|address| Edit::AddRecipient(bare(address))));
-        edits.extend(self.del_rcpt.iter().map(|address| Edit::RemoveRecipient(bare(address))));
         edits
     }
+
+    /// Returns the new fields and the changes of the envelope.
+    fn changes(&self) -> Vec<Edit> {
+        let mut edits = Vec::new();
+        for (name, values) in self.fields("add_headers") {
+            edits.extend(self.texts(values).iter().map(|value| insertion(name, value)));
+        }
+        let addresses = |member: &str| {
+            let texts = self.texts(&self.json["milter"][member]).into_iter();
+            texts.filter(|text| !text.is_empty()).map(|text| bare(&text))
+        };
+        edits.extend(addresses("change_from").map(EnvelopeAddress::new).map(Edit::Sender));
+        edits.extend(addresses("add_rcpt").map(EnvelopeAddress::new).map(Edit::AddRecipient));
+        edits.extend(addresses("del_rcpt").map(Edit::RemoveRecipient));
+        let signatures = self.texts(&self.json["dkim-signature"]);
+        edits.extend(signatures.iter().map(|value| insertion("DKIM-Signature", value)));
+        edits
+    }
+
+    /// Returns the members of an object that are named after fields.
+    fn fields(&self, member: &str) -> Vec<(&String, &Value)> {
+        let value = &self.json["milter"][member];
+        // Lua cannot tell an empty object from an empty list.
+        if !value.is_object() && !items(value).is_empty() {
+            self.ignore(value);
+        }
+        let mut fields: Vec<_> = value.as_object().into_iter().flatten().collect();
+        fields.retain(|(name, _)| {
+            let is_usable = is_field_name(name);
+            if !is_usable {
+                self.ignore(&Value::from(name.as_str()));
+            }
+            is_usable
+        });
+        fields
+    }
+
+    /// Returns the texts of a value: one, a list, or objects with a `value`.
+    fn texts(&self, value: &Value) -> Vec<String> {
+        let one = |item: &Value| match item.get("value").unwrap_or(item) {
+            Value::String(text) => Some(text.clone()),
+            Value::Number(number) => Some(number.to_string()),
+            other => {
+                self.ignore(other);
+                None
+            }
+        };
+        items(value).iter().filter_map(one).collect()
+    }
+
+    fn ignore(&self, value: &Value) {
+        let shown = Failure::answer(value.to_string().as_bytes());
+        tracing::warn!(filter = self.name, "a change of the message is ignored: {shown}");
+    }
 }
 
-/// Returns the texts of a value: one, a list, or objects with a `value`.
-fn texts(value: &Value) -> impl Iterator<Item = String> {
-    let one = |value: &Value| match value {
-        Value::String(text) => Some(text.clone()),
-        Value::Object(members) => members.get("value")?.as_str().map(str::to_owned),
-        _ => None,
-    };
-    let found: Vec<String> = match value {
-        Value::Array(values) => values.iter().filter_map(one).collect(),
-        value => one(value).into_iter().collect(),
-    };
-    found.into_iter()
+fn insertion(name: &str, value: &str) -> Edit {
+    Edit::InsertField { at: 0, name: name.to_owned(), value: format!(" {value}").into_bytes() }
+}
+
+/// Returns the items of a list. A single value counts as a list of one.
+fn items(value: &Value) -> &[Value] {
+    match value {
+        Value::Null => &[],
+        Value::Array(items) => items,
+        value => std::slice::from_ref(value),
+    }
+}
+
+fn number(value: &Value) -> Option<f64> {
+    value.as_f64().or_else(|| value.as_str()?.parse().ok())
 }
 
 #[cfg(test)]
@@ -172,7 +216,7 @@ mod tests {
     use super::*;
 
     fn filter_result(json: &str) -> FilterResult {
-        read(json.as_bytes(), "rspamd").unwrap()
+        read(json.as_bytes(), "rspamd", b"X-E: 1\r\nX-E: 2\r\nX-E: 3\r\n").unwrap()
     }
 
     #[test]
@@ -207,18 +251,63 @@ mod tests {
             "remove_headers":{"X-D":0,"X-E":2},"change_from":"<s@x>","add_rcpt":["a@x"],"del_rcpt":["b@x"]}}"#,
         );
         assert_eq!(found.edits.len(), 2 + 4 + 3 + 2, "{:?}", found.edits);
-        assert!(found.edits.contains(&Edit::Sender("s@x".to_owned())));
+        assert!(found.edits.contains(&Edit::Sender(EnvelopeAddress::new("s@x"))));
         assert!(found.edits.contains(&Edit::InsertField {
             at: 0,
             name: "X-C".into(),
-            value: "4".into()
+            value: " 4".into()
         }));
+    }
+
+    #[test]
+    fn only_reject_is_carried_out_differently() {
+        for (action, instead, verdict) in [
+            ("no action", "discard", Verdict::Accept),
+            ("no action", "quarantine", Verdict::Accept),
+            ("reject", "discard", Verdict::Discard),
+            ("reject", "other", Verdict::Deny("Message looks like spam".to_owned())),
+        ] {
+            let json = format!(r#"{{"action":"{action}","milter":{{"reject":"{instead}"}}}}"#);
+            let found = filter_result(&json);
+            assert_eq!((found.verdict, found.edits.len()), (verdict, 0), "{json}");
+        }
+    }
+
+    #[test]
+    fn fields_are_removed_by_their_numbers() {
+        let json = r#"{"action":"no action","milter":{"remove_headers":{"X-E":[1,-1,9,-9]}}}"#;
+        let removal = |value: &str| Edit::RemoveField { name: "X-E".into(), value: value.into() };
+        assert_eq!(filter_result(json).edits, [removal("1"), removal("3")]);
+    }
+
+    #[test]
+    fn unknown_shapes_do_not_hide_the_action() {
+        let deep = format!("\"symbols\":{}{}", "[".repeat(500), "]".repeat(500));
+        for member in [
+            r#""score":null"#,
+            r#""symbols":[1],"messages":[],"subject":7"#,
+            r#""symbols":{"A":{"score":"high","options":["\ud800"]}}"#,
+            r#""milter":{"add_headers":7,"remove_headers":{"A":{}},"add_rcpt":[{}],"reject":1}"#,
+            r#""milter":{"add_headers":{"a b":"c"}}"#,
+            r#""milter":"none""#,
+            &deep,
+        ] {
+            let with =
+                |action: &str| filter_result(&format!(r#"{{{member},"action":"{action}"}}"#));
+            assert!(matches!(with("reject").verdict, Verdict::Deny(_)), "{member}");
+            assert!(with("add header").edits.ends_with(&mark()), "{member}");
+        }
+        let latin = b"{\"action\":\"reject\",\"subject\":\"\xfc\"}";
+        assert!(read(latin, "rspamd", b"").unwrap().spam);
     }
 
     #[test]
     fn garbage_is_no_result() {
         for garbage in ["", "{}", "[]", "{\"action\":1}", "<html>", "{\"action\":\"reject\""] {
-            assert!(matches!(read(garbage.as_bytes(), "x"), Err(Failure::Answer(_))), "{garbage}");
+            assert!(
+                matches!(read(garbage.as_bytes(), "x", b""), Err(Failure::Answer(_))),
+                "{garbage}"
+            );
         }
     }
 }

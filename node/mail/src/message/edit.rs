@@ -1,4 +1,4 @@
-//! Fields that rules and filters add to a message. They are always ASCII.
+//! Fields that rules and filters add to a message.
 
 use super::builder::{HeaderBuilder, WORD_BYTES_MAX};
 
@@ -29,34 +29,38 @@ pub fn field(name: &str, value: &str) -> String {
 /// Longest field that a filter adds, such as a signature or a list of rules.
 const FOREIGN_VALUE_BYTES_MAX: usize = 64 * 1024;
 
-/// Returns a field with its CRLF and with the line breaks of `value`, which may be a signature that
-/// covers them. What a header cannot have is replaced.
+/// Longest line without its CRLF (RFC 5322 §2.1.1).
+const LINE_BYTES_MAX: usize = 998;
+
+/// Returns a field with its CRLF. `value` is everything after the colon. A signature may cover it, so
+/// its bytes and line breaks are kept, unless they would break the header.
 #[must_use]
-pub fn verbatim_field(name: &str, value: &str) -> String {
-    let mut field = format!("{name}: ");
-    let value = value.trim_end().lines().filter(|line| !line.trim().is_empty());
-    for (number, line) in value.enumerate() {
-        if number > 0 {
+pub fn verbatim_field(name: &str, value: &[u8]) -> Vec<u8> {
+    let mut field = format!("{name}:").into_bytes();
+    let value = &value[..value.len().min(FOREIGN_VALUE_BYTES_MAX)];
+    let mut line_start = 0;
+    for (number, line) in value.split(|byte| *byte == b'\n').enumerate() {
+        let line = line.strip_suffix(b"\r").unwrap_or(line);
+        // An empty line would end the header.
+        if number > 0 && !line.is_empty() {
+            field.extend_from_slice(b"\r\n");
+            line_start = field.len();
             // A line that does not begin with white space would be a new field.
-            field.push_str(if line.starts_with([' ', '\t']) { "\r\n" } else { "\r\n\t" });
-        }
-        let shown = |character| match character {
-            ' '..='~' | '\t' => character,
-            _ => '?',
-        };
-        for (at, character) in line.chars().map(shown).enumerate() {
-            if at > 0 && at % WORD_BYTES_MAX == 0 {
-                field.push_str("\r\n ");
+            if !matches!(line.first(), Some(b' ' | b'\t')) {
+                field.push(b'\t');
             }
-            field.push(character);
         }
-        if field.len() > FOREIGN_VALUE_BYTES_MAX {
-            field.truncate(FOREIGN_VALUE_BYTES_MAX);
-            break;
+        for byte in line {
+            // The first byte of a character in UTF-8 tells how many belong together.
+            let width = (byte.leading_ones() as usize).clamp(1, 4);
+            if field.len() - line_start + width > LINE_BYTES_MAX {
+                field.extend_from_slice(b"\r\n ");
+                line_start = field.len() - 1;
+            }
+            field.push(if matches!(byte, 0 | b'\r') { b' ' } else { *byte });
         }
     }
-    field.truncate(field.trim_end().len());
-    field.push_str("\r\n");
+    field.extend_from_slice(b"\r\n");
     field
 }
 
@@ -105,15 +109,23 @@ mod tests {
     }
 
     #[test]
-    fn fields_of_filters_keep_their_lines() {
-        let signature = "v=1; a=rsa-sha256;\n\tb=abc\n def";
-        let field = verbatim_field("DKIM-Signature", signature);
-        assert_eq!(field, "DKIM-Signature: v=1; a=rsa-sha256;\r\n\tb=abc\r\n def\r\n");
-        let forged = verbatim_field("X", "a\r\nBcc: b\r\n\r\nbody \0é\n\n");
-        assert_eq!(forged, "X: a\r\n\tBcc: b\r\n\tbody ??\r\n");
-        let long = verbatim_field("X", &"x".repeat(1 << 20));
-        assert!(long.len() < 70_000 && long.lines().all(|line| line.len() < 998));
-        assert_eq!(verbatim_field("X", ""), "X:\r\n");
+    fn fields_of_filters_keep_their_bytes() {
+        for (value, expected) in [
+            (&b" v=1;\n\tb=abc\r\n def "[..], &b"X: v=1;\r\n\tb=abc\r\n def \r\n"[..]),
+            (b"\tGr\xfc\xdfe \xe6\x97\xa5", b"X:\tGr\xfc\xdfe \xe6\x97\xa5\r\n"),
+            (b"\n next\n \n line", b"X:\r\n next\r\n \r\n line\r\n"),
+            (b"a\r\nBcc: b\r\n\r\nbody\0\rx\n\n", b"X:a\r\n\tBcc: b\r\n\tbody  x\r\n"),
+            (b"", b"X:\r\n"),
+        ] {
+            assert_eq!(verbatim_field("X", value), expected, "{}", value.escape_ascii());
+        }
+        assert_eq!(
+            verbatim_field("X", &[b'x'; 996]).len(),
+            1_000,
+            "the longest line is not folded"
+        );
+        let long = String::from_utf8(verbatim_field("X", "ü".repeat(1 << 20).as_bytes())).unwrap();
+        assert!(long.len() < 70_000 && long.lines().all(|line| line.len() <= 998));
     }
 
     #[test]

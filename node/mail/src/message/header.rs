@@ -36,25 +36,25 @@ impl Header {
     }
 
     /// Inserts a complete field before the one with the number `at`, from 0, or behind the last one.
-    pub fn insert(&mut self, at: usize, field: &str) {
+    pub fn insert(&mut self, at: usize, field: &(impl AsRef<[u8]> + ?Sized)) {
         let start = fields(&self.text).nth(at).map_or(self.text.len(), |found| found.range.start);
-        self.splice(start..start, field.as_bytes());
+        self.splice(start..start, field.as_ref());
     }
 
     /// Replaces the field with this name and number, from 1, by a complete field or by nothing. If
     /// there is none, the new field becomes the last one.
-    pub fn replace(&mut self, name: &str, number: usize, field: &str) {
+    pub fn replace(&mut self, name: &str, number: usize, field: &(impl AsRef<[u8]> + ?Sized)) {
         let named = fields(&self.text).filter(|found| found.value_of(name).is_some());
         let mut ranges = named.map(|found| found.range);
         let found = number.checked_sub(1).and_then(move |skip| ranges.nth(skip));
-        self.splice(found.unwrap_or(self.text.len()..self.text.len()), field.as_bytes());
+        self.splice(found.unwrap_or(self.text.len()..self.text.len()), field.as_ref());
     }
 
     /// Removes the fields with this name whose value is unwanted, but not those that were added.
-    pub fn remove(&mut self, name: &str, is_unwanted: impl Fn(&[u8]) -> bool) {
+    pub fn remove(&mut self, name: &str, mut is_unwanted: impl FnMut(&[u8]) -> bool) {
         let own = self.text.split_off(self.added);
         for field in fields(&own) {
-            if !field.value_of(name).is_some_and(&is_unwanted) {
+            if !field.value_of(name).is_some_and(&mut is_unwanted) {
                 self.text.extend_from_slice(field.bytes);
             }
         }

@@ -99,6 +99,22 @@ pub struct Decision {
     pub filtered: bool,
 }
 
+/// An address with the parameters of its `MAIL` or `RCPT` command, such as `NOTIFY=NEVER`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct EnvelopeAddress {
+    /// Without angle brackets. Empty for the sender of a bounce.
+    pub address: String,
+    pub parameters: Vec<String>,
+}
+
+impl EnvelopeAddress {
+    /// An address without parameters.
+    #[must_use]
+    pub fn new(address: impl Into<String>) -> Self {
+        Self { address: address.into(), parameters: Vec::new() }
+    }
+}
+
 /// A change of a message that a rule or a filter wants.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Edit {
@@ -111,13 +127,21 @@ pub enum Edit {
     InsertField {
         at: usize,
         name: String,
-        value: String,
+        /// Everything after the colon, including the space.
+        value: Vec<u8>,
     },
     /// Replaces the field with this name and number, from 1, or removes it.
     ChangeField {
         name: String,
         number: usize,
-        value: Option<String>,
+        /// Everything after the colon, including the space.
+        value: Option<Vec<u8>>,
+    },
+    /// Removes one field that the message came with. Its value identifies it, because earlier changes
+    /// may have moved it.
+    RemoveField {
+        name: String,
+        value: Vec<u8>,
     },
     /// Removes all fields of this name that the message came with.
     RemoveFields {
@@ -128,8 +152,8 @@ pub enum Edit {
     /// Replaces the body by the one that the filter with this name has sent.
     ReplaceBody(String),
     /// Changes the reverse-path.
-    Sender(String),
-    AddRecipient(String),
+    Sender(EnvelopeAddress),
+    AddRecipient(EnvelopeAddress),
     RemoveRecipient(String),
     /// Sends the message to this address instead of its recipients.
     Redirect(String),

@@ -4,6 +4,7 @@ mod authors;
 mod clients;
 mod expect;
 mod inspect;
+mod milters;
 mod refusal;
 mod verify;
 mod why;
@@ -11,6 +12,7 @@ mod why;
 pub(crate) use expect::expect_rates;
 pub use inspect::ContentNeeds;
 pub(crate) use inspect::{host_lists, inspects_content, knows_settings, switches_dkim};
+pub(crate) use milters::session_milters;
 
 use std::{borrow::Cow, net::IpAddr, time::Duration};
 

@@ -262,6 +262,20 @@ impl Configuration {
         evaluate::inspects_content(self.acls(), acl)
     }
 
+    /// Returns the milters that must accept every message of this client, in the order of the rules.
+    /// They may therefore refuse its commands. `stage` tells how much is known about the client.
+    #[must_use]
+    pub fn session_milters(
+        &self,
+        stage: Stage,
+        connection: &Connection,
+        eval_context: &EvaluationContext,
+    ) -> Vec<Arc<crate::Filter>> {
+        let verifier = self.verifier(eval_context);
+        let context = eval_context.context(&verifier, None);
+        evaluate::session_milters(self.acls(), stage, connection, context)
+    }
+
     /// Whether the rules of this ACL need the results of SPF, DKIM or DMARC.
     #[must_use]
     pub fn authenticates_senders(&self, acl: &str) -> bool {

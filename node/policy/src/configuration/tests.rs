@@ -512,3 +512,37 @@ async fn unknown_user_of_the_starter_policy_is_not_an_unknown_domain() {
     let decision = configuration.check(Stage::Rcpt, &mut connection, &transaction, &context).await;
     assert_eq!(decision.codes.enhanced, Some(crate::Enhanced::new("5.1.1")), "{decision:?}");
 }
+
+#[test]
+fn milters_join_the_session_unless_rules_make_exceptions() {
+    let chain = |rules: &str, stage| {
+        let policy = format!(
+            "filters {{ milter \"a\" server=\"/a\"; milter \"b\" server=\"/b\"; clamd \"v\" server=\"/v\"; }}\n\
+             acl \"mx\" {{\n rcpt {{ deny; }}\n data {{ {rules}; }}\n}}\n"
+        );
+        let files = [
+            (POLICY, policy.as_str()),
+            ("tables/addrparams", "192.0.2.1 name=mx.example acl=mx\n"),
+        ];
+        let files = files.map(|(name, text)| (name.to_owned(), text.as_bytes().to_vec()));
+        let configuration = Configuration::from_files(&BTreeMap::from(files)).unwrap();
+        let (client, server) =
+            ("198.51.100.7:4000".parse().unwrap(), "192.0.2.1:25".parse().unwrap());
+        let connection = Connection::new(client, server, Service::Smtp);
+        let milters = configuration.session_milters(stage, &connection, &example::eval_context(0));
+        milters.iter().map(|milter| milter.name.as_str()).collect::<String>()
+    };
+    for (rules, at_connect, at_mail) in [
+        (r#"require passes="b v a"; accept"#, "ba", "ba"),
+        (r#"deny malware=#true; deny passes="!a"; accept passes="b""#, "ab", "ab"),
+        (r#"require passes="a"; accept header="X"; require passes="b"; accept"#, "a", "a"),
+        (r#"accept hosts="198.51.100.0/24"; require passes="a"; accept"#, "", ""),
+        (r#"accept hosts="10.0.0.0/8"; require passes="a"; accept"#, "a", "a"),
+        (r#"accept authenticated="*"; require passes="a"; accept"#, "", "a"),
+        (r#"warn passes="!a" hold="refused"; warn passes="b"; accept"#, "", ""),
+        (r#"deny header="X" passes="!a"; accept"#, "", ""),
+    ] {
+        assert_eq!(chain(rules, Stage::Connect), at_connect, "{rules}");
+        assert_eq!(chain(rules, Stage::Mail), at_mail, "{rules}");
+    }
+}

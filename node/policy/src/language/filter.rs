@@ -35,11 +35,11 @@ pub struct Filter {
     pub protocol: Protocol,
     /// `HOST:PORT` or the path of a socket, the preferred one first.
     pub servers: Vec<String>,
-    /// Time to connect, and for the answer after the end of the message.
+    /// Time to connect, and for each answer.
     pub timeout: Duration,
     /// Maximum size of a message.
     pub size_max: u64,
-    /// Maximum number of connections to each server.
+    /// Maximum number of messages that each server checks at the same time.
     pub connections_max: usize,
     /// The fate of messages if no server answers.
     pub unavailable: Fallback,

@@ -294,6 +294,15 @@ impl Policy for Explained {
         Policy::inspects_content(&*self.configuration, acl)
     }
 
+    fn session_milters(
+        &self,
+        stage: Stage,
+        connection: &Connection,
+        eval_context: &EvaluationContext,
+    ) -> Vec<Arc<ppsw_policy::Filter>> {
+        self.configuration.session_milters(stage, connection, eval_context)
+    }
+
     fn tags(&self, user: &str) -> bool {
         Policy::tags(&*self.configuration, user)
     }

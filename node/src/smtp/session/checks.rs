@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use ppsw_filter::unchecked;
+use ppsw_control::sync::MutexExt as _;
+use ppsw_filter::{Opinion, unchecked};
 use ppsw_mail::message::{Header, Parts, claimed_server, field, field_texts, verbatim_field};
 use ppsw_policy::{Check, Checks, Edit, Filter, FilterResult, Finding, Protocol};
 use tokio::{sync::Mutex, task::yield_now};
@@ -23,11 +24,13 @@ pub(super) struct MessageChecks {
     pub(super) header: Header,
     /// Empty unless rules ask for them.
     pub(super) parts: Parts,
-    /// The body for milters, or why it cannot be read.
+    /// The body for filters, or why it cannot be read.
     pub(super) body: Result<Arc<dyn Arrived>, String>,
     pub(super) filtering: Filtering,
     /// Opinions of milters. Each is asked once.
-    pub(super) milters: Mutex<Vec<(Arc<Filter>, FilterResult)>>,
+    pub(super) milters: Mutex<Vec<(Arc<Filter>, Opinion)>>,
+    /// The numbers of the recipients for which the rules run at the moment.
+    pub(super) recipients: std::sync::Mutex<Vec<usize>>,
 }
 
 #[async_trait]
@@ -46,20 +49,36 @@ impl Checks for MessageChecks {
 
     async fn filter_result(&self, filter: &Arc<Filter>, edits: &[Edit]) -> FilterResult {
         if filter.protocol != Protocol::Milter {
-            return self.filtering.filter_result(filter).await;
+            return match &self.body {
+                Ok(_) => self.filtering.filter_result(filter).await,
+                Err(why) => unreadable(filter, why),
+            };
         }
         let mut known = self.milters.lock().await;
-        if let Some((_, filter_result)) = known.iter().find(|(asked, _)| asked == filter) {
-            return filter_result.clone();
+        if let Some((_, opinion)) = known.iter().find(|(asked, _)| asked == filter) {
+            return self.for_recipients(opinion);
         }
-        let filter_result = self.ask_milter(filter, edits).await;
-        known.push((Arc::clone(filter), filter_result.clone()));
+        let opinion = self.ask_milter(filter, edits).await;
+        let filter_result = self.for_recipients(&opinion);
+        known.push((Arc::clone(filter), opinion));
         filter_result
     }
 }
 
+fn unreadable(filter: &Filter, why: &str) -> FilterResult {
+    unchecked(filter, &format!("cannot read the message: {why}"))
+}
+
 impl MessageChecks {
-    async fn ask_milter(&self, filter: &Arc<Filter>, edits: &[Edit]) -> FilterResult {
+    /// Returns a milter's result for the first of the current recipients. If it differs for others, they
+    /// get a group of their own.
+    fn for_recipients(&self, opinion: &Opinion) -> FilterResult {
+        let first = self.recipients.locked().first().copied();
+        let refused = opinion.refused.iter().find(|(number, _)| Some(*number) == first);
+        refused.map_or(&opinion.result, |(_, refusal)| refusal).clone()
+    }
+
+    async fn ask_milter(&self, filter: &Arc<Filter>, edits: &[Edit]) -> Opinion {
         let (mut header, mut body) = (self.header.clone(), self.body.clone());
         for edit in edits {
             if let Edit::ReplaceBody(by) = edit {
@@ -69,8 +88,8 @@ impl MessageChecks {
             }
         }
         match body {
-            Ok(body) => self.filtering.ask_milter(filter, header, &*body).await,
-            Err(why) => unchecked(filter, &format!("cannot read the message: {why}")),
+            Ok(body) => self.filtering.ask_milter(filter, header.as_bytes(), &*body).await,
+            Err(why) => Opinion { result: unreadable(filter, &why), refused: Vec::new() },
         }
     }
 
@@ -87,7 +106,11 @@ impl MessageChecks {
             }
             Edit::ChangeField { name, number, value } => {
                 let new = value.as_ref().map(|value| verbatim_field(name, value));
-                header.replace(name, *number, new.as_deref().unwrap_or_default());
+                header.replace(name, *number, &new.unwrap_or_default());
+            }
+            Edit::RemoveField { name, value } => {
+                let mut is_first = true;
+                header.remove(name, |found| found == value && std::mem::take(&mut is_first));
             }
             Edit::RemoveFields { name } => header.remove(name, |_| true),
             Edit::AuthenticationResults => {

@@ -11,7 +11,10 @@ use ppsw_mail::{message::Trace, smtp::reply::Reply};
 use ppsw_policy::{
     AddressPlace, DkimSwitch, Edit, Rewriting, Signing, clients::ClientEvent, tables::canonical,
 };
-use ppsw_spool::queue::{Envelope, FilterVerdict, Origin, Provenance, SenderKind, TlsDemand};
+use ppsw_spool::{
+    env::UnixMs,
+    queue::{Envelope, FilterVerdict, MessageId, Origin, Provenance, SenderKind, TlsDemand},
+};
 
 use super::{
     Hello, Session,
@@ -41,11 +44,20 @@ impl Session {
         Accepted { edits, discard }: Accepted,
     ) -> Result<(), Reply> {
         let mut changes = match inspection {
-            Some(inspection) => inspection.apply(edits, &mut receiving.mail).await,
+            Some(inspection) => {
+                let Receiving { mail, rewritten, .. } = &mut *receiving;
+                inspection
+                    .apply(edits, mail, rewritten, &self.policy().options().qualify_domain)
+                    .await
+            }
             None => Changes::default(),
         };
         if changes.quarantine.is_some() && !(self.front.supports)(HOLD_LEVEL) {
-            tracing::warn!("a message must be held, which needs a newer ppswd on every node");
+            tracing::warn!(
+                "a message that must be held is deferred, because not every node is known to support \
+                 that: a new cluster learns their versions within seconds; otherwise update the nodes \
+                 whose `version` is older in `ppswctl --json status`"
+            );
             return Err(Failure::Spool(String::new()).reply());
         }
         if let Some(body) = changes.new_body.take() {
@@ -138,24 +150,7 @@ impl Session {
         let Receiving { mail, content, id, .. } = receiving;
         let origin = self.origin(mail);
         let received = self.front.clock.now();
-        let recipient = match mail.recipients.as_slice() {
-            [only] if mail.discarded == 0 => Some(&*only.address),
-            _ => None,
-        };
-        let mut prepend = {
-            let shown = shown(&origin);
-            let trace = Trace {
-                origin: &shown,
-                host_name: &self.front.host_name,
-                service_name: &mail.personality.name,
-                mechanism: self.mechanism,
-                id: *id,
-                sender: &mail.transaction.sender,
-                recipient,
-                received,
-            };
-            trace.to_field()
-        };
+        let mut prepend = self.trace(mail, *id, &origin, received);
         prepend.push_str(&content.added);
         let mut prepend = prepend.into_bytes();
         prepend.extend_from_slice(changes.header.as_bytes());
@@ -164,7 +159,9 @@ impl Session {
             recipients: mail.recipients.clone(),
             received,
             prepend: Bytes::from(prepend),
-            eight_bit: mail.parameters.eight_bit == Some(true) || content.eight_bit,
+            eight_bit: mail.parameters.eight_bit == Some(true)
+                || content.eight_bit
+                || !changes.header.as_bytes().is_ascii(),
             smtputf8: mail.parameters.smtputf8,
             nul_count: content.nul_count,
             return_headers_only: mail.parameters.return_headers_only == Some(true),
@@ -184,7 +181,32 @@ impl Session {
         }
     }
 
-    fn origin(&self, mail: &Mail) -> Origin {
+    /// Returns our `Received` field.
+    pub(super) fn trace(
+        &self,
+        mail: &Mail,
+        id: MessageId,
+        origin: &Origin,
+        received: UnixMs,
+    ) -> String {
+        let recipient = match mail.recipients.as_slice() {
+            [only] if mail.discarded == 0 => Some(&*only.address),
+            _ => None,
+        };
+        let trace = Trace {
+            origin: &shown(origin),
+            host_name: &self.front.host_name,
+            service_name: &mail.personality.name,
+            mechanism: self.mechanism,
+            id,
+            sender: &mail.transaction.sender,
+            recipient,
+            received,
+        };
+        trace.to_field()
+    }
+
+    pub(super) fn origin(&self, mail: &Mail) -> Origin {
         let connection = &self.connection;
         let [client, server] = self.ends.clone();
         let or_empty = |text: &Option<String>| text.clone().unwrap_or_default();

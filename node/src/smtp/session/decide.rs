@@ -42,16 +42,16 @@ struct Part {
 impl Session {
     /// Asks the rules for whole messages, and then commits the message.
     pub(super) async fn decide(&mut self, receiving: &mut Receiving) -> Result<Answer, Reply> {
-        let Receiving { mail, content, .. } = &mut *receiving;
+        let Receiving { mail, content, id, .. } = &mut *receiving;
         mail.transaction.authors = std::mem::take(&mut content.facts.authors);
         let of_author =
             |change: &&Rewriting| change.place == AddressPlace::Header(AddressField::From);
         mail.transaction.rewritten_authors =
             content.rewritten.iter().filter(of_author).cloned().collect();
-        let body = content.body_for_milters().await;
-        let inspection = self.inspect(mail, content, body);
+        let body = content.body_for_filters().await;
+        let inspection = self.inspect(mail, content, *id, body);
         receiving.mail.transaction.checks = inspection.as_ref().map(Inspection::checks);
-        let mut parts = self.parts(receiving).await;
+        let mut parts = self.parts(receiving, inspection.as_ref()).await;
         if parts.len() > 1 {
             return self.accept_parts(receiving, inspection.as_ref(), parts).await;
         }
@@ -61,17 +61,32 @@ impl Session {
     }
 
     /// Runs the rules for each group of recipients. Groups with the same result are one part.
-    async fn parts(&mut self, receiving: &mut Receiving) -> Vec<Part> {
+    async fn parts(
+        &mut self,
+        receiving: &mut Receiving,
+        inspection: Option<&Inspection>,
+    ) -> Vec<Part> {
         let mut parts: Vec<Part> = Vec::new();
-        let all = receiving.mail.groups.settings();
-        let variables = (all.len() > 1).then(|| self.connection.variables.clone());
-        for (group, settings) in all.into_iter().enumerate() {
+        let mut all = receiving.mail.groups.settings();
+        let milters = inspection.filter(|inspection| inspection.has_milters());
+        let may_repeat = all.len() > 1 || milters.is_some();
+        let variables = may_repeat.then(|| self.connection.variables.clone());
+        for group in 0.. {
+            let Some(settings) = all.get_mut(group).map(std::mem::take) else { break };
+            if let Some(milters) = milters {
+                milters.decide_for(receiving.mail.groups.numbers(group));
+            }
             if let Some(variables) = &variables {
                 // What rules remember about one recipient does not concern the others.
                 self.connection.variables.clone_from(variables);
             }
             receiving.mail.transaction.settings = settings;
             let decision = self.check(Stage::Data, &receiving.mail.transaction).await;
+            if let Some(milters) = milters
+                && milters.split(&mut receiving.mail.groups, group).await
+            {
+                all = receiving.mail.groups.settings();
+            }
             receiving.bad_mail = receiving.bad_mail.or(decision.bad_mail);
             receiving.filtered |= decision.filtered;
             let fate = match refusal(&decision, 550, 451) {
@@ -103,7 +118,11 @@ impl Session {
         let later = parts.iter().find_map(|part| {
             part.fate.as_ref().err().filter(|reply| !individual && reply.code() < 500)
         });
-        if let Some(reply) = later {
+        // If nobody takes the message, the reply says so, and no report is needed.
+        let is_refused = !individual && parts.iter().all(|part| part.fate.is_err());
+        let refused =
+            parts.first().filter(|_| is_refused).and_then(|part| part.fate.as_ref().err());
+        if let Some(reply) = later.or(refused) {
             return Err(reply.clone());
         }
         // A part that is discarded must not take the message from the others.

@@ -62,6 +62,7 @@ impl Session {
             _ => return self.out_of_sequence("Sender already given", state).await,
         }
         self.look_up_ends();
+        self.milter_refusal = None;
         if self.tally.messages >= SESSION_MESSAGES_MAX {
             let reply = Reply::new(421, reply::POLICY_LATER, "Too many messages in one session");
             return self.say(reply.closing(), State::Closed).await;
@@ -89,6 +90,9 @@ impl Session {
         self.expect_rates(&transaction);
         let decision = self.check(Stage::Mail, &transaction).await;
         if let Some(reply) = refusal(&decision, 550, 451) {
+            return self.mail_rejected(&transaction, reply).await;
+        }
+        if let Some(reply) = self.ask_milters_about_sender(&transaction.sender, &parameters).await {
             return self.mail_rejected(&transaction, reply).await;
         }
         self.tally.idle_commands = 0;
@@ -166,6 +170,9 @@ impl Session {
         let mut mail = match state {
             State::Envelope(mail) => mail,
             State::Fresh | State::Ready => {
+                if let Some(reply) = self.milter_refusal.clone() {
+                    return self.say(reply, state).await;
+                }
                 return self.out_of_sequence("Sender must come first", state).await;
             }
             _ => return self.out_of_sequence("Recipients must come before content", state).await,
@@ -210,42 +217,53 @@ impl Session {
         mail.transaction.recipients_accepted = mail.recipients.len() + mail.discarded;
         let decision = self.check(Stage::Rcpt, &mail.transaction).await;
         mail.transaction.recipient = None;
+        let recipient = Recipient {
+            address,
+            notify: parameters.notify.unwrap_or_default(),
+            original: parameters.original.unwrap_or_default(),
+        };
         if let Some(reply) = refusal(&decision, 550, 451) {
-            mail.refused = true;
-            self.tally.refused_recipients += 1;
-            self.note_rejection(&Rejection {
-                stage: "rcpt",
-                sender: Some(&mail.transaction.sender),
-                recipient: Some(&address),
-                reply: &reply,
-            });
-            self.count_act(&mail.transaction.sender, &reply, None);
-            return reply;
+            self.ask_milters_about_recipient(mail, &recipient, Some(&reply)).await;
+            return self.recipient_rejected(mail, &recipient.address, reply);
         }
         mail.submission = decision.submission.or_else(|| mail.submission.take());
         if decision.verdict == Verdict::Discard {
             mail.discarded += 1;
             mail.groups.add_discarded();
         } else {
-            if self.needs_other_sender(mail, &address) {
+            if self.needs_other_sender(mail, &recipient.address) {
                 let text = "Mail to SRS addresses needs a transaction of its own";
                 return Reply::new(452, reply::TOO_MANY_RECIPIENTS, text);
             }
             // Mail programs show 452 as an error.
             let submits = mail.submission.is_some() || self.connection.service != Service::Smtp;
-            if !mail.groups.add(decision.settings, mail.parameters.prdr || submits) {
+            if !mail.groups.has_room(&decision.settings, mail.parameters.prdr || submits) {
                 let text =
                     "Recipient has different filter settings; send to it in another transaction";
                 return Reply::new(452, reply::TOO_MANY_RECIPIENTS, text);
             }
-            mail.recipients.push(Recipient {
-                address,
-                notify: parameters.notify.unwrap_or_default(),
-                original: parameters.original.unwrap_or_default(),
-            });
+            // Milters come last, because they cannot be told that a recipient does not count.
+            if let Some(reply) = self.ask_milters_about_recipient(mail, &recipient, None).await {
+                return self.recipient_rejected(mail, &recipient.address, reply);
+            }
+            mail.groups.add(decision.settings);
+            mail.recipients.push(recipient);
         }
         mail.transaction.recipients_accepted = mail.recipients.len() + mail.discarded;
         Reply::new(250, reply::RECIPIENT_OK, "Recipient OK")
+    }
+
+    fn recipient_rejected(&mut self, mail: &mut Mail, address: &str, reply: Reply) -> Reply {
+        mail.refused = true;
+        self.tally.refused_recipients += 1;
+        self.note_rejection(&Rejection {
+            stage: "rcpt",
+            sender: Some(&mail.transaction.sender),
+            recipient: Some(address),
+            reply: &reply,
+        });
+        self.count_act(&mail.transaction.sender, &reply, None);
+        reply
     }
 }
 

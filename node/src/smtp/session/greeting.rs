@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use ppsw_control::TLS_DEMAND_LEVEL;
+use ppsw_filter::Event;
 use ppsw_mail::{
     message::rfc5322_date,
     smtp::reply::{self, Reply},
@@ -74,6 +75,13 @@ impl Session {
             let reply = Reply::new(554, reply::PROTOCOL, text).closing();
             return self.protocol_error(reply, State::Closed).await;
         }
+        // A health check would only disturb the milters. They can still join at MAIL.
+        if !self.is_check {
+            self.choose_milters(Stage::Connect).await;
+        }
+        if let Some(reply) = self.greet_milters(Event::Connect).await {
+            return self.say(reply, State::Fresh).await;
+        }
         let mut banner = self.banner(front.clock.now());
         if let Some(more) = decision.banner {
             banner = format!("{banner}\n{more}");
@@ -112,6 +120,12 @@ impl Session {
             let next = if before.is_some() { State::Ready } else { State::Fresh };
             self.connection.helo = before;
             return self.say(reply, next).await;
+        }
+        if let Some(reply) = self.greet_milters(Event::Helo).await {
+            return self.say(reply, State::Closed).await;
+        }
+        if before.is_some() {
+            self.end_greeting_of_milters().await;
         }
         self.hello = hello;
         self.expect_rates(&Transaction::default());
@@ -229,7 +243,9 @@ impl Session {
         self.begin_tls(&acceptor).await?;
         // Somebody else may have changed what came in plaintext, so it is forgotten (RFC 3207
         // §4.2).
-        self.connection.helo = None;
+        if self.connection.helo.take().is_some() {
+            self.end_greeting_of_milters().await;
+        }
         self.connection.authenticated = None;
         self.mechanism = None;
         self.login = None;

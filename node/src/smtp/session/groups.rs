@@ -1,7 +1,8 @@
 //! Groups of recipients with the same personal settings.
 //!
 //! Rules decide about a whole message with the settings of its recipients. Nobody's settings may
-//! apply to others, so the rules run once for each group.
+//! apply to others, so the rules run once for each group. Recipients that a milter refuses after
+//! the end of the message become a group of their own, too.
 
 use ppsw_policy::Settings;
 use ppsw_spool::queue::Recipient;
@@ -18,19 +19,42 @@ pub(super) struct Groups {
 }
 
 impl Groups {
-    /// Adds the next recipient. Returns false if it needs a transaction of its own: `apart` says
-    /// whether several groups are possible.
-    pub(super) fn add(&mut self, settings: Settings, apart: bool) -> bool {
+    /// Whether a recipient with these settings can be added. `apart` says whether several groups are
+    /// possible.
+    pub(super) fn has_room(&self, settings: &Settings, apart: bool) -> bool {
+        self.settings.is_empty()
+            || self.settings.contains(settings)
+            || apart && self.settings.len() < GROUPS_MAX
+    }
+
+    /// Adds the next recipient.
+    pub(super) fn add(&mut self, settings: Settings) {
         let known = self.settings.iter().position(|known| *known == settings);
-        let room = self.settings.is_empty() || apart && self.settings.len() < GROUPS_MAX;
-        let group = known.or_else(|| {
-            room.then(|| {
-                self.settings.push(settings);
-                self.settings.len() - 1
-            })
-        });
-        self.members.extend(group.map(Some));
-        group.is_some()
+        self.members.push(Some(known.unwrap_or(self.settings.len())));
+        if known.is_none() {
+            self.settings.push(settings);
+        }
+    }
+
+    /// Moves the members of a group to a new one if their `fate` is not that of its first member. Returns
+    /// whether there were any.
+    pub(super) fn split<T: PartialEq>(&mut self, group: usize, fate: impl Fn(usize) -> T) -> bool {
+        let (new, mut first, mut moved) = (self.settings.len(), None, false);
+        let kept = self.members.iter_mut().flatten().enumerate();
+        for (number, own) in kept.filter(|(_, own)| **own == group) {
+            if *first.get_or_insert_with(|| fate(number)) != fate(number) {
+                (*own, moved) = (new, true);
+            }
+        }
+        let settings = self.settings.get(group).filter(|_| moved).cloned();
+        self.settings.extend(settings);
+        moved
+    }
+
+    /// Returns the numbers of a group's members among the recipients that are not discarded.
+    pub(super) fn numbers(&self, group: usize) -> Vec<usize> {
+        let kept = self.members.iter().flatten().enumerate();
+        kept.filter(|(_, own)| **own == group).map(|(number, _)| number).collect()
     }
 
     pub(super) fn add_discarded(&mut self) {

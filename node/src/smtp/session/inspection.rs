@@ -2,19 +2,22 @@
 
 use std::sync::Arc;
 
+use ppsw_control::sync::MutexExt as _;
 use ppsw_mail::{
     AddrSpec,
     message::{Authors, Header, MimeScan, clean},
     smtp::address::mailbox_fault,
 };
-use ppsw_policy::{Checks, Edit};
-use ppsw_spool::queue::{Authentication, Quarantine, Recipient};
+use ppsw_policy::{AddressPlace, Checks, Edit, EnvelopeAddress, Rewriting};
+use ppsw_spool::queue::{Authentication, MessageId, Quarantine, Recipient};
 use tokio::sync::Mutex;
 
 use super::{
     Session,
     checks::MessageChecks,
     envelope::{Mail, RECIPIENTS_MAX},
+    facts::{change_sender_parameters, new_recipient},
+    groups::Groups,
 };
 use crate::{
     auth::verify::{Sender, SenderCheck, Site, SpfCheck},
@@ -66,9 +69,10 @@ impl Session {
         &self,
         mail: &Mail,
         content: &mut Content,
-        body_for_milters: Result<Arc<dyn Arrived>, String>,
+        id: MessageId,
+        body: Result<Arc<dyn Arrived>, String>,
     ) -> Option<Inspection> {
-        let Inspected { original, fields, parts, filtering } = content.inspected.take()?;
+        let Inspected { original, fields, parts, mut filtering } = content.inspected.take()?;
         let server = mail.personality.name.clone();
         // Not started at MAIL if no rule needed it then. The policy may have changed since.
         let dns = Arc::clone(&self.front.eval_context.dns);
@@ -77,6 +81,10 @@ impl Session {
             None => SpfCheck::when_needed(Arc::clone(&dns), self.sender(&mail.transaction.sender)),
         };
         let header = [std::mem::take(&mut content.added).as_bytes(), &fields].concat();
+        if let Ok(body) = &body {
+            let received = self.trace(mail, id, &self.origin(mail), self.front.clock.now());
+            filtering.scan(&[received.as_bytes(), &header].concat(), body);
+        }
         let policy = self.policy();
         let trusts = Arc::new(move |domain: &str| policy.trusts_sealer(domain));
         let site = Site { dns, server: server.clone(), trusts, now: self.front.clock.now() };
@@ -85,9 +93,10 @@ impl Session {
             server,
             header: Header::new(header),
             parts: parts.map(MimeScan::finish).unwrap_or_default(),
-            body: body_for_milters,
+            body,
             filtering,
             milters: Mutex::default(),
+            recipients: std::sync::Mutex::default(),
         };
         Some(Inspection(Arc::new(checks)))
     }
@@ -114,8 +123,42 @@ impl Inspection {
         self.copy(&*body).await
     }
 
-    /// Applies changes to the envelope, and returns the others.
-    pub(super) async fn apply(&self, edits: Vec<Edit>, mail: &mut Mail) -> Changes {
+    /// Whether rules may ask a milter.
+    pub(super) fn has_milters(&self) -> bool {
+        self.0.filtering.has_milters()
+    }
+
+    /// Names the recipients for which the rules run next.
+    pub(super) fn decide_for(&self, recipients: Vec<usize>) {
+        *self.0.recipients.locked() = recipients;
+    }
+
+    /// Splits a group if milters have treated its members differently. Returns whether they have.
+    pub(super) async fn split(&self, groups: &mut Groups, group: usize) -> bool {
+        let milters = self.0.milters.lock().await;
+        let fate = |number: usize| {
+            let refusals = milters.iter().map(|(_, opinion)| {
+                let refused = opinion.refused.iter().find(|(refused, _)| *refused == number);
+                refused.map(|(_, refusal)| refusal.verdict.name())
+            });
+            refusals.collect::<Vec<_>>()
+        };
+        milters.iter().any(|(_, opinion)| !opinion.refused.is_empty()) && groups.split(group, fate)
+    }
+
+    /// Applies changes to the envelope, and returns the others. Addresses without a domain get
+    /// `qualify_domain`.
+    pub(super) async fn apply(
+        &self,
+        edits: Vec<Edit>,
+        mail: &mut Mail,
+        rewritten: &[Rewriting],
+        qualify_domain: &str,
+    ) -> Changes {
+        let qualified = |address: String| match AddrSpec::new(&address).parts() {
+            None if !address.is_empty() => format!("{address}@{qualify_domain}"),
+            _ => address,
+        };
         let Self(checks) = self;
         let mut changes = Changes { header: checks.header.clone(), ..Changes::default() };
         let changes_author = edits.iter().any(changes_author);
@@ -132,9 +175,11 @@ impl Inspection {
                     changes.hold(reason, score, recheck);
                 }
                 Edit::Discard => changes.discard = true,
-                Edit::Sender(address) => {
+                Edit::Sender(EnvelopeAddress { address, parameters }) => {
+                    let address = qualified(address);
                     if address.is_empty() || changes.is_usable(&address) {
                         mail.transaction.sender = address;
+                        change_sender_parameters(&mut mail.parameters, &parameters);
                     }
                 }
                 Edit::Redirect(address) => {
@@ -142,7 +187,8 @@ impl Inspection {
                         mail.recipients = vec![Recipient { address, ..Recipient::default() }];
                     }
                 }
-                Edit::AddRecipient(address) => {
+                Edit::AddRecipient(EnvelopeAddress { address, parameters }) => {
+                    let address = qualified(address);
                     let is_new = !mail.recipients.iter().any(|known| known.address == address);
                     if mail.recipients.len() >= RECIPIENTS_MAX {
                         changes.hold(
@@ -151,17 +197,25 @@ impl Inspection {
                             None,
                         );
                     } else if is_new && changes.is_usable(&address) {
-                        mail.recipients.push(Recipient { address, ..Recipient::default() });
+                        mail.recipients.push(new_recipient(address, &parameters));
                     }
                 }
                 Edit::RemoveRecipient(address) => {
+                    let address = qualified(address);
+                    // A milter may have seen the address before it was rewritten.
+                    let change = rewritten.iter().find(|change| {
+                        change.place == AddressPlace::EnvelopeRecipient
+                            && AddrSpec::new(&change.old).is_spelled_like(&address)
+                    });
+                    let address = change.map_or(&address, |change| &change.new);
                     mail.recipients
-                        .retain(|known| !AddrSpec::new(&known.address).is_spelled_like(&address));
+                        .retain(|known| !AddrSpec::new(&known.address).is_spelled_like(address));
                 }
                 // A change of the header, see above.
                 Edit::AddField { .. }
                 | Edit::InsertField { .. }
                 | Edit::ChangeField { .. }
+                | Edit::RemoveField { .. }
                 | Edit::RemoveFields { .. }
                 | Edit::AuthenticationResults => {}
             }
@@ -177,6 +231,7 @@ fn changes_author(edit: &Edit) -> bool {
         Edit::AddField { name, .. }
         | Edit::InsertField { name, .. }
         | Edit::ChangeField { name, .. }
+        | Edit::RemoveField { name, .. }
         | Edit::RemoveFields { name } => name.eq_ignore_ascii_case("From"),
         _ => false,
     }

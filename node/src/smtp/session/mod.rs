@@ -3,6 +3,7 @@
 //! `greeting` handles the steps outside transactions (banner, HELO, STARTTLS, AUTH), `envelope`
 //! MAIL and RCPT, and `receive` DATA and BDAT. `decide` runs the rules about whole messages, for which
 //! `inspection` prepares what they need, and `commit` passes the message on to the spool.
+//! `milters` asks milters about the commands.
 //! This file has the states, the loop, and what all of them use.
 
 mod acts;
@@ -10,9 +11,11 @@ mod checks;
 mod commit;
 mod decide;
 mod envelope;
+mod facts;
 mod greeting;
 mod groups;
 mod inspection;
+mod milters;
 mod receive;
 mod refusal;
 mod srs_reply;
@@ -38,6 +41,7 @@ use super::{
     auth::Exchange,
     auth::logins::Login,
     events::{Peer, Rejection},
+    filtering::SharedMilters,
     front_end::FrontEnd,
     rules::Policy,
     wire::{Lost, Transport, Wire},
@@ -138,6 +142,10 @@ struct Session {
     /// SASL mechanism that authenticated the client.
     mechanism: Option<&'static str>,
     login: Option<Login>,
+    /// Set once a milter takes part in the session.
+    milters: Option<SharedMilters>,
+    /// A milter's last refusal of a sender or recipient, for the commands that follow it.
+    milter_refusal: Option<Reply>,
     tally: Tally,
     /// Verb of the current command: a metric label.
     verb: &'static str,
@@ -183,6 +191,8 @@ async fn serve_connection(
         quit: false,
         mechanism: None,
         login: None,
+        milters: None,
+        milter_refusal: None,
         tally: Tally::default(),
         verb: "connect",
     };
@@ -204,6 +214,7 @@ async fn serve_connection(
     if session.wire.flush().await.is_ok() {
         session.wire.close().await;
     }
+    session.quit_milters().await;
 }
 
 impl Session {
@@ -222,6 +233,9 @@ impl Session {
             };
             if in_transaction && matches!(state, State::Ready | State::Fresh) {
                 self.connection.forget_message();
+            }
+            if matches!(state, State::Ready | State::Fresh) {
+                self.end_message_of_milters().await;
             }
         }
         if self.greeted && !self.quit {
@@ -325,6 +339,7 @@ impl Session {
                     _ => State::Ready,
                 };
                 self.connection.forget_message();
+                self.milter_refusal = None;
                 self.say(Reply::new(250, reply::OK, "Reset"), next).await
             }
             Command::Noop => self.say(Reply::new(250, reply::OK, "OK"), state).await,

@@ -6,7 +6,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ppsw_filter::Facts;
 use ppsw_mail::{
     message::rfc5322_date,
     smtp::{
@@ -92,6 +91,9 @@ impl Receiving {
 impl Session {
     /// Handles the DATA command.
     pub(super) async fn begin_data(&mut self, state: State) -> Result<State, Lost> {
+        if let Some(reply) = self.repeated_refusal(&state) {
+            return self.say(reply, state).await;
+        }
         let mail = match state {
             State::Envelope(mail) => mail,
             State::Chunks(_) => {
@@ -143,6 +145,9 @@ impl Session {
         last: bool,
         state: State,
     ) -> Result<State, Lost> {
+        if let Some(reply) = self.repeated_refusal(&state) {
+            return self.skip_chunk(size, reply, state).await;
+        }
         let receiving = match state {
             State::Chunks(receiving) => Ok(receiving),
             State::Envelope(mail) => match no_recipients(&mail) {
@@ -214,6 +219,17 @@ impl Session {
         self.say(reply, next).await
     }
 
+    /// Returns the reply to content if a milter has refused the sender or all recipients. A client that
+    /// pipelines has sent the command anyway, and must not take a temporary refusal for a permanent one.
+    fn repeated_refusal(&self, state: &State) -> Option<Reply> {
+        let is_empty = match state {
+            State::Ready => true,
+            State::Envelope(mail) => no_recipients(mail).is_some(),
+            _ => false,
+        };
+        self.milter_refusal.clone().filter(|_| is_empty)
+    }
+
     /// Refuses a bounce about mail that its recipient has not sent: that would have had a tag.
     fn forged_bounce(&self, mail: &Mail) -> Option<Reply> {
         let is_bounce = mail.transaction.sender.is_empty();
@@ -236,6 +252,7 @@ impl Session {
         mail: Box<Mail>,
         reader: impl FnOnce(LineEnds) -> ContentReader,
     ) -> Result<Box<Receiving>, Reply> {
+        self.milter_refusal = None;
         let decision = self.check(Stage::Predata, &mail.transaction).await;
         if let Some(reply) = refusal(&decision, 550, 451) {
             self.reject("predata", &mail, &reply);
@@ -251,7 +268,12 @@ impl Session {
             Ok(Err(error)) => return Err(self.spool_failed(&mail, error)),
             Err(_) => return Err(self.spool_failed(&mail, AcceptError::NoPartition)),
         };
-        let mut mail = mail;
+        let (id, mut mail) = (writer.id(), mail);
+        if let Some(reply) = self.ask_milters_about_data(&mail, id).await {
+            writer.abort().await;
+            self.reject("predata", &mail, &reply);
+            return Err(reply);
+        }
         mail.discard |= decision.verdict == Verdict::Discard || mail.recipients.is_empty();
         let policy = self.policy();
         let first = mail.recipients.first().map_or("", |first| first.address.as_str());
@@ -268,7 +290,6 @@ impl Session {
             date: rfc5322_date(self.front.clock.now()),
         });
         let line_ends = if self.is_strict() { LineEnds::Refuse } else { LineEnds::Normalise };
-        let id = writer.id();
         let needs = policy.inspects_content(&mail.personality.acl);
         let spares_signed = kind == SenderKind::Stranger;
         let keeps_author = spares_signed && needs.as_ref().is_some_and(|needs| needs.sender);
@@ -277,33 +298,19 @@ impl Session {
         let limit = mail.personality.size_limit;
         let filtering = needs.map(|needs| {
             let new_bodies = Arc::new(NewMessages::new(Arc::clone(&self.front.intake), limit));
-            let facts = self.facts(&mail, id, Arc::clone(&new_bodies));
-            Filtering::new(self.front.filters.clone(), needs, facts, new_bodies)
+            let facts = self.facts_of_message(&mail, Some(id));
+            Filtering::new(
+                self.front.filters.clone(),
+                self.milters.clone(),
+                needs,
+                facts,
+                new_bodies,
+            )
         });
         let content = Content::new(reader(line_ends), writer, fix_up, rewriter, filtering, limit);
         let since = self.front.clock.instant();
         let (bad_mail, filtered) = (None, false);
         Ok(Box::new(Receiving { mail, content, rewritten, id, since, bad_mail, filtered, kind }))
-    }
-
-    /// Returns what filters may know about a message.
-    fn facts(&self, mail: &Mail, id: MessageId, new_bodies: Arc<NewMessages>) -> Facts {
-        let connection = &self.connection;
-        let user = connection.authenticated.clone();
-        Facts {
-            host_name: self.front.host_name.clone(),
-            service_name: mail.personality.name.clone(),
-            id: id.to_string(),
-            client: connection.client,
-            client_name: connection.client_name.clone(),
-            helo: connection.helo.clone().unwrap_or_default(),
-            server: connection.server,
-            user: user.map(|user| (user, self.mechanism.unwrap_or("EXTERNAL"))),
-            tls: connection.tls.clone(),
-            sender: mail.transaction.sender.clone(),
-            recipients: mail.recipients.iter().map(|to| to.address.clone()).collect(),
-            new_bodies,
-        }
     }
 
     /// Returns the authenticated user as an address.

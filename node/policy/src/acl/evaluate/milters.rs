@@ -1,0 +1,98 @@
+//! Finds the milters that take part in a session from its beginning.
+//!
+//! Rules call milters in the stage `data`. A milter may refuse an earlier command only if those rules
+//! cannot accept a message without its consent. Otherwise it would overrule the policy's exceptions.
+
+use std::sync::Arc;
+
+use super::{Acls, Evaluation};
+use crate::{
+    acl::{
+        condition::Condition,
+        connection::{Connection, Transaction},
+        context::Context,
+        decision::Stage,
+        rule::{Body, Rule, Step, Test, Verb},
+    },
+    language::filter::{Filter, Protocol},
+};
+
+/// Returns the milters that must accept every message of this client.
+pub(crate) fn session_milters(
+    acls: Acls<'_>,
+    stage: Stage,
+    connection: &Connection,
+    context: Context<'_>,
+) -> Vec<Arc<Filter>> {
+    let personality = acls.definitions.personalities.at(connection.server.ip());
+    let rules = match acls.get(&personality.acl).map(|acl| &acl.body) {
+        Some(Body::Stages(stages)) => stages.get(&Stage::Data).map_or(&[][..], Vec::as_slice),
+        Some(Body::Rules(_)) | None => &[],
+    };
+    if rules.iter().flat_map(tests).all(|test| milters(test).next().is_none()) {
+        return Vec::new();
+    }
+    let (mut connection, transaction) = (connection.clone(), Transaction::default());
+    Evaluation::new(acls, personality, stage, &mut connection, &transaction, context).binding(rules)
+}
+
+impl Evaluation<'_> {
+    /// Returns the milters that a message has passed whichever rule accepts it.
+    fn binding(&self, rules: &[Rule]) -> Vec<Arc<Filter>> {
+        let mut passed: Vec<&Arc<Filter>> = Vec::new();
+        let mut binding: Option<Vec<&Arc<Filter>>> = None;
+        for rule in rules {
+            let needed = tests(rule).filter(|test| !test.negated).flat_map(milters);
+            match rule.verb {
+                Verb::Require => passed.extend(needed),
+                // `deny passes="!…"` is another way to require them.
+                Verb::Deny | Verb::Drop => {
+                    let mut open = tests(rule).filter(|test| self.known(test) != Some(true));
+                    if let (Some(only), None) = (open.next(), open.next()) {
+                        passed.extend(milters(only).filter(|_| only.negated));
+                    }
+                }
+                Verb::Accept | Verb::Discard => {
+                    if tests(rule).any(|test| self.known(test) == Some(false)) {
+                        continue;
+                    }
+                    let all: Vec<_> = passed.iter().copied().chain(needed).collect();
+                    binding.get_or_insert_with(|| all.clone()).retain(|one| all.contains(one));
+                }
+                Verb::Defer | Verb::Warn => {}
+            }
+        }
+        let mut chain = Vec::new();
+        for milter in binding.unwrap_or(passed) {
+            if !chain.contains(milter) {
+                chain.push(Arc::clone(milter));
+            }
+        }
+        chain
+    }
+
+    /// Returns the result of a test if it cannot change before the end of the next message.
+    fn known(&self, test: &Test) -> Option<bool> {
+        let is_known = match test.condition {
+            Condition::Hosts(_)
+            | Condition::Service(_)
+            | Condition::ClientParameter(_)
+            | Condition::ServerParameter(_) => true,
+            Condition::Authenticated(_) | Condition::Encrypted | Condition::Certificate(_) => {
+                self.stage >= Stage::Mail
+            }
+            _ => false,
+        };
+        is_known.then(|| self.plain(&test.condition) != test.negated)
+    }
+}
+
+fn tests(rule: &Rule) -> impl Iterator<Item = &Test> {
+    rule.steps.iter().filter_map(|step| if let Step::Test(test) = step { Some(test) } else { None })
+}
+
+/// Returns the milters that a test names.
+fn milters(test: &Test) -> impl Iterator<Item = &Arc<Filter>> {
+    let filters = if let Condition::Passes(filters) = &test.condition { &filters[..] } else { &[] };
+    filters.iter().filter(|filter| filter.protocol == Protocol::Milter)
+}
