@@ -107,11 +107,15 @@ impl Filter {
     /// Starts opendkim, which refuses messages with a broken signature. `dns` has the keys. Debian's
     /// version crashes under load if it has a resolver of its own.
     pub fn opendkim(dns: Option<SocketAddr>) -> Self {
+        let settings =
+            "Mode v\nOn-BadSignature reject\nAuthservID dkim.test\nAlwaysAddARHeader yes\n";
+        Self::opendkim_with(dns, settings)
+    }
+
+    /// Starts opendkim with these lines in its configuration.
+    pub fn opendkim_with(dns: Option<SocketAddr>, settings: &str) -> Self {
         Self::start(|dir, port| {
-            let mut text = format!(
-                "Socket inet:{port}@127.0.0.1\nMode v\nSyslog no\nOn-BadSignature reject\n\
-                 AuthservID dkim.test\nAlwaysAddARHeader yes\n"
-            );
+            let mut text = format!("Socket inet:{port}@127.0.0.1\nSyslog no\n{settings}");
             if let Some(dns) = dns {
                 let (ip, dns_port) = (dns.ip(), dns.port());
                 let resolver = format!(
@@ -132,12 +136,16 @@ impl Filter {
     /// Starts opendmarc, which refuses what a domain wants refused. It knows the results of SPF and DKIM
     /// from the `Authentication-Results` of the server `trusted`.
     pub fn opendmarc(dns: SocketAddr, trusted: &str) -> Self {
+        Self::opendmarc_with(dns, &format!("TrustedAuthservIDs {trusted}\nAuthservID dmarc.test\n"))
+    }
+
+    /// Starts opendmarc with `RejectFailures` and these lines in its configuration.
+    pub fn opendmarc_with(dns: SocketAddr, settings: &str) -> Self {
         let resolver = forward_port_53(dns);
         Self::start(move |dir, port| {
             fs::write(dir.join("resolv.conf"), format!("nameserver {resolver}\n")).unwrap();
             let text = format!(
-                "Socket inet:{port}@127.0.0.1\nSyslog false\nRejectFailures true\n\
-                 TrustedAuthservIDs {trusted}\nAuthservID dmarc.test\n"
+                "Socket inet:{port}@127.0.0.1\nSyslog false\nRejectFailures true\n{settings}"
             );
             fs::write(dir.join("opendmarc.conf"), text).unwrap();
             // It asks the servers of /etc/resolv.conf, so it gets one of its own.

@@ -3,8 +3,6 @@
 
 use std::{
     collections::HashSet,
-    io::{Read as _, Write as _},
-    net::{SocketAddr, TcpListener, TcpStream},
     sync::{
         Mutex,
         atomic::{AtomicBool, Ordering},
@@ -13,11 +11,13 @@ use std::{
     time::{Duration, Instant},
 };
 
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use ppsw_tests::{
     client::{Client, Reply},
     cluster::{Cluster, PATIENCE},
     filters::{CLAMD_BYTES_MAX, EICAR, Filter, GTUBE, GTUBE_MARKED, OWN_SPAM},
     hops::change_policy,
+    milter::{Milter, Script},
     process,
     sink::field,
     wait_for,
@@ -75,8 +75,30 @@ fn viruses_are_refused_and_spam_is_refused_or_marked() {
     let filters =
         ["--clamd", &clamd.address, "--rspamd", &rspamd.address, "--spamd", &spamd.address];
     let cluster = Cluster::start_with(&[&["--nodes", "1"], &filters[..]].concat());
+    // As many uploads stall as there are connections to clamd.
+    let stall = |_| {
+        let mut client = Client::connect(cluster.node(1).mx).unwrap();
+        client.ehlo().unwrap();
+        client.envelope("a@example.org", &[TO]).unwrap().want(354).unwrap();
+        client
+            .send_raw(message("slow", &"0123456789abcdef\r\n".repeat(20_000)).as_bytes())
+            .unwrap();
+        client
+    };
+    let mut stalled: Vec<Client> = (0..10).map(stall).collect();
     assert_eq!(send(&cluster, "clean", "hello").code, 250);
     assert!(!is_marked(&delivered(&cluster, "clean")));
+    assert_eq!(stalled[0].command(".").unwrap().code, 250);
+
+    // ClamAV does not recognize mail by such a header, and would not decode it.
+    let encoded = STANDARD.encode(EICAR);
+    let shouted = format!(
+        "FROM: a@example.org\r\nMIME-VERSION: 1.0\r\nCONTENT-TYPE: application/octet-stream\r\n\
+         CONTENT-TRANSFER-ENCODING: base64\r\n\r\n{encoded}\r\n"
+    );
+    let reply = stalled[0].send("a@example.org", &[TO], shouted.as_bytes()).unwrap();
+    assert!(reply.code == 550 && reply.text.contains("Eicar"), "{reply:?}");
+    drop(stalled);
 
     for reply in [send(&cluster, "virus", EICAR), submit(&cluster, "virus", EICAR)] {
         assert_eq!(reply.code, 550, "{reply:?}");
@@ -328,47 +350,23 @@ fn rules_decide_by_header_and_files() {
 
 /// A milter that replaces the body and the sender, and adds a field and a recipient. It wants to know
 /// nothing but the end of a message.
-fn changing_milter() -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap();
-    let serve = |mut stream: TcpStream| -> std::io::Result<()> {
-        loop {
-            let mut length = [0; 4];
-            stream.read_exact(&mut length)?;
-            let mut packet = vec![0; u32::from_be_bytes(length) as usize];
-            stream.read_exact(&mut packet)?;
-            // Version 6, all changes, and no commands that can be left out.
-            let offer = [6_u32, 0x1ff, 0x37f].map(u32::to_be_bytes).concat();
-            let answers: Vec<(u8, &[u8])> = match packet[0] {
-                b'O' => vec![(b'O', &offer)],
-                b'E' => vec![
-                    (b'b', b"new \n"),
-                    (b'b', b"body"),
-                    (b'h', b"X-Milter\0seen\0"),
-                    (b'+', b"<spqr2@hermes.cam.ac.uk>\0"),
-                    (b'e', b"<new@example.org>\0"),
-                    (b'c', b""),
-                ],
-                _ => continue,
-            };
-            for (kind, data) in answers {
-                let length = u32::try_from(data.len() + 1).unwrap().to_be_bytes();
-                stream.write_all(&[&length[..], &[kind], data].concat())?;
-            }
-        }
-    };
-    thread::spawn(move || {
-        for stream in listener.incoming() {
-            // The connection ends with an error when the relay closes it.
-            thread::spawn(move || serve(stream.unwrap()));
-        }
-    });
-    address
+fn changing_milter() -> Milter {
+    let changes: [&[u8]; 6] = [
+        b"bnew \n",
+        b"bbody",
+        b"hX-Milter\0seen\0",
+        b"+<spqr2@hermes.cam.ac.uk>\0",
+        b"e<new@example.org>\0",
+        b"c",
+    ];
+    let (milter, answers) = (Milter::start(), vec![(b'E', "", changes.to_vec())]);
+    milter.follow(&Script { options: 0x37f, answers, ..Script::default() });
+    milter
 }
 
 #[test]
 fn milter_changes_body_header_and_envelope() {
-    let milter = changing_milter().to_string();
+    let milter = changing_milter().address.to_string();
     let cluster = Cluster::start_with(&["--nodes", "1", "--milter", &milter]);
     for (subject, body) in [("short", "old".to_owned()), ("long", "old\r\n".repeat(100_000))] {
         let reply = send(&cluster, subject, &body);

@@ -19,6 +19,7 @@ mod dkim_peer;
 mod dmarc;
 mod filters;
 mod garbage;
+mod milters;
 mod peers;
 mod reputation;
 mod satellite;
