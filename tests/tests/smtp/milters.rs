@@ -290,7 +290,7 @@ fn opendkim_signs_exact_bytes_and_opendmarc_trusts_our_results() {
     );
     let dkim = Filter::opendkim_with(Some(cluster.file.dns), &settings);
     let dmarc = Filter::opendmarc_with(cluster.file.dns, "");
-    let milters = [("dkim", dkim.address.clone()), ("dmarc", dmarc.address.clone())];
+    let milters = [("dkim", dkim.address), ("dmarc", dmarc.address)];
     let rules = "warn control=\"authentication-results\"; require passes=\"dkim dmarc\"";
     use_policy(&cluster, &milters, rules);
     let send = |from, message: &[u8]| {
