@@ -8,6 +8,7 @@ mod builder;
 mod clean;
 pub mod date;
 mod edit;
+mod file_names;
 mod fixups;
 mod fold;
 mod header;
@@ -16,6 +17,7 @@ mod reader;
 mod received;
 mod status;
 mod text;
+mod transfer;
 mod values;
 mod xtext;
 
