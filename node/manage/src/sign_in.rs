@@ -16,7 +16,7 @@ use crate::{
     error::PageError,
     form::{Form, Posted},
     oidc::AuthRequest,
-    pages,
+    pages, rights,
     session::{self, User},
     site::{Client, Site},
 };
@@ -54,14 +54,25 @@ pub(crate) async fn by_password(
     }
     let form = Form::parse(&body);
     let (to, user) = (own_path(form.get("to")), form.get("user").trim());
-    // User names are case-insensitive in the tables, so they are in sessions too.
-    let user = AddrSpec::new(user).key();
+    let user = account_of(&site, user);
     let client = client_of(&site, &headers, client);
     let password = Zeroizing::new(form.get("password").to_owned());
     match site.cluster.check_password(client, &user, password).await {
         Ok(()) => enter(&site, &user, to),
         Err(error) => Ok(pages::sign_in::sign_in(&site, to, &user, Some(&error.to_string()))),
     }
+}
+
+/// Returns the name of the account that a user means. Many people type their mail address instead.
+fn account_of(site: &Site, typed: &str) -> String {
+    // User names are case-insensitive in the tables, so they are in sessions too.
+    let typed = AddrSpec::new(typed).key();
+    let local = AddrSpec::new(&typed).local();
+    let is_address = rights::addresses(local, &site.cluster.user_domains()).contains(&typed);
+    if is_address && site.cluster.configuration().password_hash(&typed).is_none() {
+        return local.to_owned();
+    }
+    typed
 }
 
 pub(crate) async fn sign_out(State(site): State<Site>, posted: Posted) -> Response {

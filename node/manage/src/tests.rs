@@ -450,7 +450,7 @@ async fn list_has_settings_and_held_messages() {
         "posting: moderated\nfooter: bye\\nlist\n"
     );
     let wrong = [("key", key.as_str()), ("size", "huge"), ("action", "save")];
-    assert!(world.post(&anna, path, &wrong).await.text.contains("from 1 to"));
+    assert!(world.post(&anna, path, &wrong).await.text.contains("expected 1 to"));
 
     // Moderators see held messages, and nothing else.
     world.hold(&["a@x.example"]);

@@ -56,3 +56,13 @@ async fn bounce_scores_stay_out_of_the_history_and_expire() {
     assert_eq!(world.memory.text("lists/punting/bounces"), "carl@x.example: 1 20833\n");
     assert_eq!(world.memory.text("lists/punting/history"), "");
 }
+
+#[tokio::test]
+async fn own_mail_address_works_as_a_user_name() {
+    let world = World::new();
+    for (user, works) in [("Anna@U.example", true), ("anna@x.example", false)] {
+        let answer =
+            world.post("", "/manage/sign-in", &[("user", user), ("password", "anna")]).await;
+        assert_eq!(world.get(&answer.cookie, LIST).await.status == StatusCode::OK, works, "{user}");
+    }
+}

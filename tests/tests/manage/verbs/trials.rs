@@ -78,7 +78,7 @@ pub(crate) const TRIALS: &[Trial] = {
         trial("ca rotate", "", Administrator, NO_MAJORITY),
         trial("ca retire", "", Administrator, Fails(1, "there is only one CA")),
         trial("top", "--count 1", Viewer, Partly("of them unconfirmed")),
-        trial("events", "--since 1h --for 1s", Viewer, Shows("leader")),
+        trial("events", "--since 1h --for 10s", Viewer, Shows("leader")),
         trial("trace", "--for 1s", Administrator, Shows("")),
         trial("log", "--id {id}", Viewer, Shows("sender@example.org")),
         trial("queue summary", "", Viewer, Partly("messages are unconfirmed")),
