@@ -198,8 +198,10 @@ impl Session {
         self.say(reply, State::Chunks(receiving)).await
     }
 
-    /// Reads and discards the octets of a chunk that is refused.
-    async fn skip_chunk(&mut self, size: u64, reply: Reply, next: State) -> Result<State, Lost> {
+    /// Reads and discards the octets of a chunk that is refused. This ends the transaction (RFC 3030 §2):
+    /// otherwise the next message of a client that pipelines would get the sender of this one.
+    async fn skip_chunk(&mut self, size: u64, reply: Reply, state: State) -> Result<State, Lost> {
+        let next = if matches!(state, State::Envelope(_)) { State::Ready } else { state };
         if size > self.personality.size_limit.saturating_mul(2) {
             return self.protocol_error(reply.closing(), State::Closed).await;
         }

@@ -201,6 +201,7 @@ async fn chunks_out_of_order_are_refused() {
     for code in ["503", "250", "503"] {
         client.expect(code).await;
     }
+    client.ask("MAIL FROM:<a@x.org>", "250").await;
     client.raw("RCPT TO:<b@y.org>\r\nBDAT 2\r\nab").await;
     client.expect("250").await;
     client.expect("250").await;
@@ -215,6 +216,22 @@ async fn chunks_out_of_order_are_refused() {
     client.ask("MAIL FROM:<a@x.org>", "250").await;
     client.ask("RCPT TO:<b@y.org>", "250").await;
     client.ask("BDAT 0 LAST", "250").await;
+}
+
+#[tokio::test]
+async fn refused_chunk_ends_the_transaction() {
+    for refused in ["BDAT 6 LAST", "BDAT 6"] {
+        let bench = Bench::new("mx");
+        let mut client = bench.hello().await;
+        client.raw(format!("MAIL FROM:<first@x.org>\r\n{refused}\r\na: b\r\n")).await;
+        client
+            .raw("MAIL FROM:<second@x.org>\r\nRCPT TO:<b@y.org>\r\nBDAT 6 LAST\r\nc: d\r\n")
+            .await;
+        for code in ["250", "503", "250", "250", "250"] {
+            client.expect(code).await;
+        }
+        assert_eq!(bench.accepted()[0].0.sender, "second@x.org");
+    }
 }
 
 #[tokio::test]
