@@ -13,8 +13,19 @@ const INCLUDES_MAX: usize = 1_000;
 pub(super) enum Target {
     /// It may lack a domain.
     Address(String),
-    /// A program, a file, or a list that cannot be read.
+    /// A program, a file, or a list that does not exist.
     Undeliverable(String),
+    /// A list that exists but cannot be read, with the reason.
+    Unreadable(String),
+}
+
+/// An error in an aliases file.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Fault {
+    pub(super) line: usize,
+    /// The alias that the line is about, in lower case.
+    pub(super) name: String,
+    pub(super) why: String,
 }
 
 /// The entries of an aliases file.
@@ -22,8 +33,8 @@ pub(super) enum Target {
 pub(super) struct Aliases {
     /// Keyed by the name in lower case. An entry without targets discards mail.
     entries: BTreeMap<String, Vec<Target>>,
-    /// Errors with their line numbers. The other lines still apply.
-    pub(super) faults: Vec<(usize, String)>,
+    /// The other lines still apply.
+    pub(super) faults: Vec<Fault>,
 }
 
 /// Reads the file of an `:include:`.
@@ -34,24 +45,26 @@ impl Aliases {
         let mut aliases = Self::default();
         let mut reader = TargetReader { include, includes: 0, faults: Vec::new() };
         for (number, line) in logical_lines(text) {
-            let entry = line.split_once(':').map(|(name, value)| (name.trim(), value));
-            let is_entry = |(name, value): &(&str, &str)| {
-                !name.is_empty() && !name.contains(char::is_whitespace) && !items(value).is_empty()
-            };
-            let Some((name, value)) = entry.filter(is_entry) else {
-                let why = format!("expected `name: address, address`, found {:?}", line.trim());
-                aliases.faults.push((number, why));
-                continue;
-            };
-            let name = name.trim_matches('"').to_lowercase();
-            if AddrSpec::new(&name).parts().is_some() {
-                reader.faults.push(format!("expected a name without a domain, found {name:?}"));
-            } else if aliases.get(&name).is_some() {
-                reader.faults.push(format!("{name} has an earlier entry: join the two"));
-            } else {
-                aliases.entries.insert(name, reader.targets(value, 0));
+            let (name, value) = name_and_value(&line);
+            let name = name.to_lowercase();
+            match value.filter(|value| !name.is_empty() && !items(value).is_empty()) {
+                None => {
+                    let why = format!("expected `name: address, address`, found {:?}", line.trim());
+                    reader.faults.push(why);
+                }
+                Some(_) if AddrSpec::new(&name).parts().is_some() => {
+                    reader.faults.push(format!("expected a name without a domain, found {name:?}"));
+                }
+                Some(_) if aliases.get(&name).is_some() => {
+                    reader.faults.push(format!("{name} has an earlier entry: join the two"));
+                }
+                Some(value) => {
+                    aliases.entries.insert(name.clone(), reader.targets(value, 0));
+                }
             }
-            aliases.faults.extend(reader.faults.drain(..).map(|why| (number, why)));
+            let name = AddrSpec::new(&name).parts_or("").0;
+            let fault = |why| Fault { line: number, name: name.to_owned(), why };
+            aliases.faults.extend(reader.faults.drain(..).map(fault));
         }
         aliases
     }
@@ -59,6 +72,15 @@ impl Aliases {
     pub(super) fn get(&self, name: &str) -> Option<&[Target]> {
         self.entries.get(&name.to_lowercase()).map(Vec::as_slice)
     }
+}
+
+/// Returns the first word of a line, which may be in quotes, and the rest if a colon follows that word.
+fn name_and_value(line: &str) -> (&str, Option<&str>) {
+    let line = line.trim_start();
+    let quoted = line.strip_prefix('"').and_then(|rest| rest.split_once('"'));
+    let end = line.find(|c: char| c == ':' || c.is_whitespace()).unwrap_or(line.len());
+    let (name, rest) = quoted.unwrap_or_else(|| line.split_at(end));
+    (name, rest.trim_start().strip_prefix(':'))
 }
 
 /// Joins lines with those after them that begin with white space, and leaves out comments.
@@ -118,7 +140,8 @@ impl TargetReader<'_> {
 
     fn included(&mut self, path: &str, depth: usize) -> Vec<Target> {
         self.includes += 1;
-        let text = match depth < INCLUDE_DEPTH_MAX && self.includes <= INCLUDES_MAX {
+        let is_allowed = depth < INCLUDE_DEPTH_MAX && self.includes <= INCLUDES_MAX;
+        let text = match is_allowed {
             true => (self.include)(path),
             false => Err(io::Error::other("there are too many includes, or they form a loop")),
         };
@@ -128,8 +151,12 @@ impl TargetReader<'_> {
                 lines.iter().flat_map(|(_, line)| self.targets(line, depth + 1)).collect()
             }
             Err(error) => {
-                self.faults.push(format!("cannot include {path}: {error}"));
-                vec![Target::Undeliverable(format!(":include:{path}"))]
+                let why = format!("cannot include {path}: {error}");
+                self.faults.push(why.clone());
+                match is_allowed && error.kind() != io::ErrorKind::NotFound {
+                    true => vec![Target::Unreadable(why)],
+                    false => vec![Target::Undeliverable(format!(":include:{path}"))],
+                }
             }
         }
     }
@@ -159,7 +186,17 @@ mod tests {
         let program = Target::Undeliverable("|run a, b".to_owned());
         let list = [address("d@x"), address("e"), address("f"), program];
         assert_eq!(aliases.get("list").unwrap(), list);
-        let lines: Vec<usize> = aliases.faults.iter().map(|(line, _)| *line).collect();
+        let lines: Vec<usize> = aliases.faults.iter().map(|fault| fault.line).collect();
         assert_eq!(lines, [5, 6, 8, 9, 10, 11], "{:?}", aliases.faults);
+    }
+
+    #[test]
+    fn names_may_be_quoted() {
+        let text = "\"Sp ace\": a\n\"b:c\" : a\nd : a\nsp ace: a\n";
+        let aliases = Aliases::parse(text, &|_| Ok(String::new()));
+        for name in ["sp ace", "b:c", "d"] {
+            assert_eq!(aliases.get(name).unwrap(), [Target::Address("a".to_owned())]);
+        }
+        assert_eq!(aliases.faults.iter().map(|fault| fault.line).collect::<Vec<_>>(), [4]);
     }
 }

@@ -33,6 +33,9 @@ const PLAIN: i32 = (OFlags::NOFOLLOW.bits() | OFlags::NONBLOCK.bits()) as i32;
 /// Largest file: a message with its envelope.
 const FILE_BYTES_MAX: u64 = MESSAGE_BYTES_MAX as u64 * 2;
 
+/// A larger message is not written again only because the reason for its delay has changed.
+const REWRITTEN_BYTES_MAX: usize = 1 << 20;
+
 /// The first line of a file.
 #[derive(Debug, Deserialize, Serialize)]
 struct Envelope {
@@ -48,6 +51,8 @@ struct Envelope {
     envelope_id: String,
     /// The reason why the message is held.
     held: Option<String>,
+    #[serde(default)]
+    deferred: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,6 +70,8 @@ pub(super) struct Kept {
     pub(super) message: Message,
     pub(super) since: u64,
     pub(super) state: State,
+    /// The reason why an attempt has failed, or empty before the first.
+    pub(super) deferred: String,
     _lock: File,
 }
 
@@ -80,8 +87,8 @@ impl Kept {
         let count = COUNT.fetch_add(1, Ordering::Relaxed);
         let extension = if state == State::Waiting { WAITING } else { HELD };
         let path = dir.join(format!("{since}-{}-{count}.{extension}", std::process::id()));
-        let lock = write(&path, &message, since, &state)?;
-        Ok(Self { path, message, since, state, _lock: lock })
+        let lock = write(&path, &message, since, &state, "")?;
+        Ok(Self { path, message, since, state, deferred: String::new(), _lock: lock })
     }
 
     /// Opens a message. `None`: another process is sending it, or it is gone.
@@ -109,22 +116,35 @@ impl Kept {
             return Err(io::Error::other("the file is too large for a message"));
         }
         let end = memchr::memchr(b'\n', &text).unwrap_or(text.len());
-        let Envelope { sender, recipients, since, notify, headers_only, envelope_id, held } =
-            serde_json::from_slice(&text[..end])?;
+        let Envelope {
+            sender,
+            recipients,
+            since,
+            notify,
+            headers_only,
+            envelope_id,
+            held,
+            deferred,
+        } = serde_json::from_slice(&text[..end])?;
         let content = text.split_off((end + 1).min(text.len()));
         let notifications = Notifications { notify, headers_only, envelope_id };
         let message = Message { sender, recipients, notifications, content };
         let state = held.map_or(State::Waiting, State::Held);
-        Ok(Some(Self { path: path.to_owned(), message, since, state, _lock: file }))
+        Ok(Some(Self { path: path.to_owned(), message, since, state, deferred, _lock: file }))
     }
 
-    /// Keeps the message for these recipients only.
-    pub(super) fn keep_for(mut self, recipients: Vec<String>) -> io::Result<()> {
-        if recipients == self.message.recipients {
-            return Ok(());
+    /// Keeps the message for these recipients only, which were deferred for this reason.
+    pub(super) fn keep_for(mut self, recipients: Vec<String>, why: &str) -> io::Result<()> {
+        if recipients != self.message.recipients {
+            self.message.recipients = recipients;
+            return write(&self.path, &self.message, self.since, &self.state, why).map(drop);
         }
-        self.message.recipients = recipients;
-        write(&self.path, &self.message, self.since, &self.state).map(drop)
+        let is_small = self.message.content.len() <= REWRITTEN_BYTES_MAX;
+        if why != self.deferred && (is_small || self.deferred.is_empty()) {
+            // If this fails, the message is still queued, and `mailq` shows the earlier reason.
+            _ = write(&self.path, &self.message, self.since, &self.state, why);
+        }
+        Ok(())
     }
 
     pub(super) fn remove(self) -> io::Result<()> {
@@ -132,7 +152,13 @@ impl Kept {
     }
 }
 
-fn write(path: &Path, message: &Message, since: u64, state: &State) -> io::Result<File> {
+fn write(
+    path: &Path,
+    message: &Message,
+    since: u64,
+    state: &State,
+    deferred: &str,
+) -> io::Result<File> {
     let new = path.with_extension(format!("{}.new", std::process::id()));
     let mut file = File::options().write(true).create_new(true).mode(0o600).open(&new)?;
     let written = (|| {
@@ -143,8 +169,17 @@ fn write(path: &Path, message: &Message, since: u64, state: &State) -> io::Resul
             State::Waiting => None,
             State::Held(why) => Some(why.clone()),
         };
-        let envelope =
-            Envelope { sender, recipients, since, notify, headers_only, envelope_id, held };
+        let deferred = deferred.to_owned();
+        let envelope = Envelope {
+            sender,
+            recipients,
+            since,
+            notify,
+            headers_only,
+            envelope_id,
+            held,
+            deferred,
+        };
         let mut line = serde_json::to_vec(&envelope)?;
         line.push(b'\n');
         file.write_all(&line)?;
@@ -231,11 +266,15 @@ mod tests {
         let path = kept.path.clone();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         assert!(Kept::open(&path).unwrap().is_none());
-        kept.keep_for(vec!["c@d.example".to_owned()]).unwrap();
+        kept.keep_for(vec!["c@d.example".to_owned()], "first").unwrap();
+        let kept = Kept::open(&path).unwrap().unwrap();
+        assert_eq!(kept.deferred, "first");
+        kept.keep_for(vec!["c@d.example".to_owned()], "second").unwrap();
         let again = Kept::open(&path).unwrap().unwrap();
         assert_eq!((&again.message.content, again.since), (&message.content, 7));
         assert_eq!(again.message.recipients, ["c@d.example"]);
         assert_eq!(list(dir.path()).unwrap(), std::slice::from_ref(&path));
+        assert_eq!(again.deferred, "second");
         again.remove().unwrap();
         assert!(Kept::open(&path).unwrap().is_none());
         std::os::unix::fs::symlink("/etc/passwd", &path).unwrap();

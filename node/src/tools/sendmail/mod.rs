@@ -32,6 +32,7 @@ use self::{
     options::{Options, Task},
     outbox::{Outbox, Remedy, Sent},
     settings::{Settings, this_user},
+    users::Unreadable,
 };
 
 /// Maximum sizes of a message and of its header. Nodes have limits of their own.
@@ -106,7 +107,7 @@ impl Program {
                 Outbox::new(&self.settings).run(every, named).map_err(unread)
             }
             Task::CheckAliases => {
-                let (_, faults) = self.settings.users();
+                let faults = self.settings.check_aliases();
                 if faults.is_empty() { Ok(()) } else { Err((EX_DATAERR, faults.join("\n"))) }
             }
             Task::Nothing => Ok(()),
@@ -153,10 +154,18 @@ impl Program {
             let why = "expected recipients: name them as arguments, or in the header with -t";
             return Err((EX_USAGE, why.to_owned()));
         }
-        let (users, faults) = self.settings.users();
+        let users = self.settings.users();
+        let expanded = users.recipients(&recipients).map_err(|Unreadable(why)| {
+            (
+                EX_TEMPFAIL,
+                format!("the message is not sent, because its aliases are unknown: {why}"),
+            )
+        })?;
         // Programs that speak SMTP with us may take this for a reply.
         if self.options.task == Task::Send {
-            warn(&faults.join("\n"));
+            for fault in users.faults(&recipients) {
+                warn(&self.settings.describe(fault));
+            }
         }
         let sender = if sender.is_empty() { sender } else { users.complete(&sender) };
         let author = Author {
@@ -168,7 +177,7 @@ impl Program {
         };
         let message = Message {
             content: author.compose(&content),
-            recipients: users.recipients(&recipients),
+            recipients: expanded,
             notifications: self.options.notifications.clone(),
             sender,
         };
@@ -215,6 +224,8 @@ impl Program {
             if let State::Held(why) = &kept.state {
                 let path = plain(&path.to_string_lossy());
                 _ = writeln!(text, "    held in {path}: {}", plain(why));
+            } else if !kept.deferred.is_empty() {
+                _ = writeln!(text, "    deferred: {}", plain(&kept.deferred));
             }
             for to in recipients {
                 _ = writeln!(text, "    {}", plain(to));

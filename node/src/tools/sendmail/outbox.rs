@@ -98,7 +98,7 @@ impl<'a> Outbox<'a> {
         if remedy.is_err() {
             waiting.extend(refused.iter().map(|refusal| refusal.address.clone()));
         }
-        if waiting.is_empty() { kept.remove() } else { kept.keep_for(waiting) }?;
+        if waiting.is_empty() { kept.remove() } else { kept.keep_for(waiting, &why) }?;
         Ok(Sent { refused, remedy: remedy? })
     }
 
@@ -116,7 +116,7 @@ impl<'a> Outbox<'a> {
             .flatten();
         let Some(content) = content else { return false };
         let sender = std::slice::from_ref(&message.sender);
-        let recipients = settings.users().0.completed_recipients(sender);
+        let Ok(recipients) = settings.users().completed_recipients(sender) else { return false };
         let mut report = Message { recipients, content, ..Message::default() };
         let Answers { waiting, refused, .. } = self.nodes.ask(&report, patience);
         if waiting.is_empty() {
@@ -154,10 +154,13 @@ impl<'a> Outbox<'a> {
     /// Tries all messages once, including the held ones. These may have a new alias by now.
     pub(super) fn flush(&mut self) -> io::Result<()> {
         let settings = self.settings;
-        let (users, _) = settings.users();
+        let users = settings.users();
         for path in kept::list_held(&settings.spool)? {
             let Ok(Some(held)) = Kept::open(&path) else { continue };
-            let recipients = users.completed_recipients(&held.message.recipients);
+            // It stays held as long as its aliases cannot be read.
+            let Ok(recipients) = users.completed_recipients(&held.message.recipients) else {
+                continue;
+            };
             let message = Message { recipients, ..held.message.clone() };
             Kept::create(&settings.spool, message, SystemClock.now().0, State::Waiting)?;
             held.remove()?;

@@ -1,14 +1,17 @@
 //! Reads `sendmail.toml`, and what the system knows about this machine and its users.
 
 use std::{
+    cell::RefCell,
+    collections::BTreeSet,
     io,
+    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
 };
 
 use serde::Deserialize;
 
 use super::{
-    aliases::Aliases,
+    aliases::{Aliases, Fault, Include},
     users::{LOCALHOST, Users},
 };
 use crate::sys::files;
@@ -67,18 +70,53 @@ impl Settings {
         })
     }
 
-    /// Reads the aliases. Returns the users, and the faults of the file.
-    pub(super) fn users(&self) -> (Users<'_>, Vec<String>) {
-        let file = self.aliases.display();
-        let (text, mut faults) = match read(&self.aliases, ALIASES_BYTES_MAX) {
-            Ok(text) => (text, Vec::new()),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Default::default(),
-            Err(error) => (String::new(), vec![format!("{file}: {error}")]),
-        };
-        let aliases = Aliases::parse(&text, &|path| read(Path::new(path), ALIASES_BYTES_MAX));
-        faults.extend(aliases.faults.iter().map(|(line, why)| format!("{file}:{line}: {why}")));
-        (Users { domain: &self.domain, machine: &self.machine, aliases }, faults)
+    /// Reads the aliases.
+    pub(super) fn users(&self) -> Users<'_> {
+        self.users_with(&|path| read(Path::new(path), ALIASES_BYTES_MAX))
     }
+
+    fn users_with(&self, include: Include<'_>) -> Users<'_> {
+        let (text, unreadable) = match read(&self.aliases, ALIASES_BYTES_MAX) {
+            Ok(text) => (text, None),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => (String::new(), None),
+            Err(error) => (String::new(), Some(format!("{}: {error}", self.aliases.display()))),
+        };
+        let aliases = Aliases::parse(&text, include);
+        Users { domain: &self.domain, machine: &self.machine, aliases, unreadable }
+    }
+
+    /// Returns all faults of the aliases, including those that only other users would meet.
+    pub(super) fn check_aliases(&self) -> Vec<String> {
+        let paths = RefCell::new(BTreeSet::from([self.aliases.clone()]));
+        let Users { aliases, unreadable, .. } = self.users_with(&|path| {
+            paths.borrow_mut().insert(path.into());
+            read(Path::new(path), ALIASES_BYTES_MAX)
+        });
+        let mut faults: Vec<String> = unreadable.into_iter().collect();
+        faults.extend(aliases.faults.iter().map(|fault| self.describe(fault)));
+        faults.extend(paths.into_inner().iter().filter_map(|path| hidden_from_others(path)));
+        faults
+    }
+
+    pub(super) fn describe(&self, fault: &Fault) -> String {
+        format!("{}:{}: {}", self.aliases.display(), fault.line, fault.why)
+    }
+}
+
+/// Says why not all users can read a file. The program runs with the rights of whoever sends mail.
+fn hidden_from_others(path: &Path) -> Option<String> {
+    let real = path.canonicalize().ok()?;
+    real.ancestors().find_map(|part| {
+        let (needed, right) = if part == real { (0o004, 'r') } else { (0o001, 'x') };
+        let mode = part.metadata().ok()?.mode() & 0o777;
+        let (file, part) = (path.display(), part.display());
+        (mode & needed == 0).then(|| {
+            format!(
+                "{file}: expected a file that all users can read, found mode {mode:04o}: \
+                 run chmod o+{right} {part}"
+            )
+        })
+    })
 }
 
 /// Returns name and full name of the user who runs this process.
@@ -98,4 +136,32 @@ pub(super) fn this_user() -> (String, String) {
 
 fn read(path: &Path, bytes_max: u64) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&files::read(path, bytes_max)?).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, os::unix::fs::PermissionsExt as _};
+
+    use super::*;
+
+    #[test]
+    fn files_that_others_cannot_read_are_faults() {
+        let dir = tempfile::tempdir().unwrap();
+        let (aliases, list) = (dir.path().join("aliases"), dir.path().join("list"));
+        files::write(&aliases, format!("a: :include:{}\n", list.display()).as_bytes()).unwrap();
+        files::write(&list, b"b@x\n").unwrap();
+        for (path, mode) in [(&*aliases, 0o644), (&*list, 0o600), (dir.path(), 0o700)] {
+            fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+        }
+        let (nodes, machine, spool) = (Vec::new(), Vec::new(), PathBuf::new());
+        let mut settings = Settings { nodes, spool, domain: "d".into(), aliases, machine };
+        let faults = settings.check_aliases();
+        assert_eq!(faults.len(), 2, "{faults:?}");
+        assert!(faults[0].contains("0700: run chmod o+x"), "{faults:?}");
+        assert!(faults[1].contains("0600: run chmod o+r"), "{faults:?}");
+
+        // Not even root can read a directory as a file.
+        settings.aliases = dir.path().to_owned();
+        assert!(settings.users().recipients(&["root".to_owned()]).is_err());
+    }
 }

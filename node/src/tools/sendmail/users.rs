@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use ppsw_mail::AddrSpec;
 
-use super::aliases::{Aliases, Target};
+use super::aliases::{Aliases, Fault, Target};
 
 /// The domain that marks a user of this machine, like no domain at all.
 pub(super) const LOCALHOST: &str = "localhost";
@@ -16,10 +16,16 @@ const ALIAS_DEPTH_MAX: usize = 100;
 pub(super) struct Users<'a> {
     /// Added to their names.
     pub(super) domain: &'a str,
-    /// Names of this machine. The aliases also apply to addresses in these domains.
+    /// Names of this machine. An address in one of these domains is like one without a domain.
     pub(super) machine: &'a [String],
     pub(super) aliases: Aliases,
+    /// The reason why the aliases file cannot be read, although it exists.
+    pub(super) unreadable: Option<String>,
 }
+
+/// The recipients are unknown, because a file with aliases cannot be read for this reason.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Unreadable(pub(super) String);
 
 /// The state of an expansion.
 #[derive(Default)]
@@ -28,42 +34,60 @@ struct Expansion {
     /// The aliases that led to the current address.
     path: Vec<String>,
     expanded: BTreeSet<String>,
+    /// The names that were looked up, with or without success.
+    asked: BTreeSet<String>,
+    unreadable: Option<String>,
 }
 
 impl Users<'_> {
-    /// Gives an address the domain that it lacks.
+    /// Gives the address of a user of this machine the domain under which nodes know it.
     pub(super) fn complete(&self, address: &str) -> String {
         let (local, domain) = AddrSpec::new(address).parts_or(LOCALHOST);
-        let domain = if domain.eq_ignore_ascii_case(LOCALHOST) { self.domain } else { domain };
+        let domain = if self.is_own(domain) { self.domain } else { domain };
         format!("{local}@{}", domain.strip_suffix('.').unwrap_or(domain))
     }
 
     /// Returns the complete addresses to which mail for these goes, each only once. A program or a file
     /// becomes a text in quotes, which is no valid address.
-    pub(super) fn recipients(&self, addresses: &[String]) -> Vec<String> {
-        let mut expansion = Expansion::default();
-        addresses.iter().for_each(|address| self.expand(address, &mut expansion));
+    pub(super) fn recipients(&self, addresses: &[String]) -> Result<Vec<String>, Unreadable> {
+        let Expansion { mut found, unreadable, .. } = self.expand_all(addresses);
         let mut seen = BTreeSet::new();
-        expansion.found.retain(|address| seen.insert(address.to_lowercase()));
-        expansion.found
+        found.retain(|address| seen.insert(address.to_lowercase()));
+        unreadable.map_or(Ok(found), |why| Err(Unreadable(why)))
     }
 
     /// Like [`Self::recipients`], for addresses that may have been completed before.
-    pub(super) fn completed_recipients(&self, addresses: &[String]) -> Vec<String> {
+    pub(super) fn completed_recipients(
+        &self,
+        addresses: &[String],
+    ) -> Result<Vec<String>, Unreadable> {
         let bare = |address: &String| match AddrSpec::new(address).parts() {
             Some((local, domain)) if domain == self.domain => format!("{local}@{LOCALHOST}"),
             _ => address.clone(),
         };
         let (valid, other): (Vec<_>, Vec<_>) =
             addresses.iter().map(bare).partition(|to| AddrSpec::new(to).parts().is_some());
-        [self.recipients(&valid), other].concat()
+        Ok([self.recipients(&valid)?, other].concat())
+    }
+
+    /// Returns the faults of those aliases that mail for these addresses uses.
+    pub(super) fn faults(&self, addresses: &[String]) -> Vec<&Fault> {
+        let asked = self.expand_all(addresses).asked;
+        self.aliases.faults.iter().filter(|fault| asked.contains(&fault.name)).collect()
+    }
+
+    fn expand_all(&self, addresses: &[String]) -> Expansion {
+        let mut expansion = Expansion::default();
+        addresses.iter().for_each(|address| self.expand(address, &mut expansion));
+        expansion
     }
 
     fn expand(&self, address: &str, expansion: &mut Expansion) {
+        let alias = self.alias(address, expansion);
         let is_open = |(name, _): &(String, &[Target])| {
             expansion.path.len() < ALIAS_DEPTH_MAX && !expansion.path.contains(name)
         };
-        let Some((name, targets)) = self.alias(address).filter(is_open) else {
+        let Some((name, targets)) = alias.filter(is_open) else {
             expansion.found.push(self.complete(address));
             return;
         };
@@ -77,21 +101,33 @@ impl Users<'_> {
                 Target::Undeliverable(text) => {
                     expansion.found.push(format!("{:?}", text.replace('@', " at ")));
                 }
+                Target::Unreadable(why) => expansion.unreadable = Some(why.clone()),
             }
         }
         expansion.path.pop();
     }
 
     /// Finds the alias for an address, also if it has an extension as in `root+cron`.
-    fn alias(&self, address: &str) -> Option<(String, &[Target])> {
+    fn alias(&self, address: &str, expansion: &mut Expansion) -> Option<(String, &[Target])> {
         let (local, domain) = AddrSpec::new(address).parts_or(LOCALHOST);
-        let mut own = self.machine.iter().map(String::as_str).chain([LOCALHOST]);
-        if !own.any(|name| name.eq_ignore_ascii_case(domain)) {
+        if !self.is_own(domain) {
             return None;
+        }
+        if self.unreadable.is_some() {
+            expansion.unreadable.clone_from(&self.unreadable);
         }
         let local = local.trim_matches('"');
         let names = [local, local.split('+').next().unwrap_or(local)];
-        names.into_iter().find_map(|name| Some((name.to_lowercase(), self.aliases.get(name)?)))
+        names.into_iter().find_map(|name| {
+            expansion.asked.insert(name.to_lowercase());
+            Some((name.to_lowercase(), self.aliases.get(name)?))
+        })
+    }
+
+    fn is_own(&self, domain: &str) -> bool {
+        let domain = domain.strip_suffix('.').unwrap_or(domain);
+        let mut own = self.machine.iter().map(String::as_str).chain([LOCALHOST]);
+        own.any(|name| name.eq_ignore_ascii_case(domain))
     }
 }
 
@@ -102,23 +138,46 @@ mod tests {
     #[test]
     fn aliases_apply_to_users_of_this_machine_only() {
         let text =
-            "postmaster: root\nroot: root, admin@x\na: b\nb: a\nnull: /dev/null\nrun: |a@x\n";
+            "postmaster: root\nroot: root@host, admin@x\na: b\nb: a\nnull: /dev/null\nrun: |a@x\n";
         let aliases = Aliases::parse(text, &|_| Ok(String::new()));
-        let users = Users { domain: "d", machine: &["host".to_owned()], aliases };
+        let users = Users { domain: "d", machine: &["host".to_owned()], aliases, unreadable: None };
         for (address, expected) in [
             ("Postmaster", &["root@d", "admin@x"][..]),
             ("root+cron@localhost", &["root@d", "admin@x"]),
             ("root@HOST", &["root@d", "admin@x"]),
             ("root@d", &["root@d"]),
-            ("anna@host", &["anna@host"]),
+            ("anna@host", &["anna@d"]),
+            ("anna@Host.", &["anna@d"]),
             ("anna@x.", &["anna@x"]),
             ("a", &["a@d"]),
             ("null", &[]),
             ("run", &["\"|a at x\""]),
         ] {
-            assert_eq!(users.recipients(&[address.to_owned(), address.to_owned()]), expected);
+            assert_eq!(
+                users.recipients(&[address.to_owned(), address.to_owned()]).unwrap(),
+                expected
+            );
         }
         let completed = ["root@d", "\"|a\""].map(str::to_owned);
-        assert_eq!(users.completed_recipients(&completed), ["root@d", "admin@x", "\"|a\""]);
+        let found = users.completed_recipients(&completed).unwrap();
+        assert_eq!(found, ["root@d", "admin@x", "\"|a\""]);
+        assert_eq!(users.complete("root@host"), "root@d");
+    }
+
+    #[test]
+    fn faults_concern_only_the_mail_that_uses_the_alias() {
+        let text = "root: staff\nstaff: :include:/secret\nanna a@x\nben: b@x\n";
+        let aliases = Aliases::parse(text, &|_| Err(std::io::ErrorKind::PermissionDenied.into()));
+        let mut users = Users { domain: "d", machine: &[], aliases, unreadable: None };
+        for (address, lines, is_known) in
+            [("root", &[2][..], false), ("anna", &[3], true), ("ben", &[], true)]
+        {
+            let to = [address.to_owned()];
+            let found: Vec<usize> = users.faults(&to).iter().map(|fault| fault.line).collect();
+            assert_eq!((&*found, users.recipients(&to).is_ok()), (lines, is_known), "{address}");
+        }
+        users.unreadable = Some("denied".to_owned());
+        assert_eq!(users.recipients(&["ben".to_owned()]), Err(Unreadable("denied".to_owned())));
+        assert_eq!(users.recipients(&["c@x".to_owned()]).unwrap(), ["c@x"]);
     }
 }
