@@ -3,34 +3,66 @@
 use std::collections::BTreeSet;
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
+use ppsw_policy::limits::TABLE_KEY_BYTES_MAX;
 
 /// Attributes of Active Directory whose values begin with the kind of address, as in `SMTP:a@example.org`.
 const TYPED_ADDRESSES: [&str; 2] = ["proxyAddresses", "targetAddress"];
+
+/// Limits for the description of skipped values.
+const EXAMPLES_MAX: usize = 10;
+const EXAMPLE_CHARS_MAX: usize = 300;
+
+/// The values that a table cannot contain. One of them must not keep all other entries out of date.
+#[derive(Debug, Default)]
+pub(super) struct Skipped {
+    pub(super) count: usize,
+    /// The first ones, each with its entry and the reason.
+    pub(super) examples: Vec<String>,
+}
+
+impl Skipped {
+    fn add(&mut self, entry: &str, expected: &str, found: &str) {
+        self.count += 1;
+        if self.examples.len() < EXAMPLES_MAX {
+            let text = format!("{entry}: expected {expected}, found {found:?}");
+            self.examples.push(text.chars().take(EXAMPLE_CHARS_MAX).collect());
+        }
+    }
+}
 
 /// Returns one line for each value of the attribute `key`, with all values of the attribute `value`. The lines are sorted,
 /// because servers give entries in any order.
 ///
 /// # Errors
-/// The value that a table cannot contain or the attribute that is incomplete, and its entry.
-pub(super) fn table(text: &str, key: &str, value: Option<&str>) -> Result<String, String> {
+/// The answer is incomplete, or none of its entries can be used.
+pub(super) fn table(
+    text: &str,
+    key: &str,
+    value: Option<&str>,
+) -> Result<(String, Skipped), String> {
     let text = text.replace("\r\n", "\n");
     // A line that begins with a space continues the one before it.
     let text = text.replace("\n ", "");
-    let mut lines = Vec::new();
+    let (mut lines, mut skipped) = (Vec::new(), Skipped::default());
+    let (mut has_entries, mut has_keys) = (false, false);
     for entry in text.split("\n\n") {
         let attributes = entry.lines().filter(|line| !line.starts_with('#'));
         let attributes: Vec<_> = attributes.filter_map(|line| line.split_once(':')).collect();
-        let name = attributes.iter().find(|(attribute, _)| attribute.eq_ignore_ascii_case("dn"));
-        let name = name.map_or("", |(_, name)| name.trim());
-        let keys = values_of(&attributes, key, name)?;
-        let values = value.map(|value| values_of(&attributes, value, name)).transpose()?;
-        let is_plain = |key: &String| !key.contains([' ', '\t', ':', '#']);
-        if let Some(key) = keys.iter().find(|key| !is_plain(key)) {
-            return Err(format!(
-                "{name}: expected a key without blanks, `:` and `#`, found {key:?}"
-            ));
+        if let Some(result) = failure(&attributes) {
+            return Err(format!("expected a complete search, found the result {result:?}"));
         }
+        let name = attributes.iter().find(|(attribute, _)| attribute.eq_ignore_ascii_case("dn"));
+        has_entries |= name.is_some();
+        let name = name.map_or("", |(_, name)| name.trim());
+        let keys = values_of(&attributes, key, name, &mut skipped)?;
+        let values =
+            value.map(|value| values_of(&attributes, value, name, &mut skipped)).transpose()?;
         for key in keys {
+            if !is_key(&key) {
+                skipped.add(name, "a short key without blanks, `:` or a leading `#`", &key);
+                continue;
+            }
+            has_keys = true;
             match &values {
                 None => lines.push(key),
                 Some(values) if values.is_empty() => {}
@@ -38,8 +70,39 @@ pub(super) fn table(text: &str, key: &str, value: Option<&str>) -> Result<String
             }
         }
     }
+    if has_entries && lines.is_empty() {
+        let (setting, attribute) =
+            value.filter(|_| has_keys).map_or(("ldif_key", key), |value| ("ldif_value", value));
+        let why = format!(
+            "expected entries with a usable attribute {attribute}, found only others; \
+             check {setting}, and that the command requests this attribute"
+        );
+        return Err([vec![why], skipped.examples].concat().join("\n"));
+    }
     lines.sort_unstable();
-    Ok(lines.into_iter().map(|line| line + "\n").collect())
+    Ok((distinct(lines).into_iter().map(|line| line + "\n").collect(), skipped))
+}
+
+/// Returns the result of a search that has failed. `ldapsearch` prints it unless it has the option `-L`.
+fn failure<'a>(attributes: &[(&str, &'a str)]) -> Option<&'a str> {
+    let results = attributes.iter().filter(|(name, _)| *name == "result");
+    results.map(|(_, result)| result.trim()).find(|result| {
+        let code = result.split(' ').next().and_then(|code| code.parse::<i32>().ok());
+        code.is_some_and(|code| code != 0)
+    })
+}
+
+fn is_key(text: &str) -> bool {
+    (1..=TABLE_KEY_BYTES_MAX).contains(&text.len())
+        && !text.starts_with('#')
+        && !text.contains(|c: char| c == ':' || c.is_whitespace())
+}
+
+/// Keeps the first of the texts that differ only in case.
+fn distinct(mut texts: Vec<String>) -> Vec<String> {
+    let mut seen = BTreeSet::new();
+    texts.retain(|text| seen.insert(text.to_lowercase()));
+    texts
 }
 
 /// Returns all values of one attribute of an entry.
@@ -47,6 +110,7 @@ fn values_of(
     attributes: &[(&str, &str)],
     wanted: &str,
     entry: &str,
+    skipped: &mut Skipped,
 ) -> Result<Vec<String>, String> {
     let is_typed = TYPED_ADDRESSES.iter().any(|typed| typed.eq_ignore_ascii_case(wanted));
     let (mut values, mut ranges) = (Vec::new(), BTreeSet::new());
@@ -58,10 +122,23 @@ fn values_of(
         }
         let options = options.filter_map(|option| option.split_once('='));
         ranges.extend(options.filter(|(name, _)| name.eq_ignore_ascii_case("range")).map(|o| o.1));
-        let text = decode(content, entry)?;
+        if content.starts_with('<') {
+            return Err(format!(
+                "{entry}: expected a value, found a URL; omit -t from the command"
+            ));
+        }
+        let Some(text) = decode(content) else {
+            skipped.add(entry, "one line of text in UTF-8", content);
+            continue;
+        };
         match text.split_once(':').filter(|_| is_typed) {
             Some((kind, address)) if kind.eq_ignore_ascii_case("smtp") => {
-                values.push(address.trim().to_owned());
+                let address = address.trim();
+                if address.is_empty() || address.contains(char::is_whitespace) {
+                    skipped.add(entry, "an address without blanks", &text);
+                } else {
+                    values.push(address.to_owned());
+                }
             }
             // X.500 and SIP addresses, for example, receive no mail by SMTP.
             Some(_) => {}
@@ -75,7 +152,7 @@ fn values_of(
              search for the members instead, for example with (memberOf=GROUP)"
         ));
     }
-    Ok(values)
+    Ok(distinct(values))
 }
 
 /// Whether ranges such as `0-1499` and `1500-*` leave out no value. Active Directory sends at most 1,500
@@ -93,29 +170,22 @@ fn cover_everything(ranges: &BTreeSet<&str>) -> bool {
     next == Some(u64::MAX)
 }
 
-fn decode(content: &str, entry: &str) -> Result<String, String> {
+/// Returns a value if it is one line of text.
+fn decode(content: &str) -> Option<String> {
     let text = match content.strip_prefix(':') {
-        Some(encoded) => {
-            let bytes = BASE64_STANDARD.decode(encoded.trim()).ok();
-            let text = bytes.and_then(|bytes| String::from_utf8(bytes).ok());
-            text.ok_or_else(|| format!("{entry}: expected UTF-8 in Base64, found {encoded:?}"))?
-        }
-        None if content.starts_with('<') => {
-            return Err(format!(
-                "{entry}: expected a value, found a URL; omit -t from the command"
-            ));
-        }
+        Some(encoded) => String::from_utf8(BASE64_STANDARD.decode(encoded.trim()).ok()?).ok()?,
         None => content.to_owned(),
     };
-    match text.contains(char::is_control) {
-        true => Err(format!("{entry}: expected one line of text, found {text:?}")),
-        false => Ok(text.trim().to_owned()),
-    }
+    (!text.contains(char::is_control)).then(|| text.trim().to_owned())
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::EXAMPLES_MAX;
+
+    fn table(text: &str, key: &str, value: Option<&str>) -> Result<String, String> {
+        super::table(text, key, value).map(|(table, _)| table)
+    }
 
     const ANSWER: &str = "dn: uid=zoe,dc=example\nuid: zoe\nmailHost: store-2.exa\n mple\n\n\
                           # a comment\ndn: uid=anna,dc=example\nUID;x-old: anna\nuid: ann\nmailHost:: c3RvcmUtMQ==\nmailHost: b\n\n\
@@ -160,7 +230,34 @@ mod tests {
     }
 
     #[test]
-    fn values_that_no_table_can_contain_are_errors() {
+    fn odd_values_are_skipped_and_duplicates_are_merged() {
+        let odd = ["smtp:john smith@x", "smtp:", "Sales Team", "#all"];
+        let odd = odd.map(|value| format!("proxyAddresses: {value}\n")).concat().repeat(5);
+        let text = format!(
+            "dn: cn=A\nmail: a@x\nproxyAddresses: smtp:u#EXT#@x\n{odd}proxyAddresses: SMTP:A@x\n\n\
+             dn: cn=B\nmail: a@x\nproxyAddresses: smtp:a@x\n"
+        );
+        let (lines, skipped) = super::table(&text, "proxyAddresses", Some("mail")).unwrap();
+        assert_eq!(lines, "A@x: a@x\nu#EXT#@x: a@x\n");
+        assert_eq!((skipped.count, skipped.examples.len()), (12, EXAMPLES_MAX));
+    }
+
+    #[test]
+    fn failed_search_is_refused() {
+        let ended =
+            |result| table(&format!("{ANSWER}\nsearch: 2\nresult: {result}\n"), "uid", None);
+        assert!(ended("0 Success").is_ok());
+        assert!(ended("4 Size limit exceeded").unwrap_err().contains("Size limit"));
+    }
+
+    #[test]
+    fn misspelt_attribute_is_named() {
+        assert!(table(ANSWER, "uid", Some("mailHots")).unwrap_err().contains("ldif_value"));
+        assert!(table(ANSWER, "udi", Some("mailHost")).unwrap_err().contains("ldif_key"));
+    }
+
+    #[test]
+    fn answer_without_any_usable_value_is_an_error() {
         for entry in ["uid: a b", "uid: a:b", "uid:: //4=", "uid:: YQpi", "uid:: ?", "uid:<x"] {
             let found = table(&format!("dn: x=1\n{entry}\n"), "uid", None);
             assert!(found.as_ref().is_err_and(|why| why.contains("x=1")), "{entry}: {found:?}");

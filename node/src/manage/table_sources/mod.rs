@@ -78,7 +78,13 @@ impl Sources {
         let content = match &source.ldif_key {
             Some(key) => {
                 let (key, value) = (key.clone(), source.ldif_value.clone());
-                blocking::run(move || ldif::table(&output, &key, value.as_deref())).await?
+                let (content, ldif::Skipped { count, examples }) =
+                    blocking::run(move || ldif::table(&output, &key, value.as_deref())).await?;
+                if count > 0 {
+                    let (table, examples) = (&source.table, examples.join("; "));
+                    tracing::warn!(table, count, examples, "values of a table source are skipped");
+                }
+                content
             }
             None => output,
         };
