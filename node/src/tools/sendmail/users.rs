@@ -16,7 +16,7 @@ const ALIAS_DEPTH_MAX: usize = 100;
 pub(super) struct Users<'a> {
     /// Added to their names.
     pub(super) domain: &'a str,
-    /// Names of this machine. An address in one of these domains is like one without a domain.
+    /// Names of this machine. The aliases also apply to addresses in these domains.
     pub(super) machine: &'a [String],
     pub(super) aliases: Aliases,
     /// The reason why the aliases file cannot be read, although it exists.
@@ -43,7 +43,9 @@ impl Users<'_> {
     /// Gives the address of a user of this machine the domain under which nodes know it.
     pub(super) fn complete(&self, address: &str) -> String {
         let (local, domain) = AddrSpec::new(address).parts_or(LOCALHOST);
-        let domain = if self.is_own(domain) { self.domain } else { domain };
+        // A name with a dot may be a mail domain, whose addresses must stay as they are.
+        let is_private = self.is_own(domain) && !domain.trim_end_matches('.').contains('.');
+        let domain = if is_private { self.domain } else { domain };
         format!("{local}@{}", domain.strip_suffix('.').unwrap_or(domain))
     }
 
@@ -162,6 +164,8 @@ mod tests {
         let found = users.completed_recipients(&completed).unwrap();
         assert_eq!(found, ["root@d", "admin@x", "\"|a\""]);
         assert_eq!(users.complete("root@host"), "root@d");
+        let users = Users { machine: &["x.example".to_owned()], ..users };
+        assert_eq!(users.complete("anna@x.example"), "anna@x.example");
     }
 
     #[test]
