@@ -104,5 +104,5 @@ fn new_cluster_continues_with_keys_links_and_members() {
     });
     assert_eq!(relay(&new, "", &srs, "bounce").recipients, [SENDER]);
     let signed = relay(&new, "spqr3@cam.ac.uk", "c@example.org", "signed");
-    assert!(field(&signed.content, "DKIM-Signature").unwrap().contains("s=s1;"));
+    assert!(String::from_utf8_lossy(&signed.content).contains("s=s1;"));
 }

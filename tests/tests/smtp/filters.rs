@@ -252,6 +252,11 @@ fn next_leader_delivers_without_a_second_check() {
     clamd.kill();
     cluster.kill(2);
     cluster.restart_sink();
+    // Node 2 may have deferred the message before it was killed.
+    wait_for("the message to leave the queue", PATIENCE, || {
+        cluster.ctl(&["queue", "retry", "--all"]);
+        cluster.maildir().messages().next().map(drop)
+    });
     delivered(&cluster, "checked once");
     for node in [1, 3] {
         let checked = cluster.figure(node, "ppsw_filter_messages_total", "").unwrap();
