@@ -1,6 +1,7 @@
 //! The names, settings and bans of mailing lists. They are defined here because a push checks them.
 
 mod escape;
+pub(crate) mod names;
 mod settings;
 
 use ppsw_mail::AddrSpec;

@@ -23,7 +23,7 @@ use crate::{
         template::{Facts, Placeholder, Template},
     },
     limits::CONFIGURATION_ERRORS_MAX,
-    lists::{SETTINGS, Settings, ban},
+    lists::{SETTINGS, Settings, ban, names::clash},
     tables::{
         TableError, Tables,
         line::{looks_like_net, net},
@@ -93,6 +93,7 @@ impl Routes<'_> {
         paths.sort_unstable();
         let mut found = Vec::new();
         for path in paths {
+            found.extend(self.name_fault(&path, looked_at));
             found.extend(self.faults_of(&path));
             if found.len() >= CONFIGURATION_ERRORS_MAX {
                 found.truncate(CONFIGURATION_ERRORS_MAX);
@@ -100,6 +101,19 @@ impl Routes<'_> {
             }
         }
         found
+    }
+
+    /// Checks the name of the list whose members are at a path. This is not part of
+    /// [`Self::faults_of`], because a stored clash must not keep anybody from joining.
+    fn name_fault(&self, path: &str, looked_at: &dyn Fn(&str) -> bool) -> Option<TableError> {
+        let name = path.strip_prefix("lists/")?.strip_suffix("/members")?;
+        // An edit that bypasses the journal replaces whole tables. Unlike `lists set`, it also
+        // writes the history, and unlike a push, it leaves the policy alone.
+        if looked_at(&format!("lists/{name}/history")) && !looked_at(POLICY) {
+            return None;
+        }
+        let exists = |name: &str| self.definitions.tables.has(&format!("lists/{name}/members"));
+        Some(TableError { file: path.to_owned(), line: 1, what: clash(name, exists)? })
     }
 
     /// Checks the settings or the bans of a list. Returns false for any other table.

@@ -12,7 +12,10 @@ use crate::{
         source::{Setting, place},
         template::{Scope, Template},
     },
-    lists::SHORT_NAME_PREFIX,
+    lists::{
+        SHORT_NAME_PREFIX,
+        names::{COMMANDS, OUTGOING, OWNER_PREFIX, PEOPLE},
+    },
     route::router::{Action, Affix, Precondition, Prefix, Router, Suffix, To},
 };
 
@@ -20,19 +23,6 @@ const MEMBERS: &str = "lists/{local_part}/members";
 const MODERATORS: &str = "lists/{local_part}/moderators";
 const MANAGERS: &str = "lists/{local_part}/managers";
 const OWNER: &str = "{local_part}-owner@{domain}";
-
-/// Suffixes of the addresses at which the list program takes commands and bounces.
-const COMMANDS: [&str; 9] = [
-    "-request",
-    "-subscribe",
-    "-unsubscribe",
-    "-join",
-    "-leave",
-    "-confirm+*",
-    "-moderate+*",
-    "-bounces",
-    "-bounces+*",
-];
 
 /// Returns the routers that a `lists` router stands for, in order. `transport` is the index of
 /// [`TRANSPORT`]. Returns `None` after it has reported an error.
@@ -74,7 +64,7 @@ struct Builder<'a, 'b> {
 impl Builder<'_, '_> {
     fn all(&mut self) -> Option<Vec<Router>> {
         let bounces = "{local_part}-bounces@{domain}";
-        let mut members = self.expansion("_members", &["-outgoing"], MEMBERS, bounces)?;
+        let mut members = self.expansion("_members", &[OUTGOING], MEMBERS, bounces)?;
         members.conditions.push((Precondition::ListApproved(true), "list-approved=#true".into()));
 
         let mut moderators = self.expansion("_moderators", &["-moderators"], MODERATORS, OWNER)?;
@@ -83,16 +73,15 @@ impl Builder<'_, '_> {
         moderators.conditions.push((has_moderators, format!("has-lines={MODERATORS:?}").into()));
 
         let mut owner = self.owner("_owner")?;
-        let prefixes = vec![Prefix::parse("owner-")];
+        let prefixes = vec![Prefix::parse(OWNER_PREFIX)];
         owner.affix = Some(Affix { prefixes, suffixes: Vec::new(), optional: false });
 
-        let suffixes = ["-owner", "-managers", "-moderators"];
-        let managers = self.expansion("_managers", &suffixes, MANAGERS, "postmaster@{domain}")?;
+        let managers = self.expansion("_managers", &PEOPLE, MANAGERS, "postmaster@{domain}")?;
 
         let mut commands = self.router("_commands", self.program());
         commands.affix = Some(with_suffixes(&COMMANDS));
 
-        // A list takes no mail unless its managers can be reached: its bounces must go somewhere.
+        // A list fails verification unless its managers can be reached: its bounces must go somewhere.
         let mut verify = Router { verify_only: true, ..self.owner("_verify")? };
         let mut posts = self.router("", self.program());
         for router in [&mut commands, &mut verify, &mut posts] {
