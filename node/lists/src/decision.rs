@@ -1,9 +1,15 @@
 //! Reads the reply of a moderator.
 
-use crate::notice::HELD_OPENING;
+use crate::notice::{HELD_OPENING, REQUEST_OPENING};
 
 /// The beginnings of lines after which a reply has only a signature or the quoted notice.
 const ENDINGS: [&str; 6] = [">", "-----", "_____", "From:", "Von:", "Sent from my "];
+
+/// The Latin, full-width and Arabic question marks.
+const QUESTION_MARKS: [char; 3] = ['?', '\u{ff1f}', '\u{61f}'];
+
+/// The punctuation that sets a reason apart from the word "reject".
+const REASON_MARKS: [char; 6] = [':', '.', '!', '-', '\u{2013}', '\u{2014}'];
 
 /// The decision in a reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,25 +23,41 @@ pub enum Instruction {
 impl Instruction {
     /// Reads the first word of a text. `None`: it is no decision. A reply that begins with a quotation
     /// has none, because mail programs wrap quotations in ways that look like the moderator's own words.
+    /// Nor has one whose first line is a question.
     #[must_use]
     pub fn read(text: &str) -> Option<Self> {
         let text =
             text.trim_start_matches(|c: char| !c.is_alphanumeric() && !matches!(c, '>' | '|'));
         let (word, rest) =
             text.split_at(text.find(|c: char| !c.is_alphanumeric()).unwrap_or(text.len()));
+        let asks =
+            before_notice(rest).lines().next().is_some_and(|line| line.contains(QUESTION_MARKS));
+        let has_reason = rest.trim_start_matches([' ', '\t', '*', '"']).starts_with(REASON_MARKS)
+            && !rest
+                .trim_start_matches(|c: char| !c.is_alphanumeric() && !QUESTION_MARKS.contains(&c))
+                .starts_with(QUESTION_MARKS);
         match word.to_lowercase() {
+            word if word.starts_with("reject") && (has_reason || !asks) => {
+                Some(Self::Reject(reason(rest)))
+            }
+            _ if asks => None,
             word if word.starts_with("approve") => Some(Self::Approve),
-            word if word.starts_with("reject") => Some(Self::Reject(reason(rest))),
             word if word.starts_with("discard") => Some(Self::Discard),
             _ => None,
         }
     }
 }
 
+/// Cuts a text where the quoted notice begins. In HTML, nothing else may mark it.
+fn before_notice(text: &str) -> &str {
+    let starts = [HELD_OPENING, REQUEST_OPENING].into_iter().filter_map(|words| text.find(words));
+    &text[..starts.min().unwrap_or(text.len())]
+}
+
 /// Returns the moderator's own words from the text after the decision.
 fn reason(text: &str) -> String {
-    // In HTML, nothing may mark the quoted notice.
-    let (own, is_cut) = text.split_once(HELD_OPENING).map_or((text, false), |(own, _)| (own, true));
+    let own = before_notice(text);
+    let is_cut = own.len() < text.len();
     let all: Vec<&str> = own.lines().map(str::trim).collect();
     let ends = |line: &&str| *line == "--" || ENDINGS.iter().any(|start| line.starts_with(start));
     let end = all.iter().position(ends);
@@ -71,6 +93,28 @@ mod tests {
     }
 
     #[test]
+    fn question_does_not_decide() {
+        let rejected = |reason: &str| Some(Instruction::Reject(reason.to_owned()));
+        for (text, expected) in [
+            ("approve?  Ben, what do you think", None),
+            ("\r\nApprove this? I do not think we should.", None),
+            ("Approve: yes or no\u{ff1f}", None),
+            ("discard?", None),
+            ("Reject this? It looks fine.", None),
+            ("reject...?", None),
+            ("Reject: why not ask the office?", rejected("why not ask the office?")),
+            ("reject\r\nWhy here?", rejected("Why here?")),
+            ("approve\r\n> Subject: Tea?", Some(Instruction::Approve)),
+            (
+                "approve A post to tea needs your approval. Subject: Tea?",
+                Some(Instruction::Approve),
+            ),
+        ] {
+            assert_eq!(Instruction::read(text), expected, "{text}");
+        }
+    }
+
+    #[test]
     fn reason_ends_before_the_signature_or_quotation() {
         for (text, reason) in [
             ("reject", ""),
@@ -85,6 +129,7 @@ mod tests {
             ),
             ("reject too dry\r\n________\r\nFrom: tea", "too dry"),
             ("reject too dry\nA post to tea needs your approval", "too dry"),
+            ("reject staff only\nA request to join tea needs your approval", "staff only"),
         ] {
             assert_eq!(
                 Instruction::read(text),

@@ -16,6 +16,9 @@ const LINES_SHOWN: usize = 30;
 /// The first words of a notice about a held message. In a reply, they show where the quotation begins.
 pub(crate) const HELD_OPENING: &str = "A post to ";
 
+/// The same for a notice about a request to subscribe.
+pub(crate) const REQUEST_OPENING: &str = "A request to join ";
+
 /// A held message in a summary.
 #[derive(Clone, Debug)]
 pub struct Waiting {
@@ -82,6 +85,24 @@ impl Notice {
             body += &wrap(&plain(line), "> ", "> ");
         }
         let subject = format!("{address}: post from {authors} needs approval");
+        Self { to: list.other("moderators"), reply_to: decide, subject, body }
+    }
+
+    /// Like [`Self::held`], for the request of `who` to subscribe.
+    #[must_use]
+    pub fn requested(list: &List<'_>, who: &str, decide: String, page: Option<&str>) -> Self {
+        let (address, who) = (list.address(), plain(who));
+        let mut body = paragraph(&format!(
+            "{REQUEST_OPENING}{address} needs your approval: {who} wants to subscribe."
+        ));
+        body += &paragraph(
+            "Reply with the first word \"approve\" to add this address to the list, \"reject\" to \
+             refuse the request, or \"discard\" to delete it silently. The first reply decides.",
+        );
+        if let Some(page) = page {
+            let _ = write!(body, "All held messages: {}\r\n", plain(page));
+        }
+        let subject = format!("{address}: subscription of {who} needs approval");
         Self { to: list.other("moderators"), reply_to: decide, subject, body }
     }
 
@@ -230,6 +251,14 @@ mod tests {
         assert!(body.contains(end), "{body}");
         let body = Notice::rejected(&list, "a@x.example", "tea", "Too dry.\r\n\nAnna").body;
         assert!(body.ends_with("Reason: Too dry.\r\n\r\nAnna\r\n"), "{body}");
+    }
+
+    #[test]
+    fn request_to_subscribe_is_not_called_a_post() {
+        let list = List { name: "p", domain: "l.example" };
+        let notice = Notice::requested(&list, "a@x.example", "key@l.example".to_owned(), None);
+        assert_eq!(notice.subject, "p@l.example: subscription of a@x.example needs approval");
+        assert!(notice.body.starts_with(REQUEST_OPENING) && !notice.body.contains("post"));
     }
 
     #[test]

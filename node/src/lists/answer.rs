@@ -62,7 +62,7 @@ impl Job<'_> {
             Some(Instruction::Discard) => (Decision::Discard, "discarded", String::new()),
             None => {
                 let text = "5.6.0 the first word of your reply must be approve, reject or discard, \
-                            above any quotation";
+                            above any quotation and in a line without a question mark";
                 return Ok(RecipientResult::Failed(text.to_owned()));
             }
         };

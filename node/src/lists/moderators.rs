@@ -6,10 +6,12 @@
 use std::{cmp::Reverse, time::Duration};
 
 use ppsw_lists::{Notice, Received, SUMMARY_LEVEL, Settings, Waiting};
+use ppsw_policy::route::{MessageContext, RouteResult, route};
 use ppsw_spool::{
     env::UnixMs,
-    queue::{Envelope, MessageId},
+    queue::{Envelope, MessageId, SenderKind},
 };
+use tokio::time::timeout;
 
 use super::{Job, done, held::held_recipients};
 use crate::{client::envelope::RecipientResult, sys::blocking};
@@ -27,9 +29,28 @@ const SHOWN_MAX: usize = 200;
 /// Bytes that are read of each, for its author and subject.
 const HEAD_BYTES_MAX: usize = 32 << 10;
 
+/// Time to find out whether any moderator can be reached. After it, they are assumed to be.
+const ROUTING_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The kinds of message that wait for a moderator.
+#[derive(Clone, Copy)]
+pub(super) enum Held<'a> {
+    Post {
+        why: &'a str,
+    },
+    /// A request to subscribe.
+    Request {
+        who: &'a str,
+    },
+}
+
 impl Job<'_> {
     /// Asks the moderators about the message that is held as `id`, now or in the next summary.
-    pub(super) async fn tell_moderators(&mut self, id: MessageId, why: &str) -> Result<(), String> {
+    pub(super) async fn tell_moderators(
+        &mut self,
+        id: MessageId,
+        held: Held<'_>,
+    ) -> Result<(), String> {
         let (parts, decide) = (self.parts(), self.decision_address(id)?);
         if !Settings::of(self.configuration.tables(), &self.list).batches_notices
             || !parts.plane.supports(SUMMARY_LEVEL)
@@ -37,8 +58,12 @@ impl Job<'_> {
             || parts.may_notify(&self.list).await
         {
             let page = self.held_page();
-            let notice = Notice::held(&self.list, &self.received, why, decide, page.as_deref());
-            return self.send(&notice).await;
+            let (list, page) = (&self.list, page.as_deref());
+            let notice = match held {
+                Held::Post { why } => Notice::held(list, &self.received, why, decide, page),
+                Held::Request { who } => Notice::requested(list, who, decide, page),
+            };
+            return self.send_to_moderators(notice).await;
         }
         let Some(due) = parts.next_summary(&self.list).await else { return Ok(()) };
         let ending = format!("moderate+{SUMMARY}{}", due.plus(GRACE).0 / 1_000);
@@ -79,8 +104,31 @@ impl Job<'_> {
             newest.push(Waiting { message, decide: self.decision_address(id)? });
         }
         let notice = Notice::summary(&self.list, held.len(), &newest, self.held_page().as_deref());
-        self.send(&notice).await?;
+        self.send_to_moderators(notice).await?;
         Ok(done("sent a summary to the moderators"))
+    }
+
+    /// Sends a notice to the moderators, or to the managers if routing fails for every moderator.
+    async fn send_to_moderators(&mut self, mut notice: Notice) -> Result<(), String> {
+        if self.configuration.tables().len(&self.list.table("moderators")) > 0 {
+            let origin = self.parts().origin();
+            let context = MessageContext {
+                personality: &origin.personality,
+                kind: Some(SenderKind::Notice),
+                ..MessageContext::default()
+            };
+            let (routes, dns) = (self.configuration.routes(), &*self.parts().dns);
+            let targets =
+                timeout(ROUTING_TIMEOUT, Box::pin(route(routes, dns, &context, &notice.to))).await;
+            let all_fail = targets.is_ok_and(|targets| {
+                let mut own = targets.iter().filter(|target| target.copy.is_none());
+                own.all(|target| matches!(target.result, RouteResult::Fail(_)))
+            });
+            if all_fail {
+                notice.to = self.list.other("owner");
+            }
+        }
+        self.send(&notice).await
     }
 
     fn held_page(&self) -> Option<String> {

@@ -15,6 +15,7 @@ use super::{
     content::{Copy, derive},
     discarded, done,
     held::quarantine,
+    moderators::Held,
 };
 use crate::{
     auth::{
@@ -93,7 +94,7 @@ impl Job<'_> {
             let notice = Notice::large(&self.list, author, *members, &self.received, decide);
             return self.send(&notice).await;
         }
-        self.tell_moderators(copy, why).await
+        self.tell_moderators(copy, Held::Post { why }).await
     }
 
     async fn provenance(&self) -> Provenance {

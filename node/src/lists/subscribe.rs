@@ -8,7 +8,7 @@ use ppsw_spool::queue::Envelope;
 
 use super::{
     Job, ListDeps, Lists, TOO_MANY_REPLIES, answer::AUTOMATIC, author::is_proven, discarded, done,
-    held::quarantine,
+    held::quarantine, moderators::Held,
 };
 use crate::client::envelope::RecipientResult;
 
@@ -186,7 +186,7 @@ impl Job<'_> {
             ..self.envelope_to(&format!("confirm+{key}"))
         };
         let id = self.queue_own(envelope, who, "Subscription request").await?;
-        self.tell_moderators(id, &why).await?;
+        self.tell_moderators(id, Held::Request { who }).await?;
         Ok(done(format!("held for approval as {id}, because {why}")))
     }
 }
