@@ -7,7 +7,10 @@ use std::{
 
 use bytes::Bytes;
 use comfy_table::{Table, presets};
-use ppsw_control::{client, versions::canonical_path};
+use ppsw_control::{
+    client,
+    versions::{canonical_path, is_table_path},
+};
 use ppsw_policy::{files, limits::TABLE_BYTES_MAX, tables::tidy};
 use ppsw_proto::control::{
     self as pb, activate_reply::Result as Done, activation::Kind, file_diff::Kind as FileKind,
@@ -78,6 +81,22 @@ pub(crate) fn place(table: &str) -> (&str, &str) {
     table.rsplit_once('/').unwrap_or(("tables", table))
 }
 
+/// Refuses the directory of a list or domain if no table can be in it. The node would blame the table.
+fn check_name(place: &str) -> Result<(), Failure> {
+    let (name, expected) = match place.split_once('/') {
+        Some(("lists", name)) => (name, "the name of a list, without @ and the domain,"),
+        Some(("domains", name)) => (name, "a domain"),
+        _ => return Ok(()),
+    };
+    // Both kinds of directory have this table.
+    if is_table_path(&canonical_path(&format!("{place}/managers"))) {
+        return Ok(());
+    }
+    Err(Failure::Refused(format!(
+        "expected {expected} in lower-case letters, digits, `-`, `_` and inner dots, but found {name:?}"
+    )))
+}
+
 /// Replaces the tables of a domain or a list for which a file is given.
 pub(crate) async fn set(
     admin: &mut Admin,
@@ -103,6 +122,7 @@ pub(crate) async fn set(
         let names: Vec<String> = files.iter().map(|(table, _)| format!("--{table} FILE")).collect();
         return Err(Failure::Usage(format!("expected {}", names.join(" or "))));
     }
+    check_name(place)?;
     let reason = reason.unwrap_or_else(|| format!("{place} set"));
     report(client::change(admin, contents, String::new(), reason, force).await?, None, as_json)
 }
@@ -115,6 +135,7 @@ pub(crate) async fn reset(
     reason: Option<String>,
     as_json: bool,
 ) -> Result<(), Failure> {
+    check_name(place)?;
     let path = |table: &&str| canonical_path(&format!("{place}/{table}")).into_owned();
     let paths = tables.iter().map(|table| (path(table), None)).collect();
     let reason = reason.unwrap_or_else(|| format!("{place} reset"));
