@@ -35,6 +35,8 @@ pub struct Line {
 pub struct Table {
     pub lines: Vec<Line>,
     pub report: Report,
+    /// The aliases of the rows that have mistakes. An import must not remove or shorten them.
+    pub refused: Vec<String>,
 }
 
 impl Table {
@@ -50,7 +52,7 @@ impl Table {
         let text = format!(
             "the file is not in UTF-8, so it was read as Windows-1252; if names or notes look wrong, {advice}"
         );
-        let Self { lines, report } = self;
+        let Self { lines, report, refused } = self;
         report.add(None, Outcome::Used, text);
         lines.retain(|line| {
             let words = line.text.split_whitespace().take_while(|word| !word.starts_with('#'));
@@ -59,6 +61,7 @@ impl Table {
             let Some((_, odd)) = addresses.find(|(_, word)| !word.is_ascii()) else { return true };
             let text = format!("the letters of {} depend on the encoding; {advice}", quoted(odd));
             report.add(line.row, Outcome::Invalid, text);
+            refused.extend(line.text.split([':', ' ', '\t']).next().map(str::to_owned));
             false
         });
     }

@@ -100,6 +100,83 @@ fn rows_of_people_that_are_not_used_are_reported() {
 }
 
 #[test]
+fn torn_addresses_are_reported() {
+    for author in [Author::Manager, Author::Operator] {
+        let read = |file: &str| people(file.as_bytes(), author).unwrap();
+        for file in [
+            "anna@mail.example. org",
+            "bob@example.co uk",
+            "BOB@EXAMPLE.AC;UK",
+            "Bob,bob@example.ac,uk",
+            "Name,Email\nBob,bob@example.ac,uk",
+            "Name,Email\nBob,bob@example.co uk",
+        ] {
+            let table = read(file);
+            assert_eq!((table.lines.len(), table.report.count(Outcome::Invalid)), (0, 1), "{file}");
+        }
+        for file in [
+            "anna,smith@example.org",
+            "Anna;Smith@example.org",
+            "bob@example.ac,uk",
+            "bob@example.com au",
+        ] {
+            assert_eq!(read(file).report.total(), 1, "{file}");
+        }
+        for file in [
+            "Anna,anna@example.org",
+            "Anna,Smith,as1@example.org,UK",
+            "anna;anna.smith@example.org",
+            "anna@example.org Anna Smith",
+            "wu@example.org Li",
+            "Email,Language\nanna@example.org,en",
+        ] {
+            let table = read(file);
+            assert_eq!((table.lines.len(), table.report.total()), (1, 0), "{file}");
+        }
+    }
+}
+
+#[test]
+fn people_who_should_get_no_mail_are_skipped() {
+    let groups = "Email address,Nickname,Group status,Email status,Email preference\n\
+                  ida@x.example,Left,member,not bouncing,email\njo@x.example,Jo,";
+    for file in [
+        format!("{groups}banned,,email"),
+        format!("{groups}member,bouncing,email"),
+        format!("{groups}owner,,no email"),
+        "Name,Email,Status\nIda,ida@x.example,Active\nJo,jo@x.example,Pending approval".to_owned(),
+        "Email,Unsubscribed\nida@x.example,no\njo@x.example,TRUE".to_owned(),
+        "Email,Subscribed\nida@x.example,1\njo@x.example,0".to_owned(),
+        "\nIda,ida@x.example,subscribed\nJo,jo@x.example,cleaned".to_owned(),
+    ] {
+        let table = members(&file);
+        assert_eq!(addresses(&table), ["ida@x.example"], "{file}");
+        assert_eq!(remarks(&table), [(3, Outcome::Skipped)], "{file}");
+    }
+}
+
+#[test]
+fn rows_of_an_alias_must_have_the_same_last_day() {
+    for (first, second) in [("2027-01-31", ""), ("", "2027-01-31"), ("2027-01-31", "2027-02-01")] {
+        let table =
+            domain(format!("alias,targets,until\nx,a@x.example,{first}\nx,b@x.example,{second}\n"));
+        assert_eq!(remarks(&table), [(3, Outcome::Invalid)], "{first} {second}");
+        assert_eq!(table.refused, ["x"]);
+    }
+}
+
+#[test]
+fn indented_lines_continue_an_entry_of_postfix() {
+    let line = "x: a@x.example, b@d.example, c@x.example\n";
+    let table = domain("x@d.example a@x.example\n  b@d.example c@x.example\n");
+    assert_eq!((table.text().as_str(), remarks(&table)), (line, vec![(2, Outcome::Used)]));
+    let table = domain("x@d.example a@x.example\n# more\n\tb@d.example,c@x.example\n");
+    assert_eq!((table.text(), table.report.total()), (format!("# more\n{line}"), 0));
+    let table = domain("  x@d.example a@x.example\n  b@d.example c@x.example\n");
+    assert_eq!(table.text(), "x: a@x.example\nb: c@x.example\n", "all lines are indented");
+}
+
+#[test]
 fn encodings_are_recognized() {
     let text = "Name,Email\r\nZoë,zoe@x.example\r\n";
     let utf16 = |mark: &str, bytes: fn(u16) -> [u8; 2]| -> Vec<u8> {

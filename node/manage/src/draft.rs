@@ -1,7 +1,7 @@
 //! A change of the tables of a domain or list: what it would do, and how it is saved.
 
 use ppsw_control::versions::{LineEdit, NewLines, Stamp, TableEdit};
-use ppsw_lists::membership;
+use ppsw_lists::membership::{self, BANS, BOUNCES, Suspended};
 use ppsw_policy::tables::line::Kind;
 use sha2::{Digest as _, Sha256};
 
@@ -147,12 +147,11 @@ pub(crate) fn fingerprint(changes: &[Changed]) -> String {
 
 /// Describes changes in a few words.
 fn summary(changes: &[Changed]) -> String {
-    let verb = |changed: &Changed| match (&changed.before, &changed.after) {
-        (None, _) => "added",
-        (_, None) => "removed",
-        _ => "changed",
-    };
-    match changes {
+    // The score that goes when a member is resumed is not worth a mention.
+    let has_others = changes.iter().any(|changed| changed.table != BOUNCES);
+    let changes: Vec<&Changed> =
+        changes.iter().filter(|changed| !has_others || changed.table != BOUNCES).collect();
+    match changes.as_slice() {
         [] => "nothing changed".to_owned(),
         // The key of a token is its hash.
         [Changed { table, before, after, .. }] if table == "tokens" => {
@@ -168,6 +167,25 @@ fn summary(changes: &[Changed]) -> String {
     }
 }
 
+/// Returns the words that come before the key of a changed entry.
+fn verb(changed: &Changed) -> &'static str {
+    let is_suspended = |line: &String| Suspended::read(line).is_some();
+    let (before, after) = (changed.before.as_ref(), changed.after.as_ref());
+    match (changed.table.as_str(), before.map(is_suspended), after.map(is_suspended)) {
+        (BANS, None, _) => "banned",
+        (BANS, _, None) => "lifted the ban on",
+        ("moderators", None, _) => "added the moderator",
+        ("moderators", _, None) => "removed the moderator",
+        ("managers", None, _) => "added the manager",
+        ("managers", _, None) => "removed the manager",
+        (_, None, _) => "added",
+        (_, _, None) => "removed",
+        (_, Some(true), Some(false)) => "resumed",
+        (_, Some(false), Some(true)) => "suspended",
+        _ => "changed",
+    }
+}
+
 /// Shortens a key, so that the text fits into the cluster's audit trail.
 fn short(key: &str) -> String {
     key.chars().take(80).collect()
@@ -176,6 +194,22 @@ fn short(key: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn summary_says_what_became_of_a_person() {
+        let changed = |table: &str, before: Option<&str>, after: Option<&str>| Changed {
+            table: table.to_owned(),
+            key: "a".to_owned(),
+            before: before.map(str::to_owned),
+            after: after.map(str::to_owned),
+        };
+        assert_eq!(summary(&[changed(BANS, None, Some("a"))]), "banned a");
+        assert_eq!(summary(&[changed("moderators", None, Some("a"))]), "added the moderator a");
+        assert_eq!(summary(&[changed("managers", Some("a"), None)]), "removed the manager a");
+        let suspended = Some("# no mail since 2027-01-02, because it bounces: a");
+        let score = changed(BOUNCES, Some("a: 1 1"), None);
+        assert_eq!(summary(&[changed("members", suspended, Some("a")), score]), "resumed a");
+    }
 
     #[test]
     fn summary_names_the_first_entry() {

@@ -13,7 +13,7 @@ use crate::{
     draft::Draft,
     error::PageError,
     form::Form,
-    people,
+    people, person,
     rights::{Kind, ManagedObject},
     scripts,
     session::{SignedIn, User},
@@ -54,7 +54,10 @@ pub(crate) async fn get(
         "txt" => ("text/plain; charset=utf-8", document.to_text()),
         _ => {
             let reader = if by_token { Reader::Script } else { Reader::Spreadsheet };
-            ("text/csv; charset=utf-8", sheet::export(table, document, reader))
+            (
+                "text/csv; charset=utf-8",
+                sheet::export(table, &person::with_suspended(document), reader),
+            )
         }
     };
     let disposition = format!("attachment; filename=\"{}-{file}\"", subject.name);
@@ -83,18 +86,17 @@ pub(crate) async fn put(
     let wrong = |lines: Vec<String>| (StatusCode::UNPROCESSABLE_ENTITY, lines.join("\n") + "\n");
     let mut draft = Draft::open(&site, &subject, &[table]).await?;
     let document = draft.table(table).ok_or(PageError::NotFound)?;
-    let Upload { entries, report } =
-        match Upload::read(&body, Content::of(&subject.name, table), document) {
-            Ok(upload) => upload,
-            Err(error) => return Ok(wrong(vec![error.to_string()]).into_response()),
-        };
+    let upload = match Upload::read(&body, Content::of(&subject.name, table), document) {
+        Ok(upload) => upload,
+        Err(error) => return Ok(wrong(vec![error.to_string()]).into_response()),
+    };
+    let report = upload.replace(document);
     let remarks = report.remarks().into_iter().map(ToString::to_string);
     // No person sees a preview here, so a row with a mistake refuses the whole file.
     if report.count(Outcome::Invalid) > 0 {
         return Ok(wrong(remarks.collect()).into_response());
     }
     let remarks: String = remarks.map(|remark| remark + "\n").collect();
-    *document = entries;
     let count = draft.changes().len();
     if count == 0 {
         return Ok(format!("nothing changed\n{remarks}").into_response());

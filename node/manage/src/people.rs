@@ -5,7 +5,13 @@ use axum::{
     response::{IntoResponse as _, Redirect, Response},
 };
 use ppsw_import::{Outcome, Report};
-use ppsw_lists::membership::{self, BANS, BOUNCES, MEMBERS, Suspended};
+use ppsw_lists::{
+    List, is_banned,
+    membership::{self, BANS, BOUNCES, MEMBERS, Suspended},
+    purpose,
+};
+use ppsw_mail::AddrSpec;
+use ppsw_policy::tables::Tables;
 
 use crate::{
     document::Document,
@@ -13,15 +19,22 @@ use crate::{
     entry::Problem,
     error::PageError,
     form::{Form, Posted},
+    history::Changed,
     pages::{self, Visitor, import::Pasted, paging::Paging, people::People},
     person::{self, Person},
     review::{Findings, review, save, saved},
     rights::{Kind, ManagedObject},
     session::User,
     site::Site,
-    subjects::{kind, managed},
+    subjects::{kind, list_domain, managed},
     upload::{self, Content, Upload},
 };
+
+/// Warnings about new members that a preview lists.
+const WARNINGS_MAX: usize = 10;
+
+/// Pairs of a new member and a ban that a preview compares.
+const COMPARISONS_MAX: usize = 2_000_000;
 
 /// Whether a domain or list has a table with people of this name.
 pub(crate) fn is_table(kind: Kind, table: &str) -> bool {
@@ -102,7 +115,10 @@ pub(crate) async fn change(
     };
     match applied {
         Ok(report) => {
-            let findings = Findings { report, ..Findings::default() };
+            let domain = list_domain(&site);
+            let list = List { name: &subject.name, domain: &domain };
+            let notices = unwanted(site.cluster.configuration().tables(), &list, &draft.changes());
+            let findings = Findings { notices, report };
             review(&site, &posted, &subject, (draft, findings), (&page, &page)).await
         }
         Err(problems) => {
@@ -112,6 +128,48 @@ pub(crate) async fn change(
             show(&site, &posted.user, (&subject, &table), &Form::default(), pasted).await
         }
     }
+}
+
+/// Warns about new members that are banned, or that are addresses of the list itself.
+fn unwanted(tables: &Tables, list: &List<'_>, changes: &[Changed]) -> Vec<String> {
+    let is_new = |changed: &&Changed| changed.table == MEMBERS && changed.before.is_none();
+    let added: Vec<&str> = changes.iter().filter(is_new).map(|new| new.key.as_str()).collect();
+    let checked = COMPARISONS_MAX / tables.len(&list.table(BANS)).max(1);
+    let warning = |(at, address): (usize, &&str)| {
+        if is_own(list, address) {
+            Some(format!(
+                "{address} is an address of this list, so the list would send mail to itself."
+            ))
+        } else if at < checked && is_banned(tables, list, address) {
+            Some(format!("{address} is banned from this list, but would get its mail as a member."))
+        } else {
+            None
+        }
+    };
+    let mut texts: Vec<String> = added.iter().enumerate().filter_map(warning).collect();
+    let more = texts.len().saturating_sub(WARNINGS_MAX);
+    texts.truncate(WARNINGS_MAX);
+    if more > 0 {
+        texts.push(format!("Similar warnings apply to {more} more."));
+    }
+    if added.len() > checked {
+        texts.push(format!("Only the first {checked} new members were compared with the bans."));
+    }
+    texts
+}
+
+/// Whether an address in lower case belongs to a list.
+fn is_own(list: &List<'_>, address: &str) -> bool {
+    let address = AddrSpec::new(address);
+    // Routers serve these, so they have no purpose of their own.
+    let is_routed = matches!(
+        address.local().strip_prefix(list.name),
+        Some("-owner" | "-managers" | "-moderators" | "-outgoing")
+    );
+    address.domain().eq_ignore_ascii_case(list.domain)
+        && (is_routed
+            || address.local().strip_prefix("owner-") == Some(list.name)
+            || purpose(address.local(), |name| name == list.name).is_some())
 }
 
 /// Removes the selected people, and adds, removes or keeps those who were pasted or uploaded.
@@ -126,7 +184,7 @@ fn apply(
         let upload = Upload::of_form(form, Content::of(&subject.name, table), document)?;
         report = upload.report.clone();
         match form.get("mode") {
-            "replace" => *document = upload.entries,
+            "replace" => report = upload.replace(document),
             "remove" => {
                 for (key, _) in upload.entries.entries() {
                     if document.get(key).is_none() {
@@ -168,4 +226,27 @@ async fn resume(
     membership::resume(&mut draft, address);
     let number = save(site, &posted.user, draft).await?;
     Ok(Redirect::to(&format!("{page}?saved={number}")).into_response())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn banned_and_own_addresses_get_a_warning() {
+        let files = [("lists/p/bans".to_owned(), b"spam.example\n".to_vec())];
+        let tables = Tables::from_files(&files.into()).unwrap();
+        let warnings = |address: &str| {
+            let (key, after) = (address.to_owned(), Some(address.to_owned()));
+            let added = Changed { table: MEMBERS.to_owned(), key, before: None, after };
+            unwanted(&tables, &List { name: "p", domain: "l.example" }, &[added]).concat()
+        };
+        assert!(warnings("jo@spam.example").contains("is banned"));
+        for own in ["p@l.example", "p-request@l.example", "p-outgoing@l.example"] {
+            assert!(warnings(own).contains("an address of this list"), "{own}");
+        }
+        for other in ["p@x.example", "p-team@l.example"] {
+            assert_eq!(warnings(other), "");
+        }
+    }
 }

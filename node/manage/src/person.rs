@@ -28,3 +28,14 @@ pub(crate) fn active(document: &Document) -> Vec<Person<'_>> {
         document.entries().into_iter().filter(|(_, line)| Suspended::read(line).is_none());
     entries.map(|(key, line)| Person::read(key, line)).collect()
 }
+
+/// Returns a copy of a table in which suspended members have ordinary lines, for formats without comments.
+pub(crate) fn with_suspended(document: &Document) -> Document {
+    let mut all = document.clone();
+    for (key, line) in document.entries() {
+        if Suspended::read(line).is_some() {
+            all.set(key, Some(key));
+        }
+    }
+    all
+}

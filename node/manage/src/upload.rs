@@ -1,6 +1,9 @@
 //! Reads what a manager has typed or uploaded, and leaves out the entries that managers may not make.
 
+use std::collections::{BTreeSet, HashSet};
+
 use ppsw_import::{Author, Line, Outcome, Report, Table, Unreadable};
+use ppsw_lists::membership::Suspended;
 use ppsw_policy::{
     aliases::{self, Aliases},
     files,
@@ -93,6 +96,8 @@ fn alias_fault(new: &Entry, old: Option<&Entry>) -> Option<String> {
 pub(crate) struct Upload {
     pub(crate) entries: Document,
     pub(crate) report: Report,
+    /// Whether any row can be used. `entries` also has the present lines of the aliases whose rows cannot.
+    has_entries: bool,
 }
 
 impl Upload {
@@ -103,13 +108,28 @@ impl Upload {
         present: &Document,
     ) -> Result<Self, Unreadable> {
         let mut table = content.convert(file)?;
-        let Table { lines, report } = &mut table;
+        let Table { lines, report, refused } = &mut table;
         lines.retain(|Line { row, text }| {
             let fault =
                 key(content.kind(), text).and_then(|key| content.fault(text, present.get(&key)));
-            fault.map(|why| report.add(*row, Outcome::Invalid, why)).is_none()
+            let Some(why) = fault else { return true };
+            report.add(*row, Outcome::Invalid, why);
+            refused.extend(key(content.kind(), text));
+            false
         });
-        Ok(Self { entries: Document::parse(content.kind(), &table.text()), report: table.report })
+        let mut entries = Document::parse(content.kind(), &table.text());
+        let has_entries = !entries.entries().is_empty();
+        if matches!(content, Content::Aliases(_)) {
+            let key_of = |name: &String| key(Kind::Aliases, &format!("{name}: x"));
+            for alias in table.refused.iter().filter_map(key_of).collect::<BTreeSet<_>>() {
+                if let Some(line) = present.get(&alias) {
+                    entries.set(&alias, Some(line));
+                    let text = format!("{alias} stays as it is, because a row for it is skipped");
+                    table.report.add(None, Outcome::Used, text);
+                }
+            }
+        }
+        Ok(Self { entries, report: table.report, has_entries })
     }
 
     /// Reads the box `text` and the files of a form. The files move into the field [`CONVERTED`], which a preview can send again.
@@ -129,6 +149,7 @@ impl Upload {
         for file in files {
             let upload = Self::read(&file, content, present).map_err(refused)?;
             converted += &upload.entries.to_text();
+            all.has_entries |= upload.has_entries;
             all.report.append(upload.report);
         }
         if !converted.is_empty() {
@@ -145,7 +166,7 @@ impl Upload {
             all.entries = Document::parse(content.kind(), &both.text());
             form.set(CONVERTED, converted);
         }
-        if !all.entries.entries().is_empty() {
+        if all.has_entries {
             return Ok(all);
         }
         let remarks = all.report.remarks().into_iter().take(PROBLEMS_MAX).map(ToString::to_string);
@@ -157,6 +178,32 @@ impl Upload {
             ));
         }
         Err(problems)
+    }
+
+    /// Replaces a table by the entries, and returns the report. Suspended members whom the upload names stay suspended, because a
+    /// roster does not know whose mail bounces.
+    pub(crate) fn replace(self, document: &mut Document) -> Report {
+        let Self { mut entries, mut report, .. } = self;
+        let text = document.to_text();
+        // Earlier versions kept the line of a suspension when the address was added again.
+        let lines = text.lines().filter(|line| Suspended::read(line).is_none());
+        let active: HashSet<String> = lines.filter_map(|line| key(Kind::List, line)).collect();
+        for (address, old) in document.entries() {
+            if Suspended::read(old).is_some()
+                && !active.contains(address)
+                && let Some(new) = entries.get(address)
+            {
+                if new != old {
+                    let text = format!(
+                        "{address} stays suspended, because mail to it has bounced; resume it on the page Members"
+                    );
+                    report.add(None, Outcome::Used, text);
+                }
+                entries.set(address, Some(old));
+            }
+        }
+        *document = entries;
+        report
     }
 
     /// Adds the entries to a table, or replaces those with the same key. A person keeps a name that the upload does not have.
@@ -177,5 +224,46 @@ pub(crate) fn typed(form: &Form) -> String {
     match (form.get("text"), form.get(CONVERTED)) {
         (text, "") | ("", text) => text.to_owned(),
         (text, converted) => format!("{}\n{converted}", text.trim_end()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{person, sheet};
+
+    fn replaced(present: &str, file: &str, content: Content<'_>) -> (String, Report) {
+        let mut document = Document::parse(content.kind(), present);
+        let upload = Upload::read(file.as_bytes(), content, &document).unwrap();
+        let report = upload.replace(&mut document);
+        (document.to_text(), report)
+    }
+
+    #[test]
+    fn skipped_row_leaves_its_alias_alone() {
+        let dean = "dean: d@x.example  # ours\n";
+        for file in [
+            "new: n@x.example\nDean: a@x.example, b@@x.example\n",
+            "new: n@x.example\ndean@d.example a@x.example fred\n",
+            "alias,target\nnew,n@x.example\ndean,a@x.example\ndean,b.x.example\n",
+        ] {
+            let present = format!("{dean}old: o@x.example\n");
+            let (text, report) = replaced(&present, file, Content::Aliases("d.example"));
+            assert_eq!(text, format!("new: n@x.example\n{dean}"), "{file}");
+            assert_eq!(report.count(Outcome::Invalid), 1, "{file}");
+        }
+    }
+
+    #[test]
+    fn suspension_outlasts_an_export_and_a_replacement() {
+        let present =
+            "al@x.example\n# no mail since 2027-01-02, because it bounces: jo@x.example\n";
+        let all = person::with_suspended(&Document::parse(Kind::List, present));
+        let file = sheet::export("members", &all, sheet::Reader::Script);
+        assert_eq!(file, "al@x.example\r\njo@x.example\r\n");
+        let (text, report) = replaced(present, &file, Content::People);
+        assert_eq!(text, present);
+        assert!(matches!(report.remarks()[..], [one] if one.text.contains("stays suspended")));
+        assert_eq!(replaced(present, "al@x.example", Content::People).0, "al@x.example\n");
     }
 }

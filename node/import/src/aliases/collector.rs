@@ -45,11 +45,12 @@ pub(super) struct Collector<'a> {
     all: Vec<Alias>,
     /// Positions in `all` by name, in lower case.
     places: HashMap<String, usize>,
+    refused: Vec<String>,
 }
 
 impl<'a> Collector<'a> {
     pub(super) fn new(domain: &'a str, report: Report) -> Self {
-        Self { domain, report, all: Vec::new(), places: HashMap::new() }
+        Self { domain, report, all: Vec::new(), places: HashMap::new(), refused: Vec::new() }
     }
 
     /// Returns the name of an alias, which may be written as a whole address of the domain.
@@ -73,7 +74,14 @@ impl<'a> Collector<'a> {
         Ok(name.to_owned())
     }
 
-    pub(super) fn refuse(&mut self, row: usize, faults: Vec<String>) {
+    /// Notes that a row which is not used may be about this alias.
+    pub(super) fn leave_out(&mut self, alias: &str) {
+        let name = self.name(alias).unwrap_or_else(|_| alias.to_owned());
+        self.refused.push(name);
+    }
+
+    pub(super) fn refuse(&mut self, row: usize, alias: &str, faults: Vec<String>) {
+        self.leave_out(alias);
         // One remark for each row, so that the remarks count the rows.
         let mut text = faults.iter().take(3).map(String::as_str).collect::<Vec<_>>().join("; ");
         if faults.len() > 3 {
@@ -97,22 +105,14 @@ impl<'a> Collector<'a> {
         let Some(first) = self.all.get_mut(place) else { return self.all.push(new) };
         let again = format!("{} is already in row {}", quoted(&new.name), first.row);
         if first.targets.is_empty() || new.targets.is_empty() {
-            return self.report.add(
-                new.row,
-                Outcome::Invalid,
-                format!("{again}; remove one of them"),
-            );
+            return self.refuse(new.row, &new.name, vec![format!("{again}; remove one of them")]);
         }
-        if first.until.zip(new.until).is_some_and(|(one, other)| one != other) {
-            return self.report.add(
-                new.row,
-                Outcome::Invalid,
-                format!("{again}, with another last day; give both the same"),
-            );
+        if first.until != new.until {
+            let fault = format!("{again}, with another last day; give both the same");
+            return self.refuse(new.row, &new.name, vec![fault]);
         }
         first.line = None;
         first.targets.extend(new.targets);
-        first.until = first.until.or(new.until);
         if first.note.len() < NOTE_BYTES_MAX && !first.note.contains(&new.note) {
             first.note = [first.note.as_str(), &new.note].join(if first.note.is_empty() {
                 ""
@@ -137,6 +137,10 @@ impl<'a> Collector<'a> {
             });
             Line { row, text }
         };
-        Table { lines: self.all.into_iter().map(line).collect(), report: self.report }
+        Table {
+            lines: self.all.into_iter().map(line).collect(),
+            report: self.report,
+            refused: self.refused,
+        }
     }
 }

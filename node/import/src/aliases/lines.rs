@@ -12,13 +12,17 @@ use crate::{
 /// Returns the separator of cells if a text without a heading is a spreadsheet. The character after the alias shows it.
 pub(super) fn separator(text: &str) -> Option<char> {
     let has_addresses = text.contains('@');
+    let first = text.lines().find(|line| without_comment(line).0.contains('@'));
+    let is_table = first.is_some_and(|line| {
+        indentation(line) == 0 && mark(without_comment(line).0).is_none_or(|mark| mark == ':')
+    });
     // An indented line that begins with an address may continue an entry.
     let continues = |line: &str| {
         line.starts_with([' ', '\t'])
             && line
                 .split_whitespace()
                 .next()
-                .is_some_and(|word| word.ends_with(',') && word.contains('@'))
+                .is_some_and(|word| (is_table || word.ends_with(',')) && word.contains('@'))
     };
     let lines = text.lines().filter(|line| !continues(line)).map(|line| without_comment(line).0);
     let lines = lines
@@ -42,29 +46,60 @@ fn mark(line: &str) -> Option<char> {
 }
 
 pub(super) fn read(text: &str, author: Author, aliases: &mut Collector<'_>) {
-    let mut lines = (1..).zip(text.lines()).peekable();
+    let keep = |aliases: &mut Collector<'_>, (row, line): (usize, &str)| {
+        report_comment(&mut aliases.report, author, row, line);
+        aliases.keep(row, line);
+    };
+    let mut lines = (1..).zip(text.lines());
     while let Some((row, line)) = lines.next() {
         let (content, comment) = without_comment(line);
         if content.is_empty() {
-            report_comment(&mut aliases.report, author, row, line);
-            aliases.keep(row, line);
+            keep(aliases, (row, line));
             continue;
         }
-        // Sendmail and Postfix continue an entry on indented lines. Without a comma, the indentation may be an accident.
+        let (key, rest) = split_key(content);
+        let is_virtual = !rest.trim_start().starts_with(':');
         let mut whole = content.to_owned();
-        while let Some((_, next)) = lines.next_if(|(_, next)| {
+        // Sendmail and Postfix continue an entry on indented lines, also after comments and empty lines.
+        while let Some((next_row, next)) =
+            lines.clone().find(|(_, next)| !without_comment(next).0.is_empty())
+        {
             let more = without_comment(next).0;
+            let (first, others) = split_key(more);
             let is_open = whole.ends_with([',', ':']) || more.starts_with(',');
-            next.starts_with([' ', '\t']) && !more.is_empty() && !more.contains(':') && is_open
-        }) {
+            // Postfix needs no comma. In other tables, indentation without one may be an accident.
+            let is_postfix = is_virtual
+                && indentation(next) > indentation(line)
+                && (key.contains('@') || first.contains('@'));
+            if indentation(next) == 0 || more.contains(':') || !(is_open || is_postfix) {
+                break;
+            }
+            if !is_open && !others.is_empty() && !first.ends_with(',') {
+                let text = format!(
+                    "this line is indented, so it continues {}; if it is an alias of its own, remove the indentation",
+                    quoted(key)
+                );
+                aliases.report.add(next_row, Outcome::Used, text);
+            }
+            let between = lines.by_ref().take_while(|(row, _)| *row < next_row);
+            between.for_each(|comment| keep(aliases, comment));
             whole.push(' ');
-            whole.push_str(without_comment(next).0);
+            whole.push_str(more);
         }
         let unchanged = (whole.len() == content.len()).then_some(line.trim());
         if let Err(faults) = entry((row, author), (&whole, comment), unchanged, aliases) {
-            aliases.refuse(row, faults);
+            aliases.refuse(row, key, faults);
         }
     }
+}
+
+fn indentation(line: &str) -> usize {
+    line.len() - line.trim_start_matches([' ', '\t']).len()
+}
+
+/// Splits an entry after its alias.
+fn split_key(content: &str) -> (&str, &str) {
+    content.split_at(content.find(|c: char| c == ':' || c.is_whitespace()).unwrap_or(content.len()))
 }
 
 /// Adds an entry. `line` is its text in the file, unless that has several lines.
@@ -74,8 +109,7 @@ fn entry(
     line: Option<&str>,
     aliases: &mut Collector<'_>,
 ) -> Result<(), Vec<String>> {
-    let (key, rest) = content
-        .split_at(content.find(|c: char| c == ':' || c.is_whitespace()).unwrap_or(content.len()));
+    let (key, rest) = split_key(content);
     let value = match rest.trim_start().strip_prefix(':') {
         // In `gone :fail: moved`, the colon belongs to the value.
         Some(after) if rest.starts_with(':') || !begins_with_keyword(after) => after.trim(),

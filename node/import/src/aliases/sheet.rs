@@ -170,6 +170,7 @@ fn without_heading(rows: &[Row], aliases: &mut Collector<'_>) {
         if !row.has_at_sign()
             && !row.filled().any(|(column, cell)| column > left && is_mistyped(cell))
         {
+            aliases.leave_out(row.cell(left));
             titles.add(row.number, &row.text(", "), &mut aliases.report);
             continue;
         }
@@ -179,7 +180,7 @@ fn without_heading(rows: &[Row], aliases: &mut Collector<'_>) {
         {
             let hint =
                 "if the aliases are not in the first column, add a heading such as targets, alias";
-            aliases.refuse(row.number, vec![why, hint.to_owned()]);
+            aliases.refuse(row.number, row.cell(left), vec![why, hint.to_owned()]);
             continue;
         }
         let mut cells = Cells { alias: row.cell(left), ..Cells::default() };
@@ -244,5 +245,5 @@ fn add(row: usize, cells: &Cells<'_>, order: Order, aliases: &mut Collector<'_>)
         faults
             .push(format!("a note cannot begin with {UNTIL}; put the date into the column until"));
     }
-    if faults.is_empty() { aliases.add(alias) } else { aliases.refuse(row, faults) }
+    if faults.is_empty() { aliases.add(alias) } else { aliases.refuse(row, cells.alias, faults) }
 }

@@ -1,9 +1,10 @@
 //! Collects people, each of them once.
 
-use std::collections::{HashMap, hash_map::Entry};
+use std::collections::{HashMap, HashSet, hash_map::Entry};
 
 use ppsw_mail::AddrSpec;
 
+use super::{status, torn};
 use crate::{
     error::Unreadable,
     heading::Titles,
@@ -69,9 +70,28 @@ impl Collector {
         }
     }
 
+    /// Reads a text, and reports the addresses that may be torn. Those that certainly are become faults.
+    fn scan(&mut self, row: usize, text: &str) -> Scan {
+        let mut scan = Scan::of(text);
+        let found: HashSet<&str> = scan.found.iter().map(|one| one.address.as_str()).collect();
+        let mut wrong = HashSet::new();
+        // A text without an address may be too long to be read.
+        let all = if found.is_empty() { Vec::new() } else { torn::find(text) };
+        for one in all.iter().filter(|one| found.contains(one.address)) {
+            if one.is_certain {
+                wrong.insert(one.address);
+                scan.faults.push(one.explanation());
+            } else {
+                self.report.add(row, Outcome::Used, one.explanation());
+            }
+        }
+        scan.found.retain(|one| !wrong.contains(one.address.as_str()));
+        scan
+    }
+
     /// Adds everybody in a field that is meant for addresses. `name` is from another field.
     pub(super) fn add_field(&mut self, row: usize, field: &str, name: &str) -> Vec<Mailbox> {
-        let Scan { found, mut faults, strays, .. } = Scan::of(field);
+        let Scan { found, mut faults, strays, .. } = self.scan(row, field);
         faults.extend(strays.iter().map(|stray| lacks_domain(stray)));
         if found.is_empty() && faults.is_empty() {
             faults.push(lacks_domain(field));
@@ -90,7 +110,14 @@ impl Collector {
 
     /// Adds everybody in a row whose columns have no names.
     pub(super) fn add_row(&mut self, row: usize, text: &str, comment: &str) {
-        let Scan { found, mut faults, strays, has_brackets, .. } = Scan::of(text);
+        let Scan { found, mut faults, strays, has_brackets, .. } = self.scan(row, text);
+        if let [one] = found.as_slice()
+            && faults.is_empty()
+            && let Some(state) = strays.iter().find(|stray| status::is_inactive(stray))
+        {
+            let text = status::explanation(&one.address, state);
+            return self.report.add(row, Outcome::Skipped, text);
+        }
         let (mistyped, strays): (Vec<_>, Vec<_>) =
             strays.into_iter().partition(|stray| is_mistyped(stray));
         faults.extend(mistyped.iter().map(|word| lacks_domain(word)));
@@ -123,6 +150,6 @@ impl Collector {
             return Err(Unreadable::Rows(self.author.rows_max()));
         }
         self.titles.refuse(&mut self.report);
-        Ok(Table { lines: self.lines, report: self.report })
+        Ok(Table { lines: self.lines, report: self.report, ..Table::default() })
     }
 }

@@ -2,7 +2,7 @@
 
 use ppsw_mail::smtp::mailbox_fault;
 
-use super::{collector::Collector, sheet::is_heading};
+use super::{collector::Collector, sheet::is_heading, torn};
 use crate::{
     report::{Outcome, quoted},
     scan::is_mistyped,
@@ -67,7 +67,8 @@ fn local_users(row: usize, content: &str, line: &str, people: &mut Collector) ->
     // Next to addresses, a word is more often a name. Only operators have a reason to mix them.
     let is_mixed = people.author == Author::Operator
         && items().any(is_user)
-        && items().all(|item| is_user(item) && is_lower(item) || is_plain_address(item));
+        && items().all(|item| is_user(item) && is_lower(item) || is_plain_address(item))
+        && !torn::find(content).iter().any(|torn| torn.is_certain);
     if !is_alone && !is_mixed {
         return false;
     }

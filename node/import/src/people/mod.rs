@@ -4,6 +4,8 @@ mod collector;
 mod lines;
 mod records;
 mod sheet;
+mod status;
+mod torn;
 
 use self::collector::Collector;
 use crate::{
@@ -67,5 +69,5 @@ pub fn words(file: &[u8], author: Author) -> Result<Table, Unreadable> {
             ),
         }
     }
-    Ok(Table { lines, report })
+    Ok(Table { lines, report, ..Table::default() })
 }

@@ -4,7 +4,11 @@ use std::collections::HashSet;
 
 use ppsw_mail::AddrSpec;
 
-use super::collector::Collector;
+use super::{
+    collector::Collector,
+    status::{self, StatusColumns},
+    torn,
+};
 use crate::{
     delimited::Row,
     heading::{self, MAIL, Names},
@@ -38,6 +42,7 @@ pub(super) struct Columns {
     name: Vec<usize>,
     /// Outlook's "E-mail Display Name", which has the real address of an Exchange contact.
     display: Option<usize>,
+    status: StatusColumns,
 }
 
 impl Columns {
@@ -59,7 +64,7 @@ impl Columns {
         if name.len() < 2 {
             name.extend(names.best(&FULL_NAME));
         }
-        Some(Self { addresses, name, display })
+        Some(Self { addresses, name, display, status: StatusColumns::of(names) })
     }
 }
 
@@ -97,6 +102,20 @@ fn person(row: &Row, heading: &Row, columns: &Columns, people: &mut Collector) {
         let text = format!("{} has no address in the column {wanted}", quoted(&row.text(", ")));
         return people.report.add(row.number, Outcome::Skipped, text);
     };
+    if let Some(objection) = columns.status.objection(row) {
+        let state = format!("{}: {}", heading.cell(objection), row.cell(objection));
+        let text = status::explanation(row.cell(column), &state);
+        return people.report.add(row.number, Outcome::Skipped, text);
+    }
+    // A separator in an address moves its end into the next cell.
+    if let Some(torn) = torn::in_domain(row.cell(column), row.cell(column + 1)) {
+        if torn.is_certain {
+            return people.report.add(row.number, Outcome::Invalid, torn.explanation());
+        }
+        if row.filled().any(|(column, _)| column >= heading.cells.len()) {
+            people.report.add(row.number, Outcome::Used, torn.explanation());
+        }
+    }
     if row.cell(column).get(..3).is_some_and(|start| start.eq_ignore_ascii_case("/o=")) {
         let Some(display) = columns.display.filter(|column| row.cell(*column).contains('@')) else {
             let text = format!(

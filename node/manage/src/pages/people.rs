@@ -90,7 +90,8 @@ fn suspended(visitor: &Visitor, members: &[Suspended], path: &str) -> Markup {
             (visitor.key_field())
             table {
                 caption {
-                    (counted(members.len(), "suspended member gets", "suspended members get")) " no mail, because it has bounced."
+                    (counted(members.len(), "suspended member gets", "suspended members get")) " no mail, because messages to "
+                    @if members.len() == 1 { "that address" } @else { "their addresses" } " have bounced."
                     @if members.len() > SUSPENDED_SHOWN { " The first " (SUSPENDED_SHOWN) " are shown; search for the others." }
                 }
                 tbody {

@@ -1,0 +1,92 @@
+//! Finds addresses in which a comma, a semicolon or a blank has taken the place of a dot. One half is then a valid address of
+//! somebody else, and the other looks like a name.
+
+use ppsw_mail::AddrSpec;
+
+use crate::{report::quoted, scan::is_mistyped};
+
+/// Top-level domains that are hardly ever names. Those of countries are recognized by their length.
+const TOP_LEVEL: [&str; 9] = ["com", "org", "net", "edu", "gov", "mil", "int", "info", "biz"];
+
+/// Labels that usually come before the domain of a country.
+const SECOND_LEVEL: [&str; 2] = ["ac", "co"];
+
+/// An address that may be only a part of what its author meant.
+pub(super) struct Torn<'a> {
+    pub(super) address: &'a str,
+    /// The address with the other part.
+    whole: String,
+    /// The word next to the address cannot reasonably be anything else.
+    pub(super) is_certain: bool,
+}
+
+impl Torn<'_> {
+    pub(super) fn explanation(&self) -> String {
+        let (address, whole) = (quoted(self.address), quoted(&self.whole));
+        let verdict = if self.is_certain { "seems to be" } else { "is used, but may be" };
+        format!(
+            "{address} {verdict} only a part of {whole}; correct it, or write a name as Name <address>"
+        )
+    }
+}
+
+/// Checks the addresses in a text that have no brackets or quotation marks around them.
+pub(super) fn find(text: &str) -> Vec<Torn<'_>> {
+    let mut all = Vec::new();
+    // Nobody types a tab for a dot.
+    for cell in text.split('\t') {
+        let words: Vec<&str> =
+            cell.split([',', ';', ' ']).filter(|word| !word.is_empty()).collect();
+        for (at, word) in words.iter().enumerate().filter(|(_, word)| word.contains('@')) {
+            let after = words.get(at + 1).and_then(|next| in_domain(word, next));
+            let before = || in_local_part(words[..at].last()?, word, at == 1);
+            all.extend(after.or_else(before));
+        }
+    }
+    all
+}
+
+/// Recognizes `bob@example.ac,uk`.
+pub(super) fn in_domain<'a>(word: &'a str, next: &str) -> Option<Torn<'a>> {
+    let (address, next) = (word.trim_end_matches('.'), next.trim_end_matches('.'));
+    if !is_fragment(next, address) || !next.bytes().all(|byte| byte.is_ascii_alphabetic()) {
+        return None;
+    }
+    let is_among = |labels: &[&str], label: &str| labels.contains(&label.to_lowercase().as_str());
+    let domain = AddrSpec::new(address).domain();
+    let is_lower = !next.contains(char::is_uppercase);
+    let has_same_case =
+        is_lower || !next.contains(char::is_lowercase) && !domain.contains(char::is_lowercase);
+    let is_country =
+        next.len() == 2 && is_among(&SECOND_LEVEL, domain.rsplit('.').next().unwrap_or_default());
+    let is_ending = is_country || is_among(&TOP_LEVEL, next);
+    let is_possible = next.len() <= 2 || word.ends_with('.');
+    (is_ending || is_possible && has_same_case).then(|| Torn {
+        address,
+        whole: format!("{address}.{next}"),
+        is_certain: is_ending && has_same_case,
+    })
+}
+
+/// Recognizes `anna,smith@example.org`. A capital letter marks a name, unless the address begins with one too.
+fn in_local_part<'a>(last: &str, word: &'a str, is_first: bool) -> Option<Torn<'a>> {
+    let address = word.trim_end_matches('.');
+    let fits =
+        last.starts_with(char::is_lowercase) || is_first && address.starts_with(char::is_uppercase);
+    (fits && is_fragment(last, address)).then(|| Torn {
+        address,
+        whole: format!("{}.{address}", last.trim_end_matches('.')),
+        is_certain: false,
+    })
+}
+
+/// Whether a word could be missing from an address. One that the address already has is the person's name, and one with dots is
+/// reported as an address of its own.
+fn is_fragment(word: &str, address: &str) -> bool {
+    let mut parts = AddrSpec::new(address).local().split(['.', '_', '-', '+']);
+    word.starts_with(char::is_alphabetic)
+        && word.chars().all(|c| c.is_alphanumeric() || "._-'".contains(c))
+        && word != "and"
+        && !is_mistyped(word)
+        && !parts.any(|part| part.eq_ignore_ascii_case(word))
+}
