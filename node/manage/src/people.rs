@@ -11,6 +11,7 @@ use ppsw_lists::{
     purpose,
 };
 use ppsw_mail::AddrSpec;
+use ppsw_policy::lists::is_routed_for;
 use ppsw_policy::tables::Tables;
 
 use crate::{
@@ -161,14 +162,8 @@ fn unwanted(tables: &Tables, list: &List<'_>, changes: &[Changed]) -> Vec<String
 /// Whether an address in lower case belongs to a list.
 fn is_own(list: &List<'_>, address: &str) -> bool {
     let address = AddrSpec::new(address);
-    // Routers serve these, so they have no purpose of their own.
-    let is_routed = matches!(
-        address.local().strip_prefix(list.name),
-        Some("-owner" | "-managers" | "-moderators" | "-outgoing")
-    );
     address.domain().eq_ignore_ascii_case(list.domain)
-        && (is_routed
-            || address.local().strip_prefix("owner-") == Some(list.name)
+        && (is_routed_for(list.name, address.local())
             || purpose(address.local(), |name| name == list.name).is_some())
 }
 

@@ -22,6 +22,13 @@ pub(crate) const COMMANDS: [&str; 9] = [
     "-bounces+*",
 ];
 
+/// Whether routers lead a local part to the members, moderators or managers of a list.
+#[must_use]
+pub fn is_routed_for(list: &str, local_part: &str) -> bool {
+    local_part.strip_prefix(OWNER_PREFIX) == Some(list)
+        || local_part.strip_prefix(list).is_some_and(|end| end == OUTGOING || PEOPLE.contains(&end))
+}
+
 /// Describes how the addresses of a list clash with those of another, if they do. `exists` says
 /// whether there is a list with a name.
 pub(crate) fn clash(name: &str, exists: impl Fn(&str) -> bool) -> Option<String> {
