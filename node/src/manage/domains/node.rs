@@ -4,8 +4,10 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use ppsw_control::{
-    Plane,
+    Plane, PlaneError,
     https::Password,
+    limits::STATE_TIMEOUT,
+    state::State,
     versions::{BlobHash, Expected, NewContent, NewContents},
 };
 use ppsw_policy::{
@@ -16,7 +18,7 @@ use ppsw_policy::{
 };
 use ppsw_proto::control::{self as pb, command::Change};
 use ppsw_spool::{env::Clock, queue::MessageId};
-use tokio::sync::watch;
+use tokio::{sync::watch, time::timeout};
 
 use super::{
     Domains, Periods,
@@ -95,8 +97,20 @@ impl Registry for Plane {
     }
 
     async fn record_fetch(&self, record: pb::RecordFetch) -> Result<(), String> {
-        let done = self.command(Change::RecordFetch(record)).await;
-        done.map(|_| ()).map_err(|error| error.to_string())
+        let (domain, setting, began_ms) = (record.domain.clone(), record.setting, record.began_ms);
+        let Err(error) = self.command(Change::RecordFetch(record)).await else { return Ok(()) };
+        // An operator's fetch can overlap with a periodic one. The result of the later one counts, and that is no error.
+        let is_overtaken = |state: &Arc<State>| {
+            let known = state.https_domains.get(&domain);
+            known.is_some_and(|known| known.setting == setting && known.fetched_ms > began_ms)
+        };
+        let mut states = self.watch_state();
+        if matches!(error, PlaneError::Refused(_))
+            && timeout(STATE_TIMEOUT, states.wait_for(is_overtaken)).await.is_ok()
+        {
+            return Ok(());
+        }
+        Err(error.to_string())
     }
 
     async fn record_notification(&self, record: pb::RecordLetter) -> Result<(), String> {
