@@ -185,7 +185,7 @@ fn managers_change_addresses_in_a_browser() {
     });
     assert_eq!(led_to(&cluster, 3, "bursar@botolph.cam.ac.uk", "undone"), old);
     manager.presses("History");
-    manager.sees("undoing change 1");
+    manager.sees("undoing an earlier change");
     manager.shows("history");
     assert_ne!(manager.browser.eval("return document.title"), "hacked");
 
