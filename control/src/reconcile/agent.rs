@@ -196,25 +196,32 @@ impl Agent {
     }
 
     fn follow_drain(&mut self, state: &State) {
-        // A node with a wrong clock steps back in the same way, but at once.
-        let is_wrong = self.context.wrong_clock().is_some();
-        let drained = is_wrong || state.drained(self.context.node);
+        let drained = state.drained(self.context.node);
         // A node that was already drained when it started has no sessions to wait for.
-        let at_once = is_wrong || self.reported_drained;
-        let notice = if at_once { Duration::ZERO } else { self.context.options.drain_notice };
+        let notice =
+            if self.reported_drained { Duration::ZERO } else { self.context.options.drain_notice };
         if !drained && self.reported_drained {
             self.context.spool.reset_outage();
             self.context.hooks.set_draining(false);
         }
-        self.reported_drained = drained;
-        if drained && self.drain.is_none() {
-            self.drain = Some(tokio::spawn(drain::run(Arc::clone(&self.context), notice)));
-        } else if !drained && let Some(task) = self.drain.take() {
+        let leads_nothing = drained || self.context.wrong_clock().is_some();
+        if (drained != self.reported_drained || !leads_nothing)
+            && let Some(task) = self.drain.take()
+        {
             task.abort();
             self.context.drain_progress.send_replace(pb::DrainProgress::default());
             self.context.spool.partitions().iter().for_each(|partition| partition.resume());
         }
-        metrics::gauge!("ppsw_drained").set(u8::from(state.drained(self.context.node)));
+        self.reported_drained = drained;
+        if leads_nothing && self.drain.is_none() {
+            let context = Arc::clone(&self.context);
+            self.drain = Some(match drained {
+                true => tokio::spawn(drain::run(context, notice)),
+                // A drain would wait for sessions, which go on storing mail with a wrong time.
+                false => tokio::spawn(drain::lead_nothing(context)),
+            });
+        }
+        metrics::gauge!("ppsw_drained").set(u8::from(drained));
         metrics::gauge!("ppsw_led_partitions").set(self.context.led().len() as f64);
     }
 

@@ -38,6 +38,11 @@ pub(crate) async fn run(context: Arc<Context>, notice: Duration) {
     context.hooks.set_draining(true);
     tracing::info!("drain: waiting for SMTP transactions");
     end_transactions(&context).await;
+    lead_nothing(context).await;
+}
+
+/// Hands over every group that this node leads, now or later, until the task is aborted.
+pub(crate) async fn lead_nothing(context: Arc<Context>) {
     let mut safe = false;
     loop {
         let partitions = context.led();
