@@ -67,7 +67,14 @@ fn verbs_fail_with_a_reason() {
 
 /// A viewer may use exactly the verbs that docs/security.md lists.
 fn viewers_look_only(stage: &Stage) {
-    let before = stage.cluster.ctl_json(&["status"]);
+    let status = || {
+        let mut status = stage.cluster.ctl_json(&["status"]);
+        // This is measured, so it changes by itself.
+        let nodes = status["nodes"].as_array_mut().unwrap().iter_mut();
+        nodes.for_each(|node| drop(node["clock_offset_seconds"].take()));
+        status
+    };
+    let before = status();
     let documented = stage::documented_for("viewer");
     let for_operators = stage::documented_for("operator");
     for trial in TRIALS {
@@ -88,7 +95,7 @@ fn viewers_look_only(stage: &Stage) {
         let told = for_operators.contains(&name);
         assert_eq!(trial.may == May::Operator, told, "docs/security.md: {name} for operators");
     }
-    let after = stage.cluster.ctl_json(&["status"]);
+    let after = status();
     assert_eq!(after["nodes"], before["nodes"], "a viewer has changed something");
     assert_eq!(after["placement"], before["placement"]);
 }
