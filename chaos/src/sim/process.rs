@@ -18,8 +18,9 @@ use super::{Outcome, SimArgs, SimError};
 /// The C source that replaces `getrandom` and `clock_gettime`.
 const SOURCE: &str = include_str!("../../shim/seeded.c");
 
-/// A seed that takes longer than this hangs. Most take seconds.
-const SEED_MAX: Duration = Duration::from_secs(900);
+/// A seed that takes longer than this hangs. Most take seconds, but in CI they get almost no processor time until the
+/// other tests have ended.
+const SEED_MAX: Duration = Duration::from_secs(3_600);
 
 /// The compiled library. Dropping this deletes it.
 pub(crate) struct Shim {
@@ -94,7 +95,7 @@ impl Running {
             }
             self.child.kill()?;
             self.child.wait()?;
-            return Ok(Some(Outcome::broken(self.seed, "it hangs: nothing after 15 minutes")));
+            return Ok(Some(Outcome::broken(self.seed, "it hangs: nothing after an hour")));
         };
         let mut text = String::new();
         std::fs::File::open(&self.output)?.read_to_string(&mut text)?;
