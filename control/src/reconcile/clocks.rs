@@ -62,7 +62,7 @@ async fn compare(context: &Context, before: ClockCheck) {
     context.refresh.notify_one();
 }
 
-/// Returns how many milliseconds the own clock is ahead of that of another node. `None` if it does not answer.
+/// Returns how many milliseconds this node's clock is ahead of that of another node. `None` if it does not answer.
 async fn ahead_of(context: &Context, node: NodeId) -> Option<i64> {
     let mut client = context.dialer.node(node)?;
     let (now, begun) = (context.clock.now(), context.clock.instant());

@@ -3,7 +3,7 @@
 /// Clocks that differ by more milliseconds than this disagree. Nothing in the cluster needs a closer match.
 const FAR_MS: u64 = 60_000;
 
-/// What a comparison says about the own clock.
+/// The verdict of a comparison on this node's clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// A majority of the members has about the same time.
@@ -20,11 +20,11 @@ pub(crate) enum Verdict {
 pub(crate) struct Comparison {
     /// `None`: too few have answered to decide, but nobody disagrees.
     pub(crate) verdict: Option<Verdict>,
-    /// How far the own clock is ahead of the median.
+    /// How far this node's clock is ahead of the median.
     pub(crate) offset_ms: i64,
 }
 
-/// `ahead` says how far the own clock is ahead of each other member that has answered.
+/// `ahead` says how far this node's clock is ahead of each other member that has answered.
 pub(crate) fn compare(ahead: &[i64], members: usize) -> Comparison {
     let mut all: Vec<i64> = ahead.iter().copied().chain([0]).collect();
     all.sort_unstable();

@@ -31,7 +31,7 @@ const LIFETIME_MS: u64 = 5 * 86_400_000;
 /// The result of a first attempt.
 pub(super) struct Sent {
     pub(super) refused: Vec<Refusal>,
-    /// What was done about the refusals.
+    /// The way in which the refusals were handled.
     pub(super) remedy: Remedy,
 }
 
