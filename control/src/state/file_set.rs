@@ -5,6 +5,9 @@ use std::collections::BTreeMap;
 use super::{BANS_LEVEL, BlobHash, PAGES_LEVEL};
 use crate::limits;
 
+/// Feature level from which on all nodes can read pattern tables.
+const PATTERNS_LEVEL: u32 = 6;
+
 /// Hashes of all active files: a version, and the changes of single files made since.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FileSet {
@@ -31,6 +34,7 @@ pub(crate) fn level_of(path: &str) -> Option<u32> {
         }
         ["lists", _, "bans"] => Some(BANS_LEVEL),
         ["tables" | "users", _] => Some(PAGES_LEVEL),
+        ["patterns", _] => Some(PATTERNS_LEVEL),
         _ => None,
     }
 }

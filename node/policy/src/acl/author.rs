@@ -7,9 +7,9 @@ use super::{
     context::{Request, Verifier},
 };
 use crate::{
-    language::{definitions::Definitions, list::Glob, listing::unquoted},
+    language::{definitions::Definitions, list::Glob},
     rewrite::Rewriting,
-    tables::{canonical, canonical_address},
+    tables::{canonical, canonical_address, local_part::unquoted},
 };
 
 /// The table that grants users further addresses.

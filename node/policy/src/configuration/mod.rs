@@ -170,7 +170,8 @@ impl Configuration {
             takes_scram: OnceLock::new(),
             local_is_private,
             scram_models: Arc::default(),
-        };
+        }
+        .with_conventions();
         let all = Acls { list: &acls, definitions: &definitions };
         let authenticates =
             |name: &String| evaluate::inspects_content(all, name).is_some_and(|needs| needs.sender);

@@ -183,9 +183,14 @@ impl Configuration {
         for item in &list.items {
             let examples = match &item.matcher {
                 Matcher::Glob(glob) => vec![glob.example("any")],
-                Matcher::Table { name, .. } => {
-                    let entries = self.tables().entries(name).take(DOMAINS_OF_TABLE_MAX);
-                    entries.map(|(key, ..)| key.replace('*', "any")).collect()
+                Matcher::Table { .. } | Matcher::Search(_) => {
+                    let entries =
+                        item.matcher.tables().iter().flat_map(|name| self.tables().entries(name));
+                    let example = |key: &str| match key.strip_prefix('.') {
+                        Some(parent) => format!("any.{parent}"),
+                        None => key.replace('*', "any"),
+                    };
+                    entries.take(DOMAINS_OF_TABLE_MAX).map(|(key, ..)| example(key)).collect()
                 }
                 Matcher::Named(index) => {
                     // The recursion ends: lists that contain themselves do not compile.

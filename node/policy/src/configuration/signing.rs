@@ -240,8 +240,10 @@ impl Configuration {
                 _ if hosts.len() >= EXAMPLES_MAX => return,
                 Matcher::Net(net) => hosts.extend(net.hosts().next()),
                 Matcher::Own => hosts.push(Ipv4Addr::LOCALHOST.into()),
-                Matcher::Table { name, .. } => {
-                    let keys = self.tables().entries(name).take(EXAMPLES_OF_TABLE_MAX);
+                Matcher::Table { .. } | Matcher::Search(_) => {
+                    let keys =
+                        item.matcher.tables().iter().flat_map(|name| self.tables().values(name));
+                    let keys = keys.take(EXAMPLES_OF_TABLE_MAX);
                     hosts.extend(keys.filter_map(|(key, ..)| match key.parse::<ipnet::IpNet>() {
                         Ok(net) => net.hosts().next(),
                         Err(_) => key.parse().ok(),
@@ -253,7 +255,10 @@ impl Configuration {
                         self.add_hosts(list, hosts);
                     }
                 }
-                Matcher::Glob(_) | Matcher::Address(..) | Matcher::Placeholder(_) => {}
+                Matcher::Glob(_)
+                | Matcher::Address(..)
+                | Matcher::Expression(_)
+                | Matcher::Placeholder(_) => {}
             }
         }
     }

@@ -15,7 +15,7 @@ use super::{
     source::{Setting, flag, text},
     template::{Scope, Template},
 };
-use crate::tables::Tables;
+use crate::tables::{Expression, Order, Search, Tables};
 
 /// The state of a compilation.
 pub(crate) struct Compiler<'t> {
@@ -113,17 +113,63 @@ impl<'t> Compiler<'t> {
     }
 
     fn table_item(&mut self, kind: Kind, child: &Setting<'_>) -> Option<Item> {
-        child.only(&["partial"], &mut self.errors);
+        child.only(&["partial", "search"], &mut self.errors);
         let name = child.text("a table's name", &mut self.errors)?;
         let partial = child.option("partial").is_some_and(|entry| flag(entry, &mut self.errors));
         let (negated, name) = negation(name);
-        self.table(name, child.values.first().map_or(child.span, |entry| entry.span()))?;
+        let span = child.values.first().map_or(child.span, |entry| entry.span());
+        let shown = format!("{}table {name}", if negated { "!" } else { "" });
+        if child.option("search").is_some() || self.tables.is_patterns(name) {
+            if partial {
+                self.errors.at(child.span, "partial is only for a map without search=; remove it");
+            }
+            let order = match child.option("search") {
+                Some(entry) => {
+                    let order = text(entry, "a search order", &mut self.errors)?;
+                    self.order(order, entry.span())?
+                }
+                None => Order::Exact,
+            };
+            if kind == Kind::Domains
+                && matches!(order, Order::Address | Order::Access(_) | Order::Transport(_))
+            {
+                self.errors.at(child.span, "this order is for addresses; write search=\"domain\"");
+                return None;
+            }
+            return Some(Item::new(&shown, Matcher::Search(self.search(order, name, span)?)));
+        }
+        self.table(name, span)?;
         if kind == Kind::Hosts && !self.tables.is_nets(name) {
             let what = format!("table {name:?} has keys that are neither addresses nor networks");
-            self.errors.at(child.span, what);
+            self.errors.help(child.span, what, "to match host names too, add search=\"host\"");
         }
-        let text = format!("{}table {name}", if negated { "!" } else { "" });
-        Some(Item::new(&text, Matcher::Table { name: name.into(), partial }))
+        Some(Item::new(&shown, Matcher::Table { name: name.into(), partial }))
+    }
+
+    /// Returns the search order with this name.
+    pub(crate) fn order(&mut self, name: &str, span: SourceSpan) -> Option<Order> {
+        let order = Order::named(name);
+        if order.is_none() {
+            self.errors.unknown(span, "search order", name, Order::NAMES.map(|(name, _)| name));
+        }
+        order
+    }
+
+    /// Compiles a search of the tables with these names, which must exist.
+    pub(crate) fn search(&mut self, order: Order, names: &str, span: SourceSpan) -> Option<Search> {
+        let search = Search::new(order, names);
+        if search.tables.is_empty() {
+            self.errors.at(span, "expected the names of tables, separated by spaces");
+            return None;
+        }
+        for name in &search.tables {
+            self.table(name, span)?;
+            if self.tables.lines(name).is_some() {
+                self.errors
+                    .at(span, format!("{name:?} is a list table; expected a map or patterns"));
+            }
+        }
+        Some(search)
     }
 
     /// Reports a table that does not exist.
@@ -187,6 +233,15 @@ impl<'t> Compiler<'t> {
     }
 
     fn literal(&mut self, kind: Kind, word: &str, entry: &KdlEntry) -> Option<Matcher> {
+        if word.starts_with('^') {
+            match Expression::new(word) {
+                Ok(expression) => return Some(Matcher::Expression(expression)),
+                // Stored policies may contain such an item, and must still load.
+                Err(error) => {
+                    self.errors.doubt(entry.span(), format!("{word:?} never matches: {error}"))
+                }
+            }
+        }
         if word.contains('{') {
             return self.template(entry.span(), word, Scope::Rule).map(Matcher::Placeholder);
         }

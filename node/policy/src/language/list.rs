@@ -8,9 +8,11 @@ use ppsw_mail::AddrSpec;
 
 use super::{
     personality::Personalities,
-    template::{Facts, Placeholder, Template},
+    template::{Facts, Placeholder, Template, tell},
 };
-use crate::tables::{Tables, canonical, line::folded};
+use crate::tables::{
+    Expression, Search, Tables, canonical, canonical_address, line::folded, local_part::unquoted,
+};
 
 /// The kind of items in a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -55,6 +57,8 @@ pub(crate) enum Matcher {
         name: Box<str>,
         partial: bool,
     },
+    Search(Search),
+    Expression(Expression),
     /// `@[]`: for domains, a literal of one of our addresses; for hosts, the machine itself.
     Own,
     Placeholder(Template),
@@ -120,11 +124,22 @@ impl List {
 }
 
 impl Matcher {
+    /// The names of the tables in which this looks for the subject.
+    pub(crate) fn tables(&self) -> &[Box<str>] {
+        match self {
+            Self::Table { name, .. } => std::slice::from_ref(name),
+            Self::Search(search) => &search.tables,
+            _ => &[],
+        }
+    }
+
     /// Whether a local part or address that matches is named, and not only part of a pattern.
     fn is_entry(&self, key: &str, tables: &Tables) -> bool {
         match self {
             Self::Glob(glob) | Self::Address(glob, _) => glob.parts.len() == 1,
             Self::Table { name, .. } => tables.get(name, key).is_some(),
+            // A search reports its entry itself.
+            Self::Search(_) | Self::Expression(_) => false,
             Self::Net(_) | Self::Named(_) | Self::Own | Self::Placeholder(_) => false,
         }
     }
@@ -155,6 +170,23 @@ impl Matcher {
                 world.lists.get(*index).is_some_and(|list| list.holds(subject, world))
             }
             Self::Table { name, partial } => in_table(name, *partial, subject, world.tables),
+            Self::Search(tables) => {
+                let has = |key: &str| search_in(world, tables, key);
+                match subject {
+                    Subject::Domain(key) | Subject::LocalPart(key) | Subject::Address(key) => {
+                        has(key)
+                    }
+                    Subject::Host(address, name, _) => {
+                        name.is_some_and(has) || has(&address.to_canonical().to_string())
+                    }
+                }
+            }
+            Self::Expression(expression) => match subject {
+                Subject::Domain(text) => expression.is_match(&canonical(text)),
+                Subject::LocalPart(text) => expression.is_match(&unquoted(text)),
+                Subject::Address(text) => expression.is_match(&canonical_address(text)),
+                Subject::Host(_, name, _) => name.is_some_and(|name| expression.is_match(name)),
+            },
             Self::Own => is_own(subject, world.personalities),
             Self::Placeholder(template) => {
                 let Some(filled) = template.fill(world.facts) else { return false };
@@ -167,6 +199,10 @@ impl Matcher {
             }
         }
     }
+}
+
+fn search_in(world: &World<'_>, search: &Search, key: &str) -> bool {
+    world.tables.search_with(search, key, tell(world.facts)).is_some()
 }
 
 fn in_table(name: &str, partial: bool, subject: Subject<'_>, tables: &Tables) -> bool {

@@ -3,14 +3,11 @@
 //! Many mail servers read `user%b@a`, `b!user@a` and `"user@b"@a` as `user@b` if `a` is their own
 //! domain. But these characters are also valid in the name of a mailbox.
 
-use std::{
-    borrow::Cow,
-    sync::atomic::{AtomicBool, Ordering},
-};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use ppsw_mail::AddrSpec;
 
-use crate::tables::canonical;
+use crate::tables::{canonical, local_part::unquoted};
 
 /// Whether another server may read the local part of an address as a route. Quotes and backslashes
 /// make no difference, because servers remove them first.
@@ -48,18 +45,4 @@ impl Listing {
     pub(crate) fn is_mailbox(&self) -> bool {
         self.mailbox.load(Ordering::Relaxed)
     }
-}
-
-/// Removes unnecessary quotes: `"postmaster"` is the same local part as `postmaster` (RFC 5321
-/// §4.1.2).
-pub(crate) fn unquoted(local: &str) -> Cow<'_, str> {
-    let Some(inner) = local.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) else {
-        return Cow::Borrowed(local);
-    };
-    let mut out = String::with_capacity(inner.len());
-    let mut chars = inner.chars();
-    while let Some(c) = chars.next() {
-        out.push(if c == '\\' { chars.next().unwrap_or('\\') } else { c });
-    }
-    Cow::Owned(out)
 }

@@ -2,6 +2,7 @@
 //! and routers are built from these.
 
 pub(crate) mod compiler;
+mod conventions;
 pub(crate) mod definitions;
 pub(crate) mod diagnostic;
 pub(crate) mod filter;

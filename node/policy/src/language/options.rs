@@ -18,6 +18,8 @@ use crate::tables::canonical;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
     pub qualify_domain: String,
+    /// The characters that begin the suffix of a local part in searches.
+    pub recipient_delimiter: String,
     pub smtp_accept_max: usize,
     pub smtp_accept_reserve: usize,
     pub smtp_accept_max_per_host: usize,
@@ -85,6 +87,8 @@ pub(crate) struct OptionLists {
     pub(crate) relay_signed_domains: Option<List>,
     /// `own_domains`
     pub(crate) own_domains: List,
+    /// `local_domains`
+    pub(crate) local_domains: List,
     /// `retry_own_domains`. `None`: the entries of the tables that released versions looked at.
     pub(crate) retry_own_domains: Option<List>,
     /// `batv_exempt`
@@ -94,7 +98,7 @@ pub(crate) struct OptionLists {
 }
 
 /// The names of all options.
-pub(crate) const NAMES: [&str; 39] = [
+pub(crate) const NAMES: [&str; 41] = [
     "qualify_domain",
     "arc_trusted_sealers",
     "dkim_domains",
@@ -102,6 +106,8 @@ pub(crate) const NAMES: [&str; 39] = [
     "dkim_relay_domains",
     "srs_domain",
     "own_domains",
+    "local_domains",
+    "recipient_delimiter",
     "retry_own_domains",
     "batv_exempt",
     "lists_domain",
@@ -147,6 +153,7 @@ impl Default for Options {
     fn default() -> Self {
         Self {
             qualify_domain: "localhost".to_owned(),
+            recipient_delimiter: String::new(),
             smtp_accept_max: 400,
             smtp_accept_reserve: 20,
             smtp_accept_max_per_host: 10,
@@ -216,6 +223,10 @@ pub(crate) fn compile(
         }
         "own_domains" => {
             lists.own_domains = compiler.list_of(Kind::Domains, setting);
+            return;
+        }
+        "local_domains" => {
+            lists.local_domains = compiler.list_of(Kind::Domains, setting);
             return;
         }
         "retry_own_domains" => {
@@ -292,6 +303,14 @@ pub(crate) fn compile(
             let names = text(entry, "personalities like \"submit smart\"", errors);
             let names = names.unwrap_or_default().split_whitespace();
             options.dkim_personalities = Some(names.map(str::to_owned).collect());
+        }
+        "recipient_delimiter" => {
+            let characters = text(entry, "characters like \"+\"", errors).unwrap_or_default();
+            if characters.contains(|c: char| !c.is_ascii_graphic() || c == '@') {
+                errors
+                    .at(entry.span(), "expected characters of a local part, like \"+\" or \"+-\"");
+            }
+            characters.clone_into(&mut options.recipient_delimiter);
         }
         "srs_domain" => {
             let domain = text(entry, "a domain", errors);

@@ -3,7 +3,10 @@
 
 use std::borrow::Cow;
 
-use crate::{limits, tables::Tables};
+use crate::{
+    limits,
+    tables::{Found, Hit, Order, Search, Tables},
+};
 
 /// Maximum length of the text for a reply or a variable: 4 reply lines of 512 bytes (RFC 5321
 /// §4.5.3.1.5).
@@ -27,6 +30,10 @@ enum Piece {
     Wildcard(usize),
     Table {
         table: Template,
+        key: Template,
+    },
+    Search {
+        search: Search,
         key: Template,
     },
 }
@@ -153,10 +160,16 @@ impl Template {
                 Piece::Wildcard(number) => out.push_str(facts.wildcard(*number)),
                 Piece::Table { table, key } => {
                     let (table, key) = (table.fill(facts)?, key.fill(facts)?);
-                    let found = facts.tables().get(&table, &key);
-                    facts.looked_up(&table, &key, found);
-                    out.push_str(found?);
-                    facts.found_entry(&key);
+                    let found = facts.tables().lookup(&table, &key);
+                    facts.looked_up(&table, &key, found.as_ref().map(|found| &*found.value));
+                    let found = found?;
+                    out.push_str(&found.value);
+                    if !found.is_pattern() {
+                        facts.found_entry(&key);
+                    }
+                }
+                Piece::Search { search: tables, key } => {
+                    out.push_str(&search(facts, tables, &key.fill(facts)?)?.found.value);
                 }
             }
         }
@@ -197,6 +210,7 @@ impl Template {
         let each = self.pieces.iter().filter_map(|piece| match piece {
             Piece::Wildcard(number) => Some(*number),
             Piece::Table { table, key } => table.wildcards().max(key.wildcards()),
+            Piece::Search { key, .. } => key.wildcards(),
             _ => None,
         });
         each.max()
@@ -210,9 +224,27 @@ impl Template {
                 names.extend(table.literal());
                 names.extend(table.table_names());
                 names.extend(key.table_names());
+            } else if let Piece::Search { search, key } = piece {
+                names.extend(search.tables.iter().map(|name| &**name));
+                names.extend(key.table_names());
             }
         }
         names
+    }
+}
+
+/// Searches tables, and tells `facts` about each lookup.
+pub(crate) fn search<'a>(facts: &'a dyn Facts, search: &'a Search, key: &str) -> Option<Hit<'a>> {
+    facts.tables().search_with(search, key, tell(facts))
+}
+
+/// Returns a function that passes the lookups of a search on to `facts`.
+pub(crate) fn tell(facts: &dyn Facts) -> impl FnMut(&str, &str, Option<&Found<'_>>) {
+    move |table, key, found| {
+        facts.looked_up(table, key, found.map(|found| &*found.value));
+        if found.is_some_and(|found| !found.is_pattern()) {
+            facts.found_entry(key);
+        }
     }
 }
 
@@ -239,7 +271,7 @@ struct Parser<'t> {
     scope: Scope,
 }
 
-impl Parser<'_> {
+impl<'t> Parser<'t> {
     /// Parses up to `end`, which is consumed, or up to the end of the text.
     fn pieces(&mut self, depth: usize, end: Option<char>) -> Result<Template, BadTemplate> {
         if depth > limits::POLICY_DEPTH_MAX {
@@ -287,6 +319,9 @@ impl Parser<'_> {
             let key = self.pieces(depth + 1, Some('}'))?;
             return Ok(Piece::Table { table, key });
         }
+        if let Some(rest) = self.rest.strip_prefix("search:") {
+            return self.search(rest, depth);
+        }
         let Some((word, rest)) = self.rest.split_once('}') else {
             return Err(bad("a placeholder is not closed: expected '}'"));
         };
@@ -308,6 +343,23 @@ impl Parser<'_> {
             }
             _ => self.plain(word).map(Piece::Placeholder),
         }
+    }
+
+    /// Parses `ORDER:TABLES:KEY}`.
+    fn search(&mut self, text: &'t str, depth: usize) -> Result<Piece, BadTemplate> {
+        let expected = || bad("expected {search:ORDER:TABLES:KEY}, with placeholders only in KEY");
+        let (order, rest) = text.split_once(':').ok_or_else(expected)?;
+        let (names, rest) = rest.split_once(':').ok_or_else(expected)?;
+        let Some(order) = Order::named(order) else {
+            let known = Order::NAMES.map(|(name, _)| name).join(", ");
+            return Err(bad(format!("unknown search order {order:?}; expected one of {known}")));
+        };
+        let search = Search::new(order, names);
+        if search.tables.is_empty() || names.contains(['{', '}']) {
+            return Err(expected());
+        }
+        self.rest = rest;
+        Ok(Piece::Search { search, key: self.pieces(depth + 1, Some('}'))? })
     }
 
     fn plain(&self, word: &str) -> Result<Placeholder, BadTemplate> {

@@ -12,10 +12,10 @@ use super::{
 use crate::{
     language::{
         definitions::Definitions,
-        listing::{Listing, unquoted},
+        listing::Listing,
         template::{Facts, Placeholder},
     },
-    tables::{Tables, canonical, canonical_address},
+    tables::{Tables, canonical, canonical_address, local_part::unquoted},
 };
 
 /// An address with its history, which determines the routers that it skips.

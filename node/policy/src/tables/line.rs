@@ -64,7 +64,9 @@ pub fn content(line: &str, kind: Kind) -> Result<&str, &'static str> {
         Kind::List | Kind::History => false,
     };
     if text.starts_with([' ', '\t']) && continues {
-        return Err("begins with a space; continuation lines are not supported");
+        return Err(
+            "begins with a space; only an entry in tables/ that ends with a comma can be continued",
+        );
     }
     Ok(inner)
 }

@@ -56,8 +56,10 @@ pub(super) struct Map {
     /// Each map has its own random seed. Users can choose keys, and must not be able to choose ones
     /// that collide.
     hasher: RandomState,
-    /// Entry numbers by network, if every key is a network.
+    /// Entry numbers by network, if any key is a network.
     nets: Option<Box<JointPrefixMap<IpNet, u32>>>,
+    /// Number of keys that are networks.
+    net_count: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -129,7 +131,12 @@ impl Map {
         self.read(*number)
     }
 
+    /// Whether every key is a network.
     pub(super) const fn is_nets(&self) -> bool {
+        self.net_count == self.len()
+    }
+
+    pub(super) const fn has_nets(&self) -> bool {
         self.nets.is_some()
     }
 
@@ -146,7 +153,7 @@ impl Map {
     /// Memory that the map uses. The part of the networks is an estimate.
     pub(super) fn bytes(&self) -> usize {
         // A node of the trie contains a prefix, a value and two children.
-        let nets = if self.is_nets() { self.len() * 64 } else { 0 };
+        let nets = self.net_count * 64;
         self.text.len() + size_of_val(&*self.entries) + size_of_val(&*self.slots) + nets
     }
 
@@ -221,14 +228,16 @@ impl Builder {
             slots: self.slots,
             hasher: self.hasher,
             nets: None,
+            net_count: 0,
         };
-        let nets: Option<Vec<IpNet>> = map.entries().map(|entry| net(entry.key)).collect();
-        let Some(nets) = nets else { return map };
-        let mut trie = JointPrefixMap::new();
-        for (number, net) in (0_u32..).zip(nets) {
-            trie.insert(net, number);
+        let (mut trie, mut net_count) = (JointPrefixMap::new(), 0);
+        for (number, entry) in (0_u32..).zip(map.entries()) {
+            if let Some(net) = net(entry.key) {
+                trie.insert(net, number);
+                net_count += 1;
+            }
         }
-        Map { nets: Some(Box::new(trie)), ..map }
+        Map { nets: (net_count > 0).then(|| Box::new(trie)), net_count, ..map }
     }
 }
 

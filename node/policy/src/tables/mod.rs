@@ -1,32 +1,42 @@
-//! Tables: maps, wildcard domains, networks and lists, loaded from text files of administrators.
+//! Tables: maps, networks, patterns and lists, loaded from text files of administrators.
 //!
 //! All tables of a version are in memory. A lookup compares names with those of loaded tables and
 //! never accesses a file, so a domain or local part with `/` or `..` from outside cannot select
 //! another file.
 
+mod expression;
 pub mod line;
+pub(crate) mod local_part;
 mod map;
 mod parse;
+mod patterns;
+mod search;
 mod shards;
 mod tidy;
 
-use std::{collections::BTreeMap, net::IpAddr, path::Path, sync::Arc};
+use std::{borrow::Cow, collections::BTreeMap, net::IpAddr, path::Path, sync::Arc};
 
 use ppsw_control::versions::canonical_path;
 
 use crate::files;
 use line::folded;
 use map::Map;
+use patterns::Patterns;
 use shards::Shards;
 
 pub use ppsw_control::versions::{canonical, canonical_address};
 
+pub use expression::{BadExpression, Expression};
+pub(crate) use search::Conventions;
+pub use search::{Hit, Order, Parents, Search};
 pub use tidy::tidy;
 
 /// All tables of one version. Immutable, so readers share it.
 #[derive(Debug, Default)]
 pub struct Tables {
     tables: Shards<Table>,
+    /// `None` until the policy has been compiled.
+    conventions: Option<Arc<dyn Conventions>>,
 }
 
 /// A parsed file. All versions with the same file share it.
@@ -66,24 +76,32 @@ impl SharedTable {
 }
 
 /// A result of a lookup.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found<'a> {
-    /// `exact`, `wildcard`, `network` or `line`.
+    /// `exact`, `wildcard`, `network`, `pattern` or `line`.
     pub how: &'static str,
+    /// The key or the pattern of the entry.
     pub key: &'a str,
-    pub value: &'a str,
+    /// Owned if the captures of a pattern were filled in.
+    pub value: Cow<'a, str>,
     /// Line number, or 0 if it is unknown.
     pub line: u32,
 }
 
 impl<'a> Found<'a> {
     fn new(how: &'static str, entry: map::Read<'a>) -> Self {
-        Self { how, key: entry.key, value: entry.value, line: entry.line }
+        Self { how, key: entry.key, value: entry.value.into(), line: entry.line }
+    }
+
+    /// Whether the entry is a rule of a pattern table.
+    #[must_use]
+    pub fn is_pattern(&self) -> bool {
+        self.how == patterns::HOW
     }
 }
 
 impl Tables {
-    /// Loads `tables/`, `domains/`, `lists/` and `users/` below `dir`. Returns all errors, each
+    /// Loads `tables/`, `patterns/`, `domains/`, `lists/` and `users/` below `dir`. Returns all errors, each
     /// with file and line.
     pub fn load(dir: &Path) -> Result<Self, Vec<TableError>> {
         let files = files::read_tree(dir).map_err(|errors| {
@@ -112,7 +130,11 @@ impl Tables {
     pub(crate) fn with(&self, parsed: impl IntoIterator<Item = Parsed>) -> Self {
         let mut tables = self.tables.clone();
         parsed.into_iter().for_each(|file| tables.insert(file.name, file.table));
-        Self { tables }
+        Self { tables, conventions: self.conventions.clone() }
+    }
+
+    pub(crate) fn with_conventions(self, conventions: Arc<dyn Conventions>) -> Self {
+        Self { conventions: Some(conventions), ..self }
     }
 
     /// Memory that the tables use.
@@ -121,10 +143,11 @@ impl Tables {
     }
 
     /// Finds all entries that a key could match: the exact one, the most specific wildcard, the
-    /// longest prefix, or the line of a list. `None`: the table does not exist.
+    /// longest prefix, the first pattern, or the line of a list. `None`: the table does not exist.
     pub fn find(&self, table: &str, key: &str) -> Option<Vec<Found<'_>>> {
         let map = match &self.table(table)?.entries {
             Entries::Map(map) => map,
+            Entries::Patterns(patterns) => return Some(patterns.find(key).into_iter().collect()),
             Entries::List(list) => {
                 let key = canonical_address(key);
                 let same = |(line, _): &(&str, u32)| {
@@ -132,7 +155,8 @@ impl Tables {
                         || !line.is_ascii() && canonical_address(line).eq_ignore_ascii_case(&key)
                 };
                 let found = list.entries().find(same);
-                let found = found.map(|(key, line)| Found { how: "line", key, value: "", line });
+                let found =
+                    found.map(|(key, line)| Found { how: "line", key, value: "".into(), line });
                 return Some(found.into_iter().collect());
             }
         };
@@ -162,8 +186,31 @@ impl Tables {
         map.get(&map.form(key))
     }
 
+    /// Looks up a whole key in a map or a pattern table. In a map, an IP address also matches the
+    /// longest prefix.
+    pub fn lookup(&self, table: &str, key: &str) -> Option<Found<'_>> {
+        match &self.table(table)?.entries {
+            Entries::Map(map) => match map.entry(&map.form(key)) {
+                Some(entry) => Some(Found::new("exact", entry)),
+                None if map.has_nets() => Some(Found::new("network", map.net(key.parse().ok()?)?)),
+                None => None,
+            },
+            Entries::Patterns(patterns) => patterns.find(key),
+            Entries::List(_) => None,
+        }
+    }
+
+    pub fn is_patterns(&self, table: &str) -> bool {
+        self.patterns(table).is_some()
+    }
+
+    /// Like [`Self::entries`], but also for pattern tables, whose values are as they are written.
+    pub fn values(&self, table: &str) -> impl Iterator<Item = (&str, &str, usize)> {
+        self.entries(table).chain(self.patterns(table).into_iter().flat_map(Patterns::values))
+    }
+
     /// Returns a key in the form in which a table compares it.
-    pub(crate) fn key<'k>(&self, table: &str, key: &'k str) -> std::borrow::Cow<'k, str> {
+    pub(crate) fn key<'k>(&self, table: &str, key: &'k str) -> Cow<'k, str> {
         self.map(table).map_or_else(|| key.into(), |map| map.form(key))
     }
 
@@ -240,14 +287,21 @@ impl Tables {
     fn map(&self, table: &str) -> Option<&Map> {
         match &self.table(table)?.entries {
             Entries::Map(map) => Some(map),
-            Entries::List(_) => None,
+            _ => None,
+        }
+    }
+
+    fn patterns(&self, table: &str) -> Option<&Patterns> {
+        match &self.table(table)?.entries {
+            Entries::Patterns(patterns) => Some(patterns),
+            _ => None,
         }
     }
 
     fn list(&self, table: &str) -> Option<&List> {
         match &self.table(table)?.entries {
             Entries::List(list) => Some(list),
-            Entries::Map(_) => None,
+            _ => None,
         }
     }
 
@@ -284,6 +338,7 @@ struct Table {
 #[derive(Debug)]
 enum Entries {
     Map(Map),
+    Patterns(Patterns),
     List(List),
 }
 
@@ -305,6 +360,7 @@ impl Table {
     fn len(&self) -> usize {
         match &self.entries {
             Entries::Map(map) => map.len(),
+            Entries::Patterns(patterns) => patterns.len(),
             Entries::List(list) => list.lines.len(),
         }
     }
@@ -312,6 +368,7 @@ impl Table {
     fn bytes(&self) -> u64 {
         let bytes: usize = match &self.entries {
             Entries::Map(map) => map.bytes(),
+            Entries::Patterns(patterns) => patterns.bytes(),
             Entries::List(List { lines, numbers }) => {
                 let texts: usize = lines.iter().map(String::capacity).sum();
                 lines.capacity() * size_of::<String>() + size_of_val(&**numbers) + texts

@@ -1,11 +1,12 @@
 //! Parses table files.
 
-use std::{cell::OnceCell, collections::BTreeMap};
+use std::{borrow::Cow, cell::OnceCell, collections::BTreeMap};
 
 use super::{
     Entries, List, Parsed, Table, TableError,
     line::{self, Kind, net, place},
     map::{Keys, Map},
+    patterns::Patterns,
     tidy::is_plain,
 };
 use crate::{
@@ -44,9 +45,10 @@ pub(super) fn file(path: &str, content: &[u8]) -> Result<(Box<str>, Table), Vec<
         let odd_blank = |c: char| c.is_whitespace() && !c.is_ascii();
         file.is_odd = text.as_bytes() != content || !text.is_ascii() && text.contains(odd_blank);
         let entries = match kind {
-            Kind::Map | Kind::Aliases => Entries::Map(file.map(&text, kind)),
-            Kind::List => Entries::List(file.list(&text)),
-            Kind::History => Entries::List(file.list("")),
+            Some(kind @ (Kind::Map | Kind::Aliases)) => Entries::Map(file.map(&text, kind)),
+            Some(Kind::List) => Entries::List(file.list(&text)),
+            Some(Kind::History) => Entries::List(file.list("")),
+            None => Entries::Patterns(file.patterns(&text)),
         };
         Some((name.into(), entries))
     });
@@ -108,8 +110,9 @@ impl<'a> File<'a> {
         }
     }
 
-    /// Returns the table's name and kind, which follow from its path.
-    fn name(&mut self) -> Option<(&'a str, Kind)> {
+    /// Returns the table's name and kind, which follow from its path. A pattern table has no kind,
+    /// because its lines cannot be read one by one.
+    fn name(&mut self) -> Option<(&'a str, Option<Kind>)> {
         let good = |part: &str| {
             part.bytes().all(|b| {
                 b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'.' | b'_' | b'-')
@@ -122,11 +125,14 @@ impl<'a> File<'a> {
             );
             return None;
         }
-        let place = place(self.path);
+        if self.path.strip_prefix("patterns/").is_some_and(|name| !name.contains('/')) {
+            return Some((self.path, None));
+        }
+        let place = place(self.path).map(|(name, kind)| (name, Some(kind)));
         if place.is_none() {
             self.error(
                 0,
-                "not a valid path for a table; expected tables/NAME, users/NAME, \
+                "not a valid path for a table; expected tables/NAME, patterns/NAME, users/NAME, \
                  domains/DOMAIN/{aliases,managers} or lists/NAME/{members,moderators,managers,settings,bans}",
             );
         }
@@ -140,7 +146,7 @@ impl<'a> File<'a> {
         let mut map = Map::builder(keys, lines.len(), bytes);
         let raw = Raw { text, kind, lines: OnceCell::new() };
         for (line, content) in lines {
-            let (key, value) = line::split(content);
+            let (key, value) = line::split(&content);
             if key.is_empty() || key.len() > limits::TABLE_KEY_BYTES_MAX {
                 let max = limits::TABLE_KEY_BYTES_MAX;
                 let what = format!("expected a key of 1 to {max} bytes, then its value");
@@ -178,8 +184,15 @@ impl<'a> File<'a> {
         List {
             // The number of lines is less than 2^32, because the size of the file is.
             numbers: lines.iter().map(|(number, _)| *number as u32).collect(),
-            lines: lines.into_iter().map(|(_, content)| content.to_owned()).collect(),
+            lines: lines.into_iter().map(|(_, content)| content.into_owned()).collect(),
         }
+    }
+
+    fn patterns(&mut self, text: &str) -> Patterns {
+        Patterns::parse(self.path, text).unwrap_or_else(|errors| {
+            errors.iter().for_each(|(line, what)| self.error(*line as usize, what.to_string()));
+            Patterns::default()
+        })
     }
 
     /// Reports networks with bits after their prefix.
@@ -202,10 +215,17 @@ impl<'a> File<'a> {
     }
 
     /// Returns the lines with content and their numbers, without comments and surrounding blanks.
-    fn lines<'t>(&mut self, text: &'t str, kind: Kind) -> Vec<(usize, &'t str)> {
-        let mut found = Vec::new();
+    fn lines<'t>(&mut self, text: &'t str, kind: Kind) -> Vec<(usize, Cow<'t, str>)> {
+        let mut found: Vec<(usize, Cow<'t, str>)> = Vec::new();
+        // Other tables are edited line by line. An odd one may be stored with such lines, unread.
+        let may_continue = self.path.starts_with("tables/") && !self.is_odd;
         for (number, line) in (1..).zip(text.lines()) {
-            let content = match line::content(line, kind) {
+            // Without the comma, a line that is indented by mistake would vanish in a value.
+            let continued = found.last_mut().filter(|(_, last)| {
+                may_continue && line.starts_with([' ', '\t']) && last.ends_with(',')
+            });
+            let rest = if continued.is_some() { line.trim_start() } else { line };
+            let content = match line::content(rest, kind) {
                 Ok("") => continue,
                 Ok(content) => content,
                 Err(what) => {
@@ -213,17 +233,20 @@ impl<'a> File<'a> {
                     continue;
                 }
             };
-            if line.len() > limits::TABLE_LINE_BYTES_MAX {
+            let length = line.len() + continued.as_ref().map_or(0, |(_, last)| last.len());
+            if length > limits::TABLE_LINE_BYTES_MAX {
                 let max = limits::TABLE_LINE_BYTES_MAX;
-                self.error(number, format!("{} bytes; a line has at most {max}", line.len()));
+                self.error(number, format!("{length} bytes; a line has at most {max}"));
             } else if let Some(odd) = files::control(content) {
                 self.unread(number, files::control_character(odd));
+            } else if let Some((_, last)) = continued {
+                last.to_mut().extend([" ", content]);
             } else if found.len() >= limits::TABLE_ENTRIES_MAX {
                 let max = limits::TABLE_ENTRIES_MAX;
                 self.error(number, format!("a table has at most {max} entries"));
                 break;
             } else {
-                found.push((number, content));
+                found.push((number, content.into()));
             }
         }
         found

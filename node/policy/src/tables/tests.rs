@@ -24,6 +24,14 @@ fn entries_load_with_blank_or_colon() {
 }
 
 #[test]
+fn entry_is_continued_only_after_a_comma() {
+    let t = tables(&[("tables/t", "a b,\n  c, # x\n\n  # y\n\td\ne f\n")]).unwrap();
+    assert_eq!(t.entries("t").collect::<Vec<_>>(), [("a", "b, c, d", 1), ("e", "f", 6)]);
+    assert_eq!(tables(&[("tables/t", "a b\n  c\n")]).unwrap_err()[0].line, 2);
+    assert_eq!(tables(&[("users/t", "a b,\n  c\n")]).unwrap_err()[0].line, 2);
+}
+
+#[test]
 fn most_specific_wildcard_wins() {
     let t = tables(&[("tables/t", "*.cam.ac.uk 1\n*.ch.cam.ac.uk 2\nx.ch.cam.ac.uk 3\n")]).unwrap();
     assert_eq!(t.get_partial("t", "x.ch.cam.ac.uk"), Some("3"));

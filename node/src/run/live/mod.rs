@@ -250,7 +250,7 @@ impl Compiled for Prepared {
         let found = found.into_iter().map(|found| pb::get_reply::Match {
             how: found.how.to_owned(),
             key: found.key.to_owned(),
-            value: found.value.to_owned(),
+            value: found.value.into_owned(),
             line: found.line,
         });
         Some(pb::GetReply {
@@ -348,14 +348,14 @@ struct Side {
 }
 
 impl Side {
-    /// Reads a table's entries. Other files, and tables with errors, are compared by line.
+    /// Reads a table's entries. Other files, patterns, and tables with errors are compared by line.
     fn of(path: &str, content: Option<&[u8]>) -> Self {
         let Some(content) = content else { return Self::default() };
         if path != POLICY
             && let Ok(parsed) = Parsed::of(path, content)
         {
             let tables = Tables::from_parsed([parsed]);
-            if let Some(name) = tables.names().next() {
+            if let Some(name) = tables.names().find(|name| !tables.is_patterns(name)) {
                 let entries = tables.entries(name);
                 return Self {
                     entries: entries.map(|(k, v, _)| (k.to_owned(), v.to_owned())).collect(),

@@ -1,0 +1,382 @@
+//! Regular expressions in the syntaxes that Postfix knows. They are translated for an engine that
+//! needs linear time, because strangers choose the texts.
+
+use std::fmt::Write as _;
+
+use regex::bytes::{Captures, Regex, RegexBuilder};
+
+/// Maximum size of a compiled expression, and of the states that each thread caches for it.
+const COMPILED_BYTES_MAX: usize = 1 << 20;
+
+/// The syntax of an expression.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Syntax {
+    Pcre,
+    /// POSIX extended syntax, with the additions of the GNU C library.
+    Extended,
+    /// POSIX basic syntax, in which most operators need a backslash.
+    Basic,
+}
+
+/// The flags of an expression.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Flags {
+    syntax: Syntax,
+    ignores_case: bool,
+    multi_line: bool,
+    dot_all: bool,
+    spaced: bool,
+    anchored: bool,
+    ungreedy: bool,
+}
+
+impl Flags {
+    /// Returns the defaults of Postfix.
+    pub(super) const fn new(syntax: Syntax) -> Self {
+        Self {
+            syntax,
+            ignores_case: true,
+            multi_line: false,
+            dot_all: true,
+            spaced: false,
+            anchored: false,
+            ungreedy: false,
+        }
+    }
+
+    /// Reverses the setting that a letter stands for.
+    pub(super) fn toggle(&mut self, letter: char) -> Result<(), BadExpression> {
+        match (letter, self.syntax) {
+            ('i', _) => self.ignores_case ^= true,
+            ('m', Syntax::Pcre) => self.multi_line ^= true,
+            ('m', _) => (self.multi_line, self.dot_all) = (self.dot_all, self.multi_line),
+            ('x', Syntax::Pcre) => self.spaced ^= true,
+            ('x', Syntax::Extended) => self.syntax = Syntax::Basic,
+            ('x', Syntax::Basic) => self.syntax = Syntax::Extended,
+            ('s', Syntax::Pcre) => self.dot_all ^= true,
+            ('A', Syntax::Pcre) => self.anchored ^= true,
+            ('U', Syntax::Pcre) => self.ungreedy ^= true,
+            // No key ends with a line break, and unknown escapes are always errors.
+            ('E' | 'X', Syntax::Pcre) => {}
+            (_, Syntax::Pcre) => {
+                return Err(BadExpression::Flag(letter, "i, m, s, x, A, E, U or X"));
+            }
+            _ => return Err(BadExpression::Flag(letter, "i, m or x")),
+        }
+        Ok(())
+    }
+}
+
+/// The reason why an expression cannot be used.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum BadExpression {
+    #[error("unknown flag {0:?}; expected {1}")]
+    Flag(char, &'static str),
+    #[error("the regular expression ends after a backslash or inside [ ]")]
+    Unfinished,
+    #[error(
+        "look-around is only possible as ^(?!…) or ^(?=…) at the start, without captures; use `if` and `!` in a pattern table"
+    )]
+    LookAround,
+    #[error("the regular expression is too large; repeat less, or divide it")]
+    TooLarge,
+    #[error("invalid regular expression: {0}")]
+    Invalid(String),
+}
+
+/// A compiled regular expression.
+#[derive(Clone, Debug)]
+pub struct Expression {
+    regex: Regex,
+    /// Look-ahead assertions at the start, and whether each must match.
+    guards: Box<[(Regex, bool)]>,
+}
+
+impl Expression {
+    /// Compiles an expression in the syntax of PCRE. It ignores case.
+    pub fn new(text: &str) -> Result<Self, BadExpression> {
+        Self::with(text, Flags::new(Syntax::Pcre))
+    }
+
+    pub(super) fn with(text: &str, flags: Flags) -> Result<Self, BadExpression> {
+        let mut text =
+            Translation { rest: text, out: String::new(), syntax: flags.syntax }.run()?;
+        let mut guards = Vec::new();
+        // The groups of a guard keep their numbers.
+        let mut groups = String::new();
+        while let Some((inner, wanted, rest)) = look_ahead(&text).filter(|_| !flags.multi_line) {
+            let guard = build(&format!("^(?:{inner})"), flags)?;
+            if wanted && guard.captures_len() > 1 {
+                return Err(BadExpression::LookAround);
+            }
+            groups.push_str(&"()".repeat(guard.captures_len() - 1));
+            guards.push((guard, wanted));
+            text = format!("^{rest}");
+        }
+        if ["(?=", "(?!", "(?<=", "(?<!"].iter().any(|start| text.contains(start)) {
+            return Err(BadExpression::LookAround);
+        }
+        let text = if flags.anchored { format!("\\A(?:{text})") } else { text };
+        Ok(Self { regex: build(&(groups + &text), flags)?, guards: guards.into() })
+    }
+
+    /// Whether the expression matches anywhere in the text.
+    #[must_use]
+    pub fn is_match(&self, text: &str) -> bool {
+        let text = text.as_bytes();
+        self.guards.iter().all(|(guard, wanted)| guard.is_match(text) == *wanted)
+            && self.regex.is_match(text)
+    }
+
+    /// Returns the groups for a text that matches.
+    pub(super) fn captures<'t>(&self, text: &'t str) -> Option<Captures<'t>> {
+        self.regex.captures(text.as_bytes())
+    }
+
+    pub(super) fn groups(&self) -> usize {
+        self.regex.captures_len() - 1
+    }
+}
+
+fn build(text: &str, flags: Flags) -> Result<Regex, BadExpression> {
+    let built = RegexBuilder::new(text)
+        // Postfix compares bytes. That also keeps classes such as `\w` small.
+        .unicode(!text.is_ascii())
+        .case_insensitive(flags.ignores_case)
+        .multi_line(flags.multi_line)
+        .dot_matches_new_line(flags.dot_all)
+        .ignore_whitespace(flags.spaced)
+        .swap_greed(flags.ungreedy)
+        .size_limit(COMPILED_BYTES_MAX)
+        .dfa_size_limit(COMPILED_BYTES_MAX)
+        .build();
+    built.map_err(|error| match error {
+        // The lines before the last show the translation, which the author does not know.
+        regex::Error::Syntax(report) => {
+            let what = report.lines().last().unwrap_or_default();
+            BadExpression::Invalid(what.trim_start_matches("error: ").to_owned())
+        }
+        _ => BadExpression::TooLarge,
+    })
+}
+
+/// Splits a translation that begins with `^(?!` or `^(?=` into the assertion, whether it must match,
+/// and the rest. In a translation, every parenthesis and bar is an operator.
+fn look_ahead(text: &str) -> Option<(&str, bool, &str)> {
+    let wanted = text.starts_with("^(?=");
+    let after = text.strip_prefix(if wanted { "^(?=" } else { "^(?!" })?;
+    let (mut depth, mut end) = (1_usize, None);
+    for (at, c) in after.char_indices() {
+        match c {
+            '(' => depth += 1,
+            ')' => depth = depth.checked_sub(1)?,
+            // The assertion would apply only to the first alternative.
+            '|' if depth == 0 => return None,
+            _ => {}
+        }
+        end = end.or_else(|| (depth == 0).then_some(at));
+    }
+    let (inner, rest) = after.split_at(end?);
+    let rest = &rest[1..];
+    (!rest.starts_with(['*', '+', '?', '{'])).then_some((inner, wanted, rest))
+}
+
+/// Translates an expression into the syntax of the crate `regex`.
+struct Translation<'t> {
+    rest: &'t str,
+    out: String,
+    syntax: Syntax,
+}
+
+impl Translation<'_> {
+    fn run(mut self) -> Result<String, BadExpression> {
+        while let Ok(c) = self.take() {
+            let is_escaped = c == '\\';
+            let c = if is_escaped { self.take()? } else { c };
+            let is_swapped = self.syntax == Syntax::Basic && "(){}|+?".contains(c);
+            match (is_escaped != is_swapped, c) {
+                (true, _) if self.syntax == Syntax::Pcre => self.pcre_escape(c, false),
+                (true, _) => self.posix_escape(c),
+                (false, '[') => self.class()?,
+                (false, '{') => self.repetition(),
+                (false, '}' | ']') => self.literal(c),
+                // POSIX has no lazy repetition: `.*?` means `(.*)?`.
+                (false, '?') if self.syntax != Syntax::Pcre && self.out.ends_with('*') => {}
+                (false, _) => self.out.push(c),
+            }
+        }
+        Ok(self.out)
+    }
+
+    fn take(&mut self) -> Result<char, BadExpression> {
+        let c = self.rest.chars().next().ok_or(BadExpression::Unfinished)?;
+        self.rest = &self.rest[c.len_utf8()..];
+        Ok(c)
+    }
+
+    fn copy(&mut self, length: usize) {
+        let (copied, rest) = self.rest.split_at(length);
+        self.out.push_str(copied);
+        self.rest = rest;
+    }
+
+    fn literal(&mut self, c: char) {
+        match u8::try_from(c) {
+            Ok(byte) if byte.is_ascii() && !byte.is_ascii_alphanumeric() => self.byte(byte),
+            _ => self.out.push(c),
+        }
+    }
+
+    fn byte(&mut self, byte: u8) {
+        // Writing to a `String` cannot fail.
+        let _ = write!(self.out, "\\x{byte:02x}");
+    }
+
+    fn posix_escape(&mut self, c: char) {
+        match c {
+            'w' | 'W' | 's' | 'S' | 'b' | 'B' | '<' | '>' | '1'..='9' => self.out.extend(['\\', c]),
+            '`' => self.out.push_str("\\A"),
+            '\'' => self.out.push_str("\\z"),
+            _ => self.literal(c),
+        }
+    }
+
+    fn pcre_escape(&mut self, c: char, in_class: bool) {
+        let count =
+            |text: &str, radix| text.chars().take(2).take_while(|c| c.is_digit(radix)).count();
+        match c {
+            'Q' => {
+                let (quoted, rest) = self.rest.split_once("\\E").unwrap_or((self.rest, ""));
+                quoted.chars().for_each(|c| self.literal(c));
+                self.rest = rest;
+            }
+            'h' => self.out.push_str("[\\x20\\t]"),
+            'e' => self.byte(0x1b),
+            'b' if in_class => self.byte(0x08),
+            'Z' => self.out.push_str("\\z"),
+            // Other digits are back references.
+            '0'..='3' if c == '0' || in_class || count(self.rest, 8) == 2 => {
+                let (digits, rest) = self.rest.split_at(count(self.rest, 8));
+                self.rest = rest;
+                self.byte(u8::from_str_radix(&format!("{c}{digits}"), 8).unwrap_or_default());
+            }
+            'x' if !self.rest.starts_with('{') => {
+                let (digits, rest) = self.rest.split_at(count(self.rest, 16));
+                self.rest = rest;
+                self.byte(u8::from_str_radix(digits, 16).unwrap_or_default());
+            }
+            'x' | 'p' | 'P' if self.rest.starts_with('{') => {
+                self.out.extend(['\\', c]);
+                self.copy(self.rest.find('}').map_or(0, |end| end + 1));
+            }
+            _ if c.is_ascii_alphanumeric() => self.out.extend(['\\', c]),
+            _ => self.literal(c),
+        }
+    }
+
+    /// Translates what follows `{`. Unless that is a count, the brace is an ordinary character.
+    fn repetition(&mut self) {
+        let close = if self.syntax == Syntax::Basic { "\\}" } else { "}" };
+        let is_number = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
+        let count = self.rest.split_once(close).filter(|(count, _)| {
+            let (least, most) = count.split_once(',').unwrap_or((count, ""));
+            let has_least = !least.is_empty() || self.syntax != Syntax::Pcre && !most.is_empty();
+            has_least && is_number(least) && is_number(most)
+        });
+        let Some((count, rest)) = count else { return self.literal('{') };
+        self.out.extend(["{", if count.starts_with(',') { "0" } else { "" }, count, "}"]);
+        self.rest = rest;
+    }
+
+    /// Translates what follows `[`.
+    fn class(&mut self) -> Result<(), BadExpression> {
+        self.out.push('[');
+        self.copy(usize::from(self.rest.starts_with('^')));
+        let (mut is_first, mut may_begin_range, mut ends_range) = (true, false, false);
+        loop {
+            let name = self.rest.strip_prefix("[:").and_then(|rest| rest.find(":]"));
+            let mut is_one = name.is_none();
+            match name {
+                Some(length) => self.copy(length + 4),
+                None => match self.take()? {
+                    ']' if !is_first => break,
+                    '-' if may_begin_range && !self.rest.starts_with(']') => {
+                        self.out.push('-');
+                        (may_begin_range, ends_range) = (false, true);
+                        continue;
+                    }
+                    '\\' if self.syntax == Syntax::Pcre => {
+                        let c = self.take()?;
+                        is_one = !"dDwWsShpP".contains(c);
+                        self.pcre_escape(c, true);
+                    }
+                    c => self.literal(c),
+                },
+            }
+            (is_first, may_begin_range, ends_range) = (false, is_one && !ends_range, false);
+        }
+        self.out.push(']');
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Syntax::*, *};
+
+    #[test]
+    fn each_syntax_keeps_its_meaning() {
+        for (syntax, text, yes, no) in [
+            (Pcre, r"^bad\d+@", "BAD12@x", "badd@x"),
+            (Pcre, r"\<a\@b\>", "<a@b>", "a@b"),
+            (Pcre, r"^{a}x{2}$", "{a}xx", "axx"),
+            (Pcre, r"^[]\w.&&[-]+$", "]a.&[-", "a b"),
+            (Pcre, r"^[a-c-e]$", "-", "d"),
+            (Pcre, r"[\200-\377]{2}", "é", "e"),
+            (Pcre, r"^\Qa.b\E\h\x41$", "a.b\tA", "axb A"),
+            (Pcre, r"^a.b$", "a\nb", "ab"),
+            (Pcre, r"^[äö]$", "Ö", "o"),
+            (Pcre, r"^(?!owner-|x\))(?=.*@).*-out", "list-out@x", "owner-list-out@x"),
+            (Extended, r"^[\w]\d$", r"\d", "a1"),
+            (Extended, r"\<cheap\>", "so cheap!", "cheaper"),
+            (Extended, r"^[[:digit:]]{,2}\.$", "12.", "123."),
+            (Basic, r"^\(ab\)\{2\}(c)+$", "abab(c)+", "ababc"),
+        ] {
+            let expression = Expression::with(text, Flags::new(syntax)).unwrap();
+            assert!(expression.is_match(yes), "{text} {yes}");
+            assert!(!expression.is_match(no), "{text} {no}");
+        }
+    }
+
+    #[test]
+    fn groups_of_a_look_ahead_keep_their_numbers() {
+        let expression = Expression::new("^(?!(a|b)-)(.*)@").unwrap();
+        assert_eq!(&expression.captures("c-d@x").unwrap()[2], b"c-d");
+    }
+
+    #[test]
+    fn unusable_expressions_have_a_reason() {
+        for (text, expected) in [
+            (r"(a)\1", "backreferences"),
+            ("a(?!b)", "look-around"),
+            ("^(?!a)b|c", "look-around"),
+            ("^(?=(a))", "look-around"),
+            ("[a", "inside [ ]"),
+            ("a\\", "after a backslash"),
+            ("(a", "unclosed group"),
+            ("((a{100}){100}){100}", "too large"),
+        ] {
+            let error = Expression::new(text).unwrap_err().to_string();
+            assert!(error.contains(expected), "{text}: {error}");
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn arbitrary_text_does_not_panic(text in r"(\^\(\?!)?[\[\]\\(){}:,^|?*xQ01é-]{0,16}") {
+            for syntax in [Pcre, Extended, Basic] {
+                let _ = Expression::with(&text, Flags::new(syntax));
+            }
+        }
+    }
+}

@@ -1,0 +1,437 @@
+//! Pattern tables: rules with regular expressions or networks, of which the first that matches wins.
+//! The format is that of Postfix's regexp_table(5), pcre_table(5) and cidr_table(5).
+
+use std::{borrow::Cow, net::IpAddr};
+
+use ipnet::IpNet;
+
+use super::{
+    Found,
+    expression::{BadExpression, Expression, Flags, Syntax},
+    line::{looks_like_net, net},
+};
+use crate::{files, limits};
+
+/// The value of [`Found::how`] for a rule.
+pub(super) const HOW: &str = "pattern";
+
+/// Maximum number of rules. A lookup may try all of them.
+const RULES_MAX: usize = 100_000;
+
+/// Maximum number of rules with regular expressions, which need far more time and memory.
+const EXPRESSIONS_MAX: usize = 10_000;
+
+/// An estimate of the memory that a regular expression needs.
+const EXPRESSION_BYTES: usize = 8 << 10;
+
+/// The rules of a table, in the order of its file.
+#[derive(Debug, Default)]
+pub(super) struct Patterns {
+    rules: Vec<Rule>,
+    expressions: usize,
+}
+
+#[derive(Debug)]
+struct Rule {
+    line: u32,
+    /// The patterns as they are written.
+    text: Box<str>,
+    /// All must hold. Captures come from the first.
+    tests: Vec<Test>,
+    then: Then,
+}
+
+#[derive(Debug)]
+struct Test {
+    negated: bool,
+    pattern: Pattern,
+}
+
+#[derive(Debug)]
+enum Pattern {
+    Expression(Expression),
+    Net(IpNet),
+}
+
+#[derive(Debug)]
+enum Then {
+    /// `pieces` is empty if the text contains no `$`.
+    Value { text: Box<str>, pieces: Vec<Piece> },
+    /// The rule is an `if`, and this is the index of the first rule after its `endif`.
+    Block { end: usize },
+}
+
+#[derive(Debug)]
+enum Piece {
+    Text(Box<str>),
+    Group(usize),
+}
+
+/// The reason why a line is invalid.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum BadRule {
+    #[error(transparent)]
+    Expression(#[from] BadExpression),
+    #[error("expected /EXPRESSION/, a network, `if` or `endif`, but found {0:?}")]
+    NoPattern(String),
+    #[error("{0} is not a network; expected one like 192.0.2.0/24 or 2001:db8::/32")]
+    NoNet(String),
+    #[error("{0} has host bits set; write {good}", good = .0.trunc())]
+    HostBits(IpNet),
+    #[error("the regular expression lacks its closing {0}")]
+    Unclosed(char),
+    #[error("expected the number of a group after `$`, as in ${{1}}; a dollar sign is written $$")]
+    Dollar,
+    #[error("${0} is used, but the pattern captures {1} groups")]
+    NoGroup(usize, usize),
+    #[error(
+        "{0:?} follows `if` or `endif`; a line that begins with a space continues the last one"
+    )]
+    Extra(String),
+    #[error("`if` without `endif`")]
+    NoEndif,
+    #[error("`endif` without `if`")]
+    NoIf,
+    #[error("begins with a space, but there is no line to continue")]
+    Indented,
+    #[error("{}", files::control_character(*.0))]
+    Control(char),
+    #[error("a rule has at most {max} bytes", max = limits::TABLE_LINE_BYTES_MAX)]
+    TooLong,
+    #[error("a table has at most {RULES_MAX} rules, and {EXPRESSIONS_MAX} regular expressions")]
+    TooMany,
+}
+
+impl Patterns {
+    /// Parses the file at a path. Returns all errors, with their lines.
+    pub(super) fn parse(path: &str, text: &str) -> Result<Self, Vec<(u32, BadRule)>> {
+        let syntax = if path.ends_with(".regexp") { Syntax::Extended } else { Syntax::Pcre };
+        let (mut patterns, mut open, mut errors) = (Self::default(), Vec::new(), Vec::new());
+        for (line, text) in logical_lines(text) {
+            if patterns.rules.len() >= RULES_MAX || patterns.expressions >= EXPRESSIONS_MAX {
+                errors.push((line, BadRule::TooMany));
+            }
+            if errors.len() >= limits::CONFIGURATION_ERRORS_MAX
+                || matches!(errors.last(), Some((_, BadRule::TooMany)))
+            {
+                return Err(errors);
+            }
+            let added = patterns.add(line, text.trim_end(), syntax, &mut open);
+            errors.extend(added.err().map(|error| (line, error)));
+        }
+        errors.extend(open.into_iter().map(|(line, _)| (line, BadRule::NoEndif)));
+        if errors.is_empty() { Ok(patterns) } else { Err(errors) }
+    }
+
+    /// Adds a line. `open` has the line and the index of each `if` that has not ended.
+    fn add(
+        &mut self,
+        line: u32,
+        text: &str,
+        syntax: Syntax,
+        open: &mut Vec<(u32, usize)>,
+    ) -> Result<(), BadRule> {
+        if text.len() > limits::TABLE_LINE_BYTES_MAX {
+            return Err(BadRule::TooLong);
+        } else if let Some(c) = files::control(text) {
+            return Err(BadRule::Control(c));
+        } else if text.starts_with(char::is_whitespace) {
+            return Err(BadRule::Indented);
+        }
+        let nothing =
+            |rest: &str| if rest.is_empty() { Ok(()) } else { Err(BadRule::Extra(shown(rest))) };
+        if let Some(rest) = after_keyword(text, "endif") {
+            let (_, index) = open.pop().ok_or(BadRule::NoIf)?;
+            let end = self.rules.len();
+            if let Some(rule) = self.rules.get_mut(index) {
+                rule.then = Then::Block { end };
+            }
+            return nothing(rest);
+        }
+        let condition = after_keyword(text, "if");
+        open.extend(condition.map(|_| (line, self.rules.len())));
+        let (first, mut rest) = Test::parse(condition.unwrap_or(text), syntax)?;
+        let groups = match &first.pattern {
+            Pattern::Expression(expression) => {
+                self.expressions += 1;
+                Some(if first.negated { 0 } else { expression.groups() })
+            }
+            Pattern::Net(_) => None,
+        };
+        let mut tests = vec![first];
+        if rest.starts_with('!') {
+            let (second, after) = Test::parse(rest, syntax)?;
+            tests.push(second);
+            rest = after;
+        }
+        let (text, value) = (&text[..text.len() - rest.len()], rest.trim_start());
+        let then = match (condition, groups) {
+            (Some(_), _) => nothing(value).map(|()| Then::Block { end: usize::MAX })?,
+            (None, Some(groups)) => {
+                Then::Value { text: value.into(), pieces: pieces(value, groups)? }
+            }
+            (None, None) => Then::Value { text: value.into(), pieces: Vec::new() },
+        };
+        self.rules.push(Rule { line, text: text.into(), tests, then });
+        Ok(())
+    }
+
+    /// Returns the result of the first rule that matches.
+    pub(super) fn find(&self, key: &str) -> Option<Found<'_>> {
+        let address = key.parse::<IpAddr>().ok().map(|address| address.to_canonical());
+        let mut next = 0;
+        while let Some(rule) = self.rules.get(next) {
+            next += 1;
+            match (&rule.then, rule.tests.iter().all(|test| test.holds(key, address))) {
+                (Then::Block { end }, false) => next = *end,
+                (Then::Value { text, pieces }, true) => {
+                    let value = match pieces.is_empty() {
+                        true => Cow::Borrowed(&**text),
+                        false => Cow::Owned(rule.filled(pieces, key)),
+                    };
+                    return Some(Found { how: HOW, key: &rule.text, value, line: rule.line });
+                }
+                _ => {}
+            }
+        }
+        None
+    }
+
+    /// The pattern, the value as it is written, and the line of each rule that has a value.
+    pub(super) fn values(&self) -> impl Iterator<Item = (&str, &str, usize)> {
+        self.rules.iter().filter_map(|rule| match &rule.then {
+            Then::Value { text, .. } => Some((&*rule.text, &**text, rule.line as usize)),
+            Then::Block { .. } => None,
+        })
+    }
+
+    pub(super) const fn len(&self) -> usize {
+        self.rules.len()
+    }
+
+    /// An estimate of the memory that the table uses.
+    pub(super) fn bytes(&self) -> usize {
+        let texts: usize =
+            self.values().map(|(pattern, value, _)| pattern.len() + value.len()).sum();
+        let each = size_of::<Rule>() + size_of::<Test>();
+        texts + self.len() * each + self.expressions * EXPRESSION_BYTES
+    }
+}
+
+impl Rule {
+    fn filled(&self, pieces: &[Piece], key: &str) -> String {
+        let groups = self.tests.first().and_then(|test| match &test.pattern {
+            Pattern::Expression(expression) => expression.captures(key),
+            Pattern::Net(_) => None,
+        });
+        let mut out = Vec::new();
+        for piece in pieces {
+            let bytes = match piece {
+                Piece::Text(text) => text.as_bytes(),
+                Piece::Group(number) => {
+                    let group = groups.as_ref().and_then(|groups| groups.get(*number));
+                    group.map_or(&[][..], |group| group.as_bytes())
+                }
+            };
+            let room = limits::TABLE_LINE_BYTES_MAX - out.len();
+            out.extend_from_slice(&bytes[..bytes.len().min(room)]);
+        }
+        String::from_utf8_lossy(&out).into_owned()
+    }
+}
+
+impl Test {
+    /// Parses the pattern at the start of a text. Also returns the rest.
+    fn parse(text: &str, syntax: Syntax) -> Result<(Self, &str), BadRule> {
+        let plain = text.trim_start_matches(|c: char| c == '!' || c.is_whitespace());
+        let negated = text[..text.len() - plain.len()].matches('!').count() % 2 == 1;
+        let (word, rest) = plain.split_at(plain.find(char::is_whitespace).unwrap_or(plain.len()));
+        let bare = if word.starts_with('[') { word.replace(['[', ']'], "") } else { word.into() };
+        match net(&bare) {
+            Some(net) if net.trunc() != net => return Err(BadRule::HostBits(net)),
+            Some(net) => return Ok((Self { negated, pattern: Pattern::Net(net) }, rest)),
+            None if looks_like_net(&bare) && !word.starts_with('/') => {
+                return Err(BadRule::NoNet(bare));
+            }
+            None => {}
+        }
+        let delimiter = plain.chars().next().filter(char::is_ascii_punctuation);
+        let delimiter = delimiter.ok_or_else(|| BadRule::NoPattern(shown(word)))?;
+        let mut is_escaped = false;
+        let closes = |c: char| {
+            let was_escaped = is_escaped;
+            is_escaped = c == '\\' && !was_escaped;
+            c == delimiter && !was_escaped
+        };
+        let (source, rest) = plain[1..].split_once(closes).ok_or(BadRule::Unclosed(delimiter))?;
+        let end = rest.find(|c: char| c.is_whitespace() || c == '!').unwrap_or(rest.len());
+        let (letters, rest) = rest.split_at(end);
+        let mut flags = Flags::new(syntax);
+        letters.chars().try_for_each(|letter| flags.toggle(letter))?;
+        Ok((Self { negated, pattern: Pattern::Expression(Expression::with(source, flags)?) }, rest))
+    }
+
+    fn holds(&self, key: &str, address: Option<IpAddr>) -> bool {
+        match &self.pattern {
+            Pattern::Expression(expression) => expression.is_match(key) != self.negated,
+            // As in Postfix, even a negated network matches only addresses of its own family.
+            Pattern::Net(net) => address.is_some_and(|address| {
+                address.is_ipv4() == net.addr().is_ipv4() && net.contains(&address) != self.negated
+            }),
+        }
+    }
+}
+
+/// Joins each line that begins with a blank to the one before, and omits comments and empty lines.
+fn logical_lines(text: &str) -> impl Iterator<Item = (u32, String)> {
+    let has_content = |(_, line): &(u32, &str)| {
+        line.trim_start().chars().next().is_some_and(|first| first != '#')
+    };
+    let mut lines = (1..).zip(text.lines()).filter(has_content).peekable();
+    std::iter::from_fn(move || {
+        let (number, first) = lines.next()?;
+        let mut whole = first.to_owned();
+        while let Some((_, more)) = lines.next_if(|(_, line)| line.starts_with([' ', '\t'])) {
+            whole.push_str(more);
+        }
+        Some((number, whole))
+    })
+}
+
+fn after_keyword<'t>(text: &'t str, keyword: &str) -> Option<&'t str> {
+    let (word, rest) = text.split_at_checked(keyword.len())?;
+    let is_it = word.eq_ignore_ascii_case(keyword) && !rest.starts_with(char::is_alphanumeric);
+    is_it.then(|| rest.trim_start())
+}
+
+/// Parses a value with `$1`, `${1}`, `$(1)` and `$$`.
+fn pieces(mut value: &str, groups: usize) -> Result<Vec<Piece>, BadRule> {
+    let mut pieces = Vec::new();
+    while let Some((before, after)) = value.split_once('$') {
+        pieces.push(Piece::Text(before.into()));
+        let is_end = |c: char| !c.is_ascii_alphanumeric() && c != '_';
+        let (name, rest) = match after.as_bytes().first() {
+            Some(b'$') => {
+                pieces.push(Piece::Text("$".into()));
+                value = &after[1..];
+                continue;
+            }
+            Some(b'{') => after[1..].split_once('}').ok_or(BadRule::Dollar)?,
+            Some(b'(') => after[1..].split_once(')').ok_or(BadRule::Dollar)?,
+            _ => after.split_at(after.find(is_end).unwrap_or(after.len())),
+        };
+        let number: usize =
+            name.parse().ok().filter(|number| *number > 0).ok_or(BadRule::Dollar)?;
+        if number > groups {
+            return Err(BadRule::NoGroup(number, groups));
+        }
+        pieces.push(Piece::Group(number));
+        value = rest;
+    }
+    if !pieces.is_empty() {
+        pieces.push(Piece::Text(value.into()));
+    }
+    Ok(pieces)
+}
+
+fn shown(text: &str) -> String {
+    text.chars().take(limits::DOMAIN_TEXT_SHOWN).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn results(path: &str, text: &str, cases: &[(&str, Option<&str>)]) {
+        let patterns = Patterns::parse(path, text).unwrap();
+        for (key, expected) in cases {
+            assert_eq!(patterns.find(key).map(|found| found.value).as_deref(), *expected, "{key}");
+        }
+    }
+
+    #[test]
+    fn first_rule_that_matches_wins() {
+        let text = "# Lists\n\
+            /^(devel|users)(-request)?@a$/  ${1}$2@lists, $(1) $$ # kept\n\
+            IF /@b$/\n\
+            if !/^owner-/\n\
+            /^Exact@/i exact\n\
+            ~^(.*)/\\~@~ first\n# between\n\n\tand $1\n\
+            endif\n\
+            /^o/!/^owner-x/ owner\n\
+            endif\n\
+            !/@/ bare\n\
+            /^devel/\n";
+        let cases = [
+            ("Devel@A", Some("Devel@lists, Devel $ # kept")),
+            ("users-request@a", Some("users-request@lists, users $ # kept")),
+            ("Exact@b", Some("exact")),
+            ("exact@b", None),
+            ("x/~@b", Some("first\tand x")),
+            ("owner-/~@b", Some("owner")),
+            ("owner-x@b", None),
+            ("other@c", None),
+            ("root", Some("bare")),
+            ("devel@b", Some("")),
+        ];
+        results("patterns/t", text, &cases);
+    }
+
+    #[test]
+    fn name_of_the_file_selects_the_syntax() {
+        results("patterns/t.pcre", r"/^\d (a)$/x $1", &[("1a", Some("a")), ("d (a)", None)]);
+        results("patterns/t.regexp", r"/^\d (a)$/x y", &[("1a", None), ("d (a)", Some("y"))]);
+    }
+
+    #[test]
+    fn networks_match_in_the_order_of_the_file() {
+        let text = "10.0.0.0/8 wide $1\n10.1.0.0/16 narrow\n[2001:db8::]/32 six\n::1 own\n\
+                    if 192.0.2.0/24\n!192.0.2.1 other\nendif\n!192.0.0.0/8 far\n";
+        let cases = [
+            ("10.1.2.3", Some("wide $1")),
+            ("::ffff:10.1.2.3", Some("wide $1")),
+            ("2001:DB8:0::1", Some("six")),
+            ("::1", Some("own")),
+            ("192.0.2.2", Some("other")),
+            ("192.0.2.1", None),
+            ("8.8.8.8", Some("far")),
+            ("2001:db9::1", None),
+            ("host.example", None),
+        ];
+        results("patterns/t", text, &cases);
+    }
+
+    #[test]
+    fn errors_have_their_lines() {
+        let lines = [
+            (" /a/ x", "no line to continue"),
+            ("a.example OK", "expected /EXPRESSION/"),
+            ("/a x", "lacks its closing /"),
+            ("/a/q x", "unknown flag 'q'"),
+            ("/(a)/ $2", "captures 1 groups"),
+            ("!/(a)/ $1", "captures 0 groups"),
+            ("/(a)/ $1x", "number of a group"),
+            ("10.0.0.1/8 x", "write 10.0.0.0/8"),
+            ("10.0.0.0/33 x", "not a network"),
+            ("endif", "without `if`"),
+            ("if /a/", "without `endif`"),
+        ];
+        let errors = Patterns::parse("patterns/t", &lines.map(|(line, _)| line).join("\n"));
+        let errors = errors.unwrap_err();
+        assert_eq!(errors.len(), lines.len(), "{errors:?}");
+        for ((number, (_, expected)), (line, error)) in (1..).zip(lines).zip(errors) {
+            assert!(line == number && error.to_string().contains(expected), "{line}: {error}");
+        }
+        let many = Patterns::parse("patterns/t", &"10.0.0.1 x\n".repeat(RULES_MAX + 9));
+        assert!(matches!(*many.unwrap_err(), [(_, BadRule::TooMany)]));
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn arbitrary_text_does_not_panic(text in r"(if |endif|[/!\\$(){}1é \n\[:.]){0,24}") {
+            if let Ok(patterns) = Patterns::parse("patterns/t", &text) {
+                patterns.find("é1");
+            }
+        }
+    }
+}
