@@ -288,8 +288,9 @@ pub trait Compiled: Send + Sync + 'static {
     fn bytes(&self) -> u64;
     /// Returns objections that `--force` can overrule, such as an open relay.
     async fn objections(&self) -> Vec<String>;
-    /// Looks up a key in all the ways that the policy could. `None` if there is no such table.
-    fn look_up(&self, table: &str, key: &str) -> Option<pb::GetReply>;
+    /// Looks up a key in all the ways that the policy could, or in the order that `search` names.
+    /// `None` if there is no such table or order.
+    fn look_up(&self, table: &str, key: &str, search: &str) -> Option<pb::GetReply>;
     /// Activates the configuration. Running sessions use it from their next command on.
     fn activate(&self);
 }

@@ -388,6 +388,9 @@ pub(crate) enum TablesCommand {
         /// Table name, such as `special_routes`, `users/cyrus`, `domains/DOMAIN/aliases` or `lists/NAME/members`.
         table: String,
         key: String,
+        /// Search in this order, as the policy would, and show each key that is tried. TABLE may then name several tables.
+        #[arg(long, value_name = "ORDER", value_parser = ppsw_policy::tables::Order::NAMES.map(|(name, _)| name))]
+        search: Option<String>,
     },
     /// Print a live table with all edits, as a file that can be pushed.
     Export {

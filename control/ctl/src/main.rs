@@ -21,6 +21,7 @@ mod explain;
 mod gaps;
 mod import;
 mod log;
+mod look_up;
 mod mail_log;
 mod names;
 mod node;
@@ -190,9 +191,9 @@ async fn run(args: Args) -> Result<ExitCode, Failure> {
         let mut admin = address::connect(&address::find(&args)?).await?;
         return operate::operate(&mut admin, &operation, args.json).await;
     }
-    if let Command::Tables { command: TablesCommand::Get { table, key } } = &args.command {
+    if let Command::Tables { command: TablesCommand::Get { table, key, search } } = &args.command {
         let mut admin = address::connect(&address::find(&args)?).await?;
-        return tables::get(&mut admin, table, key, args.json).await;
+        return look_up::get(&mut admin, table, key, search.as_deref(), args.json).await;
     }
     if let Command::Domains { command: DomainsCommand::Fetch { domain, force } } = &args.command {
         let mut admin = address::connect(&address::find(&args)?).await?;

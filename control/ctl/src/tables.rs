@@ -1,9 +1,6 @@
 //! `tables push|versions|diff|rollback|get|export|status`, and changes of single tables for `domains` and `lists`.
 
-use std::{
-    path::{Path, PathBuf},
-    process::ExitCode,
-};
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use comfy_table::{Table, presets};
@@ -383,43 +380,6 @@ pub(crate) async fn export(admin: &mut Admin, table: &str, as_json: bool) -> Res
         say!("{}", text.strip_suffix('\n').unwrap_or(&text));
     }
     Ok(())
-}
-
-/// Exit code 1 if there is no such entry.
-pub(crate) async fn get(
-    admin: &mut Admin,
-    table: &str,
-    key: &str,
-    as_json: bool,
-) -> Result<ExitCode, Failure> {
-    let request = pb::GetRequest { table: table.to_owned(), key: key.to_owned() };
-    let reply = admin.get(request).await?.into_inner();
-    if as_json {
-        let found = reply
-            .found
-            .iter()
-            .map(|m| json!({ "how": m.how, "key": m.key, "value": m.value, "line": m.line }));
-        say!(
-            "{}",
-            json!({
-                "version": reply.version, "generation": reply.generation,
-                "entries": reply.entries, "found": Value::from_iter(found),
-            })
-        );
-    } else {
-        for found in &reply.found {
-            say!("{} {}: {}", found.how, found.key, found.value);
-        }
-    }
-    if !reply.found.is_empty() {
-        return Ok(ExitCode::SUCCESS);
-    }
-    eprintln!(
-        "ppswctl: {key:?} not found in {table}, which has {} in version {}",
-        counted(reply.entries, "entry"),
-        reply.version
-    );
-    Ok(ExitCode::FAILURE)
 }
 
 pub(crate) async fn status(admin: &mut Admin, as_json: bool) -> Result<(), Failure> {

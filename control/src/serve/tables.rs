@@ -332,10 +332,19 @@ pub(super) async fn versions(
     Ok(pb::Versions { changes: changes.into_values().collect(), ..versions })
 }
 
+/// Maximum length of the names of tables and the key in a search.
+const SEARCH_BYTES_MAX: usize = 1_024;
+
 pub(super) fn get(context: &Context, request: &pb::GetRequest) -> Result<pb::GetReply, Status> {
     let running = context.hooks.running();
     let running = running.ok_or_else(|| Status::unavailable("this node is starting"))?;
-    let found = running.look_up(&request.table, &request.key);
+    // A search repeats parts of the key for each table.
+    if !request.search.is_empty() && request.table.len() + request.key.len() > SEARCH_BYTES_MAX {
+        let what =
+            format!("the tables and the key of a search have at most {SEARCH_BYTES_MAX} bytes");
+        return Err(Status::invalid_argument(what));
+    }
+    let found = running.look_up(&request.table, &request.key, &request.search);
     let found = found.ok_or_else(|| no_table(&request.table))?;
     let at = context.store.running();
     Ok(pb::GetReply { generation: at.generation, version: at.version, ..found })

@@ -71,6 +71,6 @@ pub(super) async fn unlock(
 /// Whether the table of passwords lacks this user. Without such a table, other machines know the users.
 fn is_stranger(context: &Context, user: &str) -> bool {
     let running = context.hooks.running();
-    let table = running.and_then(|running| running.look_up(PASSWORDS, &canonical_user(user)));
+    let table = running.and_then(|running| running.look_up(PASSWORDS, &canonical_user(user), ""));
     table.is_some_and(|table| !table.found.iter().any(|found| found.how == "exact"))
 }

@@ -81,7 +81,7 @@ impl Compiled for Tables {
         open.then(|| "it relays for everybody".to_owned()).into_iter().collect()
     }
 
-    fn look_up(&self, table: &str, key: &str) -> Option<pb::GetReply> {
+    fn look_up(&self, table: &str, key: &str, _: &str) -> Option<pb::GetReply> {
         let text = self.files.get(table)?;
         let found = text.lines().filter(|line| *line == key);
         let found = found.map(|line| pb::get_reply::Match {

@@ -1,5 +1,8 @@
 //! Rewriting rules for addresses, with the flags and the order of evaluation of Exim.
 
+mod maps;
+mod wild;
+
 use std::{borrow::Cow, fmt};
 
 use kdl::{KdlDocument, KdlNode};
@@ -11,6 +14,7 @@ use ppsw_mail::{
 };
 use regex::Regex;
 
+use self::{maps::Replacer, wild::Wild};
 use crate::{
     language::{
         compiler::Compiler,
@@ -21,7 +25,7 @@ use crate::{
         template::{Facts, Placeholder, Scope, Template},
     },
     return_path::{ReturnPaths, TagKind},
-    tables::{Tables, canonical},
+    tables::{Search, Tables, canonical},
 };
 
 /// Maximum number of rewriting rules. Each is tried for each address of each message.
@@ -71,18 +75,13 @@ struct Rule {
 enum Pattern {
     Parts { local: Wild, domain: DomainPattern },
     Whole(Regex),
+    Replacer(Replacer),
 }
 
 #[derive(Debug)]
 enum DomainPattern {
     Wild(Wild),
     Listed(List),
-}
-
-/// A pattern in lower case. `*` matches any text, which the replacement can use.
-#[derive(Debug)]
-struct Wild {
-    parts: Box<[Box<str>]>,
 }
 
 #[derive(Debug, Default)]
@@ -213,6 +212,14 @@ impl Rewrites {
         Some((new, done))
     }
 
+    /// The tables of the rules `map`.
+    pub(crate) fn searches(&self) -> impl Iterator<Item = &Search> {
+        self.rules.iter().filter_map(|rule| match &rule.pattern {
+            Pattern::Replacer(Replacer::Map(mapping)) => Some(&mapping.search),
+            _ => None,
+        })
+    }
+
     /// Position of a rule in the policy. `number` starts at 1.
     pub(crate) fn place_of(&self, number: usize) -> Place {
         let rule = number.checked_sub(1).and_then(|at| self.rules.get(at));
@@ -252,6 +259,7 @@ impl Rule {
                     wild.matches(domain, Some(&mut found.wild));
                 }
             }
+            Pattern::Replacer(replacer) => return replacer.apply(&found).map(Some),
             Pattern::Whole(regex) => {
                 let groups = regex.captures(address)?;
                 let texts = groups.iter().skip(1).map(|group| group.map_or("", |g| g.as_str()));
@@ -260,48 +268,6 @@ impl Rule {
         }
         Some(self.to.as_ref().and_then(|to| to.fill(&found)))
     }
-}
-
-impl Wild {
-    fn new(text: &str) -> Self {
-        let text = text.to_ascii_lowercase();
-        Self { parts: text.split('*').map(Into::into).collect() }
-    }
-
-    fn stars(&self) -> usize {
-        self.parts.len() - 1
-    }
-
-    /// Whether `text` matches. Each star matches as little as possible. Appends the texts that the
-    /// stars have matched.
-    fn matches<'t>(&self, text: &'t str, mut found: Option<&mut Vec<&'t str>>) -> bool {
-        let [first, middle @ .., last] = &*self.parts else {
-            return matches!(&*self.parts, [only] if text.eq_ignore_ascii_case(only));
-        };
-        let Some(rest) = without_start(text, first) else { return false };
-        let end = rest.len().checked_sub(last.len()).and_then(|at| rest.split_at_checked(at));
-        let Some((mut rest, _)) = end.filter(|(_, end)| end.eq_ignore_ascii_case(last)) else {
-            return false;
-        };
-        for part in middle {
-            let starts = rest.char_indices().map(|(at, _)| at).chain([rest.len()]);
-            let mut starts = starts.filter_map(|at| Some((at, without_start(&rest[at..], part)?)));
-            let Some((at, after)) = starts.next() else { return false };
-            if let Some(found) = &mut found {
-                found.push(&rest[..at]);
-            }
-            rest = after;
-        }
-        if let Some(found) = found {
-            found.push(rest);
-        }
-        true
-    }
-}
-
-fn without_start<'t>(text: &'t str, start: &str) -> Option<&'t str> {
-    let (own, rest) = text.split_at_checked(start.len())?;
-    own.eq_ignore_ascii_case(start).then_some(rest)
 }
 
 /// An address that matches a pattern, with the texts of its wildcards.
@@ -362,7 +328,7 @@ pub(crate) fn compile(node: Option<&KdlNode>, compiler: &mut Compiler<'_>) -> Re
 
 /// The words of the `rewrite` block.
 #[cfg(test)]
-pub(crate) const WORDS: [&str; 4] = ["rewrite", "address", "to", "flags"];
+pub(crate) const WORDS: [&str; 6] = ["rewrite", "address", "to", "flags", "map", "masquerade"];
 
 /// The letters of all flags.
 #[cfg(test)]
@@ -372,10 +338,32 @@ pub(crate) fn flag_letters() -> impl Iterator<Item = char> {
 
 fn rule(node: &KdlNode, compiler: &mut Compiler<'_>) -> Option<Rule> {
     let setting = Setting::node(node);
-    if setting.name != "address" {
-        compiler.errors.unknown(setting.span, "kind of rewriting rule", setting.name, ["address"]);
-        return None;
-    }
+    let (pattern, to) = match setting.name {
+        "address" => address_rule(&setting, compiler)?,
+        "map" => (Pattern::Replacer(maps::map(&setting, compiler)?), None),
+        "masquerade" => (Pattern::Replacer(maps::masquerade(&setting, compiler)?), None),
+        other => {
+            let known = ["address", "map", "masquerade"];
+            compiler.errors.unknown(setting.span, "kind of rewriting rule", other, known);
+            return None;
+        }
+    };
+    let mut flags = match setting.option("flags") {
+        Some(entry) => {
+            let letters = text(entry, "flags like \"hF\"", &mut compiler.errors)?;
+            flags(letters, entry.span(), compiler)?
+        }
+        None => Flags::default(),
+    };
+    flags.repeat |= setting.name == "map";
+    flags.places = if flags.places == 0 { u8::MAX } else { flags.places };
+    Some(Rule { place: place(node, &compiler.errors), pattern, to, flags })
+}
+
+fn address_rule(
+    setting: &Setting<'_>,
+    compiler: &mut Compiler<'_>,
+) -> Option<(Pattern, Option<Template>)> {
     setting.only(&["to", "flags"], &mut compiler.errors);
     let entry = setting.value("a pattern like \"*@cam\"", &mut compiler.errors)?;
     let written = text(entry, "a pattern like \"*@cam\"", &mut compiler.errors)?;
@@ -388,16 +376,7 @@ fn rule(node: &KdlNode, compiler: &mut Compiler<'_>) -> Option<Rule> {
         "*" => None,
         text => Some(replacement(text, to.span(), &pattern, compiler)?),
     };
-    let flags = match setting.option("flags") {
-        Some(entry) => {
-            let letters = text(entry, "flags like \"hF\"", &mut compiler.errors)?;
-            flags(letters, entry.span(), compiler)?
-        }
-        None => Flags::default(),
-    };
-    let everywhere = flags.places == 0;
-    let flags = if everywhere { Flags { places: u8::MAX, ..flags } } else { flags };
-    Some(Rule { place: place(node, &compiler.errors), pattern, to, flags })
+    Some((pattern, to))
 }
 
 fn pattern(text: &str, span: SourceSpan, compiler: &mut Compiler<'_>) -> Option<Pattern> {
@@ -440,6 +419,7 @@ fn replacement(
         }
         Pattern::Parts { local, domain: DomainPattern::Listed(_) } => local.stars(),
         Pattern::Whole(regex) => regex.captures_len() - 1,
+        Pattern::Replacer(_) => 0,
     };
     if let Some(most) = template.wildcards().filter(|most| *most > known) {
         compiler.errors.at(span, format!("{{{most}}}: the pattern has only {known} captures"));

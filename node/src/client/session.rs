@@ -351,7 +351,9 @@ impl Session {
 
     async fn greet(&mut self, name: &str) -> Result<(), SessionError> {
         let (stage, verb) = match self.protocol {
-            Protocol::Smtp | Protocol::Pipe | Protocol::List => ("EHLO", "EHLO"),
+            Protocol::Smtp | Protocol::Pipe | Protocol::List | Protocol::Discard => {
+                ("EHLO", "EHLO")
+            }
             Protocol::Lmtp => ("LHLO", "LHLO"),
         };
         let reply = self.command(stage, &format!("{verb} {name}\r\n")).await?;

@@ -415,7 +415,7 @@ impl Run<'_> {
             };
         }
         match self.session.protocol {
-            Protocol::Smtp | Protocol::Pipe | Protocol::List => {
+            Protocol::Smtp | Protocol::Pipe | Protocol::List | Protocol::Discard => {
                 let reply = self.reply(stage, FINAL_REPLY_TIMEOUT).await?;
                 self.settle(&answer(stage, &reply));
             }

@@ -49,6 +49,9 @@ pub(super) async fn run(
     fence: Lease<'_>,
     signatures: &Signatures,
 ) -> DeliveryResult {
+    if delivery.destination.protocol == Protocol::Discard {
+        return unsent(delivery, &RecipientResult::Delivered("discarded".to_owned()));
+    }
     let fence = Lease { addresses: &delivery.addresses, ..fence };
     let tried = message.recipients.iter().any(|attempt| attempt.attempts > 0);
     let permits = context.destinations.permits(if tried { Turn::Again } else { Turn::First });

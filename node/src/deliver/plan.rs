@@ -60,6 +60,8 @@ pub(crate) struct Address {
     pub(crate) return_path: String,
     /// The sender that the next hop gets, if it is a tagged form of `return_path`.
     pub(crate) tagged_sender: Option<String>,
+    /// The sender must get no report about this address.
+    pub(crate) is_blind: bool,
 }
 
 impl Address {
@@ -120,6 +122,7 @@ pub(crate) async fn plan(message: &QueuedMessage, routing: &dyn Routing, now: Un
                         Err((from, why)) => Target {
                             address: from.address,
                             copy: None,
+                            is_blind: false,
                             parents: from.parents,
                             errors_to: from.errors_to,
                             result: RouteResult::Defer(format!("{} {why}", Status::LIST)),
@@ -405,11 +408,13 @@ fn address(
     let recipient = message.recipients.get(number as usize).map(|attempt| &attempt.recipient);
     // With another sender, the notification options of the original one do not apply (RFC 3461
     // §5.2.7.3).
-    let recipient = recipient.filter(|_| return_path == message.envelope.sender);
+    let recipient =
+        recipient.filter(|_| return_path == message.envelope.sender && !target.is_blind);
+    let unasked = || if target.is_blind { "NEVER".to_owned() } else { String::new() };
     let address = Address {
         rcpt: Rcpt {
             address: target.address,
-            notify: recipient.map(|to| to.notify.clone()).unwrap_or_default(),
+            notify: recipient.map_or_else(unasked, |to| to.notify.clone()),
             original: recipient.map(|to| to.original.clone()).unwrap_or_default(),
         },
         key,
@@ -417,6 +422,7 @@ fn address(
         parents: target.parents,
         return_path,
         tagged_sender: None,
+        is_blind: target.is_blind,
     };
     (address, target.result)
 }
@@ -450,6 +456,7 @@ mod tests {
                     parents: Vec::new(),
                     return_path: "s@b.example".to_owned(),
                     tagged_sender: None,
+                    is_blind: false,
                 };
                 deliveries.add(destination.clone(), address);
             }

@@ -260,6 +260,7 @@ fn sent_results(
             Protocol::Lmtp => "lmtp",
             Protocol::Pipe => "pipe",
             Protocol::List => "list",
+            Protocol::Discard => "discard",
         };
         let status = match &sent.answer {
             RecipientResult::Failed(text) if matches!(transport, "pipe" | "list") => {

@@ -27,6 +27,7 @@ impl Routing for Always {
         let target = |number: &u32| Target {
             address: message.recipients[*number as usize].recipient.address.clone(),
             copy: None,
+            is_blind: false,
             parents: Vec::new(),
             errors_to: None,
             result: self.0.clone(),

@@ -260,8 +260,8 @@ impl Attempted<'_> {
         let (mut failed, mut late) = (BTreeMap::new(), BTreeMap::new());
         let mut successes: BTreeMap<Kind, BTreeMap<String, Vec<ReportedAddress>>> = BTreeMap::new();
         for result in results {
-            if result.address.return_path.is_empty() {
-                // `errors-to=""`: nobody wants reports.
+            if result.address.return_path.is_empty() || result.address.is_blind {
+                // Nobody wants reports after `errors-to=""`, and one would reveal a blind copy.
                 continue;
             }
             for recipient in &result.address.recipients {
@@ -378,7 +378,7 @@ impl Attempted<'_> {
 pub(super) fn success_of(protocol: Protocol) -> Kind {
     match protocol {
         Protocol::Smtp => Kind::Relayed,
-        Protocol::Lmtp | Protocol::Pipe | Protocol::List => Kind::Delivered,
+        Protocol::Lmtp | Protocol::Pipe | Protocol::List | Protocol::Discard => Kind::Delivered,
     }
 }
 

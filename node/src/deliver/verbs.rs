@@ -173,6 +173,7 @@ fn judged(message: &QueuedMessage, number: u32, text: &str) -> Judged {
         parents: Vec::new(),
         return_path: sender_for(message, number),
         tagged_sender: None,
+        is_blind: false,
     };
     Judged::without_host(address, Verdict::Failed, text.to_owned())
 }

@@ -3039,6 +3039,9 @@ pub struct GetRequest {
     pub table: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub key: ::prost::alloc::string::String,
+    /// The name of a search order. With one, `table` may name several tables.
+    #[prost(string, tag = "70")]
+    pub search: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GetReply {
@@ -3051,12 +3054,15 @@ pub struct GetReply {
     pub entries: u64,
     #[prost(message, repeated, tag = "4")]
     pub found: ::prost::alloc::vec::Vec<get_reply::Match>,
+    /// The lookups of a search, in order, each as `TABLE: KEY`. Only the last can have found an entry.
+    #[prost(string, repeated, tag = "70")]
+    pub tried: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Nested message and enum types in `GetReply`.
 pub mod get_reply {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Match {
-        /// `exact`, `wildcard`, `network` or `line`.
+        /// `exact`, `wildcard`, `network`, `pattern` or `line`.
         #[prost(string, tag = "1")]
         pub how: ::prost::alloc::string::String,
         #[prost(string, tag = "2")]

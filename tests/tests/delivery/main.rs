@@ -17,3 +17,4 @@ mod relay;
 mod return_paths;
 mod routes;
 mod sts;
+mod tables;

@@ -7,7 +7,7 @@
 //! | a verb, such as `deny` | in the stage `rcpt` of an ACL, or else in the stage `data` |
 //! | a stage, such as `data` | in an ACL |
 //! | a router, transport or filter | in `routers`, `transports` or `filters` |
-//! | `address` or `rule` | in `rewrite` or `retry` |
+//! | a rewriting rule, or `rule` | in `rewrite` or `retry` |
 //! | anything else | as it is |
 //!
 //! Examples may use [`LISTS`] and [`MEMBERS`] without defining them. Every table that an example
@@ -41,16 +41,17 @@ fn wrapped(block: &str) -> Vec<String> {
     let acl = |stages: &str| within(r#"acl "example""#, stages);
     let outer = match word {
         // Unlike the verb, the router has a name.
-        "accept" if rest.starts_with('"') => "routers",
+        "accept" | "discard" if rest.starts_with('"') => "routers",
         "accept" | "deny" | "defer" | "discard" | "drop" | "require" | "warn" => {
             return ["rcpt", "data"].map(|stage| acl(&within(stage, block))).to_vec();
         }
         "connect" | "helo" | "starttls" | "auth" | "mail" | "rcpt" | "predata" | "data"
         | "quit" | "notquit" => return vec![acl(block)],
         "redirect" | "manualroute" | "dnslookup" | "lists" | "fail" => "routers",
+        "aliases" | "relocated" | "bcc" | "nexthop" => "routers",
         "smtp" | "lmtp" | "pipe" => "transports",
         "clamd" | "rspamd" | "spamd" | "milter" => "filters",
-        "address" => "rewrite",
+        "address" | "map" | "masquerade" => "rewrite",
         "rule" => "retry",
         _ => return vec![block.to_owned()],
     };
@@ -86,8 +87,11 @@ fn compile(policy: &str, table: &Regex) -> Result<String, String> {
         fs::write(path, text).unwrap();
     };
     write("policy.kdl", policy);
-    for found in table.captures_iter(policy) {
-        let name = &found[1];
+    let searched =
+        r#"(?:tables="|sender-(?:relayhosts|transports)="|\bmap "|\{search:[\w-]+:)([\w./ -]+)"#;
+    let searched = Regex::new(searched).unwrap();
+    let found = table.captures_iter(policy).chain(searched.captures_iter(policy));
+    for name in found.flat_map(|found| found.get(1).unwrap().as_str().split(' ')) {
         write(&if name.contains('/') { name.to_owned() } else { format!("tables/{name}") }, "");
     }
     let is_complete = |acl: &&str| {

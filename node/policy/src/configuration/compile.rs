@@ -9,6 +9,7 @@ use crate::{
     },
     language::{
         compiler::{Compiler, LISTS, NameSpan},
+        dead_keys::Uses,
         diagnostic::{Errors, PolicyError},
         list::{Kind, List},
         nesting::{BLOCKS_MAX, shallow},
@@ -35,6 +36,7 @@ pub(super) struct Compiled {
     pub(super) retry: RetryRules,
     /// Warnings, which do not prevent the policy from being used.
     pub(super) doubts: Vec<PolicyError>,
+    pub(super) table_uses: Uses,
 }
 
 /// The ACL of addresses without a personality, if the policy does not define it. It relays only for
@@ -143,8 +145,19 @@ fn statements(document: &KdlDocument, compiler: &mut Compiler<'_>) -> Compiled {
         acls.extend(local.nodes().iter().map(|node| rule::compile_acl(node, compiler)));
     }
     rule::refuse_cycles(&acls, &mut compiler.errors);
-    let doubts = Vec::new();
-    Compiled { options, option_lists, lists, acls, defines_local, routing, rewrites, retry, doubts }
+    let (doubts, table_uses) = (Vec::new(), std::mem::take(&mut compiler.table_uses));
+    Compiled {
+        options,
+        option_lists,
+        lists,
+        acls,
+        defines_local,
+        routing,
+        rewrites,
+        retry,
+        doubts,
+        table_uses,
+    }
 }
 
 fn once<'a>(slot: &mut Option<&'a KdlNode>, node: &'a KdlNode, errors: &mut Errors) {

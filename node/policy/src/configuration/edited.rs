@@ -28,6 +28,7 @@ impl Configuration {
             retry: Arc::clone(&self.retry),
             authenticating: self.authenticating.clone(),
             doubts: Arc::clone(&self.doubts),
+            table_uses: Arc::clone(&self.table_uses),
         };
         let faults = match review {
             Review::New(_) => edited.routes().faults_of(path),

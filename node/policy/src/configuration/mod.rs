@@ -36,6 +36,7 @@ use crate::{
     dns::Dns,
     files::{self, POLICY},
     language::{
+        dead_keys::Uses,
         definitions::Definitions,
         diagnostic::{PlainError, PolicyError, Problem},
         list::Subject,
@@ -72,6 +73,7 @@ pub struct Configuration {
     authenticating: Vec<String>,
     /// Warnings, which do not prevent the policy from being used.
     doubts: Arc<[PolicyError]>,
+    table_uses: Arc<Uses>,
 }
 
 /// The evaluation context: the services that rules may use.
@@ -154,6 +156,7 @@ impl Configuration {
             rewrites,
             retry,
             doubts,
+            table_uses,
         } = compiled;
         let personalities =
             Personalities::compile(&tables, options.message_size_limit).map_err(table_errors)?;
@@ -186,6 +189,7 @@ impl Configuration {
             retry: retry.into(),
             authenticating,
             doubts: doubts.into(),
+            table_uses: table_uses.into(),
         };
         let missing = configuration.missing_acls();
         if missing.is_empty() { Ok(Arc::new(configuration)) } else { Err(missing) }
@@ -204,6 +208,8 @@ impl Configuration {
             Ok(configuration) => {
                 let doubts = configuration.doubts.iter().cloned();
                 let doubts = doubts.map(|error| Problem::of_report(&error.into()));
+                let doubts =
+                    doubts.chain(configuration.table_uses.problems(configuration.tables()));
                 let open = configuration.open_relays().await;
                 doubts.chain(open.iter().map(|relay| Problem::plain(relay.to_string()))).collect()
             }
@@ -547,6 +553,8 @@ const LIST_BOUNCES: &str = "-bounces";
 /// Represents all addresses without an entry in `addrparams`.
 const LOOPBACK: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
 
+#[cfg(test)]
+mod lookup_tests;
 #[cfg(test)]
 mod recipient_tests;
 #[cfg(test)]

@@ -40,7 +40,10 @@ impl Verifier for RouteVerifier<'_> {
         let sender = if request.is_sender { "" } else { request.sender };
         let context = MessageContext { sender, personality: request.personality, ..<_>::default() };
         let address = self.rewritten(request);
-        match (route::verify(self.routes, self.dns, &context, &address).await, callout) {
+        match (
+            route::verify_for(self.routes, self.dns, &context, &address, callout.is_some()).await,
+            callout,
+        ) {
             (Verified::Yes(Some(to)), Some(options)) => self.call_out(request, &to, options).await,
             (Verified::Yes(_), _) => Verification::Yes,
             (Verified::No(why), _) => Verification::No { why, by_host: false },

@@ -9,13 +9,15 @@ use miette::SourceSpan;
 use ppsw_mail::AddrSpec;
 
 use super::{
+    dead_items,
+    dead_keys::{Use, Uses},
     diagnostic::Errors,
     filter::Filter,
     list::{Glob, Item, Kind, List, Matcher},
     source::{Setting, flag, text},
-    template::{Scope, Template},
+    template::{Key, Scope, Template},
 };
-use crate::tables::{Expression, Order, Search, Tables};
+use crate::tables::{Expression, Order, Search, Tables, line::net};
 
 /// The state of a compilation.
 pub(crate) struct Compiler<'t> {
@@ -23,6 +25,7 @@ pub(crate) struct Compiler<'t> {
     pub(crate) tables: &'t Tables,
     pub(crate) acl_names: HashMap<String, usize>,
     pub(crate) filters: Vec<Arc<Filter>>,
+    pub(crate) table_uses: Uses,
     list_names: HashMap<(Kind, String), usize>,
 }
 
@@ -41,6 +44,7 @@ impl<'t> Compiler<'t> {
             tables,
             acl_names: HashMap::new(),
             filters: Vec::new(),
+            table_uses: Uses::default(),
             list_names: HashMap::new(),
         }
     }
@@ -109,6 +113,11 @@ impl<'t> Compiler<'t> {
                 }
             }
         }
+        self.list(items, node.span_of_name())
+    }
+
+    fn list(&mut self, items: Vec<Item>, span: SourceSpan) -> List {
+        dead_items::shadowed(&items).for_each(|what| self.errors.doubt(span, what));
         List { items }
     }
 
@@ -138,7 +147,7 @@ impl<'t> Compiler<'t> {
             }
             return Some(Item::new(&shown, Matcher::Search(self.search(order, name, span)?)));
         }
-        self.table(name, span)?;
+        self.table_for(Use::List { kind, partial }, name, span)?;
         if kind == Kind::Hosts && !self.tables.is_nets(name) {
             let what = format!("table {name:?} has keys that are neither addresses nor networks");
             self.errors.help(child.span, what, "to match host names too, add search=\"host\"");
@@ -163,13 +172,19 @@ impl<'t> Compiler<'t> {
             return None;
         }
         for name in &search.tables {
-            self.table(name, span)?;
+            self.table_for(Use::Search(order), name, span)?;
             if self.tables.lines(name).is_some() {
                 self.errors
                     .at(span, format!("{name:?} is a list table; expected a map or patterns"));
             }
         }
         Some(search)
+    }
+
+    /// Notes the use of a table, which must exist.
+    fn table_for(&mut self, usage: Use, name: &str, span: SourceSpan) -> Option<()> {
+        self.table_uses.add(name, usage);
+        self.table(name, span)
     }
 
     /// Reports a table that does not exist.
@@ -191,7 +206,7 @@ impl<'t> Compiler<'t> {
         for entry in &setting.values {
             self.words(kind, entry, &mut items);
         }
-        List { items }
+        self.list(items, setting.span)
     }
 
     /// Compiles items that are separated by blanks. An empty text is the empty item: `senders=""`
@@ -243,7 +258,15 @@ impl<'t> Compiler<'t> {
             }
         }
         if word.contains('{') {
+            if kind == Kind::Hosts {
+                let what = format!("{word:?} never matches: a host list cannot have a placeholder");
+                self.errors.doubt(entry.span(), what);
+            }
             return self.template(entry.span(), word, Scope::Rule).map(Matcher::Placeholder);
+        }
+        let is_known = word == "@[]" || word.starts_with('^') || net(word).is_some();
+        if let Some(what) = (!is_known).then(|| dead_items::fault(kind, word)).flatten() {
+            self.errors.doubt(entry.span(), what);
         }
         match kind {
             Kind::Domains | Kind::Hosts if word == "@[]" => Some(Matcher::Own),
@@ -277,6 +300,14 @@ impl<'t> Compiler<'t> {
             Ok(template) => {
                 for name in template.table_names() {
                     self.table(name, span)?;
+                }
+                for (name, key) in template.table_uses() {
+                    let usage = match key {
+                        Key::Placeholder(placeholder) => Use::Key(placeholder),
+                        Key::Search(order) => Use::Search(order),
+                        Key::Other => Use::Unknown,
+                    };
+                    self.table_uses.add(name, usage);
                 }
                 Some(template)
             }

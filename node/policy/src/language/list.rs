@@ -272,7 +272,7 @@ impl Glob {
         self.parts.join(word)
     }
 
-    fn is_any(&self) -> bool {
+    pub(super) fn is_any(&self) -> bool {
         self.parts.len() > 1 && self.parts.iter().all(|part| part.is_empty())
     }
 

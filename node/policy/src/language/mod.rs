@@ -3,11 +3,14 @@
 
 pub(crate) mod compiler;
 mod conventions;
+mod dead_items;
+pub(crate) mod dead_keys;
 pub(crate) mod definitions;
 pub(crate) mod diagnostic;
 pub(crate) mod filter;
 pub(crate) mod list;
 pub(crate) mod listing;
+pub(crate) mod mapping;
 pub(crate) mod nesting;
 pub(crate) mod options;
 pub(crate) mod personality;

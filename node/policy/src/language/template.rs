@@ -218,19 +218,36 @@ impl Template {
 
     /// The tables that the template uses, except those whose names contain placeholders.
     pub(crate) fn table_names(&self) -> Vec<&str> {
-        let mut names = Vec::new();
+        self.table_uses().into_iter().map(|(name, _)| name).collect()
+    }
+
+    /// Like [`Self::table_names`], with the key of each lookup.
+    pub(crate) fn table_uses(&self) -> Vec<(&str, Key)> {
+        let mut uses = Vec::new();
         for piece in &self.pieces {
             if let Piece::Table { table, key } = piece {
-                names.extend(table.literal());
-                names.extend(table.table_names());
-                names.extend(key.table_names());
+                let how = match &*key.pieces {
+                    [Piece::Placeholder(placeholder)] => Key::Placeholder(*placeholder),
+                    _ => Key::Other,
+                };
+                uses.extend(table.literal().map(|name| (name, how)));
+                uses.extend(table.table_uses());
+                uses.extend(key.table_uses());
             } else if let Piece::Search { search, key } = piece {
-                names.extend(search.tables.iter().map(|name| &**name));
-                names.extend(key.table_names());
+                uses.extend(search.tables.iter().map(|name| (&**name, Key::Search(search.order))));
+                uses.extend(key.table_uses());
             }
         }
-        names
+        uses
     }
+}
+
+/// The key with which a template looks into a table.
+#[derive(Clone, Copy)]
+pub(crate) enum Key {
+    Placeholder(Placeholder),
+    Search(Order),
+    Other,
 }
 
 /// Searches tables, and tells `facts` about each lookup.

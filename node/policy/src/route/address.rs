@@ -33,6 +33,8 @@ pub(super) struct Address {
     pub(super) skip: Vec<usize>,
     /// Index of the trace step of the address that this one was made from.
     pub(super) step: Option<usize>,
+    /// Index of the router whose blind copy has led to this address.
+    pub(super) blind: Option<usize>,
 }
 
 /// An address that a router has replaced by others.
@@ -66,6 +68,7 @@ impl Address {
             errors_to: None,
             skip: Vec::new(),
             step: None,
+            blind: None,
         }
     }
 

@@ -26,6 +26,9 @@ use crate::{
 /// Default reason if no router takes an address.
 pub(super) const UNROUTEABLE: &str = "Unrouteable address";
 
+/// Maximum number of new addresses that a route trace shows for a redirection.
+const ROUTE_SHOWN_MAX: usize = 8;
+
 /// The result of a router for an address.
 pub(super) enum Outcome {
     Take(Product),
@@ -47,7 +50,22 @@ pub(super) enum Product {
     Final(RouteResult),
 }
 
-fn declines(why: &'static str) -> Outcome {
+/// Describes the result of a router for people.
+pub(super) fn shown(product: &Product, unseen: bool) -> String {
+    let copy = if unseen { " a copy" } else { "" };
+    match product {
+        Product::Children(children) => {
+            let some = children.iter().take(ROUTE_SHOWN_MAX).map(Address::text);
+            let more = children.len().saturating_sub(ROUTE_SHOWN_MAX);
+            let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+            format!("redirects{copy} to {}{more}", some.collect::<Vec<_>>().join(", "))
+        }
+        Product::Final(result) if unseen => format!("takes a copy: {result}"),
+        Product::Final(result) => result.to_string(),
+    }
+}
+
+pub(super) fn declines(why: &'static str) -> Outcome {
     Outcome::Decline { why: Cow::Borrowed(why), said: false }
 }
 
@@ -115,6 +133,9 @@ impl AddressResolver<'_> {
             Precondition::HasLines { negated, name } => {
                 name.fill(view).is_some_and(|name| tables.len(&name) > 0) != *negated
             }
+            Precondition::Original => {
+                view.address.from.is_none() && view.context.kind != Some(SenderKind::Notice)
+            }
             Precondition::FromParent(parent) => {
                 let (parent, last) = (parent.fill(view), view.address.parent());
                 matches!((parent, last), (Some(a), Some(b)) if AddrSpec::new(&a).is_same(b))
@@ -155,6 +176,12 @@ impl AddressResolver<'_> {
                     self.shared(index, router, domain, search.by_dns(domain, options)).await;
                 self.found(router, Some(options.transport), view, taken, found)
             }
+            Action::Aliases(mapping) => self.aliases(router, mapping, view, taken),
+            // Boxed, so that routing without this router does not pay for the size of its future.
+            Action::NextHop(options) => {
+                Box::pin(self.next_hop((index, router), options, view, taken)).await
+            }
+            Action::Discard => self.discarded(router, view),
             // This router is only for verification, so it needs no destination.
             Action::Accept { transport: None } => {
                 self.found(router, None, view, taken, Found::Hosts(Vec::new()))
@@ -172,7 +199,12 @@ impl AddressResolver<'_> {
         }
     }
 
-    fn search<'b>(&'b self, view: &View<'b>, transport: usize, ignored: &'b List) -> Search<'b> {
+    pub(super) fn search<'b>(
+        &'b self,
+        view: &View<'b>,
+        transport: usize,
+        ignored: &'b List,
+    ) -> Search<'b> {
         Search {
             definitions: self.routes.definitions,
             lookups: Lookups { dns: self.dns, notes: view.notes },
@@ -259,7 +291,7 @@ impl AddressResolver<'_> {
     }
 
     /// Converts the result of a search for hosts.
-    fn found(
+    pub(super) fn found(
         &self,
         router: &Router,
         transport: Option<usize>,
@@ -291,6 +323,15 @@ impl AddressResolver<'_> {
             Found::Later(why) => Outcome::Defer(why),
             Found::Pass(why) => Outcome::Pass(why),
         }
+    }
+
+    /// Takes an address in order to drop its mail.
+    pub(super) fn discarded(&self, router: &Router, view: &View<'_>) -> Outcome {
+        let mut outcome = self.found(router, None, view, &[], Found::Hosts(Vec::new()));
+        if let Outcome::Take(Product::Final(RouteResult::Deliver(to))) = &mut outcome {
+            (to.protocol, to.transport) = (Protocol::Discard, "discard".to_owned());
+        }
+        outcome
     }
 
     /// Creates the destination. Fails if a table has no entry for the transport's command.

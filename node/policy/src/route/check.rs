@@ -148,6 +148,7 @@ impl Routes<'_> {
             faults.add(*line, what.clone());
         }
         self.odd_nets(table, faults);
+        self.value_faults(table, |line, what| faults.add(line, what));
         let parts: Vec<&str> = table.split('/').collect();
         let (is_aliases, domain) = match *parts.as_slice() {
             ["domains", domain, "aliases"] => (true, domain),
@@ -225,7 +226,11 @@ impl Routes<'_> {
             // A malformed IPv6 address was split at its first colon. Join the parts again.
             let rest = value.split_whitespace().next().filter(|word| word.contains("::"));
             let whole = rest.map_or_else(|| key.to_owned(), |rest| format!("{key}:{rest}"));
-            if looks_like_net(&whole) && net(key).is_none() {
+            // An access table may name a network by its leading octets.
+            let is_octets =
+                key.split('.').count() < 4 && key.split('.').all(|n| n.parse::<u8>().is_ok());
+            let is_entry = is_octets && rest.is_none() && !value.is_empty();
+            if looks_like_net(&whole) && net(key).is_none() && !is_entry {
                 let what = format!(
                     "{whole} is not a network; expected one like 192.0.2.0/24 or 2001:db8::/32"
                 );

@@ -1,14 +1,17 @@
 //! Compiles the blocks `routers` and `transports` of `policy.kdl` into [`Routing`].
 
+mod affixes;
 mod client;
 mod command;
 mod lists;
+mod tabled;
 
 use std::collections::HashMap;
 
 use kdl::{KdlDocument, KdlNode};
 use miette::SourceSpan;
 
+use self::affixes::affixes;
 use super::{
     destination::{Protocol, Tls},
     router::{
@@ -77,7 +80,7 @@ pub(crate) fn words() -> impl Iterator<Item = &'static str> {
         .chain(DNS)
         .chain(TRANSPORT)
         .chain(client::WORDS);
-    KINDS.into_iter().chain(options).chain(command::WORDS)
+    kinds().chain(tabled::WORDS).chain(options).chain(command::WORDS)
 }
 
 /// Compiles the blocks `routers` and `transports`.
@@ -137,6 +140,10 @@ pub(crate) fn compile(
         }
     }
     routing
+}
+
+fn kinds() -> impl Iterator<Item = &'static str> {
+    KINDS.into_iter().chain(tabled::KINDS.map(|(kind, _)| kind))
 }
 
 fn inner(node: Option<&KdlNode>) -> &[KdlNode] {
@@ -233,17 +240,20 @@ fn router(
         "manualroute" => &MANUAL,
         "dnslookup" => &DNS,
         "accept" | "fail" => &[],
-        other => {
-            compiler.errors.unknown(span, "kind of router", other, KINDS);
-            return None;
-        }
+        other => tabled::options(other).or_else(|| {
+            compiler.errors.unknown(span, "kind of router", other, kinds());
+            None
+        })?,
     };
     let (name, place) = (compiler.name(node)?.to_owned(), place(node, &compiler.errors));
     let mut router = Router::new(name, place, Action::Accept { transport: None });
     let mut parts = RouterOptions::default();
+    let mut written = tabled::Written { kind, span, settings: Vec::new() };
     for setting in Setting::inner(node, &mut compiler.errors) {
         setting.only(&[], &mut compiler.errors);
-        if own.contains(&setting.name) {
+        if own.contains(&setting.name) && tabled::WORDS.contains(&setting.name) {
+            written.settings.push(setting);
+        } else if own.contains(&setting.name) {
             special(&setting, &mut parts, compiler);
         } else if COMMON.contains(&setting.name) {
             common(&setting, &mut router, &mut parts, transports, compiler);
@@ -263,6 +273,9 @@ fn router(
         compiler.errors.at(span, "one-time and unseen are mutually exclusive");
     }
     let pass_router = parts.pass_router.take();
+    if tabled::options(kind).is_some() {
+        return written.complete(&mut router, parts, compiler).map(|()| (router, pass_router));
+    }
     let verify_only = router.verify_only;
     match action(kind, parts, verify_only, all) {
         Ok(action) => router.action = action,
@@ -391,32 +404,6 @@ fn common(
         }
         _ => router.conditions.extend(precondition(setting, compiler).map(|test| (test, said))),
     }
-}
-
-/// Compiles prefixes or suffixes. They are in lower case.
-fn affixes(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Vec<String> {
-    let text = setting.text("a text like \"-request\" or \"+*\"", &mut compiler.errors);
-    let words = text.unwrap_or_default().split_whitespace().map(str::to_ascii_lowercase);
-    let mut good = Vec::new();
-    for word in words {
-        let inner = if setting.name == "local-part-prefix" {
-            word.strip_prefix('*')
-        } else {
-            word.strip_suffix('*')
-        };
-        let inner = inner.unwrap_or(&word);
-        if inner.is_empty() || inner.contains('*') {
-            let what =
-                "expected a string; a prefix may begin, and a suffix may end, with one \"*\"";
-            compiler.errors.at(setting.span, what);
-        } else {
-            good.push(word);
-        }
-    }
-    if text.is_some() && good.is_empty() {
-        compiler.errors.at(setting.span, format!("{:?} needs a text", setting.name));
-    }
-    good
 }
 
 /// Compiles an option that must be one of the `known` words.

@@ -17,6 +17,8 @@ pub enum Protocol {
     Pipe,
     /// The node's own program for mailing lists.
     List,
+    /// The message is dropped, and counts as delivered.
+    Discard,
 }
 
 /// A host to try. Hosts with equal preference are tried in random order.

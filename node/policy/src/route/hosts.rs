@@ -155,11 +155,11 @@ impl Search<'_> {
         if domain.starts_with('[') {
             return self.literal(domain);
         }
-        match self.domain(domain, options).await {
+        match self.domain(domain, &options.mx_domains, self.transport.port).await {
             Found::None(why) => {
                 for suffix in &options.widen {
                     let wide = format!("{domain}.{suffix}");
-                    match self.domain(&wide, options).await {
+                    match self.domain(&wide, &options.mx_domains, self.transport.port).await {
                         Found::Hosts(_) | Found::Own(_) => return Found::Widened(wide),
                         Found::None(_) => {}
                         found => return found,
@@ -192,11 +192,11 @@ impl Search<'_> {
         }])
     }
 
-    async fn domain(&self, domain: &str, options: &DnsLookup) -> Found {
+    pub(super) async fn domain(&self, domain: &str, mx_domains: &List, port: u16) -> Found {
         let (mut mx, has_mx) = match self.lookups.mx(domain).await {
             Ok(mx) => (mx, true),
             Err(DnsError::NoRecord) => {
-                if self.definitions.holds(&options.mx_domains, Subject::Domain(domain)) {
+                if self.definitions.holds(mx_domains, Subject::Domain(domain)) {
                     return Found::None("the domain has no MX record".to_owned());
                 }
                 (vec![Mx { preference: 0, host: domain.to_owned() }], false)
@@ -210,7 +210,7 @@ impl Search<'_> {
         }
         mx.sort_by_key(|mx| mx.preference);
         mx.truncate(limits::MX_HOSTS_MAX);
-        let resolved = self.resolve(mx, self.transport.port, has_mx).await;
+        let resolved = self.resolve(mx, port, has_mx).await;
         match (resolved.hosts.is_empty(), resolved.own, resolved.later) {
             (false, ..) => Found::Hosts(resolved.hosts),
             // This machine is the best host.
@@ -316,7 +316,7 @@ fn shorten(addresses: &mut Vec<IpAddr>, most: usize) {
 }
 
 /// Replaces the preferences of MX records by consecutive numbers from `first`.
-fn rank(hosts: &mut [Host], first: u16) {
+pub(super) fn rank(hosts: &mut [Host], first: u16) {
     let (mut before, mut rank) = (None, first);
     for host in hosts {
         if before.is_some_and(|before| before != host.preference) {

@@ -2,11 +2,14 @@
 //! is pure logic over [`Routes`] and [`Dns`].
 
 mod address;
+mod aliases;
 mod ask;
 pub(crate) mod check;
+mod check_values;
 pub(crate) mod compile;
 mod destination;
 mod hosts;
+mod next_hop;
 mod notes;
 mod onward;
 pub mod own;
@@ -15,6 +18,7 @@ pub mod redirect;
 mod resolver;
 pub(crate) mod router;
 mod target;
+mod trace;
 
 pub use destination::{
     Auth, ClientOptions, Demands, Destination, Host, Program, Protocol, Sts, Tls,
@@ -72,12 +76,27 @@ pub async fn verify(
     context: &MessageContext<'_>,
     address: &str,
 ) -> Verified {
-    resolver::AddressResolver::new(routes, dns, context).verifying(true).verify(address).await
+    verify_for(routes, dns, context, address, false).await
+}
+
+/// Like [`verify`]. `calls_out`: the caller needs the hosts, whatever `verify-targets` says.
+pub(crate) async fn verify_for(
+    routes: Routes<'_>,
+    dns: &dyn Dns,
+    context: &MessageContext<'_>,
+    address: &str,
+    calls_out: bool,
+) -> Verified {
+    let mut resolver = resolver::AddressResolver::new(routes, dns, context).verifying(true);
+    resolver.calls_out = calls_out;
+    resolver.verify(address).await
 }
 
 #[cfg(test)]
 mod golden;
 #[cfg(test)]
 mod status_tests;
+#[cfg(test)]
+mod tabled_tests;
 #[cfg(test)]
 mod tests;

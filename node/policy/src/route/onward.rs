@@ -45,7 +45,7 @@ pub(crate) async fn onward(
     for result in results {
         match result {
             RouteResult::Deliver(to) => match to.protocol {
-                Protocol::List => {}
+                Protocol::List | Protocol::Discard => {}
                 // This is the final delivery, so a suffix is only a note for the mailbox.
                 Protocol::Lmtp | Protocol::Pipe if listing.is_mailbox() => {}
                 Protocol::Smtp | Protocol::Lmtp | Protocol::Pipe => return Onward::Passes,

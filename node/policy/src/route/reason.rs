@@ -21,7 +21,8 @@ const NOBODYS_DOMAIN: &str = "invalid";
 
 /// Returns the status code for the result of a router, and the result without the code.
 pub(super) fn status_of(router: &Router, outcome: Outcome) -> (Outcome, Status) {
-    let of_policy = matches!(router.action, Action::Redirect { .. } | Action::Fail { .. });
+    let of_policy =
+        matches!(router.action, Action::Redirect { .. } | Action::Aliases(_) | Action::Fail { .. });
     match outcome {
         Outcome::Fail(why) if of_policy => {
             let status = Status::split(&why).0.unwrap_or(Status::UNKNOWN_USER);

@@ -15,7 +15,7 @@ use tokio::sync::{OnceCell, Semaphore};
 
 use super::{
     address::{Address, View},
-    ask::{Outcome, Product, UNROUTEABLE},
+    ask::{Outcome, Product, UNROUTEABLE, shown},
     hosts::Found,
     notes::Notes,
     reason::status_of,
@@ -24,6 +24,7 @@ use super::{
         MessageContext, QueuedRecipient, Reached, RouteResult, Target, TraceStep, TriedRouter,
         Verified,
     },
+    trace::RouteTrace,
 };
 use crate::{dns::Dns, language::listing::Listing, limits};
 
@@ -31,9 +32,6 @@ use crate::{dns::Dns, language::listing::Listing, limits};
 /// DNS. With this limit, a list with 50,000 members in as many domains, each of which takes 100 ms,
 /// is routed in less than three minutes, while the load on the DNS resolver stays bounded.
 pub(crate) const ROUTE_CONCURRENT: usize = 32;
-
-/// Maximum number of new addresses that a route trace shows for a redirection.
-const ROUTE_SHOWN_MAX: usize = 8;
 
 /// Reason for all addresses while a node has no policy.
 const NO_ROUTERS: &str = "the policy has no routers yet";
@@ -44,6 +42,8 @@ pub(super) struct AddressResolver<'a> {
     pub(super) dns: &'a dyn Dns,
     context: &'a MessageContext<'a>,
     pub(super) verify: bool,
+    /// A callout follows the verification, so it must find the final address and its hosts.
+    pub(super) calls_out: bool,
     /// Set for deliveries: stop at an expansion that must be recorded, and begin each reason with
     /// its status code.
     pub(super) expands: bool,
@@ -80,6 +80,7 @@ impl<'a> AddressResolver<'a> {
             dns,
             context,
             verify: false,
+            calls_out: false,
             expands: false,
             listing: None,
             hosts: Shared::default(),
@@ -90,6 +91,11 @@ impl<'a> AddressResolver<'a> {
 
     pub(super) fn verifying(self, verify: bool) -> Self {
         Self { verify, ..self }
+    }
+
+    /// Whether it is enough that a router has an entry for an address.
+    pub(super) const fn trusts(&self, router: &Router) -> bool {
+        self.verify && !self.calls_out && !router.verifies_targets
     }
 
     pub(super) fn expanding(self) -> Self {
@@ -199,7 +205,7 @@ impl<'a> AddressResolver<'a> {
             vec![Target { status: Some(status), ..alone(asked.address, result) }]
         };
         let mut targets = Targets::default();
-        let mut seen: HashSet<(String, Vec<usize>)> = HashSet::new();
+        let mut seen: HashSet<(String, Vec<usize>, Option<usize>)> = HashSet::new();
         let (mut level, explains) = (vec![address], steps.is_some());
         while !level.is_empty() {
             if level.iter().any(|address| address.depth() > limits::ROUTE_DEPTH_MAX) {
@@ -230,6 +236,8 @@ impl<'a> AddressResolver<'a> {
                     });
                 }
                 for Part { copy, errors_to, product, status } in parts {
+                    let blind =
+                        address.blind.or_else(|| copy.filter(|at| routing.routers[*at].is_blind));
                     match product {
                         Product::Final(result) => {
                             let result = match result {
@@ -241,10 +249,13 @@ impl<'a> AddressResolver<'a> {
                                 }
                                 result => result,
                             };
-                            let copy = copy.and_then(|index| routing.routers.get(index));
+                            // An expansion is recorded under its own key.
+                            let blind = blind.filter(|_| !matches!(result, RouteResult::Expand(_)));
+                            let copy = copy.or(blind).and_then(|index| routing.routers.get(index));
                             targets.add(Target {
                                 address: address.text(),
                                 copy: copy.map(|router| router.name.clone()),
+                                is_blind: blind.is_some(),
                                 parents: address.parents(),
                                 errors_to: errors_to.map(|text| text.to_string()),
                                 result,
@@ -254,8 +265,8 @@ impl<'a> AddressResolver<'a> {
                         Product::Children(children) => {
                             for mut child in children {
                                 child.errors_to.clone_from(&errors_to);
-                                child.step = step;
-                                if seen.insert((child.text(), child.skip.clone())) {
+                                (child.step, child.blind) = (step, blind);
+                                if seen.insert((child.text(), child.skip.clone(), blind)) {
                                     level.push(child);
                                 }
                             }
@@ -304,7 +315,7 @@ impl<'a> AddressResolver<'a> {
                     let (outcome, status) =
                         status_of(router, self.ask(this, router, &view, &taken).await);
                     // A copy that cannot be made must not delay the delivery to the address itself.
-                    let unseen = router.unseen && next < routers.len();
+                    let unseen = router.is_blind || router.unseen && next < routers.len();
                     let ends = !unseen;
                     let result = match outcome {
                         Outcome::Take(product) => Ok(product),
@@ -407,6 +418,7 @@ impl<'a> AddressResolver<'a> {
         let copies = match &router.action {
             Action::Manual { same_domain_copy, .. } => *same_domain_copy,
             Action::Dns(options) => options.same_domain_copy,
+            Action::NextHop(options) => options.usual.same_domain_copy,
             _ => false,
         };
         if copies { self.hosts.get((index, key.to_owned()), search).await } else { search.await }
@@ -468,36 +480,13 @@ impl Targets {
 
 fn alone(address: &str, result: RouteResult) -> Target {
     let address = address.to_owned();
-    Target { address, copy: None, parents: Vec::new(), errors_to: None, result, status: None }
-}
-
-/// Records the routers that are asked, if a route trace was requested.
-struct RouteTrace<'a, 'n> {
-    tried: Option<&'a mut Vec<TriedRouter>>,
-    notes: Option<&'n Notes>,
-}
-
-impl RouteTrace<'_, '_> {
-    fn tell(&mut self, router: &Router, decides: bool, outcome: impl FnOnce() -> String) {
-        if let Some(tried) = &mut self.tried {
-            let (name, place) = (router.name.clone(), router.place.clone());
-            let lookups = self.notes.map(Notes::take).unwrap_or_default();
-            tried.push(TriedRouter { name, place, outcome: outcome(), lookups, decides });
-        }
-    }
-}
-
-/// Describes the result of a router for people.
-fn shown(product: &Product, unseen: bool) -> String {
-    let copy = if unseen { " a copy" } else { "" };
-    match product {
-        Product::Children(children) => {
-            let some = children.iter().take(ROUTE_SHOWN_MAX).map(Address::text);
-            let more = children.len().saturating_sub(ROUTE_SHOWN_MAX);
-            let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-            format!("redirects{copy} to {}{more}", some.collect::<Vec<_>>().join(", "))
-        }
-        Product::Final(result) if unseen => format!("takes a copy: {result}"),
-        Product::Final(result) => result.to_string(),
+    Target {
+        address,
+        copy: None,
+        is_blind: false,
+        parents: Vec::new(),
+        errors_to: None,
+        result,
+        status: None,
     }
 }

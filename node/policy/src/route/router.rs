@@ -4,8 +4,12 @@ use std::time::Duration;
 
 use super::destination::{ClientOptions, Protocol, Tls};
 use crate::{
-    language::{definitions::Definitions, diagnostic::Place, list::List, template::Template},
+    language::{
+        definitions::Definitions, diagnostic::Place, list::List, mapping::Mapping,
+        template::Template,
+    },
     rewrite::{AddressPlace, Rewrites, Rewriting},
+    tables::Search,
 };
 
 /// The routers of a policy and the definitions that they use.
@@ -46,6 +50,10 @@ pub(crate) struct Router {
     pub(crate) no_more: bool,
     /// Work on a copy: the address itself goes on to the next router.
     pub(crate) unseen: bool,
+    /// The sender must not learn about the copies of this router.
+    pub(crate) is_blind: bool,
+    /// In a verification, also find out whether the new addresses or the hosts exist.
+    pub(crate) verifies_targets: bool,
     /// Also ask this router about addresses that were made from one that it took.
     pub(crate) repeat_use: bool,
     /// The router to ask if this one passes. `None`: the next one.
@@ -73,6 +81,8 @@ impl Router {
             no_verify: false,
             no_more: false,
             unseen: false,
+            is_blind: false,
+            verifies_targets: true,
             repeat_use: true,
             pass_router: None,
             pass_on_timeout: false,
@@ -122,6 +132,8 @@ pub(crate) enum Precondition {
     },
     /// Whether the last redirection of the address was from this one.
     FromParent(Template),
+    /// Whether no router has made the address, and we have not made the message.
+    Original,
 }
 
 /// The prefixes and suffixes that a router removes from local parts. The first matching one of each
@@ -194,6 +206,9 @@ pub(crate) enum Action {
         same_domain_copy: bool,
     },
     Dns(DnsLookup),
+    Aliases(Mapping),
+    NextHop(Box<NextHop>),
+    Discard,
     /// Uses the hosts or the program of the transport. Only a router with `verify-only` may have no
     /// transport.
     Accept {
@@ -243,6 +258,19 @@ pub(crate) struct DnsLookup {
     pub(crate) ignore_hosts: List,
     pub(crate) same_domain_copy: bool,
     pub(crate) transport: usize,
+}
+
+/// Options of `nexthop`.
+#[derive(Debug)]
+pub(crate) struct NextHop {
+    /// The transport and the options for addresses that nothing else decides about.
+    pub(crate) usual: DnsLookup,
+    pub(crate) routes: Option<Search>,
+    pub(crate) relayhost: Option<String>,
+    pub(crate) sender_relayhosts: Option<Search>,
+    pub(crate) sender_transports: Option<Search>,
+    pub(crate) tls_levels: Option<Search>,
+    pub(crate) not_found: NotFound,
 }
 
 /// A transport of the policy.

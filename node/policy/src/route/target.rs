@@ -40,6 +40,8 @@ pub struct Target {
     pub address: String,
     /// If this is a copy that a router with `unseen` made, the name of that router.
     pub copy: Option<String>,
+    /// The sender must get no report about this copy.
+    pub is_blind: bool,
     /// The addresses between the recipient and this one, recipient first. Empty if no router
     /// changed the address.
     pub parents: Vec<String>,

@@ -16,15 +16,14 @@ pub(crate) fn unquoted(local: &str) -> Cow<'_, str> {
     Cow::Owned(out)
 }
 
-/// Whether a local part without its quotes could be mistaken for something else.
-pub(crate) fn needs_quotes(plain: &str) -> bool {
+/// Whether a local part has characters that separate or enclose addresses.
+pub(crate) fn has_specials(plain: &str) -> bool {
     plain.contains(|c: char| c.is_whitespace() || "()<>[]:;@\\,\"".contains(c))
-        || plain.split('.').any(str::is_empty)
 }
 
 /// Adds quotes to a local part that needs them.
 pub(crate) fn quoted(plain: &str) -> Cow<'_, str> {
-    if !needs_quotes(plain) {
+    if !has_specials(plain) && !plain.split('.').any(str::is_empty) {
         return Cow::Borrowed(plain);
     }
     Cow::Owned(format!("\"{}\"", plain.replace('\\', "\\\\").replace('"', "\\\"")))

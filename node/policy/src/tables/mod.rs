@@ -27,7 +27,7 @@ use shards::Shards;
 pub use ppsw_control::versions::{canonical, canonical_address};
 
 pub use expression::{BadExpression, Expression};
-pub(crate) use search::Conventions;
+pub(crate) use search::{Conventions, NULL_SENDER};
 pub use search::{Hit, Order, Parents, Search};
 pub use tidy::tidy;
 

@@ -90,7 +90,15 @@ impl Publications<'_> {
         to: Destination,
     ) -> Result<Box<Destination>, String> {
         let (result, parents) = (RouteResult::Deliver(Box::new(to)), Vec::new());
-        let target = Target { address, copy: None, parents, errors_to: None, result, status: None };
+        let target = Target {
+            address,
+            copy: None,
+            is_blind: false,
+            parents,
+            errors_to: None,
+            result,
+            status: None,
+        };
         let mut routed = [vec![target]];
         self.secure(&mut routed, false).await;
         match routed.into_iter().flatten().next().map(|target| target.result) {

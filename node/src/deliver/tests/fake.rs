@@ -271,6 +271,7 @@ pub(super) fn target(address: &str, result: RouteResult) -> Target {
     Target {
         address: address.into(),
         copy: None,
+        is_blind: false,
         parents: vec![],
         errors_to: None,
         result,

@@ -2,6 +2,7 @@
 //! (docs/internals/consensus.md).
 
 mod listeners;
+mod look_up;
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -244,20 +245,8 @@ impl Compiled for Prepared {
         open.iter().map(ToString::to_string).collect()
     }
 
-    fn look_up(&self, table: &str, key: &str) -> Option<pb::GetReply> {
-        let tables = self.configuration.tables();
-        let found = tables.find(table, key)?;
-        let found = found.into_iter().map(|found| pb::get_reply::Match {
-            how: found.how.to_owned(),
-            key: found.key.to_owned(),
-            value: found.value.into_owned(),
-            line: found.line,
-        });
-        Some(pb::GetReply {
-            entries: tables.len(table) as u64,
-            found: found.collect(),
-            ..pb::GetReply::default()
-        })
+    fn look_up(&self, table: &str, key: &str, search: &str) -> Option<pb::GetReply> {
+        look_up::look_up(self.configuration.tables(), table, key, search)
     }
 
     fn activate(&self) {

@@ -1,0 +1,79 @@
+//! The rewriting rules `map` and `masquerade`, which work like Postfix's `canonical_maps` and
+//! `masquerade_domains`.
+
+use super::Match;
+use crate::{
+    language::{
+        compiler::{Compiler, negation},
+        list::{Kind, List, Subject},
+        mapping::{Mapped, Mapping},
+        source::{Setting, flag, text},
+    },
+    tables::{Order, canonical, local_part::unquoted},
+};
+
+/// A rule that finds the new address without a pattern and a replacement.
+#[derive(Debug)]
+pub(super) enum Replacer {
+    Map(Mapping),
+    Masquerade {
+        /// Domains, and whether their subdomains are exempt. The first that matches decides.
+        domains: Vec<(bool, String)>,
+        except: List,
+    },
+}
+
+impl Replacer {
+    /// Returns the new address. `None`: the rule does not match.
+    pub(super) fn apply(&self, found: &Match<'_>) -> Option<String> {
+        let definitions = found.definitions;
+        match self {
+            Self::Map(mapping) => {
+                match mapping.apply(found, found.address, &definitions.options.qualify_domain)? {
+                    Mapped::Addresses(addresses) => addresses.into_iter().next(),
+                    Mapped::Fail(_) => None,
+                }
+            }
+            Self::Masquerade { domains, except } => {
+                let domain = canonical(found.domain);
+                let (is_exempt, parent) = domains.iter().find(|(_, parent)| {
+                    let start = domain.strip_suffix(parent.as_str());
+                    start.is_some_and(|start| start.is_empty() || start.ends_with('.'))
+                })?;
+                let stays = *is_exempt
+                    || *parent == domain
+                    || definitions.holds(except, Subject::LocalPart(&unquoted(found.local)));
+                (!stays).then(|| format!("{}@{parent}", found.local))
+            }
+        }
+    }
+}
+
+pub(super) fn map(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Replacer> {
+    setting.only(&["keep-suffix", "flags"], &mut compiler.errors);
+    let names = setting.text("the names of tables", &mut compiler.errors)?;
+    let search = compiler.search(Order::Address, names, setting.span)?;
+    let keeps_suffix =
+        setting.option("keep-suffix").is_none_or(|entry| flag(entry, &mut compiler.errors));
+    Some(Replacer::Map(Mapping { search, keeps_suffix }))
+}
+
+pub(super) fn masquerade(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Replacer> {
+    setting.only(&["except", "flags"], &mut compiler.errors);
+    let entry = setting.value("domains", &mut compiler.errors)?;
+    let words = text(entry, "domains", &mut compiler.errors)?.split_whitespace().map(negation);
+    let domains: Vec<(bool, String)> =
+        words.map(|(is_exempt, domain)| (is_exempt, canonical(domain).into_owned())).collect();
+    let is_label = |label: &str| {
+        !label.is_empty() && label.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
+    };
+    if domains.is_empty() || !domains.iter().all(|(_, domain)| domain.split('.').all(is_label)) {
+        let what = "expected domains separated by spaces, like \"!lab.example.org example.org\"";
+        compiler.errors.at(entry.span(), what);
+    }
+    let mut except = List::default();
+    if let Some(entry) = setting.option("except") {
+        compiler.words(Kind::LocalParts, entry, &mut except.items);
+    }
+    Some(Replacer::Masquerade { domains, except })
+}

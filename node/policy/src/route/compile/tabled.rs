@@ -1,0 +1,177 @@
+//! Compiles the routers that stand for the tables of Postfix: `aliases`, `relocated`, `bcc`,
+//! `discard` and `nexthop`.
+
+use miette::SourceSpan;
+
+use super::RouterOptions;
+use crate::{
+    language::{
+        compiler::Compiler, list::List, mapping::Mapping, source::Setting, template::Scope,
+    },
+    route::{
+        next_hop::syntax::hops,
+        router::{Action, DnsLookup, NextHop, NotFound, Precondition, Router, To},
+    },
+    tables::{Order, Parents, Search},
+};
+
+/// The kinds of routers, with their own options.
+pub(super) const KINDS: [(&str, &[&str]); 5] = [
+    ("aliases", &["tables", "keep-suffix", "verify-targets"]),
+    ("relocated", &["tables"]),
+    ("bcc", &["to"]),
+    ("discard", &[]),
+    (
+        "nexthop",
+        &[
+            "tables",
+            "search",
+            "relayhost",
+            "sender-relayhosts",
+            "sender-transports",
+            "tls-tables",
+            "verify-targets",
+            "host-find-failed",
+            "ignore-hosts",
+        ],
+    ),
+];
+
+/// The options that no other kind of router has.
+pub(super) const WORDS: [&str; 8] = [
+    "tables",
+    "keep-suffix",
+    "verify-targets",
+    "search",
+    "relayhost",
+    "sender-relayhosts",
+    "sender-transports",
+    "tls-tables",
+];
+
+/// Returns the options of a kind of router. `None`: it is not one of these.
+pub(super) fn options(kind: &str) -> Option<&'static [&'static str]> {
+    KINDS.iter().find(|(name, _)| *name == kind).map(|(_, options)| *options)
+}
+
+/// The settings of a router whose names are in [`WORDS`].
+pub(super) struct Written<'a> {
+    /// The kind of the router.
+    pub(super) kind: &'a str,
+    pub(super) span: SourceSpan,
+    pub(super) settings: Vec<Setting<'a>>,
+}
+
+impl Written<'_> {
+    /// Gives a router its action. Returns `None` after it has reported an error.
+    pub(super) fn complete(
+        &self,
+        router: &mut Router,
+        parts: RouterOptions,
+        compiler: &mut Compiler<'_>,
+    ) -> Option<()> {
+        for (at, setting) in self.settings.iter().enumerate() {
+            if self.settings[..at].iter().any(|earlier| earlier.name == setting.name) {
+                compiler.errors.at(setting.span, format!("{:?} is given twice", setting.name));
+            }
+        }
+        let redirect = |to, allow_fail| Action::Redirect {
+            to,
+            allow_fail,
+            check_ancestor: false,
+            one_time: false,
+        };
+        router.verifies_targets = self.is_on("verify-targets", compiler);
+        router.action = match self.kind {
+            "aliases" => {
+                let search = self.tables(compiler)?;
+                Action::Aliases(Mapping {
+                    search,
+                    keeps_suffix: self.is_on("keep-suffix", compiler),
+                })
+            }
+            "relocated" => {
+                let tables = self.tables(compiler)?.tables.join(" ");
+                let text = format!(
+                    ":fail: 5.1.6 User has moved to {{search:address:{tables}:{{address}}}}"
+                );
+                redirect(To::Text(compiler.template(self.span, &text, Scope::Router)?), true)
+            }
+            "bcc" => {
+                (router.unseen, router.no_verify, router.is_blind) = (true, true, true);
+                let why = "only for the original recipients of mail that came from outside";
+                router.conditions.insert(0, (Precondition::Original, why.into()));
+                redirect(self.needed(parts.to, "to", compiler)?, false)
+            }
+            "nexthop" => Action::NextHop(Box::new(self.next_hop(parts, compiler)?)),
+            _ => Action::Discard,
+        };
+        Some(())
+    }
+
+    fn next_hop(&self, parts: RouterOptions, compiler: &mut Compiler<'_>) -> Option<NextHop> {
+        let order = match self.get("search") {
+            Some(setting) => {
+                let name = setting.text("a search order", &mut compiler.errors)?;
+                let order = compiler.order(name, setting.span)?;
+                if matches!(order, Order::Domain(_) | Order::Host(_)) {
+                    compiler
+                        .errors
+                        .at(setting.span, "expected an order for addresses, like \"transport\"");
+                }
+                order
+            }
+            None => Order::Transport(Parents::Dotted),
+        };
+        let relayhost = self.get("relayhost").and_then(|setting| {
+            let text =
+                setting.text("a next hop like \"[smtp.example.org]:587\"", &mut compiler.errors)?;
+            if let Err(error) = hops(text) {
+                compiler.errors.at(setting.span, error.to_string());
+            }
+            Some(text.trim().to_owned())
+        });
+        Some(NextHop {
+            routes: self.search("tables", order, compiler),
+            relayhost,
+            sender_relayhosts: self.search("sender-relayhosts", Order::Address, compiler),
+            sender_transports: self.search("sender-transports", Order::Address, compiler),
+            tls_levels: self.search("tls-tables", Order::Domain(Parents::Dotted), compiler),
+            not_found: parts.not_found.unwrap_or(NotFound::Defer),
+            usual: DnsLookup {
+                mx_domains: List::default(),
+                widen: Vec::new(),
+                ignore_hosts: parts.ignore_hosts,
+                same_domain_copy: true,
+                transport: self.needed(parts.transport, "transport", compiler)?,
+            },
+        })
+    }
+
+    fn get(&self, name: &str) -> Option<&Setting<'_>> {
+        self.settings.iter().find(|setting| setting.name == name)
+    }
+
+    /// Returns the value of a switch that is on by default.
+    fn is_on(&self, name: &str, compiler: &mut Compiler<'_>) -> bool {
+        self.get(name).is_none_or(|setting| setting.flag(&mut compiler.errors))
+    }
+
+    fn search(&self, name: &str, order: Order, compiler: &mut Compiler<'_>) -> Option<Search> {
+        let setting = self.get(name)?;
+        let names = setting.text("the names of tables", &mut compiler.errors)?;
+        compiler.search(order, names, setting.span)
+    }
+
+    fn tables(&self, compiler: &mut Compiler<'_>) -> Option<Search> {
+        self.needed(self.get("tables"), "tables", compiler)?;
+        self.search("tables", Order::Address, compiler)
+    }
+
+    fn needed<T>(&self, value: Option<T>, name: &str, compiler: &mut Compiler<'_>) -> Option<T> {
+        if value.is_none() {
+            compiler.errors.at(self.span, format!("{} needs {name}=", self.kind));
+        }
+        value
+    }
+}

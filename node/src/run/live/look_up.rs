@@ -1,0 +1,39 @@
+//! Answers `ppswctl tables get`.
+
+use ppsw_policy::tables::{Found, Order, Search, Tables};
+use ppsw_proto::control as pb;
+
+/// Looks up a key in one table, or searches several if `order` is not empty. `None` if a table or
+/// the order does not exist.
+pub(super) fn look_up(
+    tables: &Tables,
+    names: &str,
+    key: &str,
+    order: &str,
+) -> Option<pb::GetReply> {
+    let mut reply = pb::GetReply::default();
+    if order.is_empty() {
+        reply.found.extend(tables.find(names, key)?.into_iter().map(wire));
+        reply.entries = tables.len(names) as u64;
+        return Some(reply);
+    }
+    let search = Search::new(Order::named(order)?, names);
+    if search.tables.is_empty() || !search.tables.iter().all(|name| tables.has(name)) {
+        return None;
+    }
+    let hit = tables.search_with(&search, key, |table, key, _| {
+        reply.tried.push(format!("{table}: {key}"));
+    });
+    reply.found.extend(hit.map(|hit| wire(hit.found)));
+    reply.entries = search.tables.iter().map(|name| tables.len(name) as u64).sum();
+    Some(reply)
+}
+
+fn wire(found: Found<'_>) -> pb::get_reply::Match {
+    pb::get_reply::Match {
+        how: found.how.to_owned(),
+        key: found.key.to_owned(),
+        value: found.value.into_owned(),
+        line: found.line,
+    }
+}
