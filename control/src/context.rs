@@ -46,6 +46,7 @@ use crate::{
 pub(crate) mod clock;
 mod command;
 pub(crate) mod recall;
+mod role;
 
 pub(crate) use command::CommandError;
 
@@ -57,6 +58,8 @@ const LAG_REPORTED_BYTES: u64 = 64 << 20;
 pub struct PlaneOptions {
     /// The configured name of the node, by which operators know it.
     pub name: String,
+    /// The site of the node, and whether it is a witness.
+    pub location: pb::Location,
     /// The data directory, with `identity/` and `log/`.
     pub data: PathBuf,
     /// Address of the gRPC server, which is also what other nodes connect to.
@@ -191,8 +194,10 @@ impl Context {
             reasons.push(NotReady::Other("the control group has not answered yet".to_owned()));
         }
         reasons.extend(self.store.behind(&self.state()));
+        reasons.extend(self.unknown_as_witness().map(NotReady::Other));
         let home = self.home();
         match self.spool.get(home).map(|partition| partition.group()) {
+            _ if self.is_witness() => {}
             None => reasons.push(NotReady::Other(format!("partition {home} has not started yet"))),
             Some(group) if !group.leads() => {
                 // A replica remembers its leader when that is gone.
@@ -340,7 +345,8 @@ impl Context {
     /// Returns the certificates that only this node has.
     pub(crate) fn certificates(&self) -> Vec<pb::CertificateInfo> {
         let own = info("node", &format!("node-{}", self.node), &self.identity().certificate);
-        std::iter::once(own).chain(self.hooks.certificates()).collect()
+        let for_smtp = if self.is_witness() { Vec::new() } else { self.hooks.certificates() };
+        std::iter::once(own).chain(for_smtp).collect()
     }
 
     /// Returns the certificates that the nodes share: the CA, credentials, and the CAs of fetched domains.

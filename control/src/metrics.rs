@@ -6,6 +6,7 @@ use metrics::{Unit, describe_counter, describe_gauge, describe_histogram};
 
 pub(crate) fn describe() {
     describe_gauge!("ppsw_drained", "1 if this node is drained or being drained.");
+    describe_gauge!("ppsw_witness", "1 if this node is a witness.");
     describe_gauge!(
         "ppsw_clock_offset_seconds",
         "How far the clock of this node is ahead of the median of all nodes."

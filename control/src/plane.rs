@@ -38,7 +38,7 @@ use crate::{
     https::Password,
     identity::{AddressBook, Identity},
     limits, metrics, outcome,
-    reconcile::{agent::Agent, certificates, clocks, health},
+    reconcile::{agent::Agent, certificates, clocks, drain, health, witness},
     secrets::{self, Secrets, vault::Purpose},
     serve::{
         self, held,
@@ -57,9 +57,6 @@ use crate::{
         follow, store::VersionStore,
     },
 };
-
-/// Time to transfer leadership while the node stops. After that, the other nodes elect new leaders.
-const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Operators whose credentials wait to be recorded.
 const STRANGERS_MAX: usize = 16;
@@ -143,7 +140,8 @@ impl Plane {
                 takeover_grace: options.takeover_grace,
                 checkpoints,
                 observer: hooks.observer(),
-                entry_version: entry_version(machine.watch()),
+                entry_version: entry_version([machine.watch(), state.subscribe()]),
+                witness: options.location.witness,
             },
         );
         // Partitions start at once, so that they have a majority before the control group answers.
@@ -199,8 +197,19 @@ impl Plane {
         let events = tokio::spawn(observe::run(Arc::clone(&context)));
         let gauges = tokio::spawn(metrics::gauges::run(Arc::clone(&context)));
         let certificates = tokio::spawn(certificates::run(Arc::clone(&context), strangers));
-        let tasks =
-            vec![agent, health, tables, clocks, folds, events, gauges, certificates, served];
+        let witness = tokio::spawn(witness::run(Arc::clone(&context)));
+        let tasks = vec![
+            agent,
+            health,
+            tables,
+            clocks,
+            folds,
+            events,
+            gauges,
+            certificates,
+            witness,
+            served,
+        ];
         let context = Opaque::new(context);
         Ok(Self { context, views: Views::default(), tasks: Arc::new(Mutex::new(tasks)) })
     }
@@ -233,7 +242,9 @@ impl Plane {
     /// home partition. If there are no reasons, the node is ready.
     #[must_use]
     pub fn not_ready(&self) -> Vec<String> {
-        self.context.not_ready().iter().map(ToString::to_string).collect()
+        // This is for load balancers. For operators, it is no problem of the node.
+        let witness = self.context.is_witness().then(|| "this node is a witness".to_owned());
+        self.context.not_ready().iter().map(ToString::to_string).chain(witness).collect()
     }
 
     /// Returns a view of the whole cluster, which all callers share for some seconds. Nodes that do not answer in
@@ -381,7 +392,7 @@ impl Plane {
     /// Transfers leadership if that is quick, and stops all parts.
     pub async fn shutdown(&self) {
         self.context.stop.cancel();
-        give_away(&self.context).await;
+        drain::give_away(&self.context).await;
         self.context.spool.save().await;
         self.context.groups.shutdown().await;
         self.context.closed.cancel();
@@ -393,10 +404,11 @@ impl Plane {
         }
     }
 
-    /// Whether this node leads the control group, and so does what only one node may do.
+    /// Whether this node leads the control group, and so does what only one node may do. A witness never does.
     #[must_use]
     pub fn leads_control(&self) -> bool {
-        self.context.control.leads() && self.context.control.has_lease()
+        let control = &self.context.control;
+        control.leads() && control.has_lease() && !self.context.is_witness()
     }
 
     /// Returns the state of the control group, as far as this node knows it.
@@ -588,28 +600,6 @@ impl Plane {
     }
 }
 
-/// Transfers leadership before the node stops. The other nodes then need no election, and do not have to wait for
-/// delivery attempts that may still run.
-async fn give_away(context: &Context) {
-    let partitions = context.led();
-    let deadline = HANDOVER_TIMEOUT;
-    let partitions = partitions.iter().map(|partition| async move {
-        if let Some(to) = partition.group().best_successor() {
-            partition.quiesce();
-            // If this fails, the other nodes hold an election.
-            let _ = partition.hand_over(to, deadline).await;
-        }
-    });
-    let control = async {
-        if context.control.leads()
-            && let Some(to) = context.control.best_successor()
-        {
-            let _ = context.control.transfer(to, deadline).await;
-        }
-    };
-    let _ = timeout(deadline, futures::future::join(join_all(partitions), control)).await;
-}
-
 /// Opens the local checkpoints. Without them, the node only starts more slowly.
 fn open_checkpoints(
     options: &PlaneOptions,
@@ -637,8 +627,10 @@ async fn open_log(options: &PlaneOptions, disk: Arc<dyn Disk>) -> Result<Log, Pl
 }
 
 /// Tells the spool which entries every member can read. Its callers check the levels of earlier versions themselves.
-fn entry_version(states: watch::Receiver<Arc<State>>) -> EntryVersion {
-    Arc::new(move || match states.borrow().settings.feature_level >= DERIVE_LEVEL {
+/// A node without a vote in the control group knows the level only from the state that it fetches.
+fn entry_version(states: [watch::Receiver<Arc<State>>; 2]) -> EntryVersion {
+    let level = |state: &watch::Receiver<Arc<State>>| state.borrow().settings.feature_level;
+    Arc::new(move || match states.iter().any(|state| level(state) >= DERIVE_LEVEL) {
         true => DERIVE_VERSION,
         false => DERIVE_VERSION - 1,
     })

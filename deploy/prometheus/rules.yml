@@ -51,8 +51,8 @@ groups:
           description: "Each change stops a queue for two seconds. Slow disks, a network that loses packets, a machine that stalls."
           runbook_url: https://ppswitch.example/docs/runbook.md#ppswleaderschange
       - alert: PpswNotHome
-        # Not drained, up, and leads nothing: its own partition is led elsewhere.
-        expr: ppsw_led_partitions == 0 unless on (instance) ppsw_drained == 1
+        # Not drained, no witness, up, and leads nothing: its own partition is led elsewhere.
+        expr: ppsw_led_partitions == 0 unless on (instance) (ppsw_drained == 1 or ppsw_witness == 1)
         for: 15m
         labels:
           severity: warning

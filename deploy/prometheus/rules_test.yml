@@ -102,7 +102,7 @@ tests:
         eval_time: 50m
         exp_samples:
           - { labels: 'ALERTS{alertname="PpswLeadersChange",alertstate="firing",group="1",severity="warning"}', value: 1 }
-  - name: "PpswNotHome: b is drained, c leads its own"
+  - name: "PpswNotHome: b is drained, c leads its own, d is a witness"
     interval: 1m
     input_series:
       - { series: 'ppsw_led_partitions{instance="a"}', values: 1x5 0x60 }
@@ -111,6 +111,9 @@ tests:
       - { series: 'ppsw_drained{instance="a"}', values: 0x60 }
       - { series: 'ppsw_drained{instance="b"}', values: 1x60 }
       - { series: 'ppsw_drained{instance="c"}', values: 0x60 }
+      - { series: 'ppsw_led_partitions{instance="d"}', values: 0x60 }
+      - { series: 'ppsw_witness{instance="a"}', values: 0x60 }
+      - { series: 'ppsw_witness{instance="d"}', values: 1x60 }
     promql_expr_test:
       - { expr: 'ALERTS{alertname="PpswNotHome",alertstate="firing"}', eval_time: 15m, exp_samples: [] }
       - expr: 'ALERTS{alertname="PpswNotHome",alertstate="firing"}'

@@ -248,7 +248,16 @@ impl Cluster {
     /// Adds a node, as an operator would: with a token, `ppswd join` and `ppswd run`. Returns its
     /// number, and does not wait until it is ready. For `place`, see [`Self::machine`].
     pub fn join(&mut self, place: u64) -> u64 {
+        self.join_with(place, "")
+    }
+
+    /// Like [`Self::join`], with more lines at the beginning of the node's configuration.
+    pub fn join_with(&mut self, place: u64, lines: &str) -> u64 {
         let config = self.machine(place);
+        let model = std::fs::read_to_string(&config).unwrap();
+        let model = model.lines().filter(|line| !line.starts_with("site ="));
+        let text: Vec<&str> = lines.lines().chain(model).chain([""]).collect();
+        std::fs::write(&config, text.join("\n")).unwrap();
         self.apply_config();
         let token = self.ctl_json(&["token", "create"])["token"].as_str().unwrap().to_owned();
         let peer = self.file.nodes[0].control.to_string();

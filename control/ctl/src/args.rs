@@ -87,7 +87,7 @@ pub(crate) enum Command {
         /// Stop waiting after this time; the drain continues.
         #[arg(long, value_name = "TIME", value_parser = age::duration, default_value = "5m")]
         timeout: Duration,
-        /// Drain even if another node is already drained, or if no other node can take over a partition.
+        /// Drain even if another node is already drained, or if the other nodes cannot do without this one.
         #[arg(long)]
         force: bool,
     },
@@ -107,7 +107,7 @@ pub(crate) enum Command {
         /// ppswd.toml, `{id}` its number, `{name}` `node-` and its number.
         #[arg(long, value_name = "COMMAND", value_parser = NonEmpty::new())]
         exec: String,
-        /// Restart only these nodes, in this order [default: all].
+        /// Restart only these nodes, in this order [default: all, site by site].
         #[arg(long, value_name = "NODE", value_delimiter = ',', value_parser = NonEmpty::new())]
         nodes: Vec<String>,
         /// Time limit for each step: the drain, the command, the return.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ppsw_control::state::Survival;
 use ppsw_proto::control::{
     DrainProgress, DrainRequest, NodeStatus, StatusReply, UndrainRequest, drain_progress::Phase,
 };
@@ -64,6 +65,10 @@ pub(crate) async fn drain_and_wait(
                 }
                 shown = text;
                 if safe {
+                    let survival = Survival::without_drained(&status);
+                    if survival.any_site().is_some() {
+                        report(&format!("while it is stopped, the cluster {survival}"));
+                    }
                     return;
                 }
             }
@@ -99,13 +104,15 @@ pub(crate) async fn undrain(
     undrain_and_wait(cluster, node, time_limit).await?;
     if as_json {
         say!("{}", json!({ "node": node, "state": "up" }));
+    } else if is_witness(&status, node) {
+        say!("{}: back in service as a witness", names::label_of(&status, node));
     } else {
         say!("{}: back in service, leads its own partition", names::label_of(&status, node));
     }
     Ok(())
 }
 
-/// Undrains a node, and waits until it leads its own partition.
+/// Undrains a node, and waits until it leads its own partition, unless it is a witness.
 pub(crate) async fn undrain_and_wait(
     cluster: &Cluster,
     node: u64,
@@ -114,7 +121,7 @@ pub(crate) async fn undrain_and_wait(
     let mut admin = address::connect(cluster).await?;
     admin.undrain(UndrainRequest { node }).await?;
     let waited = timeout(time_limit, async {
-        while !leads_own_partition(cluster, node).await {
+        while !is_in_service(cluster, node).await {
             sleep(POLL).await;
         }
     });
@@ -153,13 +160,18 @@ fn progress(status: &StatusReply, node: u64) -> (bool, String) {
     }
 }
 
-async fn leads_own_partition(cluster: &Cluster, node: u64) -> bool {
+fn is_witness(status: &StatusReply, node: u64) -> bool {
+    status.nodes.iter().any(|n| n.member.as_ref().is_some_and(|m| m.id == node && m.witness))
+}
+
+async fn is_in_service(cluster: &Cluster, node: u64) -> bool {
     let Some(status) = poll_status(cluster).await else { return false };
     let up = status
         .nodes
         .iter()
         .any(|n| n.member.as_ref().is_some_and(|m| m.id == node) && n.state == "up");
-    up && status.partitions.iter().any(|p| u64::from(p.id) == node && p.leader == node)
+    let leads = status.partitions.iter().any(|p| u64::from(p.id) == node && p.leader == node);
+    up && (leads || is_witness(&status, node))
 }
 
 fn describe(progress: &DrainProgress) -> String {

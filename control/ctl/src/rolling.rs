@@ -4,6 +4,7 @@ mod health;
 
 use std::{collections::BTreeSet, process::Stdio, time::Duration};
 
+use ppsw_control::state::Layout;
 use ppsw_proto::control::{NodeStatus, StatusReply};
 use serde_json::json;
 use tokio::{
@@ -42,7 +43,8 @@ pub(crate) async fn restart(
     let mut admin = address::connect(cluster).await?;
     let status = status::ask(&mut admin).await?;
     let nodes: Vec<u64> = match options.nodes.as_slice() {
-        [] => status.nodes.iter().filter_map(|node| node.member.as_ref()).map(|m| m.id).collect(),
+        // If the restart breaks nodes in a way that shows only later, it has then reached as few sites as possible.
+        [] => Layout::of_status(&status).sites().flat_map(|(_, nodes)| nodes).copied().collect(),
         given => given
             .iter()
             .map(|given| status::find_node(&status, given))

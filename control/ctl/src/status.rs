@@ -1,7 +1,7 @@
 //! `status` and `node list`.
 
 use comfy_table::{Table, presets};
-use ppsw_control::{expiry, no_leader, unknown_partitions};
+use ppsw_control::{expiry, no_leader, state::Survival, unknown_partitions};
 use ppsw_proto::control::{
     BusySender, BusySenders, CertificateInfo, GroupStatus, NodeStatus, StatusReply, StatusRequest,
 };
@@ -23,6 +23,7 @@ pub(crate) async fn status(admin: &mut Admin, as_json: bool) -> Result<(), Failu
     say!("cluster {}, as seen by node {}", status.cluster, status.asked);
     say!("{}", node_table(&status.nodes));
     say!("{}", group_table(&status));
+    say!("the cluster {}", Survival::of(&status));
     warnings(&status.certificates).for_each(|text| say!("{text}"));
     if let Some(busiest) = status.busy.as_ref().and_then(busiest) {
         say!("{busiest}");
@@ -116,6 +117,7 @@ fn to_json(status: &StatusReply) -> Value {
             "voters": status.settings.unwrap_or_default().voters,
             "replace_after_ms": status.settings.unwrap_or_default().replace_after_ms,
         },
+        "survives": survival_json(&Survival::of(status)),
         "removed": status.removed.iter().map(|removal| json!({
             "id": removal.node,
             "host_name": (!removal.host_name.is_empty()).then_some(&removal.host_name),
@@ -125,6 +127,19 @@ fn to_json(status: &StatusReply) -> Value {
         })).collect::<Value>(),
         "certificates": certificates_json(&status.certificates),
         "busy": busy_json(status.busy.as_ref()),
+    })
+}
+
+fn survival_json(survival: &Survival) -> Value {
+    json!({
+        "text": survival.to_string(),
+        "nodes": survival.nodes,
+        "any_site": survival.any_site(),
+        "sites": survival.sites.iter().map(|loss| json!({
+            "site": (!loss.site.is_empty()).then_some(&loss.site),
+            "survives": loss.stops.is_empty(),
+            "stops": loss.stops,
+        })).collect::<Value>(),
     })
 }
 
@@ -153,6 +168,8 @@ fn node_json(node: &NodeStatus) -> Value {
         "id": member.id,
         "name": member.name,
         "host_name": (!member.host_name.is_empty()).then_some(&member.host_name),
+        "site": (!member.site.is_empty()).then_some(&member.site),
+        "witness": member.witness,
         "state": node.state,
         "control": member.control,
         "http": member.http,
@@ -193,16 +210,21 @@ fn group_json(group: &GroupStatus) -> Value {
 fn node_table(nodes: &[NodeStatus]) -> Table {
     let mut table = Table::new();
     table.load_style(presets::UTF8_BORDERS_ONLY);
-    table.set_header(["node", "state", "control", "http", "notes"]);
+    let has_sites = nodes.iter().flat_map(|node| &node.member).any(|m| !m.site.is_empty());
+    let site = has_sites.then_some("site");
+    table.set_header(
+        ["node", "state"]
+            .into_iter()
+            .chain(site)
+            .chain(["control", "http", "notes"])
+            .collect::<Vec<_>>(),
+    );
     for node in nodes {
         let member = node.member.clone().unwrap_or_default();
-        table.add_row([
-            format!("{} {}", member.id, member.known_as()),
-            node.state.clone(),
-            member.control,
-            member.http,
-            notes(node),
-        ]);
+        let mut row = vec![format!("{} {}", member.id, member.known_as()), node.state.clone()];
+        row.extend(has_sites.then_some(member.site));
+        row.extend([member.control, member.http, notes(node)]);
+        table.add_row(row);
     }
     table
 }
@@ -210,6 +232,9 @@ fn node_table(nodes: &[NodeStatus]) -> Table {
 /// Notes for operators: the progress of a removal, lost votes, and why a node is not ready.
 fn notes(node: &NodeStatus) -> String {
     let mut notes = Vec::new();
+    if node.member.as_ref().is_some_and(|member| member.witness) {
+        notes.push("witness".to_owned());
+    }
     if let Some(removal) = &node.removal {
         notes.push(format!(
             "being removed ({}): {}",

@@ -15,11 +15,7 @@ use super::Context;
 use crate::{
     error::PlaneError,
     limits,
-    state::{
-        self,
-        placement::{control_voters, has_majority},
-        unknown::are_down,
-    },
+    state::{self, placement::has_majority, unknown::are_down},
 };
 
 /// Time between two requests for a newer state. The node that is asked may not have it yet either.
@@ -103,7 +99,9 @@ impl Context {
         let tries = async {
             let mut hint = None;
             loop {
-                let tried = match hint.take().or_else(|| self.control.leader()) {
+                // A former voter remembers a leader that may be gone.
+                let known = || self.control.leader().filter(|_| self.has_control_vote());
+                let tried = match hint.take().or_else(known) {
                     Some(leader) if leader == self.node => self.propose_here(&change).await,
                     Some(leader) => self.propose_there(leader, &change).await,
                     None => self.propose_anywhere(&change).await,
@@ -132,7 +130,7 @@ impl Context {
         let mut voters = self.control.status().voters;
         if voters.is_empty() {
             // This node has no replica of the group.
-            voters = control_voters(&self.last_state().present());
+            voters = self.last_state().layout().control_voters();
         }
         let up = self.answering(voters.iter().copied()).await;
         if voters.is_empty() || has_majority(&voters, &up) {

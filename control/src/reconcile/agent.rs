@@ -16,14 +16,14 @@ use tokio::{
 
 use super::{
     drain,
-    group::{change_voters, is_settled, reconcile, remove_replica, retire_replica},
+    group::{is_settled, reconcile, reconcile_control_voters, remove_replica, retire_replica},
 };
 use crate::{
     access,
     context::Context,
     identity::AddressBook,
     limits,
-    state::{CONTROL_GROUP, State, placement},
+    state::{CONTROL_GROUP, SITE_LEVEL, State, placement},
 };
 
 /// How often a node that does not lead the control group asks another one for the state: its own replica is not told
@@ -130,7 +130,7 @@ impl Agent {
             || self
                 .replay_target
                 .is_some_and(|target| status.applied_index.is_some_and(|at| at >= target));
-        let fresh = if self.replayed && status.voters.contains(&self.context.node) {
+        let fresh = if self.replayed && self.context.has_control_vote() {
             let own = self.context.machine.watch().borrow().clone();
             // A voter is not told when it loses its vote. Its replica then just stops changing.
             let other = self.state_of_other().await.filter(|other| other.revision > own.revision);
@@ -222,10 +222,11 @@ impl Agent {
             });
         }
         metrics::gauge!("ppsw_drained").set(u8::from(drained));
+        metrics::gauge!("ppsw_witness").set(u8::from(self.context.is_witness()));
         metrics::gauge!("ppsw_led_partitions").set(self.context.led().len() as f64);
     }
 
-    /// Tells the control group the addresses and the name of this node, if they have changed.
+    /// Tells the control group the addresses, the name and the site of this node, if they have changed.
     fn announce(&mut self, state: &State) {
         let Some(member) = state.members.get(&self.context.node) else { return };
         let options = &self.context.options;
@@ -243,7 +244,13 @@ impl Agent {
         let named = member.host_name == options.name
             || state.require_level(1).is_err()
             || self.named.is_some_and(sent);
-        if running || (addressed && named) {
+        let location = state.require_level(SITE_LEVEL).is_ok().then(|| options.location.clone());
+        let located = location
+            .as_ref()
+            .is_none_or(|own| own.site == member.site && own.witness == member.witness);
+        // A new witness waits until it can say what it is, or else it would get a partition.
+        let waits = self.context.is_witness() && location.is_none() && !member.started;
+        if running || waits || (addressed && named && located) {
             return;
         }
         let mut host_name = String::new();
@@ -254,8 +261,8 @@ impl Agent {
         let context = Arc::clone(&self.context);
         self.announcing = Some(tokio::spawn(async move {
             let node = context.node;
-            let change = Change::Announce(pb::Announce { node, control, http, signs, host_name });
-            if let Err(error) = context.command(change).await {
+            let announce = pb::Announce { node, control, http, signs, host_name, location };
+            if let Err(error) = context.command(Change::Announce(announce)).await {
                 tracing::warn!(%error, "cannot announce this node's addresses and name");
             }
         }));
@@ -302,7 +309,7 @@ impl Agent {
         if !context.control.leads() || self.changing.contains_key(&CONTROL_GROUP) {
             return;
         }
-        let wanted = placement::control_voters(&state.present());
+        let wanted = state.layout().control_voters();
         let differs = !wanted.is_empty() && !is_settled(&context.control.status(), &wanted);
         let misplaced = placement::misplaced(state);
         let found = !state.known() && self.replayed;
@@ -322,7 +329,7 @@ impl Agent {
                 }
             }
             if differs {
-                change_voters(&context, &context.control, &wanted, round).await;
+                reconcile_control_voters(&context, &wanted, round).await;
             }
         });
         self.changing.insert(CONTROL_GROUP, task);
@@ -347,7 +354,10 @@ impl Agent {
                     remove_replica(&context, id, "the partition is retired").await
                 })
             } else if partition.group().leads() {
-                if drained {
+                // A witness changes the voters only if none of them could take over.
+                let is_heir = |voter: &NodeId| wanted.contains(voter) && !state.is_witness(*voter);
+                let has_heir = || partition.group().status().voters.iter().any(is_heir);
+                if drained || (self.context.is_witness() && has_heir()) {
                     continue;
                 }
                 tokio::spawn(reconcile(context, partition, state, wanted, round))

@@ -15,7 +15,10 @@ use tokio::time::{sleep, timeout};
 use crate::{context::Context, limits, state::CONTROL_GROUP};
 
 /// Time for one transfer of leadership, including a second try at another voter.
-const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Time to transfer leadership while the node stops. After that, the other nodes elect new leaders.
+const GIVE_AWAY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long a drain waits for SMTP transactions. RFC 5321 section 4.5.3.2 allows 10 minutes, but a client that gets
 /// no answer tries again, so no mail is lost.
@@ -57,12 +60,44 @@ pub(crate) async fn lead_nothing(context: Arc<Context>) {
             continue;
         }
         safe = false;
-        if let Err(trouble) = hand_over_all(&context, &partitions, control).await {
+        if context.is_witness() {
+            // It hands over in its own way, whether it is drained or not.
+            context.drain_progress.send_replace(handovers(&context));
+            sleep(WATCH).await;
+        } else if let Err(trouble) = hand_over_all(&context, &partitions, control).await {
             tracing::warn!(trouble, "drain: some partitions were not handed over, trying again");
             context.drain_progress.send_modify(|progress| progress.trouble = trouble);
             sleep(limits::HANDOVER_RETRY).await;
         }
     }
+}
+
+/// Transfers leadership before the node stops. The other nodes then need no election, and do not have to wait for
+/// delivery attempts that may still run.
+pub(crate) async fn give_away(context: &Context) {
+    if context.is_witness() {
+        return;
+    }
+    let best = |group: &Group| {
+        successors(context, group).into_iter().find(|node| group.transfer_is_possible(*node))
+    };
+    let partitions = context.led();
+    let deadline = GIVE_AWAY_TIMEOUT;
+    let partitions = partitions.iter().map(|partition| async move {
+        if let Some(to) = best(&partition.group()) {
+            partition.quiesce();
+            // If this fails, the other nodes hold an election.
+            let _ = partition.hand_over(to, deadline).await;
+        }
+    });
+    let control = async {
+        if context.control.leads()
+            && let Some(to) = best(&context.control)
+        {
+            let _ = context.control.transfer(to, deadline).await;
+        }
+    };
+    let _ = timeout(deadline, futures::future::join(join_all(partitions), control)).await;
 }
 
 /// Hands a partition over to another voter, after its delivery attempts have ended or timed out.
@@ -176,13 +211,13 @@ async fn hand_over_control(context: &Context) -> Result<(), String> {
     Err(trouble)
 }
 
-/// Returns the other voters, best first: those that are not drained, then those that are least behind.
-fn successors(context: &Context, group: &Group) -> Vec<NodeId> {
-    let state = context.state();
+/// Returns the other voters that can lead, best first: those that are not drained, then those that are least behind.
+pub(super) fn successors(context: &Context, group: &Group) -> Vec<NodeId> {
+    let state = context.last_state();
     let status = group.status();
     let best = group.best_successor();
-    let mut others: Vec<NodeId> =
-        status.voters.iter().copied().filter(|node| *node != context.node).collect();
+    let can_lead = |node: &NodeId| *node != context.node && !state.is_witness(*node);
+    let mut others: Vec<NodeId> = status.voters.iter().copied().filter(can_lead).collect();
     others.sort_by_key(|node| {
         let matched = status.matched.get(node).copied().flatten();
         (state.drained(*node), Some(*node) != best, std::cmp::Reverse(matched))

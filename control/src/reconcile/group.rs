@@ -34,12 +34,7 @@ pub(crate) fn is_settled(status: &GroupStatus, wanted: &[NodeId]) -> bool {
 
 /// Changes one voter of a group, if a change is needed and safe. An interrupted change is finished first. Returns
 /// whether there was something to do.
-pub(crate) async fn change_voters(
-    context: &Context,
-    group: &Group,
-    wanted: &[NodeId],
-    round: usize,
-) -> bool {
+async fn change_voters(context: &Context, group: &Group, wanted: &[NodeId], round: usize) -> bool {
     let GroupStatus { voters, joint, .. } = group.status();
     let up = context.answering(voters.iter().chain(wanted).copied().collect::<BTreeSet<_>>()).await;
     if !joint.is_empty() {
@@ -65,12 +60,27 @@ pub(crate) async fn change_voters(
     true
 }
 
+/// Takes the next step for the control group, whose voters are not the wanted ones. A leader that is not wanted itself
+/// hands over when nothing else is left to do.
+pub(crate) async fn reconcile_control_voters(context: &Context, wanted: &[NodeId], round: usize) {
+    let group = &context.control;
+    if change_voters(context, group, wanted, round).await || wanted.contains(&context.node) {
+        return;
+    }
+    let fits = |node: &NodeId| wanted.contains(node) && group.transfer_is_possible(*node);
+    if let Some(to) = drain::successors(context, group).into_iter().find(fits)
+        && let Err(error) = group.transfer(to, drain::HANDOVER_TIMEOUT).await
+    {
+        tracing::warn!(to, %error, "cannot hand over the control group");
+    }
+}
+
 /// Waits until the voter that is being added is no longer wanted.
 async fn until_unwanted(view: &mut watch::Receiver<Arc<State>>, group: PartitionId, step: Step) {
     let wanted = |state: &Arc<State>| {
         let Step::Add(node) = step else { return true };
         if group == CONTROL_GROUP {
-            return placement::control_voters(&state.present()).contains(&node);
+            return state.layout().control_voters().contains(&node);
         }
         state.partitions.get(&group).is_some_and(|voters| voters.contains(&node))
     };
@@ -127,13 +137,19 @@ pub(crate) async fn reconcile(
     if let Some(stray) = status.learners.iter().find(|node| !wanted.contains(node)) {
         return apply(&group, Step::Remove(*stray)).await;
     }
+    if context.is_witness() {
+        // It hands over in its own way.
+        return;
+    }
     let to = if wanted.contains(&context.node) {
         home_that_can_lead(&context, &partition, &state).await
     } else {
         let status = group.status();
         let matched = |node| status.matched.get(&node).copied().flatten();
         let successors = placement::successors(&wanted, &status.voters, matched);
-        successors.into_iter().find(|node| group.transfer_is_possible(*node))
+        successors
+            .into_iter()
+            .find(|node| !state.is_witness(*node) && group.transfer_is_possible(*node))
     };
     if let Some(to) = to
         && let Err(error) = drain::hand_over(&context, &partition, to).await
@@ -151,7 +167,8 @@ async fn home_that_can_lead(
     state: &State,
 ) -> Option<NodeId> {
     let home = NodeId::from(partition.id());
-    if home == context.node || !state.members.contains_key(&home) || state.drained(home) {
+    let can_lead = state.members.get(&home).is_some_and(|member| !member.witness);
+    if home == context.node || !can_lead || state.drained(home) {
         return None;
     }
     let status = partition.group().status();

@@ -3,6 +3,7 @@
 pub(crate) mod agent;
 pub(crate) mod certificates;
 pub(crate) mod clocks;
-mod drain;
+pub(crate) mod drain;
 mod group;
 pub(crate) mod health;
+pub(crate) mod witness;

@@ -18,7 +18,7 @@ use crate::{
     secrets,
     state::{
         operate::Wanted,
-        overview::{drain_is_safe, removal_is_safe},
+        overview::{drain_is_safe, joins_drained_site, removal_is_safe},
         understood,
     },
     token::{self, Token},
@@ -231,6 +231,7 @@ impl Admin for Service {
             drain_is_safe(node, &state, &reports).map_err(Status::failed_precondition)?;
         }
         tracing::info!(node, by, force, "drain requested");
+        let force = force || joins_drained_site(node, &state);
         let drain = pb::StartDrain { node, by, at_ms: context.now().0, force };
         context.command_and_wait(Change::StartDrain(drain)).await?;
         Ok(Response::new(pb::DrainReply {}))

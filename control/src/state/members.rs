@@ -6,7 +6,7 @@ use ppsw_proto::control as pb;
 use ppsw_spool::{NodeId, PartitionId, group::Reply};
 use prost::Message;
 
-use super::{State, check_text, no_node};
+use super::{Layout, State, check_text, no_node};
 use crate::limits;
 
 /// Numbers of voters that an operator may choose. An even number survives no more losses than the odd one below it.
@@ -37,6 +37,18 @@ impl State {
     #[must_use]
     pub fn present(&self) -> BTreeSet<NodeId> {
         self.members.keys().copied().filter(|node| self.is_present(*node)).collect()
+    }
+
+    /// Whether a member takes no mail and leads nothing.
+    #[must_use]
+    pub fn is_witness(&self, node: NodeId) -> bool {
+        self.members.get(&node).is_some_and(|member| member.witness)
+    }
+
+    /// Returns the members with their sites, from which voters are chosen.
+    #[must_use]
+    pub fn layout(&self) -> Layout<'_> {
+        Layout::new(self.members.values(), self.present())
     }
 
     /// Returns the members that are not leaving.
@@ -80,6 +92,25 @@ impl State {
             0 => limits::REPLACE_AFTER,
             ms => Duration::from_millis(ms),
         }
+    }
+
+    pub(super) fn announce(&mut self, announce: pb::Announce) -> Result<(), String> {
+        check_text("address", &announce.control)?;
+        check_text("address", &announce.http)?;
+        check_text("name", &announce.host_name)?;
+        announce.location.iter().try_for_each(|location| check_text("site", &location.site))?;
+        let member = self.members.get_mut(&announce.node).ok_or_else(|| no_node(announce.node))?;
+        member.control = announce.control;
+        member.http = announce.http;
+        member.signs = announce.signs;
+        member.started = true;
+        if !announce.host_name.is_empty() {
+            member.host_name = announce.host_name;
+        }
+        if let Some(pb::Location { site, witness }) = announce.location {
+            (member.site, member.witness) = (site, witness);
+        }
+        Ok(())
     }
 
     pub(super) fn start_removal(&mut self, removal: pb::StartRemoval) -> Result<(), String> {

@@ -13,6 +13,7 @@ mod file_set;
 pub(crate) mod filter;
 mod https;
 pub(crate) mod journal;
+mod layout;
 mod locks;
 mod logins;
 mod machine;
@@ -23,6 +24,7 @@ mod path_secrets;
 pub mod placement;
 pub(crate) mod rules;
 mod standing;
+mod survival;
 pub(crate) mod unknown;
 pub(crate) mod versions;
 
@@ -42,12 +44,14 @@ pub use domain::{canonical_path, canonical_user};
 pub use file_set::{FileSet, is_table_path};
 pub(crate) use file_set::{is_bookkeeping, is_history, is_path, level_of, owner_of};
 pub use filter::{Pattern, understood};
+pub use layout::Layout;
 pub use locks::{Locks, lock_text};
 pub use logins::EndedLogins;
 pub use machine::ControlMachine;
 pub use operate::{Verb, Wanted};
 pub use ppsw_mail::{canonical, canonical_address};
 pub use rules::{ActiveRules, Order, Suspension};
+pub use survival::{SiteLoss, Survival};
 pub use unknown::{no_leader, unknown_partitions};
 pub use versions::Versions;
 
@@ -87,6 +91,9 @@ pub(crate) const BACKUP_LEVEL: u32 = 6;
 
 /// Level of the journal of edits, of the listing of changed tables, and of ended logins.
 pub(crate) const JOURNAL_LEVEL: u32 = 6;
+
+/// Level of the sites of members, and of witnesses.
+pub(crate) const SITE_LEVEL: u32 = 6;
 
 /// The state of the control group.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -419,21 +426,6 @@ impl State {
         self.next_node += 1;
         self.members.insert(id, pb::Member { id, name: format!("node-{id}"), ..member });
         Ok(id)
-    }
-
-    fn announce(&mut self, announce: pb::Announce) -> Result<(), String> {
-        check_text("address", &announce.control)?;
-        check_text("address", &announce.http)?;
-        check_text("name", &announce.host_name)?;
-        let member = self.members.get_mut(&announce.node).ok_or_else(|| no_node(announce.node))?;
-        member.control = announce.control;
-        member.http = announce.http;
-        member.signs = announce.signs;
-        member.started = true;
-        if !announce.host_name.is_empty() {
-            member.host_name = announce.host_name;
-        }
-        Ok(())
     }
 
     fn place(&mut self, place: pb::Place) -> Result<(), String> {

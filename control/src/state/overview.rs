@@ -12,7 +12,9 @@ use ppsw_spool::{NodeId, PartitionId, limits::LEADER_SILENT_MAX};
 
 use super::{
     CONTROL_GROUP, FEATURE_LEVEL, State,
-    placement::{self, has_majority},
+    placement::has_majority,
+    survival::{names, voter_sets},
+    unknown::are_down,
 };
 
 /// The reports of all nodes that answered.
@@ -179,7 +181,8 @@ fn replicas(id: u32, reports: &Reports) -> impl Iterator<Item = (NodeId, &pb::Gr
     })
 }
 
-/// Whether a node can be drained: each of its partitions needs another voter that answers and is not drained.
+/// Whether a node can be drained: each of its partitions needs another voter that answers, is not drained and is no
+/// witness.
 pub(crate) fn drain_is_safe(node: NodeId, state: &State, reports: &Reports) -> Result<(), String> {
     if !reports.contains_key(&node) {
         return Err(format!(
@@ -189,14 +192,14 @@ pub(crate) fn drain_is_safe(node: NodeId, state: &State, reports: &Reports) -> R
     }
     for partition in state.partitions.keys() {
         let now = group_status(*partition, state, reports);
-        if !now.voters.contains(&node) {
+        if !now.voters.contains(&node) || state.is_witness(node) {
             continue;
         }
         let heirs = now
             .voters
             .iter()
             .filter(|other| **other != node && reports.contains_key(*other))
-            .filter(|other| !state.drained(**other));
+            .filter(|other| !state.drained(**other) && !state.is_witness(**other));
         if heirs.count() == 0 {
             let down: Vec<NodeId> =
                 now.voters.iter().copied().filter(|other| !reports.contains_key(other)).collect();
@@ -206,14 +209,57 @@ pub(crate) fn drain_is_safe(node: NodeId, state: &State, reports: &Reports) -> R
             } else {
                 format!("start one of {down:?}, which are down")
             };
+            let has_witness = now.voters.iter().any(|voter| state.is_witness(*voter));
             return Err(format!(
                 "no other node can take partition {partition}: of its voters {:?} only node {node} is up and not \
-                 drained. To go on, {advice}",
-                now.voters
+                 drained{}. To go on, {advice}",
+                now.voters,
+                if has_witness { ", apart from a witness, which leads nothing" } else { "" },
             ));
         }
     }
-    Ok(())
+    stop_is_safe(node, state, reports)
+}
+
+/// Whether a cluster with sites keeps all its majorities if a node stops, and the drained ones too. If all others are in
+/// service, waiting would not help, so the node may stop.
+fn stop_is_safe(node: NodeId, state: &State, reports: &Reports) -> Result<(), String> {
+    let layout = state.layout();
+    let others = || state.staying().filter(|other| *other != node && state.has_started(*other));
+    let down: Vec<NodeId> = others().filter(|other| !reports.contains_key(other)).collect();
+    let drained = state.drains.keys().find(|other| reports.contains_key(other));
+    let advice = match (drained, down.as_slice()) {
+        _ if !layout.has_sites() => return Ok(()),
+        (Some(other), _) => format!("node {other} is drained. Run `ppswctl undrain {other}` first"),
+        (None, []) => return Ok(()),
+        (None, down) => {
+            format!("{}. Wait until `ppswctl status` shows a spare voter", are_down(down))
+        }
+    };
+    let stays = |other: &NodeId| *other != node && !state.drains.contains_key(other);
+    let up: BTreeSet<NodeId> = reports.keys().copied().filter(stays).collect();
+    let stops = |id: &u32| {
+        let group = group_status(*id, state, reports);
+        let sets = voter_sets(&group);
+        sets.iter().any(|(_, voters)| voters.contains(&node) && !layout.works(voters, &up))
+    };
+    match groups(state).filter(stops).collect::<Vec<_>>().as_slice() {
+        [] => Ok(()),
+        stopped => Err(format!(
+            "{} would have no majority without node {node}, because {advice}, or use --force",
+            names(stopped)
+        )),
+    }
+}
+
+/// Whether a node is in a site with all drained nodes, of which there are some. A whole site can be drained for
+/// maintenance, as far as [`drain_is_safe`] allows.
+pub(crate) fn joins_drained_site(node: NodeId, state: &State) -> bool {
+    let layout = state.layout();
+    let site = layout.site(node);
+    !site.is_empty()
+        && !state.drains.is_empty()
+        && state.drains.keys().all(|other| layout.site(*other) == site)
 }
 
 /// Whether a node can be removed. `force` means that the node is lost for good.
@@ -233,6 +279,11 @@ pub(crate) fn removal_is_safe(
     }
     if !member.started {
         return Ok(());
+    }
+    if state.staying().all(|other| other == node || state.is_witness(other)) {
+        return Err(format!(
+            "only witnesses would be left without node {node}, and they deliver no mail: join another node first"
+        ));
     }
     match (reports.contains_key(&node), force) {
         (true, true) => {
@@ -270,17 +321,16 @@ pub(crate) fn loss_is_safe(
     reports: &Reports,
 ) -> Result<(), String> {
     let up: BTreeSet<NodeId> = reports.keys().copied().filter(|n| !lost || *n != node).collect();
+    let layout = state.layout().without(node);
     for id in groups(state) {
         let now = group_status(id, state, reports);
         if !now.voters.contains(&node) {
             continue;
         }
-        let present: BTreeSet<NodeId> =
-            state.present().into_iter().filter(|other| *other != node).collect();
         let (name, next) = if id == CONTROL_GROUP {
-            ("the control group".to_owned(), placement::control_voters(&present))
+            ("the control group".to_owned(), layout.control_voters())
         } else {
-            let next = placement::wanted_voters(id.into(), &present, state.voters());
+            let next = layout.partition_voters(id.into(), state.voters());
             (format!("partition {id}"), next)
         };
         let alive = |voters: &[NodeId]| -> Vec<NodeId> {

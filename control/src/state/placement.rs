@@ -5,26 +5,12 @@ use std::{cmp::Reverse, collections::BTreeSet};
 use ppsw_spool::{NodeId, PartitionId};
 
 use super::State;
-use crate::limits;
 
 /// One change of a group's voters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     Add(NodeId),
     Remove(NodeId),
-}
-
-/// Returns the wanted voters of a partition: the home node and the next present nodes by number, in a ring. If the
-/// home node is not present, the next ones take its place.
-#[must_use]
-pub fn wanted_voters(home: NodeId, present: &BTreeSet<NodeId>, count: usize) -> Vec<NodeId> {
-    present.range(home..).chain(present.range(..home)).copied().take(count).collect()
-}
-
-/// Returns the wanted voters of the control group: the oldest nodes that are present.
-#[must_use]
-pub fn control_voters(present: &BTreeSet<NodeId>) -> Vec<NodeId> {
-    present.iter().copied().take(limits::CONTROL_VOTERS_MAX).collect()
 }
 
 /// Returns the partitions with a wrong placement, and their wanted voters.
@@ -34,11 +20,14 @@ pub fn misplaced(state: &State) -> Vec<(PartitionId, Vec<NodeId>)> {
     if present.is_empty() {
         return Vec::new();
     }
-    // A partition starts with its home node, and exists until it is retired.
-    let new = present.iter().filter_map(|home| PartitionId::try_from(*home).ok());
+    let layout = state.layout();
+    // A partition starts with its home node, and exists until it is retired. So a node that becomes a witness keeps its
+    // partition, which others lead, and can become an ordinary node again.
+    let homes = present.iter().filter(|node| !state.is_witness(**node));
+    let new = homes.filter_map(|home| PartitionId::try_from(*home).ok());
     let all: BTreeSet<PartitionId> = new.chain(state.partitions.keys().copied()).collect();
     all.into_iter()
-        .map(|id| (id, wanted_voters(id.into(), &present, state.voters())))
+        .map(|id| (id, layout.partition_voters(id.into(), state.voters())))
         .filter(|(id, wanted)| state.partitions.get(id) != Some(wanted))
         .collect()
 }

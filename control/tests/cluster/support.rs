@@ -240,6 +240,7 @@ pub(crate) async fn try_start(data: &Path, listen: SocketAddr) -> Result<Node, P
     let hooks = Arc::new(Hooks::default());
     let options = PlaneOptions {
         name: "ppsw.example".to_owned(),
+        location: pb::Location::default(),
         data: data.to_owned(),
         listen,
         http: Some(SocketAddr::from(([127, 0, 0, 1], 2580))),

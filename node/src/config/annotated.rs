@@ -15,6 +15,7 @@ use super::{
 /// Example values for all settings without a default. The directories are those of the Debian package.
 const EXAMPLE: &str = r#"
 name = "ppsw-1.example.org"
+site = "north"
 data = "/var/lib/ppswd"
 log = "/var/log/ppswd"
 config = "/etc/ppswd/config"

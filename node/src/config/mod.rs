@@ -6,6 +6,7 @@ mod documented;
 mod annotated;
 mod https;
 mod manage;
+mod site;
 mod table_source;
 mod values;
 
@@ -66,6 +67,13 @@ documented! {
 pub struct NodeConfig {
     /// Host name of this node, used in SMTP greetings, `Received` headers and logs.
     pub name: String,
+    /// Data centre or other place whose machines may fail together, in letters, digits, `.`, `-` and `_`.
+    /// The voters of each group are spread over as many sites as possible.
+    site: Option<site::Site>,
+    /// A witness stores mail and votes, but accepts and delivers none, and opens no SMTP listener. With
+    /// one in a third place, two sites survive the loss of either. Its `site` defaults to `witness`.
+    #[serde(default)]
+    pub witness: bool,
     /// Directory for the spool (`log/`), keys and certificates (`identity/`), pushed files (`blobs/`,
     /// `active`, `edits`), the message history (`history/`) and the cached state about other hosts
     /// (`learned/`). It must not be shared with another ppswd.

@@ -95,3 +95,19 @@ fn duplicate_address_is_refused() {
     let config: NodeConfig = toml::from_str(&GOOD.replace("2580", "2590")).unwrap();
     assert!(config.check().unwrap_err().contains("used twice"));
 }
+
+#[test]
+fn sites_are_names_and_a_witness_has_its_own() {
+    let with = |lines: &str| toml::from_str::<NodeConfig>(&format!("{lines}\n{GOOD}"));
+    let site = |lines: &str| with(lines).unwrap().location().site;
+    assert_eq!(site(""), "");
+    assert_eq!(site("site = \"West-1\""), "west-1");
+    assert_eq!(site("witness = true"), "witness");
+    assert_eq!(site("witness = true\nsite = \"c\""), "c");
+    for bad in ["", "a b", &"a".repeat(64)] {
+        let text = with(&format!("site = {bad:?}")).unwrap_err().to_string();
+        assert!(text.contains("line 1") && text.contains("expected a site"), "{text}");
+    }
+    let witness = with("witness = true").unwrap();
+    assert!(witness.open_listeners().is_empty() && witness.unused_listeners().is_some());
+}

@@ -28,6 +28,9 @@ pub(super) async fn configured(
     live: &Live,
 ) -> Result<watch::Receiver<Arc<Configuration>>, Failure> {
     live.serve(Listeners::of(config));
+    if let Some(warning) = config.unused_listeners() {
+        tracing::warn!("{warning}");
+    }
     loop {
         let runs_version = tokio::select! {
             runs_version = plane.settled() => runs_version,
@@ -95,6 +98,9 @@ async fn warn_of_open_relays(configuration: &Configuration) {
 /// at the version that the node ran last, or else at its own directory.
 #[must_use]
 pub fn listener_warnings(config: &NodeConfig) -> Vec<String> {
+    if config.witness {
+        return config.unused_listeners().into_iter().collect();
+    }
     let loaded = match active_files(&config.data) {
         Ok(Some(files)) => Configuration::from_files(&files),
         Ok(None) => Configuration::load(&config.config),

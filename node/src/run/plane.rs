@@ -56,6 +56,7 @@ pub(super) async fn come_back(config: &NodeConfig, why: String) -> Result<NodeId
 async fn start_plane(config: &NodeConfig, hooks: Arc<Hooks>) -> Result<Plane, PlaneError> {
     let options = PlaneOptions {
         name: config.name.clone(),
+        location: config.location(),
         data: config.data.clone(),
         listen: config.control,
         http: Some(config.http),

@@ -300,7 +300,7 @@ impl Node<'_> {
     }
 
     fn smtp(&self, front: &Arc<FrontEnd>, tasks: &mut Tasks) -> Result<(), Failure> {
-        for listener in &self.config.listener {
+        for listener in self.config.open_listeners() {
             let socket = Listener::open(listener.address, listener.service)?;
             let listener = match listener.proxy_from.as_slice() {
                 [] => socket,

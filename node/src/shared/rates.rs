@@ -26,7 +26,10 @@ const PENDING_MAX: usize = 16;
 pub(crate) async fn share(rates: Arc<Rates>, plane: Plane) {
     let mut pending: BTreeMap<NodeId, Arc<Semaphore>> = BTreeMap::new();
     loop {
-        rates.share_among(&plane.sharing(), plane.node());
+        let (state, mut nodes) = (plane.state(), plane.sharing());
+        // A witness has no sessions that could use a share.
+        nodes.retain(|node| !state.is_witness(*node));
+        rates.share_among(&nodes, plane.node());
         for (node, shares) in rates.requests() {
             let permits =
                 pending.entry(node).or_insert_with(|| Arc::new(Semaphore::new(PENDING_MAX)));

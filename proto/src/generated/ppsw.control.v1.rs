@@ -949,6 +949,9 @@ pub struct Announce {
     /// `name` of its ppswd.toml. Sent from feature level 1 on; empty leaves it as it is.
     #[prost(string, tag = "30")]
     pub host_name: ::prost::alloc::string::String,
+    /// Sent from feature level 6 on; absent leaves it as it is.
+    #[prost(message, optional, tag = "40")]
+    pub location: ::core::option::Option<Location>,
 }
 /// Wanted voters of a partition.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1205,6 +1208,20 @@ pub struct Member {
     /// `name` of its ppswd.toml, if it has announced it. A replacement may have the name of a dead machine.
     #[prost(string, tag = "30")]
     pub host_name: ::prost::alloc::string::String,
+    /// The machines that may be lost together with this one. Empty if it has announced none.
+    #[prost(string, tag = "40")]
+    pub site: ::prost::alloc::string::String,
+    /// It stores and votes, but takes no mail and leads nothing.
+    #[prost(bool, tag = "41")]
+    pub witness: bool,
+}
+/// `site` and `witness` of a ppswd.toml.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Location {
+    #[prost(string, tag = "1")]
+    pub site: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub witness: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Drain {

@@ -37,6 +37,7 @@ pub struct Replica {
     pub(super) permits: ChunkPermits,
     pub(super) copy: LastCopy,
     entry_version: EntryVersion,
+    witness: bool,
     sessions: Mutex<Sessions>,
 }
 
@@ -62,7 +63,12 @@ impl Replica {
         let (marks, sessions) = (Marks::default(), Mutex::default());
         let permits = ChunkPermits::new(Arc::clone(&clock));
         let copy = LastCopy::default();
-        Self { machine, raft, clock, marks, permits, copy, entry_version, sessions }
+        Self { machine, raft, clock, marks, permits, copy, entry_version, witness: false, sessions }
+    }
+
+    /// Sets whether this replica is on a witness, which neither accepts nor delivers messages.
+    pub(super) fn on_witness(self, witness: bool) -> Self {
+        Self { witness, ..self }
     }
 
     /// Whether every node can read entries of this version.
@@ -290,7 +296,7 @@ impl Replica {
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        self.sessions().closed
+        self.witness || self.sessions().closed
     }
 
     /// Whether the partition is closed, no message is being written, and no abort is pending.
@@ -302,7 +308,7 @@ impl Replica {
     /// Registers the writer of a new message. Returns false if the partition is closed.
     pub(super) fn admit(&self, id: MessageId) -> bool {
         let mut sessions = self.sessions();
-        !sessions.closed && sessions.writing.insert(id)
+        !self.witness && !sessions.closed && sessions.writing.insert(id)
     }
 
     /// Registers a writer.
@@ -361,9 +367,11 @@ impl Replica {
         quiesced.is_some() && quiesced == self.machine.leading()
     }
 
-    /// Whether this node may deliver from this partition: it has the lease and is not handing over.
+    /// Whether this node may deliver from this partition: it has the lease, is not handing over, and
+    /// is no witness.
     pub fn may_deliver(&self) -> bool {
-        self.machine.leading().is_some()
+        !self.witness
+            && self.machine.leading().is_some()
             && !self.is_quiesced()
             && !self.machine.handed_over()
             && (self.raft.has_lease() || faults::active(Fault::DeliverWithoutLease))

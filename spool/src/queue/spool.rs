@@ -40,12 +40,19 @@ pub struct SpoolOptions {
     pub observer: Option<Arc<dyn Observer>>,
     /// By default, all nodes are taken to run this program.
     pub entry_version: EntryVersion,
+    /// Whether this node neither accepts nor delivers messages, even while it leads a partition.
+    pub witness: bool,
 }
 
 impl Default for SpoolOptions {
     fn default() -> Self {
-        let entry_version = Arc::new(|| entry::VERSION);
-        Self { takeover_grace: TAKEOVER_GRACE, checkpoints: None, observer: None, entry_version }
+        Self {
+            takeover_grace: TAKEOVER_GRACE,
+            checkpoints: None,
+            observer: None,
+            entry_version: Arc::new(|| entry::VERSION),
+            witness: false,
+        }
     }
 }
 
@@ -65,6 +72,7 @@ pub(super) struct Inner {
     checkpoints: Option<Checkpoints>,
     observer: Option<Arc<dyn Observer>>,
     entry_version: EntryVersion,
+    witness: bool,
     partitions: Mutex<BTreeMap<PartitionId, Partition>>,
     /// Locked while a partition is opened or closed.
     changing: tokio::sync::Mutex<()>,
@@ -96,7 +104,8 @@ impl Spool {
     ) -> Self {
         describe_metrics();
         crate::metrics::describe();
-        let SpoolOptions { takeover_grace, checkpoints, observer, entry_version } = options;
+        let SpoolOptions { takeover_grace, checkpoints, observer, entry_version, witness } =
+            options;
         Self::from_inner(Arc::new(Inner {
             node,
             groups,
@@ -108,6 +117,7 @@ impl Spool {
             checkpoints,
             observer,
             entry_version,
+            witness,
             partitions: Mutex::default(),
             changing: tokio::sync::Mutex::new(()),
             log_floor: AtomicU64::new(LOG_FLOOR_BYTES),
@@ -145,7 +155,7 @@ impl Spool {
         }
         let (clock, version) = (Arc::clone(&inner.clock), Arc::clone(&inner.entry_version));
         let replica = Replica::new(machine, Arc::new(group.clone()), clock, version);
-        let partition = Partition::start(Arc::new(replica), group);
+        let partition = Partition::start(Arc::new(replica.on_witness(inner.witness)), group);
         self.partitions_mut().insert(id, partition.clone());
         self.inner.tasks.get_or_init(|| {
             let inner = || Arc::downgrade(&self.inner);

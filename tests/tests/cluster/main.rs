@@ -22,6 +22,7 @@ mod membership;
 mod reload;
 mod rolling;
 mod salvage;
+mod sites;
 mod table_sources;
 mod unknown;
 mod versions;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use ppsw_control::state::placement::control_voters;
+use ppsw_control::state::Layout;
 use ppsw_proto::control::{GroupReport, GroupStatus, NodeStatus, StatusReply};
 use ppsw_spool::limits::LEARNER_LAG_MAX;
 
@@ -52,9 +52,8 @@ fn problem_of_group(group: &GroupStatus, status: &StatusReply) -> Option<String>
     if group.leader == 0 {
         return Some(format!("{name} has no leader"));
     }
-    let members = || status.nodes.iter().filter_map(|node| Some(node.member.as_ref()?.id));
     let wanted: BTreeSet<u64> = match group.id {
-        0 => control_voters(&members().collect()).into_iter().collect(),
+        0 => Layout::of_status(status).control_voters().into_iter().collect(),
         _ => group.wanted.iter().copied().collect(),
     };
     if !group.joint.is_empty() || wanted != group.voters.iter().copied().collect() {

@@ -225,3 +225,31 @@ fn only_empty_and_closed_partitions_are_retired() {
     silent.remove(&2);
     assert!(removable_partitions(&state, &silent).is_empty(), "who knows what node 2 takes");
 }
+
+#[test]
+fn drain_keeps_the_majorities_of_a_cluster_with_sites() {
+    let mut state = placed();
+    for (member, site) in state.members.values_mut().zip(["a", "b", "c"]) {
+        (member.site, member.witness) = (site.to_owned(), site == "c");
+    }
+    let up = |nodes: &[NodeId]| -> Reports { nodes.iter().map(|n| report(*n, &[], 4)).collect() };
+    for node in 1..=3 {
+        assert_eq!(drain_is_safe(node, &state, &up(&[1, 2, 3])), Ok(()));
+    }
+    let refusal = |node, nodes: &[NodeId]| drain_is_safe(node, &state, &up(nodes)).unwrap_err();
+    assert!(refusal(1, &[1, 3]).contains("apart from a witness"));
+    assert!(refusal(1, &[1, 2]).contains("no majority without node 1, because node 3 is down"));
+    assert!(refusal(3, &[1, 3]).contains("node 2 is down"));
+
+    assert!(!joins_drained_site(2, &state), "nothing is drained");
+    state.drains.insert(1, pb::Drain::default());
+    assert!(!joins_drained_site(2, &state));
+    state.members.get_mut(&2).unwrap().site = "a".to_owned();
+    assert!(joins_drained_site(2, &state));
+    let why = drain_is_safe(3, &state, &up(&[1, 2, 3])).unwrap_err();
+    assert!(why.contains("`ppswctl undrain 1`"), "{why}");
+
+    state.removals.insert(1, pb::Removal::default());
+    let why = removal_is_safe(2, false, &state, &up(&[1, 2, 3])).unwrap_err();
+    assert!(why.contains("only witnesses"), "{why}");
+}

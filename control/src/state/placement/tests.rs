@@ -10,14 +10,16 @@ fn set(nodes: &[NodeId]) -> BTreeSet<NodeId> {
 }
 
 #[test]
-fn voters_are_the_home_and_the_next_nodes() {
-    assert_eq!(wanted_voters(1, &set(&[1]), 3), [1]);
-    assert_eq!(wanted_voters(2, &set(&[1, 2]), 3), [2, 1]);
-    assert_eq!(wanted_voters(3, &set(&[1, 2, 3, 4]), 3), [3, 4, 1]);
-    assert_eq!(wanted_voters(9, &set(&[1, 5, 9]), 3), [9, 1, 5]);
-    assert_eq!(wanted_voters(3, &set(&[1, 2, 3, 4, 5, 6]), 5), [3, 4, 5, 6, 1]);
-    assert_eq!(wanted_voters(4, &set(&[1, 2, 5, 6]), 3), [5, 6, 1], "home is not there");
-    assert_eq!(control_voters(&set(&[1, 2, 3, 4, 5, 6])), [1, 2, 3, 4, 5]);
+fn witness_gets_no_partition_but_keeps_one_that_it_had() {
+    let mut state = cluster(3);
+    state.members.get_mut(&3).unwrap().witness = true;
+    assert_eq!(misplaced(&state), [(1, vec![1, 2, 3]), (2, vec![2, 1, 3])]);
+    state.partitions = misplaced(&state).into_iter().collect();
+    state.members.get_mut(&3).unwrap().witness = false;
+    state.members.get_mut(&1).unwrap().witness = true;
+    state.partitions.extend(misplaced(&state));
+    assert_eq!(state.partitions.keys().copied().collect::<Vec<_>>(), [1, 2, 3]);
+    assert!(state.partitions[&1].contains(&1));
 }
 
 #[test]

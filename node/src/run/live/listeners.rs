@@ -33,7 +33,7 @@ enum Purpose {
 impl Listeners {
     pub(in crate::run) fn of(config: &NodeConfig) -> Self {
         let localhost = [IpAddr::from(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()];
-        let listeners = config.listener.iter().map(|listener| {
+        let listeners = config.open_listeners().iter().map(|listener| {
             let address = listener.address;
             let purpose = if address.ip().is_unspecified() || !listener.proxy_from.is_empty() {
                 Purpose::AnyAddress

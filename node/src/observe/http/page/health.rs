@@ -109,6 +109,7 @@ pub(super) fn node_label(node: &NodeStatus) -> &'static str {
         "up" if node.report.as_ref().is_some_and(|report| !report.not_ready.is_empty()) => {
             "not ready"
         }
+        "up" if node.member.as_ref().is_some_and(|member| member.witness) => "witness",
         "up" => "ready",
         "draining" => "draining",
         "drained" => "drained",
@@ -121,7 +122,7 @@ pub(super) fn node_label(node: &NodeStatus) -> &'static str {
 /// Severity of a node's state.
 pub(super) fn severity(node: &NodeStatus) -> Severity {
     match node_label(node) {
-        "ready" => Severity::Ok,
+        "ready" | "witness" => Severity::Ok,
         "down" => Severity::Critical,
         _ => Severity::Warning,
     }

@@ -1,7 +1,7 @@
 //! Nodes and groups on the status page.
 
 use maud::{Markup, html};
-use ppsw_control::ClusterView;
+use ppsw_control::{ClusterView, state::Survival};
 use ppsw_proto::control::{GroupStatus, NodeStatus, drain_progress::Phase};
 
 use super::{
@@ -17,7 +17,7 @@ pub(crate) const PAGE_NODES_MAX: usize = 50;
 const PAGE_REASONS_MAX: usize = 8;
 
 pub(super) fn table(view: &ClusterView) -> Markup {
-    let nodes = &view.status.nodes;
+    let (nodes, survival) = (&view.status.nodes, Survival::of(&view.status));
     html! {
         table.cards {
             thead { tr {
@@ -27,6 +27,7 @@ pub(super) fn table(view: &ClusterView) -> Markup {
             tbody { @for node in nodes.iter().take(PAGE_NODES_MAX) { (row(node, view)) } }
         }
         (words::more(nodes.len(), PAGE_NODES_MAX))
+        @if survival.any_site().is_some() { p.note { "The cluster " (survival.to_string()) "." } }
     }
 }
 
@@ -38,7 +39,10 @@ fn row(node: &NodeStatus, view: &ClusterView) -> Markup {
     let up = report.map(|report| words::span(view.taken.0.saturating_sub(report.started_ms)));
     html! {
         tr id={ "node-" (member.id) } {
-            th scope="row" { "node " (member.id) " " span.soft { bdi { (words::name(member.known_as())) } } }
+            th scope="row" {
+                "node " (member.id) " " span.soft { bdi { (words::name(member.known_as())) } }
+                @if !member.site.is_empty() { div.note { "site " (words::name(&member.site)) } }
+            }
             td {
                 span class={ "chip " (severity(node).class()) } { (node_label(node)) }
                 @for note in notes.iter().take(PAGE_REASONS_MAX) { div.note { (note) } }

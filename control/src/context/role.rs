@@ -1,0 +1,29 @@
+//! The part that this node plays: whether it is a witness, and whether it votes in the control group.
+
+use super::Context;
+use crate::state::SITE_LEVEL;
+
+impl Context {
+    /// Whether this node takes no mail and leads nothing. The other nodes learn that a moment after its start.
+    pub(crate) const fn is_witness(&self) -> bool {
+        self.options.location.witness
+    }
+
+    /// Explains why the cluster cannot learn that this node is a witness.
+    pub(super) fn unknown_as_witness(&self) -> Option<String> {
+        let state = self.state();
+        (self.is_witness() && state.known() && state.require_level(SITE_LEVEL).is_err())
+            .then(|| "a witness needs ppswd 0.3.0 or newer on all nodes".to_owned())
+    }
+
+    /// Whether the leader of the control group keeps this replica up to date. A voter is not told when it loses its
+    /// vote, so one that is not wanted and hears nothing is taken to have lost it.
+    pub(crate) fn has_control_vote(&self) -> bool {
+        let is_wanted = || {
+            let state = self.state();
+            !state.known() || state.layout().control_voters().contains(&self.node)
+        };
+        self.control.status().voters.contains(&self.node)
+            && (self.control.leads() || self.control.is_led() || is_wanted())
+    }
+}

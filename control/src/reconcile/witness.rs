@@ -1,0 +1,54 @@
+//! Background task of a witness, which passes on every group that elects it.
+//!
+//! A witness must be able to win an election: after the loss of a site, it may be the only voter left that has the
+//! newest entries. Its spool neither accepts nor delivers mail meanwhile.
+
+use std::{collections::HashMap, sync::Arc, time::Duration};
+
+use ppsw_spool::{NodeId, PartitionId, group::Group};
+use tokio::{task::JoinHandle, time::sleep};
+
+use super::drain;
+use crate::context::Context;
+
+/// How often a witness checks whether it leads, and whether a successor has caught up.
+const POLL: Duration = Duration::from_millis(50);
+
+/// Runs until the control plane stops. Returns at once on other nodes.
+pub(crate) async fn run(context: Arc<Context>) {
+    if !context.is_witness() {
+        return;
+    }
+    // Each has its own task, so that a transfer that hangs does not delay the others.
+    let mut transfers: HashMap<PartitionId, JoinHandle<()>> = HashMap::new();
+    while context.stop.run_until_cancelled(sleep(POLL)).await.is_some() {
+        transfers.retain(|_, task| !task.is_finished());
+        let partitions = context.led().into_iter().map(|partition| partition.group());
+        for group in partitions.chain(context.control.leads().then(|| context.control.clone())) {
+            if let Some(to) = successor(&context, &group) {
+                transfers.entry(group.id()).or_insert_with(|| tokio::spawn(pass_on(group, to)));
+            }
+        }
+    }
+    transfers.values().for_each(JoinHandle::abort);
+}
+
+/// Returns the best voter that can take over now. It must have all committed entries, because a voter that still
+/// catches up would lose the election.
+fn successor(context: &Context, group: &Group) -> Option<NodeId> {
+    let status = group.status();
+    let has_all = |node| status.matched.get(&node).copied().flatten() >= status.applied_index;
+    let fits = |node: &NodeId| has_all(*node) && group.transfer_is_possible(*node);
+    drain::successors(context, group).into_iter().find(fits)
+}
+
+/// Transfers the leadership without a handover entry. That entry would tell the successor that no delivery is in
+/// flight, but the leader before the witness may have been cut off in the middle of one.
+async fn pass_on(group: Group, to: NodeId) {
+    match group.transfer(to, drain::HANDOVER_TIMEOUT).await {
+        Ok(()) => tracing::info!(group = group.id(), to, "the witness has passed on a group"),
+        Err(error) => {
+            tracing::warn!(group = group.id(), to, %error, "the witness cannot pass on a group");
+        }
+    }
+}
