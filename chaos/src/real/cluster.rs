@@ -16,7 +16,7 @@ use super::{
     HarnessError,
     disk::{Disk, Shims, write},
     names,
-    network::{self, Network},
+    network::{self, Network, Site},
     process::{self, Process},
     scanner, sink,
 };
@@ -103,7 +103,8 @@ impl Cluster {
             let own = dir.join(format!("node-{number}"));
             made(own.join("log"))?;
             let disk = Disk::create(&own)?;
-            write(&own.join("ppswd.toml"), configuration(number, dir).as_bytes())?;
+            let settings = location(network.site(number)) + &configuration(number, dir);
+            write(&own.join("ppswd.toml"), settings.as_bytes())?;
             for (address, acl) in [(smtp(number), "relay"), (checking(number), "checking")] {
                 addresses += &format!("{} name=node-{number} acl={acl}\n", address.ip());
             }
@@ -336,10 +337,11 @@ impl Node {
         self.process.is_some() && !self.ending
     }
 
-    /// The reason why the node is not ready, unless it is ready.
+    /// The reason why the node is not ready, unless it is ready or a healthy witness.
     pub(super) fn not_ready(&self) -> Option<String> {
         let reason = match self.get("/readyz") {
             Ok((200, _)) => return None,
+            Ok((_, body)) if body.trim() == "this node is a witness" => return None,
             Ok((_, body)) => body.trim().replace('\n', ", "),
             Err(error) => error.to_string(),
         };
@@ -422,6 +424,12 @@ fn get(number: u16, path: &str) -> std::io::Result<(u16, String)> {
     let status = answer.get(9..12).and_then(|digits| digits.parse().ok()).unwrap_or(0);
     let body = answer.split_once("\r\n\r\n").map_or("", |(_, body)| body);
     Ok((status, body.to_owned()))
+}
+
+/// The lines of `ppswd.toml` that say where a node is.
+fn location(site: Option<Site>) -> String {
+    let Some(site) = site.filter(|site| !site.name.is_empty()) else { return String::new() };
+    format!("site = \"{}\"\nwitness = {}\n", site.name, site.is_witness)
 }
 
 /// The `ppswd.toml` of a node. Segments are small, so that there are old ones. Waits are short, so

@@ -117,11 +117,11 @@ fn others(node: u16, size: u16) -> impl Iterator<Item = u16> {
 }
 
 /// Whether a node says that it leads the home partition of another node.
-fn leads(node: u16, partition: u16) -> bool {
+pub(super) fn leads(node: u16, partition: u16) -> bool {
     Node::metric(node, &format!("ppsw_raft_leading{{group=\"{partition}\"}}")) == Some(1.0)
 }
 
-fn line(what: &str, samples: &[Duration]) -> String {
+pub(super) fn line(what: &str, samples: &[Duration]) -> String {
     let mut sorted = samples.to_vec();
     sorted.sort();
     let Some((min, max)) = sorted.first().zip(sorted.last()) else {

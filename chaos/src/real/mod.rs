@@ -16,8 +16,11 @@ mod process;
 mod scanner;
 mod schedule;
 mod sink;
+mod sites;
+mod speed;
 mod staff;
 mod supervisor;
+mod wan;
 
 use std::{
     io,
@@ -66,6 +69,15 @@ pub(crate) struct RealArgs {
     /// Only faults whose name begins so, one in each round: `kill`, `stop`, `drain`, `slow disk`, …
     #[arg(long, value_name = "NAME")]
     pub(crate) only: Option<String>,
+    /// Instead of random faults, cut off and kill each site of five nodes in turn.
+    #[arg(long, value_name = "LAYOUT", conflicts_with = "only")]
+    pub(crate) sites: Option<sites::Layout>,
+    /// Instead of injecting faults, measure latency and throughput of three nodes in three sites.
+    #[arg(long, conflicts_with_all = ["only", "round", "sites"])]
+    pub(crate) speed: bool,
+    /// Round-trip times between sites, for --sites [default: 20] and --speed [default: 2,20,80].
+    #[arg(long, value_name = "MS", value_delimiter = ',')]
+    pub(crate) round_trip: Vec<u64>,
     /// Stop processes for up to a minute.
     #[arg(long)]
     pub(crate) long: bool,
@@ -99,6 +111,8 @@ pub(crate) enum HarnessError {
     NotReady { seconds: u64, reasons: String },
     #[error("no fault's name begins with {0:?}; names are those of the table that a run prints")]
     NoSuchFault(String),
+    #[error("a client of node {node} has failed: {error}")]
+    Client { node: u16, error: io::Error },
 }
 
 pub(crate) fn run(args: &RealArgs) -> Result<Report, Box<dyn std::error::Error>> {
@@ -129,25 +143,33 @@ fn harness(args: &RealArgs, network: Network, dir: &Path) -> Result<Report, Harn
         cluster: None,
         made: 0,
     };
-    let rounds: Vec<u64> = match args.round {
-        Some(round) => vec![round.max(1)],
-        None => (1..=args.rounds).collect(),
+    let mut report = match args.sites {
+        Some(layout) => sites::run(&mut run, layout, args)?,
+        None if args.speed => speed::run(&mut run, args)?,
+        None => random_rounds(&mut run, args)?,
     };
-    let mut report = Report::default();
-    for &round in &rounds {
-        let plan = planned(args, round)?;
-        report.rows.push(run.round(round, &plan)?);
-    }
     run.cluster = None;
     // Check again, because deliveries after the end of their round count too.
-    for (row, round) in report.rows.iter_mut().zip(rounds) {
+    for row in &mut report.rows {
+        let Ok(round) = row.name.parse() else { continue };
         let own: Vec<_> =
             row.verdict.violations.drain(..).filter(|line| line.starts_with("nodes:")).collect();
         row.verdict = run.shared.with(round, |history| history.check());
         row.verdict.violations.extend(own);
     }
-    report.measured = run.measure.lines();
     Ok(report)
+}
+
+fn random_rounds(run: &mut Run<'_>, args: &RealArgs) -> Result<Report, HarnessError> {
+    let rounds: Vec<u64> = match args.round {
+        Some(round) => vec![round.max(1)],
+        None => (1..=args.rounds).collect(),
+    };
+    let mut rows = Vec::new();
+    for round in rounds {
+        rows.push(run.round(round, &planned(args, round)?)?);
+    }
+    Ok(Report { rows, measured: run.measure.lines() })
 }
 
 fn programs(args: &RealArgs) -> Result<Programs, HarnessError> {
@@ -224,8 +246,10 @@ impl Run<'_> {
             }
         };
         self.shared.set_calm(false);
-        let load = Load::start(&self.shared, round, self.seed, plan.nodes);
-        let staff = Staff::start(&self.shared, cluster.remote(), plan.nodes);
+        // Witnesses have the highest numbers.
+        let serving = (1..=plan.nodes).rfind(|node| !self.network.is_witness(*node)).unwrap_or(0);
+        let load = Load::start(&self.shared, round, self.seed, serving);
+        let staff = Staff::start(&self.shared, cluster.remote(), serving);
         let nemesis = Nemesis::new(
             &mut cluster,
             self.network,

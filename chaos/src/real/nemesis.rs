@@ -184,9 +184,18 @@ impl<'a> Nemesis<'a> {
             }
             Kind::KillAll => self.cluster.kill_all(fault.length),
             Kind::Stop { node } => self.cluster.node(*node).signal(Signal::STOP),
-            Kind::Isolate { .. } | Kind::Mute { .. } | Kind::Deaf { .. } | Kind::Pair { .. } => {
+            Kind::Isolate { .. }
+            | Kind::Mute { .. }
+            | Kind::Deaf { .. }
+            | Kind::Pair { .. }
+            | Kind::CutSite { .. }
+            | Kind::KillSite { .. }
+            | Kind::CutLink { .. } => {
                 for (from, to) in self.cuts(&fault.kind) {
                     network.cut(from, to)?;
+                }
+                if let Kind::KillSite { site } = &fault.kind {
+                    site.nodes.iter().for_each(|node| self.cluster.kill(*node, fault.length));
                 }
             }
             Kind::Lossy { .. } => flips = Some((false, Instant::now())),
@@ -221,6 +230,9 @@ impl<'a> Nemesis<'a> {
             | Kind::Mute { .. }
             | Kind::Deaf { .. }
             | Kind::Pair { .. }
+            | Kind::CutSite { .. }
+            | Kind::KillSite { .. }
+            | Kind::CutLink { .. }
             | Kind::Lossy { .. } => self.heal(&active)?,
             Kind::FullDisk { node } => self.cluster.node(*node).disk.free()?,
             Kind::SlowDisk { node, .. } | Kind::DiskError { node, .. } => {
@@ -270,6 +282,11 @@ impl<'a> Nemesis<'a> {
                 others(*node).flat_map(|other| [(*node, other), (other, *node)]).collect()
             }
             Kind::Pair { nodes: (a, b) } => vec![(*a, *b), (*b, *a)],
+            Kind::CutSite { site } | Kind::KillSite { site } => {
+                let rest = (1..=self.cluster.size()).filter(|node| !site.nodes.contains(node));
+                between(site.nodes, &rest.collect::<Vec<_>>())
+            }
+            Kind::CutLink { sites: (a, b) } => between(a.nodes, b.nodes),
             _ => vec![],
         }
     }
@@ -418,6 +435,11 @@ impl<'a> Nemesis<'a> {
             self.record(Fault { name, begin, end: now, excuses_duplicates: true }, vec![]);
         }
     }
+}
+
+/// Both directions between each of some nodes and each of the others.
+fn between(some: &[u16], others: &[u16]) -> Vec<(u16, u16)> {
+    some.iter().flat_map(|a| others.iter().flat_map(move |b| [(*a, *b), (*b, *a)])).collect()
 }
 
 impl Drop for Nemesis<'_> {

@@ -24,6 +24,17 @@ const NOWHERE: &str = "02:00:00:00:de:ad";
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Network {
     pid: u32,
+    /// Packets between these go through the harness, which delays them. Empty without sites.
+    sites: &'static [Site],
+}
+
+/// Nodes that are near each other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Site {
+    /// The value of `site` in their `ppswd.toml`. Empty if they have none.
+    pub(super) name: &'static str,
+    pub(super) nodes: &'static [u16],
+    pub(super) is_witness: bool,
 }
 
 /// An address of the harness, where clients and sinks are.
@@ -54,7 +65,22 @@ pub(super) fn node_of(address: SocketAddr) -> Option<u16> {
 impl Network {
     /// Derives the names from this process id. Creates nothing.
     pub(super) fn named(pid: u32) -> Self {
-        Self { pid }
+        Self { pid, sites: &[] }
+    }
+
+    /// Separates the nodes into sites, which then need a `Wan` to reach each other.
+    pub(super) fn with_sites(self, sites: &'static [Site]) -> Result<Self, HarnessError> {
+        let network = Self { sites, ..self };
+        (1..=NODES_MAX).try_for_each(|from| network.heal_all(from, NODES_MAX))?;
+        Ok(network)
+    }
+
+    pub(super) fn site(self, node: u16) -> Option<Site> {
+        self.sites.iter().copied().find(|site| site.nodes.contains(&node))
+    }
+
+    pub(super) fn is_witness(self, node: u16) -> bool {
+        self.site(node).is_some_and(|site| site.is_witness)
     }
 
     /// Creates the namespaces, their links and addresses.
@@ -117,7 +143,8 @@ impl Network {
 
     /// Lets packets from one node to another arrive again.
     pub(super) fn heal(self, from: u16, to: u16) -> Result<(), HarnessError> {
-        self.neighbour(from, to, &hardware(to))
+        let next_hop = if self.site(from) == self.site(to) { to } else { 254 };
+        self.neighbour(from, to, &hardware(next_hop))
     }
 
     /// Lets packets of a node arrive everywhere again.
@@ -203,7 +230,7 @@ fn remove(name: &str) {
     let _ = ip(&["netns", "del", name]);
 }
 
-fn ip(arguments: &[&str]) -> Result<(), HarnessError> {
+pub(super) fn ip(arguments: &[&str]) -> Result<(), HarnessError> {
     let failed = |reason| HarnessError::Network { command: arguments.join(" "), reason };
     let Output { status, stderr, .. } = Command::new("ip")
         .args(arguments)

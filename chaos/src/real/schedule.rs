@@ -5,8 +5,10 @@ use std::{fmt, time::Duration};
 
 use rand::{Rng, SeedableRng, rngs::StdRng, seq::SliceRandom};
 
+use super::network::Site;
+
 /// Time with load before the first fault, so that mail is in flight.
-const LEAD_IN: Duration = Duration::from_secs(2);
+pub(super) const LEAD_IN: Duration = Duration::from_secs(2);
 /// Faults begin within this time, so that they overlap.
 const SPREAD: Duration = Duration::from_secs(3);
 /// Rounds come in blocks of this many. Every second block has five nodes instead of three.
@@ -49,6 +51,12 @@ pub(super) enum Kind {
     /// The node goes on with the log that it had at the beginning of the fault, as after a rollback
     /// of a virtual machine.
     OldCopy { node: u16 },
+    /// The nodes of a site reach no other node. Their clients and the sinks still reach them.
+    CutSite { site: Site },
+    /// The site is cut off and its nodes are killed, so that not even their connections are reset.
+    KillSite { site: Site },
+    /// Two sites do not reach each other, and the third reaches both.
+    CutLink { sites: (Site, Site) },
 }
 
 /// A fault with its time, counted from the beginning of the round's load.
@@ -144,6 +152,9 @@ impl Kind {
         match self {
             Self::KillAll | Self::Rolling | Self::BitFlips { .. } => vec![],
             Self::Pair { nodes: (a, b) } => vec![*a, *b],
+            Self::CutSite { site }
+            | Self::KillSite { site }
+            | Self::CutLink { sites: (site, _) } => site.nodes.to_vec(),
             Self::Kill { node }
             | Self::Stop { node }
             | Self::Isolate { node }
@@ -199,6 +210,9 @@ impl fmt::Display for Kind {
             Self::Drain { node } => write!(f, "drain {node}"),
             Self::BitFlips { lost } => write!(f, "bit flips, and log {lost} lost"),
             Self::OldCopy { node } => write!(f, "old copy {node}"),
+            Self::CutSite { site } => write!(f, "cut off site {}", site.name),
+            Self::KillSite { site } => write!(f, "kill site {}", site.name),
+            Self::CutLink { sites: (a, b) } => write!(f, "cut sites {}-{}", a.name, b.name),
         }
     }
 }

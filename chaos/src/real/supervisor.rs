@@ -3,6 +3,7 @@
 
 use std::{path::Path, process::Stdio};
 
+use clap::ValueEnum as _;
 use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -43,6 +44,15 @@ fn run(args: &RealArgs, network: Network, dir: &Path) -> Result<i32, HarnessErro
     }
     if let Some(only) = &args.only {
         command.args(["--only", only]);
+    }
+    if let Some(sites) = args.sites.and_then(|sites| sites.to_possible_value()) {
+        command.args(["--sites", sites.get_name()]);
+    }
+    for round_trip in &args.round_trip {
+        command.args(["--round-trip", &round_trip.to_string()]);
+    }
+    if args.speed {
+        command.arg("--speed");
     }
     if args.long {
         command.arg("--long");
