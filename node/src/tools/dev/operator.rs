@@ -16,6 +16,8 @@ const ANSWER_MAX: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ClusterStatus {
     partitions: Vec<PartitionStatus>,
+    /// The cluster has not yet noticed that all nodes support the newest features.
+    is_upgrading: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,6 +40,9 @@ impl ClusterStatus {
     pub(super) fn missing(&self, nodes: u16) -> Vec<String> {
         let voters = VOTERS.min(usize::from(nodes));
         let mut reasons = Vec::new();
+        if self.is_upgrading {
+            reasons.push("the newest features are not enabled yet".to_owned());
+        }
         for home in 1..=u64::from(nodes) {
             let Some(partition) = self.partitions.iter().find(|partition| partition.id == home)
             else {
@@ -111,7 +116,12 @@ impl Operator {
             leader: group.leader,
             voters: group.voters,
         };
-        Ok(ClusterStatus { partitions: reply.partitions.into_iter().map(partition).collect() })
+        let reports = reply.nodes.iter().filter_map(|node| node.report.as_ref());
+        let supported = reports.map(|report| report.feature_level).min();
+        Ok(ClusterStatus {
+            is_upgrading: reply.settings.map(|settings| settings.feature_level) < supported,
+            partitions: reply.partitions.into_iter().map(partition).collect(),
+        })
     }
 }
 
@@ -139,6 +149,7 @@ mod tests {
                 partition(2, 3, &[1, 2, 3]),
                 partition(3, 3, &[3]),
             ],
+            is_upgrading: false,
         };
         assert_eq!(
             status.missing(3),
@@ -147,5 +158,7 @@ mod tests {
         assert_eq!(status.missing(4)[2], "partition 4 does not exist yet");
         status.partitions = vec![partition(1, 1, &[1])];
         assert!(status.missing(1).is_empty());
+        status.is_upgrading = true;
+        assert_eq!(status.missing(1), ["the newest features are not enabled yet"]);
     }
 }
