@@ -260,6 +260,7 @@ impl Context {
             groups,
             started_ms: self.started.0,
             shedding: self.hooks.shedding(),
+            slowed: self.hooks.slowed(),
             totals: Some(pb::Totals {
                 accepted: ppsw_spool::queue::accepted_total(),
                 ..self.hooks.delivered()

@@ -58,6 +58,10 @@ pub trait StatusHooks: Send + Sync + 'static {
     fn certificates(&self) -> Vec<pb::CertificateInfo> {
         Vec::new()
     }
+    /// Returns the destinations that throttle the cluster, or whose limits make mail wait.
+    fn slowed(&self) -> Vec<pb::SlowedDestination> {
+        Vec::new()
+    }
     /// Returns who has sent to most recipients through this node.
     fn busy_senders(&self) -> pb::BusySenders {
         pb::BusySenders::default()

@@ -36,6 +36,7 @@ mod recover;
 mod rejoin;
 pub mod secrets;
 mod serve;
+pub mod slowed;
 pub mod state;
 pub mod sync;
 pub mod token;

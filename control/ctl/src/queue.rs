@@ -6,9 +6,12 @@ use comfy_table::{Table, presets};
 use ppsw_control::{
     Pattern,
     listing::{address, item_json, item_lines},
+    slowed::Slowed,
     state,
 };
-use ppsw_proto::control::{CatRequest, QueueFilter, QueueItem, QueueRequest, QueueSummary};
+use ppsw_proto::control::{
+    CatRequest, QueueFilter, QueueItem, QueueRequest, QueueSummary, StatusRequest,
+};
 use serde_json::{Value, json};
 
 use crate::{
@@ -41,8 +44,11 @@ pub(crate) async fn summary(
             break (summary, gaps);
         }
     };
+    let slowed = Slowed::all(&admin.status(StatusRequest {}).await?.into_inner());
     if as_json {
-        say!("{}", summary_json(&summary, &gaps.partitions));
+        let mut json = summary_json(&summary, &gaps.partitions);
+        json["slowed"] = slowed.iter().map(slowed_json).collect();
+        say!("{json}");
         return gaps.check();
     }
     let mut table = Table::new();
@@ -75,7 +81,36 @@ pub(crate) async fn summary(
         counted(summary.recipients, "recipient"),
         summary.bytes
     );
+    for one in &slowed {
+        say!("{}", slowed_lines(one));
+    }
     gaps.check()
+}
+
+fn slowed_lines(slowed: &Slowed) -> String {
+    let queue = match (slowed.0.waiting, slowed.empty_in()) {
+        (0, _) => "Nothing is waiting".to_owned(),
+        (waiting, None) => format!("Its queue of {} is not moving", counted(waiting, "message")),
+        (waiting, Some(time)) => format!(
+            "Its queue of {} will be empty in about {}",
+            counted(waiting, "message"),
+            span(time.as_secs().max(1).saturating_mul(1_000))
+        ),
+    };
+    let (name, limits, reason) = (&slowed.0.name, slowed.limits(), slowed.reason());
+    format!("\n{name} is slowed to {limits}. {queue}.\n    Reason: {reason}")
+}
+
+fn slowed_json(slowed: &Slowed) -> Value {
+    let Slowed(one) = slowed;
+    json!({
+        "destination": one.name,
+        "reply": (!one.reply.is_empty()).then_some(&one.reply),
+        "connections": (one.connections > 0).then_some(one.connections),
+        "messages_per_hour": (one.allowed_per_hour > 0).then_some(one.allowed_per_hour),
+        "waiting": one.waiting,
+        "empty_in_seconds": slowed.empty_in().map(|time| time.as_secs()),
+    })
 }
 
 pub(crate) async fn list(admin: &mut Admin, filter: Filter, as_json: bool) -> Result<(), Failure> {

@@ -11,6 +11,7 @@ mod acl;
 pub mod aliases;
 pub mod clients;
 mod configuration;
+pub mod destinations;
 pub mod dns;
 pub mod example;
 pub mod files;

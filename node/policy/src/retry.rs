@@ -69,6 +69,9 @@ pub enum Cause {
     RequireTls,
     /// The host replied with 4xx. `full`: the mailbox is full.
     Reply { to: Stage, code: u16, full: bool },
+    /// The host asked us to slow down. `to` is `None` before `MAIL`. `is_of_rate`: it objects to the
+    /// rate, and is not merely busy.
+    Throttled { to: Option<Stage>, code: u16, is_of_rate: bool },
     /// Anything else.
     #[default]
     Other,
@@ -94,6 +97,7 @@ impl fmt::Display for Cause {
             Self::Utf8 => "no SMTPUTF8",
             Self::RequireTls => "no REQUIRETLS",
             Self::Reply { .. } => "temporary refusal",
+            Self::Throttled { .. } => "throttled",
             Self::Other => "not reachable",
         })
     }
@@ -195,7 +199,10 @@ impl ErrorPattern {
             (Self::Refused(mx), Cause::Refused)
             | (Self::TimeoutConnect(mx), Cause::TimeoutConnect)
             | (Self::Timeout(mx), Cause::Timeout | Cause::TimeoutConnect) => from(mx),
-            (Self::Reply(stage, digits), Cause::Reply { to, code, .. }) => {
+            (
+                Self::Reply(stage, digits),
+                Cause::Reply { to, code, .. } | Cause::Throttled { to: Some(to), code, .. },
+            ) => {
                 let of_code = [code / 100, code / 10 % 10, code % 10];
                 *stage == to
                     && digits

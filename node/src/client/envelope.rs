@@ -65,6 +65,13 @@ pub(crate) enum RecipientResult {
     Fenced,
 }
 
+impl RecipientResult {
+    /// Whether the host objects to our rate, so that asking again at once would make it worse.
+    pub(crate) const fn is_rate_limited(&self) -> bool {
+        matches!(self, Self::Deferred { cause: Cause::Throttled { is_of_rate: true, .. }, .. })
+    }
+}
+
 /// Answer for one recipient, and the host that gave it.
 #[derive(Clone, Debug)]
 pub(crate) struct Sent {
@@ -89,6 +96,7 @@ impl Sent {
     /// Whether another host may be asked.
     pub(crate) fn is_open(&self) -> bool {
         matches!(self.answer, RecipientResult::Deferred { elsewhere: true, .. })
+            && !self.answer.is_rate_limited()
     }
 
     /// Whether no host has judged the message: none could be asked, or those that were asked do not

@@ -10,7 +10,10 @@ use std::{
 use ppsw_control::sync::MutexExt as _;
 use ppsw_spool::env::Clock;
 
-use super::session::{ConnectionKey, Session};
+use super::{
+    connections::Connections,
+    session::{ConnectionKey, Session},
+};
 use crate::sys::limits::{HOSTS_KNOWN_MAX, IDLE_CONNECTION_TIME};
 
 /// Idle connections kept on a node for the next message to the same address.
@@ -19,6 +22,10 @@ const IDLE_CONNECTIONS_MAX: usize = 100;
 /// How long a host's limit is remembered. It may have been raised, or the refusal may have had
 /// another reason. To find out costs one connection.
 const LIMIT_BELIEVED: Duration = Duration::from_secs(3600);
+
+fn is_surplus(session: &Session) -> bool {
+    session.counted.as_ref().is_some_and(Connections::are_too_many)
+}
 
 pub(crate) struct Pool {
     clock: Arc<dyn Clock>,
@@ -43,10 +50,23 @@ impl Pool {
         }
     }
 
+    /// Takes an idle session with a destination that has too many. The caller ends it.
+    pub(crate) fn surplus(&self, of: &Connections) -> Option<Session> {
+        if !of.are_too_many() {
+            return None;
+        }
+        let is_same = |counted: &Connections| counted.is_same(of);
+        let mut idle = self.idle.locked();
+        let found = idle.iter().position(|(_, it)| it.counted.as_ref().is_some_and(is_same))?;
+        idle.remove(found).map(|(_, session)| session)
+    }
+
     /// Keeps a session that may carry up to `messages_max` messages. Returns a session that the
     /// caller must end: this one if it has reached its limit, or the oldest if there are too many.
     pub(crate) fn put(&self, session: Session, messages_max: u32) -> Option<Session> {
-        if session.transactions >= messages_max.min(self.limit(session.line.to)) {
+        if session.transactions >= messages_max.min(self.limit(session.line.to))
+            || is_surplus(&session)
+        {
             return Some(session);
         }
         let mut idle = self.idle.locked();
@@ -80,7 +100,7 @@ impl Pool {
         known.map_or(u32::MAX, |(most, _)| *most)
     }
 
-    /// Removes sessions that were idle for too long. The caller ends them.
+    /// Removes sessions that were idle for too long, or that another node needs. The caller ends them.
     pub(crate) fn expired(&self) -> Vec<Session> {
         let now = self.clock.instant();
         let mut idle = self.idle.locked();
@@ -90,6 +110,9 @@ impl Pool {
             .is_some_and(|(since, _)| now.saturating_duration_since(*since) > IDLE_CONNECTION_TIME)
         {
             out.extend(idle.pop_front().map(|(_, session)| session));
+        }
+        while let Some(found) = idle.iter().position(|(_, session)| is_surplus(session)) {
+            out.extend(idle.remove(found).map(|(_, session)| session));
         }
         out
     }

@@ -6,6 +6,8 @@
 use ppsw_policy::retry::{Cause, Stage};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
+use super::throttling::{self, Throttling};
+
 /// Longest reply line that is accepted. RFC 5321 §4.5.3.1.5 allows 512 bytes, but some servers send
 /// more.
 const REMOTE_REPLY_LINE_BYTES_MAX: usize = 4_096;
@@ -44,11 +46,16 @@ impl Reply {
     /// Cause for retry rules. `stage` begins with the command that this reply answers.
     pub(crate) fn cause(&self, stage: &str) -> Cause {
         let to = match stage.split(' ').next() {
-            Some("MAIL") => Stage::Mail,
-            Some("RCPT") => Stage::Rcpt,
-            Some("DATA" | "end") => Stage::Data,
-            _ => return Cause::Other,
+            Some("MAIL") => Some(Stage::Mail),
+            Some("RCPT") => Some(Stage::Rcpt),
+            Some("DATA" | "end") => Some(Stage::Data),
+            _ => None,
         };
+        if let Some(throttling) = throttling::of(self.code, &self.lines) {
+            let is_of_rate = throttling == Throttling::Rate;
+            return Cause::Throttled { to, code: self.code, is_of_rate };
+        }
+        let Some(to) = to else { return Cause::Other };
         // RFC 3463 §3.3: "Mailbox full".
         let full = self.lines.first().is_some_and(|line| line.starts_with("4.2.2"));
         Cause::Reply { to, code: self.code, full }

@@ -188,6 +188,8 @@ pub(crate) struct Session {
     mechanisms: Vec<String>,
     /// Number of transactions begun.
     pub(crate) transactions: u32,
+    /// Counts the session against the limit of its destination.
+    pub(crate) counted: Option<super::connections::Connections>,
 }
 
 impl Session {
@@ -260,6 +262,7 @@ impl Session {
             extensions: Extensions::default(),
             mechanisms: Vec::new(),
             transactions: 0,
+            counted: None,
         };
         let stage = "initial connection";
         let greeting = session.reply(stage, REMOTE_REPLY_TIMEOUT).await?;

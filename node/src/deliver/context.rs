@@ -96,7 +96,7 @@ pub struct Programs {
 pub(super) struct DeliveryContext {
     pub(super) parts: DeliveryDeps,
     pub(super) transmitter: Transmitter,
-    pub(super) destinations: DestinationQueues,
+    pub(super) destinations: Arc<DestinationQueues>,
     /// Numbers of the standing rules that keep mail waiting here.
     pub(super) suspended_by: Mutex<BTreeSet<u64>>,
     /// Locked users, as the password table has them.

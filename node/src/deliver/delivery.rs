@@ -6,12 +6,15 @@ use std::{
 };
 
 use bytes::Bytes;
-use ppsw_policy::route::{Destination, Program, Protocol};
-use ppsw_spool::queue::{MessageId, QueuedMessage, Replica, TlsDemand, Turn};
+use ppsw_policy::{
+    retry::Cause,
+    route::{Destination, Program, Protocol},
+};
+use ppsw_spool::queue::{QueuedMessage, Replica, TlsDemand, Turn};
 
 use super::{
     context::DeliveryContext,
-    destinations::{DestinationPermit, Full, NodePermit, Permits},
+    destinations::{DestinationPermit, NodePermit, Permits, TurnedAway},
     lease::Lease,
     list::list,
     partial::PartialOutcomes,
@@ -19,7 +22,7 @@ use super::{
     plan::Delivery,
     signed::{Signatures, Signed},
     traits::Routing,
-    transmit::{Hosts, Transmission, is_unanswered},
+    transmit::{Hosts, Transmission, teach},
 };
 use crate::client::{
     envelope::{Mail, RecipientResult, RequireTls, Sent},
@@ -39,13 +42,14 @@ enum Way<'a> {
     Hosts(Hosts),
 }
 
-/// Runs one transaction, as soon as its destination has a permit for it.
+/// Runs one transaction, as soon as its destination has a permit for it. `behind` counts the
+/// transactions of the message that will follow it there.
 pub(super) async fn run(
     context: &DeliveryContext,
     replica: &Arc<Replica>,
     message: &QueuedMessage,
     routing: &dyn Routing,
-    delivery: &Delivery,
+    (delivery, behind): (&Delivery, usize),
     fence: Lease<'_>,
     signatures: &Signatures,
 ) -> DeliveryResult {
@@ -55,11 +59,25 @@ pub(super) async fn run(
     let fence = Lease { addresses: &delivery.addresses, ..fence };
     let tried = message.recipients.iter().any(|attempt| attempt.attempts > 0);
     let permits = context.destinations.permits(if tried { Turn::Again } else { Turn::First });
-    let entered = tokio::select! {
-        entered = enter(context, message.id, &delivery.destination, permits) => entered,
+    let (destination, limits) = (&delivery.destination, &routing.options().destinations);
+    let enter = async {
+        let permit = context.destinations.enter(destination, limits, message.id, behind).await?;
+        Ok((permit, way(context, destination, permits).await?))
+    };
+    let entered: Result<(DestinationPermit, Way<'_>), TurnedAway> = tokio::select! {
+        entered = enter => entered,
         () = fence.broken() => return fenced(delivery),
     };
-    let Ok((permit, way)) = entered else { return DeliveryResult::Full };
+    let (permit, way) = match entered {
+        Ok(entered) => entered,
+        Err(TurnedAway::Full) => return DeliveryResult::Full,
+        Err(TurnedAway::Stalled(reply)) => {
+            let text =
+                format!("not tried, because the destination keeps refusing mail; last: {reply}");
+            let answer = RecipientResult::Deferred { text, elsewhere: false, cause: Cause::Other };
+            return unsent(delivery, &answer);
+        }
+    };
     let fields = tokio::select! {
         fields = signatures.of(context, replica, message, routing, delivery) => fields,
         () = fence.broken() => return fenced(delivery),
@@ -82,31 +100,24 @@ pub(super) async fn run(
             let lease = fence;
             let fence =
                 PartialOutcomes { lease, context, replica, message, routing, delivery, recorded };
-            transmission(context, &fence, (hosts, permits), &fields).await
+            transmission(context, &fence, (hosts, permits.under(&permit)), &fields).await
         }
     };
-    if is_unanswered(&sent) {
-        permit.unanswered();
-    } else {
-        permit.answered();
-    }
+    teach(&permit, &sent);
     DeliveryResult::Sent(sent)
 }
 
-/// Waits for the destination's permit, and then for those that are needed to begin.
-async fn enter<'a>(
+/// Waits for the other permits that are needed to begin.
+async fn way<'a>(
     context: &DeliveryContext,
-    message: MessageId,
     destination: &'a Destination,
     permits: Permits<'_>,
-) -> Result<(DestinationPermit, Way<'a>), Full> {
-    let permit = context.destinations.enter(destination, message).await?;
-    let way = match &destination.program {
+) -> Result<Way<'a>, TurnedAway> {
+    Ok(match &destination.program {
         Some(program) => Way::Program(program, permits.node().await?),
         None if destination.protocol == Protocol::List => Way::List(permits.node().await?),
         None => Way::Hosts(context.transmitter.hosts(destination, permits).await),
-    };
-    Ok((permit, way))
+    })
 }
 
 /// Sends the message to one of the hosts.

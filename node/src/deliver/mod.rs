@@ -47,6 +47,7 @@ mod user;
 mod verbs;
 
 pub use context::{ActiveRulesSource, ConfirmedClock, DeliveryDeps, Programs};
+pub(crate) use destinations::Pacing;
 pub(crate) use progress::totals;
 pub use schedule::Deliverer;
 pub use traits::ConfiguredRouter;

@@ -88,6 +88,7 @@ impl Deliverer {
     /// Forgets which hosts could not be reached, so that a new attempt really asks them.
     pub fn forget_hosts(&self) {
         self.shared.context().transmitter.forget_hosts();
+        self.destinations().lift_slowdowns();
     }
 
     /// Waits until no attempt for the message runs, and prevents new ones while the token is held.

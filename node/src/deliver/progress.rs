@@ -144,15 +144,15 @@ pub(super) async fn transmit(
     let (tried, running) = (!decided.is_empty(), plan.deliveries.len());
     let mut known = Known { results: decided, running, tried, ..Known::default() };
     let signatures = Signatures::default();
-    let start = |number: usize| {
-        let delivery = &plan.deliveries[number];
+    let start = |(number, behind): (usize, usize)| {
+        let delivery = (&plan.deliveries[number], behind);
         let delivery =
             delivery::run(context, replica, message, routing, delivery, fence, &signatures);
         delivery.map(move |result| Step::Ended(number, result)).boxed()
     };
     let mut turns = Turns::new(&plan.deliveries);
     let mut steps: FuturesUnordered<BoxFuture<'_, Step>> =
-        std::iter::from_fn(|| turns.next()).map(start).collect();
+        std::iter::from_fn(|| turns.next_with_rest()).map(start).collect();
     let mut gather: Option<Pin<Box<Sleep>>> = None;
     // Recording progress costs time in proportion to the message's recipients: a long list must not
     // spend all its time on that.
@@ -182,7 +182,7 @@ pub(super) async fn transmit(
             None => return known,
             Some(Step::Ended(number, result)) => {
                 turns.ended(number);
-                steps.extend(std::iter::from_fn(|| turns.next()).map(start));
+                steps.extend(std::iter::from_fn(|| turns.next_with_rest()).map(start));
                 let attempted = context.attempted(message, routing);
                 let before = known.results.len();
                 known.ended(&attempted, plan, number, result);

@@ -34,6 +34,9 @@ pub(crate) const SUSPENDED_RETRY: Duration = Duration::from_secs(15 * 60);
 /// ended.
 const UNREAD_RETRY: Duration = Duration::from_secs(15 * 60);
 
+/// After this many attempts, a throttled message follows the retry rules like any other.
+const THROTTLED_ATTEMPTS_MAX: u32 = 10;
+
 /// Result of an attempt for one address.
 #[derive(Clone, Debug)]
 pub(crate) struct Result {
@@ -135,6 +138,14 @@ impl Attempted<'_> {
         self.message.envelope.sender.is_empty()
     }
 
+    /// Returns the short wait after a throttling reply, which is no fault of the message. It doubles
+    /// with each attempt, in case the host does object to this message.
+    fn throttled_wait(&self, cause: Cause) -> Option<Duration> {
+        let attempts = self.message.recipients.iter().map(|it| it.attempts).max().unwrap_or(0);
+        let applies = matches!(cause, Cause::Throttled { .. }) && attempts < THROTTLED_ATTEMPTS_MAX;
+        applies.then(|| Duration::from_secs(1 << attempts))
+    }
+
     /// Judges an answer by the retry rules. Returns `None` if the result is unknown and nothing may
     /// be recorded. Without `status`, the status code in the answer counts.
     pub(crate) fn judge(
@@ -148,8 +159,11 @@ impl Attempted<'_> {
             RecipientResult::Deferred { cause, .. } => *cause,
             _ => Cause::Other,
         };
-        let next =
-            || self.routing.retry(address, &DeliveryError { cause, mx }).next(self.known_age());
+        let next = || {
+            let by_rule =
+                self.routing.retry(address, &DeliveryError { cause, mx }).next(self.known_age());
+            by_rule.into_iter().chain(self.throttled_wait(cause)).min()
+        };
         let later = |wait| Verdict::Deferred { next_due: self.now.plus(wait) };
         let said = Status::of_answer;
         let (verdict, text, status) = match answer {
@@ -391,7 +405,7 @@ fn status_of(cause: Cause) -> Status {
         Cause::NoRoute => Status::UNROUTEABLE.in_class(4),
         Cause::Utf8 => Status::NO_UTF8,
         Cause::RequireTls => Status::NO_REQUIRETLS.in_class(4),
-        Cause::Reply { .. } | Cause::Other => Status::NETWORK,
+        Cause::Reply { .. } | Cause::Throttled { .. } | Cause::Other => Status::NETWORK,
     }
 }
 

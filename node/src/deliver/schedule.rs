@@ -132,7 +132,7 @@ impl Deliverer {
         let stopped = AtomicBool::new(false);
         describe_metrics();
         let (suspended_by, locked) = (Mutex::default(), Mutex::default());
-        let destinations = DestinationQueues::new();
+        let destinations = Arc::new(DestinationQueues::new(Arc::clone(&parts.clock)));
         let told = Told::default();
         let context = DeliveryContext {
             parts,
@@ -209,6 +209,10 @@ impl Deliverer {
         check: Pin<&mut F>,
     ) -> Option<F::Output> {
         self.shared.containment.recheck(&self.shared.context, replica, id, check).await
+    }
+
+    pub(crate) fn destinations(&self) -> &Arc<DestinationQueues> {
+        &self.shared.context.destinations
     }
 
     /// Number of a partition's attempts that have begun and are not recorded yet. A drain waits
@@ -386,6 +390,10 @@ fn describe_metrics() {
         "ppsw_delivery_seconds",
         Unit::Seconds,
         "Time from the first connection for an address to its final answer."
+    );
+    describe_counter!(
+        "ppsw_delivery_throttled_total",
+        "Transactions that a destination refused with a request to slow down."
     );
     describe_gauge!("ppsw_deliveries_in_flight", "Delivery transactions in progress.");
     describe_counter!(

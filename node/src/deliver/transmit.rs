@@ -13,7 +13,7 @@ use ppsw_policy::{
 };
 use ppsw_spool::env::Clock;
 
-use super::destinations::{HostPermit, Permits};
+use super::destinations::{DestinationPermit, HostPermit, Permits};
 use crate::{
     client::{
         connect::Connector,
@@ -227,6 +227,9 @@ impl Transmitter {
             let carried = session.transactions;
             let outcome = self.run(what, &mut session, &recipients).await;
             match outcome.after {
+                _ if outcome.answers.iter().any(RecipientResult::is_rate_limited) => {
+                    return self.end(what, session, outcome).await;
+                }
                 After::Stale => {}
                 After::Spent => {
                     limit = Some(carried);
@@ -236,12 +239,17 @@ impl Transmitter {
                 After::Reusable | After::Over => return self.end(what, session, outcome).await,
             }
         }
+        let counted = what.permits.connections.cloned();
+        while let Some(session) = counted.as_ref().and_then(|counted| self.pool.surplus(counted)) {
+            session.quit().await;
+        }
         let opened = tokio::select! {
             opened = self.open(what, candidate, &line) => opened,
             () = what.fence.broken() => Err(SessionError::Fenced),
         };
         let answer = match opened {
             Ok(mut session) => {
+                session.counted = counted;
                 let outcome = self.run(what, &mut session, &recipients).await;
                 if let Some(limit) = limit
                     && matches!(outcome.after, After::Reusable | After::Over)
@@ -371,6 +379,27 @@ impl Transmitter {
 
 fn is_without_route(answer: &RecipientResult) -> bool {
     matches!(answer, RecipientResult::Deferred { cause: Cause::NoRoute, .. })
+}
+
+/// Tells the queue of the destination how its hosts have answered.
+pub(super) fn teach(permit: &DestinationPermit, sent: &[Sent]) {
+    let throttling = sent.iter().find_map(|sent| match &sent.answer {
+        RecipientResult::Deferred { text, cause: Cause::Throttled { to, .. }, .. } => {
+            Some((text, to))
+        }
+        _ => None,
+    });
+    let is_delivered = |sent: &Sent| matches!(sent.answer, RecipientResult::Delivered(_));
+    match throttling {
+        Some((reply, to)) => {
+            if sent.iter().any(is_delivered) {
+                permit.answered();
+            }
+            permit.throttled(reply, to.is_none());
+        }
+        None if is_unanswered(sent) => permit.unanswered(),
+        None => permit.answered(),
+    }
 }
 
 /// Whether nobody answered for the destination, because it is down or wants to be left alone. A

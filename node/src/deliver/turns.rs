@@ -58,8 +58,14 @@ impl Turns {
         }
     }
 
+    /// Like [`Self::next`], with the number of transactions that remain for the same destination.
+    pub(super) fn next_with_rest(&mut self) -> Option<(usize, usize)> {
+        let number = self.next()?;
+        Some((number, self.groups[self.group_of[number]].waiting.len()))
+    }
+
     /// Returns the next transaction to begin. `None`: wait until one ends.
-    pub(super) fn next(&mut self) -> Option<usize> {
+    fn next(&mut self) -> Option<usize> {
         if self.running >= RUNNING_MAX {
             return None;
         }

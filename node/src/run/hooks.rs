@@ -108,6 +108,10 @@ impl StatusHooks for Hooks {
         self.live.unconfigured()
     }
 
+    fn slowed(&self) -> Vec<pb::SlowedDestination> {
+        self.parts.get().map(|(_, deliverer)| deliverer.destinations().slowed()).unwrap_or_default()
+    }
+
     fn delivered(&self) -> pb::Totals {
         crate::deliver::totals()
     }

@@ -323,7 +323,14 @@ impl Node<'_> {
         tasks: &mut Tasks,
     ) -> StateCache {
         let (hooks, clients) = (self.hooks, &front.eval_context.clients);
+        let plane = self.plane.clone();
+        let pacing = crate::deliver::Pacing {
+            queues: Arc::clone(deliverer.destinations()),
+            node: plane.node(),
+            is_alone: Box::new(move || plane.sharing().len() <= 1),
+        };
         let topics: Vec<Arc<dyn Topic>> = vec![
+            Arc::new(pacing),
             Arc::new(clients.clone()),
             Arc::new(hooks.tagged.clone()),
             Arc::new(outgoing.sts.clone()),

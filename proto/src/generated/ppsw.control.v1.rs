@@ -1704,6 +1704,76 @@ pub struct ClientNews {
     /// Like `forgotten`, with the times. Every page of a snapshot that has histories has all of them.
     #[prost(message, repeated, tag = "11")]
     pub resets: ::prost::alloc::vec::Vec<ReputationReset>,
+    #[prost(message, repeated, tag = "70")]
+    pub paces: ::prost::alloc::vec::Vec<PaceNews>,
+}
+/// A node's demand for a destination with limits (node/src/deliver/destinations/pace.rs).
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PaceNews {
+    #[prost(string, tag = "1")]
+    pub destination: ::prost::alloc::string::String,
+    /// Transactions that run or wait.
+    #[prost(uint32, tag = "2")]
+    pub wanted: u32,
+    /// Connections that the node has or claims.
+    #[prost(uint32, tag = "3")]
+    pub claimed: u32,
+    #[prost(uint32, tag = "4")]
+    pub open: u32,
+    /// The time that its messages since the last news take at the rate of the cluster.
+    #[prost(uint64, tag = "5")]
+    pub spent_us: u64,
+    #[prost(uint32, tag = "6")]
+    pub delivered: u32,
+    #[prost(message, optional, tag = "7")]
+    pub slowdown: ::core::option::Option<Slowdown>,
+}
+/// Limits that a destination has taught the cluster by throttling it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Slowdown {
+    /// Counts the cuts.
+    #[prost(uint64, tag = "1")]
+    pub epoch: u64,
+    /// Messages a second.
+    #[prost(message, optional, tag = "2")]
+    pub rate: ::core::option::Option<LearnedLimit>,
+    #[prost(message, optional, tag = "3")]
+    pub connections: ::core::option::Option<LearnedLimit>,
+    /// Since the last cut.
+    #[prost(uint64, tag = "4")]
+    pub deliveries: u64,
+    #[prost(string, tag = "5")]
+    pub reason: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "6")]
+    pub ends_in_us: u64,
+    #[prost(uint64, tag = "7")]
+    pub stalls_in_us: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LearnedLimit {
+    /// The value after the last cut.
+    #[prost(uint64, tag = "1")]
+    pub millionths: u64,
+    #[prost(bool, tag = "2")]
+    pub probing: bool,
+}
+/// A destination whose limits hold mail back. The limits are those of the cluster; 0 means none.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SlowedDestination {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Its last throttling reply. Empty: the limits come from the policy.
+    #[prost(string, tag = "2")]
+    pub reply: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "3")]
+    pub connections: u32,
+    #[prost(uint64, tag = "4")]
+    pub allowed_per_hour: u64,
+    #[prost(uint64, tag = "5")]
+    pub delivered_per_hour: u64,
+    /// Transactions that wait on the reporting node.
+    #[prost(uint64, tag = "6")]
+    pub waiting: u64,
 }
 /// The position in a node's sequence of news about one topic. A gap shows that news was lost.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2160,6 +2230,8 @@ pub struct NodeReport {
     /// The highest that this program supports.
     #[prost(uint32, tag = "9")]
     pub feature_level: u32,
+    #[prost(message, repeated, tag = "75")]
+    pub slowed: ::prost::alloc::vec::Vec<SlowedDestination>,
     /// Certificates that only this node has.
     #[prost(message, repeated, tag = "25")]
     pub certificates: ::prost::alloc::vec::Vec<CertificateInfo>,

@@ -13,6 +13,7 @@ mod dane;
 mod dsn;
 mod https_domains;
 mod next_hops;
+mod pacing;
 mod relay;
 mod return_paths;
 mod routes;

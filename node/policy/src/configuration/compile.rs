@@ -116,6 +116,7 @@ fn statements(document: &KdlDocument, compiler: &mut Compiler<'_>) -> Compiled {
     let (mut options, mut option_lists) = (Options::default(), OptionLists::default());
     let (mut routers, mut transports, mut rewrites, mut retry) = (None, None, None, None);
     let mut filters = None;
+    let mut destinations = Vec::new();
     for node in rest {
         match node.name().value() {
             "routers" => once(&mut routers, node, &mut compiler.errors),
@@ -123,13 +124,21 @@ fn statements(document: &KdlDocument, compiler: &mut Compiler<'_>) -> Compiled {
             "filters" => once(&mut filters, node, &mut compiler.errors),
             "rewrite" => once(&mut rewrites, node, &mut compiler.errors),
             "retry" => once(&mut retry, node, &mut compiler.errors),
+            "destination" => destinations.push(node),
             name if options::NAMES.contains(&name) => {
                 options::compile(&Setting::node(node), &mut options, &mut option_lists, compiler);
             }
             name => {
                 let known = options::NAMES.into_iter().chain(LISTS.map(|(word, _)| word));
-                let known =
-                    known.chain(["acl", "filters", "retry", "rewrite", "routers", "transports"]);
+                let known = known.chain([
+                    "acl",
+                    "destination",
+                    "filters",
+                    "retry",
+                    "rewrite",
+                    "routers",
+                    "transports",
+                ]);
                 compiler.errors.unknown(node.name().span(), "statement", name, known);
             }
         }
@@ -138,6 +147,7 @@ fn statements(document: &KdlDocument, compiler: &mut Compiler<'_>) -> Compiled {
     let mut acls: Vec<Acl> = acls.iter().map(|node| rule::compile_acl(node, compiler)).collect();
     let rewrites = rewrite::compile(rewrites, compiler);
     let retry = rules::compile(retry, compiler);
+    options.destinations = super::destinations::compile(&destinations, transports, compiler);
     let routing = route::compile::compile(routers, transports, compiler);
     if !defines_local {
         // Compile this last: from here on, positions refer to the built-in text.

@@ -4,6 +4,7 @@
 pub(crate) mod callouts;
 mod compile;
 pub(crate) mod decoy;
+mod destinations;
 mod edited;
 pub(crate) mod open_relay;
 mod recipient;

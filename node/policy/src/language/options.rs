@@ -12,7 +12,7 @@ use super::{
     personality::{Personality, Role},
     source::{Setting, duration, flag, load, number, size, text},
 };
-use crate::tables::canonical;
+use crate::{destinations::DestinationLimits, tables::canonical};
 
 /// The options of `policy.kdl` outside of ACLs and routers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,6 +44,7 @@ pub struct Options {
     /// The order in which the domains of a message are delivered. `*` at the start of a pattern
     /// matches anything. Other domains come last.
     pub remote_sort_domains: Vec<String>,
+    pub destinations: DestinationLimits,
     pub message_size_limit: u64,
     pub bounce_return_size_limit: u64,
     pub errors_reply_to: Option<String>,
@@ -167,6 +168,7 @@ impl Default for Options {
             queue_only_load: None,
             deliver_queue_load_max: None,
             remote_sort_domains: Vec::new(),
+            destinations: DestinationLimits::default(),
             message_size_limit: 100 << 20,
             bounce_return_size_limit: 10 << 10,
             errors_reply_to: None,

@@ -7,7 +7,7 @@ mod ask;
 pub(crate) mod check;
 mod check_values;
 pub(crate) mod compile;
-mod destination;
+pub(crate) mod destination;
 mod hosts;
 mod next_hop;
 mod notes;

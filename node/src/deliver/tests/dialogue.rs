@@ -135,7 +135,7 @@ pub(super) async fn transmit(
         Box::new(Chunks(vec![body.slice(..cut), body.slice(cut..)]))
     };
     let retry = |_| RULE_OTHERS.parse().unwrap();
-    let destinations = DestinationQueues::new();
+    let destinations = DestinationQueues::new(Arc::new(SystemClock));
     let permits = destinations.permits(Turn::First);
     let what = Transmission {
         destination,
@@ -249,13 +249,14 @@ async fn answers_tell_the_cause_to_the_retry_rules() {
         _ => panic!("{sent:?}"),
     };
     let reply = |to, code, full| Cause::Reply { to, code, full };
+    let throttled = |to| Cause::Throttled { to, code: 421, is_of_rate: false };
     let base = Script::default;
     for (script, expected) in [
         (Script { close: Some(At::Mail), ..base() }, Cause::LostConnection),
-        (Script { greeting: "421 busy", ..base() }, Cause::Other),
+        (Script { greeting: "421 busy", ..base() }, throttled(None)),
         (Script { mail: "451 no", ..base() }, reply(Stage::Mail, 451, false)),
         (Script { rcpt: vec![("", "452 4.2.2 full")], ..base() }, reply(Stage::Rcpt, 452, true)),
-        (Script { data: "421 no", ..base() }, reply(Stage::Data, 421, false)),
+        (Script { data: "421 no", ..base() }, throttled(Some(Stage::Data))),
         (Script { dot: vec![("", "450 no")], ..base() }, reply(Stage::Data, 450, false)),
     ] {
         let server = Server::start(script).await;
@@ -494,7 +495,7 @@ async fn unreadable_body_is_neither_cut_short_nor_bounced() {
             let half = Some(Bytes::from_static(b"Subject: x\r\n\r\nhalf\r\n"));
             Box::new(Rotten { half, lease: lost.then(|| Arc::clone(&lease)) })
         };
-        let destinations = DestinationQueues::new();
+        let destinations = DestinationQueues::new(Arc::new(SystemClock));
         let permits = destinations.permits(Turn::First);
         let what = Transmission {
             destination: &there,

@@ -237,7 +237,8 @@ async fn waiting_for_the_next_host_holds_no_permit() {
     let mut hosts = vec![host("host1", nobody().await), host("backup", server.address)];
     hosts[1].preference = 2;
     let there = Destination { hosts, ..destination(&[], Protocol::Smtp) };
-    let (destinations, us) = (DestinationQueues::new(), transmitter());
+    let (destinations, us) =
+        (DestinationQueues::new(Arc::new(ppsw_spool::env::SystemClock)), transmitter());
     let permits = destinations.permits(Turn::First);
     let mut full = Vec::new();
     for _ in 0..TRANSACTIONS_PER_HOST_MAX {

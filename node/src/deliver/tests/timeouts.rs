@@ -92,7 +92,7 @@ async fn silent_server_is_given_up_in_time() {
             demands: Default::default(),
         }];
         let there = Destination { hosts, ..destination(&[], Protocol::Smtp) };
-        let destinations = DestinationQueues::new();
+        let destinations = DestinationQueues::new(Arc::new(SystemClock));
         let permits = destinations.permits(Turn::First);
         let what = Transmission {
             destination: &there,

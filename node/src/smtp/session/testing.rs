@@ -58,6 +58,7 @@ pub(in crate::smtp) const SECRET: &str =
 pub(in crate::smtp) fn options() -> Options {
     Options {
         qualify_domain: "ppsw.example".into(),
+        destinations: Default::default(),
         recipient_delimiter: String::new(),
         smtp_accept_max: 400,
         smtp_accept_reserve: 20,

@@ -63,6 +63,7 @@ pub(super) fn render(reasons: &[String], view: &ClusterView, refreshes: bool) ->
                     (health.markup())
                     h2 { "Queue" } (queue::tiles(view))
                     section #destinations { h2 { "Queue by destination" } (queue::destinations(view)) }
+                    (queue::slowed(view))
                     section #nodes { h2 { "Nodes" } (nodes::table(view)) }
                     div.pair {
                         section #ages { h2 { "Queue by age" } (queue::ages(view)) }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use maud::{Markup, html};
-use ppsw_control::{ClusterView, unknown_partitions};
+use ppsw_control::{ClusterView, slowed::Slowed, unknown_partitions};
 use ppsw_proto::control::{DomainSummary, QueueSummary, StandingRule};
 
 use super::words;
@@ -115,6 +115,42 @@ fn bar(part: u64, most: u64) -> Markup {
     html! {
         svg.bar viewBox="0 0 1000 10" preserveAspectRatio="none" aria-hidden="true" {
             rect width=(length) height="10" rx="2" {}
+        }
+    }
+}
+
+/// A section about the destinations that limits hold back, if there are any.
+pub(super) fn slowed(view: &ClusterView) -> Markup {
+    let slowed = Slowed::all(&view.status);
+    let empty_in = |one: &Slowed| match one.empty_in().filter(|_| one.0.waiting > 0) {
+        Some(time) => words::span(millis(time)),
+        None => "–".to_owned(),
+    };
+    html! {
+        @if !slowed.is_empty() {
+            section #slowed {
+                h2 { "Slowed destinations" }
+                div.box tabindex="0" role="region" aria-label="Table of slowed destinations" {
+                    table.lines {
+                        thead { tr {
+                            th { "destination" } th { "limits" } th.n { "waiting" }
+                            th.n { "empty in" } th { "reason" }
+                        } }
+                        tbody {
+                            @for one in slowed.iter().take(PAGE_DESTINATIONS_MAX) {
+                                tr {
+                                    td.name { bdi { (words::name(&one.0.name)) } }
+                                    td data-label="limits" { (one.limits()) }
+                                    td.n data-label="waiting" { (words::count(one.0.waiting)) }
+                                    td.n data-label="empty in" { (empty_in(one)) }
+                                    td data-label="reason" { bdi { (one.reason()) } }
+                                }
+                            }
+                        }
+                    }
+                }
+                (words::more(slowed.len(), PAGE_DESTINATIONS_MAX))
+            }
         }
     }
 }

@@ -1,0 +1,289 @@
+//! Divides the limits of a destination among the nodes that have mail for it. Pure.
+//!
+//! Each of these nodes announces its demand several times a second, and all compute the same shares.
+//! A node *claims* its share of the connections, and uses it only after the others have heard the
+//! claim, so two nodes never count on the same connection. It spaces its messages by its share of
+//! the rate. Nodes also announce how much of the rate they have spent, which keeps the average right
+//! when messages are so rare that the nodes seldom want to send at the same time.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use super::slowdown::{Refusal, Slowdown};
+
+/// Transactions at once with one destination on a node: enough to be fast, few enough to be polite.
+pub(super) const CONNECTIONS_MAX: u32 = 20;
+
+/// A node that has been silent for this long loses its share.
+const SILENCE_MAX: Duration = Duration::from_secs(4);
+
+/// Demand beyond this does not increase a node's share of the rate, so busy nodes have equal shares.
+const WEIGHT_MAX: u32 = 8;
+
+/// How far the cluster may be ahead of its rate. It must cover the delay of announcements.
+const LEAD_MAX: Duration = Duration::from_millis(500);
+
+/// How much time a node may make up after it has started a transaction late.
+const SLACK: Duration = Duration::from_millis(20);
+
+/// If there are fewer connections than nodes, the nodes take turns of this many seconds.
+const TURN_SECONDS: u64 = 10;
+
+/// Limits for the whole cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(super) struct Limits {
+    pub(super) connections: Option<u32>,
+    /// Messages a second.
+    pub(super) rate: Option<f64>,
+}
+
+/// A node's business with a destination.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Demand {
+    /// Transactions that run or wait.
+    pub(super) wanted: u32,
+    /// Connections that are open or about to be.
+    pub(super) open: u32,
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Announcement {
+    pub(super) wanted: u32,
+    /// Connections that the node has or claims.
+    pub(super) claimed: u32,
+    pub(super) open: u32,
+    /// The time that its messages since the last announcement take at the rate of the cluster.
+    pub(super) spent: Duration,
+    pub(super) delivered: u32,
+    pub(super) slowdown: Option<Slowdown>,
+}
+
+#[derive(Debug)]
+struct Peer {
+    wanted: u32,
+    claimed: u32,
+    open: u32,
+    heard: Instant,
+}
+
+#[derive(Debug)]
+pub(super) struct Pace {
+    /// The limits in the policy.
+    pub(super) configured: Limits,
+    slowdown: Option<Slowdown>,
+    peers: BTreeMap<u64, Peer>,
+    /// The connections that this node claimed in its last two announcements.
+    claims: [u32; 2],
+    /// When the messages that all nodes have started are paid for.
+    paid: Instant,
+    /// When this node started its last message.
+    started: Option<Instant>,
+    /// Deliveries of all nodes, each of which counts less by a factor of e every second.
+    recent: (f64, Instant),
+    spent: Duration,
+    delivered: u32,
+    /// The other nodes lack something, even if this one has no demand.
+    has_news: bool,
+}
+
+impl Pace {
+    pub(super) fn new(now: Instant) -> Self {
+        Self {
+            configured: Limits::default(),
+            slowdown: None,
+            peers: BTreeMap::new(),
+            claims: [0; 2],
+            paid: now,
+            started: None,
+            recent: (0.0, now),
+            spent: Duration::ZERO,
+            delivered: 0,
+            has_news: false,
+        }
+    }
+
+    pub(super) fn slowdown(&self, now: Instant) -> Option<&Slowdown> {
+        self.slowdown.as_ref().filter(|slowdown| slowdown.is_active(now))
+    }
+
+    /// Returns the stricter of the configured and the learned limits, or `None` if there are none.
+    pub(super) fn limits(&self, now: Instant) -> Option<Limits> {
+        let Limits { connections, rate } = self.configured;
+        let Some(slowdown) = self.slowdown(now) else {
+            return Some(self.configured).filter(|limits| *limits != Limits::default());
+        };
+        Some(Limits {
+            connections: connections.into_iter().chain(slowdown.connections()).min(),
+            rate: Some(rate.unwrap_or(f64::MAX).min(slowdown.rate())),
+        })
+    }
+
+    /// Returns the connections that this node may have now.
+    pub(super) fn connections(&self, limits: Limits, is_alone: bool, now: Instant) -> u32 {
+        let claimed = if is_alone { CONNECTIONS_MAX } else { self.claims[0].min(self.claims[1]) };
+        claimed.min(self.unclaimed(limits, now))
+    }
+
+    /// Returns how long the rate keeps this node from starting a transaction.
+    pub(super) fn delay(&self, limits: Limits, demand: Demand, now: Instant) -> Duration {
+        let Some(rate) = limits.rate else { return Duration::ZERO };
+        let of_cluster = self.paid.saturating_duration_since(now + LEAD_MAX);
+        let next = self.next_start(rate, demand, now);
+        of_cluster.max(next.map_or(Duration::ZERO, |next| next.saturating_duration_since(now)))
+    }
+
+    pub(super) fn start(&mut self, limits: Limits, demand: Demand, now: Instant) {
+        let Some(rate) = limits.rate else { return };
+        let late = now.checked_sub(SLACK).unwrap_or(now);
+        self.started = Some(self.next_start(rate, demand, now).map_or(now, |next| next.max(late)));
+        let cost = seconds(1.0 / rate);
+        self.paid = self.paid.max(now) + cost;
+        self.spent += cost;
+    }
+
+    /// Counts a transaction that the destination has answered without throttling.
+    pub(super) fn delivered(&mut self, now: Instant) {
+        self.count(1, now);
+        if self.limits(now).is_some() {
+            self.delivered = self.delivered.saturating_add(1);
+        }
+    }
+
+    /// Slows down after a throttling reply. `open` counts the connections of this node. Returns
+    /// whether this begins a slowdown.
+    pub(super) fn throttled(
+        &mut self,
+        text: &str,
+        is_of_connection: bool,
+        open: u32,
+        now: Instant,
+    ) -> bool {
+        let connections = open + self.peers(now).map(|(_, peer)| peer.open).sum::<u32>();
+        let refusal = Refusal { text, is_of_connection, connections, rate: self.measured(now) };
+        let is_first = self.slowdown(now).is_none();
+        if let Some(slowdown) = Slowdown::after(self.slowdown.as_ref(), &refusal, now) {
+            (self.slowdown, self.delivered, self.has_news) = (Some(slowdown), 0, true);
+        }
+        is_first
+    }
+
+    pub(super) fn lift_slowdown(&mut self, now: Instant) {
+        if let Some(slowdown) = self.slowdown.as_mut().filter(|it| it.is_active(now)) {
+            slowdown.lift(now);
+            (self.paid, self.has_news) = (now, true);
+        }
+    }
+
+    /// Returns the deliveries of all nodes in a second.
+    pub(super) fn measured(&self, now: Instant) -> f64 {
+        let (count, at) = self.recent;
+        count * (-now.saturating_duration_since(at).as_secs_f64()).exp()
+    }
+
+    /// Renews the claim of `node`, which is this one. The caller must have delivered the last
+    /// announcement. Returns `None` if there is nothing to say.
+    pub(super) fn announce(
+        &mut self,
+        node: u64,
+        demand: Demand,
+        now: Instant,
+        unix_seconds: u64,
+    ) -> Option<Announcement> {
+        self.peers.retain(|_, peer| now < peer.heard + SILENCE_MAX);
+        let limits = self.limits(now).filter(|_| demand.wanted > 0 || demand.open > 0);
+        let claim = limits.map_or(0, |limits| {
+            let share = limits.connections.map_or(CONNECTIONS_MAX, |limit| {
+                let mut wanted: BTreeMap<u64, u32> =
+                    self.peers.iter().map(|(node, peer)| (*node, peer.wanted)).collect();
+                wanted.insert(node, demand.wanted);
+                share(limit, &wanted, node, unix_seconds / TURN_SECONDS)
+            });
+            share.min(self.unclaimed(limits, now))
+        });
+        self.claims = [self.claims[1], claim];
+        // One more announcement follows the last demand, and gives the share back.
+        let had_news = std::mem::replace(&mut self.has_news, limits.is_some());
+        let (spent, delivered) =
+            (std::mem::take(&mut self.spent), std::mem::take(&mut self.delivered));
+        let Demand { wanted, open } = if limits.is_some() { demand } else { Demand::default() };
+        (had_news || self.has_news || !spent.is_zero()).then(|| {
+            let (claimed, slowdown) = (claim.max(open), self.slowdown.clone());
+            Announcement { wanted, claimed, open, spent, delivered, slowdown }
+        })
+    }
+
+    pub(super) fn hear(&mut self, node: u64, news: Announcement, now: Instant) {
+        let Announcement { wanted, claimed, open, spent, delivered, slowdown } = news;
+        if wanted > 0 || claimed > 0 {
+            self.peers.insert(node, Peer { wanted, claimed, open, heard: now });
+        } else {
+            self.peers.remove(&node);
+        }
+        self.paid = self.paid.max(now) + spent;
+        self.count(delivered, now);
+        if let Some(slowdown) = slowdown {
+            self.adopt(slowdown);
+        }
+    }
+
+    pub(super) fn adopt(&mut self, slowdown: Slowdown) {
+        match &mut self.slowdown {
+            Some(own) => own.merge(slowdown),
+            None => self.slowdown = Some(slowdown),
+        }
+    }
+
+    /// Whether forgetting this would let the cluster exceed a limit.
+    pub(super) fn matters(&self, now: Instant) -> bool {
+        self.slowdown(now).is_some() || self.paid > now || self.peers(now).next().is_some()
+    }
+
+    fn count(&mut self, deliveries: u32, now: Instant) {
+        self.recent = (self.measured(now) + f64::from(deliveries), now);
+        if let Some(slowdown) = &mut self.slowdown {
+            slowdown.delivered(deliveries, now);
+        }
+    }
+
+    fn peers(&self, now: Instant) -> impl Iterator<Item = (&u64, &Peer)> {
+        self.peers.iter().filter(move |(_, peer)| now < peer.heard + SILENCE_MAX)
+    }
+
+    fn unclaimed(&self, limits: Limits, now: Instant) -> u32 {
+        let claimed = self.peers(now).map(|(_, peer)| peer.claimed).sum();
+        limits.connections.map_or(u32::MAX, |limit| limit.saturating_sub(claimed))
+    }
+
+    fn next_start(&self, rate: f64, demand: Demand, now: Instant) -> Option<Instant> {
+        let sending = self.peers(now).filter(|(_, peer)| peer.claimed > 0);
+        let others: u32 = sending.map(|(_, peer)| peer.wanted.min(WEIGHT_MAX)).sum();
+        let own = demand.wanted.clamp(1, WEIGHT_MAX);
+        Some(self.started? + seconds(f64::from(own + others) / f64::from(own) / rate))
+    }
+}
+
+/// Deals `limit` connections to the nodes one by one, first as far as they want them, and then
+/// evenly. Returns those of `node`.
+fn share(limit: u32, wanted: &BTreeMap<u64, u32>, node: u64, turn: u64) -> u32 {
+    let mut order: Vec<(u64, u32)> = wanted.iter().map(|(node, wants)| (*node, *wants)).collect();
+    let nodes = order.len() as u64;
+    if order.iter().filter(|(_, wants)| *wants > 0).count() > limit as usize {
+        order.rotate_left((turn % nodes) as usize);
+    }
+    let rounds = (0..CONNECTIONS_MAX).flat_map(|round| order.iter().map(move |seat| (round, seat)));
+    let wanted = rounds.clone().filter(|(round, (_, wants))| round < wants);
+    let spare = rounds.filter(|(round, (_, wants))| round >= wants);
+    let dealt = wanted.chain(spare).take(limit as usize);
+    dealt.filter(|(_, (to, _))| *to == node).count() as u32
+}
+
+/// The lowest rates that a policy can set are far above one message a year.
+fn seconds(seconds: f64) -> Duration {
+    Duration::from_secs_f64(seconds.clamp(0.0, 365.0 * 86_400.0))
+}
+
+#[cfg(test)]
+#[path = "pace_tests.rs"]
+mod tests;

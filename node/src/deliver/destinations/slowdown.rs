@@ -1,0 +1,153 @@
+//! The limits that a cluster learns from a destination that throttles it. Pure.
+//!
+//! A refusal cuts a limit, and each delivery raises it a little, so the cluster stays just below what
+//! the destination allows. A limit is stored as its value after the last cut and the deliveries
+//! since then. Nodes that count the same deliveries therefore agree without further talk.
+
+use std::time::{Duration, Instant};
+
+/// Refusals within this time after a cut answer transactions that began before it took effect.
+const HOLD_OFF: Duration = Duration::from_millis(1_500);
+
+/// A slowdown ends this long after the last refusal.
+const LIFETIME: Duration = Duration::from_secs(15 * 60);
+
+/// A destination that has only refused for this long is treated like one that is down.
+const STALL: Duration = Duration::from_secs(10 * 60);
+
+/// Messages a second. The lowest rate still finds out when the destination relents.
+const RATE_MIN: f64 = 1.0 / 60.0;
+const RATE_FIRST_MIN: f64 = 2.0;
+
+/// A cut leaves at most this part of the rate.
+const CUT: f64 = 0.85;
+
+/// Growth for each delivery: while the destination's limit is unknown, and close to it. The rate
+/// thus grows by 65 % or 2.5 % a second.
+const RATE_STEPS: Steps = Steps { probing: 0.5, careful: 0.025 };
+const CONNECTION_STEPS: Steps = Steps { probing: 0.1, careful: 0.01 };
+
+struct Steps {
+    probing: f64,
+    careful: f64,
+}
+
+/// One limit, as the last cut left it.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct Learned {
+    pub(super) base: f64,
+    /// The limit of the destination is unknown, so this one grows fast.
+    pub(super) is_probing: bool,
+}
+
+impl Learned {
+    fn after(self, deliveries: u64, steps: &Steps) -> Self {
+        let step = if self.is_probing { steps.probing } else { steps.careful };
+        // A very low rate would otherwise leap.
+        let doubled = self.base * f64::from(1_u32 << deliveries.min(31));
+        Self { base: doubled.min(self.base + step * deliveries as f64), ..self }
+    }
+}
+
+/// A throttling reply, and the state of the cluster when it came.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Refusal<'a> {
+    pub(super) text: &'a str,
+    /// The host refused the connection, not a message.
+    pub(super) is_of_connection: bool,
+    /// The connections that the host has accepted.
+    pub(super) connections: u32,
+    /// The deliveries in the last second or so.
+    pub(super) rate: f64,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Slowdown {
+    /// Counts the cuts, so that nodes can tell which one is the latest.
+    pub(super) epoch: u64,
+    pub(super) rate: Learned,
+    pub(super) connections: Option<Learned>,
+    /// Deliveries of all nodes since the last cut.
+    pub(super) deliveries: u64,
+    /// The reply that caused the last cut.
+    pub(super) reason: String,
+    pub(super) ends: Instant,
+    /// If nothing is delivered until then, the destination is stalled.
+    pub(super) stalls: Instant,
+}
+
+impl Slowdown {
+    /// Returns the slowdown after a refusal, or `None` if `last` has already allowed for it.
+    pub(super) fn after(last: Option<&Self>, refusal: &Refusal<'_>, now: Instant) -> Option<Self> {
+        let epoch = last.map_or(0, |last| last.epoch) + 1;
+        let (reason, ends) = (refusal.text.to_owned(), now + LIFETIME);
+        let accepted = (refusal.is_of_connection && refusal.connections > 0)
+            .then_some(f64::from(refusal.connections));
+        let Some(last) = last.filter(|last| last.is_active(now)) else {
+            let rate = Learned { base: refusal.rate.max(RATE_FIRST_MIN), is_probing: true };
+            let connections = accepted.map(|base| Learned { base, is_probing: true });
+            let stalls = now + STALL;
+            return Some(Self { epoch, rate, connections, deliveries: 0, reason, ends, stalls });
+        };
+        if ends < last.ends + HOLD_OFF {
+            return None;
+        }
+        let mut rate = last.rate.after(last.deliveries, &RATE_STEPS);
+        let mut connections =
+            last.connections.map(|it| it.after(last.deliveries, &CONNECTION_STEPS));
+        let fewer = connections.map_or(f64::MAX, |connections| connections.base.floor() - 1.0);
+        match accepted.map(|accepted| accepted.min(fewer)) {
+            // A host that refuses everything says nothing about the rate that it will allow.
+            _ if last.deliveries == 0 => rate = Learned { base: rate.base / 2.0, is_probing: true },
+            Some(base) if base >= 1.0 => connections = Some(Learned { base, is_probing: false }),
+            _ => {
+                let half = rate.base / 2.0;
+                let least = if rate.is_probing { half.min(RATE_FIRST_MIN) } else { half };
+                rate =
+                    Learned { base: refusal.rate.clamp(least, rate.base * CUT), is_probing: false };
+            }
+        }
+        rate.base = rate.base.max(RATE_MIN);
+        Some(Self { epoch, rate, connections, deliveries: 0, reason, ends, stalls: last.stalls })
+    }
+
+    pub(super) fn delivered(&mut self, count: u32, now: Instant) {
+        if count > 0 {
+            self.deliveries += u64::from(count);
+            self.stalls = now + STALL;
+        }
+    }
+
+    /// Takes over what another node knows, if that is later or stricter.
+    pub(super) fn merge(&mut self, other: Self) {
+        let strictness = |it: &Self| (it.rate.base, it.connections.map_or(f64::MAX, |it| it.base));
+        if other.epoch > self.epoch {
+            *self = other;
+        } else if other.epoch == self.epoch {
+            let deliveries = self.deliveries.max(other.deliveries);
+            if strictness(&other) < strictness(self) {
+                *self = other;
+            }
+            self.deliveries = deliveries;
+        }
+    }
+
+    /// Ends the slowdown, in a way that other nodes adopt.
+    pub(super) fn lift(&mut self, now: Instant) {
+        self.epoch += 1;
+        self.ends = now;
+    }
+
+    pub(super) fn is_active(&self, now: Instant) -> bool {
+        now < self.ends
+    }
+
+    /// Messages a second.
+    pub(super) fn rate(&self) -> f64 {
+        self.rate.after(self.deliveries, &RATE_STEPS).base
+    }
+
+    pub(super) fn connections(&self) -> Option<u32> {
+        Some(self.connections?.after(self.deliveries, &CONNECTION_STEPS).base as u32)
+    }
+}
