@@ -467,4 +467,4 @@ pub const REPAIR_BODY_MAX: Duration = Duration::from_secs(5);
 
 /// Subtracted from a lease: for the time between check and action, and for clocks of different
 /// speed.
-pub const LEASE_MARGIN: Duration = Duration::from_millis(100);
+pub const LEASE_MARGIN: Duration = Duration::from_millis(400);

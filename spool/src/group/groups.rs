@@ -124,6 +124,7 @@ impl Groups {
             peers: inner.peers.clone(),
             catch_up: inner.catch_up.clone(),
             ends: inner.ends.clone(),
+            promises: Arc::default(),
             delays_notifications: machine.may_delay_notifications(),
         };
         let peers = factory.clone();

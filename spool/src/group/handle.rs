@@ -196,7 +196,7 @@ impl Group {
     /// attempt and before each final dot, so it is cheap.
     #[must_use]
     pub fn has_lease(&self) -> bool {
-        let inner = &self.inner;
+        let (inner, promises) = (&self.inner, &self.inner.parts.peers.promises);
         let claim = Claim {
             led_term: inner.led_term.load(Ordering::Acquire),
             handed_over: inner.handed_over.load(Ordering::Acquire),
@@ -205,7 +205,7 @@ impl Group {
             && !self.is_stopping()
             // Nothing can be recorded any longer, and this process is about to end.
             && !inner.parts.store.log().has_ended()
-            && lease::holds(&inner.metrics.borrow_watched(), claim, inner.parts.timing)
+            && lease::holds(&inner.metrics.borrow_watched(), claim, promises, inner.parts.timing)
     }
 
     /// Whether this replica leads, perhaps without a majority at the moment.

@@ -2,16 +2,16 @@
 //!
 //! A follower that hears from its leader grants no vote for the longest election timeout. So a
 //! leader is the only one if it *sent* the newest request that a majority has answered less than
-//! that long ago. openraft records this time, so checking it costs no message. Two things end the
-//! followers' promise early and are handled here: a transfer (the followers vote at once for the
-//! chosen successor), and a follower that restarts and has forgotten when it last heard from the
-//! leader (see [`Probation`]).
+//! that long ago. [`Promises`] records this time, so checking it costs no message. Two things end
+//! the followers' promise early and are handled here: a transfer (the followers vote at once for
+//! the chosen successor), and a follower that restarts and has forgotten when it last heard from
+//! the leader (see [`Probation`]).
 
 use std::time::{Duration, Instant as StdInstant};
 
 use openraft::{Instant, RaftMetrics};
 
-use super::{Timing, types::TypeConfig};
+use super::{Timing, promises::Promises, types::TypeConfig};
 use crate::limits;
 
 /// The facts that decide on the lease besides openraft's own state.
@@ -24,7 +24,12 @@ pub(super) struct Claim {
 }
 
 /// Whether a replica in this state holds the lease now.
-pub(super) fn holds(metrics: &RaftMetrics<TypeConfig>, claim: Claim, timing: Timing) -> bool {
+pub(super) fn holds(
+    metrics: &RaftMetrics<TypeConfig>,
+    claim: Claim,
+    promises: &Promises,
+    timing: Timing,
+) -> bool {
     let vote = &metrics.vote;
     let leads = metrics.running_state.is_ok()
         && metrics.state.is_leader()
@@ -36,18 +41,22 @@ pub(super) fn holds(metrics: &RaftMetrics<TypeConfig>, claim: Claim, timing: Tim
     if !leads || claim.led_term == 0 || claim.handed_over >= claim.led_term {
         return false;
     }
-    let mut voters = metrics.membership_config.voter_ids();
-    if voters.next() == Some(metrics.id) && voters.next().is_none() {
+    // During a change of voters, there are two sets, and each needs a majority.
+    let sets = metrics.membership_config.membership().get_joint_config();
+    // openraft begins a transfer by itself once the leader is no longer a member.
+    if !sets.iter().any(|voters| voters.contains(&metrics.id)) {
+        return false;
+    }
+    if sets.iter().flatten().all(|voter| *voter == metrics.id) {
         // Nobody else can be elected, and there is nobody to answer.
         return true;
     }
-    // openraft may take an older answer as one to a commit notification that was held back
-    // (`notifications.rs`). So the promise may be as old as the follower's last heartbeat, which comes up to
-    // one interval late.
-    let lease = timing.election_max.saturating_sub(2 * timing.heartbeat + limits::LEASE_MARGIN);
-    // `None`: no answer yet in this term, for instance after a restart. openraft's own clock
-    // measures the age, because it also made the time stamp.
+    let lease = timing.election_max.saturating_sub(limits::LEASE_MARGIN);
+    // The leader is part of the majority, and refuses to vote only while openraft's own record is
+    // recent. `None`: no answer yet in this term. openraft's clock measures the age, because it
+    // also made the time stamp.
     metrics.last_quorum_acked.is_some_and(|at| at.elapsed() < lease)
+        && sets.iter().all(|voters| promises.of_majority(voters, metrics.id, claim.led_term, lease))
 }
 
 /// The time after a start in which a replica neither votes nor campaigns, if it may have heard from
@@ -76,10 +85,15 @@ mod tests {
 
     use openraft::{ServerState, type_config::TypeConfigExt};
 
+    use ppsw_proto::raft::{AppendReply, append_reply::Kind};
+
     use crate::env::{Clock, SystemClock};
 
     use super::{
-        super::types::{Membership, StoredMembership, Vote},
+        super::{
+            promises::Sent,
+            types::{Membership, StoredMembership, Vote},
+        },
         *,
     };
 
@@ -96,8 +110,43 @@ mod tests {
 
     const MINE: Claim = Claim { led_term: 5, handed_over: 0 };
 
+    /// Replies as node, term of the request, its age in milliseconds, and kind.
+    fn promises(replies: &[(u64, u64, u64, Kind)]) -> Promises {
+        let promises = Promises::default();
+        for &(node, term, ms, kind) in replies {
+            let at = tokio::time::Instant::now() - Duration::from_millis(ms);
+            let reply = AppendReply { kind: kind.into(), ..AppendReply::default() };
+            promises.note(node, Sent { term, at }, &reply);
+        }
+        promises
+    }
+
     fn holds_by_default(metrics: &RaftMetrics<TypeConfig>, claim: Claim) -> bool {
-        holds(metrics, claim, Timing::default())
+        holds(metrics, claim, &promises(&[(2, 5, 0, Kind::Matched)]), Timing::default())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn lease_needs_recent_promises_of_a_majority_of_each_set_of_voters() {
+        let holds = |sets: &[&[u64]], replies: &[_]| {
+            let sets = sets.iter().map(|voters| voters.iter().copied().collect()).collect();
+            let mut metrics = leader(&[1], Some(Duration::ZERO));
+            let membership = Membership::new_with_defaults(sets, []);
+            metrics.membership_config = Arc::new(StoredMembership::new(None, membership));
+            holds(&metrics, MINE, &promises(replies), Timing::default())
+        };
+        let fresh = |node| (node, 5, 0, Kind::Matched);
+        let three: &[&[u64]] = &[&[1, 2, 3]];
+        assert!(holds(three, &[(2, 5, 599, Kind::Matched)]));
+        assert!(!holds(three, &[(2, 5, 600, Kind::Matched)]));
+        assert!(holds(three, &[fresh(2), (2, 5, 900, Kind::Matched)]), "a late answer");
+        assert!(holds(three, &[(2, 5, 0, Kind::Conflict)]));
+        assert!(!holds(three, &[(2, 5, 0, Kind::HigherVote)]));
+        assert!(!holds(three, &[(2, 4, 0, Kind::Matched)]), "an earlier term");
+        assert!(!holds(three, &[fresh(4)]), "a learner");
+        let joint: &[&[u64]] = &[&[1, 2, 3], &[1, 2, 3, 4]];
+        assert!(!holds(joint, &[fresh(2)]));
+        assert!(holds(joint, &[fresh(2), fresh(4)]));
+        assert!(!holds(&[&[2, 3]], &[fresh(2), fresh(3)]), "the leader was removed");
     }
 
     #[test]

@@ -18,6 +18,7 @@ mod membership;
 mod network;
 mod notifications;
 mod peers;
+mod promises;
 mod repair;
 mod service;
 mod space;

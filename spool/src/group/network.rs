@@ -5,10 +5,7 @@
 
 use std::{
     future::Future,
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -26,7 +23,7 @@ use openraft::{
     },
 };
 use ppsw_proto::raft::{self as wire, raft_client::RaftClient};
-use tokio::time::timeout;
+use tokio::{sync::mpsc, time::timeout};
 use tonic::transport::Channel;
 
 use super::{
@@ -35,10 +32,11 @@ use super::{
     ends::LogEnds,
     notifications,
     peers::Peers,
+    promises::{Promises, Sent},
     space::Neighbours,
     types::{
-        self, Snapshot, TypeConfig, Vote, log_id_from_wire, log_id_to_wire, vote_from_wire,
-        vote_to_wire,
+        self, Snapshot, TypeConfig, Vote, append_to_wire, log_id_from_wire, log_id_to_wire,
+        vote_from_wire, vote_to_wire,
     },
 };
 use crate::{
@@ -62,6 +60,7 @@ pub(crate) struct Factory {
     pub(super) peers: Arc<Peers>,
     pub(super) catch_up: Arc<RateLimit>,
     pub(super) ends: Arc<LogEnds>,
+    pub(super) promises: Arc<Promises>,
     /// Whether commit notifications may wait for entries.
     pub(super) delays_notifications: bool,
 }
@@ -72,8 +71,9 @@ impl Factory {
         Peer { of: self.clone(), node, heartbeats }
     }
 
-    /// Notes the free space and the end of the log that a reply reports.
-    fn note(&self, node: NodeId, reply: &wire::AppendReply) {
+    /// Notes the promise, the free space and the end of the log that a reply reports.
+    fn note(&self, node: NodeId, sent: Sent, reply: &wire::AppendReply) {
+        self.promises.note(node, sent, reply);
         self.neighbours.note(node, reply.headroom, self.clock.instant());
         // If this node's data is an old copy, its log has ended, and the process is about to.
         let _ = self.ends.heard(reply.ends.as_ref());
@@ -234,8 +234,9 @@ impl Peer {
         if faults::active(Fault::OneVoterMajority) && !first.entries.is_empty() {
             return Ok(self.believe(first));
         }
-        let sent = Arc::new(AtomicU64::new(0));
-        let (sending, target) = (sent.clone(), self.target());
+        // As long as openraft's own list of the requests that are not answered yet.
+        let (sending, sent) = mpsc::unbounded_channel();
+        let target = self.target();
         let (limit, follower) = (self.of.catch_up.clone(), Arc::new(Mutex::default()));
         let (ends, node) = (self.of.ends.clone(), self.node);
         let input = notifications::delayed(input, self.of.delays_notifications);
@@ -245,7 +246,8 @@ impl Peer {
             let ends = ends.clone();
             async move {
                 catch_up::admit(&limit, &follower, piece(&request)).await;
-                sending.fetch_add(1, Ordering::Relaxed);
+                // Fails if nobody reads the replies any longer.
+                let _ = sending.send(Sent::now(&request));
                 append_to_wire(target, request, ends.tell(node))
             }
         });
@@ -255,8 +257,7 @@ impl Peer {
             Err(error) => return self.of.ended(self.node, PeerChannel::Bulk, Err(error)),
             Ok(replies) => replies,
         };
-        let exchange =
-            Exchange { of: self.of.clone(), node: self.node, replies, sent, answered: 0 };
+        let exchange = Exchange { of: self.of.clone(), node: self.node, replies, sent };
         let answers = stream::unfold(Some(exchange), |exchange| async {
             let mut exchange = exchange?;
             let answer = exchange.next().await?;
@@ -289,8 +290,8 @@ struct Exchange {
     of: Factory,
     node: NodeId,
     replies: tonic::Streaming<wire::AppendReply>,
-    sent: Arc<AtomicU64>,
-    answered: u64,
+    /// The requests that are not answered yet. The peer answers each of them, in order.
+    sent: mpsc::UnboundedReceiver<Sent>,
 }
 
 impl Exchange {
@@ -304,17 +305,17 @@ impl Exchange {
 
     async fn reply(&mut self) -> Option<Answer<wire::AppendReply>> {
         loop {
-            let sent_before = self.sent.load(Ordering::Relaxed);
+            let was_idle = self.sent.is_empty();
             match timeout(limits::APPEND_IDLE_MAX, self.replies.message()).await {
                 Ok(Ok(Some(reply))) => {
-                    self.answered += 1;
-                    self.of.note(self.node, &reply);
+                    let Ok(sent) = self.sent.try_recv() else { return Some(Err(nonsense())) };
+                    self.of.note(self.node, sent, &reply);
                     return Some(Ok(reply));
                 }
                 Ok(Ok(None)) => return None,
                 Ok(Err(status)) => return Some(Err(refused(&status))),
                 // Requests that were sent during this wait have not waited long enough.
-                Err(_) if sent_before <= self.answered => {}
+                Err(_) if was_idle => {}
                 Err(_) => {
                     return Some(Err(unreachable(format!("node {} does not answer", self.node))));
                 }
@@ -333,9 +334,10 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     ) -> Answer<AppendEntriesResponse<TypeConfig>> {
         let last = rpc.entries.last().map(|e| e.log_id).or(rpc.prev_log_id);
         let mut client = self.client(PeerChannel::Control)?;
+        let sent = Sent::now(&rpc);
         let request = append_to_wire(self.target(), rpc, self.of.ends.tell(self.node));
         let reply = self.answer(PeerChannel::Control, client.heartbeat(request)).await?;
-        self.of.note(self.node, &reply);
+        self.of.note(self.node, sent, &reply);
         Ok(match reply_from_wire(&reply)? {
             Ok(matched) if matched == last => AppendEntriesResponse::Success,
             Ok(matched) => AppendEntriesResponse::PartialSuccess(matched),
@@ -451,28 +453,6 @@ fn piece(request: &AppendEntriesRequest<TypeConfig>) -> Piece {
         bytes: request.entries.iter().map(|e| types::encode_payload(&e.payload).len()).sum(),
         last: request.entries.last().map(|e| e.log_id.index),
         commit: request.leader_commit.as_ref().map(|id| id.index),
-    }
-}
-
-fn append_to_wire(
-    target: Option<wire::Target>,
-    request: AppendEntriesRequest<TypeConfig>,
-    ends: Option<wire::LogEnds>,
-) -> wire::AppendRequest {
-    wire::AppendRequest {
-        target,
-        vote: Some(vote_to_wire(&request.vote)),
-        previous: request.prev_log_id.as_ref().map(log_id_to_wire),
-        entries: request
-            .entries
-            .iter()
-            .map(|e| wire::Entry {
-                log_id: Some(log_id_to_wire(&e.log_id)),
-                payload: types::encode_payload(&e.payload),
-            })
-            .collect(),
-        leader_commit: request.leader_commit.as_ref().map(log_id_to_wire),
-        ends,
     }
 }
 

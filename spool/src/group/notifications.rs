@@ -17,8 +17,7 @@ type Request = AppendEntriesRequest<TypeConfig>;
 /// meanwhile, it replaces the first, because it contains the same information or more.
 ///
 /// openraft takes an answer as one to all requests up to the entry that it names, so it does not
-/// miss the dropped ones. But it also assumes that all of them were sent when they were made, and
-/// the lease is shorter for this reason (`lease.rs`).
+/// miss the dropped ones.
 pub(super) fn delayed<S>(requests: S, delays: bool) -> impl Stream<Item = Request>
 where
     S: Stream<Item = Request> + Unpin,

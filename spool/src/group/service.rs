@@ -18,11 +18,12 @@ use ppsw_proto::raft::{self as wire, raft_server};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
-    Group, GroupId, Groups, ProposeError, Reply,
+    Group, GroupId, Groups, Position, ProposeError, Reply,
     network::PROTOCOL_VERSION,
     store::Store,
     types::{
-        self, Snapshot, TypeConfig, log_id_from_wire, log_id_to_wire, vote_from_wire, vote_to_wire,
+        self, Snapshot, TypeConfig, Vote, log_id_from_wire, log_id_to_wire, vote_from_wire,
+        vote_to_wire,
     },
 };
 use crate::{NodeId, limits, log::LogError};
@@ -273,16 +274,12 @@ impl raft_server::Raft for Service {
     ) -> Result<Response<wire::CheckpointReply>, Status> {
         let request = request.into_inner();
         let group = self.replica(request.target)?;
-        let raft = group.raft();
         let vote = request.vote.as_ref().map(vote_from_wire).ok_or_else(incomplete)?;
         let stored = request.checkpoint.ok_or_else(incomplete)?;
         let (meta, snapshot) = types::checkpoint_from_wire(stored)
             .map_err(|e| Status::failed_precondition(e.to_string()))?;
-        let answer = raft
-            .install_full_snapshot(vote, Snapshot { meta, snapshot })
-            .await
-            .map_err(unavailable)?;
-        Ok(Response::new(wire::CheckpointReply { vote: Some(vote_to_wire(&answer.vote)) }))
+        let vote = take_checkpoint(&group, vote, Snapshot { meta, snapshot }).await?;
+        Ok(Response::new(wire::CheckpointReply { vote: Some(vote_to_wire(&vote)) }))
     }
 
     async fn read(
@@ -322,6 +319,31 @@ impl raft_server::Raft for Service {
     }
 }
 
+/// Handles a checkpoint from the leader, and returns this replica's vote.
+///
+/// A replica that has the checkpoint's last entry only learns that this entry is committed. If it
+/// installed the checkpoint, openraft would lose track of the entries that follow in the log.
+async fn take_checkpoint(group: &Group, vote: Vote, checkpoint: Snapshot) -> Result<Vote, Status> {
+    let (raft, last) = (group.raft(), checkpoint.meta.last_log_id);
+    let is_here =
+        |last: Position| group.store().log().position(group.id(), last.index) == Some(last);
+    if last.as_ref().map(types::position).is_some_and(is_here) {
+        let commit = AppendEntriesRequest {
+            vote,
+            prev_log_id: last,
+            entries: Vec::new(),
+            leader_commit: last,
+        };
+        match raft.append_entries(commit).await.map_err(unavailable)? {
+            AppendEntriesResponse::Success => return Ok(vote),
+            AppendEntriesResponse::HigherVote(higher) => return Ok(higher),
+            // The entry has been removed meanwhile.
+            AppendEntriesResponse::Conflict | AppendEntriesResponse::PartialSuccess(_) => {}
+        }
+    }
+    Ok(raft.install_full_snapshot(vote, checkpoint).await.map_err(unavailable)?.vote)
+}
+
 /// The node that sent a request; 0 if its program does not say it.
 fn caller(ends: Option<&wire::LogEnds>) -> NodeId {
     ends.map_or(0, |ends| ends.node)
@@ -350,16 +372,17 @@ pub(super) fn append_from_wire(
         .iter()
         .map(|e| {
             let id = e.log_id.ok_or_else(incomplete)?;
-            let position = super::Position { term: id.term, index: id.index };
+            let position = Position { term: id.term, index: id.index };
             types::entry(position, &e.payload)
                 .map_err(|e| Status::failed_precondition(e.to_string()))
         })
         .collect::<Result<Vec<_>, Status>>()?;
+    let commit = request.leader_commit.as_ref().map(log_id_from_wire);
     Ok(AppendEntriesRequest {
         vote,
         prev_log_id: request.previous.as_ref().map(log_id_from_wire),
         entries,
-        leader_commit: request.leader_commit.as_ref().map(log_id_from_wire),
+        leader_commit: types::safe_commit(&vote, commit),
     })
 }
 

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, fmt};
 
 use bytes::{BufMut, Bytes, BytesMut};
-use openraft::{EntryPayload, impls::leader_id_std};
+use openraft::{EntryPayload, impls::leader_id_std, raft::AppendEntriesRequest};
 use ppsw_proto::raft as wire;
 use prost::Message;
 
@@ -164,6 +164,39 @@ pub(crate) fn vote_from_wire(vote: &wire::Ballot) -> Vote {
     }
 }
 
+pub(crate) fn append_to_wire(
+    target: Option<wire::Target>,
+    request: AppendEntriesRequest<TypeConfig>,
+    ends: Option<wire::LogEnds>,
+) -> wire::AppendRequest {
+    wire::AppendRequest {
+        target,
+        vote: Some(vote_to_wire(&request.vote)),
+        previous: request.prev_log_id.as_ref().map(log_id_to_wire),
+        entries: request
+            .entries
+            .iter()
+            .map(|e| wire::Entry {
+                log_id: Some(log_id_to_wire(&e.log_id)),
+                payload: encode_payload(&e.payload),
+            })
+            .collect(),
+        leader_commit: safe_commit(&request.vote, request.leader_commit)
+            .as_ref()
+            .map(log_id_to_wire),
+        ends,
+    }
+}
+
+/// The commit index of a request, unless it is of a later term than the request itself.
+///
+/// A replication task of openraft that stalls while its node is deposed and elected again sends its
+/// old entries with the new commit index. The follower would apply them, although they may have been
+/// replaced. Both sides check this, because the other one may run an older version.
+pub(crate) fn safe_commit(vote: &Vote, commit: Option<LogId>) -> Option<LogId> {
+    commit.filter(|commit| position(commit).term <= vote.leader_id.term)
+}
+
 pub(crate) fn membership_to_wire(membership: &Membership) -> wire::Membership {
     wire::Membership {
         configurations: membership
@@ -230,6 +263,20 @@ pub(crate) fn checkpoint_from_wire(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn request_never_carries_the_commit_of_a_later_term() {
+        let sent = |term| {
+            let request = AppendEntriesRequest {
+                vote: Vote::new_committed(2, 1),
+                prev_log_id: None,
+                entries: Vec::new(),
+                leader_commit: Some(log_id(Position { term, index: 9 })),
+            };
+            append_to_wire(None, request, None).leader_commit.map(|commit| commit.term)
+        };
+        assert_eq!([1, 2, 3].map(sent), [Some(1), Some(2), None]);
+    }
 
     #[test]
     fn payloads_round_trip_and_unknown_ones_are_refused() {

@@ -10,6 +10,7 @@ mod old_copy;
 mod storage;
 mod traps_checkpoint;
 mod traps_dead_peer;
+mod traps_late;
 mod traps_transfer;
 mod versions;
 
@@ -25,8 +26,11 @@ use std::{
 };
 
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt, copy},
-    net::{TcpListener, TcpStream},
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{
+        TcpListener, TcpStream,
+        tcp::{ReadHalf, WriteHalf},
+    },
     sync::watch,
 };
 use tonic::transport::{Channel, Endpoint, Server};
@@ -123,6 +127,8 @@ struct NetState {
     cut: BTreeSet<(NodeId, NodeId)>,
     /// The answers to this node are lost, but its requests arrive.
     deaf: Option<NodeId>,
+    /// The requests of this node are lost, but answers to earlier ones arrive.
+    mute: Option<NodeId>,
 }
 
 impl Net {
@@ -174,20 +180,28 @@ impl Net {
     async fn pump(&self, from: NodeId, socket: &mut TcpStream, there: &mut TcpStream) {
         let (mut questions, mut asker) = socket.split();
         let (mut answers, mut answerer) = there.split();
-        let asked = copy(&mut questions, &mut answerer);
-        let answered = async {
-            let mut state = self.state.subscribe();
-            let mut buffer = vec![0; 64 * 1024];
-            loop {
-                let bytes = answers.read(&mut buffer).await?;
-                let _ = state.wait_for(|state| state.deaf != Some(from)).await;
-                if bytes == 0 {
-                    return Ok::<_, std::io::Error>(());
-                }
-                asker.write_all(&buffer[..bytes]).await?;
-            }
-        };
+        let asked = self.pass(&mut questions, &mut answerer, |state| state.mute == Some(from));
+        let answered = self.pass(&mut answers, &mut asker, |state| state.deaf == Some(from));
         let _ = tokio::try_join!(asked, answered);
+    }
+
+    /// Copies one direction of a connection, except while it is `blocked`.
+    async fn pass(
+        &self,
+        from: &mut ReadHalf<'_>,
+        to: &mut WriteHalf<'_>,
+        blocked: impl Fn(&NetState) -> bool,
+    ) -> std::io::Result<()> {
+        let mut state = self.state.subscribe();
+        let mut buffer = vec![0; 64 * 1024];
+        loop {
+            let bytes = from.read(&mut buffer).await?;
+            let _ = state.wait_for(|state| !blocked(state)).await;
+            if bytes == 0 {
+                return Ok(());
+            }
+            to.write_all(&buffer[..bytes]).await?;
+        }
     }
 
     fn set_address(&self, node: NodeId, address: Option<SocketAddr>) {
@@ -219,10 +233,14 @@ impl Net {
         self.state.send_modify(|state| state.deaf = Some(node));
     }
 
+    fn mute(&self, node: NodeId) {
+        self.state.send_modify(|state| state.mute = Some(node));
+    }
+
     fn heal(&self) {
         self.state.send_modify(|state| {
             state.cut.clear();
-            state.deaf = None;
+            (state.deaf, state.mute) = (None, None);
         });
     }
 }

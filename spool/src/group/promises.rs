@@ -1,0 +1,65 @@
+//! The followers' promises to elect no other leader, on which the lease rests (`lease.rs`).
+//!
+//! openraft keeps such a record too, but matches answers with requests by their last entry. So it
+//! takes a late answer as one to a newer commit notification, which the follower may never receive.
+//! Here, each answer counts for the request that it belongs to.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Mutex, PoisonError},
+    time::Duration,
+};
+
+use openraft::raft::AppendEntriesRequest;
+use ppsw_proto::raft::{self as wire, append_reply::Kind};
+use tokio::time::Instant;
+
+use super::types::TypeConfig;
+use crate::NodeId;
+
+/// The term of a leader's request, and a time before the follower could have received it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Sent {
+    pub(super) term: u64,
+    pub(super) at: Instant,
+}
+
+impl Sent {
+    pub(super) fn now(request: &AppendEntriesRequest<TypeConfig>) -> Self {
+        Self { term: request.vote.leader_id.term, at: Instant::now() }
+    }
+}
+
+/// The newest request that each follower of one group has accepted.
+#[derive(Debug, Default)]
+pub(super) struct Promises {
+    newest: Mutex<BTreeMap<NodeId, Sent>>,
+}
+
+impl Promises {
+    /// Notes the reply to a request.
+    pub(super) fn note(&self, node: NodeId, sent: Sent, reply: &wire::AppendReply) {
+        // A follower whose log differs accepts the leader all the same.
+        if matches!(reply.kind(), Kind::Matched | Kind::Conflict) {
+            let mut newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
+            let known = newest.entry(node).or_insert(sent);
+            *known = sent.max(*known);
+        }
+    }
+
+    /// Whether the leader, and the nodes that have accepted a request of `term` that was sent less
+    /// than `age` ago, are a majority of `voters`.
+    pub(super) fn of_majority(
+        &self,
+        voters: &BTreeSet<NodeId>,
+        leader: NodeId,
+        term: u64,
+        age: Duration,
+    ) -> bool {
+        let newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = Instant::now();
+        let binds = |sent: &Sent| sent.term == term && now < sent.at + age;
+        let bound = |node: &&NodeId| **node == leader || newest.get(node).is_some_and(binds);
+        voters.iter().filter(bound).count() > voters.len() / 2
+    }
+}
