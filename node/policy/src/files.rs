@@ -23,6 +23,9 @@ const CONFIGURATION_DEPTH_MAX: usize = 2;
 /// Name of the policy file in the configuration directory.
 pub const POLICY: &str = "policy.kdl";
 
+/// Name of the file with test cases. It is no part of the configuration.
+pub const TESTS: &str = "tests.kdl";
+
 /// A file or directory that could not be read, with the reason.
 #[derive(Debug, thiserror::Error)]
 #[error("{}: {what}", path.display())]
@@ -84,7 +87,7 @@ impl Tree<'_> {
                 self.error(&path, "its name is not UTF-8; rename it".to_owned());
                 continue;
             };
-            if name.starts_with('.') || name.ends_with('~') {
+            if name.starts_with('.') || name.ends_with('~') || (depth == 0 && name == TESTS) {
                 continue;
             }
             let key = format!("{prefix}{name}");

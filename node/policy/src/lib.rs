@@ -20,6 +20,7 @@ mod golden;
 mod language;
 pub mod limits;
 pub mod lists;
+pub mod offline;
 pub mod pages;
 pub mod rate;
 pub mod retry;
@@ -27,6 +28,7 @@ pub mod return_path;
 mod rewrite;
 pub mod route;
 pub mod tables;
+pub mod wire;
 
 pub use ppsw_mail::smtp::codes::{Class, Codes, Enhanced};
 

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 
 use bytes::BufMut;
 
+use super::codes::Class;
 pub use super::codes::Enhanced;
 
 /// Longest reply line with CRLF (RFC 5321 §4.5.3.1.5).
@@ -74,17 +75,34 @@ pub struct Reply {
     /// One or more lines, separated by `\n`.
     text: Cow<'static, str>,
     closes: bool,
+    is_softened: bool,
+    rule: Option<Box<Rule>>,
+}
+
+/// The rule of a policy that has caused a reply. It is logged, and never sent.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Rule {
+    /// 0 for a built-in rule.
+    pub line: u32,
+    pub text: Box<str>,
 }
 
 impl Reply {
     /// Creates a reply with an enhanced code. `\n` separates the lines of `text`.
     pub fn new(code: u16, enhanced: Enhanced, text: impl Into<Cow<'static, str>>) -> Self {
-        Self { code, enhanced: Some(enhanced), text: text.into(), closes: false }
+        Self { enhanced: Some(enhanced), ..Self::plain(code, text) }
     }
 
     /// Creates a reply that must not have an enhanced code: banner, EHLO, 3xx (RFC 2034 §4).
     pub fn plain(code: u16, text: impl Into<Cow<'static, str>>) -> Self {
-        Self { code, enhanced: None, text: text.into(), closes: false }
+        Self {
+            code,
+            enhanced: None,
+            text: text.into(),
+            closes: false,
+            is_softened: false,
+            rule: None,
+        }
     }
 
     /// Returns the same reply, after which the session ends.
@@ -93,8 +111,44 @@ impl Reply {
         Self { closes: true, ..self }
     }
 
+    /// Returns the same reply, with the rule that has caused it.
+    #[must_use]
+    pub fn caused_by(self, rule: Option<Rule>) -> Self {
+        Self { rule: rule.map(Box::new), ..self }
+    }
+
+    pub fn rule(&self) -> Option<&Rule> {
+        self.rule.as_deref()
+    }
+
+    /// Turns a permanent refusal into the temporary one that is closest to it. Other replies stay.
+    #[must_use]
+    pub fn softened(self) -> Self {
+        let code = match self.code {
+            ..500 => return self,
+            _ if self.closes => 421,
+            // RFC 4954 §6.
+            530..=538 => 454,
+            550 | 551 | 553 => 450,
+            552 => 452,
+            _ => 451,
+        };
+        let enhanced = self.enhanced.map(|enhanced| enhanced.of_class(Class::Later));
+        Self { code, enhanced, is_softened: true, ..self }
+    }
+
+    /// Whether the reply would be permanent without [`Self::softened`].
+    pub fn is_softened(&self) -> bool {
+        self.is_softened
+    }
+
     pub fn code(&self) -> u16 {
         self.code
+    }
+
+    /// Returns the text without the codes.
+    pub fn text(&self) -> &str {
+        &self.text
     }
 
     /// Whether the reply says that the recipient does not exist (X.1.1).
@@ -186,6 +240,23 @@ mod tests {
             "550-5.7.1 No such user\r\n550 5.7.1 See https://mail.example/\r\n"
         );
         assert_eq!(reply.summary(), "550 5.7.1 No such user See https://mail.example/");
+    }
+
+    #[test]
+    fn only_permanent_refusals_are_softened() {
+        for (reply, expected) in [
+            (Reply::new(550, REFUSED, "x"), "450 4.7.1 x"),
+            (Reply::new(552, TOO_BIG, "x"), "452 4.3.4 x"),
+            (Reply::new(554, REFUSED, "x"), "451 4.7.1 x"),
+            (Reply::new(554, REFUSED, "x").closing(), "421 4.7.1 x"),
+            (Reply::new(535, BAD_CREDENTIALS, "x"), "454 4.7.8 x"),
+            (Reply::new(451, SYSTEM_LATER, "x"), "451 4.3.0 x"),
+            (Reply::new(250, OK, "x"), "250 2.0.0 x"),
+        ] {
+            let softened = reply.clone().softened();
+            assert_eq!(softened.summary(), expected);
+            assert_eq!(softened.is_softened(), reply.code() >= 500);
+        }
     }
 
     #[test]

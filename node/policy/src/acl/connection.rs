@@ -8,7 +8,7 @@ use std::{
 
 use ppsw_mail::message::Authors;
 
-use super::{check::Checks, settings::Settings};
+use super::{check::Checks, guess::Guesses, settings::Settings};
 use crate::rewrite::Rewriting;
 
 /// Addresses that stand for unknown clients in simulations. Most are documentation addresses (RFC
@@ -55,6 +55,8 @@ pub struct Connection {
     pub tls: Option<String>,
     /// The certificate that the client sent, valid or not.
     pub certificate: Option<ClientCertificate>,
+    /// Set in an offline evaluation.
+    pub guesses: Option<Arc<Guesses>>,
     /// Variables that rules have set.
     pub variables: BTreeMap<String, String>,
     /// Length of the queue when a rule first asked for it. It is read once for each connection.
@@ -80,6 +82,7 @@ impl Connection {
             authenticated: None,
             tls: None,
             certificate: None,
+            guesses: None,
             variables: BTreeMap::new(),
             queue_length: None,
             is_relay_host: false,

@@ -41,6 +41,10 @@ pub trait LoadMetrics: Send + Sync + 'static {
         let _ = personality;
         0
     }
+    /// Whether `ppswctl soft-bounce` makes all refusals temporary.
+    fn soft_bounces(&self) -> bool {
+        false
+    }
 }
 
 /// An address to verify.

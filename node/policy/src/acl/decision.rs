@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
-use ppsw_mail::smtp::codes::Codes;
+use ppsw_mail::smtp::{
+    codes::{Class, Codes},
+    reply::{self, Reply},
+};
 
 use super::settings::Settings;
-use crate::clients::ClientEvent;
+use crate::{clients::ClientEvent, language::diagnostic::Place};
 
 /// The point of a session at which rules run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -75,6 +78,8 @@ impl Verdict {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Decision {
     pub verdict: Verdict,
+    /// The rule that has decided. To save its cost, sessions get none for an acceptance.
+    pub rule: Option<Place>,
     /// Codes for a refusal.
     pub codes: Codes,
     /// Personal settings of the recipient (`rcpt` only).
@@ -169,10 +174,36 @@ pub enum Edit {
     Discard,
 }
 
+impl Decision {
+    /// Returns the reply, if the decision refuses. `code` is for permanent refusals and `later` for
+    /// temporary ones, unless the decision has its own code.
+    #[must_use]
+    pub fn refusal(&self, code: u16, later: u16) -> Option<Reply> {
+        let (text, class) = match &self.verdict {
+            Verdict::Accept | Verdict::Discard => return None,
+            Verdict::Deny(text) | Verdict::Drop(text) => (text, Class::Never),
+            Verdict::Defer(text) => (text, Class::Later),
+        };
+        let (code, enhanced, default) = match class {
+            Class::Never => (code, reply::REFUSED, "Administrative prohibition"),
+            Class::Later => (later, reply::REFUSED_LATER, "Refused for now, try again later"),
+        };
+        let text = if text.is_empty() { default } else { text.as_str() };
+        let code = self.codes.reply.unwrap_or(code);
+        let enhanced = self.codes.enhanced.unwrap_or(enhanced);
+        let rule = self.rule.clone().map(|Place { line, text }| reply::Rule { line, text });
+        let reply = Reply::new(code, enhanced, text.to_owned()).caused_by(rule);
+        // 421 says that the connection is closed (RFC 5321 §3.8).
+        let closes = code == 421 || matches!(self.verdict, Verdict::Drop(_));
+        Some(if closes { reply.closing() } else { reply })
+    }
+}
+
 impl Default for Decision {
     fn default() -> Self {
         Self {
             verdict: Verdict::Accept,
+            rule: None,
             codes: Codes::default(),
             settings: Settings::default(),
             delay: Duration::ZERO,

@@ -5,6 +5,7 @@ mod clients;
 mod expect;
 mod inspect;
 mod milters;
+mod offline;
 mod refusal;
 mod verify;
 mod why;
@@ -209,10 +210,12 @@ impl Evaluation<'_> {
                 let noted = self.begin_note();
                 let verdict = self.rule(rule).await;
                 self.note_rule(noted, rule, verdict.as_ref());
+                self.record_rule(rule, verdict.as_ref());
                 if let Some(verdict) = verdict {
                     return verdict;
                 }
             }
+            self.record_no_rule();
             Verdict::Deny(self.refuse(None, Class::Never))
         }
         .boxed()
@@ -227,7 +230,11 @@ impl Evaluation<'_> {
             match step {
                 // Fast path: needs no allocation. An explanation needs the slow one, which takes
                 // notes.
-                Step::Test(test) if self.notes.is_none() && test.condition.is_plain() => {
+                Step::Test(test)
+                    if self.notes.is_none()
+                        && test.condition.is_plain()
+                        && self.guessed_fact(test).is_none() =>
+                {
                     truth = Truth::of(self.plain(&test.condition) != test.negated);
                 }
                 Step::Test(test) => truth = self.test(test).await,
@@ -320,7 +327,10 @@ impl Evaluation<'_> {
     fn test<'b>(&'b mut self, test: &'b Test) -> BoxFuture<'b, Truth> {
         async move {
             let noted = self.begin_note();
-            let truth = self.condition(&test.condition).await;
+            let truth = match self.guessed_fact(test) {
+                Some(fact) => Box::pin(self.guess(&test.condition, fact)).await,
+                None => self.condition(&test.condition).await,
+            };
             let truth = if test.negated { truth.opposite() } else { truth };
             self.note_condition(noted, test, truth);
             truth

@@ -13,6 +13,7 @@ mod dns_list;
 pub(crate) mod evaluate;
 pub(crate) mod explanation;
 pub(crate) mod filter;
+pub(crate) mod guess;
 pub(crate) mod reach;
 pub(crate) mod rule;
 pub(crate) mod settings;

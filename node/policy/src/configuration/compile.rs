@@ -59,32 +59,33 @@ pub(super) fn compile(
     tables: &Tables,
 ) -> Result<Compiled, Vec<PolicyError>> {
     let mut errors = Errors::new(file, source);
-    let text = match shallow(source) {
-        Ok(text) => text,
-        Err(at) => {
-            let what = format!("more than {BLOCKS_MAX} blocks are nested here");
-            errors.help((at, 1).into(), what, "close the blocks before this one with }");
-            return Err(errors.into_found());
-        }
-    };
-    let document = match KdlDocument::parse_v2(&text) {
-        Ok(document) => document,
-        Err(error) => {
-            for diagnostic in &error.diagnostics {
-                let what = diagnostic.message.as_deref().unwrap_or("this is not valid KDL");
-                match diagnostic.help.as_deref() {
-                    Some(help) => errors.help(diagnostic.span, what, help),
-                    None => errors.at(diagnostic.span, what),
-                }
-            }
-            return Err(errors.into_found());
-        }
-    };
+    let Some(document) = document(source, &mut errors) else { return Err(errors.into_found()) };
     let mut compiler = Compiler::new(errors, tables);
     let compiled = statements(&document, &mut compiler);
     let fails = !compiler.errors.is_empty();
     let found = compiler.errors.into_found();
     if fails { Err(found) } else { Ok(Compiled { doubts: found, ..compiled }) }
+}
+
+/// Parses KDL. Returns `None` after an error.
+pub(crate) fn document(source: &str, errors: &mut Errors) -> Option<KdlDocument> {
+    let text = match shallow(source) {
+        Ok(text) => text,
+        Err(at) => {
+            let what = format!("more than {BLOCKS_MAX} blocks are nested here");
+            errors.help((at, 1).into(), what, "close the blocks before this one with }");
+            return None;
+        }
+    };
+    let parsed = KdlDocument::parse_v2(&text);
+    for diagnostic in parsed.as_ref().err().into_iter().flat_map(|error| &error.diagnostics) {
+        let what = diagnostic.message.as_deref().unwrap_or("this is not valid KDL");
+        match diagnostic.help.as_deref() {
+            Some(help) => errors.help(diagnostic.span, what, help),
+            None => errors.at(diagnostic.span, what),
+        }
+    }
+    parsed.ok()
 }
 
 fn statements(document: &KdlDocument, compiler: &mut Compiler<'_>) -> Compiled {

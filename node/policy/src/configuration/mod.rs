@@ -2,7 +2,7 @@
 //! files next to it.
 
 pub(crate) mod callouts;
-mod compile;
+pub(crate) mod compile;
 pub(crate) mod decoy;
 mod destinations;
 mod edited;
@@ -12,7 +12,7 @@ pub(crate) mod review;
 mod senders;
 mod service;
 pub(crate) mod signing;
-mod simulated;
+pub(crate) mod simulated;
 mod trust;
 mod verifier;
 

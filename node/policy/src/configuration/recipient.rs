@@ -29,6 +29,7 @@ pub(super) struct Objection {
 impl Objection {
     pub(super) fn apply(self, decision: &mut Decision) {
         decision.verdict = self.verdict;
+        decision.rule = Some(Place { line: 0, text: self.rule.into() });
         decision.codes = Codes::of(self.status);
     }
 

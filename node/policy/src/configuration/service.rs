@@ -39,6 +39,14 @@ impl Configuration {
         !self.definitions.personalities.acls().is_empty() || self.local_hosts().is_none()
     }
 
+    /// Returns one server address for each ACL in `addrparams`, beginning with those for strangers.
+    pub(crate) fn example_servers(&self) -> Vec<IpAddr> {
+        let mut servers: Vec<IpAddr> =
+            self.definitions.personalities.acls().into_values().collect();
+        servers.sort_by_key(|server| self.personality(*server).role != crate::Role::Mx);
+        servers
+    }
+
     /// Returns the text of a temporary refusal if there is no service for this client.
     pub(super) fn lacks_service(&self, connection: &Connection) -> Option<&'static str> {
         if self.is_placeholder() {

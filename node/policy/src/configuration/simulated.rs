@@ -38,7 +38,7 @@ pub(super) fn everybody_is_good(client: IpAddr) -> EvaluationContext {
 
 /// Simulated services that give no reason to refuse: every name exists, no client is listed, every
 /// address is accepted.
-pub(super) struct Good;
+pub(crate) struct Good;
 
 #[async_trait]
 impl Dns for Good {

@@ -1,12 +1,15 @@
 //! Converts explanations to the messages that `ppswctl` gets.
 
-use ppsw_policy::{
+use ppsw_proto::control::{self as pb, route_target};
+
+use crate::{
     AskedCondition, Decision, Explanation, TriedRule,
     route::{Destination, RouteResult, Target, TraceStep},
 };
-use ppsw_proto::control::{self as pb, route_target};
 
-pub(super) fn route(targets: Vec<Target>, stops: Vec<TraceStep>) -> pb::RouteReply {
+/// Converts the result of [`crate::route::explain`].
+#[must_use]
+pub fn route(targets: Vec<Target>, stops: Vec<TraceStep>) -> pb::RouteReply {
     let stop = |stop: TraceStep| pb::RouteStop {
         address: stop.address,
         parent: stop.parent.and_then(|parent| u32::try_from(parent + 1).ok()).unwrap_or_default(),
@@ -54,7 +57,9 @@ fn destination(to: Destination) -> pb::RouteDestination {
     pb::RouteDestination { router, transport, hosts: hosts.collect(), command }
 }
 
-pub(super) fn stage(explanation: Explanation, decision: &Decision) -> pb::ExplainedStage {
+/// Converts the result of [`crate::Configuration::explain`].
+#[must_use]
+pub fn stage(explanation: Explanation, decision: &Decision) -> pb::ExplainedStage {
     pb::ExplainedStage {
         stage: explanation.stage.name().to_owned(),
         acl: explanation.acl,

@@ -1,0 +1,84 @@
+//! Records the rule that decides, and replaces what an offline evaluation cannot know by guesses.
+
+use super::{Evaluation, Truth};
+use crate::{
+    acl::{
+        condition::{Condition, Verify},
+        decision::Verdict,
+        guess::Fact,
+        rule::{Rule, Test, Verb},
+    },
+    language::diagnostic::Place,
+};
+
+impl Evaluation<'_> {
+    /// Records the rule that has given a verdict. A rule that only passes on the verdict of an
+    /// auxiliary ACL leaves the rule of that ACL, which says more.
+    pub(super) fn record_rule(&mut self, rule: &Rule, verdict: Option<&Verdict>) {
+        let is_own = matches!(rule.verb, Verb::Deny | Verb::Drop | Verb::Defer | Verb::Discard);
+        match verdict {
+            None => self.decision.rule = None,
+            Some(Verdict::Accept) => {
+                let is_wanted = self.depth == 0 && self.connection.guesses.is_some();
+                self.decision.rule = is_wanted.then(|| rule.place.clone());
+            }
+            Some(_) if is_own || self.decision.rule.is_none() => {
+                self.decision.rule = Some(rule.place.clone());
+            }
+            Some(_) => {}
+        }
+    }
+
+    /// Records that a stage has refused because none of its rules has decided.
+    pub(super) fn record_no_rule(&mut self) {
+        if self.depth == 0 {
+            self.decision.rule = Some(Place { line: 0, text: "deny what no rule accepts".into() });
+        }
+    }
+
+    /// Returns the fact that a condition depends on, if this evaluation has to guess it.
+    pub(super) fn guessed_fact(&self, test: &Test) -> Option<Fact> {
+        self.connection.guesses.as_ref().filter(|_| !self.context.is_simulation)?;
+        Some(match &test.condition {
+            Condition::HeloIsAddress
+            | Condition::HeloEquals(_)
+            | Condition::HeloMatches(_)
+            | Condition::HeloDomains(_)
+            | Condition::Verify(Verify::Helo, _) => Fact::Helo,
+            Condition::Lookup(_) if test.text.contains("{helo}") => Fact::Helo,
+            Condition::Certificate(_) | Condition::Verify(Verify::Certificate, _) => Fact::Tls,
+            Condition::Verify(Verify::ReverseHost, _) => Fact::ClientName,
+            Condition::DnsLists(..) => Fact::DnsList,
+            Condition::SizeOver(_) => Fact::Size,
+            Condition::QueueOver(_)
+            | Condition::LoadOver(_)
+            | Condition::RateOver(..)
+            | Condition::Reputation(_)
+            | Condition::Greylist(_)
+            | Condition::RecipientsOver(_) => Fact::History,
+            Condition::Authors(_)
+            | Condition::AuthorIsUser
+            | Condition::Checked(..)
+            | Condition::Content(_)
+            | Condition::Passes(_)
+            | Condition::Malware(_)
+            | Condition::ScoreOver(..) => Fact::Content,
+            _ => return None,
+        })
+    }
+
+    /// Evaluates a condition that depends on `fact`, and reverses the result if the guess says so.
+    pub(super) async fn guess(&mut self, condition: &Condition, fact: Fact) -> Truth {
+        let truth = match condition {
+            // These would count the evaluations themselves.
+            Condition::RateOver(..) | Condition::Greylist(_) => Truth::No,
+            _ => self.condition(condition).await,
+        };
+        let subject = std::ptr::from_ref(condition).addr();
+        let guesses = self.connection.guesses.as_ref();
+        match guesses.is_some_and(|guesses| guesses.differs(fact, subject)) {
+            true => Truth::of(truth != Truth::Yes),
+            false => truth,
+        }
+    }
+}

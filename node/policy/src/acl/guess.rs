@@ -1,0 +1,157 @@
+//! Guesses for the facts that an offline evaluation lacks, such as a HELO name that no log shows.
+//!
+//! Each fact has a harmless default. To find out whether a result depends on it, the caller repeats
+//! the evaluation, and [`Guesses::advance`] leads it through the other possibilities.
+
+use std::sync::Mutex;
+
+use ppsw_control::sync::MutexExt as _;
+
+/// Guesses in one evaluation that can be changed. Later ones keep their defaults.
+const GUESSES_MAX: usize = 64;
+
+/// Something that rules can depend on, and that a log may not show.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Fact {
+    Helo,
+    Tls,
+    User,
+    ClientName,
+    /// Our address that the client has connected to.
+    Server,
+    /// The service and the port.
+    Service,
+    /// The sender or the recipient.
+    Envelope,
+    Size,
+    Content,
+    DnsList,
+    Dns,
+    /// Rates, greylisting, reputation and load.
+    History,
+    Callout,
+    PolicyService,
+    /// A failure of the server or of the dialogue.
+    Trouble,
+    /// The secret that signs return paths.
+    Secret,
+}
+
+/// A set of facts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Facts(u32);
+
+impl Facts {
+    #[must_use]
+    pub fn of(facts: &[Fact]) -> Self {
+        facts.iter().fold(Self::default(), |all, fact| all.with(*fact, true))
+    }
+
+    /// Adds a fact if `wanted` is true.
+    #[must_use]
+    pub fn with(self, fact: Fact, wanted: bool) -> Self {
+        Self(self.0 | u32::from(wanted) << fact as u32)
+    }
+
+    #[must_use]
+    pub fn and(self, other: Self) -> Self {
+        Self(self.0 | other.0)
+    }
+
+    #[must_use]
+    pub fn has(self, fact: Fact) -> bool {
+        self.0 & 1 << fact as u32 != 0
+    }
+}
+
+/// The guesses of one evaluation, and the search through their alternatives.
+#[derive(Debug, Default)]
+pub struct Guesses(Mutex<Search>);
+
+#[derive(Debug, Default)]
+struct Search {
+    unknown: Facts,
+    /// The questions of this evaluation in their order, each with a number for its subject.
+    asked: Vec<(Fact, usize)>,
+    /// Which of them do not get the default.
+    changed: Vec<bool>,
+}
+
+impl Guesses {
+    /// Begins a search. The next evaluation gets all defaults.
+    pub fn begin(&self, unknown: Facts) {
+        *self.0.locked() = Search { unknown, ..Search::default() };
+    }
+
+    /// Prepares the next combination, and returns false if there is none. The last guess changes
+    /// first, because it is closest to the rule that has decided.
+    pub fn advance(&self) -> bool {
+        let mut search = self.0.locked();
+        let asked = std::mem::take(&mut search.asked).len();
+        search.changed.resize(asked, false);
+        let Some(last) = search.changed.iter().rposition(|changed| !changed) else { return false };
+        search.changed.truncate(last);
+        search.changed.push(true);
+        true
+    }
+
+    /// Returns the facts that did not have their defaults in the last evaluation.
+    #[must_use]
+    pub fn changed(&self) -> Vec<Fact> {
+        let search = self.0.locked();
+        let all = search.asked.iter().zip(&search.changed);
+        all.filter(|(_, changed)| **changed).map(|((fact, _), _)| *fact).collect()
+    }
+
+    pub(crate) fn is_unknown(&self, fact: Fact) -> bool {
+        self.0.locked().unknown.has(fact)
+    }
+
+    /// Whether the opposite of the default holds. The same subject gets the same answer throughout
+    /// an evaluation.
+    pub(crate) fn differs(&self, fact: Fact, subject: usize) -> bool {
+        let mut search = self.0.locked();
+        let known = search.asked.iter().position(|asked| *asked == (fact, subject));
+        let at = known.unwrap_or(search.asked.len());
+        if !search.unknown.has(fact) || at >= GUESSES_MAX {
+            return false;
+        }
+        if known.is_none() {
+            search.asked.push((fact, subject));
+        }
+        search.changed.get(at) == Some(&true)
+    }
+
+    /// Chooses one of several possibilities. The first is the default.
+    pub(crate) fn choose<'a, T>(&self, fact: Fact, subject: usize, all: &'a [T]) -> Option<&'a T> {
+        let subject = |number: usize| subject.wrapping_mul(GUESSES_MAX).wrapping_add(number);
+        all.get((1..all.len()).take_while(|number| self.differs(fact, subject(*number))).count())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_path_is_tried_once() {
+        let guesses = Guesses::default();
+        guesses.begin(Facts::of(&[Fact::Helo, Fact::Server]));
+        let mut paths = Vec::new();
+        loop {
+            assert!(!guesses.differs(Fact::Tls, 0), "known facts have no alternative");
+            let helo = guesses.differs(Fact::Helo, 7);
+            assert_eq!(guesses.differs(Fact::Helo, 7), helo);
+            // The second question is asked only on one branch.
+            paths.push(if helo {
+                'x'
+            } else {
+                *guesses.choose(Fact::Server, 0, &['a', 'b', 'c']).unwrap()
+            });
+            if !guesses.advance() {
+                break;
+            }
+        }
+        assert_eq!(paths, ['a', 'b', 'c', 'x']);
+    }
+}

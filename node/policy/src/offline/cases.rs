@@ -1,0 +1,339 @@
+//! Reads `tests.kdl`: DNS records, and envelopes with their expected results.
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use kdl::{KdlEntry, KdlNode};
+
+use super::{
+    expectation::{Expectation, Final, Verdict},
+    simulator::{Client, Envelope, Simulator},
+    zone::Zone,
+};
+use crate::{
+    Class, Codes, PolicyError, Service,
+    acl::{check::CHECKS, decision::STAGES},
+    configuration::compile::document,
+    language::{
+        diagnostic::Errors,
+        source::{Setting, number, size, text},
+    },
+    tables::canonical,
+};
+
+/// Maximum size of the file.
+pub const FILE_BYTES_MAX: u64 = 4 << 20;
+
+/// The client of a case that names none: a stranger.
+const STRANGER: IpAddr = IpAddr::V4(Ipv4Addr::new(9, 9, 9, 9));
+
+/// The sender of a case that names none.
+const SENDER: &str = "sender@assumed.example";
+
+const FACTS: [&str; 16] = [
+    "client",
+    "client-name",
+    "server",
+    "port",
+    "service",
+    "user",
+    "tls",
+    "certificate",
+    "helo",
+    "from",
+    "to",
+    "size",
+    "header",
+    "spf",
+    "dkim",
+    "dmarc",
+];
+const RESULTS: [&str; 7] = ["accept", "hold", "discard", "reject", "defer", "deliver", "bounce"];
+const RECORDS: [&str; 6] = ["mx", "address", "name", "txt", "missing", "broken"];
+const SERVICES: [(&str, Service); 3] = [
+    ("smtp", Service::Smtp),
+    ("submission", Service::Submission),
+    ("submissions", Service::Submissions),
+];
+
+/// The content of a file with test cases.
+#[derive(Debug, Default)]
+pub struct Cases {
+    pub zone: Zone,
+    pub cases: Vec<Case>,
+}
+
+/// An envelope with its expected result.
+#[derive(Debug)]
+pub struct Case {
+    pub name: String,
+    pub line: u32,
+    envelope: Envelope,
+    expectation: Expectation,
+}
+
+impl Case {
+    /// Returns a sentence for each difference from the expected result.
+    pub async fn failures(&self, simulator: &Simulator) -> Vec<String> {
+        self.expectation.failures(&self.envelope.recipients, &simulator.run(&self.envelope).await)
+    }
+}
+
+impl Cases {
+    /// Parses a file.
+    ///
+    /// # Errors
+    /// All mistakes in it.
+    pub fn parse(file: &str, source: &str) -> Result<Self, Vec<PolicyError>> {
+        let mut errors = Errors::new(file, source);
+        let Some(document) = document(source, &mut errors) else { return Err(errors.into_found()) };
+        let plain = Envelope { sender: SENDER.to_owned(), ..Envelope::new(Client::new(STRANGER)) };
+        let (mut found, mut defaults) = (Self::default(), plain.clone());
+        for node in document.nodes() {
+            let errors = &mut errors;
+            match node.name().value() {
+                "dns" => {
+                    for setting in Setting::inner(node, errors) {
+                        record(&setting, &mut found.zone, errors);
+                    }
+                }
+                "defaults" => {
+                    defaults = plain.clone();
+                    for setting in Setting::inner(node, errors) {
+                        fact(&setting, &mut defaults, &[], errors);
+                    }
+                }
+                "test" => found.cases.extend(case(node, defaults.clone(), errors)),
+                other => {
+                    errors.unknown(
+                        node.name().span(),
+                        "statement",
+                        other,
+                        ["dns", "defaults", "test"],
+                    );
+                }
+            }
+        }
+        if errors.is_empty() { Ok(found) } else { Err(errors.into_found()) }
+    }
+}
+
+fn case(node: &KdlNode, mut envelope: Envelope, errors: &mut Errors) -> Option<Case> {
+    let own = Setting::node(node);
+    let name = own.text("the name of the test", errors)?.to_owned();
+    let (mut verdict, mut finals) = (None, Vec::new());
+    let errors_before = errors.len();
+    for setting in Setting::inner(node, errors) {
+        match setting.name {
+            "deliver" | "bounce" => finals.extend(final_address(&setting, errors)),
+            result if !RESULTS.contains(&result) => {
+                fact(&setting, &mut envelope, &RESULTS, errors);
+            }
+            _ if verdict.is_some() => {
+                errors.help(setting.span, "the test has two results", "write a test for each");
+            }
+            _ => verdict = Some(self::verdict(&setting, errors)),
+        }
+    }
+    let verdict = verdict.or_else(|| (!finals.is_empty()).then_some(Verdict::Accept));
+    let mistake = match &verdict {
+        _ if errors.len() > errors_before => return None,
+        _ if envelope.recipients.is_empty() => {
+            "expected a recipient, as in to=\"anna@example.org\""
+        }
+        None => "expected a result: accept, hold, discard, reject, defer, deliver or bounce",
+        Some(Verdict::Discard | Verdict::Refuse { .. }) if !finals.is_empty() => {
+            "deliver and bounce need mail that is accepted or held"
+        }
+        Some(verdict) => {
+            let expectation = Expectation { verdict: verdict.clone(), finals };
+            return Some(Case { name, line: own.place(errors).line, envelope, expectation });
+        }
+    };
+    errors.at(own.span, mistake);
+    None
+}
+
+/// Applies a statement about the client or its message. `others` are further words that are valid in its place.
+fn fact(
+    setting: &Setting<'_>,
+    envelope: &mut Envelope,
+    others: &[&str],
+    errors: &mut Errors,
+) -> Option<()> {
+    setting.only(&[], errors);
+    let owned = |expected, errors: &mut Errors| setting.text(expected, errors).map(str::to_owned);
+    let client = &mut envelope.client;
+    match setting.name {
+        "client" => client.address = address(setting.value("an IP address", errors)?, errors)?,
+        "server" => client.server = address(setting.value("an IP address", errors)?, errors),
+        "client-name" => client.name = owned("a host name", errors),
+        "port" => {
+            let port = number(setting.value("a port", errors)?, u16::MAX.into(), errors)?;
+            client.port = port.try_into().ok();
+        }
+        "service" => {
+            client.service = word(setting.value("a service", errors)?, "service", &SERVICES, errors)
+        }
+        "user" => client.user = owned("the name of a user", errors),
+        "tls" => client.tls = setting.flag(errors),
+        "certificate" => client.certificate = owned("a host name", errors),
+        "helo" => envelope.helo = owned("a host name", errors),
+        "from" => envelope.sender = bare(setting.text("an address, or <>", errors)?),
+        "to" => {
+            let all = setting.values.iter().filter_map(|entry| text(entry, "an address", errors));
+            envelope.recipients = all.map(bare).collect();
+        }
+        "size" => envelope.size = size(setting.value("a size", errors)?, errors),
+        "header" => {
+            let field = setting.text("a field such as \"Subject: text\"", errors)?;
+            if !field.contains(':') {
+                errors
+                    .at(setting.span, "expected a field with its name, such as \"Subject: text\"");
+            }
+            field
+                .lines()
+                .for_each(|line| envelope.content.bytes.extend([line, "\r\n"].concat().bytes()));
+        }
+        name => {
+            let Some((_, check)) = CHECKS.iter().find(|(known, _)| *known == name) else {
+                errors.unknown(
+                    setting.span,
+                    "statement",
+                    name,
+                    FACTS.iter().chain(others).copied(),
+                );
+                return None;
+            };
+            let words: Vec<_> = check.words().iter().map(|word| (*word, *word)).collect();
+            let result = word(setting.value("a result", errors)?, "result", &words, errors)?;
+            envelope.content.results.insert(0, (*check, result));
+        }
+    }
+    Some(())
+}
+
+fn verdict(setting: &Setting<'_>, errors: &mut Errors) -> Verdict {
+    let class = match setting.name {
+        "reject" => Class::Never,
+        "defer" => Class::Later,
+        name => {
+            setting.only(&[], errors);
+            if !setting.values.is_empty() {
+                errors.at(
+                    setting.span,
+                    format!("{name} takes no value: write it in the block, as {{ {name} }}"),
+                );
+            }
+            return match name {
+                "hold" => Verdict::Hold,
+                "discard" => Verdict::Discard,
+                _ => Verdict::Accept,
+            };
+        }
+    };
+    setting.only(&["text", "stage"], errors);
+    let written = |entry: &&KdlEntry| {
+        entry.value().as_string().map_or_else(|| entry.value().to_string(), str::to_owned)
+    };
+    let given = setting.values.iter().map(written).collect::<Vec<_>>().join(" ");
+    let codes = Codes::parse(&given).filter(|codes| codes.class() == Some(class));
+    if codes.is_none() && !given.is_empty() {
+        let first = class as u8;
+        errors.at(
+            setting.span,
+            format!(
+                "expected codes such as \"{first}50\" or \"{first}50 {first}.7.1\", found {given:?}"
+            ),
+        );
+    }
+    let stage = setting.option("stage").and_then(|entry| word(entry, "stage", &STAGES, errors));
+    Verdict::Refuse {
+        class,
+        codes: codes.unwrap_or_default(),
+        text: option(setting, "text", errors),
+        stage,
+    }
+}
+
+fn final_address(setting: &Setting<'_>, errors: &mut Errors) -> Option<Final> {
+    let bounces = setting.name == "bounce";
+    setting.only(if bounces { &[] } else { &["host", "router", "transport", "sender"] }, errors);
+    Some(Final {
+        address: bare(setting.text("an address", errors)?),
+        bounces,
+        host: option(setting, "host", errors),
+        router: option(setting, "router", errors),
+        transport: option(setting, "transport", errors),
+        sender: option(setting, "sender", errors).as_deref().map(bare),
+    })
+}
+
+/// Adds a statement of the block `dns` to a zone.
+fn record(setting: &Setting<'_>, zone: &mut Zone, errors: &mut Errors) -> Option<()> {
+    setting.only(&[], errors);
+    let name = |entry, errors: &mut Errors| {
+        text(entry, "a name", errors).map(|name| canonical(name.trim_end_matches('.')).into_owned())
+    };
+    let (first, rest) = match (setting.name, setting.values.as_slice()) {
+        (kind, _) if !RECORDS.contains(&kind) => {
+            errors.unknown(setting.span, "kind of record", kind, RECORDS);
+            return None;
+        }
+        ("missing" | "broken", all @ [first, ..]) => (*first, all),
+        (_, [first, rest @ ..]) if !rest.is_empty() => (*first, rest),
+        (kind, _) => {
+            errors.at(setting.span, format!("expected a name and the values after {kind}"));
+            return None;
+        }
+    };
+    for (preference, entry) in (1..=u16::MAX).zip(rest.iter().copied()) {
+        let records = std::mem::take(&mut zone.records);
+        zone.records = match setting.name {
+            "mx" => records.with_mx(&name(first, errors)?, preference, &name(entry, errors)?),
+            "address" => records.with_address(&name(first, errors)?, address(entry, errors)?),
+            "name" => records.with_host(&name(entry, errors)?, address(first, errors)?),
+            "txt" => records.with_text(&name(first, errors)?, text(entry, "a text", errors)?),
+            "broken" => records.broken(&name(entry, errors)?),
+            _ => {
+                zone.missing.insert(name(entry, errors)?);
+                records
+            }
+        };
+    }
+    Some(())
+}
+
+fn option(setting: &Setting<'_>, name: &str, errors: &mut Errors) -> Option<String> {
+    text(setting.option(name)?, "a text", errors).map(str::to_owned)
+}
+
+fn address(entry: &KdlEntry, errors: &mut Errors) -> Option<IpAddr> {
+    let given = text(entry, "an IP address", errors)?;
+    let address = given.parse::<IpAddr>().ok();
+    if address.is_none() {
+        errors.at(entry.span(), format!("expected an IP address, found {given:?}"));
+    }
+    address.map(|address| address.to_canonical())
+}
+
+fn word<T: Copy>(
+    entry: &KdlEntry,
+    kind: &str,
+    known: &[(&str, T)],
+    errors: &mut Errors,
+) -> Option<T> {
+    let given = text(entry, "a word", errors)?;
+    let found = known.iter().find(|(word, _)| *word == given);
+    if found.is_none() {
+        errors.unknown(entry.span(), kind, given, known.iter().map(|(word, _)| *word));
+    }
+    found.map(|(_, value)| *value)
+}
+
+fn bare(address: &str) -> String {
+    address
+        .strip_prefix('<')
+        .and_then(|inner| inner.strip_suffix('>'))
+        .unwrap_or(address)
+        .to_owned()
+}

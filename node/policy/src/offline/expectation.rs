@@ -1,0 +1,188 @@
+//! Compares the outcome of a test case with what it expects.
+
+use ppsw_mail::AddrSpec;
+
+use super::{
+    simulator::{Fate, Outcome, Recipient},
+    zone::{assumed_mx, describe, is_discarded},
+};
+use crate::{
+    Class, Codes, Stage,
+    route::{Destination, Host, RouteResult, Target},
+};
+
+/// The expected result for every recipient of a case.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Accept,
+    Hold,
+    Discard,
+    Refuse { class: Class, codes: Codes, text: Option<String>, stage: Option<Stage> },
+}
+
+/// An expected final address. The parts that are `None` may be anything.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Final {
+    pub(super) address: String,
+    pub(super) bounces: bool,
+    /// `HOST`, `HOST:PORT` or `DOMAIN/mx`.
+    pub(super) host: Option<String>,
+    pub(super) router: Option<String>,
+    pub(super) transport: Option<String>,
+    pub(super) sender: Option<String>,
+}
+
+/// Everything that a case expects.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Expectation {
+    pub(super) verdict: Verdict,
+    /// If there are any, they are all final addresses of the message.
+    pub(super) finals: Vec<Final>,
+}
+
+impl Expectation {
+    /// Returns a sentence for each way in which an outcome differs. `given` are the recipients of the envelope.
+    pub(super) fn failures(&self, given: &[String], outcome: &Outcome) -> Vec<String> {
+        let wrong = given.iter().zip(&outcome.recipients);
+        let wrong = wrong.filter(|(_, recipient)| !self.verdict.holds(recipient, outcome));
+        let said = |(address, recipient)| {
+            format!(
+                "expected {} for {address}, but it is {}",
+                self.verdict,
+                fate(recipient, outcome)
+            )
+        };
+        let mut failures: Vec<String> = wrong.map(said).collect();
+        if !failures.is_empty() || !matches!(self.verdict, Verdict::Accept | Verdict::Hold) {
+            return failures;
+        }
+        let is_of = |wanted: &Final, target: &Target| {
+            AddrSpec::new(&target.address).is_spelled_like(&wanted.address)
+        };
+        for wanted in &self.finals {
+            let mut found = outcome.targets().filter(|target| is_of(wanted, target)).peekable();
+            match found.peek().copied() {
+                None => {
+                    failures.push(format!("expected {wanted}, but nothing leads to this address"))
+                }
+                Some(_) if found.any(|target| wanted.holds(target, outcome)) => {}
+                Some(target) => {
+                    failures.push(format!("expected {wanted}, but {}", details(target, outcome)))
+                }
+            }
+        }
+        for target in outcome.targets() {
+            let is_fine = match self.finals.as_slice() {
+                [] => matches!(target.result, RouteResult::Deliver(_)),
+                finals => is_discarded(target) || finals.iter().any(|wanted| is_of(wanted, target)),
+            };
+            if !is_fine {
+                failures.push(format!("not expected: {} {}", target.address, describe(target)));
+            }
+        }
+        failures
+    }
+}
+
+impl Verdict {
+    fn holds(&self, recipient: &Recipient, outcome: &Outcome) -> bool {
+        match (self, &recipient.fate) {
+            (Self::Refuse { class, codes, text, stage }, Fate::Refused(at, reply)) => {
+                let summary = reply.summary();
+                let given = Codes::split(&summary).map(|(codes, _)| codes).unwrap_or_default();
+                reply.code() / 100 == *class as u16
+                    && codes.or(given) == given
+                    && text.as_ref().is_none_or(|text| summary.contains(text))
+                    && stage.is_none_or(|stage| stage == *at)
+            }
+            (Self::Refuse { .. }, _) | (_, Fate::Refused(..)) => false,
+            (Self::Discard, _) => is_dropped(recipient),
+            (Self::Accept | Self::Hold, _) => {
+                !is_dropped(recipient) && outcome.held.is_some() == (*self == Self::Hold)
+            }
+        }
+    }
+}
+
+/// Whether a rule or the routers discard the mail for a recipient.
+fn is_dropped(recipient: &Recipient) -> bool {
+    recipient.targets().iter().filter(|target| target.copy.is_none()).all(is_discarded)
+}
+
+impl Final {
+    fn holds(&self, target: &Target, outcome: &Outcome) -> bool {
+        let fits = |wanted: &Option<String>, found: &str| {
+            wanted.as_ref().is_none_or(|wanted| wanted.eq_ignore_ascii_case(found))
+        };
+        match &target.result {
+            RouteResult::Fail(_) => self.bounces,
+            RouteResult::Deliver(to) if !self.bounces && !is_discarded(target) => {
+                self.host.as_ref().is_none_or(|host| leads_to(to, target, host))
+                    && fits(&self.router, &to.router)
+                    && fits(&self.transport, &to.transport)
+                    && fits(&self.sender, target.errors_to.as_ref().unwrap_or(&outcome.sender))
+            }
+            _ => false,
+        }
+    }
+}
+
+/// Whether one of the hosts of a destination has this name, as in a route.
+fn leads_to(to: &Destination, target: &Target, wanted: &str) -> bool {
+    let names = |host: &Host| {
+        let own = AddrSpec::new(&target.address).domain();
+        let domain = assumed_mx(host).or(host.demands.gateway.as_deref()).unwrap_or(own);
+        let plain = [host.name.clone(), format!("{}:{}", host.name, host.port)];
+        plain.into_iter().chain(host.mx.then(|| format!("{domain}/mx"))).collect::<Vec<_>>()
+    };
+    to.hosts.iter().flat_map(names).any(|name| name.eq_ignore_ascii_case(wanted))
+}
+
+fn fate(recipient: &Recipient, outcome: &Outcome) -> String {
+    let what = match (&recipient.fate, &outcome.held) {
+        (Fate::Refused(stage, reply), _) => {
+            format!("refused in {} with \"{}\"", stage.name(), reply.summary())
+        }
+        (Fate::Discarded, _) => "discarded".to_owned(),
+        _ if is_dropped(recipient) => return "discarded by a router".to_owned(),
+        (_, Some(reason)) => return format!("held: {reason}"),
+        (_, None) => "accepted".to_owned(),
+    };
+    format!("{what} ({})", recipient.cause())
+}
+
+fn details(target: &Target, outcome: &Outcome) -> String {
+    let RouteResult::Deliver(to) = &target.result else {
+        return format!("it {}", describe(target));
+    };
+    let sender = target.errors_to.as_ref().unwrap_or(&outcome.sender);
+    let (router, transport) = (&to.router, &to.transport);
+    format!("it {} (router {router}, transport {transport}, sender <{sender}>)", describe(target))
+}
+
+impl std::fmt::Display for Verdict {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let (class, codes, text, stage) = match self {
+            Self::Accept => return f.write_str("accept"),
+            Self::Hold => return f.write_str("hold"),
+            Self::Discard => return f.write_str("discard"),
+            Self::Refuse { class, codes, text, stage } => (class, codes, text, stage),
+        };
+        f.write_str(if *class == Class::Never { "reject" } else { "defer" })?;
+        codes.reply.iter().try_for_each(|code| write!(f, " {code}"))?;
+        codes.enhanced.iter().try_for_each(|code| write!(f, " {}", code.as_str()))?;
+        text.iter().try_for_each(|text| write!(f, " text={text:?}"))?;
+        stage.iter().try_for_each(|stage| write!(f, " stage={:?}", stage.name()))
+    }
+}
+
+impl std::fmt::Display for Final {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { address, bounces, host, router, transport, sender } = self;
+        write!(f, "{} {address:?}", if *bounces { "bounce" } else { "deliver" })?;
+        let all =
+            [("host", host), ("router", router), ("transport", transport), ("sender", sender)];
+        let mut given = all.into_iter().filter_map(|(name, value)| Some((name, value.as_ref()?)));
+        given.try_for_each(|(name, value)| write!(f, " {name}={value:?}"))
+    }
+}

@@ -1,0 +1,23 @@
+//! Offline evaluation: what a node would do with an envelope, found without a cluster or a network.
+//!
+//! A [`Session`] asks the real rules in the order of a real session, and [`Simulator::run`] then asks
+//! the real routers. [`Zone`] stands in for the DNS, [`Content`] for the checks of a message, and
+//! [`Guesses`] for everything else. `ppswctl policy test` and `policy replay` use this, and so do
+//! `route` and `session` with `--offline`.
+
+pub mod cases;
+mod content;
+mod expectation;
+mod session;
+mod simulator;
+mod zone;
+
+pub use content::Content;
+pub use session::Session;
+pub use simulator::{Client, Envelope, Fate, Outcome, Recipient, Simulator};
+pub use zone::{ASSUMED_ADDRESS, Zone, assumed_mx, describe, is_discarded};
+
+pub use crate::acl::guess::{Fact, Facts, Guesses};
+
+#[cfg(test)]
+mod tests;

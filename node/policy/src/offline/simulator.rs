@@ -1,0 +1,347 @@
+//! Sends an envelope through a session and the routers, and says what becomes of each recipient.
+
+use std::{
+    hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    sync::{Arc, Mutex},
+};
+
+use async_trait::async_trait;
+use ppsw_control::sync::MutexExt as _;
+use ppsw_mail::smtp::reply::Reply;
+use ppsw_spool::queue::SenderKind;
+
+use super::{
+    content::Content,
+    session::{Message, Session},
+    zone::{OfflineDns, Zone},
+};
+use crate::{
+    Answer, Callouts, ClientCertificate, Configuration, Connection, Edit, EvaluationContext, Place,
+    Question, Service, Stage,
+    acl::guess::{Fact, Guesses},
+    clients::Clients,
+    configuration::simulated::Good,
+    dns::Dns,
+    rate::Rates,
+    route::{self, MessageContext, Target, TriedRouter},
+};
+
+/// Stands for our address if the policy names none.
+const ANY_SERVER: IpAddr = IpAddr::V4(Ipv4Addr::new(198, 51, 100, 254));
+
+/// Stands for a HELO name that is not known. Rules have no reason to refuse it, or to trust it.
+const ANY_HELO: &str = "client.assumed.example";
+
+/// A client. The parts that are `None` get defaults, or are guessed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Client {
+    pub address: IpAddr,
+    /// Its verified name.
+    pub name: Option<String>,
+    pub server: Option<IpAddr>,
+    pub port: Option<u16>,
+    pub service: Option<Service>,
+    pub user: Option<String>,
+    pub tls: bool,
+    /// The name in its verified certificate.
+    pub certificate: Option<String>,
+}
+
+impl Client {
+    /// Creates a client of which only the address is known.
+    #[must_use]
+    pub fn new(address: IpAddr) -> Self {
+        Self {
+            address: address.to_canonical(),
+            name: None,
+            server: None,
+            port: None,
+            service: None,
+            user: None,
+            tls: false,
+            certificate: None,
+        }
+    }
+}
+
+/// A client and what it sends.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Envelope {
+    pub client: Client,
+    pub helo: Option<String>,
+    /// Empty for a bounce.
+    pub sender: String,
+    pub recipients: Vec<String>,
+    pub size: Option<u64>,
+    pub content: Content,
+    /// A name, or the address of the client, about which the DNS has no good answer.
+    pub faulty_name: Option<String>,
+}
+
+impl Envelope {
+    /// Creates an envelope without addresses.
+    #[must_use]
+    pub fn new(client: Client) -> Self {
+        let (sender, recipients, content) = Default::default();
+        Self { client, helo: None, sender, recipients, size: None, content, faulty_name: None }
+    }
+}
+
+/// The result for an envelope.
+#[derive(Clone, Debug, Default)]
+pub struct Outcome {
+    /// In the order of the envelope.
+    pub recipients: Vec<Recipient>,
+    /// Recipients that rules have added.
+    pub added: Vec<Recipient>,
+    /// The sender after rewriting.
+    pub sender: String,
+    /// The reason why the message is held.
+    pub held: Option<String>,
+    /// Whether the rules look at the content, or change the message.
+    pub inspects_content: bool,
+    acl: String,
+    kind: Option<SenderKind>,
+}
+
+/// The result for a recipient.
+#[derive(Clone, Debug)]
+pub struct Recipient {
+    /// After rewriting, if it was accepted.
+    pub address: String,
+    pub fate: Fate,
+    /// The rule that has accepted, discarded or refused it.
+    pub rule: Option<Place>,
+}
+
+#[derive(Clone, Debug)]
+pub enum Fate {
+    Refused(Stage, Reply),
+    Discarded,
+    /// With the final addresses.
+    Accepted(Vec<Target>),
+}
+
+/// Evaluates one envelope at a time with a configuration.
+pub struct Simulator {
+    configuration: Arc<Configuration>,
+    context: EvaluationContext,
+    dns: Arc<OfflineDns>,
+    servers: Vec<IpAddr>,
+}
+
+impl std::fmt::Debug for Simulator {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Simulator").finish_non_exhaustive()
+    }
+}
+
+impl Simulator {
+    #[must_use]
+    pub fn new(configuration: Arc<Configuration>, zone: Arc<Zone>) -> Self {
+        let guesses = Arc::<Guesses>::default();
+        let callouts = Arc::new(Unasked(Arc::clone(&guesses)));
+        let dns = Arc::new(OfflineDns { zone, guesses, faulty: Mutex::default() });
+        let context = EvaluationContext {
+            dns: Arc::clone(&dns) as _,
+            facts: Arc::new(Good),
+            callouts,
+            rates: Rates::default().into(),
+            clients: Clients::default(),
+        };
+        Self { servers: configuration.example_servers(), configuration, context, dns }
+    }
+
+    #[must_use]
+    pub fn configuration(&self) -> &Configuration {
+        &self.configuration
+    }
+
+    #[must_use]
+    pub fn dns(&self) -> &dyn Dns {
+        &*self.dns
+    }
+
+    /// The guesses of the next evaluation. Until a search begins, all facts have their defaults.
+    #[must_use]
+    pub fn guesses(&self) -> &Guesses {
+        &self.dns.guesses
+    }
+
+    /// Begins a session.
+    pub async fn session(&self, client: &Client) -> Session<'_> {
+        let guesses = self.guesses();
+        let service = client.service.unwrap_or_else(|| match client.port {
+            Some(587) => Service::Submission,
+            Some(465) => Service::Submissions,
+            Some(_) => Service::Smtp,
+            None => {
+                let mut all = [Service::Smtp, Service::Submission, Service::Submissions];
+                all.rotate_left(client.user.is_some().into());
+                guesses.choose(Fact::Service, 0, &all).copied().unwrap_or(Service::Smtp)
+            }
+        });
+        let port = client.port.unwrap_or(match service {
+            Service::Smtp => 25,
+            Service::Submission => 587,
+            Service::Submissions => 465,
+        });
+        let server =
+            client.server.or_else(|| guesses.choose(Fact::Server, 0, &self.servers).copied());
+        let server = SocketAddr::new(server.unwrap_or(ANY_SERVER), port);
+        let tls = client.tls
+            || client.user.is_some()
+            || client.certificate.is_some()
+            || service == Service::Submissions
+            || (guesses.is_unknown(Fact::Tls) && !guesses.differs(Fact::Tls, 0));
+        let certificate = client.certificate.as_ref().map(|name| ClientCertificate {
+            subject: format!("CN={name}"),
+            names: vec![name.to_ascii_lowercase()],
+            refused: None,
+        });
+        let given = self.dns.zone.records.names(client.address).await.unwrap_or_default();
+        let mut connection = Connection::new(SocketAddr::new(client.address, 0), server, service);
+        connection.client_name = client.name.clone().or_else(|| given.into_iter().next());
+        connection.authenticated.clone_from(&client.user);
+        connection.tls = tls.then(|| "assumed".to_owned());
+        connection.certificate = certificate;
+        connection.guesses = Some(Arc::clone(&self.dns.guesses));
+        Session::new(&self.configuration, &self.context, connection)
+    }
+
+    /// Returns what a node would do with an envelope.
+    pub async fn run(&self, envelope: &Envelope) -> Outcome {
+        self.dns.faulty.locked().clone_from(&envelope.faulty_name);
+        let mut client = envelope.client.clone();
+        if client.user.is_none() && self.guesses().differs(Fact::User, 0) {
+            client.user = Some(envelope.sender.clone());
+        }
+        let mut session = self.session(&client).await;
+        let mut refusals = Vec::new();
+        let message = send(&mut session, envelope, &mut refusals).await;
+        let acl = session.personality().acl;
+        let inspects_content = self.configuration.inspects_content(&acl).is_some();
+        let mut outcome = Outcome { acl, inspects_content, ..Outcome::default() };
+        let (mut accepted, refusal) = match message {
+            Ok(message) => (self.deliver(message, &mut outcome).await.into_iter(), None),
+            Err(refusal) => (Vec::new().into_iter(), Some(refusal)),
+        };
+        refusals.resize(envelope.recipients.len(), None);
+        let of_each = envelope.recipients.iter().zip(refusals).filter_map(|(address, own)| {
+            let Some((stage, reply)) = own.or_else(|| refusal.clone()) else {
+                return accepted.next();
+            };
+            let rule = reply.rule().map(|rule| Place { line: rule.line, text: rule.text.clone() });
+            Some(Recipient { address: address.clone(), fate: Fate::Refused(stage, reply), rule })
+        });
+        outcome.recipients = of_each.collect();
+        outcome
+    }
+
+    /// Returns the first router that decides about an accepted recipient.
+    pub async fn router_of(&self, outcome: &Outcome, address: &str) -> Option<TriedRouter> {
+        let (routes, context) = (self.configuration.routes(), outcome.context());
+        let (_, steps) = route::explain(routes, self.dns(), &context, address, false).await;
+        steps.into_iter().next()?.routers.into_iter().find(|router| router.decides)
+    }
+
+    /// Applies the changes of the envelope that rules want, and routes the recipients.
+    async fn deliver(&self, message: Message, outcome: &mut Outcome) -> Vec<Recipient> {
+        (outcome.sender, outcome.kind) = (message.transaction.sender, message.kind);
+        let (mut redirected, mut added) = (None, Vec::new());
+        for edit in message.edits {
+            match edit {
+                Edit::Hold { reason, .. } => outcome.held = outcome.held.take().or(Some(reason)),
+                Edit::Redirect(address) => (redirected, added) = (Some(address), Vec::new()),
+                Edit::AddRecipient(recipient) => added.push(recipient.address),
+                _ => {}
+            }
+        }
+        let mut recipients = Vec::new();
+        for accepted in message.recipients {
+            let address = redirected.clone().unwrap_or(accepted.address);
+            let fate = match accepted.is_discarded || message.discarded.is_some() {
+                true => Fate::Discarded,
+                false => self.route(outcome, &address).await,
+            };
+            let rule = message.discarded.clone().filter(|_| !accepted.is_discarded);
+            recipients.push(Recipient { address, fate, rule: rule.or(Some(accepted.rule)) });
+        }
+        for address in added.into_iter().filter(|_| message.discarded.is_none()) {
+            let fate = self.route(outcome, &address).await;
+            outcome.added.push(Recipient { address, fate, rule: None });
+        }
+        recipients
+    }
+
+    async fn route(&self, outcome: &Outcome, address: &str) -> Fate {
+        let routes = self.configuration.routes();
+        Fate::Accepted(route::route(routes, self.dns(), &outcome.context(), address).await)
+    }
+}
+
+impl Outcome {
+    /// Returns the final addresses of all recipients.
+    pub fn targets(&self) -> impl Iterator<Item = &Target> {
+        self.recipients.iter().chain(&self.added).flat_map(Recipient::targets)
+    }
+
+    fn context(&self) -> MessageContext<'_> {
+        MessageContext { id: None, sender: &self.sender, personality: &self.acl, kind: self.kind }
+    }
+}
+
+impl Recipient {
+    #[must_use]
+    pub fn targets(&self) -> &[Target] {
+        if let Fate::Accepted(targets) = &self.fate { targets } else { &[] }
+    }
+
+    /// Names the rule that has decided, for people.
+    #[must_use]
+    pub fn cause(&self) -> String {
+        match (&self.rule, &self.fate) {
+            (Some(Place { line: 0, text }), _) => format!("built-in rule: {text}"),
+            (Some(Place { line, text }), _) => format!("{}:{line}: {text}", crate::POLICY),
+            (None, Fate::Refused(_, reply)) => format!("no rule: {}", reply.summary()),
+            (None, _) => "no rule".to_owned(),
+        }
+    }
+}
+
+type Refusal = (Stage, Reply);
+
+/// Plays the client. `refusals` gets an entry for each `RCPT`.
+async fn send(
+    session: &mut Session<'_>,
+    envelope: &Envelope,
+    refusals: &mut Vec<Option<Refusal>>,
+) -> Result<Message, Refusal> {
+    let checked = |stage, reply: Reply| if reply.is_error() { Err((stage, reply)) } else { Ok(()) };
+    checked(Stage::Connect, session.connect().await)?;
+    let helo = envelope.helo.as_deref().unwrap_or(ANY_HELO);
+    checked(Stage::Helo, session.command(&format!("EHLO {helo}")).await)?;
+    let size = envelope.size.map(|size| format!(" SIZE={size}")).unwrap_or_default();
+    checked(Stage::Mail, session.command(&format!("MAIL FROM:<{}>{size}", envelope.sender)).await)?;
+    for recipient in &envelope.recipients {
+        let reply = session.command(&format!("RCPT TO:<{recipient}>")).await;
+        refusals.push(checked(Stage::Rcpt, reply).err());
+    }
+    checked(Stage::Predata, session.command("DATA").await)?;
+    let size = envelope.size.unwrap_or(envelope.content.bytes.len() as u64);
+    session.finish(&envelope.content, size).await.map_err(|reply| (Stage::Data, reply))
+}
+
+/// Guesses the answers of other hosts. By default, they accept every address.
+struct Unasked(Arc<Guesses>);
+
+#[async_trait]
+impl Callouts for Unasked {
+    async fn ask(&self, question: Question<'_>) -> Answer {
+        let subject = BuildHasherDefault::<DefaultHasher>::default().hash_one(question.address);
+        let text = || "the host was not asked offline".to_owned();
+        let all = [Answer::Yes, Answer::No(text()), Answer::Later(text())];
+        self.0.choose(Fact::Callout, subject as usize, &all).cloned().unwrap_or(Answer::Yes)
+    }
+}

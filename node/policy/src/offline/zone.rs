@@ -1,0 +1,138 @@
+//! The DNS of an offline evaluation: the records that were given, and assumptions for other names.
+
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, Ipv4Addr},
+    sync::{Arc, Mutex},
+};
+
+use async_trait::async_trait;
+use ppsw_control::sync::MutexExt as _;
+
+use crate::{
+    acl::guess::{Fact, Guesses},
+    dns::{Dns, DnsError, FixedDns, Mx},
+    route::{Host, Protocol, RouteResult, Target},
+};
+
+/// The address of every host that is assumed to exist. It is no answer of a DNS list, and lists of
+/// bad networks do not contain it, as they would an address for documentation.
+pub const ASSUMED_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(9, 9, 9, 10));
+
+/// Ends the name of an assumed mail server, which begins with its domain.
+const ASSUMED_MX: &str = ".mx.invalid";
+
+/// Given DNS records. Other names exist, have a mail server, and are on no DNS list.
+#[derive(Clone, Debug, Default)]
+pub struct Zone {
+    pub(super) records: FixedDns,
+    /// Names that do not exist, nor does anything below them. `*` stands for all without records.
+    pub(super) missing: BTreeSet<String>,
+}
+
+impl Zone {
+    fn lacks(&self, name: &str) -> bool {
+        let name = name.to_ascii_lowercase();
+        let mut parents = std::iter::successors(Some(&*name), |name| Some(name.split_once('.')?.1));
+        self.missing.contains("*") || parents.any(|name| self.missing.contains(name))
+    }
+}
+
+/// The ways in which a name can be of no use for mail.
+#[derive(Clone, Copy)]
+enum Fault {
+    Missing,
+    NoAnswer,
+    NullMx,
+}
+
+/// Answers from a zone.
+pub(super) struct OfflineDns {
+    pub(super) zone: Arc<Zone>,
+    pub(super) guesses: Arc<Guesses>,
+    /// A name, or the address of a client, about which the DNS has had no good answer.
+    pub(super) faulty: Mutex<Option<String>>,
+}
+
+impl OfflineDns {
+    fn fault(&self, name: &str) -> Option<Fault> {
+        self.faulty.locked().as_ref().filter(|faulty| faulty.eq_ignore_ascii_case(name))?;
+        self.guesses
+            .choose(Fact::Dns, 0, &[Fault::Missing, Fault::NoAnswer, Fault::NullMx])
+            .copied()
+    }
+
+    fn answer<T>(
+        &self,
+        name: &str,
+        given: Result<T, DnsError>,
+        assumed: impl FnOnce() -> Result<T, DnsError>,
+    ) -> Result<T, DnsError> {
+        match (self.fault(name), given) {
+            (Some(Fault::Missing), _) => Err(DnsError::NoName),
+            (Some(Fault::NoAnswer), _) => Err(DnsError::Temporary("SERVFAIL".to_owned())),
+            (Some(Fault::NullMx), _) => Err(DnsError::NoRecord),
+            (None, Err(DnsError::NoName)) if !self.zone.lacks(name) => assumed(),
+            (None, given) => given,
+        }
+    }
+}
+
+#[async_trait]
+impl Dns for OfflineDns {
+    async fn mx(&self, domain: &str) -> Result<Vec<Mx>, DnsError> {
+        if matches!(self.fault(domain), Some(Fault::NullMx)) {
+            return Ok(vec![Mx { preference: 0, host: String::new() }]);
+        }
+        let assumed = || Ok(vec![Mx { preference: 10, host: format!("{domain}{ASSUMED_MX}") }]);
+        self.answer(domain, self.zone.records.mx(domain).await, assumed)
+    }
+
+    async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>, DnsError> {
+        self.answer(host, self.zone.records.addresses(host).await, || Ok(vec![ASSUMED_ADDRESS]))
+    }
+
+    async fn names(&self, address: IpAddr) -> Result<Vec<String>, DnsError> {
+        // The assumed name does not lead back to the address, so the client stays unverified.
+        let assumed = || Ok(vec!["client.ptr.invalid".to_owned()]);
+        self.answer(&address.to_string(), self.zone.records.names(address).await, assumed)
+    }
+
+    async fn texts(&self, name: &str) -> Result<Vec<String>, DnsError> {
+        self.answer(name, self.zone.records.texts(name).await, || Err(DnsError::NoRecord))
+    }
+}
+
+/// Returns the domain whose MX records a host stands for, if these were assumed.
+#[must_use]
+pub fn assumed_mx(host: &Host) -> Option<&str> {
+    host.name.strip_suffix(ASSUMED_MX)
+}
+
+/// Whether a router has accepted an address only to drop its mail.
+#[must_use]
+pub fn is_discarded(target: &Target) -> bool {
+    matches!(&target.result, RouteResult::Deliver(to) if to.protocol == Protocol::Discard)
+}
+
+/// Says where the mail for a final address goes, in words that can follow the address.
+#[must_use]
+pub fn describe(target: &Target) -> String {
+    let host = |host: &Host| match assumed_mx(host) {
+        Some(domain) if host.port == 25 => format!("the MX of {domain}"),
+        Some(domain) => format!("port {} at the MX of {domain}", host.port),
+        None => format!("{}:{}", host.name, host.port),
+    };
+    match &target.result {
+        _ if is_discarded(target) => "is discarded".to_owned(),
+        RouteResult::Deliver(to) if to.hosts.is_empty() => {
+            format!("goes to the transport {}", to.transport)
+        }
+        RouteResult::Deliver(to) => {
+            format!("goes to {}", to.hosts.iter().map(host).collect::<Vec<_>>().join(", "))
+        }
+        RouteResult::Fail(why) => format!("bounces: {why}"),
+        RouteResult::Defer(why) => format!("stays in the queue: {why}"),
+        RouteResult::Expand(_) => "is expanded".to_owned(),
+    }
+}
