@@ -15,7 +15,7 @@ use crate::{
 
 mod push;
 
-pub use push::{NewVersion, Pushed, change, push, restore};
+pub use push::{NewVersion, Pushed, change, push, restore, stage};
 
 /// Why a connection failed.
 #[derive(Debug, thiserror::Error)]

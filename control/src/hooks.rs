@@ -195,11 +195,15 @@ pub trait ConfigurationHooks: Send + Sync + 'static {
 /// The explanations, traces and searches that operators ask for.
 #[async_trait]
 pub trait DiagnosticHooks: Send + Sync + 'static {
-    /// Explains where mail for an address would go.
+    /// Explains where mail for an address would go. `files` replace the running configuration.
     ///
     /// # Errors
     /// See [`HookError`].
-    async fn route(&self, request: pb::RouteRequest) -> Result<pb::RouteReply, HookError>;
+    async fn route(
+        &self,
+        request: pb::RouteRequest,
+        files: Option<Files>,
+    ) -> Result<pb::RouteReply, HookError>;
     /// Streams the dialogue of matching SMTP sessions, until the stream is dropped or its time is up.
     ///
     /// # Errors
@@ -218,11 +222,15 @@ pub trait DiagnosticHooks: Send + Sync + 'static {
     ) -> Result<BoxStream<'static, pb::MailLogPage>, HookError> {
         Err(HookError::Refused("this node has no mail log".to_owned()))
     }
-    /// Starts a dry run of an SMTP session.
+    /// Starts a dry run of an SMTP session. `files` replace the running configuration.
     ///
     /// # Errors
     /// See [`HookError`].
-    fn begin_dry_run(&self, open: pb::SessionOpen) -> Result<Box<dyn DryRun>, HookError>;
+    async fn begin_dry_run(
+        &self,
+        open: pb::SessionOpen,
+        files: Option<Files>,
+    ) -> Result<Box<dyn DryRun>, HookError>;
 }
 
 /// The gaps in the configuration of a node's listeners. The node is not ready until they are filled.

@@ -15,6 +15,10 @@ pub(crate) fn describe() {
         "ppsw_backup_timestamp_seconds",
         "When the last backup was written. 0 if there has never been one."
     );
+    describe_gauge!(
+        "ppsw_soft_bounce_remaining_seconds",
+        "Time until soft bounce ends. 0 if it is off."
+    );
     describe_gauge!("ppsw_led_partitions", "Partitions that this node leads.");
     describe_gauge!(
         "ppsw_away_nodes",

@@ -223,7 +223,7 @@ impl Plane {
     /// Returns the standing rules and locked users, compiled.
     #[must_use]
     pub fn active_rules(&self) -> Arc<ActiveRules> {
-        self.context.rules.compile(&self.context.state())
+        self.context.rules.compile(&self.context.last_state())
     }
 
     /// Returns the spool with the partitions of this node.

@@ -35,6 +35,41 @@ pub struct Pushed {
 /// The answer of the node.
 pub async fn push(admin: &mut AdminClient<Channel>, version: NewVersion) -> Result<Pushed, Status> {
     let NewVersion { files, author, reason, force } = version;
+    let Offered { refs, offered, sent_files, sent_bytes } = offer(admin, &files).await?;
+    if offered.unchanged {
+        let (generation, version) = (offered.generation, offered.version);
+        let done = Done::Unchanged(pb::Activated { generation, version });
+        return Ok(Pushed { done, sent_files, sent_bytes });
+    }
+    let push = pb::PushRequest { files: refs, expected: offered.generation, author, reason, force };
+    let done = answered(admin.push(push).await?.into_inner())?;
+    Ok(Pushed { done, sent_files, sent_bytes })
+}
+
+/// Sends files to the node without activating them, and returns the list by which requests name them.
+///
+/// # Errors
+/// The answer of the node.
+pub async fn stage(
+    admin: &mut AdminClient<Channel>,
+    files: &BTreeMap<String, Bytes>,
+) -> Result<Vec<pb::FileRef>, Status> {
+    Ok(offer(admin, files).await?.refs)
+}
+
+/// Files that the node has now, and how much was sent for that.
+struct Offered {
+    refs: Vec<pb::FileRef>,
+    offered: pb::OfferReply,
+    sent_files: usize,
+    sent_bytes: u64,
+}
+
+/// Sends the hashes of files, and then the blobs that the node lacks.
+async fn offer(
+    admin: &mut AdminClient<Channel>,
+    files: &BTreeMap<String, Bytes>,
+) -> Result<Offered, Status> {
     let names: Vec<(BlobHash, &String, &Bytes)> =
         files.iter().map(|(path, content)| (BlobHash::of(content), path, content)).collect();
     let refs: Vec<pb::FileRef> = names
@@ -45,13 +80,7 @@ pub async fn push(admin: &mut AdminClient<Channel>, version: NewVersion) -> Resu
             bytes: content.len() as u64,
         })
         .collect();
-    let offer = pb::OfferRequest { files: refs.clone() };
-    let offered = admin.offer(offer).await?.into_inner();
-    if offered.unchanged {
-        let (generation, version) = (offered.generation, offered.version);
-        let done = Done::Unchanged(pb::Activated { generation, version });
-        return Ok(Pushed { done, sent_files: 0, sent_bytes: 0 });
-    }
+    let offered = admin.offer(pb::OfferRequest { files: refs.clone() }).await?.into_inner();
     let by_name: BTreeMap<BlobHash, &Bytes> =
         names.iter().map(|(hash, _, content)| (*hash, *content)).collect();
     let lacking = offered.lacking.iter().filter_map(|name| BlobHash::from_bytes(name));
@@ -61,9 +90,7 @@ pub async fn push(admin: &mut AdminClient<Channel>, version: NewVersion) -> Resu
     let (sent_files, sent_bytes) =
         (lacking.len(), lacking.iter().map(|(_, content)| content.len() as u64).sum());
     upload(admin, lacking).await?;
-    let push = pb::PushRequest { files: refs, expected: offered.generation, author, reason, force };
-    let done = answered(admin.push(push).await?.into_inner())?;
-    Ok(Pushed { done, sent_files, sent_bytes })
+    Ok(Offered { refs, offered, sent_files, sent_bytes })
 }
 
 /// Changes user tables without a new version. `None` resets a path to the content of the active version.

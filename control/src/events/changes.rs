@@ -86,7 +86,7 @@ fn rules(before: &State, after: &State, before_ms: u64, now_ms: u64) -> Vec<pb::
 fn kinds(rule: &pb::StandingRule) -> (EventKind, EventKind) {
     if rule.shed.is_some() {
         (EventKind::ShedSet, EventKind::ShedCleared)
-    } else if rule.order.is_some() {
+    } else if rule.order.is_some() || rule.soft_bounce {
         (EventKind::RuleSet, EventKind::RuleCleared)
     } else {
         (EventKind::Suspended, EventKind::Resumed)
@@ -102,6 +102,7 @@ fn about(rule: &pb::StandingRule) -> pb::Event {
         pb::QueueVerb::Redirect => "redirect",
         _ => "other",
     });
+    let verb = verb.or_else(|| rule.soft_bounce.then_some("soft-bounce"));
     pb::Event {
         rule: Some(rule.id),
         verb: verb.unwrap_or_default().to_owned(),

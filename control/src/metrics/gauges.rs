@@ -32,6 +32,7 @@ pub(crate) async fn run(context: Arc<Context>) {
     let stop = context.stop.clone();
     for round in 0_u32.. {
         tell_leaderless(&context);
+        tell_soft_bounce(&context);
         gauge!("ppsw_backup_timestamp_seconds").set(context.last_state().backup_ms as f64 / 1000.0);
         if round % LONG_INTERVAL == 0 {
             tell_lags(&context, &mut told);
@@ -47,6 +48,13 @@ pub(crate) async fn run(context: Arc<Context>) {
             () = sleep(INTERVAL) => {}
         }
     }
+}
+
+fn tell_soft_bounce(context: &Context) {
+    let now = context.now();
+    let until = context.rules.compile(&context.last_state()).soft_bounce_until(now);
+    let left = until.map(|until| until.since(now)).unwrap_or_default();
+    gauge!("ppsw_soft_bounce_remaining_seconds").set(left.as_secs_f64());
 }
 
 fn tell_certificates(context: &Context) {

@@ -340,7 +340,8 @@ impl Admin for Service {
         &self,
         request: Request<pb::RouteRequest>,
     ) -> Result<Response<pb::RouteReply>, Status> {
-        explain::route(&self.0, request.into_inner()).await.map(Response::new)
+        let role = request.extensions().get::<Peer>().map(|peer| peer.role);
+        explain::route(&self.0, role, request.into_inner()).await.map(Response::new)
     }
 
     type SessionStream = BoxStream<'static, Result<pb::SessionStep, Status>>;

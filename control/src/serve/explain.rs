@@ -1,27 +1,32 @@
 //! Explanations of what a node would do: routes of addresses, and dry runs of SMTP sessions.
 
+use std::{mem::take, sync::Arc};
+
 use futures::{StreamExt, stream, stream::BoxStream};
 use ppsw_proto::control::{self as pb, session_input::Input};
 use tonic::{Status, Streaming};
 
+use super::directory;
 use crate::{context::Context, hooks::DryRun, pki::Role};
 
 /// Explains where mail for an address would go.
 pub(super) async fn route(
-    context: &Context,
-    request: pb::RouteRequest,
+    context: &Arc<Context>,
+    role: Option<Role>,
+    mut request: pb::RouteRequest,
 ) -> Result<pb::RouteReply, Status> {
-    Ok(context.hooks.route(request).await?)
+    let files = directory::as_if_pushed(context, role, take(&mut request.directory)).await?;
+    Ok(context.hooks.route(request, files).await?)
 }
 
 /// Starts a dry run and streams the answer to each line of the operator.
 pub(super) async fn session(
-    context: &Context,
+    context: &Arc<Context>,
     role: Option<Role>,
     mut inputs: Streaming<pb::SessionInput>,
 ) -> Result<BoxStream<'static, Result<pb::SessionStep, Status>>, Status> {
     let first = inputs.message().await?.and_then(|first| first.input);
-    let Some(Input::Open(open)) = first else {
+    let Some(Input::Open(mut open)) = first else {
         return Err(Status::invalid_argument("expected the settings of the session first"));
     };
     if open.callouts && role != Some(Role::Admin) {
@@ -29,7 +34,8 @@ pub(super) async fn session(
             "--callout needs admin credentials, because it contacts other hosts",
         ));
     }
-    let dry_run = context.hooks.begin_dry_run(open)?;
+    let files = directory::as_if_pushed(context, role, take(&mut open.directory)).await?;
+    let dry_run = context.hooks.begin_dry_run(open, files).await?;
     let dialogue = Dialogue { dry_run, inputs, begun: false };
     let steps = stream::unfold(Some(dialogue), |dialogue| async move {
         let mut dialogue = dialogue?;

@@ -2,6 +2,7 @@
 
 mod admin;
 mod credentials;
+mod directory;
 mod dkim;
 mod domains;
 mod explain;

@@ -34,6 +34,8 @@ struct Found {
     more: bool,
     problems: BTreeSet<String>,
     silent: BTreeSet<NodeId>,
+    /// Pages with the lines of refusals.
+    rejected: Vec<pb::MailLogPage>,
 }
 
 /// Streams the lines of all logs about the matching messages. The first page says what is missing.
@@ -54,10 +56,16 @@ pub(super) async fn everywhere(
     clients.retain(|node, _| !found.silent.contains(node));
     // The log of a removed node is gone.
     let mut removed = state.removed.values();
-    let history =
-        !found.silent.is_empty() || removed.any(|removal| removal.since_ms >= query.since_ms);
+    let history = !query.not_accepted
+        && (!found.silent.is_empty() || removed.any(|removal| removal.since_ms >= query.since_ms));
+    if query.rejected {
+        let text = |node| {
+            format!("node {node} does not answer, so the mail that it has rejected is missing")
+        };
+        found.problems.extend(found.silent.iter().map(text));
+    }
     if history {
-        let histories = pb::MailLogQuery { log: false, history, ..logs };
+        let histories = pb::MailLogQuery { log: false, history, rejected: false, ..logs };
         found.add_all(ask(context, &clients, &histories)?).await;
     }
 
@@ -78,7 +86,7 @@ pub(super) async fn everywhere(
         let read = pb::MailLogQuery { ids, log: true, history, read: true, ..Default::default() };
         ask(context, &clients, &read)?.boxed()
     };
-    Ok(stream::once(async move { first }).chain(lines).boxed())
+    Ok(stream::once(async move { first }).chain(stream::iter(found.rejected)).chain(lines).boxed())
 }
 
 /// Checks a query, and adds the defaults.
@@ -142,6 +150,9 @@ impl Found {
     async fn add_all(&mut self, pages: impl Stream<Item = pb::MailLogPage> + Send) {
         let mut pages = std::pin::pin!(pages);
         while let Some(page) = pages.next().await {
+            if !page.lines.is_empty() {
+                self.rejected.push(pb::MailLogPage { lines: page.lines, ..Default::default() });
+            }
             self.arrived.extend(page.arrived);
             self.addressed.extend(page.addressed);
             self.more |= page.more;

@@ -18,6 +18,7 @@ use crate::{
     context::Context,
     limits,
     state::{
+        REHEARSAL_LEVEL,
         filter::{self, Filter, Pattern, comparable},
         operate::{Verb, Wanted},
     },
@@ -34,7 +35,11 @@ pub(super) async fn add(
     by: String,
     request: pb::AddStandingRequest,
 ) -> Result<pb::StandingRule, Status> {
-    let pb::AddStandingRequest { order, destination, reason, duration_ms, shed } = request;
+    let pb::AddStandingRequest { order, destination, reason, duration_ms, shed, soft_bounce } =
+        request;
+    if soft_bounce {
+        context.state().require_level(REHEARSAL_LEVEL).map_err(Status::failed_precondition)?;
+    }
     let longest = u64::try_from(LIFETIME_MAX.as_millis()).unwrap_or(u64::MAX);
     if duration_ms == 0 || duration_ms > longest {
         return Err(Status::invalid_argument(format!(
@@ -47,7 +52,7 @@ pub(super) async fn add(
         None => None,
     };
     let destination = match &order {
-        None if shed.is_none() => {
+        None if shed.is_none() && !soft_bounce => {
             let read = Pattern::destination(&destination);
             let read =
                 read.map_err(|why| Status::invalid_argument(format!("`{destination}`: {why}")));
@@ -83,6 +88,7 @@ pub(super) async fn add(
         order,
         destination,
         shed,
+        soft_bounce,
         by,
         reason,
         since_ms,
@@ -128,13 +134,20 @@ pub(crate) fn list(context: &Context) -> Vec<pb::StandingRule> {
     state.standing.values().filter(|rule| now < rule.until_ms).cloned().collect()
 }
 
+/// Returns the rule for soft bounce, if that is in force.
+pub(crate) fn soft_bounce(context: &Context) -> Option<pb::StandingRule> {
+    list(context).into_iter().find(|rule| rule.soft_bounce)
+}
+
 pub(super) async fn cancel(
     context: &Arc<Context>,
     by: &str,
     request: pb::CancelStandingRequest,
 ) -> Result<Vec<pb::StandingRule>, Status> {
     let destination = request.destination.trim().to_lowercase();
-    if request.ids.is_empty() && destination.is_empty() && request.personality.is_empty() {
+    let names_none =
+        request.ids.is_empty() && destination.is_empty() && request.personality.is_empty();
+    if names_none && !request.soft_bounce {
         return Err(Status::invalid_argument(
             "expected the numbers of rules, a destination or a personality: `ppswctl queue rules` shows them",
         ));
@@ -149,7 +162,10 @@ pub(super) async fn cancel(
             && (rule.destination == destination
                 || !rule.destination.is_empty()
                     && read.as_ref().is_ok_and(|read| comparable(&rule.destination) == *read));
-        request.ids.contains(&rule.id) || suspends || sheds
+        request.ids.contains(&rule.id)
+            || suspends
+            || sheds
+            || (request.soft_bounce && rule.soft_bounce)
     };
     let mut rules = list(context);
     rules.retain(meant);
@@ -158,6 +174,9 @@ pub(super) async fn cancel(
         return Err(Status::not_found(format!(
             "there is no standing rule {missing}: `ppswctl queue rules` shows all"
         )));
+    }
+    if rules.is_empty() && request.soft_bounce {
+        return Err(Status::not_found("soft bounce is not on, so there is nothing to end"));
     }
     if rules.is_empty() && !request.personality.is_empty() {
         return Err(Status::not_found(

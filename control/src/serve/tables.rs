@@ -170,7 +170,7 @@ fn reply(
     answer.map(|result| pb::ActivateReply { result: Some(result) })
 }
 
-/// Compares two versions.
+/// Compares two versions, or a version with a directory.
 pub(super) async fn diff(
     context: &Arc<Context>,
     request: pb::DiffRequest,
@@ -182,8 +182,17 @@ pub(super) async fn diff(
         Some(rest) => (only.is_empty() || rest.starts_with('/')) && !is_bookkeeping(path),
         None => false,
     };
-    let before = files_of(context, request.a, wanted).await?;
-    let after = files_of(context, request.b, wanted).await?;
+    let (before, after) = if request.directory.is_empty() {
+        (files_of(context, request.a, wanted).await?, files_of(context, request.b, wanted).await?)
+    } else {
+        let mut after = files_of_directory(request.directory)?;
+        after.retain(|path, _| wanted(path));
+        // Before the first push, everything is new.
+        match context.state().versions.any() {
+            true => (files_of(context, request.a, wanted).await?, after),
+            false => (BTreeMap::new(), after),
+        }
+    };
     let mut paths: Vec<&String> = before.keys().chain(after.keys()).collect();
     paths.sort_unstable();
     paths.dedup();
@@ -225,8 +234,17 @@ async fn content(context: &Arc<Context>, hash: Option<BlobHash>) -> Result<Optio
     }
 }
 
+/// Checks the list of a directory's files.
+pub(super) fn files_of_directory(
+    files: Vec<pb::FileRef>,
+) -> Result<BTreeMap<String, BlobHash>, Status> {
+    let manifest =
+        Manifest::new(files).map_err(|lines| Status::invalid_argument(lines.join("\n")))?;
+    Ok(manifest.with(&BTreeMap::new()))
+}
+
 /// Returns the wanted files of a version, or the active ones for 0.
-async fn files_of(
+pub(super) async fn files_of(
     context: &Arc<Context>,
     number: u64,
     wanted: impl Fn(&str) -> bool + Send,
@@ -254,7 +272,7 @@ async fn files_of(
     Ok(all)
 }
 
-fn status(error: VersionError) -> Status {
+pub(super) fn status(error: VersionError) -> Status {
     match error {
         VersionError::Refused { .. } | VersionError::Changed(_) => {
             Status::failed_precondition(error.to_string())

@@ -125,6 +125,7 @@ async fn look(context: &Context) -> (pb::StatusReply, Vec<pb::QueueSummary>) {
             feature_level: state.settings.feature_level,
         }),
         removed: state.removed.values().cloned().collect(),
+        soft_bounce: standing::soft_bounce(context),
         certificates: context.shared_certificates(),
         busy: Some(busy_senders(&reports)),
     };

@@ -95,6 +95,9 @@ pub(crate) const JOURNAL_LEVEL: u32 = 6;
 /// Level of the sites of members, and of witnesses.
 pub(crate) const SITE_LEVEL: u32 = 6;
 
+/// Level of soft bounce, of dry runs with a directory that was not pushed, and of the search for rejected mail.
+pub const REHEARSAL_LEVEL: u32 = 6;
+
 /// The state of the control group.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct State {

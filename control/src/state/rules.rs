@@ -36,6 +36,7 @@ enum RuleKind {
     Order { filter: Box<Filter>, wanted: Wanted },
     Suspend { destination: Pattern, text: String },
     Shed { personality: String, percent: u8 },
+    SoftBounce,
 }
 
 /// The action that a rule demands for a message.
@@ -117,6 +118,13 @@ impl ActiveRules {
         of.max().unwrap_or(0)
     }
 
+    /// Returns the end of soft bounce, if it is in force.
+    #[must_use]
+    pub fn soft_bounce_until(&self, now: UnixMs) -> Option<UnixMs> {
+        let stands = |rule: &&Rule| matches!(rule.kind, RuleKind::SoftBounce) && now < rule.until;
+        self.rules.iter().find(stands).map(|rule| rule.until)
+    }
+
     /// Returns the rule that suspends a domain, or one of its hosts by name or address.
     #[must_use]
     pub fn suspended<'a>(
@@ -142,6 +150,7 @@ impl Rule {
         });
         let kind = match rule.order {
             _ if shed.is_some() => shed?,
+            _ if rule.soft_bounce => RuleKind::SoftBounce,
             Some(order) => RuleKind::Order {
                 wanted: Wanted::new(&order).ok()?,
                 // Standing rules have no conditions for the age, so the time does not matter.

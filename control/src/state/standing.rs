@@ -29,7 +29,10 @@ impl State {
             return Reply::Refused(why);
         }
         let standing = Arc::make_mut(&mut self.standing);
-        standing.retain(|_, known| rule.since_ms < known.until_ms);
+        // A new period of soft bounce replaces the old one, so that it can also be shorter.
+        standing.retain(|_, known| {
+            rule.since_ms < known.until_ms && !(rule.soft_bounce && known.soft_bounce)
+        });
         if standing.len() >= RULES_MAX {
             return Reply::Refused(format!(
                 "there are {} standing rules, which is the maximum: `ppswctl queue rules` shows them, `ppswctl queue cancel` \
@@ -53,7 +56,8 @@ impl State {
 fn check(rule: &pb::StandingRule) -> Result<(), String> {
     check_text("name", &rule.by)?;
     check_text("destination", &rule.destination)?;
-    let kinds = [rule.order.is_some(), !rule.destination.is_empty(), rule.shed.is_some()];
+    let kinds =
+        [rule.order.is_some(), !rule.destination.is_empty(), rule.shed.is_some(), rule.soft_bounce];
     let one = kinds.into_iter().filter(|given| *given).count() == 1;
     if rule.until_ms <= rule.since_ms || !one {
         return Err("the rule is not valid: update ppswctl".to_owned());
@@ -104,6 +108,21 @@ mod tests {
         assert_eq!(state.standing.keys().copied().collect::<Vec<_>>(), [3]);
         let again = State::from_proto(state.to_proto()).unwrap();
         assert_eq!(again, state);
+    }
+
+    #[test]
+    fn soft_bounce_has_one_period() {
+        let mut state = State::default();
+        let soft = |until_ms, nonce| pb::StandingRule {
+            soft_bounce: true,
+            ..rule("", 1, until_ms, nonce)
+        };
+        for made in [soft(100, 1), rule("a.example", 1, 100, 2), soft(50, 3)] {
+            number(add(&mut state, made));
+        }
+        let ends: Vec<_> = state.standing.values().map(|rule| (rule.id, rule.until_ms)).collect();
+        assert_eq!(ends, [(2, 100), (3, 50)]);
+        assert_eq!(State::from_proto(state.to_proto()).unwrap(), state);
     }
 
     #[test]

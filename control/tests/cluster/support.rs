@@ -197,7 +197,11 @@ impl ConfigurationHooks for Hooks {
 
 #[async_trait]
 impl DiagnosticHooks for Hooks {
-    async fn route(&self, _: pb::RouteRequest) -> Result<pb::RouteReply, HookError> {
+    async fn route(
+        &self,
+        _: pb::RouteRequest,
+        _: Option<Files>,
+    ) -> Result<pb::RouteReply, HookError> {
         Err(HookError::Refused("this node has no policy".to_owned()))
     }
 
@@ -205,7 +209,11 @@ impl DiagnosticHooks for Hooks {
         Err(HookError::Refused("this node has no sessions".to_owned()))
     }
 
-    fn begin_dry_run(&self, _: pb::SessionOpen) -> Result<Box<dyn DryRun>, HookError> {
+    async fn begin_dry_run(
+        &self,
+        _: pb::SessionOpen,
+        _: Option<Files>,
+    ) -> Result<Box<dyn DryRun>, HookError> {
         Err(HookError::Refused("this node has no policy".to_owned()))
     }
 }

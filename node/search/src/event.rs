@@ -71,6 +71,25 @@ pub struct Event {
     #[serde(skip_serializing_if = "is_default")]
     pub to: String,
 
+    /// For a refusal: the stage of the session, and the recipient if there is only one.
+    #[serde(skip_serializing_if = "is_default")]
+    pub stage: String,
+    #[serde(skip_serializing_if = "is_default")]
+    pub recipient: Option<String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub permanent: bool,
+    /// The refusal is temporary only because of soft bounce.
+    #[serde(skip_serializing_if = "is_default")]
+    pub soft_bounce: bool,
+    /// The rule that has refused, and its line in the policy.
+    #[serde(skip_serializing_if = "is_default")]
+    pub rule_text: String,
+    #[serde(skip_serializing_if = "is_default")]
+    pub rule_line: u32,
+    /// The client, in the events of a session that do not concern a message.
+    #[serde(skip_serializing_if = "is_default")]
+    pub peer: Option<Box<Self>>,
+
     /// Only in the message history: the partition, and the entry of its log that says this. All
     /// replicas write the same about an entry.
     #[serde(skip_serializing_if = "is_default")]
@@ -88,6 +107,12 @@ pub struct Event {
 }
 
 impl Event {
+    /// Returns the part of the event that describes the client.
+    #[must_use]
+    pub fn peer(&self) -> &Self {
+        self.peer.as_deref().unwrap_or(self)
+    }
+
     /// Returns one event for each address of an attempt.
     #[must_use]
     pub fn split(mut self) -> Vec<Self> {
@@ -119,6 +144,9 @@ pub enum Kind {
     BounceDropped,
     OutcomeLost,
     Completion,
+    Rejection,
+    ProtocolError,
+    ConnectionRefused,
     /// Only in the message history: an address became several recipients.
     Expansion,
     /// Only in the message history: nothing is left to do for these recipients.

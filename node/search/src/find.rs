@@ -20,6 +20,9 @@ const THREADS_MAX: usize = 4;
 /// Lines are passed on when they have this many bytes.
 const PAGE_BYTES: usize = 256 << 10;
 
+/// Size of the lines that one search keeps. It holds the largest limit, unless most lines have hundreds of recipients.
+const NEWEST_BYTES_MAX: usize = 16 << 20;
+
 /// The messages to find.
 pub struct Query {
     pub since: Since,
@@ -83,6 +86,62 @@ pub fn find(places: &[Place], query: &Query, goes_on: &(dyn Fn() -> bool + Sync)
         }
     });
     found.into_inner().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Result of a search for events that belong to no message.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Newest {
+    /// Lines without their ends, each with its time, the oldest first.
+    pub lines: BTreeSet<(String, Vec<u8>)>,
+    bytes: usize,
+    /// Older lines were left out.
+    pub more: bool,
+    /// Files that could not be read.
+    pub problems: Vec<String>,
+}
+
+/// Finds the newest `limit` lines that pass a test. `goes_on` is called regularly and may end the search.
+#[must_use]
+pub fn newest(
+    places: &[Place],
+    since: &Since,
+    test: &Test,
+    limit: usize,
+    goes_on: &(dyn Fn() -> bool + Sync),
+) -> Newest {
+    let (files, problems) = open(places, since);
+    let found = Mutex::new(Newest { problems, ..Newest::default() });
+    in_parallel(files, &|file| {
+        let path = file.path.clone();
+        let read = file.read(|block| {
+            // Lines about messages have an id, and need not be parsed.
+            for line in test.needle.lines(block).filter(|line| Id::of_line(line).is_none()) {
+                if let Some(event) = serde_json::from_slice(line).ok().filter(&test.matches) {
+                    lock(&found).add(event.time, line, limit);
+                }
+            }
+            goes_on()
+        });
+        if let Err(error) = read {
+            let problem = format!("{} was not read to its end: {error}", path.display());
+            lock(&found).problems.push(problem);
+        }
+    });
+    found.into_inner().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Newest {
+    fn add(&mut self, time: String, line: &[u8], limit: usize) {
+        if self.lines.insert((time, line.to_vec())) {
+            self.bytes += line.len();
+        }
+        while (self.lines.len() > limit || self.bytes > NEWEST_BYTES_MAX)
+            && let Some((_, oldest)) = self.lines.pop_first()
+        {
+            self.bytes -= oldest.len();
+            self.more = true;
+        }
+    }
 }
 
 /// Passes on all lines about these messages, many at a time, until `each` returns false. Sometimes

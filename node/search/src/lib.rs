@@ -10,7 +10,7 @@ mod needle;
 
 pub use event::{Event, Id, Kind};
 pub use files::{Place, Since};
-pub use find::{Found, Query, Test, find, read};
+pub use find::{Found, Newest, Query, Test, find, newest, read};
 pub use history::History;
 pub use line::Line;
 pub use needle::Needle;

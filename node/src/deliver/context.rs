@@ -114,7 +114,14 @@ impl DeliveryContext {
     ) -> Attempted<'a> {
         let (now, name) = (self.parts.clock.now(), self.parts.name.as_str());
         let knows_age = (self.parts.confirmed_clock)().is_some();
-        Attempted { message, routing, now, knows_age, name }
+        Attempted {
+            message,
+            routing,
+            now,
+            knows_age,
+            active_rules: &*self.parts.active_rules,
+            name,
+        }
     }
 
     /// Logs one line for each address.

@@ -104,6 +104,7 @@ async fn reported(
         routing: &routing,
         now,
         knows_age: true,
+        active_rules: &std::sync::Arc::default,
         name: "us.example",
     };
     let mut results = decided_results(&attempted, &plan);
@@ -211,8 +212,15 @@ fn expiry_follows_the_rules_of_the_policy() {
         sender.clone_into(&mut message.envelope.sender);
         error.clone_into(&mut message.recipients[0].last_error);
         let now = UnixMs(0);
-        Attempted { message: &message, routing: &routing, now, knows_age: true, name: "us.example" }
-            .expiry()
+        Attempted {
+            message: &message,
+            routing: &routing,
+            now,
+            knows_age: true,
+            active_rules: &std::sync::Arc::default,
+            name: "us.example",
+        }
+        .expiry()
     };
     let at = |age: Duration| Some(UnixMs(0).plus(age));
     let reply = |text: &str| format!("SMTP error from remote mail server after DATA: {text}");

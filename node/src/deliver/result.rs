@@ -2,9 +2,11 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
+    sync::Arc,
     time::Duration,
 };
 
+use ppsw_control::ActiveRules;
 use ppsw_mail::message::{
     Status,
     bounce::{Excerpt, Kind, Report, Reported, divide, wants_warning},
@@ -36,6 +38,9 @@ const UNREAD_RETRY: Duration = Duration::from_secs(15 * 60);
 
 /// After this many attempts, a throttled message follows the retry rules like any other.
 const THROTTLED_ATTEMPTS_MAX: u32 = 10;
+
+/// Shortest wait before an address is tried again that only soft bounce has kept from failing.
+const SOFTENED_RETRY: Duration = Duration::from_secs(15 * 60);
 
 /// Result of an attempt for one address.
 #[derive(Clone, Debug)]
@@ -94,6 +99,8 @@ pub(crate) struct Attempted<'a> {
     pub(crate) now: UnixMs,
     /// Whether other nodes have confirmed the clock. If not, the message counts as new, so that it does not expire.
     pub(crate) knows_age: bool,
+    /// For the end of soft bounce, until which no address fails.
+    pub(crate) active_rules: &'a (dyn Fn() -> Arc<ActiveRules> + Send + Sync),
     /// Host name of this node.
     pub(crate) name: &'a str,
 }
@@ -131,6 +138,10 @@ impl Attempted<'_> {
     /// The age by which the message is retried, reported as delayed, or given up.
     fn known_age(&self) -> Duration {
         if self.knows_age { self.age() } else { Duration::ZERO }
+    }
+
+    fn soft_bounce_until(&self) -> Option<UnixMs> {
+        (self.active_rules)().soft_bounce_until(self.now)
     }
 
     /// Whether the message is itself a bounce, so that nobody is told of its failure.
@@ -187,6 +198,9 @@ impl Attempted<'_> {
                 let status = status.or_else(|| said(&text)).unwrap_or_else(|| status_of(cause));
                 match next() {
                     Some(wait) => (later(wait), text, status),
+                    None if self.soft_bounce_until().is_some() => {
+                        (later(SOFTENED_RETRY), text, status.in_class(4))
+                    }
                     None => {
                         // The host's own status code, or a permanent reason, says more than that
                         // the time is over.
@@ -199,6 +213,10 @@ impl Attempted<'_> {
             }
         };
         let text = printable(&text);
+        if verdict == Verdict::Failed && self.soft_bounce_until().is_some() {
+            let wait = next().unwrap_or_default().max(SOFTENED_RETRY);
+            return Some(Judgement { verdict: later(wait), text, status: status.in_class(4) });
+        }
         let ignored_until = self.routing.options().ignore_bounce_errors_after;
         if verdict == Verdict::Failed && self.is_bounce() && self.known_age() < ignored_until {
             // Somebody may repair the table or the server that makes a bounce fail. Exim freezes
@@ -327,7 +345,8 @@ impl Attempted<'_> {
             Some(rule.expires_after())
         });
         let ages: Option<Vec<Duration>> = ages.collect();
-        Some(self.message.envelope.received.plus(ages?.into_iter().max()?))
+        let expiry = self.message.envelope.received.plus(ages?.into_iter().max()?);
+        Some(self.soft_bounce_until().map_or(expiry, |until| until.max(expiry)))
     }
 
     /// Returns when the last of the delayed recipients will be given up.

@@ -43,6 +43,9 @@ impl Expiry {
             if waited < (*shortest / 10).min(PERIOD_MAX) {
                 continue;
             }
+            if self.plane.active_rules().soft_bounce_until(self.clock.now()).is_some() {
+                continue;
+            }
             for partition in self.plane.spool().partitions() {
                 if partition.may_deliver() && self.plane.confirmed_clock().is_some() {
                     self.round(&partition, Arc::clone(&configuration)).await;

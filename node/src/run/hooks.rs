@@ -80,6 +80,21 @@ impl Hooks {
         // Called once, from `node`.
         let _ = self.parts.set((front, deliverer));
     }
+
+    /// Returns the explainer, and the configuration to explain: that of `files`, or else the running one.
+    async fn explaining(
+        &self,
+        files: Option<Files>,
+    ) -> Result<(&Explainer, Arc<Configuration>), HookError> {
+        let explainer = self.explainer.get().ok_or(Starting)?;
+        let Some(files) = files else { return Ok((explainer, explainer.running())) };
+        let configuration = self.live.configuration(files).await.map_err(|error| match error {
+            CompileError::Wrong(lines) => Invalid(lines.join("\n")),
+            CompileError::Unread(why) => Refused(why),
+        })?;
+        configuration.set_return_paths(self.live.return_paths());
+        Ok((explainer, configuration))
+    }
 }
 
 impl DrainHooks for Hooks {
@@ -256,9 +271,13 @@ impl ConfigurationHooks for Hooks {
 
 #[async_trait]
 impl DiagnosticHooks for Hooks {
-    async fn route(&self, request: pb::RouteRequest) -> Result<pb::RouteReply, HookError> {
-        let explainer = self.explainer.get().ok_or(Starting)?;
-        Ok(explainer.route(&request).await)
+    async fn route(
+        &self,
+        request: pb::RouteRequest,
+        files: Option<Files>,
+    ) -> Result<pb::RouteReply, HookError> {
+        let (explainer, configuration) = self.explaining(files).await?;
+        Ok(explainer.route(&request, &configuration).await)
     }
 
     fn trace(
@@ -275,7 +294,12 @@ impl DiagnosticHooks for Hooks {
         self.searcher.get().ok_or(Starting)?.search(query).map_err(Invalid)
     }
 
-    fn begin_dry_run(&self, open: pb::SessionOpen) -> Result<Box<dyn DryRun>, HookError> {
-        self.explainer.get().ok_or(Starting)?.begin_dry_run(&open).map_err(Invalid)
+    async fn begin_dry_run(
+        &self,
+        open: pb::SessionOpen,
+        files: Option<Files>,
+    ) -> Result<Box<dyn DryRun>, HookError> {
+        let (explainer, configuration) = self.explaining(files).await?;
+        explainer.begin_dry_run(&open, configuration).map_err(Invalid)
     }
 }

@@ -39,4 +39,8 @@ impl LoadMetrics for NodeLoad {
     fn shed_percent(&self, personality: &str) -> u8 {
         self.plane.active_rules().shed_percent(personality, SystemClock.now())
     }
+
+    fn soft_bounces(&self) -> bool {
+        self.plane.active_rules().soft_bounce_until(SystemClock.now()).is_some()
+    }
 }

@@ -4,7 +4,7 @@ use std::{net::SocketAddr, time::Duration};
 
 use ppsw_mail::smtp::reply::Reply;
 use ppsw_policy::{Connection, Rewriting, Signing};
-use ppsw_spool::queue::{Envelope, MessageId, SenderKind};
+use ppsw_spool::queue::{Envelope, MessageId, Recipient, SenderKind};
 
 /// The client of a session, as far as it is known.
 #[derive(Clone, Copy, Debug)]
@@ -36,7 +36,7 @@ pub struct Arrival<'a> {
 /// A command or message that was refused.
 #[derive(Clone, Copy, Debug)]
 pub struct Rejection<'a> {
-    /// `connect`, `helo`, `mail`, `rcpt`, `predata` or `data`.
+    /// `connect`, `helo`, `starttls`, `auth`, `mail`, `rcpt`, `predata` or `data`.
     pub stage: &'static str,
     /// Reverse-path, if known.
     pub sender: Option<&'a str>,
@@ -74,6 +74,10 @@ pub trait Events: Send + Sync + 'static {
     fn arrival(&self, peer: &Peer<'_>, arrival: &Arrival<'_>);
     /// A command or message was refused with 4xx or 5xx, by a rule, a limit or an error.
     fn rejected(&self, peer: &Peer<'_>, rejection: &Rejection<'_>);
+    /// Like [`Self::rejected`], with the recipients that were accepted before.
+    fn rejected_for(&self, peer: &Peer<'_>, rejection: &Rejection<'_>, _recipients: &[Recipient]) {
+        self.rejected(peer, rejection);
+    }
     fn authentication_failed(&self, peer: &Peer<'_>, mechanism: &str, user: &str);
     /// The client violated the protocol and got this reply.
     fn protocol_error(&self, peer: &Peer<'_>, reply: &Reply);

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use ppsw_mail::smtp::reply::Reply;
+use ppsw_spool::queue::Recipient;
 
 use super::{Arrival, Events, Peer, Rejection};
 use crate::observe::maillog::{ArrivalEvent, Client, MailLog, OperatorEvent, RejectionEvent};
@@ -39,13 +40,17 @@ impl Events for MailLog {
     }
 
     fn rejected(&self, peer: &Peer<'_>, rejection: &Rejection<'_>) {
+        self.rejected_for(peer, rejection, &[]);
+    }
+
+    fn rejected_for(&self, peer: &Peer<'_>, rejection: &Rejection<'_>, recipients: &[Recipient]) {
         self.rejected(RejectionEvent {
             peer: client(peer),
             stage: rejection.stage,
             sender: rejection.sender,
             recipient: rejection.recipient,
-            text: &rejection.reply.summary(),
-            permanent: rejection.reply.code() >= 500,
+            recipients: recipients.iter().map(|recipient| recipient.address.clone()).collect(),
+            reply: rejection.reply,
         });
     }
 

@@ -552,6 +552,12 @@ pub struct MailLogQuery {
     /// At most so many messages, the newest.
     #[prost(uint32, tag = "9")]
     pub limit: u32,
+    /// Also find refusals in SMTP sessions. Each node sends its newest `limit`, as lines.
+    #[prost(bool, tag = "50")]
+    pub rejected: bool,
+    /// Find no accepted messages.
+    #[prost(bool, tag = "51")]
+    pub not_accepted: bool,
     /// Between nodes: where to search.
     #[prost(bool, tag = "20")]
     pub log: bool,
@@ -886,6 +892,9 @@ pub struct StandingRule {
     /// Some of the sessions are turned away; then there is no order and no destination.
     #[prost(message, optional, tag = "9")]
     pub shed: ::core::option::Option<Shed>,
+    /// Permanent refusals and failures become temporary ones; then there is no order and no destination. Feature level 6.
+    #[prost(bool, tag = "50")]
+    pub soft_bounce: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Shed {
@@ -2706,6 +2715,8 @@ pub struct AddStandingRequest {
     pub duration_ms: u64,
     #[prost(message, optional, tag = "5")]
     pub shed: ::core::option::Option<Shed>,
+    #[prost(bool, tag = "50")]
+    pub soft_bounce: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListStandingRequest {}
@@ -2724,6 +2735,9 @@ pub struct CancelStandingRequest {
     /// All rules that shed sessions of this personality; `*`: of any.
     #[prost(string, tag = "3")]
     pub personality: ::prost::alloc::string::String,
+    /// The rule that softens refusals and failures.
+    #[prost(bool, tag = "50")]
+    pub soft_bounce: bool,
 }
 /// The rules that were cancelled.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3018,7 +3032,7 @@ pub struct ListVersionsReply {
     #[prost(message, optional, tag = "1")]
     pub versions: ::core::option::Option<Versions>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DiffRequest {
     /// A number; 0: what is active, with what was changed alone.
     #[prost(uint64, tag = "1")]
@@ -3031,6 +3045,9 @@ pub struct DiffRequest {
     /// Only this file, or those in this directory. Empty: all.
     #[prost(string, tag = "4")]
     pub path: ::prost::alloc::string::String,
+    /// The files of a directory that was uploaded, but not pushed. They replace `b`. Feature level 6.
+    #[prost(message, repeated, tag = "50")]
+    pub directory: ::prost::alloc::vec::Vec<FileRef>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExportRequest {
@@ -3181,7 +3198,7 @@ pub struct NodeTables {
     #[prost(message, optional, tag = "3")]
     pub report: ::core::option::Option<TablesReport>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RouteRequest {
     #[prost(string, tag = "1")]
     pub address: ::prost::alloc::string::String,
@@ -3198,6 +3215,9 @@ pub struct RouteRequest {
     /// Tell which TLS the hosts must offer. Older nodes ignore this.
     #[prost(bool, tag = "6")]
     pub tls: bool,
+    /// The files of a directory that was uploaded, but not pushed. They replace the active version. Feature level 6.
+    #[prost(message, repeated, tag = "50")]
+    pub directory: ::prost::alloc::vec::Vec<FileRef>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RouteReply {
@@ -3299,14 +3319,14 @@ pub struct RouteTls {
     #[prost(string, tag = "4")]
     pub accepted: ::prost::alloc::string::String,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SessionInput {
     #[prost(oneof = "session_input::Input", tags = "1, 2, 3")]
     pub input: ::core::option::Option<session_input::Input>,
 }
 /// Nested message and enum types in `SessionInput`.
 pub mod session_input {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Input {
         /// First.
         #[prost(message, tag = "1")]
@@ -3327,8 +3347,11 @@ pub struct SessionContent {
     #[prost(bool, tag = "2")]
     pub last: bool,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SessionOpen {
+    /// The files of a directory that was uploaded, but not pushed. They replace the active version. Feature level 6.
+    #[prost(message, repeated, tag = "50")]
+    pub directory: ::prost::alloc::vec::Vec<FileRef>,
     #[prost(string, tag = "1")]
     pub client: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
@@ -3454,6 +3477,9 @@ pub struct StatusReply {
     /// Nodes that have left.
     #[prost(message, repeated, tag = "21")]
     pub removed: ::prost::alloc::vec::Vec<Removal>,
+    /// Set while refusals and failures are softened.
+    #[prost(message, optional, tag = "50")]
+    pub soft_bounce: ::core::option::Option<StandingRule>,
     /// The CA and credentials.
     #[prost(message, repeated, tag = "80")]
     pub certificates: ::prost::alloc::vec::Vec<CertificateInfo>,

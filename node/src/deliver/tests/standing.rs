@@ -182,3 +182,25 @@ async fn standing_rules_hold_redirect_bounce_and_drop() {
     assert_eq!(setting.queue.len(), 1, "the held one");
     setting.finish().await;
 }
+
+#[tokio::test]
+async fn soft_bounce_keeps_mail_from_bouncing_and_expiring() {
+    for refusal in ["550 5.1.1 no such user", "450 4.2.0 later"] {
+        let server =
+            Server::start(Script { rcpt: vec![("a@y", refusal)], ..Script::default() }).await;
+        let setting = setting(&server);
+        stand(&setting, &[StandingRule { soft_bounce: true, ..rule(1) }]);
+        let id = setting.put(1, "s@x", &["a@y"]);
+        // Longer than any retry rule.
+        for round in 1..=3 {
+            setting.until("tried", || setting.outcomes_of(id) == round).await;
+            let waiting = setting.queue.get(id).unwrap();
+            assert_eq!(waiting.recipients[0].state, RecipientState::Deferred, "{refusal}");
+            if round == 3 {
+                stand(&setting, &[]);
+            }
+            setting.later(Duration::from_secs(30 * 86_400));
+        }
+        setting.until("bounced", || setting.mainlog().contains("** a@y")).await;
+    }
+}

@@ -168,7 +168,7 @@ pub(super) struct Operator {
     pub(super) to: Option<String>,
 }
 
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub(super) struct Rejection {
     #[serde(flatten)]
     pub(super) peer: Client,
@@ -177,9 +177,17 @@ pub(super) struct Rejection {
     pub(super) sender: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) recipient: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) recipients: Vec<String>,
     /// Our reply.
     pub(super) text: String,
     pub(super) permanent: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) soft_bounce: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) rule_line: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) rule_text: Option<String>,
 }
 
 impl Client {

@@ -365,6 +365,7 @@ mod tests {
             recipient: Some("x@y\n2026 forged".into()),
             text: "550 no".into(),
             permanent: true,
+            ..Rejection::default()
         };
         assert!(
             line(Event::Rejection(rejection))

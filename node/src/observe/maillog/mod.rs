@@ -124,14 +124,13 @@ pub struct OperatorEvent<'a> {
 #[derive(Clone, Debug)]
 pub struct RejectionEvent<'a> {
     pub peer: Client,
-    /// `connect`, `helo`, `mail`, `rcpt`, `predata` or `data`.
+    /// `connect`, `helo`, `starttls`, `auth`, `mail`, `rcpt`, `predata` or `data`.
     pub stage: &'static str,
     pub sender: Option<&'a str>,
     pub recipient: Option<&'a str>,
-    /// Our reply, with its code.
-    pub text: &'a str,
-    /// Whether the code is 5xx.
-    pub permanent: bool,
+    /// For a message, the recipients that were accepted before.
+    pub recipients: Vec<String>,
+    pub reply: &'a ppsw_mail::smtp::reply::Reply,
 }
 
 impl MailLog {
@@ -292,8 +291,12 @@ impl MailLog {
             stage: event.stage,
             sender: event.sender.map(str::to_owned),
             recipient: event.recipient.map(str::to_owned),
-            text: event.text.to_owned(),
-            permanent: event.permanent,
+            recipients: event.recipients,
+            text: event.reply.summary(),
+            permanent: event.reply.code() >= 500,
+            soft_bounce: event.reply.is_softened(),
+            rule_line: event.reply.rule().map(|rule| rule.line),
+            rule_text: event.reply.rule().map(|rule| rule.text.to_string()),
         }));
     }
 

@@ -18,7 +18,7 @@ use ppsw_mail::smtp::{command::chunk_size, reply::Reply};
 use ppsw_policy::{
     AddressPlace, Answer, Callouts, Configuration, Connection, ContentNeeds, Decision,
     EvaluationContext, Options, Personality, Question, Rewriting, Signing, Stage, Transaction,
-    rate::Rates,
+    rate::Rates, wire,
 };
 use ppsw_proto::control as pb;
 use ppsw_spool::queue::{AcceptError, Envelope, MessageId, SenderKind};
@@ -28,7 +28,6 @@ use tokio::{
     task::JoinSet,
 };
 
-use super::wire;
 use crate::{
     client::dot::DotStuffer,
     observe::trace::Tracer,

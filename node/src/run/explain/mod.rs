@@ -5,7 +5,6 @@
 
 mod dry_run;
 mod tls;
-mod wire;
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -16,6 +15,7 @@ use ppsw_control::DryRun;
 use ppsw_policy::{
     ClientCertificate, Configuration, Connection, Service,
     route::{self, MessageContext},
+    wire,
 };
 use ppsw_proto::control as pb;
 use tokio::sync::{Semaphore, watch};
@@ -48,9 +48,17 @@ impl Explainer {
         Self { front, configuration, places: Arc::new(Semaphore::new(DRY_RUNS_MAX)), sts }
     }
 
+    /// Returns the configuration that this node runs.
+    pub fn running(&self) -> Arc<Configuration> {
+        self.configuration.borrow().clone()
+    }
+
     /// Returns where mail for an address would go, or what is wrong with the address.
-    pub async fn route(&self, request: &pb::RouteRequest) -> pb::RouteReply {
-        let configuration = self.configuration.borrow().clone();
+    pub async fn route(
+        &self,
+        request: &pb::RouteRequest,
+        configuration: &Configuration,
+    ) -> pb::RouteReply {
         let dns = &*self.front.eval_context.dns;
         let context = MessageContext {
             id: request.message.parse().ok(),
@@ -72,12 +80,15 @@ impl Explainer {
     ///
     /// # Errors
     /// The request is invalid, or there are too many dry runs.
-    pub fn begin_dry_run(&self, open: &pb::SessionOpen) -> Result<Box<dyn DryRun>, String> {
+    pub fn begin_dry_run(
+        &self,
+        open: &pb::SessionOpen,
+        configuration: Arc<Configuration>,
+    ) -> Result<Box<dyn DryRun>, String> {
         let connection = connection(open)?;
         let place = Arc::clone(&self.places).try_acquire_owned().map_err(|_| {
             format!("{DRY_RUNS_MAX} simulated sessions are already running here: try again later")
         })?;
-        let configuration = self.configuration.borrow().clone();
         let dry_run = dry_run::begin(&self.front, configuration, connection, open.callouts, place);
         Ok(Box::new(dry_run))
     }

@@ -123,9 +123,17 @@ impl Live {
         Some(Arc::new(Prepared { configuration, live: self.clone() }))
     }
 
-    /// Compiles the files of a version in a thread of its own, because that would block the event
-    /// loop.
+    /// Compiles the files of a version, so that they can be activated.
     pub(super) async fn compile(&self, files: Files) -> Result<Arc<dyn Compiled>, CompileError> {
+        let configuration = self.configuration(files).await?;
+        Ok(Arc::new(Prepared { configuration, live: self.clone() }))
+    }
+
+    /// Compiles files in a thread of its own, because that would block the event loop.
+    pub(super) async fn configuration(
+        &self,
+        files: Files,
+    ) -> Result<Arc<Configuration>, CompileError> {
         let live = self.clone();
         let (give, made) = oneshot::channel();
         let thread = std::thread::Builder::new().name("compile".to_owned()).spawn(move || {
@@ -139,9 +147,7 @@ impl Live {
         thread.map_err(|error| {
             CompileError::Unread(format!("cannot start a thread to compile in: {error}"))
         })?;
-        let configuration =
-            made.await.map_err(|error| CompileError::Unread(error.to_string()))??;
-        Ok(Arc::new(Prepared { configuration, live: self.clone() }))
+        made.await.map_err(|error| CompileError::Unread(error.to_string()))?
     }
 
     fn compile_here(&self, files: &Files) -> Result<Arc<Configuration>, CompileError> {

@@ -11,6 +11,7 @@ impl Session {
     pub(super) fn count_act(&self, sender: &str, reply: &Reply, bad_mail: Option<ClientEvent>) {
         let act = match (bad_mail, reply.code()) {
             (_, 400..500) => return,
+            _ if self.softens(reply) => return,
             (Some(found), _) => found,
             (None, 500..) if reply.says_unknown_user() => ClientEvent::UnknownUser,
             (None, 500..) => ClientEvent::Refused,

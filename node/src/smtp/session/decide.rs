@@ -90,7 +90,8 @@ impl Session {
             receiving.bad_mail = receiving.bad_mail.or(decision.bad_mail);
             receiving.filtered |= decision.filtered;
             let fate = match refusal(&decision, 550, 451) {
-                Some(reply) => Err(reply),
+                // Softened here, because a permanent refusal for some recipients causes a bounce.
+                Some(reply) => Err(self.soften(reply)),
                 None => {
                     let discard = decision.verdict == Verdict::Discard;
                     Ok(Accepted { edits: decision.edits, discard })

@@ -58,14 +58,14 @@ impl Session {
             self.begin_tls(&acceptor).await?;
         }
         let decision = self.check(Stage::Connect, &Transaction::default()).await;
-        if let Some(reply) = refusal(&decision, 554, 421) {
+        if let Some(reply) = refusal(&decision, 554, 421).map(Reply::closing) {
             self.note_rejection(&Rejection {
                 stage: "connect",
                 sender: None,
                 recipient: None,
                 reply: &reply,
             });
-            return self.say(reply.closing(), State::Closed).await;
+            return self.say(reply, State::Closed).await;
         }
         // A client that talks before the banner does not listen, like the "pump-and-dump" programs
         // of spammers. Submission forgives it.
@@ -237,6 +237,7 @@ impl Session {
         }
         let decision = self.check(Stage::Starttls, &Transaction::default()).await;
         if let Some(reply) = refusal(&decision, 554, 454) {
+            self.note_refused_command("starttls", &reply);
             return self.say(reply, state).await;
         }
         self.say(Reply::new(220, reply::OK, "Ready to start TLS"), State::Fresh).await?;
@@ -284,6 +285,7 @@ impl Session {
         }
         let decision = self.check(Stage::Auth, &Transaction::default()).await;
         if let Some(reply) = refusal(&decision, 535, 454) {
+            self.note_refused_command("auth", &reply);
             return self.say(reply, State::Ready).await;
         }
         let offers = Offers { external: trusted, scram: self.policy().takes_scram() };

@@ -40,7 +40,7 @@ use self::{envelope::Mail, receive::Receiving, refusal::refusal};
 use super::{
     auth::Exchange,
     auth::logins::Login,
-    events::{Peer, Rejection},
+    events::Peer,
     filtering::SharedMilters,
     front_end::FrontEnd,
     rules::Policy,
@@ -391,6 +391,7 @@ impl Session {
     /// ends.
     async fn protocol_error(&mut self, reply: Reply, state: State) -> Result<State, Lost> {
         self.tally.errors += 1;
+        let reply = self.soften(reply);
         self.front.events.protocol_error(&self.peer(), &reply);
         let next = self.say(reply, state).await?;
         if matches!(next, State::Closed) || self.tally.errors <= SESSION_ERRORS_MAX {
@@ -411,11 +412,11 @@ impl Session {
         let early = self.waits && self.enforces_sync() && self.wire.has_early_input();
         let reply = if early && !reply.closes() {
             let text = "SMTP synchronization error: wait for the reply to each command";
-            let reply = Reply::new(554, reply::PROTOCOL, text).closing();
+            let reply = self.soften(Reply::new(554, reply::PROTOCOL, text).closing());
             self.front.events.protocol_error(&self.peer(), &reply);
             reply
         } else {
-            reply
+            self.soften(reply)
         };
         self.front.activity.replies.count(self.verb, reply.class());
         self.show(&reply);
@@ -425,6 +426,7 @@ impl Session {
 
     /// Sends a reply before the last one to a command.
     async fn add(&mut self, reply: Reply) -> Result<(), Lost> {
+        let reply = self.soften(reply);
         self.show(&reply);
         self.wire.send(&reply).await
     }
@@ -457,12 +459,6 @@ impl Session {
     /// Prepares the rates that rules may count for this client.
     fn expect_rates(&self, transaction: &Transaction) {
         self.policy().expect_rates(&self.connection, transaction, &self.front.eval_context);
-    }
-
-    /// Reports a refusal to log and metrics.
-    fn note_rejection(&self, rejection: &Rejection<'_>) {
-        metrics::counter!("ppsw_smtp_rejects_total", "stage" => rejection.stage).increment(1);
-        self.front.events.rejected(&self.peer(), rejection);
     }
 
     /// Handles an unexpected end of the input.

@@ -341,7 +341,7 @@ impl Session {
             _ => None,
         };
         let sender = Some(mail.transaction.sender.as_str());
-        self.note_rejection(&Rejection { stage, sender, recipient, reply });
+        self.note_rejection_for(&Rejection { stage, sender, recipient, reply }, &mail.recipients);
     }
 
     /// Ends the session of a client that is far beyond the limit, because reading on would be

@@ -1,28 +1,43 @@
-//! Turns the decision of rules into the reply that refuses.
+//! Refusals: their replies, their log, and soft bounce, which makes all of them temporary.
 
-use ppsw_mail::smtp::{
-    codes::Class,
-    reply::{self, Reply},
-};
-use ppsw_policy::{Decision, Verdict};
+use ppsw_mail::smtp::reply::Reply;
+use ppsw_policy::Decision;
+use ppsw_spool::queue::Recipient;
+
+use super::Session;
+use crate::smtp::events::Rejection;
 
 /// Returns the reply of a decision that refuses. `code` is for permanent refusals and `later` for
 /// temporary ones, unless the decision has its own code.
 pub(super) fn refusal(decision: &Decision, code: u16, later: u16) -> Option<Reply> {
-    let (text, class) = match &decision.verdict {
-        Verdict::Accept | Verdict::Discard => return None,
-        Verdict::Deny(text) | Verdict::Drop(text) => (text, Class::Never),
-        Verdict::Defer(text) => (text, Class::Later),
-    };
-    let (code, enhanced, default) = match class {
-        Class::Never => (code, reply::REFUSED, "Administrative prohibition"),
-        Class::Later => (later, reply::REFUSED_LATER, "Refused for now, try again later"),
-    };
-    let text = if text.is_empty() { default } else { text.as_str() };
-    let code = decision.codes.reply.unwrap_or(code);
-    let enhanced = decision.codes.enhanced.unwrap_or(enhanced);
-    let reply = Reply::new(code, enhanced, text.to_owned());
-    // 421 says that the connection is closed (RFC 5321 §3.8).
-    let closes = code == 421 || matches!(decision.verdict, Verdict::Drop(_));
-    Some(if closes { reply.closing() } else { reply })
+    decision.refusal(code, later)
+}
+
+impl Session {
+    /// Returns the reply that the client gets instead of this one.
+    pub(super) fn soften(&self, reply: Reply) -> Reply {
+        if self.softens(&reply) { reply.softened() } else { reply }
+    }
+
+    pub(super) fn softens(&self, reply: &Reply) -> bool {
+        reply.code() >= 500 && self.front.eval_context.facts.soft_bounces()
+    }
+
+    /// Reports a refusal to log and metrics.
+    pub(super) fn note_rejection(&self, rejection: &Rejection<'_>) {
+        self.note_rejection_for(rejection, &[]);
+    }
+
+    /// Like [`Self::note_rejection`], for a message whose recipients were accepted.
+    pub(super) fn note_rejection_for(&self, rejection: &Rejection<'_>, recipients: &[Recipient]) {
+        metrics::counter!("ppsw_smtp_rejects_total", "stage" => rejection.stage).increment(1);
+        let reply = self.soften(rejection.reply.clone());
+        let rejection = Rejection { reply: &reply, ..*rejection };
+        self.front.events.rejected_for(&self.peer(), &rejection, recipients);
+    }
+
+    /// Reports the refusal of a command that concerns no message.
+    pub(super) fn note_refused_command(&self, stage: &'static str, reply: &Reply) {
+        self.note_rejection(&Rejection { stage, sender: None, recipient: None, reply });
+    }
 }

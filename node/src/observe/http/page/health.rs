@@ -67,6 +67,11 @@ impl Health {
             );
             problems.push((Severity::Warning, text));
         }
+        if let Some(rule) = &view.status.soft_bounce {
+            let left = words::span(rule.until_ms.saturating_sub(view.taken.0));
+            let text = format!("soft bounce defers all rejections and bounces for another {left}");
+            problems.push((Severity::Warning, text));
+        }
         let certificates = certificates::warnings(view).into_iter();
         problems.extend(certificates.map(|text| (Severity::Warning, text)));
         // The sort is stable: problems of equal severity keep the order above.

@@ -210,7 +210,7 @@ fn destination(domain: &str) -> String {
 
 pub(super) fn rules(view: &ClusterView) -> Markup {
     let (shown, orders): (Vec<&StandingRule>, Vec<&StandingRule>) =
-        view.standing.iter().partition(|rule| rule.shed.is_some() || !rule.destination.is_empty());
+        view.standing.iter().partition(|rule| rule.order.is_none());
     html! {
         @if view.standing.is_empty() { p.soft { "None." } } @else {
             ul.plain {
@@ -235,6 +235,9 @@ fn rule_line(rule: &StandingRule, view: &ClusterView) -> Markup {
             Some(shed) => {
                 span.chip.warn { "shed" } " " (shed.percent) " % of the sessions of "
                 bdi { (words::name(&shed.personality)) }
+            }
+            None if rule.soft_bounce => {
+                span.chip.warn { "soft bounce" } " instead of rejections and bounces"
             }
             None => {
                 span.chip.warn { "suspended" } " deliveries to " bdi { (words::name(&rule.destination)) }

@@ -1,0 +1,40 @@
+//! Directories that an operator has uploaded to try them. They never become a version, so their blobs are removed
+//! after a while.
+
+use std::sync::Arc;
+
+use ppsw_proto::control as pb;
+use tonic::Status;
+
+use super::tables::{self, status};
+use crate::{
+    context::Context,
+    pki::Role,
+    versions::{Files, Review, files::ActiveFiles, transfer},
+};
+
+/// Returns the files that would be active after a push of the directory. `None` if the request names no directory.
+pub(super) async fn as_if_pushed(
+    context: &Arc<Context>,
+    role: Option<Role>,
+    directory: Vec<pb::FileRef>,
+) -> Result<Option<Files>, Status> {
+    if directory.is_empty() {
+        return Ok(None);
+    }
+    // A policy can show the content of any table, and make the node contact other hosts.
+    if role != Some(Role::Admin) {
+        return Err(Status::permission_denied("--dir needs admin credentials, or --offline"));
+    }
+    let mut paths = tables::files_of_directory(directory)?;
+    if context.state().versions.any() {
+        let active = ActiveFiles::of(context, context.state()).await.map_err(status)?;
+        let separate = active.separate();
+        let kept = tables::files_of(context, 0, |path| separate.contains(path)).await?;
+        let hashes = kept.values().copied().collect();
+        transfer::fetch(context, hashes, None).await.map_err(Status::unavailable)?;
+        paths.extend(kept);
+    }
+    let (paths, blobs) = (paths.into_iter().collect(), context.store.blobs.clone());
+    Ok(Some(Files { paths, review: Review::Done, blobs }))
+}
