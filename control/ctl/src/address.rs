@@ -40,6 +40,15 @@ struct UserConfig {
     credentials: PathBuf,
 }
 
+/// Whether the command line or the user's configuration file names a cluster.
+pub(crate) fn is_given(args: &Args) -> bool {
+    args.cluster.is_some() || !args.address.is_empty() || user_config().exists()
+}
+
+fn user_config() -> PathBuf {
+    std::env::var_os("HOME").map(PathBuf::from).unwrap_or_default().join(".config/ppswctl.toml")
+}
+
 /// Reads the cluster's addresses and credentials from the command line, or else from the user's configuration file.
 pub(crate) fn find(args: &Args) -> Result<Cluster, Failure> {
     if let Some(path) = &args.cluster {
@@ -69,8 +78,7 @@ pub(crate) fn find(args: &Args) -> Result<Cluster, Failure> {
         })?;
         return Ok(Cluster { addresses: args.address.clone(), credentials });
     }
-    let home = std::env::var_os("HOME").map(PathBuf::from).unwrap_or_default();
-    let path = home.join(".config/ppswctl.toml");
+    let path = user_config();
     let text = read(&path).map_err(|_| {
         Failure::Usage(format!(
             "no cluster given; use --cluster FILE, or --address HOST:PORT with --credentials DIR, or write {}",

@@ -13,6 +13,7 @@ mod credentials;
 mod dkim;
 mod log;
 mod queue;
+mod rehearsal;
 
 pub(crate) use backup::{BackupFile, Restore};
 pub(crate) use clients::{ClientFilter, ClientsCommand, Period};
@@ -20,6 +21,7 @@ pub(crate) use credentials::{CaCommand, CredentialsCommand};
 pub(crate) use dkim::{DkimCommand, NewKey};
 pub(crate) use log::LogFilter;
 pub(crate) use queue::{Filter, QueueCommand, Selection};
+pub(crate) use rehearsal::{PolicyTest, Replay, SoftBounce, Unpushed};
 
 /// Heading of the options that every command has.
 const GLOBAL: &str = "Global options";
@@ -134,7 +136,7 @@ pub(crate) enum Command {
         #[command(subcommand)]
         command: Box<QueueCommand>,
     },
-    /// Find messages in the mail logs of all nodes, and show what became of them.
+    /// Find messages in the mail logs of all nodes, and show what became of them, or which rule rejected them.
     ///
     /// If a node is down, its replicas replace its log for the last seven days.
     Log(LogFilter),
@@ -152,6 +154,10 @@ pub(crate) enum Command {
         #[arg(long)]
         reason: String,
     },
+    /// Turn all rejections and bounces into deferrals for some time, so that a wrong policy loses no mail.
+    ///
+    /// No message expires meanwhile. `status` shows when it ends.
+    SoftBounce(SoftBounce),
     /// Shed load: reject a share of a personality's SMTP sessions.
     ///
     /// This applies to all nodes. Relay hosts (`smtp_reserve_hosts`) are exempt.
@@ -238,7 +244,7 @@ pub(crate) enum Command {
     Completions { shell: clap_complete::Shell },
     /// Write man pages, one per command, into a directory.
     Man { dir: PathBuf },
-    /// Check a policy offline.
+    /// Check and test a policy offline.
     Policy {
         #[command(subcommand)]
         command: PolicyCommand,
@@ -250,6 +256,8 @@ pub(crate) enum Command {
 pub(crate) struct Route {
     #[arg(required = true)]
     pub(crate) addresses: Vec<String>,
+    #[command(flatten)]
+    pub(crate) unpushed: Unpushed,
     /// Route as for address verification.
     #[arg(long)]
     pub(crate) verify: bool,
@@ -332,12 +340,18 @@ pub(crate) struct Session {
     /// Check this message: sent after DATA, or after the last command if DATA is missing.
     #[arg(long, value_name = "FILE")]
     pub(crate) message: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) unpushed: Unpushed,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum PolicyCommand {
     /// Report all errors in a policy and its tables, and whether it is an open relay. Needs no cluster.
     Check { dir: PathBuf },
+    /// Run the test cases in DIR/tests.kdl. Needs no cluster and no network. Exit code 1: a case has failed.
+    Test(PolicyTest),
+    /// Run the envelopes in mail logs through a policy, and show what would change. Sends nothing. Exit code 1: there are changes.
+    Replay(Replay),
 }
 
 #[derive(Debug, Subcommand)]
@@ -358,14 +372,17 @@ pub(crate) enum TablesCommand {
     },
     /// List stored versions and recent changes.
     Versions,
-    /// Compare two versions. Without arguments, show where the live tables differ from the pushed files.
+    /// Compare two versions, or a version with a directory. Without arguments, show where the live tables differ from the pushed files.
     Diff {
-        /// A version number, or `pushed` for the files of the active version.
+        /// A version number, or `pushed` for the files of the active version. A directory is compared with `pushed`.
         #[arg(default_value = "pushed")]
         a: String,
-        /// A version number, or `active` for the live tables, including those that were edited or set separately.
+        /// A version number, a directory, or `active` for the live tables, including those that were edited or set separately.
         #[arg(default_value = "active")]
         b: String,
+        /// Same as a directory for B.
+        #[arg(long, value_name = "DIR", conflicts_with = "b")]
+        dir: Option<PathBuf>,
         /// Compare only this table, or the tables of `domains/DOMAIN` or `lists/NAME`.
         #[arg(long, value_parser = NonEmpty::new())]
         table: Option<String>,

@@ -1,21 +1,23 @@
 //! `session`: simulates an SMTP session, and explains the replies.
 
+mod offline;
+
 use std::{
     fs::File,
     io::{self, BufRead, Read, Seek},
     path::Path,
 };
 
-use futures::{StreamExt, stream};
+use futures::{StreamExt, TryStreamExt as _, stream};
 use ppsw_proto::control::{
-    AskedCondition, ExplainedStage, SessionContent, SessionInput, SessionOpen, SessionStep,
-    TriedRule, session_input::Input,
+    AskedCondition, ExplainedStage, FileRef, SessionContent, SessionInput, SessionOpen,
+    SessionStep, TriedRule, session_input::Input,
 };
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::{Failure, address::Admin, args::Session};
+use crate::{Failure, args::Session, unpushed::Explainer};
 
 /// Inputs that are read in advance.
 const INPUTS_AHEAD: usize = 16;
@@ -24,19 +26,10 @@ const INPUTS_AHEAD: usize = 16;
 const PART_BYTES: usize = 64 * 1024;
 
 pub(crate) async fn session(
-    admin: &mut Admin,
-    options: Session,
+    explainer: Explainer,
+    options: &Session,
     as_json: bool,
 ) -> Result<(), Failure> {
-    let open = SessionOpen {
-        client: options.client.to_string(),
-        server: options.server.to_string(),
-        service: options.service,
-        user: options.auth.unwrap_or_default(),
-        tls: options.tls,
-        callouts: options.callout,
-        certificate: options.certificate.unwrap_or_default(),
-    };
     let message = match &options.message {
         Some(path) => Some(open_file(path).map_err(|error| {
             Failure::Usage(format!("cannot read the message {}: {error}", path.display()))
@@ -44,12 +37,22 @@ pub(crate) async fn session(
         None => None,
     };
     let has_message = message.is_some();
-    let first = stream::iter([Input::Open(open)]);
-    let inputs = first.chain(inputs(message)).map(|input| SessionInput { input: Some(input) });
-    let mut steps = admin.session(inputs).await?.into_inner();
+    let simulator;
+    let mut steps = match explainer {
+        Explainer::Node(mut admin, directory) => {
+            let first = stream::iter([Input::Open(open(options, directory))]);
+            let inputs =
+                first.chain(inputs(message)).map(|input| SessionInput { input: Some(input) });
+            admin.session(inputs).await?.into_inner().map_err(Failure::from).boxed_local()
+        }
+        Explainer::Offline(offline) => {
+            simulator = offline;
+            offline::steps(&simulator, options, inputs(message)).await?.map(Ok).boxed_local()
+        }
+    };
     let mut all = Vec::new();
     let mut waits = false;
-    while let Some(step) = steps.message().await? {
+    while let Some(step) = steps.try_next().await? {
         waits = step.reply.last().is_some_and(|line| line.starts_with("354"));
         if as_json {
             all.push(step_json(&step));
@@ -68,6 +71,19 @@ pub(crate) async fn session(
         say!("Nothing was accepted or sent.");
     }
     Ok(())
+}
+
+fn open(options: &Session, directory: Vec<FileRef>) -> SessionOpen {
+    SessionOpen {
+        client: options.client.to_string(),
+        server: options.server.to_string(),
+        service: options.service.clone(),
+        user: options.auth.clone().unwrap_or_default(),
+        tls: options.tls,
+        callouts: options.callout,
+        certificate: options.certificate.clone().unwrap_or_default(),
+        directory,
+    }
 }
 
 #[allow(clippy::disallowed_methods, reason = "the operator's file, which is read once")]

@@ -66,6 +66,16 @@ impl Import {
         files::read_tree_with(dir, &mut |path, file| self.convert(path, file))
     }
 
+    /// Reads a directory, and fails for any mistake in it.
+    pub(crate) fn read_all(dir: &Path) -> Result<BTreeMap<String, Vec<u8>>, Failure> {
+        let mut import = Self::default();
+        let files = import.read_tree(dir).map_err(|errors| {
+            let lines: Vec<String> = errors.iter().map(ToString::to_string).collect();
+            Failure::Usage(lines.join("\n"))
+        })?;
+        import.finish().map(|()| files)
+    }
+
     /// Scripts read standard output, so warnings go to standard error.
     pub(crate) fn print_warnings(&self) {
         self.warnings.iter().for_each(|warning| eprintln!("ppswctl: warning: {warning}"));

@@ -25,20 +25,24 @@ mod look_up;
 mod mail_log;
 mod names;
 mod node;
+mod offline;
 mod operate;
 mod pages;
 mod plural;
 mod policy;
 mod preview;
 mod queue;
+mod replay;
 mod rolling;
 mod route;
+mod soft_bounce;
 mod standing;
 mod status;
 mod tables;
 mod token;
 mod top;
 mod trace;
+mod unpushed;
 mod user;
 
 use std::{
@@ -171,8 +175,12 @@ fn write_line(text: fmt::Arguments<'_>) {
 }
 
 async fn run(args: Args) -> Result<ExitCode, Failure> {
-    if let Command::Policy { command: PolicyCommand::Check { dir } } = &args.command {
-        return Ok(policy::check(dir, args.json).await);
+    if let Command::Policy { command } = &args.command {
+        return match command {
+            PolicyCommand::Check { dir } => Ok(policy::check(dir, args.json).await),
+            PolicyCommand::Test(options) => offline::test(options, args.json).await,
+            PolicyCommand::Replay(options) => replay::replay(options, args.json).await,
+        };
     }
     if let Command::Completions { shell } = &args.command {
         pages::completions(*shell);
@@ -182,8 +190,12 @@ async fn run(args: Args) -> Result<ExitCode, Failure> {
         return pages::man(dir, args.json).map(|()| ExitCode::SUCCESS);
     }
     if let Command::Route(query) = &args.command {
-        let mut admin = address::connect(&address::find(&args)?).await?;
-        return route::route(&mut admin, query, args.json).await;
+        let mut explainer = unpushed::Explainer::of(&args, &query.unpushed).await?;
+        return route::route(&mut explainer, query, args.json).await;
+    }
+    if let Command::Session(session) = &args.command {
+        let explainer = unpushed::Explainer::of(&args, &session.unpushed).await?;
+        return explain::session(explainer, session, args.json).await.map(|()| ExitCode::SUCCESS);
     }
     if let Command::Queue { command } = &args.command
         && let Some(operation) = operate::Operation::of(command)
@@ -261,8 +273,9 @@ async fn operate(args: Args) -> Result<(), Failure> {
                 tables::push(&mut admin, &dir, change, json).await
             }
             TablesCommand::Versions => tables::versions(&mut admin, json).await,
-            TablesCommand::Diff { a, b, table, limit } => {
-                tables::diff(&mut admin, [&a, &b], table.as_deref(), limit, json).await
+            TablesCommand::Diff { a, b, dir, table, limit } => {
+                let sides = unpushed::sides(a, b, dir);
+                tables::diff(&mut admin, sides, table.as_deref(), limit, json).await
             }
             TablesCommand::Export { table } => tables::export(&mut admin, &table, json).await,
             TablesCommand::Rollback { version, reason, author } => {
@@ -335,9 +348,10 @@ async fn operate(args: Args) -> Result<(), Failure> {
             let options = events::Options { since, node, duration };
             events::events(&cluster, options, json).await
         }
-        Command::Session(session) => explain::session(&mut admin, session, json).await,
+        Command::SoftBounce(options) => soft_bounce::run(&mut admin, options, json).await,
         // Handled by `run`.
         Command::Route { .. }
+        | Command::Session(_)
         | Command::Restore(_)
         | Command::Top { .. }
         | Command::Policy { .. }

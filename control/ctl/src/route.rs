@@ -2,16 +2,21 @@
 
 use std::process::ExitCode;
 
+use ppsw_policy::{
+    offline::{ASSUMED_ADDRESS, Simulator},
+    route::{self, MessageContext},
+    wire,
+};
 use ppsw_proto::control::{
     RouteHost, RouteReply, RouteRequest, RouteStop, RouteTarget, RouteTls, TriedRouter,
     route_target::Fate,
 };
 use serde_json::{Value, json};
 
-use crate::{Failure, address::Admin, args::Route};
+use crate::{Failure, args::Route, unpushed::Explainer};
 
 pub(crate) async fn route(
-    admin: &mut Admin,
+    explainer: &mut Explainer,
     query: &Route,
     as_json: bool,
 ) -> Result<ExitCode, Failure> {
@@ -25,8 +30,15 @@ pub(crate) async fn route(
             personality: personality.to_owned(),
             message: query.id.clone(),
             tls: query.tls,
+            directory: Vec::new(),
         };
-        let reply = admin.route(request).await?.into_inner();
+        let reply = match explainer {
+            Explainer::Node(admin, directory) => {
+                let request = RouteRequest { directory: directory.clone(), ..request };
+                admin.route(request).await?.into_inner()
+            }
+            Explainer::Offline(simulator) => offline(simulator, &request).await?,
+        };
         worst = reply.targets.iter().map(exit_code).max().unwrap_or(2).max(worst);
         if as_json {
             all.push(in_json(address, &reply));
@@ -38,6 +50,32 @@ pub(crate) async fn route(
         say!("{}", Value::from(all));
     }
     Ok(ExitCode::from(worst))
+}
+
+async fn offline(simulator: &Simulator, request: &RouteRequest) -> Result<RouteReply, Failure> {
+    if request.tls {
+        return Err(Failure::Usage(
+            "--tls needs the DNS: leave it out, or use a cluster".to_owned(),
+        ));
+    }
+    let RouteRequest { address, sender, personality, message, verify, .. } = request;
+    let context = MessageContext { id: message.parse().ok(), sender, personality, kind: None };
+    let routes = simulator.configuration().routes();
+    let (targets, stops) =
+        route::explain(routes, simulator.dns(), &context, address, *verify).await;
+    let mut reply = wire::route(targets, stops);
+    // Nobody should take the stand-in for the address of a host.
+    let assumed = ASSUMED_ADDRESS.to_string();
+    let routers = reply.stops.iter_mut().flat_map(|stop| &mut stop.routers);
+    let hosts = reply.targets.iter_mut().flat_map(|target| match &mut target.fate {
+        Some(Fate::Deliver(to)) => to.hosts.as_mut_slice(),
+        _ => &mut [],
+    });
+    let lookups = routers.flat_map(|router| &mut router.lookups);
+    for text in lookups.chain(hosts.flat_map(|host| &mut host.addresses)) {
+        *text = text.replace(&assumed, "assumed");
+    }
+    Ok(reply)
 }
 
 /// The exit code for one target. Copies do not count.

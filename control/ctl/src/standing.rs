@@ -138,6 +138,7 @@ fn rule_json(rule: &StandingRule) -> Value {
 fn verb(rule: &StandingRule) -> String {
     let verb = match rule.order.as_ref().map(OperateRequest::verb) {
         None if rule.shed.is_some() => "shed",
+        None if rule.soft_bounce => "soft-bounce",
         None => "suspend",
         Some(QueueVerb::Hold) => "hold",
         Some(QueueVerb::Bounce) => "bounce",
@@ -152,6 +153,9 @@ fn verb(rule: &StandingRule) -> String {
 fn scope(rule: &StandingRule) -> String {
     if let Some(shed) = &rule.shed {
         return format!("{} {}%", shed.personality, shed.percent);
+    }
+    if rule.soft_bounce {
+        return "all mail".to_owned();
     }
     let Some(order) = &rule.order else { return rule.destination.clone() };
     let QueueFilter { sender, recipient, domain, user, client, .. } =

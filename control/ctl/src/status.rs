@@ -3,7 +3,8 @@
 use comfy_table::{Table, presets};
 use ppsw_control::{expiry, no_leader, state::Survival, unknown_partitions};
 use ppsw_proto::control::{
-    BusySender, BusySenders, CertificateInfo, GroupStatus, NodeStatus, StatusReply, StatusRequest,
+    BusySender, BusySenders, CertificateInfo, GroupStatus, NodeStatus, StandingRule, StatusReply,
+    StatusRequest,
 };
 use ppsw_spool::env::{Clock as _, SystemClock};
 use serde_json::{Value, json};
@@ -24,6 +25,7 @@ pub(crate) async fn status(admin: &mut Admin, as_json: bool) -> Result<(), Failu
     say!("{}", node_table(&status.nodes));
     say!("{}", group_table(&status));
     say!("the cluster {}", Survival::of(&status));
+    status.soft_bounce.iter().for_each(|rule| say!("{}", soft_bounce_text(rule)));
     warnings(&status.certificates).for_each(|text| say!("{text}"));
     if let Some(busiest) = status.busy.as_ref().and_then(busiest) {
         say!("{busiest}");
@@ -63,6 +65,17 @@ fn warn_of_control(status: &StatusReply) {
 /// Asks the connected node for the cluster's status.
 pub(crate) async fn ask(admin: &mut Admin) -> Result<StatusReply, Failure> {
     Ok(admin.status(StatusRequest {}).await?.into_inner())
+}
+
+pub(crate) fn soft_bounce_text(rule: &StandingRule) -> String {
+    let until = rfc3339(rule.until_ms);
+    let (until, by, reason) = (until.as_str().unwrap_or("-"), &rule.by, &rule.reason);
+    format!("soft bounce is on until {until} ({by}: {reason}): rejections and bounces are deferred")
+}
+
+pub(crate) fn soft_bounce_json(rule: &StandingRule) -> Value {
+    let (since, until) = (rfc3339(rule.since_ms), rfc3339(rule.until_ms));
+    json!({ "since": since, "until": until, "by": rule.by, "reason": rule.reason })
 }
 
 /// Names the busiest user, sender and client. `None` if there was no mail.
@@ -127,6 +140,7 @@ fn to_json(status: &StatusReply) -> Value {
         })).collect::<Value>(),
         "certificates": certificates_json(&status.certificates),
         "busy": busy_json(status.busy.as_ref()),
+        "soft_bounce": status.soft_bounce.as_ref().map(soft_bounce_json),
     })
 }
 

@@ -8,13 +8,20 @@ use ppsw_control::{
     client,
     versions::{canonical_path, is_table_path},
 };
-use ppsw_policy::{files, limits::TABLE_BYTES_MAX, tables::tidy};
+use ppsw_policy::{files, limits::TABLE_BYTES_MAX};
 use ppsw_proto::control::{
     self as pb, activate_reply::Result as Done, activation::Kind, file_diff::Kind as FileKind,
 };
 use serde_json::{Value, json};
 
-use crate::{Failure, address::Admin, age::rfc3339, import::Import, plural::counted};
+use crate::{
+    Failure,
+    address::Admin,
+    age::rfc3339,
+    import::Import,
+    plural::counted,
+    unpushed::{self, Side, normalize},
+};
 
 /// Tables that a push names because it has not replaced them.
 const KEPT_SHOWN: usize = 10;
@@ -32,18 +39,8 @@ pub(crate) async fn push(
     change: Change,
     as_json: bool,
 ) -> Result<(), Failure> {
-    let mut import = Import::default();
-    let read = import.read_tree(dir).map_err(|errors| {
-        let lines: Vec<String> = errors.iter().map(ToString::to_string).collect();
-        Failure::Usage(lines.join("\n"))
-    })?;
-    import.finish()?;
+    let files = unpushed::read(dir)?;
     let Change { author, reason, force } = change;
-    let files = read.into_iter().map(|(path, content)| {
-        let content = normalize(&path, content);
-        (path, Bytes::from(content))
-    });
-    let files = files.collect();
     let version = client::NewVersion { files, author, reason, force };
     let pushed = client::push(admin, version).await?;
     let sent = json!({ "files": pushed.sent_files, "bytes": pushed.sent_bytes });
@@ -65,12 +62,6 @@ pub(crate) async fn roll_back(
         Failure::Refused("the node sent an empty reply; is it older than this ppswctl?".to_owned())
     })?;
     report(done, None, as_json)
-}
-
-/// Normalizes a table, so that nodes of all versions read it alike.
-fn normalize(path: &str, content: Vec<u8>) -> Vec<u8> {
-    let tidied = std::str::from_utf8(&content).ok().and_then(|text| tidy(path, text));
-    tidied.map_or(content, String::into_bytes)
 }
 
 /// Returns the directory and the file of a table. Those without a directory in their name are in `tables`.
@@ -289,14 +280,18 @@ fn merge(into: &mut Value, more: Value) {
 
 pub(crate) async fn diff(
     admin: &mut Admin,
-    [a, b]: [&str; 2],
+    (a, b): (String, Side),
     table: Option<&str>,
     limit: u32,
     as_json: bool,
 ) -> Result<(), Failure> {
-    let (a, b) = (number(admin, a).await?, number(admin, b).await?);
+    let a = number(admin, &a).await?;
+    let (b, directory) = match b {
+        Side::Version(b) => (number(admin, &b).await?, Vec::new()),
+        Side::Directory(dir) => (0, unpushed::upload(admin, &dir).await?),
+    };
     let path = table.map(path_of).unwrap_or_default();
-    let reply = admin.diff(pb::DiffRequest { a, b, limit, path }).await?.into_inner();
+    let reply = admin.diff(pb::DiffRequest { a, b, limit, path, directory }).await?.into_inner();
     if as_json {
         let files = reply.files.iter().map(|file| {
             let shown = file.shown.iter().map(
@@ -355,7 +350,9 @@ async fn number(admin: &mut Admin, text: &str) -> Result<u64, Failure> {
             Ok(reply.versions.unwrap_or_default().active)
         }
         _ => text.parse().ok().filter(|number| *number > 0).ok_or_else(|| {
-            Failure::Usage(format!("{text:?}: expected a version number, `pushed` or `active`"))
+            Failure::Usage(format!(
+                "{text:?}: expected a version number, `pushed` or `active`, or a directory"
+            ))
         }),
     }
 }

@@ -1,6 +1,10 @@
 //! An Exim that accepts mail for one domain.
 
-use std::{net::SocketAddr, path::Path, process::Command};
+use std::{
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    process::Command,
+};
 
 use tempfile::TempDir;
 
@@ -26,18 +30,33 @@ impl Exim {
 
     /// Like [`Self::start`], with more main options.
     pub fn start_with(address: SocketAddr, domain: &str, options: &[&str]) -> Self {
+        let options: String = options.iter().map(|option| format!("{option}\n")).collect();
+        Self::start_configured(address, domain, |dir| options + &mailboxes(dir, domain))
+    }
+
+    /// Starts an Exim with other rules. `rest` returns the configuration after the options for its
+    /// files and its address, given its directory.
+    pub fn start_configured(
+        address: SocketAddr,
+        domain: &str,
+        rest: impl FnOnce(&Path) -> String,
+    ) -> Self {
         let dir = open_directory("exim");
         for name in ["spool", "mail"] {
             directory_of(&dir, name, Some(id_of("/etc/passwd", USER)));
         }
         let path = dir.path().join("exim.conf");
-        let options: String = options.iter().map(|option| format!("{option}\n")).collect();
-        std::fs::write(&path, options + &configuration(dir.path(), address, domain)).unwrap();
+        std::fs::write(&path, basics(dir.path(), address, domain) + &rest(dir.path())).unwrap();
         let log = dir.path().join("log");
         let mut command = Command::new(exim());
         let daemon = GroupGuard::spawn(command.arg("-C").arg(&path).args(["-bdf", "-q1m"]), &log);
         wait_for_listener(address, &log);
         Self { dir, _daemon: daemon }
+    }
+
+    /// Returns the path of the main log.
+    pub fn mainlog(&self) -> PathBuf {
+        self.dir.path().join("spool/mainlog")
     }
 
     /// Returns the messages in a mailbox, with CRLF line ends.
@@ -46,7 +65,7 @@ impl Exim {
     }
 }
 
-fn configuration(dir: &Path, address: SocketAddr, domain: &str) -> String {
+fn basics(dir: &Path, address: SocketAddr, domain: &str) -> String {
     let here = dir.display();
     format!(
         "primary_hostname = mx.{domain}\n\
@@ -59,8 +78,17 @@ fn configuration(dir: &Path, address: SocketAddr, domain: &str) -> String {
          host_lookup =\n\
          rfc1413_hosts =\n\
          tls_advertise_hosts =\n\
-         deliver_drop_privilege\n\
-         acl_smtp_rcpt = rcpt\n\
+         deliver_drop_privilege\n",
+        exim().display(),
+        address.ip(),
+        address.port(),
+    )
+}
+
+fn mailboxes(dir: &Path, domain: &str) -> String {
+    let here = dir.display();
+    format!(
+        "acl_smtp_rcpt = rcpt\n\
          begin acl\n\
          rcpt:\n  \
            require domains = {domain} : *.{domain}\n  \
@@ -76,9 +104,6 @@ fn configuration(dir: &Path, address: SocketAddr, domain: &str) -> String {
          begin transports\n\
          maildir:\n  \
            driver = appendfile\n  directory = {here}/mail/$local_part_data\n  maildir_format\n  \
-           user = {USER}\n  envelope_to_add\n  return_path_add\n",
-        exim().display(),
-        address.ip(),
-        address.port(),
+           user = {USER}\n  envelope_to_add\n  return_path_add\n"
     )
 }

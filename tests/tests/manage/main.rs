@@ -13,6 +13,8 @@ mod explain;
 mod mail_log;
 mod manager_pages;
 mod operators;
+mod rehearsal;
+mod replay;
 mod standing;
 mod status_page;
 mod top;

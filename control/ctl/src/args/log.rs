@@ -33,6 +33,12 @@ pub(crate) struct LogFilter {
     /// Received until [default: now].
     #[arg(long, value_name = "TIME", value_parser = age::time)]
     pub(crate) until: Option<Time>,
+    /// Show only mail that was rejected in the SMTP session, with refused connections and protocol errors.
+    #[arg(long, conflicts_with_all = ["accepted", "id", "message_id"])]
+    pub(crate) rejected: bool,
+    /// Show only messages that were accepted.
+    #[arg(long)]
+    pub(crate) accepted: bool,
     /// Show at most this number of messages, the newest.
     #[arg(long, value_name = "MESSAGES", default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub(crate) limit: u32,

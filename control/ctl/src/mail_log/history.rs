@@ -216,6 +216,7 @@ impl Progress {
             }
             Kind::Arrival | Kind::BounceDropped | Kind::OutcomeLost | Kind::Abort | Kind::Other => {
             }
+            Kind::Rejection | Kind::ProtocolError | Kind::ConnectionRefused => {}
         }
     }
 

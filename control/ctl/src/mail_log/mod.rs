@@ -1,6 +1,7 @@
 //! `log`: what became of messages, according to the mail logs of all nodes.
 
 mod history;
+mod rejected;
 mod text;
 
 use std::{
@@ -8,7 +9,10 @@ use std::{
     time::Duration,
 };
 
-use ppsw_control::unknown_partitions;
+use ppsw_control::{
+    state::{REHEARSAL_LEVEL, require_level},
+    unknown_partitions,
+};
 use ppsw_proto::control::MailLogQuery;
 use ppsw_search::Event;
 use serde_json::{Value, json};
@@ -35,17 +39,28 @@ pub(crate) async fn log(
     filter: LogFilter,
     as_json: bool,
 ) -> Result<(), Failure> {
-    let limit = filter.limit;
-    let answer = search(admin, query(filter, now_ms())).await.map_err(|status| {
-        match status.code() {
-            Code::Unimplemented => Failure::Refused(
-                "this node cannot search mail logs yet: update it, or name another one with --address"
-                    .to_owned(),
-            ),
-            _ => status.into(),
-        }
+    let (limit, accepted, rejected) = (filter.limit, filter.accepted, filter.rejected);
+    let mut answer = search(admin, query(filter, now_ms())).await.map_err(|status| match status
+        .code()
+    {
+        Code::Unimplemented => Failure::Refused(
+            "this node cannot search mail logs yet: update it, or name another one with --address"
+                .to_owned(),
+        ),
+        _ => status.into(),
     })?;
-    if answer.more {
+    if rejected {
+        // Older nodes send them all the same.
+        answer.histories.clear();
+    }
+    let histories = answer.histories.iter().map(Entry::Accepted);
+    let mut entries: Vec<Entry<'_>> =
+        histories.chain(answer.rejections.iter().map(Entry::Rejected)).collect();
+    if !answer.rejections.is_empty() {
+        entries.sort_by_key(Entry::time);
+    }
+    let older = entries.drain(..entries.len().saturating_sub(limit as usize)).count();
+    if answer.more || older > 0 {
         eprintln!(
             "ppswctl: older messages match, too, but only the newest {limit} are shown: use --limit, or more conditions"
         );
@@ -62,20 +77,53 @@ pub(crate) async fn log(
         );
     }
     // The last events of such a partition may be known only to nodes that are down.
-    let unknown = unknown_partitions(&status::ask(admin).await?);
+    let status = status::ask(admin).await?;
+    if !accepted && require_level(&status.settings.unwrap_or_default(), REHEARSAL_LEVEL).is_err() {
+        eprintln!("ppswctl: rejected mail may be missing: only nodes of this version can find it");
+    }
+    let unknown = unknown_partitions(&status);
     for reason in &unknown {
         eprintln!("ppswctl: messages may be missing or incomplete: {reason}");
     }
     if as_json {
-        say!("{}", answer.histories.iter().map(to_json).collect::<Value>());
+        say!("{}", entries.iter().map(Entry::json).collect::<Value>());
         return Ok(());
     }
-    if answer.histories.is_empty() {
+    if entries.is_empty() {
         let known = if unknown.is_empty() { "" } else { " in what is known" };
         eprintln!("ppswctl: no message matches{known}");
     }
-    answer.histories.iter().for_each(text::print);
+    entries.iter().for_each(Entry::print);
     Ok(())
+}
+
+/// A message or a refusal.
+enum Entry<'a> {
+    Accepted(&'a MessageHistory),
+    Rejected(&'a Event),
+}
+
+impl<'a> Entry<'a> {
+    fn time(&self) -> &'a str {
+        match self {
+            Self::Accepted(history) => &history.received,
+            Self::Rejected(event) => &event.time,
+        }
+    }
+
+    fn json(&self) -> Value {
+        match self {
+            Self::Accepted(history) => to_json(history),
+            Self::Rejected(event) => rejected::to_json(event),
+        }
+    }
+
+    fn print(&self) {
+        match self {
+            Self::Accepted(history) => text::print(history),
+            Self::Rejected(event) => rejected::lines(event).iter().for_each(|line| say!("{line}")),
+        }
+    }
 }
 
 /// Shows how a message ended that is no longer in the queue. Returns false if that is not known.
@@ -105,6 +153,7 @@ async fn find_end(admin: &mut Admin, id: &str) -> Option<MessageHistory> {
 struct Answer {
     /// By time of reception.
     histories: Vec<MessageHistory>,
+    rejections: Vec<Event>,
     more: bool,
     problems: BTreeSet<String>,
     silent: BTreeSet<u64>,
@@ -122,7 +171,11 @@ async fn search(admin: &mut Admin, query: MailLogQuery) -> Result<Answer, tonic:
         // A line may be damaged or incomplete.
         let lines = page.lines.split(|byte| *byte == b'\n');
         for event in lines.filter_map(|line| serde_json::from_slice::<Event>(line).ok()) {
-            messages.entry(event.id.clone()).or_default().extend(event.split());
+            if event.id.is_empty() {
+                answer.rejections.push(event);
+            } else {
+                messages.entry(event.id.clone()).or_default().extend(event.split());
+            }
         }
     }
     answer.histories = messages.into_values().filter_map(MessageHistory::new).collect();
@@ -142,6 +195,8 @@ fn query(filter: LogFilter, now_ms: u64) -> MailLogQuery {
         None => if until_ms == 0 { now_ms } else { until_ms }.saturating_sub(ms(PERIOD)),
     };
     MailLogQuery {
+        rejected: !filter.accepted && filter.id.is_empty() && filter.message_id.is_none(),
+        not_accepted: filter.rejected,
         sender: filter.sender.map(|pattern| pattern.text().to_owned()),
         recipient: filter.recipient.map(|pattern| pattern.text().to_owned()),
         user: filter.user,

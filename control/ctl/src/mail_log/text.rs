@@ -51,7 +51,7 @@ pub(crate) fn print_end(history: &MessageHistory) {
 }
 
 /// `2026-11-23 20:00:00`
-fn short(time: &str) -> String {
+pub(super) fn short(time: &str) -> String {
     time.chars().take(19).collect::<String>().replace('T', " ")
 }
 
@@ -95,6 +95,7 @@ fn describe(event: &Event) -> Option<String> {
         Kind::Completion | Kind::Expansion | Kind::Finish | Kind::Abort | Kind::Other => {
             return None;
         }
+        Kind::Rejection | Kind::ProtocolError | Kind::ConnectionRefused => return None,
     })
 }
 
@@ -107,16 +108,23 @@ fn arrival(event: &Event) -> String {
     } else {
         format!("report about {}", event.about)
     };
+    text += &origin(event);
+    text += &addresses(&event.recipients);
+    if event.discarded {
+        text += ", and discarded";
+    }
+    text
+}
+
+/// Names the client and the user of an event.
+pub(super) fn origin(event: &Event) -> String {
+    let mut text = String::new();
     if !event.client.is_empty() {
         let name = if event.client_name.is_empty() { "" } else { " " };
         text += &format!(" from {}{name}[{}]", event.client_name, event.client);
     }
     if !event.authenticated.is_empty() {
         text += &format!(", user {},", event.authenticated);
-    }
-    text += &addresses(&event.recipients);
-    if event.discarded {
-        text += ", and discarded";
     }
     text
 }
@@ -127,7 +135,7 @@ fn answer(host: &str, reply: &str) -> String {
     format!("{by}{colon}{reply}")
 }
 
-fn addresses(all: &[String]) -> String {
+pub(super) fn addresses(all: &[String]) -> String {
     let shown = all.iter().take(ADDRESSES_MAX).map(String::as_str).collect::<Vec<_>>().join(", ");
     match all.len() {
         0 => String::new(),

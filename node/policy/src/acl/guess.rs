@@ -103,6 +103,15 @@ impl Guesses {
         all.filter(|(_, changed)| **changed).map(|((fact, _), _)| *fact).collect()
     }
 
+    /// Returns the number of different facts that the last evaluation has asked for.
+    #[must_use]
+    pub fn facts_asked(&self) -> u32 {
+        let search = self.0.locked();
+        let all =
+            search.asked.iter().fold(Facts::default(), |all, (fact, _)| all.with(*fact, true));
+        all.0.count_ones()
+    }
+
     pub(crate) fn is_unknown(&self, fact: Fact) -> bool {
         self.0.locked().unknown.has(fact)
     }

@@ -1,7 +1,7 @@
 //! The cases of all verbs, in the order in which they run. Later cases may need the results of
 //! earlier ones.
 
-use super::{credentials, nodes, queue, stage::Stage, tables, watching};
+use super::{credentials, nodes, queue, rehearsal, stage::Stage, tables, watching};
 
 /// Name of a verb, such as `queue-hold`, and a function that calls it at least once with output for
 /// people and once with `--json`.
@@ -12,6 +12,8 @@ pub(crate) const CASES: &[Case] = &[
     ("completions", completions),
     ("man", man),
     ("policy-check", policy_check),
+    ("policy-test", rehearsal::policy_test),
+    ("policy-replay", rehearsal::policy_replay),
     ("status", nodes::status),
     ("node-list", nodes::list),
     ("placement-show", nodes::placement_show),
@@ -58,6 +60,7 @@ pub(crate) const CASES: &[Case] = &[
     ("queue-drop", queue::drop),
     ("suspend", queue::suspend),
     ("resume", queue::resume),
+    ("soft-bounce", rehearsal::soft_bounce),
     ("shed-set", queue::shed_set),
     ("shed-list", queue::shed_list),
     ("shed-clear", queue::shed_clear),

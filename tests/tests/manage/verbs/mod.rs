@@ -6,6 +6,7 @@ mod cases;
 mod credentials;
 mod nodes;
 mod queue;
+mod rehearsal;
 mod released;
 mod stage;
 mod tables;

@@ -3,7 +3,7 @@
 
 use ppsw_tests::{client::send_message, cluster::PATIENCE, wait_for};
 
-use super::stage::Stage;
+use super::{rehearsal, stage::Stage};
 
 /// The role that a verb requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,6 +56,8 @@ pub(crate) const TRIALS: &[Trial] = {
         trial("completions", "bash", Anybody, Shows("_ppswctl")),
         trial("man", "{man}", Anybody, Shows("pages written")),
         trial("policy check", "{config}", Anybody, Shows("good")),
+        trial("policy test", "{config} --file {cases}", Anybody, Shows("1 test passed")),
+        trial("policy replay", "{config} {mail-log}", Anybody, Shows("No change")),
         trial("status", "", Viewer, Partly("down")),
         trial("node list", "", Viewer, Shows("down")),
         trial("node remove", "3 --reason x", Administrator, Fails(1, "node 3 does not answer")),
@@ -95,6 +97,7 @@ pub(crate) const TRIALS: &[Trial] = {
         trial("queue redirect", "{id} --to b@example.org --reason x", Operator, NOT_DONE),
         trial("suspend", "other.example --reason x", Operator, NO_MAJORITY),
         trial("resume", "suspended.example", Operator, NO_MAJORITY),
+        trial("soft-bounce", "--for 1h", Operator, NO_MAJORITY),
         trial("shed set", "mx 10% --reason x", Operator, NO_MAJORITY),
         trial("shed list", "", Viewer, Shows("smart 1%")),
         trial("shed clear", "smart", Operator, NO_MAJORITY),
@@ -206,6 +209,8 @@ pub(crate) fn prepare(stage: &mut Stage) {
         ("rule", rule),
         ("token", token),
         ("config", stage.config()),
+        ("cases", stage.file("cases.kdl", rehearsal::CASES)),
+        ("mail-log", stage.file("mail.log", rehearsal::LOG)),
         ("other", stage.changed_config("other")),
         ("man", stage.path("man").display().to_string()),
         ("bert", stage.path("bert").display().to_string()),

@@ -1,0 +1,115 @@
+//! Answers the lines of `session --offline` in the form in which a node does.
+
+use futures::{Stream, StreamExt as _, stream};
+use ppsw_mail::smtp::reply::Reply;
+use ppsw_policy::{
+    Service,
+    offline::{Client, Content, Session, Simulator},
+};
+use ppsw_proto::control::{SessionStep, session_input::Input};
+
+use crate::{Failure, args};
+
+/// The part of a message that is kept. This is more than any size limit, so the rules refuse it.
+const MESSAGE_BYTES_MAX: usize = 1 << 30;
+
+struct Dialogue<'a, I> {
+    session: Session<'a>,
+    inputs: I,
+    /// The message so far, after `354`.
+    message: Option<Vec<u8>>,
+    is_closed: bool,
+}
+
+/// Returns the banner and the answers to the inputs.
+pub(super) async fn steps<'a, I: Stream<Item = Input> + Unpin>(
+    simulator: &'a Simulator,
+    options: &args::Session,
+    inputs: I,
+) -> Result<impl Stream<Item = SessionStep> + use<'a, I>, Failure> {
+    if options.callout {
+        return Err(Failure::Usage(
+            "--callout needs a node: leave it out, or use a cluster".to_owned(),
+        ));
+    }
+    let client = Client {
+        server: Some(options.server),
+        service: Some(match options.service.as_str() {
+            "submission" => Service::Submission,
+            "submissions" => Service::Submissions,
+            _ => Service::Smtp,
+        }),
+        user: options.auth.clone(),
+        tls: options.tls,
+        certificate: options.certificate.clone(),
+        ..Client::new(options.client)
+    };
+    let session = simulator.session(&client).await;
+    let mut dialogue = Dialogue { session, inputs, message: None, is_closed: false };
+    dialogue.session.explanations();
+    let banner = dialogue.session.connect().await;
+    let first = dialogue.step(String::new(), &banner);
+    let rest = stream::unfold(dialogue, |mut dialogue| async move {
+        dialogue.next().await.map(|step| (step, dialogue))
+    });
+    Ok(stream::iter([first]).chain(rest))
+}
+
+impl<I: Stream<Item = Input> + Unpin> Dialogue<'_, I> {
+    async fn next(&mut self) -> Option<SessionStep> {
+        while !self.is_closed {
+            match (self.inputs.next().await?, &mut self.message) {
+                (Input::Line(line), None) => {
+                    let reply = self.session.command(&line).await;
+                    self.message = (reply.code() == 354).then(Vec::new);
+                    return Some(self.step(line, &reply));
+                }
+                (Input::Line(line), Some(_)) if line == "." => return Some(self.end().await),
+                (Input::Line(line), Some(message)) => {
+                    add(
+                        message,
+                        [line.strip_prefix('.').unwrap_or(&line), "\n"].concat().as_bytes(),
+                    );
+                    return Some(SessionStep { command: line, ..SessionStep::default() });
+                }
+                (Input::Content(part), Some(message)) => {
+                    add(message, &part.data);
+                    if part.last {
+                        return Some(self.end().await);
+                    }
+                }
+                (Input::Content(_) | Input::Open(_), _) => {}
+            }
+        }
+        None
+    }
+
+    async fn end(&mut self) -> SessionStep {
+        let bytes = self.message.take().unwrap_or_default();
+        let reply = self.session.content(&Content { bytes, ..Content::default() }).await;
+        self.step(".".to_owned(), &reply)
+    }
+
+    fn step(&mut self, command: String, reply: &Reply) -> SessionStep {
+        let mut bytes = Vec::new();
+        reply.write(&mut bytes);
+        self.is_closed = reply.closes();
+        SessionStep {
+            command,
+            reply: String::from_utf8_lossy(&bytes).lines().map(str::to_owned).collect(),
+            stages: self.session.explanations(),
+            closed: self.is_closed,
+            notes: Vec::new(),
+        }
+    }
+}
+
+/// Appends text to a message, with CRLF as line end.
+fn add(message: &mut Vec<u8>, text: &[u8]) {
+    for byte in text.iter().take(MESSAGE_BYTES_MAX.saturating_sub(message.len())) {
+        if *byte == b'\n' && message.last() != Some(&b'\r') {
+            message.push(b'\r');
+        }
+        message.push(*byte);
+    }
+}

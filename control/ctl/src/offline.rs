@@ -1,0 +1,82 @@
+//! Loads a directory for an offline evaluation, and runs its test cases (`policy test`).
+
+use std::{path::Path, process::ExitCode, sync::Arc};
+
+use ppsw_mail::message::clean;
+use ppsw_policy::{
+    Configuration, Problem,
+    files::{self, TESTS},
+    offline::{
+        Simulator, Zone,
+        cases::{Cases, FILE_BYTES_MAX},
+    },
+};
+use serde_json::{Value, json};
+
+use crate::{Failure, args::PolicyTest, import::Import, plural::counted};
+
+/// Compiles the policy and the tables of a directory.
+pub(crate) fn configuration(dir: &Path) -> Result<Arc<Configuration>, Failure> {
+    // Exit code 1 is for results that differ.
+    let files = Import::read_all(dir).map_err(|failure| Failure::Usage(failure.to_string()))?;
+    Configuration::from_files(&files)
+        .map_err(|reports| invalid(dir, reports.iter().map(Problem::of_report)))
+}
+
+/// Returns the DNS records in the test cases of a directory, if it has any.
+pub(crate) fn zone(dir: &Path) -> Result<Arc<Zone>, Failure> {
+    let path = dir.join(TESTS);
+    Ok(Arc::new(if path.exists() { cases(&path)?.zone } else { Zone::default() }))
+}
+
+fn cases(path: &Path) -> Result<Cases, Failure> {
+    let name = path.display().to_string();
+    let bytes = files::read(path, FILE_BYTES_MAX).map_err(|error| {
+        Failure::Usage(format!(
+            "cannot read the test cases {name}: {error}; docs/guides/testing-a-policy.md describes this file"
+        ))
+    })?;
+    let text = files::text(&bytes)
+        .map_err(|error| Failure::Usage(format!("{name}:{}: {}", error.line, error.what)))?;
+    Cases::parse(&name, &text).map_err(|errors| {
+        invalid(path, errors.into_iter().map(|error| Problem::of_report(&error.into())))
+    })
+}
+
+fn invalid(path: &Path, problems: impl Iterator<Item = Problem>) -> Failure {
+    let reports: Vec<String> = problems.map(|problem| problem.report).collect();
+    let count = counted(reports.len(), "error");
+    Failure::Usage(format!("{count} in {}:\n{}", path.display(), reports.join("\n")))
+}
+
+/// Runs all cases, and prints those that fail. Exit code 1 if there are any.
+pub(crate) async fn test(options: &PolicyTest, as_json: bool) -> Result<ExitCode, Failure> {
+    let configuration = configuration(&options.dir)?;
+    let path = options.file.clone().unwrap_or_else(|| options.dir.join(TESTS));
+    let Cases { zone, cases } = cases(&path)?;
+    if cases.is_empty() {
+        return Err(Failure::Usage(format!("{}: expected at least one test", path.display())));
+    }
+    let simulator = Simulator::new(configuration, Arc::new(zone));
+    let mut failed = Vec::new();
+    for case in &cases {
+        let failures = case.failures(&simulator).await;
+        if !failures.is_empty() {
+            failed.push((case, failures));
+        }
+    }
+    let passed = cases.len() - failed.len();
+    if as_json {
+        let shown = failed.iter().map(|(case, failures)| {
+            json!({ "name": case.name, "line": case.line, "failures": failures })
+        });
+        say!("{}", json!({ "passed": passed, "failed": Value::from_iter(shown) }));
+    } else {
+        for (case, failures) in &failed {
+            say!("{}:{}: FAILED: {}", path.display(), case.line, clean(&case.name));
+            failures.iter().for_each(|failure| say!("    {}", clean(failure)));
+        }
+        say!("{} passed, {} failed", counted(passed, "test"), failed.len());
+    }
+    Ok(if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}

@@ -1,0 +1,239 @@
+//! Puts the lines of each message together, and counts the lines that are of no use.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    net::IpAddr,
+};
+
+use ppsw_policy::{
+    Stage,
+    offline::{Envelope, Fact, Facts},
+};
+
+use super::{
+    reason,
+    record::{Accepted, Body, End, Logged, Place, Record, Refused},
+};
+
+/// Approximate memory for messages whose last line has not come yet. Beyond it, the oldest are
+/// compared as far as they are known.
+const OPEN_BYTES_MAX: usize = 96 << 20;
+
+/// Approximate memory of a message and of a delivery, without their texts.
+const MESSAGE_BYTES: usize = 1_000;
+const DELIVERY_BYTES: usize = 250;
+
+/// Recipients and deliveries of one message that are compared.
+const ADDRESSES_MAX: usize = 10_000;
+
+/// The numbers of lines.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Tally {
+    pub(super) used: u64,
+    /// They come from other programs, or say nothing about an envelope.
+    pub(super) unrelated: u64,
+    /// They belong to a message whose client or recipients are not in the logs.
+    pub(super) incomplete: u64,
+    pub(super) unreadable: u64,
+    pub(super) first_unreadable: Option<Place>,
+}
+
+/// A message whose lines are being read.
+#[derive(Debug, Default)]
+pub(super) struct Open {
+    /// `None` until the client is known. It has recipients only if the log lists them.
+    pub(super) envelope: Option<Envelope>,
+    pub(super) unknown: Facts,
+    pub(super) accepted: Accepted,
+    /// The sender and the recipients before rewriting, by their new forms.
+    pub(super) given_sender: Option<String>,
+    pub(super) given_recipients: BTreeMap<String, String>,
+    pub(super) unseen: Option<Fact>,
+    /// Some of its final addresses cannot be known.
+    pub(super) has_gaps: bool,
+    place: Place,
+    number: u64,
+    lines: u64,
+    bytes: usize,
+}
+
+impl Open {
+    /// Notes that Exim or ppswitch has rewritten an address, in their words.
+    pub(super) fn rewritten(&mut self, place: &str, old: &str, new: &str, rule: u64) {
+        match place {
+            // Rule 0 is the check of a signed return path.
+            _ if rule == 0 => self.unseen = Some(Fact::Secret),
+            "env-from" => {
+                self.given_sender = self.given_sender.take().or_else(|| Some(old.to_owned()))
+            }
+            "env-to" => {
+                let first = self.given_recipients.remove(old).unwrap_or_else(|| old.to_owned());
+                self.given_recipients.insert(new.to_owned(), first);
+            }
+            _ => {}
+        }
+    }
+
+    /// Adds an attempt. It replaces an earlier one unless it says less.
+    pub(super) fn add(&mut self, recipient: &str, address: Option<&str>, end: End) {
+        self.has_gaps |= address.is_none();
+        let deliveries = &mut self.accepted.deliveries;
+        if deliveries.len() >= ADDRESSES_MAX {
+            self.has_gaps = true;
+            return;
+        }
+        let key = (recipient.to_owned(), address.map(str::to_owned));
+        let known = deliveries.entry(key).or_insert(End::Waiting);
+        if *known == End::Waiting || !matches!(end, End::Waiting | End::Failed) {
+            *known = end;
+        }
+    }
+}
+
+/// Turns what the parsers find into records.
+pub(super) struct Collector<'a> {
+    /// The line that is being read.
+    pub(super) place: Place,
+    pub(super) line_bytes: usize,
+    server: Option<IpAddr>,
+    each: &'a mut dyn FnMut(Record),
+    tally: Tally,
+    open: HashMap<String, Box<Open>>,
+    /// The keys of the open messages, the oldest first.
+    by_age: BTreeMap<u64, String>,
+    count: u64,
+    bytes: usize,
+}
+
+impl<'a> Collector<'a> {
+    /// `server` replaces the server addresses in the logs.
+    pub(super) fn new(server: Option<IpAddr>, each: &'a mut dyn FnMut(Record)) -> Self {
+        let (place, tally, open, by_age) = Default::default();
+        Self { place, line_bytes: 0, server, each, tally, open, by_age, count: 0, bytes: 0 }
+    }
+
+    pub(super) fn unrelated(&mut self) {
+        self.tally.unrelated += 1;
+    }
+
+    pub(super) fn unreadable(&mut self) {
+        self.tally.unreadable += 1;
+        self.tally.first_unreadable.get_or_insert(self.place);
+    }
+
+    /// Counts a line that a parser keeps for a later message.
+    pub(super) fn used(&mut self) {
+        self.tally.used += 1;
+    }
+
+    /// Adds a refusal that cannot be replayed.
+    pub(super) fn unseen(&mut self, fact: Fact) {
+        self.used();
+        (self.each)(Record { place: self.place, body: Body::Unseen(fact) });
+    }
+
+    /// Adds a refusal before the content.
+    pub(super) fn refusal(
+        &mut self,
+        mut envelope: Envelope,
+        unknown: Facts,
+        (stage, is_permanent, text): (Stage, bool, &str),
+    ) {
+        match reason::read(text, is_permanent, &mut envelope) {
+            Ok(suspects) => {
+                self.used();
+                let refused = Refused { stage, is_permanent, text: text.to_owned(), suspects };
+                self.emit(self.place, Logged { envelope, unknown, result: Err(refused) });
+            }
+            Err(fact) => self.unseen(fact),
+        }
+    }
+
+    /// Returns a message, and counts the current line for it.
+    pub(super) fn message(&mut self, key: &str) -> &mut Open {
+        while self.bytes > OPEN_BYTES_MAX
+            && let Some((_, oldest)) = self.by_age.pop_first()
+        {
+            self.close(&oldest);
+        }
+        let open = self.open.entry(key.to_owned()).or_insert_with(|| {
+            self.count += 1;
+            self.by_age.insert(self.count, key.to_owned());
+            Box::new(Open { place: self.place, number: self.count, ..Open::default() })
+        });
+        let bytes = self.line_bytes + if open.lines == 0 { MESSAGE_BYTES } else { DELIVERY_BYTES };
+        (open.lines, open.bytes, self.bytes) =
+            (open.lines + 1, open.bytes + bytes, self.bytes + bytes);
+        open
+    }
+
+    /// Like [`Self::message`], for the line that names the client. Servers reuse their ids.
+    pub(super) fn arrival(&mut self, key: &str, envelope: Envelope, unknown: Facts) -> &mut Open {
+        let is_taken =
+            |open: &Open| open.envelope.is_some() || !open.accepted.deliveries.is_empty();
+        if self.open.get(key).is_some_and(|open| is_taken(open)) {
+            self.close(key);
+        }
+        let open = self.message(key);
+        (open.envelope, open.unknown) = (Some(envelope), unknown);
+        open
+    }
+
+    /// Counts the line that says that a message has left the queue.
+    pub(super) fn complete(&mut self, key: &str) {
+        self.message(key).accepted.is_complete = true;
+        self.close(key);
+    }
+
+    /// Passes a message on as far as it is known.
+    pub(super) fn close(&mut self, key: &str) {
+        let Some(open) = self.open.remove(key) else { return };
+        self.by_age.remove(&open.number);
+        self.bytes -= open.bytes;
+        let Open { envelope, unknown, mut accepted, place, lines, unseen, .. } = *open;
+        let mut envelope = match (envelope, unseen) {
+            (Some(_), Some(fact)) => {
+                self.tally.used += lines;
+                return (self.each)(Record { place, body: Body::Unseen(fact) });
+            }
+            (Some(envelope), _) if accepted.sender.is_some() => envelope,
+            _ => {
+                self.tally.incomplete += lines;
+                return;
+            }
+        };
+        let given =
+            |address: String| open.given_recipients.get(&address).cloned().unwrap_or(address);
+        let deliveries = std::mem::take(&mut accepted.deliveries).into_iter();
+        accepted.deliveries =
+            deliveries.map(|((to, address), end)| ((given(to), address), end)).collect();
+        // A list of the recipients is better, because deliveries may be missing or shared.
+        let mut recipients: BTreeSet<String> = envelope.recipients.drain(..).map(given).collect();
+        if recipients.is_empty() {
+            recipients.extend(accepted.deliveries.keys().map(|(recipient, _)| recipient.clone()));
+        }
+        if recipients.is_empty() {
+            self.tally.incomplete += lines;
+            return;
+        }
+        accepted.is_complete &= !open.has_gaps;
+        envelope.recipients = recipients.into_iter().take(ADDRESSES_MAX).collect();
+        envelope.sender = open.given_sender.or_else(|| accepted.sender.clone()).unwrap_or_default();
+        self.tally.used += lines;
+        self.emit(place, Logged { envelope, unknown, result: Ok(accepted) });
+    }
+
+    /// Passes on the messages that are still in the queue at the end of the logs.
+    pub(super) fn finish(mut self) -> Tally {
+        while let Some((_, oldest)) = self.by_age.pop_first() {
+            self.close(&oldest);
+        }
+        self.tally
+    }
+
+    fn emit(&mut self, place: Place, mut logged: Logged) {
+        let client = &mut logged.envelope.client;
+        client.server = self.server.or(client.server);
+        (self.each)(Record { place, body: Body::Seen(Box::new(logged)) });
+    }
+}

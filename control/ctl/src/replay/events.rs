@@ -1,0 +1,136 @@
+//! Reads `events.jsonl` of ppswitch.
+
+use std::net::SocketAddr;
+
+use ppsw_policy::{
+    Stage,
+    offline::{Client, Envelope, Fact, Facts},
+};
+use serde::Deserialize;
+
+use super::{
+    collector::Collector,
+    record::{End, Handling},
+};
+
+/// The fields that a replay needs (docs/reference/logs.md).
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Event {
+    event: String,
+    id: String,
+    client: String,
+    client_name: Option<String>,
+    helo: Option<String>,
+    server: String,
+    tls: Option<String>,
+    certificate: Option<String>,
+    authenticated: Option<String>,
+    sender: String,
+    recipient: Option<String>,
+    recipients: Vec<String>,
+    size: Option<u64>,
+    about: Option<String>,
+    discarded: bool,
+    stage: String,
+    text: String,
+    permanent: bool,
+    soft_bounce: bool,
+    address: String,
+    parents: Vec<String>,
+    host: String,
+    host_address: String,
+    verb: String,
+    by: String,
+    place: String,
+    old: String,
+    new: String,
+    rule: u64,
+}
+
+/// Returns `None` if the line is not understood.
+pub(super) fn parse(line: &str, collector: &mut Collector<'_>) -> Option<()> {
+    let event: Event = serde_json::from_str(line).ok()?;
+    let id = event.id.as_str();
+    match (event.event.as_str(), event.verb.as_str()) {
+        ("", _) => return None,
+        // Made by ppswitch itself.
+        ("arrival", _) if event.client.is_empty() || event.about.is_some() => {
+            collector.message(id);
+        }
+        ("arrival", _) => {
+            let envelope = Envelope { recipients: event.recipients.clone(), ..event.envelope()? };
+            let unknown = Facts::default().with(Fact::Tls, event.certificate.is_some());
+            let accepted = &mut collector.arrival(id, envelope, unknown).accepted;
+            accepted.sender = Some(event.sender.clone());
+            if event.discarded {
+                (accepted.handling, accepted.is_unexplained) = (Handling::Discarded, true);
+                collector.close(id);
+            }
+        }
+        ("rewriting", _) => {
+            collector.message(id).rewritten(&event.place, &event.old, &event.new, event.rule)
+        }
+        ("delivery" | "deferral" | "failure", _) => event.attempt(collector),
+        ("completion", _) => collector.complete(id),
+        ("operator", "held") if event.by == "policy" => {
+            let accepted = &mut collector.message(id).accepted;
+            (accepted.handling, accepted.is_unexplained) = (Handling::Held, true);
+        }
+        // The work of an operator is nothing that a policy could repeat.
+        ("operator", "redirected" | "dropped" | "bounced") => {
+            collector.message(id).unseen = Some(Fact::Trouble)
+        }
+        ("rejection", _) => return event.refusal(collector),
+        _ => collector.unrelated(),
+    }
+    Some(())
+}
+
+impl Event {
+    fn envelope(&self) -> Option<Envelope> {
+        let server = self.server.parse::<SocketAddr>().ok();
+        let client = Client {
+            name: self.client_name.clone(),
+            server: server.map(|server| server.ip()),
+            port: server.map(|server| server.port()),
+            user: self.authenticated.clone(),
+            tls: self.tls.is_some(),
+            ..Client::new(self.client.parse::<SocketAddr>().ok()?.ip())
+        };
+        let (helo, sender) = (self.helo.clone(), self.sender.clone());
+        Some(Envelope { helo, sender, size: self.size, ..Envelope::new(client) })
+    }
+
+    fn attempt(&self, collector: &mut Collector<'_>) {
+        let end = match (self.host_address.parse::<SocketAddr>(), self.event.as_str()) {
+            (Ok(at), _) => {
+                End::Host { name: self.host.clone(), address: Some(at.ip()), port: Some(at.port()) }
+            }
+            (_, "delivery") => End::Local,
+            (_, "failure") => End::Failed,
+            _ => End::Waiting,
+        };
+        let recipient = self.parents.first().unwrap_or(&self.address);
+        collector.message(&self.id).add(recipient, Some(&self.address), end);
+    }
+
+    fn refusal(&self, collector: &mut Collector<'_>) -> Option<()> {
+        let stages = [Stage::Connect, Stage::Helo, Stage::Mail, Stage::Rcpt];
+        match stages.into_iter().find(|stage| stage.name() == self.stage) {
+            Some(stage) => {
+                let recipients = self.recipient.iter().cloned().collect();
+                let envelope = Envelope { recipients, ..self.envelope()? };
+                let unknown = Facts::of(&[Fact::Callout]).with(Fact::Tls, self.tls.is_some());
+                collector.refusal(
+                    envelope,
+                    unknown,
+                    (stage, self.permanent || self.soft_bounce, &self.text),
+                );
+            }
+            None if self.stage.ends_with("data") => collector.unseen(Fact::Content),
+            None => collector.unrelated(),
+        }
+        Some(())
+    }
+}

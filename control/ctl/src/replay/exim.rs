@@ -1,0 +1,250 @@
+//! Reads the main log of Exim, and that of ppswitch, which has the same format.
+
+use std::iter::from_fn;
+
+use ppsw_policy::{
+    Service, Stage,
+    offline::{Client, Envelope, Fact, Facts},
+};
+
+use super::{
+    collector::Collector,
+    record::{End, Handling},
+    syntax::{Host, bracketed, split_unquoted},
+};
+
+/// Returns the rest of a line that begins with a time, and perhaps with a zone and a process id.
+pub(super) fn after_time(line: &str) -> Option<&str> {
+    let fits =
+        |(byte, form): (u8, u8)| if form == b'0' { byte.is_ascii_digit() } else { byte == form };
+    let form = "0000-00-00 00:00:00";
+    let mut rest = line.get(form.len()..).filter(|_| line.bytes().zip(form.bytes()).all(fits))?;
+    rest = rest.split_once(' ').map_or("", |(_, rest)| rest);
+    while let Some((word, after)) = rest.split_once(' ')
+        && word.starts_with(['+', '-', '['])
+        && word[1..].trim_end_matches(']').parse::<u32>().is_ok()
+    {
+        rest = after;
+    }
+    Some(rest)
+}
+
+/// Returns `None` if the line is not understood.
+pub(super) fn parse(line: &str, collector: &mut Collector<'_>) -> Option<()> {
+    let (id, text) = line.split_once(' ').filter(|(id, _)| is_id(id)).unwrap_or(("", line));
+    let (first, rest) = text.split_once(' ').unwrap_or((text, ""));
+    match first {
+        _ if first.starts_with("H=") => return refusal(id, text, collector),
+        _ if id.is_empty() => collector.unrelated(),
+        "<=" => return arrival(id, rest, collector),
+        "=>" if rest.starts_with("blackhole (") => {
+            let accepted = &mut collector.message(id).accepted;
+            (accepted.handling, accepted.is_unexplained) = (Handling::Discarded, true);
+        }
+        "=>" | "->" | ">>" | "*>" | "==" | "**" => return attempt(id, first, rest, collector),
+        "Completed" => collector.complete(id),
+        _ if text.starts_with("held by policy") || text.starts_with("frozen by ACL") => {
+            let accepted = &mut collector.message(id).accepted;
+            (accepted.handling, accepted.is_unexplained) = (Handling::Held, true);
+        }
+        // The work of an operator is nothing that a policy could repeat.
+        "redirected" | "dropped" | "bounced" | "removed" | "cancelled" => {
+            collector.message(id).unseen = Some(Fact::Trouble);
+        }
+        _ => match rewriting(text) {
+            Some((place, old, new, rule)) => collector.message(id).rewritten(place, old, new, rule),
+            None => collector.unrelated(),
+        },
+    }
+    Some(())
+}
+
+/// Reads `SENDER H=… P=… for RECIPIENTS`.
+fn arrival(id: &str, text: &str, collector: &mut Collector<'_>) -> Option<()> {
+    let (text, is_discarded) =
+        text.strip_suffix(" (discarded)").map_or((text, false), |text| (text, true));
+    let mut words = words(text).peekable();
+    let sender = words.next().map(|sender| if sender == "<>" { "" } else { sender })?;
+    words.next_if(|word| word.starts_with("R=") || word.starts_with("O="));
+    if !words.peek()?.starts_with("H=") {
+        // A bounce, or a message from the command line.
+        collector.message(id);
+        return Some(());
+    }
+    let mut envelope = peer(&mut words)?;
+    for word in words.by_ref().take_while(|word| *word != "for") {
+        field(word, &mut envelope);
+    }
+    envelope.recipients = words.map(str::to_owned).collect();
+    let client = &mut envelope.client;
+    if client.port.is_none() && client.user.is_none() {
+        // Without a login, nobody gets far on another service.
+        client.service = Some(Service::Smtp);
+    }
+    let unknown = unknown(&envelope);
+    let accepted = &mut collector.arrival(id, envelope, unknown).accepted;
+    accepted.sender = Some(sender.to_owned());
+    if is_discarded {
+        (accepted.handling, accepted.is_unexplained) = (Handling::Discarded, true);
+        collector.close(id);
+    }
+    Some(())
+}
+
+/// Reads `H=… F=<…> rejected RCPT <…>: TEXT` and its relatives.
+fn refusal(id: &str, line: &str, collector: &mut Collector<'_>) -> Option<()> {
+    let found = [" temporarily rejected ", " rejected ", " RCPT <"]
+        .iter()
+        .filter_map(|words| line.find(words).map(|at| (at, *words)));
+    let Some((at, verb)) = found.min() else {
+        collector.unrelated();
+        return Some(());
+    };
+    let mut words = words(&line[..at]);
+    let mut envelope = peer(&mut words)?;
+    words.for_each(|word| field(word, &mut envelope));
+    let unknown = unknown(&envelope).with(Fact::Callout, true);
+    let what = &line[at + verb.len()..];
+    if verb == " RCPT <" {
+        let (recipient, why) = what.rsplit_once(">: ")?;
+        if !why.starts_with("discarded by") {
+            collector.unrelated();
+            return Some(());
+        }
+        let sender = Some(envelope.sender.clone());
+        envelope.recipients.push(recipient.to_owned());
+        let accepted = &mut collector.arrival(verb, envelope, unknown).accepted;
+        (accepted.sender, accepted.handling) = (sender, Handling::Discarded);
+        collector.close(verb);
+        return Some(());
+    }
+    let (stage, text) = if let Some((recipient, text)) = bracketed(what, "RCPT ") {
+        envelope.recipients.push(recipient.to_owned());
+        (Stage::Rcpt, text)
+    } else if let Some((sender, text)) = bracketed(what, "MAIL ") {
+        sender.clone_into(&mut envelope.sender);
+        (Stage::Mail, text)
+    } else if let Some(rest) = what.strip_prefix("EHLO or HELO ") {
+        let (name, text) = rest.split_once(": ").unwrap_or((rest, ""));
+        envelope.helo = Some(name.to_owned());
+        (Stage::Helo, text)
+    } else if what.starts_with("connection") {
+        envelope.helo = None;
+        (Stage::Connect, what.split_once(": ").map_or("", |(_, text)| text))
+    } else {
+        let is_message =
+            !id.is_empty() || what.starts_with("after DATA") || what.starts_with("DATA");
+        if is_message {
+            collector.unseen(Fact::Content)
+        } else {
+            collector.unrelated()
+        }
+        return Some(());
+    };
+    let text = text.trim_start_matches([':', ' ']);
+    collector.refusal(envelope, unknown, (stage, verb == " rejected ", text));
+    Some(())
+}
+
+/// Reads `ADDRESS (PARENT) <RECIPIENT> R=… T=… H=name [address]:port`.
+fn attempt(id: &str, flag: &str, text: &str, collector: &mut Collector<'_>) -> Option<()> {
+    // The reason follows the fields, and may look like them. Only a deferral names its host there.
+    let (fields, _) = text.split_once(": ").filter(|_| flag == "**").unwrap_or((text, ""));
+    let mut words = words(fields);
+    let address = words.next()?;
+    let (mut recipient, mut transport, mut host) = (address, None, None);
+    while let Some(word) = words.next() {
+        if let Some((original, _)) = bracketed(word, "").filter(|_| transport.is_none()) {
+            recipient = original;
+        } else if let Some(name) = word.strip_prefix("T=") {
+            transport = Some(name);
+        } else if let Some(name) = word.strip_prefix("H=") {
+            host = words.next().and_then(Host::split).map(|(at, _)| (name, at.address, at.port));
+            break;
+        }
+    }
+    let end = match (host, flag) {
+        (Some((name, address @ Some(_), port)), _) => {
+            End::Host { name: name.to_owned(), address, port }
+        }
+        (_, "==") => End::Waiting,
+        (_, "**") => End::Failed,
+        _ if address == ":blackhole:" => End::Discarded,
+        _ => End::Local,
+    };
+    // Local deliveries show a local part, a file or a command.
+    let is_final = address.contains('@')
+        && !address.starts_with(['/', '|'])
+        && (transport.is_some() || flag == "**");
+    collector.message(id).add(recipient, is_final.then_some(address), end);
+    Some(())
+}
+
+/// Reads `"OLD" from PLACE rewritten as "NEW" by rule NUMBER`.
+fn rewriting(text: &str) -> Option<(&str, &str, &str, u64)> {
+    let (old, rest) = text.strip_prefix('"')?.split_once("\" from ")?;
+    let (place, rest) = rest.split_once(" rewritten as \"")?;
+    let (new, rule) = rest.rsplit_once("\" by rule ")?;
+    Some((place, old, new, rule.parse().ok()?))
+}
+
+/// Reads `H=name (helo) [address]:port`. The HELO name is missing if it is the verified name.
+fn peer<'a>(words: &mut impl Iterator<Item = &'a str>) -> Option<Envelope> {
+    let (mut name, mut helo) = (None, None);
+    let mut word = words.next()?.strip_prefix("H=")?;
+    if !word.starts_with(['(', '[']) {
+        (name, word) = (Some(word), words.next()?);
+    }
+    if let Some(given) = word.strip_prefix('(') {
+        (helo, word) = (Some(given.strip_suffix(')')?), words.next()?);
+    }
+    let client = Client::new(Host::split(word)?.0.address?);
+    let client = Client { name: name.map(str::to_ascii_lowercase), ..client };
+    Some(Envelope { helo: helo.or(name).map(str::to_owned), ..Envelope::new(client) })
+}
+
+/// Applies a field such as `X=TLS1.3`.
+fn field(word: &str, envelope: &mut Envelope) {
+    let client = &mut envelope.client;
+    match word.split_once('=') {
+        Some(("I", server)) => {
+            if let Some((server, _)) = Host::split(server) {
+                (client.server, client.port) = (server.address, server.port);
+            }
+        }
+        Some(("X", _)) => client.tls = true,
+        Some(("P", protocol)) => client.tls |= protocol.trim_end_matches('a').ends_with("smtps"),
+        // The name of the authenticator comes first, and the sender of `AUTH=` may follow.
+        Some(("A", login)) => {
+            client.user = login.split(':').nth(1).map(|user| user.trim_matches('"').to_owned())
+        }
+        Some(("S", size)) => envelope.size = size.parse().ok(),
+        Some(("F", sender)) => {
+            bracketed(sender, "").unwrap_or_default().0.clone_into(&mut envelope.sender)
+        }
+        _ => {}
+    }
+}
+
+/// Exim looks up the name of a client only if it needs it, and the names in a certificate are not logged.
+fn unknown(envelope: &Envelope) -> Facts {
+    let client = &envelope.client;
+    Facts::default().with(Fact::ClientName, client.name.is_none()).with(Fact::Tls, client.tls)
+}
+
+/// Splits a text at the spaces outside quotes.
+fn words(text: &str) -> impl Iterator<Item = &str> {
+    let mut rest = Some(text);
+    from_fn(move || {
+        let (word, after) = split_unquoted(rest?, b' ');
+        rest = after;
+        Some(word)
+    })
+}
+
+/// Whether a word is a message id, in the old form or the longer one of Exim 4.97.
+fn is_id(word: &str) -> bool {
+    let lengths = word.split('-').map(str::len);
+    word.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+        && (lengths.clone().eq([6, 6, 2]) || lengths.eq([6, 11, 4]))
+}

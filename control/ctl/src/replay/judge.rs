@@ -1,0 +1,228 @@
+//! Decides whether a policy would change the result of a record.
+//!
+//! The first evaluation uses harmless defaults for all that the log does not say. If its result
+//! differs, other guesses are tried. Only a difference that none of them removes is a change.
+
+use ppsw_mail::AddrSpec;
+use ppsw_policy::{
+    Stage,
+    offline::{Envelope, Fact, Facts, Fate, Outcome, Simulator},
+    route::Target,
+};
+
+use super::{
+    compare::{self, Change, Comparison, Kind},
+    reason,
+    record::{Accepted, Body, Handling, Logged, Record, Refused},
+};
+
+/// Evaluations of one record. Each guess that makes a rule refuse needs one more.
+const EVALUATIONS_MAX: usize = 48;
+
+/// The size in a log includes the fields that the server has added.
+const ADDED_BYTES: u64 = 4_096;
+
+/// Stands for the sender if the client was refused before it gave one.
+const ANY_SENDER: &str = "sender@assumed.example";
+
+/// Shortest reply of a rule by which its refusal is recognized in a log.
+const REPLY_BYTES_MIN: usize = 8;
+
+/// The result for the recipients of a record.
+#[derive(Debug, Default)]
+pub(super) struct Judgement {
+    pub(super) recipients: usize,
+    /// The envelope, in words. Only set if the report may need it.
+    pub(super) origin: String,
+    pub(super) comparison: Comparison,
+    /// Nothing changes if this fact was as the log suggests.
+    pub(super) depends_on: Option<Fact>,
+}
+
+pub(super) async fn judge(simulator: &Simulator, record: Record) -> Judgement {
+    let Logged { mut envelope, unknown, result } = match record.body {
+        Body::Seen(logged) => *logged,
+        Body::Unseen(fact) => {
+            return Judgement { recipients: 1, depends_on: Some(fact), ..Judgement::default() };
+        }
+    };
+    let always =
+        [Fact::History, Fact::DnsList, Fact::PolicyService, Fact::Server, Fact::Service, Fact::Dns];
+    let unknown = unknown
+        .and(Facts::of(&always))
+        .with(Fact::Helo, envelope.helo.is_none())
+        .with(Fact::Size, envelope.size.is_none());
+    let (comparison, depends_on) = match &result {
+        Ok(accepted) => {
+            of_message(simulator, &mut envelope, unknown.with(Fact::Content, true), accepted).await
+        }
+        Err(refused) => of_refusal(simulator, &mut envelope, unknown, refused).await,
+    };
+    let origin = if comparison.is_empty() { String::new() } else { origin(&envelope) };
+    Judgement { recipients: envelope.recipients.len(), origin, comparison, depends_on }
+}
+
+async fn of_message(
+    simulator: &Simulator,
+    envelope: &mut Envelope,
+    unknown: Facts,
+    logged: &Accepted,
+) -> (Comparison, Option<Fact>) {
+    let guesses = simulator.guesses();
+    envelope.size = envelope.size.map(|size| size.saturating_sub(ADDED_BYTES));
+    guesses.begin(unknown);
+    let mut outcome = simulator.run(envelope).await;
+    if remove_copies(envelope, &outcome) {
+        guesses.begin(unknown);
+        outcome = simulator.run(envelope).await;
+    }
+    let mut best = compare::compare(envelope, logged, &outcome);
+    if best.changes.is_empty() {
+        return (best, None);
+    }
+    let mut reached = guesses.facts_asked();
+    for _ in 1..EVALUATIONS_MAX {
+        if !guesses.advance() {
+            break;
+        }
+        let other = simulator.run(envelope).await;
+        let comparison = compare::compare(envelope, logged, &other);
+        if comparison.changes.is_empty() {
+            return (Comparison::default(), guesses.changed().pop());
+        }
+        // If the same rules get further now, the earlier refusal was only due to a default.
+        let is_further = guesses.facts_asked() > reached
+            && !guesses.changed().iter().any(|fact| matches!(fact, Fact::Server | Fact::Service));
+        if comparison.weight() < best.weight() + usize::from(is_further) {
+            (best, outcome, reached) = (comparison, other, guesses.facts_asked());
+        }
+    }
+    let is_stopped = |change: &Change| matches!(change.kind, Kind::Released | Kind::Kept);
+    let by_content =
+        logged.is_unexplained && logged.handling != Handling::Queued && outcome.inspects_content;
+    if by_content && best.changes.iter().all(is_stopped) {
+        return (Comparison::default(), Some(Fact::Content));
+    }
+    // Postfix logs a sender that SRS has replaced by an address of its own domain.
+    let local = AddrSpec::new(&envelope.sender).local();
+    let is_srs = ["SRS0=", "SRS1="].iter().any(|tag| local.starts_with(tag));
+    if is_srs
+        && best.changes.iter().all(|change| matches!(change.kind, Kind::Refused | Kind::Sender))
+    {
+        return (Comparison::default(), Some(Fact::Envelope));
+    }
+    for change in &mut best.changes {
+        if let Some(address) = change.routed.take()
+            && let Some(router) = simulator.router_of(&outcome, &address).await
+        {
+            change.cause = format!("policy.kdl:{}: router {}", router.place.line, router.name);
+        }
+    }
+    (best, None)
+}
+
+/// Removes the recipients that the policy itself adds to the others, and returns whether there
+/// were any. Postfix logs such copies like recipients that the client gave.
+fn remove_copies(envelope: &mut Envelope, outcome: &Outcome) -> bool {
+    let is_copy = |address: &String| {
+        let is = |other: &String| AddrSpec::new(address).is_same(other);
+        let leads_there = |target: &Target| {
+            target.copy.is_some() && (is(&target.address) || target.parents.iter().skip(1).any(is))
+        };
+        let mut others = outcome.recipients.iter().filter(|other| !is(&other.address));
+        outcome.added.iter().any(|added| is(&added.address))
+            || others.any(|other| other.targets().iter().any(leads_there))
+    };
+    if outcome.added.is_empty() && outcome.targets().all(|target| target.copy.is_none()) {
+        return false;
+    }
+    let given: Vec<String> =
+        envelope.recipients.iter().filter(|address| !is_copy(address)).cloned().collect();
+    let has_copies = !given.is_empty() && given.len() < envelope.recipients.len();
+    if has_copies {
+        envelope.recipients = given;
+    }
+    has_copies
+}
+
+async fn of_refusal(
+    simulator: &Simulator,
+    envelope: &mut Envelope,
+    unknown: Facts,
+    logged: &Refused,
+) -> (Comparison, Option<Fact>) {
+    // A policy may refuse the same client in a later stage.
+    if logged.stage < Stage::Mail {
+        ANY_SENDER.clone_into(&mut envelope.sender);
+    }
+    if envelope.recipients.is_empty() {
+        envelope
+            .recipients
+            .push(format!("postmaster@{}", simulator.configuration().options().qualify_domain));
+    }
+    // The address had no domain of its own.
+    if let Some(name) = envelope.faulty_name.as_mut().filter(|name| name.is_empty()) {
+        name.clone_from(&simulator.configuration().options().qualify_domain);
+    }
+    let (guesses, same) = (simulator.guesses(), Comparison::default());
+    guesses.begin(unknown);
+    let first = simulator.run(envelope).await;
+    let Some(recipient) = first.recipients.first() else { return (same, None) };
+    let is_alike = |code: u16| (code >= 500) == logged.is_permanent;
+    let is_refused = match &recipient.fate {
+        Fate::Refused(stage, _) if logged.stage < Stage::Rcpt && *stage > logged.stage => {
+            return (same, Some(Fact::Envelope));
+        }
+        Fate::Refused(_, reply) if is_alike(reply.code()) => return (same, None),
+        Fate::Refused(..) => true,
+        Fate::Discarded | Fate::Accepted(_) => false,
+    };
+    for _ in 1..EVALUATIONS_MAX {
+        if !guesses.advance() {
+            break;
+        }
+        let other = simulator.run(envelope).await;
+        let Some(Fate::Refused(_, reply)) = other.recipients.first().map(|first| &first.fate)
+        else {
+            continue;
+        };
+        // Nearly every policy has some rule that could refuse. It counts only if the log points to it.
+        let changed = guesses.changed();
+        let is_named = reply.text().len() >= REPLY_BYTES_MIN && logged.text.contains(reply.text());
+        let suspect = changed.iter().rev().find(|fact| logged.suspects.has(**fact));
+        if is_alike(reply.code()) && (is_refused || is_named || suspect.is_some()) {
+            return (same, suspect.or_else(|| changed.last()).copied());
+        }
+    }
+    let first = with_best_content(simulator, envelope).await;
+    let Some(recipient) = first.recipients.first() else { return (same, None) };
+    let is_refused = match &recipient.fate {
+        Fate::Refused(_, reply) if is_alike(reply.code()) => return (same, None),
+        fate => matches!(fate, Fate::Refused(..)),
+    };
+    let was =
+        format!("{}: {}", if logged.is_permanent { "rejected" } else { "deferred" }, logged.text);
+    let (kind, cause) = match is_refused {
+        true => (Kind::OtherRefusal, recipient.cause()),
+        false => (
+            Kind::Admitted,
+            format!("nothing refuses this any more: {}", reason::general(&logged.text, envelope)),
+        ),
+    };
+    let address = envelope.recipients.first().cloned().unwrap_or_default();
+    let change = Change {
+        kind,
+        cause,
+        recipient: address,
+        was,
+        now: compare::now(recipient, &first),
+        routed: None,
+    };
+    (Comparison { changes: vec![change], ..same }, None)
+}
+
+fn origin(envelope: &Envelope) -> String {
+    let user =
+        envelope.client.user.as_ref().map(|user| format!(", user {user}")).unwrap_or_default();
+    format!("[{}]{user}: <{}>", envelope.client.address, envelope.sender)
+}

@@ -1,0 +1,117 @@
+//! `policy replay`: runs the envelopes in mail logs through a policy, and shows what would change.
+//!
+//! One thread reads the files (`files`), parses their lines (`line`, `postfix`, `exim`, `events`) and
+//! puts those of each message together (`collector`). Other threads evaluate the records (`judge`,
+//! `compare`) and add up the differences (`report`). All of them keep a bounded amount of data.
+
+mod collector;
+mod compare;
+mod events;
+mod exim;
+mod files;
+mod judge;
+mod line;
+mod mx;
+mod postfix;
+mod reason;
+mod record;
+mod report;
+mod syntax;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    process::ExitCode,
+    sync::{Arc, Mutex, mpsc},
+    thread,
+};
+
+use ppsw_control::sync::MutexExt as _;
+use ppsw_policy::{
+    Configuration,
+    offline::{Simulator, Zone},
+};
+
+use self::{collector::Collector, line::Parser, record::Record, report::Report};
+use crate::{Failure, args::Replay, offline};
+
+/// Threads that evaluate. One thread cannot read fast enough for more.
+const THREADS_MAX: usize = 8;
+
+/// Records that a thread takes at once.
+const BATCH: usize = 64;
+
+/// Exit code 1 if anything would change.
+pub(crate) async fn replay(options: &Replay, as_json: bool) -> Result<ExitCode, Failure> {
+    let (configuration, zone) =
+        (offline::configuration(&options.dir)?, offline::zone(&options.dir)?);
+    let logs = files::oldest_first(&options.logs);
+    let report = Report::new(&logs, options.examples.into());
+    let mut report = evaluate(&configuration, &zone, report, |each| {
+        let mut parser = Parser::new(Collector::new(options.server, each));
+        for (number, path) in logs.iter().enumerate() {
+            files::read(path, |line, text| parser.line((number, line), text)).map_err(|error| {
+                Failure::Usage(format!("cannot read {}: {error}", path.display()))
+            })?;
+        }
+        Ok(parser.finish())
+    })?;
+    if report.is_empty() {
+        return Err(Failure::Usage(format!(
+            "expected the mail log of Postfix, Exim or ppswitch, but found no envelope. {}",
+            report.lines()
+        )));
+    }
+    if options.check_mx {
+        mx::check(&mut report).await?;
+    }
+    if as_json {
+        say!("{}", report.to_json());
+    } else {
+        say!("{}", report.to_text());
+    }
+    Ok(if report.changed() == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Evaluates all records that `read` passes to its argument.
+fn evaluate(
+    configuration: &Arc<Configuration>,
+    zone: &Arc<Zone>,
+    report: Report,
+    read: impl FnOnce(&mut dyn FnMut(Record)) -> Result<collector::Tally, Failure>,
+) -> Result<Report, Failure> {
+    let threads = thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
+    let (sender, receiver) = mpsc::sync_channel::<Vec<Record>>(threads);
+    // The last thread that ends drops the receiver, so the reader never waits for nobody.
+    let (receiver, report) = (Arc::new(Mutex::new(receiver)), Mutex::new(report));
+    let runtime = tokio::runtime::Handle::current();
+    let work = |receiver: Arc<Mutex<mpsc::Receiver<Vec<Record>>>>| {
+        let simulator = Simulator::new(Arc::clone(configuration), Arc::clone(zone));
+        let next = || receiver.locked().recv().ok();
+        runtime.block_on(async {
+            for record in std::iter::from_fn(next).flatten() {
+                let (place, judgement) = (record.place, judge::judge(&simulator, record).await);
+                report.locked().add(place, judgement);
+            }
+        });
+    };
+    let tally = thread::scope(|scope| {
+        for receiver in vec![receiver; threads] {
+            scope.spawn(|| work(receiver));
+        }
+        let mut batch = Vec::new();
+        // Sending fails only after a panic, which the end of the scope passes on.
+        let tally = read(&mut |record| {
+            batch.push(record);
+            if batch.len() >= BATCH {
+                let _ = sender.send(std::mem::take(&mut batch));
+            }
+        });
+        let _ = sender.send(batch);
+        drop(sender);
+        tally
+    })?;
+    let mut report = std::mem::take(&mut *report.locked());
+    report.tally = tally;
+    Ok(report)
+}

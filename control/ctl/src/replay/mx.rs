@@ -1,0 +1,69 @@
+//! `--check-mx`: compares the hosts in the logs with the MX records by which a policy would route.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::{StreamExt as _, stream};
+use hickory_resolver::{Resolver, proto::rr::RData};
+
+use super::{
+    compare::{Change, Kind},
+    report::{MxUse, Report},
+};
+use crate::Failure;
+
+/// Lookups at the same time.
+const LOOKUPS_MAX: usize = 32;
+
+pub(super) async fn check(report: &mut Report) -> Result<(), Failure> {
+    let resolver = Resolver::builder_tokio().and_then(|builder| builder.build());
+    let resolver = resolver.map_err(|error| {
+        Failure::Usage(format!("--check-mx: cannot use /etc/resolv.conf: {error}"))
+    })?;
+    let hosts = async |domain: &str| match resolver.mx_lookup(format!("{domain}.")).await {
+        Ok(found) => {
+            let names = found.answers().iter().filter_map(|record| match &record.data {
+                RData::MX(mx) => {
+                    Some(mx.exchange.to_ascii().trim_end_matches('.').to_ascii_lowercase())
+                }
+                _ => None,
+            });
+            Some(names.collect())
+        }
+        Err(error) if error.is_nx_domain() => Some(Vec::new()),
+        // Without MX records, the domain is its own mail server.
+        Err(error) => error.is_no_records_found().then(|| vec![domain.to_ascii_lowercase()]),
+    };
+    compare(report, hosts).await;
+    Ok(())
+}
+
+/// `hosts` returns the mail servers of a domain, or `None` if the DNS does not answer.
+pub(super) async fn compare(report: &mut Report, hosts: impl AsyncFn(&str) -> Option<Vec<String>>) {
+    let pairs = std::mem::take(&mut report.by_mx);
+    let domains: BTreeSet<&str> = pairs.keys().map(|(domain, _)| domain.as_str()).collect();
+    let hosts = &hosts;
+    let lookups = stream::iter(domains).map(|domain| async move { (domain, hosts(domain).await) });
+    let found: BTreeMap<&str, Option<Vec<String>>> =
+        lookups.buffer_unordered(LOOKUPS_MAX).collect().await;
+    report.has_checked_mx = true;
+    for ((domain, host), MxUse { count, place, origin, recipient }) in &pairs {
+        let Some(Some(names)) = found.get(domain.as_str()) else { continue };
+        report.mx_unchecked -= count;
+        if names.contains(host) {
+            continue;
+        }
+        let now = match names.as_slice() {
+            [] => format!("it bounces, because {domain} does not exist"),
+            names => format!("it goes to {}", names.join(", ")),
+        };
+        let change = Change {
+            kind: Kind::NextHop,
+            cause: format!("the policy uses MX records, and these do not name {host}"),
+            recipient: recipient.clone(),
+            was: format!("it went to {host}"),
+            now,
+            routed: None,
+        };
+        report.add_change(*place, origin, &change, *count);
+    }
+}

@@ -1,0 +1,309 @@
+//! Reads the log of Postfix.
+//!
+//! It names the recipients of an accepted message only in the lines about deliveries, and the sender
+//! only after rewriting. The HELO name appears only if a restriction has acted.
+
+use std::collections::HashMap;
+
+use ppsw_policy::{
+    Service, Stage,
+    offline::{Client, Envelope, Fact, Facts},
+};
+
+use super::{
+    collector::{Collector, Open},
+    record::{End, Handling},
+    syntax::{Host, Syslog, bracketed},
+};
+
+/// Sessions that are remembered. A log without the lines about disconnections would let them pile up.
+const SESSIONS_MAX: usize = 20_000;
+
+/// Recipients of a held or discarded message that a session remembers.
+const NOTED_MAX: usize = 100;
+
+/// Longest line from which a session keeps anything. Postfix cuts its lines at 2,000 bytes.
+const LINE_BYTES_MAX: usize = 4_096;
+
+/// The state between lines.
+#[derive(Default)]
+pub(super) struct Postfix {
+    /// By host and process.
+    sessions: HashMap<String, Session>,
+    /// The submission services log with names of their own, so all other lines are about port 25.
+    names_services: bool,
+}
+
+/// The facts from earlier lines of an smtpd process about its client.
+#[derive(Default)]
+struct Session {
+    helo: Option<String>,
+    user: Option<String>,
+    /// Actions that came before the message had an id.
+    noted: Vec<Action>,
+}
+
+/// An action that holds or discards a message.
+struct Action {
+    handling: Handling,
+    sender: Option<String>,
+    recipient: Option<String>,
+}
+
+/// A line about an action: `COMMAND from HOST: TEXT; from=<…> to=<…> proto=… helo=<…>`.
+struct Command<'a> {
+    verb: &'a str,
+    client: Client,
+    text: &'a str,
+    sender: Option<&'a str>,
+    recipient: Option<&'a str>,
+    helo: Option<&'a str>,
+}
+
+impl Postfix {
+    /// Returns `None` if the line is not understood.
+    pub(super) fn parse(&mut self, line: &Syslog<'_>, collector: &mut Collector<'_>) -> Option<()> {
+        let (service, daemon) = line.program.rsplit_once('/')?;
+        let (id, text) =
+            line.text.split_once(": ").filter(|(id, _)| is_id(id)).unwrap_or(("", line.text));
+        let key = || [line.host, id].join(" ");
+        let (first, rest) = text.split_once(": ").unwrap_or((text, ""));
+        match daemon {
+            _ if line.text.len() > LINE_BYTES_MAX => return None,
+            "smtpd" | "postscreen" if id.is_empty() => {
+                if text.starts_with("connect from ") || text.starts_with("disconnect from ") {
+                    self.sessions.remove(&[line.host, line.process].join(" "));
+                }
+                collector.unrelated();
+            }
+            _ if id.is_empty() => collector.unrelated(),
+            "postscreen" if first == "reject" => {
+                collector.unseen(if rest.contains("blocked using") {
+                    Fact::DnsList
+                } else {
+                    Fact::History
+                });
+            }
+            "smtpd" => return self.smtpd(line, service, (id, text), collector),
+            "cleanup" => match first {
+                "reject" | "discard" | "hold" | "redirect" | "bcc" | "filter" | "milter-reject"
+                | "milter-discard" | "milter-hold" => {
+                    collector.message(&key()).unseen = Some(Fact::Content)
+                }
+                _ => collector.unrelated(),
+            },
+            _ if text == "removed" && daemon == "postsuper" => {
+                collector.message(&key());
+                collector.close(&key());
+            }
+            _ if text == "removed" => collector.complete(&key()),
+            _ if text.starts_with("to=<") => {
+                let (recipient, address, end) = delivery(daemon, text)?;
+                collector.message(&key()).add(recipient, address, end);
+            }
+            _ if text.starts_with("from=<") && daemon.ends_with("qmgr") => {
+                let (sender, rest) = bracketed(text, "from=")?;
+                let open = collector.message(&key());
+                open.accepted.sender = Some(sender.to_owned());
+                if let (Some(envelope), Some(size)) = (&mut open.envelope, value(rest, "size=")) {
+                    envelope.size = size.parse().ok();
+                }
+            }
+            _ => collector.unrelated(),
+        }
+        Some(())
+    }
+
+    fn smtpd(
+        &mut self,
+        line: &Syslog<'_>,
+        service: &str,
+        (id, text): (&str, &str),
+        collector: &mut Collector<'_>,
+    ) -> Option<()> {
+        let service = match service.rsplit(['/', '-']).next() {
+            Some("submission") => Some(Service::Submission),
+            Some("submissions" | "smtps") => Some(Service::Submissions),
+            _ => None,
+        };
+        self.names_services |= service.is_some();
+        let service = service.or_else(|| self.names_services.then_some(Service::Smtp));
+        if self.sessions.len() >= SESSIONS_MAX {
+            self.sessions.clear();
+        }
+        let session = self.sessions.entry([line.host, line.process].join(" ")).or_default();
+        let key = [line.host, id].join(" ");
+        if let Some(text) = text.strip_prefix("client=") {
+            let (client, rest) = client(text)?;
+            session.user = value(rest, "sasl_username=").map(str::to_owned);
+            // Without a login, nobody gets far on another service.
+            let service = service.or_else(|| session.user.is_none().then_some(Service::Smtp));
+            let client = Client { service, user: session.user.clone(), ..client };
+            let envelope = Envelope { helo: session.helo.clone(), ..Envelope::new(client) };
+            let open = collector.arrival(&key, envelope, Facts::of(&[Fact::Tls]));
+            session.noted.drain(..).for_each(|action| action.apply(open));
+            return Some(());
+        }
+        let (action, rest) = text.split_once(": ").unwrap_or((text, ""));
+        let handling = match action {
+            "hold" => Some(Handling::Held),
+            "discard" => Some(Handling::Discarded),
+            "reject" => None,
+            "milter-discard" | "milter-hold" if id != "NOQUEUE" => {
+                collector.message(&key).unseen = Some(Fact::Content);
+                return Some(());
+            }
+            "milter-reject" | "milter-discard" | "milter-hold" | "proxy-reject" => {
+                collector.unseen(Fact::Content);
+                return Some(());
+            }
+            _ => {
+                if let Some(helo) = Command::of(rest).and_then(|command| command.helo) {
+                    session.helo = Some(helo.to_owned());
+                }
+                collector.unrelated();
+                return Some(());
+            }
+        };
+        let command = Command::of(rest)?;
+        session.helo = command.helo.map(str::to_owned);
+        let [sender, recipient] =
+            [command.sender, command.recipient].map(|it| it.map(str::to_owned));
+        match handling.map(|handling| Action { handling, sender, recipient }) {
+            Some(action) if id == "NOQUEUE" => {
+                session
+                    .noted
+                    .retain(|earlier| earlier.sender.is_none() || earlier.sender == action.sender);
+                session.noted.truncate(NOTED_MAX);
+                session.noted.push(action);
+                collector.used();
+            }
+            Some(action) => action.apply(collector.message(&key)),
+            None => {
+                // The action stays in force for the message, but this is none of its recipients.
+                for action in &mut session.noted {
+                    action.recipient.take_if(|noted| Some(noted.as_str()) == command.recipient);
+                }
+                return refusal(command, service, session, collector);
+            }
+        }
+        Some(())
+    }
+}
+
+impl Action {
+    fn apply(self, open: &mut Open) {
+        let Some(envelope) = &mut open.envelope else { return };
+        if open.accepted.handling != Handling::Discarded {
+            open.accepted.handling = self.handling;
+        }
+        // The queue manager may never see the message, so this line is the only one with its addresses.
+        open.has_gaps = true;
+        envelope.recipients.extend(self.recipient);
+        open.accepted.sender = open.accepted.sender.take().or_else(|| self.sender.clone());
+        open.given_sender = self.sender;
+    }
+}
+
+fn refusal(
+    command: Command<'_>,
+    service: Option<Service>,
+    session: &Session,
+    collector: &mut Collector<'_>,
+) -> Option<()> {
+    let stage = match command.verb {
+        "CONNECT" | "XCLIENT" => Stage::Connect,
+        "HELO" | "EHLO" => Stage::Helo,
+        "MAIL" => Stage::Mail,
+        "RCPT" => Stage::Rcpt,
+        "DATA" | "BDAT" | "END-OF-MESSAGE" => {
+            collector.unseen(Fact::Content);
+            return Some(());
+        }
+        _ => {
+            collector.unrelated();
+            return Some(());
+        }
+    };
+    let is_permanent = match command.text.as_bytes().first()? {
+        b'5' => true,
+        b'4' => false,
+        _ => return None,
+    };
+    let user = command.client.user.or_else(|| session.user.clone());
+    let envelope = Envelope {
+        helo: command.helo.map(str::to_owned),
+        sender: command.sender.unwrap_or_default().to_owned(),
+        recipients: command.recipient.into_iter().map(str::to_owned).collect(),
+        ..Envelope::new(Client { service, user, ..command.client })
+    };
+    let unknown = Facts::of(&[Fact::Tls, Fact::User]);
+    collector.refusal(envelope, unknown, (stage, is_permanent, command.text));
+    Some(())
+}
+
+impl<'a> Command<'a> {
+    fn of(line: &'a str) -> Option<Self> {
+        let (verb, rest) = line.split_once(" from ")?;
+        let (mut client, rest) = client(rest)?;
+        let rest = rest.strip_prefix(": ")?;
+        let end = ["; from=<", "; to=<", "; proto="].iter().find_map(|field| rest.rfind(field));
+        let (text, mut fields) = end.map_or((rest, ""), |end| (&rest[..end], &rest[end + 1..]));
+        let mut field = |prefix| {
+            let (value, rest) = bracketed(fields, prefix)?;
+            fields = rest;
+            Some(value)
+        };
+        let (sender, recipient) = (field(" from="), field(" to="));
+        // A line without the protocol was cut, and may lack more.
+        if verb == "RCPT" && !(sender.is_some() && recipient.is_some() && fields.contains("proto="))
+        {
+            return None;
+        }
+        let helo = fields.split_once(" helo=<").and_then(|(_, rest)| rest.rsplit_once('>'));
+        let last = helo.map_or(fields, |(_, rest)| rest);
+        client.user = value(last, "sasl_username=").map(str::to_owned);
+        Some(Self { verb, client, text, sender, recipient, helo: helo.map(|(helo, _)| helo) })
+    }
+}
+
+/// Reads `to=<…>, orig_to=<…>, relay=…, status=…`, and returns the recipient, the final address and its end.
+fn delivery<'a>(daemon: &str, text: &'a str) -> Option<(&'a str, Option<&'a str>, End)> {
+    let (address, rest) = bracketed(text, "to=")?;
+    let (recipient, rest) = bracketed(rest, ", orig_to=").unwrap_or((address, rest));
+    let relay = value(rest, "relay=")?;
+    let (status, why) = rest.split_once(", status=")?.1.split_once(' ').unwrap_or_default();
+    let tried = || Host::split(why.split_once("connect to ").filter(|_| relay == "none")?.1);
+    let end = match Host::split(relay).or_else(tried) {
+        Some((Host { name, address: address @ Some(_), port }, _)) => {
+            End::Host { name: name.to_owned(), address, port }
+        }
+        // local(8) has expanded an alias or a `.forward` file, and has made a new message of it.
+        _ if daemon == "local" => return Some((recipient, None, End::Local)),
+        _ if daemon == "discard" => End::Discarded,
+        _ if daemon == "error" && status == "bounced" => End::Unroutable,
+        _ if relay != "none" => End::Local,
+        _ if status == "bounced" => End::Failed,
+        _ => End::Waiting,
+    };
+    Some((recipient, Some(address), end))
+}
+
+fn client(text: &str) -> Option<(Client, &str)> {
+    let (Host { name, address, .. }, rest) = Host::split(text)?;
+    let name = (!matches!(name, "" | "unknown")).then(|| name.to_ascii_lowercase());
+    Some((Client { name, ..Client::new(address?) }, rest))
+}
+
+/// Returns the value of a field, which ends at a comma.
+fn value<'a>(fields: &'a str, name: &str) -> Option<&'a str> {
+    fields.split_once(name)?.1.split(',').next()
+}
+
+/// Whether a word is a short or long queue id, or `NOQUEUE`.
+fn is_id(word: &str) -> bool {
+    // Words such as `warning` and `statistics` are in lower case.
+    (6..=32).contains(&word.len())
+        && word.bytes().all(|byte| byte.is_ascii_alphanumeric())
+        && !word.bytes().all(|byte| byte.is_ascii_lowercase())
+}

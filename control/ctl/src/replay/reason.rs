@@ -1,0 +1,133 @@
+//! Reads from the text of a refusal whether it depended on more than the envelope.
+//!
+//! Logs of other servers have nothing but this text. A wrong guess here only moves an envelope
+//! between the changes and those that are not compared.
+
+use ppsw_mail::AddrSpec;
+use ppsw_policy::{
+    Enhanced,
+    offline::{Envelope, Fact, Facts},
+};
+
+/// Words for causes that cannot be replayed.
+const UNSEEN: [(Fact, &[&str]); 5] = [
+    (
+        Fact::History,
+        &[
+            "greylist",
+            "graylist",
+            "grey-list",
+            "gray-list",
+            "rate limit",
+            "ratelimit",
+            "rate-limit",
+            "sending rate",
+            "too many",
+            "throttl",
+            "quota",
+            "reputation",
+            " is bad: ",
+            "more than ",
+        ],
+    ),
+    (Fact::Callout, &["unverified address", "undeliverable address", "callout"]),
+    (Fact::Size, &["size exceeds", "too big", "too large", "is larger than"]),
+    (Fact::Content, &["spf", "dmarc"]),
+    (
+        Fact::Trouble,
+        &[
+            "lookup failure",
+            "server configuration",
+            "local problem",
+            "protocol error",
+            "pipelining",
+        ],
+    ),
+];
+
+const LISTED: [&str; 7] =
+    ["blocked using", "listed", "blacklist", "black list", "blocklist", "rbl", "dnsbl"];
+
+/// Texts of Postfix and Exim that a policy service does not cause.
+const BUILT_IN: [&str; 8] = [
+    "access denied",
+    "user unknown",
+    "user has moved",
+    "need fully-qualified",
+    "invalid name",
+    "not owned by user",
+    "not logged in",
+    "relay not permitted",
+];
+
+/// Words that say that the DNS had no good answer.
+const NO_NAME: [&str; 10] = [
+    "not found",
+    "nullmx",
+    "null mx",
+    "malformed dns",
+    "unrouteable",
+    "verify",
+    "host lookup",
+    "relevant mx",
+    "no such domain",
+    "cannot find your",
+];
+
+/// Returns the facts that may have caused a refusal, or the one that has, if it cannot be replayed.
+/// Adds what the text says about the user and the DNS to the envelope.
+pub(super) fn read(text: &str, is_permanent: bool, envelope: &mut Envelope) -> Result<Facts, Fact> {
+    let words = general(text, envelope).to_ascii_lowercase();
+    let has = |all: &[&str]| all.iter().any(|word| words.contains(word));
+    let status = Enhanced::find(&words);
+    let detail = status.as_ref().and_then(|status| status.as_str().get(2..)).unwrap_or_default();
+    if let Some((fact, _)) = UNSEEN.iter().find(|(_, all)| has(all)) {
+        return Err(*fact);
+    }
+    // X.3.x is the state of the mail system, and X.4.x that of the network.
+    if !is_permanent && (detail.starts_with("3.") || detail.starts_with("4.")) {
+        return Err(Fact::Trouble);
+    }
+    if let Some((_, user)) = text.rsplit_once("not owned by user ") {
+        envelope.client.user = Some(user.to_owned());
+    }
+    if has(&NO_NAME) || matches!(detail, "1.2" | "1.8" | "1.10" | "7.27") {
+        let domain = |address: &String| AddrSpec::new(address).canonical_domain().into_owned();
+        envelope.faulty_name = if has(&["cannot find your"]) {
+            Some(envelope.client.address.to_string())
+        } else if has(&["helo"]) {
+            envelope.helo.clone()
+        } else if has(&["sender"]) || matches!(detail, "1.8" | "7.27") {
+            Some(domain(&envelope.sender))
+        } else {
+            envelope.recipients.first().map(domain)
+        };
+    }
+    let is_custom = !has(&BUILT_IN);
+    Ok(Facts::of(&[Fact::Dns, Fact::Server, Fact::Callout])
+        .with(Fact::DnsList, has(&LISTED))
+        .with(Fact::PolicyService, is_custom)
+        .with(Fact::History, is_custom && !is_permanent))
+}
+
+/// Returns a text without the addresses and names of its envelope, so that it is the same for all
+/// refusals with one cause.
+pub(super) fn general(text: &str, envelope: &Envelope) -> String {
+    let mut shown = String::with_capacity(text.len());
+    let mut rest = text;
+    while let Some((before, after)) = rest.split_once('<')
+        && let Some((_, after)) = after.split_once('>')
+    {
+        shown.extend([before, "<…>"]);
+        rest = after;
+    }
+    shown.push_str(rest);
+    let client = envelope.client.address.to_string();
+    let own = envelope.recipients.iter().chain([&envelope.sender, &client]);
+    for part in own.filter(|part| part.contains(['.', ':'])) {
+        if shown.contains(part) {
+            shown = shown.replace(part, "…");
+        }
+    }
+    shown
+}

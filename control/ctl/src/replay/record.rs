@@ -1,0 +1,98 @@
+//! The facts that logs give about an envelope, in the same form for all mail servers.
+
+use std::{collections::BTreeMap, net::IpAddr};
+
+use ppsw_policy::{
+    Stage,
+    offline::{Envelope, Fact, Facts},
+};
+
+/// The number of a file, and a line in it.
+pub(super) type Place = (usize, u64);
+
+/// A refusal, or a message with all its lines.
+#[derive(Debug)]
+pub(super) struct Record {
+    pub(super) place: Place,
+    pub(super) body: Body,
+}
+
+#[derive(Debug)]
+pub(super) enum Body {
+    /// The result was decided by something that cannot be replayed.
+    Unseen(Fact),
+    Seen(Box<Logged>),
+}
+
+/// An envelope and its result.
+#[derive(Debug)]
+pub(super) struct Logged {
+    pub(super) envelope: Envelope,
+    /// The facts that the log does not give.
+    pub(super) unknown: Facts,
+    pub(super) result: Result<Accepted, Refused>,
+}
+
+#[derive(Debug)]
+pub(super) struct Refused {
+    pub(super) stage: Stage,
+    pub(super) is_permanent: bool,
+    pub(super) text: String,
+    /// Facts that may have caused it, according to its text.
+    pub(super) suspects: Facts,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Accepted {
+    /// The sender after rewriting.
+    pub(super) sender: Option<String>,
+    pub(super) handling: Handling,
+    /// The message may have been held or discarded because of its content.
+    pub(super) is_unexplained: bool,
+    /// By recipient and final address. The final address is `None` for a mailbox, file or program.
+    pub(super) deliveries: BTreeMap<(String, Option<String>), End>,
+    /// There are no other final addresses.
+    pub(super) is_complete: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Handling {
+    #[default]
+    Queued,
+    Held,
+    Discarded,
+}
+
+/// Where the mail for a final address went.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum End {
+    /// To a host, whether that took it or not.
+    Host {
+        name: String,
+        address: Option<IpAddr>,
+        port: Option<u16>,
+    },
+    /// To a mailbox or program on the server itself.
+    Local,
+    Discarded,
+    /// The configuration says that the address does not exist.
+    Unroutable,
+    /// It failed before a host was asked, perhaps because of the DNS.
+    Failed,
+    /// It was deferred, and no host is named.
+    Waiting,
+}
+
+impl std::fmt::Display for End {
+    /// Writes words that can follow the address.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Host { name, port: Some(port), .. } => write!(f, "went to {name}:{port}"),
+            Self::Host { name, .. } => write!(f, "went to {name}"),
+            Self::Local => f.write_str("was delivered locally"),
+            Self::Discarded => f.write_str("was discarded"),
+            Self::Unroutable | Self::Failed => f.write_str("bounced"),
+            Self::Waiting => f.write_str("was deferred"),
+        }
+    }
+}

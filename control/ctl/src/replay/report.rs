@@ -1,0 +1,235 @@
+//! Adds up the changes by their causes, and prints them.
+
+use std::{cmp::Reverse, collections::BTreeMap, fmt::Write as _, path::PathBuf};
+
+use ppsw_mail::message::clean;
+use ppsw_policy::offline::Fact;
+use serde_json::{Value, json};
+
+use super::{
+    collector::Tally,
+    compare::{ByMx, Change, Kind},
+    judge::Judgement,
+    record::Place,
+};
+use crate::plural::counted;
+
+/// Causes that are told apart. The changes of further ones are only counted by their kinds.
+const CAUSES_MAX: usize = 500;
+
+/// Pairs of a domain and a host that are kept for `--check-mx`.
+const MX_PAIRS_MAX: usize = 100_000;
+
+/// Longest text of a cause or in an example.
+const TEXT_CHARS_MAX: usize = 600;
+
+/// The result of a replay.
+#[derive(Debug, Default)]
+pub(super) struct Report {
+    pub(super) tally: Tally,
+    files: Vec<String>,
+    examples_max: usize,
+    recipients: usize,
+    groups: BTreeMap<(Kind, String), Group>,
+    not_compared: BTreeMap<Fact, usize>,
+    /// By domain and logged host.
+    pub(super) by_mx: BTreeMap<(String, String), MxUse>,
+    /// Deliveries by MX records whose hosts were not compared.
+    pub(super) mx_unchecked: usize,
+    pub(super) has_checked_mx: bool,
+}
+
+/// The deliveries for one domain to one host, and the first of them.
+#[derive(Debug)]
+pub(super) struct MxUse {
+    pub(super) count: usize,
+    pub(super) place: Place,
+    pub(super) origin: String,
+    pub(super) recipient: String,
+}
+
+#[derive(Debug, Default)]
+struct Group {
+    count: usize,
+    /// The first ones in the logs, in whatever order the threads finish.
+    examples: BTreeMap<(Place, String), Example>,
+}
+
+#[derive(Debug)]
+struct Example {
+    origin: String,
+    was: String,
+    now: String,
+}
+
+impl Report {
+    pub(super) fn new(files: &[PathBuf], examples_max: usize) -> Self {
+        let files = files.iter().map(|path| path.display().to_string()).collect();
+        Self { files, examples_max, ..Self::default() }
+    }
+
+    pub(super) fn add(&mut self, place: Place, judgement: Judgement) {
+        let Judgement { recipients, origin, comparison, depends_on } = judgement;
+        self.recipients += recipients;
+        if let Some(fact) = depends_on {
+            *self.not_compared.entry(fact).or_default() += recipients;
+        }
+        for change in &comparison.changes {
+            self.add_change(place, &origin, change, 1);
+        }
+        for ByMx { domain, host, recipient } in comparison.by_mx {
+            self.mx_unchecked += 1;
+            let key = (domain, host);
+            if self.by_mx.len() < MX_PAIRS_MAX || self.by_mx.contains_key(&key) {
+                let first = || MxUse { count: 0, place, origin: origin.clone(), recipient };
+                self.by_mx.entry(key).or_insert_with(first).count += 1;
+            }
+        }
+    }
+
+    /// Adds `count` changes with the same cause, and one of them as an example.
+    pub(super) fn add_change(&mut self, place: Place, origin: &str, change: &Change, count: usize) {
+        let short = |text: &str| text.chars().take(TEXT_CHARS_MAX).collect::<String>();
+        let mut key = (change.kind, short(&change.cause));
+        if self.groups.len() >= CAUSES_MAX && !self.groups.contains_key(&key) {
+            "other causes".clone_into(&mut key.1);
+        }
+        let group = self.groups.entry(key).or_default();
+        group.count += count;
+        let is_early = group.examples.last_key_value().is_some_and(|((last, _), _)| place < *last);
+        if group.examples.len() < self.examples_max || is_early {
+            let example =
+                Example { origin: short(origin), was: short(&change.was), now: short(&change.now) };
+            group.examples.insert((place, short(&change.recipient)), example);
+        }
+        if group.examples.len() > self.examples_max {
+            group.examples.pop_last();
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.recipients == 0
+    }
+
+    /// Returns the number of recipients with a change.
+    pub(super) fn changed(&self) -> usize {
+        self.groups.values().map(|group| group.count).sum()
+    }
+
+    pub(super) fn to_text(&self) -> String {
+        let mut text = String::new();
+        for ((kind, cause), group) in self.sorted() {
+            let _ = writeln!(text, "{} {}", counted(group.count, "recipient"), kind.words().1);
+            let _ = writeln!(text, "  cause: {}", printable(cause));
+            for ((place, recipient), Example { origin, was, now }) in &group.examples {
+                let _ = writeln!(
+                    text,
+                    "  {} {} to <{}>",
+                    self.shown(*place),
+                    clean(origin),
+                    clean(recipient)
+                );
+                let _ = writeln!(text, "    was: {}\n    now: {}", clean(was), clean(now));
+            }
+            text.push('\n');
+        }
+        let all = counted(self.recipients, "recipient");
+        let _ = match self.changed() {
+            0 => writeln!(text, "No change for {all}."),
+            changed => writeln!(text, "Of {all}, {changed} would be treated differently."),
+        };
+        for (fact, count) in &self.not_compared {
+            let _ = writeln!(
+                text,
+                "Not compared: {count}, because the log does not show {}.",
+                words(*fact).1
+            );
+        }
+        if self.mx_unchecked > 0 {
+            let why = if self.has_checked_mx {
+                "their lookup failed"
+            } else {
+                "--check-mx looks them up"
+            };
+            let deliveries = counted(self.mx_unchecked, "delivery");
+            let _ = writeln!(text, "Not compared: the hosts of {deliveries} by MX records; {why}.");
+        }
+        text + &self.lines()
+    }
+
+    /// Says how many lines were used, and why the others were not.
+    pub(super) fn lines(&self) -> String {
+        let Tally { used, unrelated, incomplete, unreadable, first_unreadable } = self.tally;
+        let first = first_unreadable.map(|place| format!(" (first: {})", self.shown(place)));
+        format!(
+            "{}: {used} used, {unrelated} without an envelope, {incomplete} of local or incomplete messages, {unreadable} not understood{}.",
+            counted(used + unrelated + incomplete + unreadable, "line"),
+            first.unwrap_or_default()
+        )
+    }
+
+    pub(super) fn to_json(&self) -> Value {
+        let changes = self.sorted().into_iter().map(|((kind, cause), group)| {
+            let examples = group.examples.iter().map(|((place, recipient), example)| {
+                json!({
+                    "place": self.shown(*place), "origin": example.origin, "recipient": recipient,
+                    "was": example.was, "now": example.now,
+                })
+            });
+            json!({
+                "kind": kind.words().0, "cause": cause, "recipients": group.count,
+                "examples": Value::from_iter(examples),
+            })
+        });
+        let Tally { used, unrelated, incomplete, unreadable, first_unreadable } = self.tally;
+        let not_compared = self.not_compared.iter().map(|(fact, count)| (words(*fact).0, *count));
+        json!({
+            "recipients": self.recipients,
+            "changed": self.changed(),
+            "changes": Value::from_iter(changes),
+            "not_compared": Value::from_iter(not_compared),
+            "mx_not_compared": self.mx_unchecked,
+            "lines": {
+                "used": used, "unrelated": unrelated, "incomplete": incomplete, "unreadable": unreadable,
+                "first_unreadable": first_unreadable.map(|place| self.shown(place)),
+            },
+        })
+    }
+
+    fn sorted(&self) -> Vec<(&(Kind, String), &Group)> {
+        let mut groups: Vec<_> = self.groups.iter().collect();
+        groups.sort_by_key(|((kind, _), group)| (*kind, Reverse(group.count)));
+        groups
+    }
+
+    fn shown(&self, (file, line): Place) -> String {
+        format!("{}:{line}", self.files.get(file).map_or("", String::as_str))
+    }
+}
+
+/// Replaces control characters, but leaves the backslashes of a rule as they are.
+fn printable(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}
+
+/// Returns the name of a fact for scripts, and for people.
+const fn words(fact: Fact) -> (&'static str, &'static str) {
+    match fact {
+        Fact::Helo => ("helo", "the HELO name"),
+        Fact::Tls => ("tls", "TLS and client certificates"),
+        Fact::User => ("user", "the login"),
+        Fact::ClientName => ("client_name", "the name of the client"),
+        Fact::Server => ("server", "the server address, which --server gives"),
+        Fact::Service => ("service", "the port"),
+        Fact::Envelope => ("envelope", "the addresses as the client gave them"),
+        Fact::Size => ("size", "the size"),
+        Fact::Content => ("content", "what header checks, filters and sender authentication saw"),
+        Fact::DnsList => ("dns_list", "the answers of DNS lists"),
+        Fact::Dns => ("dns", "the answers of the DNS"),
+        Fact::History => ("history", "the state of rates, greylisting and reputations"),
+        Fact::Callout => ("callout", "the answers to callouts"),
+        Fact::PolicyService => ("policy_service", "the answers of policy services"),
+        Fact::Trouble => ("trouble", "what would have happened without a failure or an operator"),
+        Fact::Secret => ("secret", "the secret of signed return paths"),
+    }
+}

@@ -1,0 +1,88 @@
+//! The forms that the lines of several mail servers share.
+
+use std::net::IpAddr;
+
+/// Words of a syslog header, with the tag.
+const HEADER_WORDS_MAX: usize = 8;
+
+/// A line of syslog, the journal or Postfix's postlogd.
+pub(super) struct Syslog<'a> {
+    pub(super) host: &'a str,
+    /// Such as `postfix/submission/smtpd`.
+    pub(super) program: &'a str,
+    pub(super) process: &'a str,
+    pub(super) text: &'a str,
+}
+
+impl<'a> Syslog<'a> {
+    pub(super) fn of(line: &'a str) -> Option<Self> {
+        if line.starts_with('<')
+            && line.split_once('>').is_some_and(|(_, rest)| rest.starts_with("1 "))
+        {
+            // RFC 5424, without structured data.
+            let mut words = line.splitn(8, ' ').skip(2);
+            let (host, program, process) = (words.next()?, words.next()?, words.next()?);
+            return Some(Self { host, program, process, text: words.nth(2)?.trim_start() });
+        }
+        let (header, text) =
+            line.split_once(": ").or_else(|| Some((line.strip_suffix(':')?, "")))?;
+        let mut words = header.rsplit(' ');
+        let (tag, host) = (words.next()?, words.next().unwrap_or_default());
+        let (program, process) =
+            tag.strip_suffix(']').and_then(|tag| tag.split_once('[')).unwrap_or((tag, ""));
+        let is_name = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-".contains(&byte);
+        let is_header = program.bytes().all(is_name) && words.count() < HEADER_WORDS_MAX - 1;
+        // Solaris adds a number and the priority.
+        let text = text
+            .strip_prefix("[ID ")
+            .and_then(|rest| rest.split_once("] "))
+            .map_or(text, |(_, text)| text);
+        is_header.then_some(Self { host, program, process, text })
+    }
+}
+
+/// A host as `name[address]:port`.
+pub(super) struct Host<'a> {
+    pub(super) name: &'a str,
+    /// `None` if there is something else in the brackets, such as the path of a socket.
+    pub(super) address: Option<IpAddr>,
+    pub(super) port: Option<u16>,
+}
+
+impl<'a> Host<'a> {
+    /// Reads a host at the start of a text, and returns the rest. The name and the port may be missing.
+    pub(super) fn split(text: &'a str) -> Option<(Self, &'a str)> {
+        let (name, rest) = text.split_once('[').filter(|(name, _)| !name.contains(' '))?;
+        let (inner, rest) = rest.split_once(']')?;
+        let address = inner.trim_start_matches("IPv6:").split('%').next()?.parse().ok();
+        let after = rest.strip_prefix(':').unwrap_or_default();
+        let (digits, after) = after.split_at(after.bytes().take_while(u8::is_ascii_digit).count());
+        let port = digits.parse().ok();
+        Some((Self { name, address, port }, if port.is_some() { after } else { rest }))
+    }
+}
+
+/// Splits a text at the first `end` outside quotes. Without one, the second part is `None`.
+pub(super) fn split_unquoted(text: &str, end: u8) -> (&str, Option<&str>) {
+    let (mut is_quoted, mut is_escaped) = (false, false);
+    for (at, byte) in text.bytes().enumerate() {
+        match byte {
+            _ if is_escaped => is_escaped = false,
+            b'\\' if is_quoted => is_escaped = true,
+            b'"' => is_quoted = !is_quoted,
+            _ if byte == end && !is_quoted => return (&text[..at], Some(&text[at + 1..])),
+            _ => {}
+        }
+    }
+    (text, None)
+}
+
+/// Reads `PREFIX<address>` at the start of a text, and returns the address and the rest.
+pub(super) fn bracketed<'a>(text: &'a str, prefix: &str) -> Option<(&'a str, &'a str)> {
+    let text = text.strip_prefix(prefix)?.strip_prefix('<')?;
+    match split_unquoted(text, b'>') {
+        (address, Some(rest)) => Some((address, rest)),
+        // A quotation mark is not closed.
+        (_, None) => text.split_once('>'),
+    }
+}

@@ -1,0 +1,40 @@
+//! `soft-bounce`: a standing rule that turns rejections and bounces into deferrals.
+
+use ppsw_control::state::{REHEARSAL_LEVEL, require_level};
+use ppsw_proto::control::{AddStandingRequest, CancelStandingRequest};
+use serde_json::json;
+
+use crate::{Failure, address::Admin, args::SoftBounce, status};
+
+pub(crate) async fn run(
+    admin: &mut Admin,
+    options: SoftBounce,
+    as_json: bool,
+) -> Result<(), Failure> {
+    // An older node would take the request for one about a destination.
+    let settings = status::ask(admin).await?.settings.unwrap_or_default();
+    require_level(&settings, REHEARSAL_LEVEL).map_err(Failure::Refused)?;
+    let rule = match options.duration {
+        Some(duration) => {
+            let duration_ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+            let reason = options.reason;
+            let request =
+                AddStandingRequest { soft_bounce: true, reason, duration_ms, ..Default::default() };
+            Some(admin.add_standing(request).await?.into_inner())
+        }
+        None => {
+            admin
+                .cancel_standing(CancelStandingRequest { soft_bounce: true, ..Default::default() })
+                .await?;
+            None
+        }
+    };
+    match &rule {
+        _ if as_json => {
+            say!("{}", json!({ "soft_bounce": rule.as_ref().map(status::soft_bounce_json) }))
+        }
+        Some(rule) => say!("{}", status::soft_bounce_text(rule)),
+        None => say!("soft bounce has ended: rejections and bounces are permanent again"),
+    }
+    Ok(())
+}

@@ -1,0 +1,101 @@
+//! Directories that are not pushed yet, for `route`, `session` and `tables diff`.
+
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
+
+use bytes::Bytes;
+use ppsw_control::{
+    client,
+    state::{REHEARSAL_LEVEL, require_level},
+};
+use ppsw_policy::{POLICY, offline::Simulator, tables::tidy};
+use ppsw_proto::control::FileRef;
+
+use crate::{
+    Failure,
+    address::{self, Admin},
+    args::{Args, Unpushed},
+    import::Import,
+    offline, status,
+};
+
+/// Explains routes and sessions.
+pub(crate) enum Explainer {
+    /// A node, with the files that replace its active version, if any.
+    Node(Box<Admin>, Vec<FileRef>),
+    Offline(Simulator),
+}
+
+impl Explainer {
+    pub(crate) async fn of(args: &Args, options: &Unpushed) -> Result<Self, Failure> {
+        let is_offline = options.offline || !address::is_given(args);
+        if let Some(dir) = options.dir.as_ref().filter(|_| is_offline) {
+            let simulator = Simulator::new(offline::configuration(dir)?, offline::zone(dir)?);
+            eprintln!(
+                "ppswctl: offline: names without records in tests.kdl are assumed to exist, and no filter or other host is asked"
+            );
+            return Ok(Self::Offline(simulator));
+        }
+        let mut admin = address::connect(&address::find(args)?).await?;
+        let directory = match &options.dir {
+            Some(dir) => upload(&mut admin, dir).await?,
+            None => Vec::new(),
+        };
+        Ok(Self::Node(Box::new(admin), directory))
+    }
+}
+
+/// The second side of a comparison.
+pub(crate) enum Side {
+    Version(String),
+    Directory(PathBuf),
+}
+
+/// Interprets the arguments of `tables diff`. The names of versions win over those of directories.
+pub(crate) fn sides(a: String, b: String, dir: Option<PathBuf>) -> (String, Side) {
+    let is_directory = |name: &str| {
+        !matches!(name, "pushed" | "active")
+            && name.parse::<u64>().is_err()
+            && Path::new(name).is_dir()
+    };
+    match dir {
+        Some(dir) => (a, Side::Directory(dir)),
+        None if is_directory(&b) => (a, Side::Directory(b.into())),
+        None if is_directory(&a) && b == "active" => {
+            ("pushed".to_owned(), Side::Directory(a.into()))
+        }
+        None => (a, Side::Version(b)),
+    }
+}
+
+/// Sends a directory to the node without activating it, and returns the list of its files.
+pub(crate) async fn upload(admin: &mut Admin, dir: &Path) -> Result<Vec<FileRef>, Failure> {
+    let files = read(dir)?;
+    if !files.contains_key(POLICY) {
+        return Err(Failure::Usage(format!(
+            "{}: expected a directory with {POLICY}",
+            dir.display()
+        )));
+    }
+    // An older node would ignore the directory, and answer for its active version.
+    let settings = status::ask(admin).await?.settings.unwrap_or_default();
+    require_level(&settings, REHEARSAL_LEVEL).map_err(Failure::Refused)?;
+    Ok(client::stage(admin, &files).await?)
+}
+
+/// Reads a directory in the form in which nodes get it.
+pub(crate) fn read(dir: &Path) -> Result<BTreeMap<String, Bytes>, Failure> {
+    let files = Import::read_all(dir)?.into_iter().map(|(path, content)| {
+        let content = normalize(&path, content);
+        (path, Bytes::from(content))
+    });
+    Ok(files.collect())
+}
+
+/// Normalizes a table, so that nodes of all versions read it alike.
+pub(crate) fn normalize(path: &str, content: Vec<u8>) -> Vec<u8> {
+    let tidied = std::str::from_utf8(&content).ok().and_then(|text| tidy(path, text));
+    tidied.map_or(content, String::into_bytes)
+}

@@ -1,0 +1,46 @@
+//! Cases of the verbs that try a policy.
+
+use super::stage::Stage;
+
+pub(crate) const CASES: &str = "test \"no relaying\" to=\"a@example.com\" { reject }\n";
+
+pub(crate) const LOG: &str = "2026-11-23 20:00:00 H=(a.example.org) [9.9.9.9] I=[127.10.1.1]:25 F=<a@example.org> \
+                              rejected RCPT <b@example.com>: relay not permitted\n";
+
+pub(crate) fn policy_test(stage: &mut Stage) {
+    let (config, good) = (stage.config(), stage.file("good.kdl", CASES));
+    stage.human(0, &["policy", "test", &config, "--file", &good], &["1 test passed, 0 failed"]);
+    let wrong = stage.file("wrong.kdl", &CASES.replace("reject", "accept"));
+    let test = ["policy", "test", &config, "--file", &wrong];
+    stage.human(1, &test, &["wrong.kdl:1: FAILED: no relaying", "policy.kdl:"]);
+    assert_eq!(stage.json(1, &test, &["passed", "failed"])["failed"][0]["line"], 1);
+    stage.human(2, &["policy", "test", &config], &["cannot read the test cases", "tests.kdl"]);
+    let empty = stage.file("empty.kdl", "");
+    stage.human(2, &["policy", "test", &config, "--file", &empty], &["at least one test"]);
+}
+
+pub(crate) fn policy_replay(stage: &mut Stage) {
+    let (config, same) = (stage.config(), stage.file("same.log", LOG));
+    stage.human(0, &["policy", "replay", &config, &same], &["No change for 1 recipient", "1 used"]);
+    let other = stage.file("other.log", &LOG.replace("b@example.com", "postmaster@cam.ac.uk"));
+    let fields = ["recipients", "changed", "changes", "not_compared", "lines"];
+    let report = stage.json(1, &["policy", "replay", &config, &other], &fields);
+    assert_eq!(report["changes"][0]["kind"], "accepted", "{report}");
+    let none = stage.file("none.log", "something else\n");
+    stage.human(2, &["policy", "replay", &config, &none], &["no envelope", "1 not understood"]);
+}
+
+pub(crate) fn soft_bounce(stage: &mut Stage) {
+    if stage.is_mixed() {
+        stage.failure(1, &["soft-bounce", "--for", "1h"], "expected a newer ppswd");
+        return;
+    }
+    let started =
+        stage.json(0, &["soft-bounce", "--for", "1h", "--reason", "new"], &["soft_bounce"]);
+    assert_eq!(started["soft_bounce"]["reason"], "new");
+    stage.human(0, &["queue", "rules"], &["soft-bounce", "all mail"]);
+    stage.human(0, &["soft-bounce", "--end"], &["has ended"]);
+    stage.human(1, &["soft-bounce", "--end"], &["soft bounce is not on"]);
+    stage.human(1, &["soft-bounce", "--for", "32d"], &["up to 31 days"]);
+    stage.human(2, &["soft-bounce"], &["--for", "--end"]);
+}
