@@ -12,6 +12,7 @@ mod clients;
 mod credentials;
 mod dkim;
 mod log;
+mod postfix;
 mod queue;
 mod rehearsal;
 
@@ -20,6 +21,7 @@ pub(crate) use clients::{ClientFilter, ClientsCommand, Period};
 pub(crate) use credentials::{CaCommand, CredentialsCommand};
 pub(crate) use dkim::{DkimCommand, NewKey};
 pub(crate) use log::LogFilter;
+pub(crate) use postfix::ImportCommand;
 pub(crate) use queue::{Filter, QueueCommand, Selection};
 pub(crate) use rehearsal::{PolicyTest, Replay, SoftBounce, Unpushed};
 
@@ -239,6 +241,11 @@ pub(crate) enum Command {
     Lists {
         #[command(subcommand)]
         command: ListsCommand,
+    },
+    /// Translate the configuration of another mail server.
+    Import {
+        #[command(subcommand)]
+        command: ImportCommand,
     },
     /// Print shell completions.
     Completions { shell: clap_complete::Shell },

@@ -30,6 +30,7 @@ mod operate;
 mod pages;
 mod plural;
 mod policy;
+mod postfix;
 mod preview;
 mod queue;
 mod replay;
@@ -185,6 +186,9 @@ async fn run(args: Args) -> Result<ExitCode, Failure> {
     if let Command::Completions { shell } = &args.command {
         pages::completions(*shell);
         return Ok(ExitCode::SUCCESS);
+    }
+    if let Command::Import { command: args::ImportCommand::Postfix { dir, out } } = &args.command {
+        return postfix::import(dir, out, args.json).await;
     }
     if let Command::Man { dir } = &args.command {
         return pages::man(dir, args.json).map(|()| ExitCode::SUCCESS);
@@ -356,6 +360,7 @@ async fn operate(args: Args) -> Result<(), Failure> {
         | Command::Top { .. }
         | Command::Policy { .. }
         | Command::Completions { .. }
+        | Command::Import { .. }
         | Command::Man { .. } => Ok(()),
     }
 }

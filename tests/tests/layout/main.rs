@@ -18,7 +18,7 @@ use std::{
 };
 
 /// Folders of the crates that follow the rules.
-const CRATES: [&str; 16] = [
+const CRATES: [&str; 17] = [
     "proto",
     "spool",
     "control",
@@ -27,6 +27,7 @@ const CRATES: [&str; 16] = [
     "node/policy",
     "node/filter",
     "node/import",
+    "node/postfix",
     "node/lists",
     "node/manage",
     "node/search",

@@ -10,6 +10,7 @@ pub(crate) type Case = (&'static str, fn(&mut Stage));
 /// All verbs. Add a case here for each new verb of `ppswctl`.
 pub(crate) const CASES: &[Case] = &[
     ("completions", completions),
+    ("import-postfix", import_postfix),
     ("man", man),
     ("policy-check", policy_check),
     ("policy-test", rehearsal::policy_test),
@@ -99,6 +100,19 @@ fn man(stage: &mut Stage) {
     assert!(pages["pages"].as_array().unwrap().len() > stage.verbs.len(), "{pages}");
     assert!(stage.path("man/ppswctl-queue-hold.1").exists());
     stage.human(2, &["man", "/dev/null/man"], &["/dev/null/man"]);
+}
+
+fn import_postfix(stage: &mut Stage) {
+    let [dir, out, other] =
+        ["", "imported", "imported-again"].map(|name| stage.path(name).display().to_string());
+    let main_cf = "compatibility_level = 3.6\nmyhostname = mx.example.org\nmydestination =\n";
+    stage.file("main.cf", main_cf);
+    stage.human(0, &["import", "postfix", &dir, "--out", &out], &["The policy is complete"]);
+    stage.file("main.cf", &format!("{main_cf}body_checks = regexp:/etc/postfix/body\n"));
+    stage.failure(2, &["import", "postfix", &dir, "--out", &out], "is not empty");
+    let fields = ["complete", "files", "findings"];
+    let result = stage.json(1, &["import", "postfix", &dir, "--out", &other], &fields);
+    assert_eq!(result["findings"][0]["line"], 4, "{result}");
 }
 
 fn policy_check(stage: &mut Stage) {

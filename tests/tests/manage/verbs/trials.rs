@@ -54,6 +54,7 @@ pub(crate) const TRIALS: &[Trial] = {
     use May::{Administrator, Anybody, Operator, Viewer};
     &[
         trial("completions", "bash", Anybody, Shows("_ppswctl")),
+        trial("import postfix", "{postfix} --out {imported}", Anybody, Shows("complete")),
         trial("man", "{man}", Anybody, Shows("pages written")),
         trial("policy check", "{config}", Anybody, Shows("good")),
         trial("policy test", "{config} --file {cases}", Anybody, Shows("1 test passed")),
@@ -212,6 +213,8 @@ pub(crate) fn prepare(stage: &mut Stage) {
         ("cases", stage.file("cases.kdl", rehearsal::CASES)),
         ("mail-log", stage.file("mail.log", rehearsal::LOG)),
         ("other", stage.changed_config("other")),
+        ("postfix", concat!(env!("CARGO_MANIFEST_DIR"), "/postfix/gateway").to_owned()),
+        ("imported", stage.path("gateway").display().to_string()),
         ("man", stage.path("man").display().to_string()),
         ("bert", stage.path("bert").display().to_string()),
         ("members", stage.file("members", "c@example.org\nd@example.org\n")),

@@ -1,0 +1,47 @@
+//! Translates the configuration of Postfix into a policy directory, for `ppswctl import postfix`.
+//! Files come through the trait [`Directory`], and the result is a set of texts.
+//!
+//! `read` understands the files of Postfix, and `translate` writes the policy. `review` compiles
+//! the result as a node would, so the importer needs no second opinion on what a valid table is.
+
+mod read;
+mod report;
+mod review;
+#[cfg(test)]
+mod tests;
+mod translate;
+
+use std::collections::BTreeMap;
+
+pub use read::source::{Directory, Unreadable};
+pub use report::{Finding, Origin, Severity};
+
+/// The file of the policy directory that lists the findings.
+pub const REPORT: &str = "IMPORT.md";
+
+/// A policy directory.
+#[derive(Debug)]
+pub struct Imported {
+    /// The contents of its files, by their relative paths.
+    pub files: BTreeMap<String, Vec<u8>>,
+    /// Everything that was not translated, beginning with what needs attention.
+    pub findings: Vec<Finding>,
+}
+
+impl Imported {
+    /// Whether the policy does all that Postfix did.
+    pub fn is_complete(&self) -> bool {
+        self.findings.iter().all(|finding| finding.severity != Severity::Attention)
+    }
+}
+
+/// Translates a configuration.
+///
+/// # Errors
+/// Fails only if `main.cf` cannot be read. All other problems are findings.
+pub async fn import(directory: &dyn Directory) -> Result<Imported, Unreadable> {
+    let main_cf = read::source::open(directory, "main.cf")?;
+    let (mut files, findings) = review::translate(&main_cf.text, directory).await;
+    files.insert(REPORT.to_owned(), report::document(&findings).into_bytes());
+    Ok(Imported { files, findings })
+}

@@ -1,0 +1,162 @@
+//! Expands `$name` and the conditional expressions of `main.cf`, as postconf(5) describes them.
+
+use std::cmp::Ordering;
+
+/// Maximum nesting of parameters and expressions. More is probably a loop.
+const DEPTH_MAX: usize = 40;
+/// Maximum number of expressions in one value, including those of the parameters that it names.
+const STEPS_MAX: usize = 10_000;
+/// Maximum length of an expanded value.
+const BYTES_MAX: usize = 4 << 20;
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum BadExpression {
+    #[error("it refers to itself, or grows too large")]
+    Endless,
+    #[error("the expression at {0:?} is not valid")]
+    Syntax(String),
+}
+
+/// Expands a value. `lookup` returns the unexpanded value of a parameter.
+pub(super) fn expand(text: &str, lookup: &dyn Fn(&str) -> String) -> Result<String, BadExpression> {
+    Expander { lookup, steps: 0 }.text(text, 0)
+}
+
+struct Expander<'a> {
+    lookup: &'a dyn Fn(&str) -> String,
+    steps: usize,
+}
+
+impl Expander<'_> {
+    fn text(&mut self, mut text: &str, depth: usize) -> Result<String, BadExpression> {
+        let mut out = String::new();
+        while let Some((before, rest)) = text.split_once('$') {
+            self.steps += 1;
+            if depth > DEPTH_MAX || self.steps > STEPS_MAX || out.len() > BYTES_MAX {
+                return Err(BadExpression::Endless);
+            }
+            out.push_str(before);
+            if let Some(after) = rest.strip_prefix('$') {
+                out.push('$');
+                text = after;
+                continue;
+            }
+            let (inner, after) = enclosed(rest).unwrap_or_else(|| name(rest));
+            out.push_str(&self.expression(inner.trim_start(), depth + 1)?);
+            text = after;
+        }
+        Ok(out + text)
+    }
+
+    fn expression(&mut self, text: &str, depth: usize) -> Result<String, BadExpression> {
+        let bad = || BadExpression::Syntax(format!("${text}"));
+        let (holds, rest) = if let Some((left, rest)) = enclosed(text) {
+            let (operator, rest) = rest.split_at(rest.find('{').ok_or_else(bad)?);
+            let (right, rest) = enclosed(rest).ok_or_else(bad)?;
+            let (left, right) = (self.text(left, depth)?, self.text(right, depth)?);
+            (compare(&left, operator.trim(), &right).ok_or_else(bad)?, rest.trim_start())
+        } else {
+            let (name, rest) = name(text);
+            if name.is_empty() {
+                return Err(bad());
+            }
+            let value = (self.lookup)(name);
+            if rest.trim().is_empty() {
+                return self.text(&value, depth);
+            }
+            // Postfix tests the value before its expansion.
+            (!value.is_empty(), rest.trim_start())
+        };
+        let (if_true, if_false) = branches(rest).ok_or_else(bad)?;
+        self.text(if holds { if_true } else { if_false }, depth)
+    }
+}
+
+/// Parses `?A`, `:B` or `?{A}:{B}`.
+fn branches(text: &str) -> Option<(&str, &str)> {
+    fn braced(text: &str) -> Option<(&str, &str)> {
+        Some(text.trim_start()).filter(|text| text.starts_with('{')).and_then(enclosed)
+    }
+    if let Some(rest) = text.strip_prefix(':') {
+        return Some(("", braced(rest).map_or(rest, |(inner, _)| inner)));
+    }
+    let rest = text.strip_prefix('?')?;
+    let Some((if_true, rest)) = braced(rest) else { return Some((rest, "")) };
+    if rest.trim().is_empty() {
+        return Some((if_true, ""));
+    }
+    let rest = rest.trim_start().strip_prefix(':')?;
+    Some((if_true, braced(rest).map_or(rest, |(inner, _)| inner)))
+}
+
+fn name(text: &str) -> (&str, &str) {
+    text.split_at(text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(text.len()))
+}
+
+/// Returns the text inside the braces or parentheses at the start, and the text after them.
+fn enclosed(text: &str) -> Option<(&str, &str)> {
+    let (open, close) =
+        [('{', '}'), ('(', ')')].into_iter().find(|pair| text.starts_with(pair.0))?;
+    let mut depth = 0;
+    let end = text.find(|c| {
+        depth += i32::from(c == open) - i32::from(c == close);
+        depth == 0
+    })?;
+    Some((&text[1..end], &text[end + 1..]))
+}
+
+fn compare(left: &str, operator: &str, right: &str) -> Option<bool> {
+    let numbers = |text: &str| -> Option<Vec<u64>> {
+        text.split('.').map(|part| part.parse().ok()).collect()
+    };
+    let (operator, order) =
+        match (operator.strip_suffix("level"), left.parse::<u64>(), right.parse()) {
+            (Some(operator), ..) => (operator, numbers(left)?.cmp(&numbers(right)?)),
+            (None, Ok(left), Ok(right)) => (operator, left.cmp(&right)),
+            (None, ..) => (operator, left.cmp(right)),
+        };
+    let test = match operator {
+        "==" => Ordering::is_eq,
+        "!=" => Ordering::is_ne,
+        "<" => Ordering::is_lt,
+        "<=" => Ordering::is_le,
+        ">" => Ordering::is_gt,
+        ">=" => Ordering::is_ge,
+        _ => return None,
+    };
+    Some(test(order))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn expanded(text: &str) -> Result<String, BadExpression> {
+        let values = [("a", "1"), ("b", "$a$a"), ("level", "3.10"), ("loop", "$loop$loop")];
+        let lookup = |name: &str| {
+            values.iter().find(|(known, _)| *known == name).map_or("", |pair| pair.1).to_owned()
+        };
+        expand(text, &lookup)
+    }
+
+    #[test]
+    fn expressions_are_expanded() {
+        for (text, expected) in [
+            ("$a.${b}.$(a) $$a $none", "1.11.1 $a "),
+            ("${a?x$a}${none?y}${a:z}${none:w}", "x1w"),
+            ("${a?{x}:{y}} ${none ? {x} : {y}}", "x y"),
+            ("${{$level} <level {3.6} ? {old} : {new}}", "new"),
+            ("${{$b} > {9}?{more}}${{x} == {y}:other}", "moreother"),
+        ] {
+            assert_eq!(expanded(text).as_deref(), Ok(expected), "{text}");
+        }
+    }
+
+    #[test]
+    fn errors_end_the_expansion() {
+        assert_eq!(expanded("$loop"), Err(BadExpression::Endless));
+        for text in ["${a", "$", "${a!b}", "${{1} ~ {2}?x}"] {
+            assert!(matches!(expanded(text), Err(BadExpression::Syntax(_))), "{text}");
+        }
+    }
+}

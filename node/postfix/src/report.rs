@@ -1,0 +1,111 @@
+//! Findings: the parts of a configuration that the policy does not reproduce.
+
+use std::{cell::RefCell, collections::BTreeSet, fmt};
+
+/// A place in the configuration of Postfix.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Origin {
+    /// The path below the configuration directory.
+    pub file: String,
+    /// The line, from 1. It is 0 for a default value, which no line sets.
+    pub line: usize,
+}
+
+impl Origin {
+    pub(crate) fn new(file: &str, line: usize) -> Self {
+        Self { file: file.to_owned(), line }
+    }
+}
+
+impl fmt::Display for Origin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.line {
+            0 => f.write_str(&self.file),
+            line => write!(f, "{}:{line}", self.file),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Severity {
+    /// Mail is treated differently until somebody acts.
+    Attention,
+    /// The setting does not decide which mail is accepted or where it goes.
+    Note,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Finding {
+    pub severity: Severity,
+    pub origin: Origin,
+    /// The setting, and why it was not translated.
+    pub what: String,
+    /// The action that the postmaster should take.
+    pub advice: String,
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let severity = match self.severity {
+            Severity::Attention => "needs attention",
+            Severity::Note => "note",
+        };
+        write!(f, "{}: {severity}: {}. {}", self.origin, self.what, self.advice)
+    }
+}
+
+/// Collects findings. A setting that several services share is reported once.
+#[derive(Debug, Default)]
+pub(crate) struct Report {
+    findings: RefCell<BTreeSet<Finding>>,
+    blockers: RefCell<BTreeSet<String>>,
+}
+
+impl Report {
+    pub(crate) fn add(&self, severity: Severity, origin: &Origin, what: &str, advice: &str) {
+        let (origin, what, advice) = (origin.clone(), what.to_owned(), advice.to_owned());
+        self.findings.borrow_mut().insert(Finding { severity, origin, what, advice });
+    }
+
+    pub(crate) fn attention(&self, origin: &Origin, what: &str, advice: &str) {
+        self.add(Severity::Attention, origin, what, advice);
+    }
+
+    /// Reports something without which no decision about mail can be trusted. The policy then
+    /// defers all mail that it would accept.
+    pub(crate) fn blocker(&self, origin: &Origin, what: &str, advice: &str) {
+        self.blockers.borrow_mut().insert(format!("{origin}: {what}"));
+        let advice = format!("{advice} The policy defers all mail until you remove its TODO rule.");
+        self.attention(origin, what, &advice);
+    }
+
+    pub(crate) fn blockers(&self) -> Vec<String> {
+        self.blockers.borrow().iter().cloned().collect()
+    }
+
+    pub(crate) fn note(&self, origin: &Origin, what: &str, advice: &str) {
+        self.add(Severity::Note, origin, what, advice);
+    }
+
+    /// Returns the findings, those that need attention first.
+    pub(crate) fn into_findings(self) -> Vec<Finding> {
+        self.findings.into_inner().into_iter().collect()
+    }
+}
+
+/// Writes the findings as a page in Markdown.
+pub(crate) fn document(findings: &[Finding]) -> String {
+    let mut text = "# Import from Postfix\n\n\
+        `ppswctl import postfix` wrote this directory. It translated every parameter and table line that is not listed here.\n\
+        The guide \"From Postfix\" (docs/guides/from-postfix.md) describes the differences that always remain, and the switch.\n"
+        .to_owned();
+    for (severity, title) in [(Severity::Attention, "Needs attention"), (Severity::Note, "Notes")] {
+        let items = findings.iter().filter(|finding| finding.severity == severity);
+        let item = |one: &Finding| format!("* `{}`: {}. {}\n", one.origin, one.what, one.advice);
+        let items: String = items.map(item).collect();
+        if !items.is_empty() {
+            text.push_str(&format!("\n## {title}\n\n{items}"));
+        }
+    }
+    text
+}

@@ -1,0 +1,240 @@
+//! Translates lists of hosts and domains, and the address classes.
+
+use super::{
+    output::{Kind, block, quoted},
+    site::{Classes, Role, Site, cite},
+    tables::missing,
+};
+use crate::read::{
+    cidr,
+    list::{self, Item},
+    parameters::Parameters,
+    table::type_and_name,
+};
+
+/// A network with a shorter prefix is a large part of the Internet.
+const PREFIX_BITS_MIN: u8 = 7;
+/// Maximum length of a list that is written on one line.
+const LINE_BYTES_MAX: usize = 100;
+
+/// The way in which a name in a list matches subdomains.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Subdomains {
+    Never,
+    /// `example.com` matches them.
+    Bare,
+    /// `.example.com` matches them.
+    Dotted,
+}
+
+/// An item of a translated list.
+enum Member {
+    Text(String),
+    /// A table, with its options.
+    Table(String, &'static str),
+}
+
+impl Member {
+    /// Whether another item matches everything that this one does.
+    fn is_within(&self, other: &Self) -> bool {
+        let (Self::Text(own), Self::Text(other)) = (self, other) else { return false };
+        match (cidr::network(own), cidr::network(other)) {
+            (Some(own), Some(other)) => other.contains(&own),
+            _ => own == other || other.strip_prefix('*').is_some_and(|end| own.ends_with(end)),
+        }
+    }
+}
+
+impl Site<'_> {
+    /// Whether `parent_domain_matches_subdomains` names a feature.
+    pub(super) fn matches_subdomains(&self, feature: &str) -> bool {
+        self.main.has_word("parent_domain_matches_subdomains", feature)
+    }
+
+    /// Whether `mydestination` names a domain itself.
+    pub(super) fn is_local_domain(&self, domain: &str) -> bool {
+        self.mydestination.iter().any(|local| local.eq_ignore_ascii_case(domain))
+    }
+
+    /// Defines a list for each address class.
+    pub(super) fn address_classes(&mut self) {
+        // The domain lists may refer to these tables.
+        self.tables_of(self.main, "virtual_alias_maps", Role::VirtualAliases);
+        let relay = self.subdomains("relay_domains");
+        let [local, virtual_alias, virtual_mailbox, relay] = [
+            ("mydestination", Subdomains::Never),
+            ("virtual_alias_domains", Subdomains::Never),
+            ("virtual_mailbox_domains", Subdomains::Never),
+            ("relay_domains", relay),
+        ]
+        .map(|(name, subdomains)| self.list(self.main, Kind::Domains, name, subdomains));
+        let members = [&local, &virtual_alias, &virtual_mailbox, &relay].into_iter().flatten();
+        let body: String = members.map(|list| format!(" {}", quoted(list))).collect();
+        let comment = "The domains for which anybody may send mail.";
+        let all = (!body.is_empty()).then(|| {
+            format!("+{}", self.out.define(Kind::Domains, "destinations", comment, &body))
+        });
+        self.classes = Classes { local, virtual_alias, virtual_mailbox, relay, all };
+    }
+
+    /// Returns a reference to the list of trusted clients, unless there are none.
+    pub(super) fn mynetworks(&mut self, parameters: Parameters<'_>) -> Option<String> {
+        if parameters.is_set("mynetworks") {
+            parameters.text("mynetworks_style");
+            return self.hosts(parameters, "mynetworks");
+        }
+        if parameters.text("mynetworks_style") != "host" {
+            let what = "mynetworks is not set, so Postfix trusts the networks of its machine";
+            let advice = "Only the nodes themselves are trusted now. \
+                          Add the networks that `postconf mynetworks` prints to the list mynetworks.";
+            self.report.attention(&parameters.origin("mynetworks_style"), what, advice);
+        }
+        let (comment, body) =
+            ("mynetworks (default): the machine itself", r#" "127.0.0.1" "::1" "@[]""#);
+        Some(format!("+{}", self.out.define(Kind::Hosts, "mynetworks", comment, body)))
+    }
+
+    pub(super) fn hosts(&mut self, parameters: Parameters<'_>, name: &str) -> Option<String> {
+        self.list(parameters, Kind::Hosts, name, self.subdomains(name))
+    }
+
+    pub(super) fn local_parts(&mut self, name: &str) -> Option<String> {
+        self.list(self.main, Kind::LocalParts, name, Subdomains::Never)
+    }
+
+    fn subdomains(&self, feature: &str) -> Subdomains {
+        if self.matches_subdomains(feature) { Subdomains::Bare } else { Subdomains::Dotted }
+    }
+
+    /// Defines a list with the name of a parameter, and returns `+NAME`. `None`: it matches nothing.
+    fn list(
+        &mut self,
+        parameters: Parameters<'_>,
+        kind: Kind,
+        name: &str,
+        subdomains: Subdomains,
+    ) -> Option<String> {
+        let (text, origin) = (parameters.text(name), parameters.origin(name));
+        let mut members: Vec<(bool, Member)> = Vec::new();
+        let items = list::items(&text, &origin, self.directory, self.report);
+        let has_exceptions = items.iter().any(|item| item.negated);
+        for item in items {
+            let found: Vec<Member> = if item.is_table() {
+                self.table_member(&item, kind, name, subdomains).into_iter().collect()
+            } else {
+                self.text_members(&item, kind, name, subdomains)
+            };
+            for member in found {
+                let mut opposite = members.iter().filter(|(negated, _)| *negated != item.negated);
+                if has_exceptions && opposite.any(|(_, earlier)| member.is_within(earlier)) {
+                    let what = format!("{name}: an earlier item decides about {}", item.text);
+                    let advice =
+                        "It has no effect in Postfix, and was left out. Put exceptions first.";
+                    self.report.note(&item.origin, &what, advice);
+                } else {
+                    members.push((item.negated, member));
+                }
+            }
+        }
+        // In a policy, a list that ends with an exception contains everything else.
+        while members.pop_if(|(negated, _)| *negated).is_some() {}
+        if members.is_empty() {
+            return None;
+        }
+        let signed = |negated: bool, text: &str| {
+            quoted(&format!("{}{text}", if negated { "!" } else { "" }))
+        };
+        let short = members.iter().map(|(negated, member)| match member {
+            Member::Text(text) => Some(format!(" {}", signed(*negated, text))),
+            Member::Table(..) => None,
+        });
+        let long = members.iter().map(|(negated, member)| match member {
+            Member::Text(text) => format!("item {}", signed(*negated, text)),
+            Member::Table(table, options) => format!("table {}{options}", signed(*negated, table)),
+        });
+        let short = short.collect::<Option<String>>().filter(|line| line.len() <= LINE_BYTES_MAX);
+        let body = short.unwrap_or_else(|| block(&long.collect::<Vec<_>>()));
+        Some(format!("+{}", self.out.define(kind, name, &cite(parameters, name), &body)))
+    }
+
+    fn table_member(
+        &mut self,
+        item: &Item,
+        kind: Kind,
+        name: &str,
+        subdomains: Subdomains,
+    ) -> Option<Member> {
+        let role = if kind == Kind::Hosts { Role::Hosts } else { Role::Members };
+        let table = self.table(&item.text, role, name, &item.origin);
+        let report = |error| {
+            self.report.blocker(&item.origin, &missing(name, &item.text, &error), error.advice())
+        };
+        let table = table.map_err(report).ok()?;
+        let is_cidr = type_and_name(&item.text).0 == "cidr";
+        let options = match (kind, subdomains) {
+            (_, Subdomains::Never) => "",
+            _ if is_cidr => "",
+            (Kind::Hosts, Subdomains::Bare) => r#" search="host""#,
+            (Kind::Hosts, Subdomains::Dotted) => r#" search="host-dotted""#,
+            (_, Subdomains::Bare) => r#" search="domain""#,
+            (_, Subdomains::Dotted) => r#" search="domain-dotted""#,
+        };
+        Some(Member::Table(table, options))
+    }
+
+    fn text_members(
+        &self,
+        item: &Item,
+        kind: Kind,
+        name: &str,
+        subdomains: Subdomains,
+    ) -> Vec<Member> {
+        let text = item.text.to_lowercase();
+        if let Some(net) = cidr::network(&text).filter(|_| kind == Kind::Hosts) {
+            if name == "mynetworks" && !item.negated && net.prefix_len() < PREFIX_BITS_MIN {
+                let what = format!("mynetworks contains {text}, which makes Postfix an open relay");
+                self.report.attention(
+                    &item.origin,
+                    &what,
+                    "It was left out. List your own networks instead.",
+                );
+                return Vec::new();
+            }
+            return vec![Member::Text(cidr::shown(net))];
+        }
+        let is_literal = kind == Kind::Domains && text.starts_with('[') && text.ends_with(']');
+        let is_name = |c: char| c.is_alphanumeric() || matches!(c, '.' | '-' | '_');
+        let is_number = kind == Kind::Hosts && !text.contains(char::is_alphabetic);
+        if text.is_empty() || is_number || !is_literal && !text.chars().all(is_name) {
+            let expected = if kind == Kind::Hosts {
+                "a name, or a network whose host bits are zero"
+            } else {
+                "a name"
+            };
+            let what = format!("{name}: expected {expected}, found {text:?}");
+            let advice = "Correct it, and import again.";
+            // Without an exception, the list would contain more than it should.
+            if item.negated {
+                self.report.blocker(&item.origin, &what, advice);
+            } else {
+                self.report.attention(&item.origin, &what, advice);
+            }
+            return Vec::new();
+        }
+        match (text.starts_with('.'), subdomains) {
+            (true, Subdomains::Dotted) => vec![Member::Text(format!("*{text}"))],
+            (true, _) => {
+                let what = format!("{name}: Postfix never matches {text}");
+                let advice =
+                    format!("It was left out. For its subdomains, add \"*{text}\" to the list.");
+                self.report.note(&item.origin, &what, &advice);
+                Vec::new()
+            }
+            (false, Subdomains::Bare) if !is_literal => {
+                let below = Member::Text(format!("*.{text}"));
+                vec![Member::Text(text), below]
+            }
+            (false, _) => vec![Member::Text(text)],
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! Writes a policy that decides as Postfix does. Each file translates one group of parameters.
+
+mod content;
+mod dns_lists;
+mod leftovers;
+mod lists;
+mod local;
+mod options;
+mod output;
+mod restrictions;
+mod rewriting;
+mod routers;
+mod services;
+mod session;
+mod site;
+mod tables;
+mod transports;
+mod values;
+
+use std::io::ErrorKind;
+
+pub(crate) use self::site::{Corrections, Relaying};
+use self::{output::Output, site::Site};
+use crate::{
+    read::{
+        master,
+        parameters::{Parameters, Settings},
+        source::{self, Directory},
+    },
+    report::{Origin, Report},
+};
+
+pub(crate) fn translate(
+    main_cf: &str,
+    directory: &dyn Directory,
+    corrections: &Corrections,
+    report: &Report,
+) -> Output {
+    let settings = Settings::of_main_cf(main_cf, report);
+    let master_cf = source::open(directory, "master.cf");
+    if let Err(error) = &master_cf {
+        let (origin, what) = (Origin::new("master.cf", 0), error.to_string());
+        if error.source.kind() == ErrorKind::NotFound {
+            let advice = "The services of a new installation are assumed. \
+                          If yours differ, copy the file into the directory, and import again.";
+            report.note(&origin, "there is no master.cf", advice);
+        } else {
+            report.blocker(&origin, &what, "Make it readable, and import again.");
+        }
+    }
+    let text = master_cf.as_ref().map_or(master::STOCK, |file| file.text.as_str());
+    let services = master::services("master.cf", text, report);
+    let main = Parameters::new(&settings, report);
+    let mut site = Site::new(main, &services, master_cf.is_ok(), directory, corrections, report);
+    site.options();
+    site.address_classes();
+    site.rewriting();
+    site.routers();
+    site.services();
+    site.leftovers(&settings);
+    site.out
+}

@@ -1,0 +1,124 @@
+//! Translates names, limits and the lifetime of queued mail.
+
+use super::{
+    output::{commented, duration, quoted},
+    site::{Site, cite},
+};
+use crate::read::{parameters::Parameters, source};
+
+/// The size limit that stands for no limit.
+const SIZE_UNLIMITED: &str = "1G";
+/// The longest time between two attempts that a retry rule allows, in seconds.
+const INTERVAL_MAX: u64 = 86_400;
+/// The number of sessions that stands for no limit.
+const SESSIONS_UNLIMITED: u64 = 10_000;
+
+impl Site<'_> {
+    pub(super) fn option(&mut self, parameter: &str, statement: &str) {
+        let statement = commented(&cite(self.main, parameter), statement);
+        if !self.out.options.contains(&statement) {
+            self.out.options.push(statement);
+        }
+    }
+
+    pub(super) fn options(&mut self) {
+        let main = self.main;
+        if !main.is_set("myhostname") {
+            let what = "myhostname is not set, so Postfix uses the name of its machine";
+            let advice =
+                "Add the line that `postconf myhostname` prints to main.cf, and import again.";
+            self.report.attention(&main.origin("myhostname"), what, advice);
+        }
+        main.text("compatibility_level");
+        main.text("mydomain");
+        self.mydestination = main.words("mydestination");
+        self.myorigin = self.origin_domain();
+        self.option("myorigin", &format!("qualify_domain {}", quoted(&self.myorigin)));
+        let delimiter = main.text("recipient_delimiter");
+        if !delimiter.is_empty() {
+            self.option(
+                "recipient_delimiter",
+                &format!("recipient_delimiter {}", quoted(&delimiter)),
+            );
+        }
+        self.option(
+            "message_size_limit",
+            &format!("message_size_limit {}", quoted(&size_limit(main))),
+        );
+        let name = "smtpd_client_connection_count_limit";
+        if main.is_set(name) {
+            let limit = Some(main.number(name)).filter(|limit| *limit > 0);
+            self.option(
+                name,
+                &format!("smtp_accept_max_per_host {}", limit.unwrap_or(SESSIONS_UNLIMITED)),
+            );
+        }
+        if let Some(hosts) = self.mynetworks(main) {
+            self.option("mynetworks", &format!("smtp_reserve_hosts {}", quoted(&hosts)));
+        }
+        let literals = "Postfix delivers to addresses such as user@[192.0.2.1].";
+        self.out.options.push(commented(literals, "allow_domain_literals #true"));
+        self.lifetimes();
+    }
+
+    /// Returns `myorigin`, which on Debian may name a file that contains it.
+    fn origin_domain(&self) -> String {
+        let value = self.main.text("myorigin");
+        if !value.starts_with('/') {
+            return value;
+        }
+        match source::open(self.directory, &value) {
+            Ok(file) => file.text.lines().next().unwrap_or_default().trim().to_owned(),
+            Err(error) => {
+                let advice = "myhostname is used instead. Copy the file into the directory, and import again.";
+                self.report.attention(
+                    &self.main.origin("myorigin"),
+                    &format!("myorigin: {error}"),
+                    advice,
+                );
+                self.main.text("myhostname")
+            }
+        }
+    }
+
+    fn lifetimes(&mut self) {
+        let main = self.main;
+        let shortest = main.seconds("minimal_backoff_time").clamp(1, INTERVAL_MAX);
+        let longest = main.seconds("maximal_backoff_time").clamp(shortest, INTERVAL_MAX);
+        let lifetime = main.seconds("maximal_queue_lifetime").max(shortest);
+        let mut steps = Vec::new();
+        if shortest < longest && longest < lifetime {
+            steps.push(format!("G,{},{},2", duration(longest), duration(shortest)));
+        }
+        let interval = if longest < lifetime { longest } else { shortest };
+        steps.push(format!("F,{},{}", duration(lifetime), duration(interval)));
+        let comment = format!(
+            "{}, minimal_backoff_time, maximal_backoff_time",
+            cite(main, "maximal_queue_lifetime")
+        );
+        self.out.retry.push(commented(&comment, &format!("rule {}", quoted(&steps.join("; ")))));
+
+        let comment = "Like Postfix, drop a bounce at once if it fails for good.";
+        self.out.options.push(commented(comment, "ignore_bounce_errors_after \"0s\""));
+        match main.seconds("delay_warning_time") {
+            0 => {
+                let comment =
+                    "delay_warning_time is 0: no message waits long enough for a warning.";
+                let never = duration(lifetime.saturating_add(INTERVAL_MAX));
+                self.out.options.push(commented(comment, &format!("delay_warning \"{never}\"")));
+            }
+            time => {
+                self.option("delay_warning_time", &format!("delay_warning \"{}\"", duration(time)))
+            }
+        }
+    }
+}
+
+pub(super) fn size_limit(parameters: Parameters<'_>) -> String {
+    match parameters.number("message_size_limit") {
+        0 => SIZE_UNLIMITED.to_owned(),
+        bytes if bytes.is_multiple_of(1 << 20) => format!("{}M", bytes >> 20),
+        bytes if bytes.is_multiple_of(1 << 10) => format!("{}K", bytes >> 10),
+        bytes => bytes.to_string(),
+    }
+}

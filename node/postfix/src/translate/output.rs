@@ -1,0 +1,226 @@
+//! The text of the policy and its tables.
+
+use std::collections::BTreeMap;
+
+use ppsw_policy::POLICY;
+
+use crate::report::Origin;
+
+const HEAD: &str = "\
+// Imported from Postfix. The comments name the original parameters, and IMPORT.md lists what was not translated.
+// The language is described in docs/reference/policy.md and docs/reference/routing.md.
+";
+
+/// The path of a translated table, and the index of an entry in its source.
+pub(crate) type EntryId = (String, usize);
+
+/// A kind of named statement. The policy has them in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    Hosts,
+    Domains,
+    LocalParts,
+    Milter,
+    /// An ACL with stages.
+    Service,
+    Acl,
+    Smtp,
+    Lmtp,
+    Pipe,
+}
+
+impl Kind {
+    const fn keyword(self) -> &'static str {
+        match self {
+            Self::Hosts => "hosts",
+            Self::Domains => "domains",
+            Self::LocalParts => "local-parts",
+            Self::Milter => "milter",
+            Self::Service | Self::Acl => "acl",
+            Self::Smtp => "smtp",
+            Self::Lmtp => "lmtp",
+            Self::Pipe => "pipe",
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Definition {
+    kind: Kind,
+    /// The name that was asked for. Another definition may have had it first.
+    wanted: String,
+    name: String,
+    comment: String,
+    body: String,
+}
+
+/// The lines of a table, each with the index of the entry that it translates.
+pub(super) type TableLines = Vec<(String, Option<usize>)>;
+
+#[derive(Debug, Default)]
+pub(crate) struct Output {
+    definitions: Vec<Definition>,
+    pub(super) options: Vec<String>,
+    pub(super) personalities: Vec<String>,
+    pub(super) rewriting: Vec<String>,
+    pub(super) routers: Vec<String>,
+    pub(super) retry: Vec<String>,
+    pub(super) tables: BTreeMap<String, TableLines>,
+}
+
+impl Output {
+    /// Adds a named statement, and returns its name. Services often share a setting, so an equal
+    /// statement is written once. A different one gets a number after its name.
+    pub(super) fn define(&mut self, kind: Kind, wanted: &str, comment: &str, body: &str) -> String {
+        let peers = || self.definitions.iter().filter(|old| old.kind.keyword() == kind.keyword());
+        if let Some(old) = peers().find(|old| old.wanted == wanted && old.body == body) {
+            return old.name.clone();
+        }
+        // The ACL `local` has a meaning of its own.
+        let is_reserved = |name: &str| kind == Kind::Acl && name == "local";
+        let name = unused(&plain(wanted), "", |name| {
+            is_reserved(name) || peers().any(|old| old.name == name)
+        });
+        let [wanted, comment, body] = [wanted, comment, body].map(str::to_owned);
+        self.definitions.push(Definition { kind, wanted, name: name.clone(), comment, body });
+        name
+    }
+
+    /// Reserves a file for a table, and returns its path.
+    pub(super) fn new_table(&mut self, folder: &str, stem: &str, extension: &str) -> String {
+        let path = unused(&format!("{folder}/{}", plain(stem)), extension, |path| {
+            path == "tables/addrparams" || self.tables.contains_key(path)
+        });
+        self.tables.insert(path.clone(), Vec::new());
+        path
+    }
+
+    /// Adds a map that has no source in Postfix, and returns its name.
+    pub(super) fn own_table(&mut self, stem: &str, lines: Vec<String>) -> String {
+        let path = self.new_table("tables", stem, "");
+        self.tables.insert(path.clone(), lines.into_iter().map(|line| (line, None)).collect());
+        table_name(&path).to_owned()
+    }
+
+    /// Finds the entry that a line of a translated table came from.
+    pub(crate) fn entry_at(&self, place: &Origin) -> Option<EntryId> {
+        let (path, lines) = self.tables.get_key_value(&place.file)?;
+        Some((path.clone(), lines.get(place.line.checked_sub(1)?)?.1?))
+    }
+
+    pub(crate) fn files(&self) -> BTreeMap<String, Vec<u8>> {
+        let text = |lines: &TableLines| -> String {
+            lines.iter().flat_map(|(line, _)| [line.as_str(), "\n"]).collect()
+        };
+        let tables = self.tables.iter().map(|(path, lines)| (path.clone(), text(lines)));
+        let files = tables.chain([(POLICY.to_owned(), self.policy())]);
+        files.map(|(path, text)| (path, text.into_bytes())).collect()
+    }
+
+    fn policy(&self) -> String {
+        let wrapped = |name: &str, lines: &[String]| {
+            if lines.is_empty() { String::new() } else { format!("{name}{}", block(lines)) }
+        };
+        let sections = [
+            self.statements(&[Kind::Hosts, Kind::Domains, Kind::LocalParts]).join("\n"),
+            self.options.join("\n"),
+            self.personalities.join("\n"),
+            wrapped("filters", &self.statements(&[Kind::Milter])),
+            self.statements(&[Kind::Service, Kind::Acl]).join("\n\n"),
+            wrapped("rewrite", &self.rewriting),
+            wrapped("routers", &self.routers),
+            wrapped("transports", &self.statements(&[Kind::Smtp, Kind::Lmtp, Kind::Pipe])),
+            wrapped("retry", &self.retry),
+        ];
+        let sections = sections.iter().filter(|section| !section.is_empty());
+        sections.fold(HEAD.to_owned(), |text, section| format!("{text}\n{section}\n"))
+    }
+
+    fn statements(&self, kinds: &[Kind]) -> Vec<String> {
+        let of = |kind: Kind| self.definitions.iter().filter(move |one| one.kind == kind);
+        let statement = |one: &Definition| {
+            let text = format!("{} {}{}", one.kind.keyword(), quoted(&one.name), one.body);
+            commented(&one.comment, &text)
+        };
+        kinds.iter().copied().flat_map(of).map(statement).collect()
+    }
+}
+
+/// Returns the name by which the policy knows a table.
+pub(super) fn table_name(path: &str) -> &str {
+    path.strip_prefix("tables/").unwrap_or(path)
+}
+
+fn unused(stem: &str, extension: &str, is_taken: impl Fn(&str) -> bool) -> String {
+    let numbered = (2..).map(|number: u32| format!("{stem}_{number}{extension}"));
+    let mut names = std::iter::once(format!("{stem}{extension}")).chain(numbered);
+    names.find(|name| !is_taken(name)).unwrap_or_default()
+}
+
+/// Reduces a text to the characters that every name may have.
+fn plain(text: &str) -> String {
+    let keep = |c: char| if c.is_ascii_alphanumeric() || c == '-' { c } else { '_' };
+    let name: String = text.to_ascii_lowercase().chars().map(keep).take(48).collect();
+    match name.trim_matches(['_', '-']) {
+        "" => "unnamed".to_owned(),
+        name => name.to_owned(),
+    }
+}
+
+/// Writes a string of KDL.
+pub(super) fn quoted(text: &str) -> String {
+    let text = printable(text);
+    if text.contains(['"', '\\']) && !text.contains("\"#") && !text.starts_with('"') {
+        return format!("#\"{text}\"#");
+    }
+    format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""))
+}
+
+/// Protects the braces of a text that may contain placeholders.
+pub(super) fn literal(text: &str) -> String {
+    text.replace('{', "{{").replace('}', "}}")
+}
+
+/// Replaces the characters that end a line in KDL, or that it forbids.
+fn printable(text: &str) -> String {
+    let is_odd = |c: char| {
+        c.is_control()
+            || matches!(c, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{feff}')
+    };
+    text.replace(is_odd, " ")
+}
+
+pub(super) fn comment(text: &str) -> String {
+    format!("// {}", printable(text))
+}
+
+/// Puts a comment above a statement.
+pub(super) fn commented(text: &str, statement: &str) -> String {
+    if text.is_empty() { statement.to_owned() } else { format!("{}\n{statement}", comment(text)) }
+}
+
+/// Writes the block of a statement.
+pub(super) fn block(statements: &[String]) -> String {
+    let lines = statements.iter().flat_map(|statement| statement.lines());
+    let inner: String = lines.flat_map(|line| ["    ", line, "\n"]).collect();
+    format!(" {{\n{inner}}}")
+}
+
+/// Writes ` name="value"`, or nothing for an empty value.
+pub(super) fn property(name: &str, value: &str) -> String {
+    if value.is_empty() { String::new() } else { format!(" {name}={}", quoted(value)) }
+}
+
+/// Writes a duration in its largest whole unit.
+pub(super) fn duration(seconds: u64) -> String {
+    let mut units = [(86_400, 'd'), (3_600, 'h'), (60, 'm')].into_iter();
+    let (length, unit) =
+        units.find(|(length, _)| seconds.is_multiple_of(*length)).unwrap_or((1, 's'));
+    format!("{}{unit}", seconds / length)
+}
+
+/// Writes a rule that refuses with a reply code, which decides its verb, and a status such as `7.1`.
+pub(super) fn refusal(code: u64, status: &str, conditions: &str, text: &str) -> String {
+    let (verb, class) = if code >= 500 { ("deny", 5) } else { ("defer", 4) };
+    format!("{verb}{conditions} code=\"{code} {class}.{status}\" message={}", quoted(text))
+}

@@ -1,0 +1,493 @@
+//! Translates lists of restrictions into the rules of an ACL.
+
+use super::{
+    output::{Kind, comment, commented, duration, literal, property, refusal},
+    routers::search,
+    site::{Role, Site, UNFINISHED, cite},
+    tables::missing,
+};
+use crate::{
+    read::{
+        parameters::{Parameters, seconds},
+        text::{assignment, unbraced, words},
+    },
+    report::Origin,
+};
+
+/// The steps of a session. A restriction does nothing before the step that tells what it tests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Step {
+    Connect,
+    Helo,
+    Mail,
+    Rcpt,
+    Data,
+}
+
+/// The restrictions that look something up in an access table, with their keywords in the policy.
+const ACCESS: [(&str, &str, Step); 7] = [
+    ("check_client_access", "client-access", Step::Connect),
+    ("check_reverse_client_hostname_access", "reverse-client-access", Step::Connect),
+    ("check_helo_access", "helo-access", Step::Helo),
+    ("check_sasl_access", "login-access", Step::Mail),
+    ("check_sender_access", "sender-access", Step::Mail),
+    ("check_sender_mx_access", "sender-mx-access", Step::Mail),
+    ("check_recipient_access", "recipient-access", Step::Rcpt),
+];
+
+/// The restrictions that the policy knows by name, with the parameter for their reply code.
+const BUILT_IN: [(&str, &str, Step); 17] = [
+    ("defer_if_permit", "", Step::Connect),
+    ("defer_if_reject", "", Step::Connect),
+    ("reject_plaintext_session", "plaintext_reject_code", Step::Connect),
+    ("reject_unknown_client", "unknown_client_reject_code", Step::Connect),
+    ("reject_unknown_client_hostname", "unknown_client_reject_code", Step::Connect),
+    ("reject_unknown_reverse_client_hostname", "unknown_client_reject_code", Step::Connect),
+    ("reject_invalid_hostname", "invalid_hostname_reject_code", Step::Helo),
+    ("reject_invalid_helo_hostname", "invalid_hostname_reject_code", Step::Helo),
+    ("reject_non_fqdn_hostname", "non_fqdn_reject_code", Step::Helo),
+    ("reject_non_fqdn_helo_hostname", "non_fqdn_reject_code", Step::Helo),
+    ("reject_unknown_hostname", "unknown_hostname_reject_code", Step::Helo),
+    ("reject_unknown_helo_hostname", "unknown_hostname_reject_code", Step::Helo),
+    ("reject_non_fqdn_sender", "non_fqdn_reject_code", Step::Mail),
+    ("reject_unknown_sender_domain", "unknown_address_reject_code", Step::Mail),
+    ("reject_multi_recipient_bounce", "multi_recipient_bounce_reject_code", Step::Mail),
+    ("reject_non_fqdn_recipient", "non_fqdn_reject_code", Step::Rcpt),
+    ("reject_unknown_recipient_domain", "unknown_address_reject_code", Step::Rcpt),
+];
+
+/// The restrictions that ask a DNS list, with the name that they look up.
+const DNS_LISTS: [(&str, &str, Step); 9] = [
+    ("reject_rbl", "", Step::Connect),
+    ("reject_rbl_client", "", Step::Connect),
+    ("reject_rhsbl_client", "/{client_name}", Step::Connect),
+    ("reject_rhsbl_reverse_client", "/{client_name}", Step::Connect),
+    ("reject_rhsbl_helo", "/{helo}", Step::Helo),
+    ("reject_rhsbl_sender", "/{sender_domain}", Step::Mail),
+    ("reject_rhsbl_recipient", "/{domain}", Step::Rcpt),
+    ("permit_dnswl_client", "", Step::Connect),
+    ("permit_rhswl_client", "/{client_name}", Step::Connect),
+];
+
+const LOGIN_MISMATCHES: [(&str, &str); 4] = [
+    ("reject_sender_login_mismatch", "any"),
+    ("reject_known_sender_login_mismatch", "known"),
+    ("reject_authenticated_sender_login_mismatch", "authenticated"),
+    ("reject_unauthenticated_sender_login_mismatch", "unauthenticated"),
+];
+
+/// A list of restrictions that is being translated.
+#[derive(Clone, Copy)]
+pub(super) struct Context<'c> {
+    pub(super) parameters: Parameters<'c>,
+    /// The name of the list, for findings.
+    pub(super) name: &'c str,
+    pub(super) origin: &'c Origin,
+    /// The step at which Postfix applies it.
+    pub(super) step: Step,
+    /// The restriction that a table without one stands for.
+    pub(super) implied: &'c str,
+}
+
+impl Context<'_> {
+    /// Whether a restriction that needs the facts of `step` can do anything.
+    fn knows(self, step: Step) -> bool {
+        step <= self.step && (step != Step::Rcpt || self.step == Step::Rcpt)
+    }
+
+    /// Returns the option `code` if a parameter changes a reply code.
+    fn code(self, name: &str) -> String {
+        if !self.parameters.is_set(name) {
+            return String::new();
+        }
+        format!(" code={}", self.parameters.number(name))
+    }
+}
+
+impl Site<'_> {
+    /// Translates restrictions. The rules may end without a decision.
+    pub(super) fn rules(&mut self, text: &str, context: Context<'_>) -> Vec<String> {
+        let mut rules: Vec<String> = Vec::new();
+        let mut rest = words(text).into_iter().peekable();
+        while let Some(mut word) = rest.next() {
+            if rules.last().is_some_and(|rule| is_final(rule)) {
+                let what = format!("{}: {word} and all after it are never reached", context.name);
+                self.report.note(context.origin, &what, "They were left out.");
+                break;
+            }
+            let warns = word.eq_ignore_ascii_case("warn_if_reject");
+            if warns {
+                word = rest.next().unwrap_or(word);
+            }
+            let (name, argument) = if word.contains(':') {
+                (context.implied.to_owned(), word)
+            } else {
+                let name = word.to_ascii_lowercase();
+                let takes_one = name.starts_with("check_")
+                    && (name.ends_with("_access") || name.ends_with("_service"))
+                    || name == "sleep"
+                    || DNS_LISTS.iter().any(|list| list.0 == name);
+                let argument = rest.next_if(|_| takes_one).unwrap_or_default();
+                (name, argument)
+            };
+            let translated = self
+                .lookup(&name, argument, context)
+                .or_else(|| self.test(&name, argument, context))
+                .or_else(|| {
+                    self.restriction_class(word, context)
+                        .map(|acl| vec![format!("check action=\"{acl}\"")])
+                })
+                .unwrap_or_else(|| vec![self.unsupported(word, context)]);
+            rules.extend(
+                translated.into_iter().map(|rule| if warns { warning(&rule) } else { rule }),
+            );
+        }
+        rules
+    }
+
+    /// Translates a restriction that asks a table, a DNS list or a server. `None`: it is another one.
+    fn lookup(&mut self, name: &str, argument: &str, context: Context<'_>) -> Option<Vec<String>> {
+        let Context { parameters, origin, .. } = context;
+        if let Some((_, mismatch)) = LOGIN_MISMATCHES.iter().find(|known| known.0 == name) {
+            let tables = self.tables_of(parameters, "smtpd_sender_login_maps", Role::Plain);
+            let applies = context.knows(Step::Mail)
+                && parameters.yes("smtpd_sasl_auth_enable")
+                && !tables.is_empty();
+            let rule =
+                format!("check{} mismatch=\"{mismatch}\"", property("sender-logins", &tables));
+            return Some(applies.then_some(rule).into_iter().collect());
+        }
+        if argument.is_empty() {
+            return None;
+        }
+        if let Some((_, keyword, step)) = ACCESS.iter().find(|known| known.0 == name) {
+            if *step > context.step {
+                return Some(self.too_early(name, context));
+            }
+            let dotted =
+                if self.matches_subdomains("smtpd_access_maps") { "" } else { " dotted=#true" };
+            let code = context.code("access_map_reject_code");
+            let table = self.access_table(argument, Role::Access, name, origin);
+            return Some(vec![table.map_or_else(
+                |rule| rule,
+                |table| format!("check{}{dotted}{code}", property(keyword, &table)),
+            )]);
+        }
+        if let Some((_, subject, step)) = DNS_LISTS.iter().find(|known| known.0 == name) {
+            if !context.knows(*step) {
+                return Some(self.too_early(name, context));
+            }
+            let list = property("dnslists", &(literal(&self.dns_list(argument, origin)) + subject));
+            if name.starts_with("reject") {
+                let text = "Service unavailable; blocked using {dnslist}";
+                return Some(vec![refusal(
+                    parameters.number("maps_rbl_reject_code"),
+                    "7.1",
+                    &list,
+                    text,
+                )]);
+            }
+            // Postfix does not let a DNS list permit relaying.
+            let destination = if context.step == Step::Rcpt {
+                self.own_destination()
+            } else {
+                Some(String::new())
+            };
+            return Some(
+                destination
+                    .map(|destination| format!("accept{destination}{list}"))
+                    .into_iter()
+                    .collect(),
+            );
+        }
+        (name == "check_policy_service").then(|| vec![self.policy_service(argument, context)])
+    }
+
+    /// Translates a restriction that tests the session or the envelope. `None`: it is another one.
+    fn test(&mut self, name: &str, argument: &str, context: Context<'_>) -> Option<Vec<String>> {
+        let Context { parameters, origin, .. } = context;
+        if let Some((_, code, step)) = BUILT_IN.iter().find(|known| known.0 == name) {
+            if !context.knows(*step) {
+                return Some(self.too_early(name, context));
+            }
+            // Postfix does not look up the domains for which it is the final destination.
+            let classes =
+                [&self.classes.local, &self.classes.virtual_alias, &self.classes.virtual_mailbox];
+            let others: Vec<_> =
+                classes.into_iter().flatten().map(|list| format!("!{list}")).collect();
+            let condition = match name {
+                "reject_unknown_sender_domain" => property("sender-domains", &others.join(" ")),
+                "reject_unknown_recipient_domain" => property("domains", &others.join(" ")),
+                _ => String::new(),
+            };
+            return Some(vec![format!("check{condition} action=\"{name}\"{}", context.code(code))]);
+        }
+        let is_about = |word: &str| name.ends_with(word) && !name.starts_with("permit_mx");
+        if (is_about("_destination") || is_about("_recipient") || is_about("_recipient_maps"))
+            && !context.knows(Step::Rcpt)
+            || is_about("_sender") && !context.knows(Step::Mail)
+        {
+            return Some(self.too_early(name, context));
+        }
+        let accept = |hosts: String| format!("accept{}", property("hosts", &hosts));
+        let rule = match name {
+            "permit" => "accept".to_owned(),
+            "reject" => refusal(parameters.number("reject_code"), "7.1", "", "Access denied"),
+            "defer" => refusal(parameters.number("defer_code"), "3.2", "", "Try again later"),
+            "permit_mynetworks" => {
+                return Some(self.mynetworks(parameters).map(accept).into_iter().collect());
+            }
+            "permit_inet_interfaces" => accept("@[]".to_owned()),
+            "permit_sasl_authenticated" => r#"accept authenticated="*""#.to_owned(),
+            "permit_tls_all_clientcerts" => {
+                let what = "permit_tls_all_clientcerts trusts the CAs of smtpd_tls_CAfile";
+                self.report.attention(
+                    origin,
+                    what,
+                    "Put them into clients.pem in the certificates directory of each node.",
+                );
+                r#"accept verify="certificate""#.to_owned()
+            }
+            "permit_auth_destination" => {
+                return Some(
+                    self.own_destination().map(|own| format!("accept{own}")).into_iter().collect(),
+                );
+            }
+            "reject_unauth_destination" => {
+                return Some(self.relay_control(parameters.number("relay_domains_reject_code")));
+            }
+            "defer_unauth_destination" => return Some(self.relay_control(454)),
+            "reject_unlisted_recipient" | "check_recipient_maps" => {
+                format!("require acl=\"{}\"", self.listed_recipient())
+            }
+            "reject_unlisted_sender" => self.listed_sender(),
+            "reject_unverified_recipient" | "reject_unverified_sender" => {
+                let address = name.trim_start_matches("reject_unverified_");
+                let code = parameters.number(&format!("unverified_{address}_reject_code"));
+                let status = if address == "sender" { "1.7" } else { "1.1" };
+                refusal(
+                    code,
+                    status,
+                    &format!(" verify=\"!{address}\" callout=\"\""),
+                    "Undeliverable address: {reason}",
+                )
+            }
+            "reject_unauth_pipelining" => {
+                comment("reject_unauth_pipelining needs no rule: ppswitch always enforces it.")
+            }
+            "sleep" => format!("warn delay=\"{}\"", duration(argument.parse().ok()?)),
+            _ => return None,
+        };
+        Some(vec![rule])
+    }
+
+    fn too_early(&self, name: &str, context: Context<'_>) -> Vec<String> {
+        let what = format!(
+            "{}: {name} tests something that is not known at this step of a session",
+            context.name
+        );
+        let advice = "It was left out. If you need it, move it to smtpd_recipient_restrictions, and import again.";
+        // At DATA, Postfix does apply it to a message with a single recipient.
+        if context.step == Step::Data {
+            self.report.attention(context.origin, &what, advice);
+        } else {
+            self.report.note(context.origin, &what, advice);
+        }
+        Vec::new()
+    }
+
+    /// Reports a restriction without an equivalent. Unless it could only have permitted mail, mail
+    /// that reaches it is deferred.
+    fn unsupported(&self, word: &str, context: Context<'_>) -> String {
+        let what = format!(
+            "{}: the restriction {word} is unknown, incomplete or without an equivalent",
+            context.name
+        );
+        if ["permit_mx_backup", "permit_tls_clientcerts", "permit_naked_ip_address"].contains(&word)
+        {
+            let advice = "It was left out, so its mail may be refused. Add an `accept` rule with `domains`, `hosts` or `certificate`.";
+            self.report.attention(context.origin, &what, advice);
+            return comment(&format!("TODO: {word}"));
+        }
+        self.report.attention(
+            context.origin,
+            &what,
+            "Mail that reaches it is deferred until you replace its TODO rule.",
+        );
+        unfinished(word)
+    }
+
+    /// Translates an access table, or returns the rule that stands in for it.
+    pub(super) fn access_table(
+        &mut self,
+        spec: &str,
+        role: Role,
+        name: &str,
+        origin: &Origin,
+    ) -> Result<String, String> {
+        self.table(spec, role, name, origin).map_err(|error| {
+            let what = missing(name, spec, &error);
+            self.report.attention(
+                origin,
+                &what,
+                &format!("Mail that reaches it is deferred. {}", error.advice()),
+            );
+            unfinished(&what)
+        })
+    }
+
+    fn policy_service(&self, argument: &str, context: Context<'_>) -> String {
+        let parameters = context.parameters;
+        let found = words(unbraced(argument));
+        let setting = |name: &str| {
+            let general = parameters.text(&format!("smtpd_policy_service_{name}"));
+            let mut own = found.iter().filter_map(|word| assignment(unbraced(word)));
+            own.find(|(key, _)| *key == name).map_or(general, |(_, value)| value.to_owned())
+        };
+        let server = self.server(found.first().unwrap_or(&""), context.origin);
+        let timeout =
+            seconds(&setting("timeout"), 's').filter(|timeout| *timeout != 100).map(duration);
+        let action =
+            Some(setting("default_action")).filter(|action| !action.starts_with("451 4.3.5"));
+        let options = property("timeout", &timeout.unwrap_or_default())
+            + &property("default-action", &action.unwrap_or_default())
+            + &property("context", &setting("policy_context"));
+        format!("check{}{options}", property("policy-service", &server))
+    }
+
+    /// Returns the name of the ACL for a restriction class, if there is such a class.
+    fn restriction_class(&mut self, name: &str, context: Context<'_>) -> Option<String> {
+        let main = self.main;
+        if let Some(known) = self.restriction_classes.get(name) {
+            return known.clone();
+        }
+        main.words("smtpd_restriction_classes").iter().find(|class| *class == name)?;
+        // Until it is translated, a class that refers to itself is not known.
+        self.restriction_classes.insert(name.to_owned(), None);
+        let origin = main.origin(name);
+        let inner =
+            Context { parameters: main, name, origin: &origin, step: Step::Rcpt, ..context };
+        let acl = self.open_acl(
+            name,
+            &format!("The restriction class {}", cite(main, name)),
+            &main.text(name),
+            inner,
+        );
+        self.restriction_classes.insert(name.to_owned(), Some(acl.clone()));
+        Some(acl)
+    }
+
+    /// Translates the restrictions in a value of an access table, and returns the name of their ACL.
+    pub(super) fn restrictions_in_table(&mut self, text: &str, origin: &Origin) -> String {
+        let context = Context {
+            parameters: self.main,
+            name: "access table",
+            origin,
+            step: Step::Rcpt,
+            implied: "",
+        };
+        self.restriction_class(text, context).unwrap_or_else(|| {
+            let name = format!("do_{}", words(text).first().unwrap_or(&""));
+            self.open_acl(&name, &format!("In access tables: {text}"), text, context)
+        })
+    }
+
+    /// Defines an ACL whose caller goes on if no rule decides.
+    fn open_acl(&mut self, name: &str, comment: &str, text: &str, context: Context<'_>) -> String {
+        let mut rules = self.rules(text, context);
+        if rules.iter().all(|rule| is_comment(rule)) {
+            rules.push(r#"check action="DUNNO""#.to_owned());
+        }
+        self.acl(name, comment, &rules)
+    }
+
+    fn routed(&mut self) -> String {
+        let comment = "Local parts that name another destination, such as user%elsewhere.example.";
+        self.out.define(Kind::LocalParts, "routed", comment, r#" "*%*" "*!*" "*@*""#)
+    }
+
+    /// Returns the conditions for recipients that anybody may send to, if there are any.
+    fn own_destination(&mut self) -> Option<String> {
+        let domains = property("domains", self.classes.all.as_ref()?);
+        Some(format!("{domains} local-parts=\"!+{}\"", self.routed()))
+    }
+
+    /// Returns the rules for `reject_unauth_destination`.
+    fn relay_control(&mut self, code: u64) -> Vec<String> {
+        let rule = |conditions: &str| refusal(code, "7.1", conditions, "Relay access denied");
+        let Some(domains) = self.classes.all.clone() else { return vec![rule("")] };
+        vec![
+            rule(&format!(" domains=\"!{domains}\"")),
+            rule(&format!(" local-parts=\"+{}\"", self.routed())),
+        ]
+    }
+
+    /// Returns the name of the ACL that refuses unknown recipients.
+    pub(super) fn listed_recipient(&mut self) -> String {
+        let mut rules = Vec::new();
+        if !self.canonical_recipients.is_empty() {
+            let lookup = search("address", &self.canonical_recipients, "address");
+            rules.push(format!("accept{}", property("lookup", &lookup)));
+        }
+        for (domains, name) in [
+            (&self.classes.local, "unknown_local_recipient_reject_code"),
+            (&self.classes.virtual_alias, "unknown_virtual_alias_reject_code"),
+            (&self.classes.virtual_mailbox, "unknown_virtual_mailbox_reject_code"),
+            (&self.classes.relay, "unknown_relay_recipient_reject_code"),
+        ] {
+            let code = self.main.number(name);
+            if let Some(domains) = domains.as_ref().filter(|_| code != 550) {
+                let conditions = format!("{} verify=\"!recipient\"", property("domains", domains));
+                rules.push(commented(
+                    &cite(self.main, name),
+                    &refusal(code, "1.1", &conditions, "{reason}"),
+                ));
+            }
+        }
+        rules.extend([r#"require verify="recipient""#.to_owned(), "accept".to_owned()]);
+        self.acl(
+            "listed_recipient",
+            "reject_unlisted_recipient: the routers must know the address.",
+            &rules,
+        )
+    }
+
+    pub(super) fn listed_sender(&mut self) -> String {
+        let by_sender = self.tables_of(self.main, "sender_canonical_maps", Role::Plain);
+        let tables = format!("{by_sender} {}", self.canonical_recipients);
+        let lookup = Some(tables.trim()).filter(|tables| !tables.is_empty());
+        let lookup = lookup.map(|tables| format!("!{}", search("address", tables, "sender")));
+        let conditions = property("lookup", &lookup.unwrap_or_default()) + " verify=\"!sender\"";
+        refusal(550, "1.0", &conditions, "Sender address rejected: User unknown")
+    }
+}
+
+pub(super) fn is_comment(rule: &str) -> bool {
+    rule.lines().all(|line| line.starts_with("//"))
+}
+
+/// Whether a rule has no conditions and decides, so that no rule after it is reached.
+pub(super) fn is_final(rule: &str) -> bool {
+    let rule = rule.lines().last().unwrap_or_default();
+    rule == "accept" || rule.starts_with("deny code=") || rule.starts_with("defer code=")
+}
+
+/// Returns the rule that defers mail in place of something that was not translated. Unlike `defer`,
+/// it may have other rules after it.
+pub(super) fn unfinished(what: &str) -> String {
+    commented(&format!("TODO: {what}"), &format!("check action=\"451 {UNFINISHED}\""))
+}
+
+/// Makes a rule log its refusal instead, for `warn_if_reject`.
+fn warning(rule: &str) -> String {
+    let (verb, rest) = rule.split_once(' ').unwrap_or((rule, ""));
+    match (verb, rest.rsplit_once("code=")) {
+        ("deny" | "defer", Some((conditions, reply))) => {
+            let text = reply.split_once("message=").map_or(reply, |(_, text)| text);
+            format!("warn {conditions}log={text}")
+        }
+        ("require", _) => format!("warn {} log=\"{{reason}}\"", rest.replacen('"', "\"!", 1)),
+        ("check", _) => format!("{rule} warn-only=#true"),
+        _ => rule.to_owned(),
+    }
+}

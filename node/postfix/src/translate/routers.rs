@@ -1,0 +1,300 @@
+//! Translates copies, aliases and routes, in the order in which Postfix applies them.
+
+use super::{
+    output::{Kind, commented, literal, property, quoted},
+    site::{Role, Site, UNFINISHED, cite},
+    transports::Target,
+    values::{DISCARDED, WAITING},
+};
+use crate::read::table::{self, Syntax};
+
+/// The choices of Postfix for mail to a host that does not exist, or that is the server itself.
+/// It asks the DNS only when it delivers.
+const NEXT_HOP_OPTIONS: &str = r#"verify-targets=#false host-find-failed="fail" self="fail""#;
+
+/// An address class, or the addresses of no class.
+#[derive(Clone, Copy)]
+pub(super) struct Class<'c> {
+    pub(super) name: &'c str,
+    /// Conditions of its routers.
+    pub(super) conditions: &'c str,
+    /// The parameter that names its transport.
+    pub(super) parameter: &'c str,
+}
+
+impl Site<'_> {
+    pub(super) fn router(&mut self, parameter: &str, statement: &str) {
+        self.out.routers.push(commented(&cite(self.main, parameter), statement));
+    }
+
+    pub(super) fn routers(&mut self) {
+        let main = self.main;
+        if let Some(local) = self.classes.local.clone() {
+            self.option("mydestination", &format!("local_domains {}", quoted(&local)));
+        }
+        self.copies();
+        let aliases = self.tables_of(main, "virtual_alias_maps", Role::VirtualAliases);
+        if !aliases.is_empty() {
+            let options = property("tables", &aliases) + self.keep_suffix("virtual");
+            self.router(
+                "virtual_alias_maps",
+                &format!("aliases \"virtual_aliases\"{options} verify-targets=#false"),
+            );
+        }
+        let moved = self.tables_of(main, "relocated_maps", Role::Plain);
+        if !moved.is_empty() {
+            self.router(
+                "relocated_maps",
+                &format!("relocated \"relocated\"{}", property("tables", &moved)),
+            );
+        }
+        let reserved_at = self.out.routers.len();
+        self.local_routers();
+        if let Some(domains) = self.classes.virtual_alias.clone() {
+            let text = self.unknown_user("unknown_virtual_alias_reject_code", "virtual alias");
+            let conditions = property("domains", &domains);
+            self.router(
+                "virtual_alias_domains",
+                &format!("fail \"unknown_alias\"{conditions}{text}"),
+            );
+        }
+        for (name, domains, recipients, code, parameter) in [
+            (
+                "virtual mailbox",
+                self.classes.virtual_mailbox.clone(),
+                "virtual_mailbox_maps",
+                "unknown_virtual_mailbox_reject_code",
+                "virtual_transport",
+            ),
+            (
+                "relay recipient",
+                self.classes.relay.clone(),
+                "relay_recipient_maps",
+                "unknown_relay_recipient_reject_code",
+                "relay_transport",
+            ),
+        ] {
+            let Some(domains) = domains else {
+                self.unused(&[recipients, parameter], "its address class has no domains");
+                continue;
+            };
+            let conditions = property("domains", &domains);
+            let class = Class {
+                name: parameter.trim_end_matches("_transport"),
+                conditions: &conditions,
+                parameter,
+            };
+            let tables = self.tables_of(main, recipients, Role::Members);
+            let text = self.unknown_user(code, name);
+            self.unlisted(class, recipients, &tables, &text);
+            self.deliver(class);
+        }
+        self.deliver(Class { name: "default", conditions: "", parameter: "default_transport" });
+        self.reserved_routers(reserved_at);
+    }
+
+    fn copies(&mut self) {
+        let always = self.main.text("always_bcc");
+        if !always.is_empty() {
+            self.router(
+                "always_bcc",
+                &format!("bcc \"always_bcc\"{}", property("to", &literal(&always))),
+            );
+        }
+        for (name, key) in [("sender_bcc", "sender"), ("recipient_bcc", "address")] {
+            let parameter = format!("{name}_maps");
+            let tables = self.tables_of(self.main, &parameter, Role::Plain);
+            if !tables.is_empty() {
+                let to = property("to", &search("address", &tables, key));
+                self.router(&parameter, &format!("bcc \"{name}\"{to}"));
+            }
+        }
+    }
+
+    /// Returns the `message` for an address that a table lacks.
+    pub(super) fn unknown_user(&self, code: &str, table: &str) -> String {
+        // The ACL chooses between a permanent and a temporary refusal.
+        self.main.number(code);
+        property("message", &format!("5.1.1 User unknown in {table} table"))
+    }
+
+    /// Refuses the recipients of a class that its tables lack. Like Postfix, it lets the targets of
+    /// aliases through.
+    pub(super) fn unlisted(
+        &mut self,
+        class: Class<'_>,
+        parameter: &str,
+        tables: &str,
+        message: &str,
+    ) {
+        if !tables.is_empty() {
+            let lookup = property("lookup", &format!("!{}", search("address", tables, "address")));
+            let Class { name, conditions, .. } = class;
+            self.router(parameter, &format!("fail \"{name}_unlisted\"{conditions} verify-only=#true \\\n   {lookup}{message}"));
+        }
+    }
+
+    /// Adds the routers that take all remaining addresses of a class.
+    pub(super) fn deliver(&mut self, class: Class<'_>) {
+        let Class { name, conditions, parameter } = class;
+        let origin = self.main.origin(parameter);
+        let target = match self.target_of(&self.main.text(parameter), &origin) {
+            Target::Transport(transport, hop) => return self.next_hop(class, &transport, &hop),
+            Target::Local => {
+                let what = format!("{parameter} asks for local delivery outside mydestination");
+                self.report.attention(
+                    &origin,
+                    &what,
+                    "Its mail waits. Name an LMTP server, and import again.",
+                );
+                Target::unfinished()
+            }
+            other => other,
+        };
+        if name != "mailboxes" {
+            self.exceptions(class);
+        }
+        let statement = match target {
+            Target::Fail(text) => {
+                format!("fail \"{name}\"{conditions}{}", property("message", &literal(&text)))
+            }
+            Target::Defer(text) => self.deferring(name, conditions, &text),
+            _ => format!("discard \"{name}\"{conditions}"),
+        };
+        self.router(parameter, &statement);
+    }
+
+    /// Adds a router for the addresses of a class to which a table gives another transport.
+    pub(super) fn exceptions(&mut self, class: Class<'_>) {
+        let main = self.main;
+        let origin = main.origin("transport_maps");
+        let keeps_class = |spec: &String| {
+            let table = table::load(spec, Syntax::Map, &origin, self.directory, self.report);
+            table.is_ok_and(|table| table.entries.iter().any(|entry| self.keeps_class(entry)))
+        };
+        let role = if main.words("transport_maps").iter().any(keeps_class) {
+            Role::Overrides
+        } else {
+            Role::Transports
+        };
+        let by_recipient = self.tables_of(main, "transport_maps", role);
+        let by_sender = self.sender_transports(class);
+        for (suffix, parameter, order, tables, key) in [
+            ("exceptions", "transport_maps", self.transport_order(), by_recipient, "address"),
+            ("senders", "sender_dependent_default_transport_maps", "address", by_sender, "sender"),
+        ] {
+            if !tables.is_empty() {
+                let conditions = format!(
+                    "{}{}",
+                    class.conditions,
+                    property("lookup", &search(order, &tables, key))
+                );
+                let (smtp, options) = (self.plain_smtp(), self.tables_of_next_hops(class));
+                let statement = format!(
+                    "nexthop \"{}_{suffix}\"{conditions}{smtp}{options} \\\n    {NEXT_HOP_OPTIONS}",
+                    class.name
+                );
+                self.router(parameter, &statement);
+            }
+        }
+    }
+
+    fn next_hop(&mut self, class: Class<'_>, transport: &str, hop: &str) {
+        let main = self.main;
+        let mut options = property("transport", transport);
+        let mut comment = cite(main, class.parameter);
+        if matches!(class.name, "default" | "relay") {
+            let relayhost = main.text("relayhost");
+            let by_sender = self.tables_of(main, "sender_dependent_relayhost_maps", Role::Plain);
+            if hop.is_empty() {
+                options += &(property("relayhost", &relayhost)
+                    + &property("sender-relayhosts", &by_sender));
+            }
+            for name in ["relayhost", "sender_dependent_relayhost_maps"] {
+                if hop.is_empty() && !main.text(name).is_empty() {
+                    comment += &format!(", {}", cite(main, name));
+                }
+            }
+        }
+        options += &property("relayhost", hop);
+        options += &self.tables_of_next_hops(class);
+        for name in ["transport_maps", "smtp_tls_policy_maps"] {
+            if !main.text(name).is_empty() {
+                comment += &format!(", {}", cite(main, name));
+            }
+        }
+        let Class { name, conditions, .. } = class;
+        let statement =
+            format!("nexthop \"{name}\"{conditions}{options} \\\n    {NEXT_HOP_OPTIONS}");
+        self.out.routers.push(commented(&comment, &statement));
+    }
+
+    fn tables_of_next_hops(&mut self, class: Class<'_>) -> String {
+        let tables = self.tables_of(self.main, "transport_maps", Role::Transports);
+        let order = Some(self.transport_order())
+            .filter(|order| *order != "transport" && !tables.is_empty());
+        property("tables", &tables)
+            + &property("search", order.unwrap_or_default())
+            + &property("sender-transports", &self.sender_transports(class))
+            + &property(
+                "tls-tables",
+                &self.tables_of(self.main, "smtp_tls_policy_maps", Role::TlsPolicy),
+            )
+    }
+
+    fn sender_transports(&mut self, class: Class<'_>) -> String {
+        if class.name != "default" {
+            return String::new();
+        }
+        self.tables_of(self.main, "sender_dependent_default_transport_maps", Role::Transports)
+    }
+
+    fn transport_order(&self) -> &'static str {
+        if self.matches_subdomains("transport_maps") { "transport-undotted" } else { "transport" }
+    }
+
+    /// Returns the option `transport` for a router whose tables name the real ones.
+    fn plain_smtp(&mut self) -> String {
+        property("transport", &self.client(Kind::Smtp, "smtp", self.agent("smtp")))
+    }
+
+    /// Returns a router that defers its addresses.
+    pub(super) fn deferring(&mut self, name: &str, conditions: &str, text: &str) -> String {
+        let lines = vec![
+            format!("# The router {name} defers all its addresses."),
+            format!("*  retry:{text}"),
+        ];
+        let table = property("tables", &self.out.own_table(&format!("{name}_deferred"), lines));
+        format!("nexthop \"{name}\"{conditions}{}{table}", self.plain_smtp())
+    }
+
+    /// Adds the routers for the reserved domains that aliases lead to.
+    fn reserved_routers(&mut self, at: usize) {
+        if self.reserved_domains.contains(WAITING) {
+            let router = self.deferring("unfinished", &property("domains", WAITING), UNFINISHED);
+            self.out.routers.insert(
+                at,
+                commented("TODO: aliases that were not translated lead here.", &router),
+            );
+        }
+        if self.reserved_domains.contains(DISCARDED) {
+            let router = format!("discard \"dev_null\"{}", property("domains", DISCARDED));
+            self.out.routers.insert(at, commented("Aliases for /dev/null lead here.", &router));
+        }
+    }
+
+    /// Reports those of these parameters that have a value, but no effect.
+    pub(super) fn unused(&self, parameters: &[&str], reason: &str) {
+        for name in parameters {
+            if self.main.is_set(name) && !self.main.text(name).is_empty() {
+                let what = format!("{name} has no effect, because {reason}");
+                self.report.note(&self.main.origin(name), &what, "It was left out.");
+            }
+        }
+    }
+}
+
+/// Writes the placeholder that searches tables for the value of another placeholder.
+pub(super) fn search(order: &str, tables: &str, key: &str) -> String {
+    format!("{{search:{order}:{tables}:{{{key}}}}}")
+}

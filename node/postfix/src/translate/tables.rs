@@ -1,0 +1,222 @@
+//! Translates lookup tables line by line.
+
+use super::{
+    output::{TableLines, table_name},
+    site::{Role, Site},
+};
+use crate::{
+    read::{
+        cidr,
+        parameters::Parameters,
+        source::last_name,
+        table::{self, ANYTHING, Entry, Form, Key, NoTable, Syntax, type_and_name},
+    },
+    report::{Origin, Severity},
+};
+
+/// Width up to which the values of a table are aligned.
+const KEY_WIDTH_MAX: usize = 48;
+
+/// A line of a translated table: a key and its value, or any other text.
+type Row = (String, String);
+
+impl Site<'_> {
+    /// Translates the tables of a parameter, and returns their names, separated by spaces. Mail
+    /// must not be routed without one of them, so all mail waits if one cannot be read.
+    pub(super) fn tables_of(
+        &mut self,
+        parameters: Parameters<'_>,
+        name: &str,
+        role: Role,
+    ) -> String {
+        let origin = parameters.origin(name);
+        let mut names = Vec::new();
+        for spec in parameters.words(name) {
+            match self.table(&spec, role, name, &origin) {
+                Ok(table) => names.push(table),
+                Err(error) => {
+                    self.report.blocker(&origin, &missing(name, &spec, &error), error.advice())
+                }
+            }
+        }
+        names.join(" ")
+    }
+
+    /// Translates the table `type:name` that `parameter` names, and returns its name in the policy.
+    pub(super) fn table(
+        &mut self,
+        spec: &str,
+        role: Role,
+        parameter: &str,
+        origin: &Origin,
+    ) -> Result<String, NoTable> {
+        let (kind, source) = type_and_name(spec);
+        let spec = format!("{kind}:{source}");
+        // A table of aliases also serves as the list of its keys.
+        let shared = [Role::VirtualAliases, Role::LocalAliases];
+        let roles = shared.into_iter().filter(|_| role == Role::Members).chain([role]);
+        if let Some(name) = roles.filter_map(|role| self.tables.get(&(spec.clone(), role))).next() {
+            return Ok(name.clone());
+        }
+        let syntax = if role == Role::LocalAliases { Syntax::Aliases } else { Syntax::Map };
+        let table = table::load(&spec, syntax, origin, self.directory, self.report)?;
+        let is_file = kind != "static" && !source.starts_with('{');
+        let stem = if is_file { stem(last_name(source)) } else { parameter };
+        let stem =
+            if role == Role::Overrides { format!("{stem}_overrides") } else { stem.to_owned() };
+        let path = match table.form {
+            Form::Indexed | Form::Networks => self.out.new_table("tables", &stem, ""),
+            Form::Posix => self.out.new_table("patterns", &stem, ".regexp"),
+            Form::Pcre => self.out.new_table("patterns", &stem, ".pcre"),
+        };
+        let name = table_name(&path).to_owned();
+        self.tables.insert((spec.clone(), role), name.clone());
+        let mut rows = Vec::new();
+        for (index, entry) in table.entries.iter().enumerate() {
+            let refusals = self.corrections.refused.get(&(path.clone(), index));
+            let translated =
+                self.rows(entry, table.form, role, refusals.map_or(&[], Vec::as_slice));
+            rows.extend(translated.into_iter().map(|row| (row, index)));
+        }
+        let head = format!("# {parameter}: {}", if is_file { &spec } else { kind });
+        self.out.tables.insert(path, aligned(head, &rows));
+        Ok(name)
+    }
+
+    /// Translates an entry. The first time that the policy's check refuses it, its value is replaced
+    /// by one that lets no mail through. If it is refused again, its key is at fault.
+    fn rows(&mut self, entry: &Entry, form: Form, role: Role, refusals: &[String]) -> Vec<Row> {
+        let text = |text: String| (text, String::new());
+        let key = match &entry.key {
+            Key::Comment => return vec![text(entry.value.clone())],
+            Key::EndIf => return vec![text("endif".to_owned())],
+            Key::If(pattern) => format!("if {pattern}"),
+            Key::Network(net) => cidr::shown(*net),
+            Key::Pattern(key) | Key::Text(key) => key.clone(),
+        };
+        let original = text(format!("# {key} {}", entry.value));
+        let key = match (&entry.key, self.key(&key, entry, role)) {
+            (Key::Text(_), None) => return vec![original],
+            (Key::Text(_), Some(key)) => key,
+            _ => key,
+        };
+        let is_condition = matches!(entry.key, Key::If(_));
+        let Some(reason) = refusals.last() else {
+            return vec![if is_condition { text(key) } else { (key, self.value(entry, role)) }];
+        };
+        let is_pattern = is_condition || matches!(entry.key, Key::Pattern(_));
+        let what = format!("the entry {key} was not translated: {reason}");
+        let mut rows = vec![original];
+        let may_match = is_pattern && (form != Form::Posix || may_match_in_postfix(&key));
+        let substitute = if refusals.len() == 1 && !is_condition || may_match {
+            self.substitute(role)
+        } else {
+            None
+        };
+        let (severity, advice) = match substitute {
+            Some(value) if refusals.len() == 1 && !is_condition => {
+                rows.push((key, value));
+                (
+                    Severity::Attention,
+                    "Its mail waits until you correct the entry in the imported table.",
+                )
+            }
+            // Nobody can say which mail the pattern would have matched.
+            Some(value) if refusals.len() <= 2 && role != Role::HeaderChecks => {
+                rows.push((ANYTHING.to_owned(), value));
+                (
+                    Severity::Attention,
+                    "All mail that reaches this line waits until you rewrite it in the imported table.",
+                )
+            }
+            _ if !is_pattern
+                && role != Role::TlsPolicy
+                && (refusals.len() > 1 || matches!(role, Role::Members | Role::Hosts)) =>
+            {
+                (Severity::Note, "No lookup finds this key, so the line is now a comment.")
+            }
+            _ => (Severity::Attention, "It is a comment in the imported table; correct it there."),
+        };
+        self.report.add(severity, &entry.origin, &what, advice);
+        rows.extend(is_condition.then(|| text(format!("if !{ANYTHING}"))));
+        rows
+    }
+
+    /// Translates the key of an indexed table. `None`: it was reported.
+    fn key(&self, key: &str, entry: &Entry, role: Role) -> Option<String> {
+        if !matches!(entry.key, Key::Text(_)) {
+            return None;
+        }
+        let is_network = key.contains('/') && key.parse::<ipnet::IpNet>().is_ok();
+        let abbreviated =
+            cidr::abbreviated(key).filter(|net| net.prefix_len() < net.max_prefix_len());
+        if is_network || role == Role::Hosts && abbreviated.is_some() {
+            let what = format!("Postfix never finds the network {key} in this kind of table");
+            let advice = "The line is now a comment. Remove the # if you want it to take effect.";
+            self.report.note(&entry.origin, &what, advice);
+            return None;
+        }
+        let feature = match role {
+            Role::Access => "smtpd_access_maps",
+            Role::Members => "relay_domains",
+            _ => "",
+        };
+        if key.starts_with('.') && self.matches_subdomains(feature) {
+            let what = format!(
+                "Postfix never finds {key}, because parent_domain_matches_subdomains names {feature}"
+            );
+            let advice =
+                "The line is now a comment. A key without the dot matches the subdomains too.";
+            self.report.note(&entry.origin, &what, advice);
+            return None;
+        }
+        if let Some(net) = abbreviated.filter(|_| role == Role::Access) {
+            return Some(cidr::shown(net));
+        }
+        // The colon of any other key would end it.
+        let is_hop = role == Role::TlsPolicy || key.parse::<std::net::IpAddr>().is_ok();
+        if key.contains(char::is_whitespace) || key.contains(':') && !is_hop {
+            let what = format!("the key {key} contains a colon or a space");
+            let advice = "The line is now a comment. Correct the key, or use a pattern table.";
+            self.report.attention(&entry.origin, &what, advice);
+            return None;
+        }
+        Some(key.to_owned())
+    }
+}
+
+/// Describes a table that cannot be read. The name of a table without a source file may contain
+/// a password, so only its type is shown.
+pub(super) fn missing(parameter: &str, spec: &str, error: &NoTable) -> String {
+    match error {
+        NoTable::File(_) => format!("{parameter}: {error}"),
+        NoTable::Type(kind) if type_and_name(spec).1.contains(['{', '=']) => {
+            format!("{parameter}: {kind}:{{…}} was not translated: {error}")
+        }
+        NoTable::Type(_) => format!("{parameter}: {spec} was not translated: {error}"),
+    }
+}
+
+/// Whether a POSIX pattern that a policy refuses can match in Postfix. A back reference can, and so
+/// can an alternative to, or the negation of, a part that matches nothing, such as `\d`.
+fn may_match_in_postfix(pattern: &str) -> bool {
+    let has_reference =
+        pattern.as_bytes().windows(2).any(|pair| matches!(pair, [b'\\', b'1'..=b'9']));
+    has_reference || pattern.contains('|') || pattern.trim_start_matches("if ").starts_with('!')
+}
+
+/// Removes an extension that names the type of a table.
+fn stem(name: &str) -> &str {
+    let types = [".regexp", ".regex", ".re", ".pcre", ".cidr", ".hash", ".txt", ".map", ".cf"];
+    types.iter().find_map(|extension| name.strip_suffix(extension)).unwrap_or(name)
+}
+
+fn aligned(head: String, rows: &[(Row, usize)]) -> TableLines {
+    let widths = rows.iter().filter(|((_, value), _)| !value.is_empty());
+    let widths = widths.map(|((key, _), _)| key.chars().count());
+    let width = widths.filter(|width| *width <= KEY_WIDTH_MAX).max().unwrap_or(0);
+    let line = |((key, value), index): &(Row, usize)| {
+        (format!("{key:width$}  {value}").trim_end().to_owned(), Some(*index))
+    };
+    std::iter::once((head, None)).chain(rows.iter().map(line)).collect()
+}

@@ -1,0 +1,3 @@
+if !/^test@/
+/^(abuse|hostmaster)@(shop|club)\.example$/  owner+$1@shop.example
+endif
