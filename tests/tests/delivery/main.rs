@@ -11,6 +11,7 @@
 mod crashes;
 mod dane;
 mod dsn;
+mod from_postfix;
 mod https_domains;
 mod next_hops;
 mod pacing;

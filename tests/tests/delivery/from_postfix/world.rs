@@ -1,0 +1,176 @@
+//! The DNS and the next hops, which both servers share.
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    io::{self, BufRead, BufReader, Write},
+    net::{Ipv4Addr, TcpListener, TcpStream, UdpSocket},
+    sync::{Arc, Mutex},
+    thread,
+};
+
+use ppsw_tests::client::server::path;
+
+/// The name server. The resolver of Postfix can use no other port.
+pub(super) const RESOLVER: &str = "127.20.0.53:53";
+/// The address on which Postfix listens. No next hop has it.
+pub(super) const POSTFIX: Ipv4Addr = Ipv4Addr::new(127, 20, 0, 1);
+pub(super) const ID_FIELD: &str = "X-Test-Id";
+
+/// The ports of each next hop.
+const PORTS: [u16; 4] = [24, 25, 587, 2525];
+
+/// The deliveries of each message, by its id.
+type Deliveries = Arc<Mutex<HashMap<String, BTreeSet<String>>>>;
+
+pub(super) struct World {
+    deliveries: Deliveries,
+}
+
+impl World {
+    /// Serves a zone with lines of the form `NAME TYPE DATA`, and accepts mail at its hosts.
+    pub(super) fn start(zone: &str) -> Self {
+        let records: Vec<Vec<String>> =
+            zone.lines().map(|line| line.split_whitespace().map(str::to_owned).collect()).collect();
+        let records: Vec<_> = records.into_iter().filter(|record| record.len() >= 3).collect();
+        let hosts = records
+            .iter()
+            .filter(|record| record[1] == "A")
+            .map(|record| record[2].parse().unwrap());
+        let hosts: BTreeSet<Ipv4Addr> = hosts
+            .filter(|host: &Ipv4Addr| {
+                matches!(host.octets(), [127, 20 | 30, ..]) && *host != POSTFIX
+            })
+            .collect();
+        let deliveries = Deliveries::default();
+        for address in hosts.into_iter().flat_map(|host| PORTS.map(|port| (host, port))) {
+            let (listener, deliveries) = (TcpListener::bind(address).unwrap(), deliveries.clone());
+            thread::spawn(move || {
+                for stream in listener.incoming().flatten() {
+                    let deliveries = deliveries.clone();
+                    thread::spawn(move || receive(&stream, &deliveries));
+                }
+            });
+        }
+        let socket = UdpSocket::bind(RESOLVER).unwrap();
+        thread::spawn(move || {
+            let mut question = [0; 1_500];
+            while let Ok((length, client)) = socket.recv_from(&mut question) {
+                socket.send_to(&answer(&question[..length], &records), client).unwrap();
+            }
+        });
+        Self { deliveries }
+    }
+
+    /// Returns the deliveries of a message and of its bounces.
+    pub(super) fn deliveries(&self, id: &str) -> BTreeSet<String> {
+        self.deliveries.lock().unwrap().remove(id).unwrap_or_default()
+    }
+}
+
+/// Finds the id of a message, also in a bounce of it or in a queue file.
+pub(super) fn id_in(text: &str) -> Option<String> {
+    let rest = text.split_once(ID_FIELD)?.1.strip_prefix(": ")?;
+    let (name, rest) = rest.split_at(rest.find("-postfix-").or_else(|| rest.find("-node-"))?);
+    let digits = rest.find(|c: char| c.is_ascii_digit())?;
+    let end = rest[digits..].find(|c: char| !c.is_ascii_digit())?;
+    Some(format!("{name}{}", &rest[..digits + end]))
+}
+
+/// Serves a session by SMTP or LMTP. It offers no TLS, and refuses the local part `gone`.
+fn receive(stream: &TcpStream, deliveries: &Deliveries) -> io::Result<()> {
+    let mut lines = BufReader::new(stream).lines();
+    let say = |text: &str| (&mut &*stream).write_all(format!("{text}\r\n").as_bytes());
+    stream.set_nodelay(true)?;
+    let (mut sender, mut recipients, mut is_lmtp) = (String::new(), Vec::new(), false);
+    say("220 hop.example")?;
+    while let Some(line) = lines.next().transpose()? {
+        let (verb, argument) = line.split_once(' ').unwrap_or((&line, ""));
+        match verb {
+            "EHLO" | "LHLO" => {
+                is_lmtp = verb == "LHLO";
+                say("250-hop.example\r\n250-8BITMIME\r\n250 ENHANCEDSTATUSCODES")?;
+            }
+            "MAIL" => {
+                (sender, recipients) = (mailbox(argument, "FROM:"), Vec::new());
+                say("250 2.1.0 OK")?;
+            }
+            "RCPT" if mailbox(argument, "TO:").starts_with("gone@") => say("550 5.1.1 Gone")?,
+            "RCPT" => {
+                recipients.push(mailbox(argument, "TO:"));
+                say("250 2.1.5 OK")?;
+            }
+            "DATA" => {
+                say("354 Go on")?;
+                let content: Vec<_> =
+                    lines.by_ref().map_while(Result::ok).take_while(|line| line != ".").collect();
+                let hop =
+                    format!("{} {}", if is_lmtp { "LMTP" } else { "SMTP" }, stream.local_addr()?);
+                let (id, fields) =
+                    (id_in(&content.join("\n")).unwrap_or_default(), fields(&content));
+                let each =
+                    recipients.iter().map(|to| format!("{hop} <{sender}> to <{to}> {fields}"));
+                deliveries.lock().unwrap().entry(id).or_default().extend(each);
+                let replies = if is_lmtp { recipients.len() } else { 1 };
+                say(&vec!["250 2.0.0 OK"; replies].join("\r\n"))?;
+            }
+            "QUIT" => return say("221 2.0.0 Bye"),
+            _ => say("250 2.0.0 OK")?,
+        }
+    }
+    Ok(())
+}
+
+/// Returns the address of a command, with its domain in lower case.
+fn mailbox(argument: &str, keyword: &str) -> String {
+    let address = path(argument, keyword).unwrap();
+    let lowered = |(local, domain): (&str, &str)| format!("{local}@{}", domain.to_lowercase());
+    address.rsplit_once('@').map_or_else(|| address.to_owned(), lowered)
+}
+
+/// Returns the header fields that access tables and header checks may have changed.
+fn fields(content: &[String]) -> String {
+    let header = || content.iter().take_while(|line| !line.is_empty());
+    if !header().any(|line| line.starts_with(ID_FIELD)) {
+        return "bounce".to_owned();
+    }
+    let counts = |line: &&String| {
+        (line.starts_with("X-") || line.starts_with("Subject:")) && !line.starts_with(ID_FIELD)
+    };
+    format!("{:?}", header().filter(counts).collect::<BTreeSet<_>>())
+}
+
+/// Answers a question (RFC 1035 §4). Names that the zone lacks do not exist.
+fn answer(question: &[u8], records: &[Vec<String>]) -> Vec<u8> {
+    let (mut labels, mut at) = (Vec::new(), 12);
+    while question[at] > 0 {
+        let end = at + 1 + usize::from(question[at]);
+        labels.push(String::from_utf8_lossy(&question[at + 1..end]).to_lowercase());
+        at = end;
+    }
+    let (name, kind) = (labels.join("."), [question[at + 1], question[at + 2]]);
+    let encoded = |name: &str| -> Vec<u8> {
+        let labels = name.split('.').filter(|label| !label.is_empty());
+        labels
+            .flat_map(|label| [&[label.len() as u8], label.as_bytes()].concat())
+            .chain([0])
+            .collect()
+    };
+    let own: Vec<_> = records.iter().filter(|record| record[0] == name).collect();
+    let data = own.iter().filter_map(|record| match (record[1].as_str(), kind) {
+        ("A", [0, 1]) => Some(record[2].parse::<Ipv4Addr>().unwrap().octets().to_vec()),
+        ("PTR", [0, 12]) => Some(encoded(&record[2])),
+        ("MX", [0, 15]) => {
+            Some([vec![0, record[2].parse().unwrap()], encoded(&record[3])].concat())
+        }
+        _ => None,
+    });
+    let data: Vec<_> = data.collect();
+    let code = if own.is_empty() { 3 } else { 0 };
+    let counts = [0x85, 0x80 | code, 0, 1, 0, data.len() as u8, 0, 0, 0, 0];
+    let mut out = [&question[..2], &counts, &question[12..at + 5]].concat();
+    for data in data {
+        out.extend([0xc0, 12, kind[0], kind[1], 0, 1, 0, 0, 1, 0, 0, data.len() as u8]);
+        out.extend(data);
+    }
+    out
+}
