@@ -1,12 +1,6 @@
 //! Imports configurations of Postfix, sends the same envelopes to Postfix and to a node, and
 //! compares the replies and the deliveries.
-//!
-//! | Variable | Meaning |
-//! | --- | --- |
-//! | `PPSW_POSTFIX_SAMPLES` | A folder like `tests/postfix` to use instead of it. |
-//! | `PPSW_POSTFIX_ENVELOPES` | The number of envelopes for each configuration. |
-//! | `PPSW_POSTFIX_SEED` | Selects other envelopes. |
-//! | `PPSW_POSTFIX_LOGS` | A folder that gets the log of Postfix and the policy for each configuration. |
+//! docs/internals/testing.md lists its environment variables.
 
 mod envelopes;
 mod servers;
