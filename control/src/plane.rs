@@ -588,6 +588,12 @@ impl Plane {
         secrets::current(&self.context).await.map_err(PlaneError::Peer)
     }
 
+    /// Returns the refresh tokens of OAuth grants.
+    #[must_use]
+    pub fn grants(&self) -> secrets::grants::Grants {
+        secrets::grants::Grants(self.context.clone())
+    }
+
     /// Decrypts the password of a fetched domain.
     ///
     /// # Errors

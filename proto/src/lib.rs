@@ -65,6 +65,18 @@ pub mod control {
         }
     }
 
+    impl std::fmt::Debug for OpenGrantReply {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.debug_struct("OpenGrantReply").field("serial", &self.serial).finish_non_exhaustive()
+        }
+    }
+
+    impl std::fmt::Debug for CloseGrantRequest {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.debug_struct("CloseGrantRequest").field("id", &self.id).finish_non_exhaustive()
+        }
+    }
+
     impl std::fmt::Debug for OpenDkimKey {
         fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
             let (domain, selector) = (&self.domain, &self.selector);

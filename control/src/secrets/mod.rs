@@ -2,6 +2,7 @@
 //! stores them encrypted, and a node without the CA's key gets them from another one.
 
 pub mod dkim;
+pub mod grants;
 mod tokens;
 pub(crate) mod vault;
 

@@ -1,4 +1,5 @@
-//! Encrypts the secrets that the control group stores: passwords, DKIM keys, SRS secrets and the keys of new CAs.
+//! Encrypts the secrets that the control group stores: passwords, DKIM keys, SRS secrets, refresh tokens and the keys of
+//! new CAs.
 //!
 //! The key is derived from that of the cluster's first CA. When a CA is replaced, this key is stored under the new one,
 //! and so is the new CA's key under this one: nodes that have the old CA's key learn the new one.
@@ -35,6 +36,8 @@ pub(crate) enum Purpose<'a> {
     PathSecret(u32),
     /// The password of this fetched domain.
     Password(&'a str),
+    /// The refresh token of the OAuth grant with this id.
+    RefreshToken(&'a str),
 }
 
 impl Purpose<'_> {
@@ -46,6 +49,7 @@ impl Purpose<'_> {
             Self::DkimKey { domain, selector } => format!("dkim key\0{domain}\0{selector}"),
             Self::PathSecret(number) => format!("path secret\0{number}"),
             Self::Password(domain) => format!("https password\0{domain}"),
+            Self::RefreshToken(grant) => format!("refresh token\0{grant}"),
         })
     }
 
@@ -59,6 +63,7 @@ impl Purpose<'_> {
             Self::PathSecret(number) => {
                 format!("the SRS secret {number} cannot be read: {why}")
             }
+            Self::RefreshToken(_) => format!("a refresh token cannot be read: {why}"),
             Self::Password(domain) => format!(
                 "the password of {domain} cannot be read ({why}): set it again with `ppswctl domains set`"
             ),

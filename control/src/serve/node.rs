@@ -122,6 +122,20 @@ impl Node for Service {
         secrets::open(&self.0).map(Response::new).map_err(Status::failed_precondition)
     }
 
+    async fn open_grant(
+        &self,
+        request: Request<pb::OpenGrantRequest>,
+    ) -> Result<Response<pb::OpenGrantReply>, Status> {
+        secrets::grants::open(&self.0, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn close_grant(
+        &self,
+        request: Request<pb::CloseGrantRequest>,
+    ) -> Result<Response<pb::CloseGrantReply>, Status> {
+        secrets::grants::close(&self.0, request.into_inner()).await.map(Response::new)
+    }
+
     async fn rejoin(
         &self,
         request: Request<pb::RejoinRequest>,

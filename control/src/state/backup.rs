@@ -14,6 +14,7 @@ impl State {
         pb::StoredSecrets {
             dkim_keys: self.dkim_keys.values().cloned().collect(),
             path_secrets: self.path_secrets.to_vec(),
+            grants: self.replaced_grants(),
             https_domains: self
                 .https_domains
                 .values()
@@ -51,6 +52,7 @@ impl State {
         if !secrets.path_secrets.is_empty() {
             self.path_secrets = Arc::new(secrets.path_secrets);
         }
+        self.restore_grants(secrets.grants);
         // Fetches that are running now must not count for the restored settings.
         let setting = self.revision + 1;
         let domain =

@@ -11,6 +11,7 @@ pub mod dkim;
 mod domain;
 mod file_set;
 pub(crate) mod filter;
+pub(crate) mod grants;
 mod https;
 pub(crate) mod journal;
 mod layout;
@@ -141,6 +142,8 @@ pub struct State {
     pub dkim_keys: Arc<dkim::DkimKeys>,
     /// Secrets that mark return paths, the oldest first. Shared between states.
     pub path_secrets: Arc<Vec<pb::PathSecret>>,
+    /// OAuth grants with their refresh tokens, by id. Shared between states.
+    pub(crate) grants: Arc<grants::Grants>,
     /// When the last backup was stored. 0: never.
     pub backup_ms: u64,
     /// Number of changes. The state with the higher revision is newer.
@@ -293,6 +296,8 @@ impl State {
             Some(Change::StartDkimKey(start)) => self.start_dkim_key(start),
             Some(Change::RemoveDkimKeys(remove)) => self.remove_dkim_keys(&remove),
             Some(Change::AddPathSecret(add)) => self.add_path_secret(add),
+            Some(Change::ClaimGrant(claim)) => return self.claim_grant(claim),
+            Some(Change::ReleaseGrant(release)) => self.release_grant(release),
             None => {
                 Err("a control command of an unknown kind: update ppswd on all nodes".to_owned())
             }
@@ -334,6 +339,7 @@ impl State {
             locks: self.locks.to_proto(),
             dkim_keys: self.dkim_keys.values().cloned().collect(),
             path_secrets: self.path_secrets.to_vec(),
+            grants: self.grants.values().cloned().collect(),
             backup_ms: self.backup_ms,
         }
     }
@@ -377,6 +383,7 @@ impl State {
             locks: Locks::new(state.locks),
             dkim_keys: dkim::from_proto(state.dkim_keys),
             path_secrets: Arc::new(state.path_secrets),
+            grants: Arc::new(state.grants.into_iter().map(|g| (g.id.clone(), g)).collect()),
             backup_ms: state.backup_ms,
             revision: state.revision,
         })

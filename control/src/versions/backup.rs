@@ -87,6 +87,9 @@ fn convert(
     for domain in &mut secrets.https_domains {
         convert(Purpose::Password(&domain.domain), &mut domain.sealed_password)?;
     }
+    for grant in &mut secrets.grants {
+        convert(Purpose::RefreshToken(&grant.id), &mut grant.sealed)?;
+    }
     Ok(secrets)
 }
 

@@ -26,6 +26,8 @@ fn main() -> Result<(), Box<dyn Error>> {
             "ppsw.control.v1.OpenDkimKey",
             "ppsw.control.v1.OpenPathSecret",
             "ppsw.control.v1.StoredSecrets",
+            "ppsw.control.v1.OpenGrantReply",
+            "ppsw.control.v1.CloseGrantRequest",
         ])
         .out_dir(proto.join("src/generated"))
         .compile_fds(descriptors)?;

@@ -663,6 +663,53 @@ pub struct AddPathSecret {
     #[prost(message, optional, tag = "1")]
     pub secret: ::core::option::Option<PathSecret>,
 }
+/// An OAuth grant, whose provider may replace the refresh token at each use. From feature level 6 on.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OauthGrant {
+    /// A hash of the grant as the operator wrote it.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// The newest refresh token, encrypted for the nodes that have the CA's key. Empty: it has not been replaced.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub sealed: ::prost::bytes::Bytes,
+    /// Counts the replacements.
+    #[prost(uint64, tag = "3")]
+    pub serial: u64,
+    #[prost(uint64, tag = "4")]
+    pub replaced_ms: u64,
+    /// The node that uses the token now. 0: none.
+    #[prost(uint64, tag = "5")]
+    pub claimed_by: u64,
+    /// Time of the last claim.
+    #[prost(uint64, tag = "6")]
+    pub claimed_ms: u64,
+}
+/// Reserves a refresh token for one node. The result is the OauthGrant, which names another node if that one has it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClaimGrant {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub node: u64,
+    #[prost(uint64, tag = "3")]
+    pub at_ms: u64,
+}
+/// Ends the claim of a node.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReleaseGrant {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub node: u64,
+    #[prost(uint64, tag = "3")]
+    pub at_ms: u64,
+    /// The next refresh token. Empty: the provider sent none.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub sealed: ::prost::bytes::Bytes,
+    /// The serial number of the token that it replaces.
+    #[prost(uint64, tag = "5")]
+    pub replaces: u64,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AddDkimRequest {
@@ -736,6 +783,40 @@ pub struct OpenPathSecret {
     #[prost(bytes = "bytes", tag = "2")]
     pub secret: ::prost::bytes::Bytes,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OpenGrantRequest {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub node: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct OpenGrantReply {
+    /// Another node uses the token now.
+    #[prost(bool, tag = "1")]
+    pub busy: bool,
+    /// Empty: it has not been replaced.
+    #[prost(string, tag = "2")]
+    pub refresh_token: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub serial: u64,
+}
+/// As ReleaseGrant, before the token is encrypted.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct CloseGrantRequest {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub node: u64,
+    #[prost(string, tag = "3")]
+    pub refresh_token: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "4")]
+    pub replaces: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CloseGrantReply {}
 /// One entry of the control group's log.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Command {
@@ -744,7 +825,7 @@ pub struct Command {
     pub version: u32,
     #[prost(
         oneof = "command::Change",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 20, 21, 22, 23, 24, 25, 40, 41, 42, 43, 60, 61, 62, 63, 80, 81, 100, 101, 102, 103, 104, 90, 91, 92, 110, 111, 112, 113, 120, 121"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 20, 21, 22, 23, 24, 25, 40, 41, 42, 43, 60, 61, 62, 63, 80, 81, 100, 101, 102, 103, 104, 90, 91, 92, 110, 111, 112, 113, 114, 115, 120, 121"
     )]
     pub change: ::core::option::Option<command::Change>,
 }
@@ -831,6 +912,11 @@ pub mod command {
         RemoveDkimKeys(super::RemoveDkimKeys),
         #[prost(message, tag = "113")]
         AddPathSecret(super::AddPathSecret),
+        /// From feature level 6 on.
+        #[prost(message, tag = "114")]
+        ClaimGrant(super::ClaimGrant),
+        #[prost(message, tag = "115")]
+        ReleaseGrant(super::ReleaseGrant),
         /// 120 to 129: backups. From feature level 6 on.
         #[prost(message, tag = "120")]
         Restore(super::Restore),
@@ -1131,6 +1217,8 @@ pub struct ControlState {
     /// The oldest first.
     #[prost(message, repeated, tag = "111")]
     pub path_secrets: ::prost::alloc::vec::Vec<PathSecret>,
+    #[prost(message, repeated, tag = "112")]
+    pub grants: ::prost::alloc::vec::Vec<OauthGrant>,
     /// Absent: no majority was ever lost for good.
     #[prost(message, optional, tag = "120")]
     pub recovery: ::core::option::Option<Recovery>,
@@ -3900,6 +3988,8 @@ pub struct StoredSecrets {
     pub path_secrets: ::prost::alloc::vec::Vec<PathSecret>,
     #[prost(message, repeated, tag = "3")]
     pub https_domains: ::prost::alloc::vec::Vec<HttpsDomain>,
+    #[prost(message, repeated, tag = "60")]
+    pub grants: ::prost::alloc::vec::Vec<OauthGrant>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackupFile {
@@ -4991,6 +5081,52 @@ pub mod node_client {
                 .insert(GrpcMethod::new("ppsw.control.v1.Node", "OpenSecrets"));
             self.inner.unary(req, path, codec).await
         }
+        /// Claim and release a refresh token, for a node without the CA's key. From feature level 6 on.
+        pub async fn open_grant(
+            &mut self,
+            request: impl tonic::IntoRequest<super::OpenGrantRequest>,
+        ) -> std::result::Result<tonic::Response<super::OpenGrantReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ppsw.control.v1.Node/OpenGrant",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ppsw.control.v1.Node", "OpenGrant"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn close_grant(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CloseGrantRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CloseGrantReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ppsw.control.v1.Node/CloseGrant",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ppsw.control.v1.Node", "CloseGrant"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Connects to a server that only this machine can reach. The first piece says which.
         pub async fn reach(
             &mut self,
@@ -5230,6 +5366,15 @@ pub mod node_server {
             tonic::Response<super::OpenSecretsReply>,
             tonic::Status,
         >;
+        /// Claim and release a refresh token, for a node without the CA's key. From feature level 6 on.
+        async fn open_grant(
+            &self,
+            request: tonic::Request<super::OpenGrantRequest>,
+        ) -> std::result::Result<tonic::Response<super::OpenGrantReply>, tonic::Status>;
+        async fn close_grant(
+            &self,
+            request: tonic::Request<super::CloseGrantRequest>,
+        ) -> std::result::Result<tonic::Response<super::CloseGrantReply>, tonic::Status>;
         /// Server streaming response type for the Reach method.
         type ReachStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::ReachPiece, tonic::Status>,
@@ -6366,6 +6511,92 @@ pub mod node_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = OpenSecretsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ppsw.control.v1.Node/OpenGrant" => {
+                    #[allow(non_camel_case_types)]
+                    struct OpenGrantSvc<T: Node>(pub Arc<T>);
+                    impl<T: Node> tonic::server::UnaryService<super::OpenGrantRequest>
+                    for OpenGrantSvc<T> {
+                        type Response = super::OpenGrantReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::OpenGrantRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Node>::open_grant(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = OpenGrantSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ppsw.control.v1.Node/CloseGrant" => {
+                    #[allow(non_camel_case_types)]
+                    struct CloseGrantSvc<T: Node>(pub Arc<T>);
+                    impl<T: Node> tonic::server::UnaryService<super::CloseGrantRequest>
+                    for CloseGrantSvc<T> {
+                        type Response = super::CloseGrantReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CloseGrantRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Node>::close_grant(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CloseGrantSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

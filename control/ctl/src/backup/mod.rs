@@ -118,6 +118,7 @@ fn show(content: &pb::BackupContent, result: &str, as_json: bool) {
             "cluster": content.cluster, "created": created,
             "pushed_files": pushed, "changed_tables": changed,
             "srs_secrets": secrets.path_secrets.len(), "dkim_keys": keys,
+            "refresh_tokens": secrets.grants.len(),
             "fetched_domains": domains, "locked_users": locked, "credentials": credentials,
         });
         return say!("{all}");
@@ -126,6 +127,7 @@ fn show(content: &pb::BackupContent, result: &str, as_json: bool) {
     say!("pushed files: {pushed}");
     say!("tables changed without a push: {changed}");
     say!("SRS secrets: {}", secrets.path_secrets.len());
+    say!("OAuth refresh tokens: {}", secrets.grants.len());
     for (kind, names) in [
         ("DKIM keys", keys),
         ("fetched domains", domains),

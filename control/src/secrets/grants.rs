@@ -1,0 +1,149 @@
+//! Gives a node the newest refresh token of an OAuth grant, and stores its successor for all nodes.
+
+use std::{sync::Arc, time::Duration};
+
+use futures::FutureExt as _;
+use ppsw_proto::control::{self as pb, command::Change};
+use ppsw_spool::Opaque;
+use prost::Message as _;
+use tokio::time::sleep;
+use tonic::Status;
+use zeroize::Zeroizing;
+
+use super::vault::Purpose;
+use crate::{
+    context::Context,
+    error::PlaneError,
+    pki::issue,
+    state::grants::{CLAIM_MS, GRANT_LEVEL},
+};
+
+/// First pause while another node uses the token. Each further one is twice as long.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// The newest refresh token of a grant.
+#[derive(Clone, Default)]
+pub struct RefreshToken {
+    /// Empty if the provider has not replaced the one that the operator gave.
+    pub text: Zeroizing<String>,
+    /// Number of replacements.
+    pub serial: u64,
+}
+
+impl std::fmt::Debug for RefreshToken {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("RefreshToken").field("serial", &self.serial).finish_non_exhaustive()
+    }
+}
+
+/// The refresh tokens of the cluster.
+#[derive(Clone)]
+pub struct Grants(pub(crate) Opaque<Arc<Context>>);
+
+impl std::fmt::Debug for Grants {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Grants").finish_non_exhaustive()
+    }
+}
+
+impl Grants {
+    /// Waits until no other node uses the token of a grant, and reserves it. While the cluster has older nodes, it stores
+    /// no tokens.
+    ///
+    /// # Errors
+    /// If there is no majority, no node with the CA's key answers, or the token does not become free.
+    pub async fn claim(&self, id: &str) -> Result<RefreshToken, PlaneError> {
+        let context: &Context = &self.0;
+        if context.state().require_level(GRANT_LEVEL).is_err() {
+            return Ok(RefreshToken::default());
+        }
+        let request = pb::OpenGrantRequest { id: id.to_owned(), node: context.node };
+        let (mut pause, mut waited) = (PAUSE_MIN, Duration::ZERO);
+        while waited < Duration::from_millis(CLAIM_MS) + 2 * PAUSE_MAX {
+            let opened = if context.identity().ca_key.is_some() {
+                open(context, request.clone()).await
+            } else {
+                let asked = issue::ask(context, |mut client| {
+                    let request = request.clone();
+                    async move { client.open_grant(request).await }.boxed()
+                });
+                asked.await
+            };
+            let pb::OpenGrantReply { busy, refresh_token, serial } = opened.map_err(failed)?;
+            if !busy {
+                return Ok(RefreshToken { text: Zeroizing::new(refresh_token), serial });
+            }
+            sleep(pause).await;
+            (pause, waited) = (PAUSE_MAX.min(2 * pause), waited + pause);
+        }
+        Err(PlaneError::Peer("other nodes keep the refresh token in use".to_owned()))
+    }
+
+    /// Ends a claim. `next` replaces the token with the serial number `replaces`, unless it is empty.
+    ///
+    /// # Errors
+    /// If the token may not have been stored. The call can be repeated.
+    pub async fn release(&self, id: &str, next: &str, replaces: u64) -> Result<(), PlaneError> {
+        let context: &Context = &self.0;
+        if let Err(why) = context.state().require_level(GRANT_LEVEL) {
+            return if next.is_empty() { Ok(()) } else { Err(PlaneError::Refused(why)) };
+        }
+        let (id, node, refresh_token) = (id.to_owned(), context.node, next.to_owned());
+        let request = pb::CloseGrantRequest { id, node, refresh_token, replaces };
+        let closed = if context.identity().ca_key.is_some() {
+            close(context, request).await
+        } else {
+            let asked = issue::ask(context, |mut client| {
+                let request = request.clone();
+                async move { client.close_grant(request).await }.boxed()
+            });
+            asked.await
+        };
+        closed.map(|_| ()).map_err(failed)
+    }
+}
+
+fn failed(status: Status) -> PlaneError {
+    PlaneError::Peer(status.message().to_owned())
+}
+
+/// Claims a grant for a node, and decrypts its token.
+pub(crate) async fn open(
+    context: &Context,
+    request: pb::OpenGrantRequest,
+) -> Result<pb::OpenGrantReply, Status> {
+    let pb::OpenGrantRequest { id, node } = request;
+    let vault = context.vault().map_err(Status::failed_precondition)?;
+    let claim = pb::ClaimGrant { id, node, at_ms: context.now().0 };
+    let grant = context.command_and_wait(Change::ClaimGrant(claim)).await?;
+    let grant = pb::OauthGrant::decode(grant).map_err(|e| Status::internal(e.to_string()))?;
+    let busy = grant.claimed_by != node;
+    let refresh_token = if busy || grant.sealed.is_empty() {
+        String::new()
+    } else {
+        let purpose = Purpose::RefreshToken(&grant.id);
+        vault.decrypt_text(purpose, &grant.sealed).map_err(Status::internal)?
+    };
+    Ok(pb::OpenGrantReply { busy, refresh_token, serial: grant.serial })
+}
+
+/// Encrypts and stores the next token of a grant, and ends the claim of a node.
+pub(crate) async fn close(
+    context: &Context,
+    request: pb::CloseGrantRequest,
+) -> Result<pb::CloseGrantReply, Status> {
+    let pb::CloseGrantRequest { id, node, refresh_token, replaces } = request;
+    let token = Zeroizing::new(refresh_token);
+    let sealed = if token.is_empty() {
+        Vec::new()
+    } else {
+        let vault = context.vault().map_err(Status::failed_precondition)?;
+        vault.encrypt(Purpose::RefreshToken(&id), token.as_bytes()).map_err(Status::internal)?
+    };
+    let (sealed, at_ms) = (sealed.into(), context.now().0);
+    let release = pb::ReleaseGrant { id, node, at_ms, sealed, replaces };
+    context.command_and_wait(Change::ReleaseGrant(release)).await?;
+    Ok(pb::CloseGrantReply {})
+}
