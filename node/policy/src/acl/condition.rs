@@ -167,7 +167,7 @@ pub(crate) enum Verify {
 }
 
 /// Names of all conditions.
-pub(crate) const CONDITIONS: [&str; 43] = [
+pub(crate) const CONDITIONS: [&str; 44] = [
     "hosts",
     "senders",
     "sender-domains",
@@ -203,6 +203,7 @@ pub(crate) const CONDITIONS: [&str; 43] = [
     "dkim",
     "dmarc",
     "header",
+    "single-header",
     "attachments",
     "broken-mime",
     "passes",
@@ -307,7 +308,9 @@ fn test(
             }
             plain(Condition::Greylist(time))
         }
-        "header" | "attachments" | "broken-mime" => content::compile(setting, compiler),
+        "header" | "single-header" | "attachments" | "broken-mime" => {
+            content::compile(setting, compiler)
+        }
         "malware" => {
             let negated = !setting.flag(&mut compiler.errors);
             let filters = filter::of_kind(setting, true, compiler)?;
@@ -382,8 +385,8 @@ fn check_stage(setting: &Setting<'_>, stage: Option<Stage>, compiler: &mut Compi
         | ("verify", Some("sender")) => Stage::Mail,
         ("recipients-over" | "greylist", _) => Stage::Rcpt,
         (
-            "spf" | "dkim" | "dmarc" | "header" | "attachments" | "broken-mime" | "passes"
-            | "malware" | "score-over" | "authors" | "author-is-user",
+            "spf" | "dkim" | "dmarc" | "header" | "single-header" | "attachments" | "broken-mime"
+            | "passes" | "malware" | "score-over" | "authors" | "author-is-user",
             _,
         ) => Stage::Data,
         _ => return,

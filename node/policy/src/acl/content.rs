@@ -16,8 +16,9 @@ use crate::{
 /// A condition on the content of a message.
 #[derive(Debug)]
 pub(crate) enum Content {
-    /// A field with this name is there, and its text matches.
-    Header { name: Box<str>, text: Option<Regex> },
+    /// A field with this name is there, and its text matches. `single`: there is no other field with
+    /// this name, so a sender cannot have added the one that matches.
+    Header { name: Box<str>, text: Option<Regex>, single: bool },
     /// The name of an attached file or the type of a part matches.
     Attachments(Vec<Glob>),
     /// The parts cannot be told for certain.
@@ -33,7 +34,7 @@ impl Content {
 
 pub(crate) fn compile(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
     match setting.name {
-        "header" => header(setting, compiler),
+        "header" | "single-header" => header(setting, compiler),
         "attachments" => {
             let errors = &mut compiler.errors;
             let words = setting.text("names or types such as \"*.exe\"", errors)?;
@@ -56,7 +57,7 @@ fn header(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
         [name] => (name, None),
         [name, pattern] => (name, Some(pattern)),
         _ => {
-            let what = "expected header=\"NAME\", or header \"NAME\" \"REGEX\"";
+            let what = format!("expected {0}=\"NAME\", or {0} \"NAME\" \"REGEX\"", setting.name);
             compiler.errors.at(setting.span, what);
             return None;
         }
@@ -72,7 +73,8 @@ fn header(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
         }
         None => None,
     };
-    Some(Test::new(negated, Condition::Content(Content::Header { name: name.into(), text })))
+    let (name, single) = (name.into(), setting.name == "single-header");
+    Some(Test::new(negated, Condition::Content(Content::Header { name, text, single })))
 }
 
 pub(super) fn regex(

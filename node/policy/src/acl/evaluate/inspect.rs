@@ -31,10 +31,11 @@ impl Evaluation<'_> {
     pub(super) fn contains(&mut self, content: &Content) -> Truth {
         let Some(checks) = self.transaction.checks.clone() else { return Truth::No };
         let found = match content {
-            Content::Header { name, text } => {
+            Content::Header { name, text, single } => {
                 let matches =
                     |value: &String| text.as_ref().is_none_or(|text| text.is_match(value));
-                let value = checks.fields(name).into_iter().find(matches);
+                let fields = Some(checks.fields(name)).filter(|all| !single || all.len() == 1);
+                let value = fields.into_iter().flatten().find(matches);
                 value.map(|value| format!("{name}: {value}"))
             }
             Content::Attachments(globs) => attachment(checks.parts(), globs),
