@@ -11,11 +11,11 @@ use ppsw_mail::smtp::address::DOMAIN_BYTES_MAX;
 use ppsw_policy::ClientCertificate;
 use rustls::{
     DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
-    client::danger::HandshakeSignatureValid,
+    client::{danger::HandshakeSignatureValid, verify_server_cert_signed_by_trust_anchor},
     crypto::ring,
     pki_types::{CertificateDer, UnixTime},
     server::{
-        VerifierBuilderError, WebPkiClientVerifier,
+        ParsedCertificate, VerifierBuilderError, WebPkiClientVerifier,
         danger::{ClientCertVerified, ClientCertVerifier},
     },
 };
@@ -32,26 +32,64 @@ const CERTIFICATE_NAMES_MAX: usize = 32;
 const CERTIFICATE_SUBJECT_BYTES_MAX: usize = 512;
 
 /// Verifies certificates of clients by the CAs that we know.
-pub(super) type Authorities = Arc<dyn ClientCertVerifier>;
+#[derive(Clone, Debug)]
+pub(super) struct Authorities {
+    roots: Arc<RootCertStore>,
+    verifier: Arc<dyn ClientCertVerifier>,
+}
 
-/// Creates the verifier for certificates that these CAs have signed.
-pub(super) fn authorities(roots: RootCertStore) -> Result<Authorities, VerifierBuilderError> {
-    let provider = Arc::new(ring::default_provider());
-    WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
-        .allow_unauthenticated()
-        .build()
+impl Authorities {
+    pub(super) fn new(roots: RootCertStore) -> Result<Self, VerifierBuilderError> {
+        let (roots, provider) = (Arc::new(roots), Arc::new(ring::default_provider()));
+        let builder = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider);
+        Ok(Self { roots, verifier: builder.allow_unauthenticated().build()? })
+    }
+
+    fn verify(
+        &self,
+        own: &CertificateDer<'_>,
+        chain: &[CertificateDer<'_>],
+        now: UnixTime,
+        usage: Usage,
+    ) -> Result<(), Error> {
+        match self.verifier.verify_client_cert(own, chain, now) {
+            Ok(_) => Ok(()),
+            Err(_) if usage == Usage::ClientOrServer => {
+                let algorithms = ring::default_provider().signature_verification_algorithms.all;
+                let own = ParsedCertificate::try_from(own)?;
+                verify_server_cert_signed_by_trust_anchor(&own, &self.roots, chain, now, algorithms)
+            }
+            Err(why) => Err(why),
+        }
+    }
+}
+
+/// The extended key usages (RFC 5280 §4.2.1.12) that are accepted from a client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Usage {
+    Client,
+    /// Mail servers show their server certificate as clients too, and public CAs have stopped adding
+    /// `clientAuth` to it.
+    ClientOrServer,
+}
+
+impl Usage {
+    pub(super) const fn new(accepts_servers: bool) -> Self {
+        if accepts_servers { Self::ClientOrServer } else { Self::Client }
+    }
 }
 
 /// The verifier of one handshake.
 #[derive(Debug)]
 pub(super) struct Asking {
     authorities: Authorities,
+    usage: Usage,
     shown: Mutex<Option<ClientCertificate>>,
 }
 
 impl Asking {
-    pub(super) fn new(authorities: Authorities) -> Self {
-        Self { authorities, shown: Mutex::new(None) }
+    pub(super) fn new(authorities: Authorities, usage: Usage) -> Self {
+        Self { authorities, usage, shown: Mutex::new(None) }
     }
 
     /// Returns the client's certificate, after the handshake.
@@ -80,7 +118,7 @@ impl ClientCertVerifier for Asking {
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.authorities.root_hint_subjects()
+        self.authorities.verifier.root_hint_subjects()
     }
 
     fn verify_client_cert(
@@ -91,7 +129,7 @@ impl ClientCertVerifier for Asking {
     ) -> Result<ClientCertVerified, Error> {
         let read = read(end_entity);
         *self.shown.locked() = Some(read);
-        if let Err(why) = self.authorities.verify_client_cert(end_entity, intermediates, now) {
+        if let Err(why) = self.authorities.verify(end_entity, intermediates, now, self.usage) {
             self.refuse(&why);
         }
         Ok(ClientCertVerified::assertion())
@@ -103,7 +141,7 @@ impl ClientCertVerifier for Asking {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Ok(self.signed(self.authorities.verify_tls12_signature(message, cert, dss)))
+        Ok(self.signed(self.authorities.verifier.verify_tls12_signature(message, cert, dss)))
     }
 
     fn verify_tls13_signature(
@@ -112,11 +150,11 @@ impl ClientCertVerifier for Asking {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Ok(self.signed(self.authorities.verify_tls13_signature(message, cert, dss)))
+        Ok(self.signed(self.authorities.verifier.verify_tls13_signature(message, cert, dss)))
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.authorities.supported_verify_schemes()
+        self.authorities.verifier.supported_verify_schemes()
     }
 }
 
@@ -184,7 +222,7 @@ fn attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use rcgen::{CertificateParams, DnType, KeyPair};
+    use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose as Purpose, KeyPair};
 
     use super::*;
 
@@ -214,6 +252,36 @@ mod tests {
         assert_eq!((odd.subject.as_str(), odd.names.len()), ("CN=Relay of X", 0));
         let long = made(&[(DnType::CommonName, &"é".repeat(1_000))], &[]);
         assert!(long.subject.len() <= CERTIFICATE_SUBJECT_BYTES_MAX);
+    }
+
+    #[test]
+    fn server_certificate_counts_only_where_it_is_allowed() {
+        let authority = || {
+            let mut params = CertificateParams::default();
+            params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+            rcgen::CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
+        };
+        let (ours, other) = (authority(), authority());
+        let mut roots = RootCertStore::empty();
+        roots.add(ours.der().clone()).unwrap();
+        let authorities = Authorities::new(roots).unwrap();
+        let now = UnixTime::since_unix_epoch(std::time::Duration::from_secs(1_800_000_000));
+        for (issuer, purpose, expected) in [
+            (&ours, Purpose::ClientAuth, [true, true]),
+            (&ours, Purpose::ServerAuth, [false, true]),
+            (&ours, Purpose::EmailProtection, [false, false]),
+            (&other, Purpose::ServerAuth, [false, false]),
+        ] {
+            let mut params = CertificateParams::new(["a.example".to_owned()]).unwrap();
+            params.extended_key_usages = vec![purpose.clone()];
+            let own = params.signed_by(&KeyPair::generate().unwrap(), issuer).unwrap();
+            let is_valid = |usage| authorities.verify(own.der(), &[], now, usage).is_ok();
+            assert_eq!(
+                [Usage::Client, Usage::ClientOrServer].map(is_valid),
+                expected,
+                "{purpose:?}"
+            );
+        }
     }
 
     proptest! {

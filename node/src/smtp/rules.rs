@@ -109,6 +109,10 @@ pub trait Policy: Send + Sync {
     fn is_mua(&self, client: IpAddr) -> bool;
     /// Whether the client is asked for a certificate when TLS begins (`tls_try_verify_hosts`).
     fn asks_certificate(&self, client: IpAddr, name: Option<&str>) -> bool;
+    /// Whether its certificate may be one for servers (`tls_server_certificate_hosts`).
+    fn accepts_server_certificate(&self, _client: IpAddr, _name: Option<&str>) -> bool {
+        false
+    }
     /// Rewrites an address of an accepted message; `None`: it stays as it is.
     fn rewrite(&self, address: &str, place: AddressPlace) -> Option<Rewriting>;
     /// Whether addresses in headers may be rewritten.
@@ -220,6 +224,10 @@ impl Policy for Configuration {
 
     fn asks_certificate(&self, client: IpAddr, name: Option<&str>) -> bool {
         Self::asks_certificate(self, client.to_canonical(), name)
+    }
+
+    fn accepts_server_certificate(&self, client: IpAddr, name: Option<&str>) -> bool {
+        Self::accepts_server_certificate(self, client.to_canonical(), name)
     }
 
     fn rewrite(&self, address: &str, place: AddressPlace) -> Option<Rewriting> {

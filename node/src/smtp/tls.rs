@@ -25,7 +25,7 @@ use rustls::{
 use tokio_rustls::TlsAcceptor;
 
 use super::{
-    client_certificate::{Asking, Authorities, authorities},
+    client_certificate::{Asking, Authorities, Usage},
     validity::{Validity, missing},
 };
 use crate::sys::tls::description;
@@ -244,7 +244,7 @@ impl Certificates {
         for ca in cas {
             roots.add(ca).map_err(|error| error.to_string())?;
         }
-        let clients = authorities(roots).map_err(|error| error.to_string())?;
+        let clients = Authorities::new(roots).map_err(|error| error.to_string())?;
         let mut held = self.held.write_locked();
         (held.clients, held.client_cas) = (Some(clients), client_cas);
         Ok(())
@@ -263,16 +263,16 @@ impl Certificates {
 
     /// Returns the acceptor for a web server with this name, if it has a certificate.
     pub(crate) fn web(&self, name: &str) -> Option<TlsAcceptor> {
-        self.acceptor(name, false).map(|acceptor| acceptor.tls())
+        self.acceptor(name, None).map(|acceptor| acceptor.tls())
     }
 
-    /// Returns the acceptor for a personality, if it has a certificate. `ask`: request one from the
-    /// client.
-    pub(super) fn acceptor(&self, name: &str, ask: bool) -> Option<Acceptor> {
+    /// Returns the acceptor for a personality, if it has a certificate. `ask`: request one with this
+    /// usage from the client.
+    pub(super) fn acceptor(&self, name: &str, ask: Option<Usage>) -> Option<Acceptor> {
         let held = self.held.read_locked();
         let own = held.by_name.get(&name.to_ascii_lowercase())?;
-        let asked = held.clients.as_ref().filter(|_| ask).and_then(|clients| {
-            let asking = Arc::new(Asking::new(Arc::clone(clients)));
+        let asked = held.clients.as_ref().zip(ask).and_then(|(clients, usage)| {
+            let asking = Arc::new(Asking::new(clients.clone(), usage));
             // This key has already worked without a verifier, and a verifier cannot make it fail.
             let verifier = Some(Arc::clone(&asking) as Arc<_>);
             let mut config = config(&own.key, &held.keys, verifier).ok()?;
@@ -370,7 +370,7 @@ mod tests {
             ("Other.example", "other.example"),
             ("x.example", "mx.example"),
         ] {
-            let server = all.acceptor("mx.example", false).unwrap().config;
+            let server = all.acceptor("mx.example", None).unwrap().config;
             let mut server = ServerConnection::new(server).unwrap();
             let client = crate::client::tls::anybody();
             let name = asked.to_owned().try_into().unwrap();
@@ -400,7 +400,7 @@ mod tests {
         renew("a.example");
         let all = Certificates::load(dir.path()).unwrap();
         let shared = all.clone();
-        let config = || shared.acceptor("a.example", true).unwrap().config;
+        let config = || shared.acceptor("a.example", Some(Usage::Client)).unwrap().config;
         let before = config();
         renew("a.example");
         renew("b.example");

@@ -422,6 +422,13 @@ impl Configuration {
         self.definitions.asks_certificate(client, name)
     }
 
+    /// Whether this client may show a certificate that was issued for a server
+    /// (`tls_server_certificate_hosts`).
+    pub fn accepts_server_certificate(&self, client: IpAddr, name: Option<&str>) -> bool {
+        let list = &self.definitions.option_lists.server_certificate_hosts;
+        self.definitions.holds(list, Subject::Host(client, name, None))
+    }
+
     /// Whether the results of a host count that has sealed a message (`arc_trusted_sealers`).
     #[must_use]
     pub fn trusts_sealer(&self, domain: &str) -> bool {

@@ -80,6 +80,8 @@ pub(crate) struct OptionLists {
     pub(crate) reserve_hosts: List,
     /// `tls_try_verify_hosts`
     pub(crate) certificate_hosts: List,
+    /// `tls_server_certificate_hosts`
+    pub(crate) server_certificate_hosts: List,
     /// `arc_trusted_sealers`
     pub(crate) arc_sealers: List,
     /// `dkim_domains`. `None`: all that have a key.
@@ -99,7 +101,7 @@ pub(crate) struct OptionLists {
 }
 
 /// The names of all options.
-pub(crate) const NAMES: [&str; 41] = [
+pub(crate) const NAMES: [&str; 42] = [
     "qualify_domain",
     "arc_trusted_sealers",
     "dkim_domains",
@@ -129,6 +131,7 @@ pub(crate) const NAMES: [&str; 41] = [
     "deliver_queue_load_max",
     "remote_sort_domains",
     "tls_try_verify_hosts",
+    "tls_server_certificate_hosts",
     "message_size_limit",
     "bounce_return_size_limit",
     "errors_reply_to",
@@ -245,6 +248,10 @@ pub(crate) fn compile(
         }
         "smtp_reserve_hosts" => {
             lists.reserve_hosts = compiler.list_of(Kind::Hosts, setting);
+            return;
+        }
+        "tls_server_certificate_hosts" => {
+            lists.server_certificate_hosts = compiler.list_of(Kind::Hosts, setting);
             return;
         }
         "tls_try_verify_hosts" => {

@@ -25,6 +25,7 @@ use crate::smtp::{
         logins::Login,
         scram::{self, Challenged},
     },
+    client_certificate::Usage,
     client_name::verified_name,
     tls::Acceptor,
     wire::Lost,
@@ -183,7 +184,9 @@ impl Session {
     fn acceptor(&self) -> Option<Acceptor> {
         let connection = &self.connection;
         let (client, name) = (connection.client.ip(), connection.client_name.as_deref());
-        let ask = self.policy().asks_certificate(client, name);
+        let policy = self.policy();
+        let usage = || Usage::new(policy.accepts_server_certificate(client, name));
+        let ask = policy.asks_certificate(client, name).then(usage);
         self.front.certificates.acceptor(&self.personality.name, ask)
     }
 
