@@ -1,5 +1,5 @@
-//! Recipients that are too many for one transaction (RFC 5321 §4.5.3.1.10). They get the message in
-//! the next one, at once.
+//! Recipients that are too many for one transaction (RFC 5321 §4.5.3.1.10), or that a host does not
+//! take together with others. They get the message in the next one, at once.
 
 use std::collections::HashSet;
 
@@ -7,8 +7,8 @@ use ppsw_mail::AddrSpec;
 
 use super::{
     envelope::{Rcpt, RecipientResult},
+    extensions::Limits,
     reply::Reply,
-    session::Limits,
 };
 
 /// Replies to the `RCPT` commands of a transaction. Numbers are indexes of recipients.
@@ -17,6 +17,11 @@ pub(super) struct Counted {
     taken: Vec<usize>,
     /// Refused after the last accepted recipient, perhaps because there were too many.
     surplus: Vec<usize>,
+    /// Refused with `452 4.5.3`. Exchange Online says so for recipients in another region than the
+    /// first one, and goes on to accept others.
+    apart: Vec<usize>,
+    /// A recipient has failed for good.
+    has_failure: bool,
     /// Number of accepted recipients, if `DATA` was refused because of the others.
     room: Option<usize>,
 }
@@ -61,6 +66,11 @@ impl Counted {
             self.surplus.clear();
         } else if !self.taken.is_empty() && may_be_surplus(reply) {
             self.surplus.push(number);
+        } else {
+            self.has_failure |= reply.is_permanent();
+        }
+        if reply.code == 452 && detail(reply) == "5.3" {
+            self.apart.push(number);
         }
     }
 
@@ -78,7 +88,7 @@ impl Counted {
     /// this one made no progress. The recipients that were too many become deferred instead of
     /// failed.
     pub(super) fn further(self, answers: &mut [RecipientResult]) -> Option<Further> {
-        let Self { taken, surplus, room } = self;
+        let Self { taken, mut surplus, apart, has_failure, room } = self;
         for number in &surplus {
             if let Some(answer) = answers.get_mut(*number)
                 && let RecipientResult::Failed(text) = answer
@@ -96,19 +106,32 @@ impl Counted {
                 Some(RecipientResult::Delivered(_) | RecipientResult::Failed(_))
             )
         };
-        if room.is_none() && !taken.iter().any(is_settled) {
+        // A recipient that the host does not know may also have determined the region.
+        let only_failures = taken.is_empty() && has_failure && !apart.is_empty();
+        if room.is_none() && !taken.iter().any(is_settled) && !only_failures {
             return None;
         }
-        let room = room.or_else(|| (!surplus.is_empty()).then_some(taken.len()));
+        let at_end = surplus.len();
+        surplus.extend(apart);
+        surplus.sort_unstable();
+        surplus.dedup();
+        // If the host accepted others after a refusal, their number was not the reason.
+        let is_full = at_end > 0 && surplus.len() == at_end;
+        let room = room.or_else(|| is_full.then_some(taken.len()));
         Some(Further { recipients: surplus, room })
     }
+}
+
+/// Returns subject and detail of the enhanced status code.
+fn detail(reply: &Reply) -> &str {
+    let status = reply.lines.first().and_then(|line| line.split(' ').next()).unwrap_or_default();
+    status.split_once('.').map_or("", |(_, rest)| rest)
 }
 
 /// Whether a refusal of `RCPT` may be due to the number of recipients: `452`, or `552` as in RFC
 /// 821, unless the status is about a mailbox. With the status x.5.3 (RFC 3463 §3.6), any code.
 fn may_be_surplus(reply: &Reply) -> bool {
-    let status = reply.lines.first().and_then(|line| line.split(' ').next()).unwrap_or_default();
-    let status = status.split_once('.').map_or("", |(_, rest)| rest);
+    let status = detail(reply);
     status == "5.3" || matches!(reply.code, 452 | 552) && !status.starts_with("2.")
 }
 
@@ -134,6 +157,27 @@ mod tests {
             ("550 5.1.1 who?", false),
         ] {
             assert_eq!(may_be_surplus(&reply(text)), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn recipients_of_other_regions_follow_together() {
+        const OTHER: &str = "452 4.5.3 Recipients belong to multiple regions ATTR38";
+        for (replies, expected) in [
+            (&["250 ok", OTHER, "250 ok"][..], Some((vec![1], None))),
+            (&["250 ok", OTHER, OTHER, "250 ok", OTHER], Some((vec![1, 2, 4], None))),
+            (&["250 ok", "250 ok", OTHER], Some((vec![2], Some(2)))),
+            (&["550 5.4.1 who?", OTHER], Some((vec![1], None))),
+            (&[OTHER, OTHER], None),
+            (&["451 4.7.500 busy", OTHER], None),
+        ] {
+            let mut counted = Counted::default();
+            for (number, text) in replies.iter().enumerate() {
+                counted.reply(number, &reply(text));
+            }
+            let mut answers = vec![RecipientResult::Delivered("ok".to_owned()); replies.len()];
+            let further = counted.further(&mut answers).map(|it| (it.recipients, it.room));
+            assert_eq!(further, expected, "{replies:?}");
         }
     }
 
