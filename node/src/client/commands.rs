@@ -4,7 +4,7 @@ use ppsw_mail::AddrSpec;
 
 use super::{
     envelope::{Mail, Rcpt, RequireTls},
-    session::Extensions,
+    extensions::Extensions,
 };
 
 pub(super) fn mail(mail: &Mail, offered: Extensions) -> String {

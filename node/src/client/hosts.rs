@@ -11,7 +11,7 @@ use std::{
 use ppsw_control::sync::MutexExt as _;
 use ppsw_policy::{
     retry::{Cause, RetryRule},
-    route::{Demands, Host},
+    route::{Demands, Host, IpFamily},
 };
 use ppsw_spool::env::{Clock, UnixMs};
 use rand::seq::SliceRandom;
@@ -49,13 +49,14 @@ pub(crate) struct Candidate {
 
 /// Returns all addresses by preference. Hosts of equal preference are in random order (RFC 5321
 /// §5.1), and one address of each comes before the second of any, so that a host that is down costs
-/// one attempt at first.
-pub(crate) fn candidates(hosts: &[Host]) -> Vec<Candidate> {
+/// one attempt at first. Among hosts of equal preference, the preferred family comes first.
+pub(crate) fn candidates(hosts: &[Host], family: IpFamily) -> Vec<Candidate> {
     let mut hosts: Vec<&Host> = hosts.iter().collect();
     hosts.shuffle(&mut rand::rng());
     hosts.sort_by_key(|host| host.preference);
     let mut out = Vec::new();
     for group in hosts.chunk_by(|a, b| a.preference == b.preference) {
+        let first = out.len();
         let most = group.iter().map(|host| host.addresses.len()).max().unwrap_or(0);
         for number in 0..most {
             for host in group {
@@ -66,6 +67,9 @@ pub(crate) fn candidates(hosts: &[Host]) -> Vec<Candidate> {
                     demands: host.demands.clone(),
                 }));
             }
+        }
+        if family != IpFamily::Any {
+            out[first..].sort_by_key(|host: &Candidate| !family.prefers(host.address.ip()));
         }
     }
     out
@@ -317,6 +321,21 @@ mod tests {
     }
 
     #[test]
+    fn preferred_family_comes_first_among_equal_hosts() {
+        let hosts = [
+            host("a", &["192.0.2.1", "2001:db8::1"], 10),
+            host("b", &["2001:db8::2", "192.0.2.2"], 10),
+            host("back", &["192.0.2.9", "2001:db8::9"], 20),
+        ];
+        let versions = |family| -> String {
+            let version = |host: &Candidate| if host.address.is_ipv4() { '4' } else { '6' };
+            candidates(&hosts, family).iter().map(version).collect()
+        };
+        assert_eq!(versions(IpFamily::PreferV4), "446646");
+        assert_eq!(versions(IpFamily::PreferV6), "664464");
+    }
+
+    #[test]
     fn hosts_are_ordered_by_preference_and_then_at_random() {
         let hosts = [
             host("back", &["192.0.2.9"], 20),
@@ -325,7 +344,7 @@ mod tests {
         ];
         let mut firsts = BTreeSet::new();
         for _ in 0..200 {
-            let order = candidates(&hosts);
+            let order = candidates(&hosts, IpFamily::Any);
             let names: Vec<_> = order.iter().map(|c| c.name.as_str()).collect();
             assert_eq!(names[2..], ["a", "back"]);
             firsts.insert(names[0].to_owned());
@@ -338,7 +357,7 @@ mod tests {
         let four = ["192.0.2.1", "192.0.2.2", "192.0.2.3", "192.0.2.4", "192.0.2.5", "192.0.2.6"];
         let six = ["::1", "::2", "::3", "::4", "::5", "::6"];
         let tried = |addresses: &[&str], down: &[&str]| {
-            let mut tries = Tries::new(candidates(&[host("a", addresses, 0)]));
+            let mut tries = Tries::new(candidates(&[host("a", addresses, 0)], IpFamily::Any));
             let name = |host: &Candidate| host.address.ip().to_string();
             let is_up = |host: &Candidate| !down.contains(&name(host).as_str());
             let hosts = std::iter::from_fn(|| tries.next(is_up));

@@ -6,88 +6,39 @@
 use std::{
     io,
     net::{IpAddr, SocketAddr},
-    path::Path,
+    sync::Arc,
     time::Duration,
 };
 
-use base64::{Engine as _, prelude::BASE64_STANDARD};
 use metrics::counter;
 use ppsw_policy::{
     retry::Cause,
-    route::{Auth, Destination, Protocol, Tls},
+    route::{Destination, Protocol, Tls},
 };
+use rustls::sign::SingleCertAndKey;
 use tokio::{io::AsyncWriteExt, time::timeout};
 use tracing::info;
-use zeroize::Zeroizing;
 
 use super::{
     connect::{Connector, Stream},
+    extensions::{Extensions, extensions},
     hosts::Candidate,
+    identity::{FileError, Identity, Login},
     reply::{Reply, ReplyBuffer, ReplyError},
+    sasl::{self, Exchange},
     tls::{self, Encryption, Trust},
     tls_fault::TlsFault,
 };
 use crate::{
     observe::trace::{Direction, Tap, Tracer},
-    sys::{
-        files,
-        limits::{QUIT_TIMEOUT, REMOTE_REPLY_TIMEOUT},
-    },
+    sys::limits::{QUIT_TIMEOUT, REMOTE_REPLY_TIMEOUT},
 };
 
 /// Time for one write of data (RFC 5321 §4.5.3.2.5).
 const DATA_WRITE_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// AUTH mechanisms that are kept of a server's offer. In practice there are fewer.
-const AUTH_MECHANISMS_MAX: usize = 30;
-
-/// Largest password file.
-const PASSWORD_FILE_BYTES_MAX: u64 = 4_096;
-
 /// Ends a message that `DATA` began (RFC 5321 §4.1.1.4).
 pub(crate) const FINAL_DOT: &[u8] = b".\r\n";
-
-/// Extensions that the server offers (RFC 5321 §4.1.1.1).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Extensions {
-    pub(crate) starttls: bool,
-    pub(crate) pipelining: bool,
-    pub(crate) size: bool,
-    pub(crate) eight_bit: bool,
-    pub(crate) smtputf8: bool,
-    pub(crate) dsn: bool,
-    pub(crate) chunking: bool,
-    pub(crate) requiretls: bool,
-    pub(crate) limits: Limits,
-}
-
-/// Limits that the server announces (RFC 9422). `None`: it does not say.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Limits {
-    /// Transactions of a session.
-    pub(crate) messages: Option<u32>,
-    /// Recipients of a transaction.
-    pub(crate) recipients: Option<u32>,
-    /// Domains of the recipients of a transaction.
-    pub(crate) domains: Option<u32>,
-}
-
-impl Limits {
-    /// Reads the parameters of the keyword. Invalid ones are ignored (RFC 9422 §3).
-    fn parse(text: &str) -> Self {
-        let mut limits = Self::default();
-        for (name, value) in text.split(' ').filter_map(|word| word.split_once('=')) {
-            let slot = match name.to_ascii_uppercase().as_str() {
-                "MAILMAX" => &mut limits.messages,
-                "RCPTMAX" => &mut limits.recipients,
-                "RCPTDOMAINMAX" => &mut limits.domains,
-                _ => continue,
-            };
-            *slot = value.parse().ok().filter(|limit| *limit > 0);
-        }
-        limits
-    }
-}
 
 /// Why a session cannot go on. The text names the command.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -108,6 +59,8 @@ pub(crate) enum SessionError {
     /// The server refused our authentication, or we cannot authenticate.
     #[error("AUTH with remote mail server: {0}")]
     Auth(String),
+    #[error(transparent)]
+    File(#[from] FileError),
     /// This node cannot read the content of the message.
     #[error("message cannot be read from the spool: {0}")]
     Spool(String),
@@ -127,7 +80,9 @@ impl SessionError {
                 Cause::LostConnection
             }
             Self::Tls(_) => Cause::Tls,
-            Self::Broken { .. } | Self::Auth(_) | Self::Spool(_) | Self::Fenced => Cause::Other,
+            Self::Broken { .. } | Self::Auth(_) | Self::File(_) | Self::Spool(_) | Self::Fenced => {
+                Cause::Other
+            }
         }
     }
 }
@@ -141,7 +96,9 @@ pub(crate) struct ConnectionKey {
     pub(crate) protocol: Protocol,
     pub(crate) tls: Tls,
     pub(crate) trust: Trust,
-    pub(crate) auth: Option<Auth>,
+    /// TLS begins before the greeting.
+    pub(crate) implicit_tls: bool,
+    pub(crate) identity: Identity,
     /// See [`ppsw_policy::route::ClientOptions::via`].
     pub(crate) via: Option<String>,
 }
@@ -152,20 +109,33 @@ pub(crate) struct Remote<'a> {
     pub(crate) line: &'a ConnectionKey,
     /// Its host name, by which it chooses its certificate.
     pub(crate) name: &'a str,
-    /// For [`Auth::Token`].
+    /// For [`Login::Token`].
     pub(crate) token: Option<&'a str>,
     /// Shows the session to operators.
     pub(crate) tracer: &'a Tracer,
 }
 
 impl ConnectionKey {
-    /// Describes a session with a host of a destination.
-    pub(crate) fn new(destination: &Destination, host: &Candidate, from: Option<IpAddr>) -> Self {
+    /// Describes a session for mail from `sender` to a host of a destination.
+    pub(crate) fn new(
+        destination: &Destination,
+        host: &Candidate,
+        from: Option<IpAddr>,
+        sender: &str,
+    ) -> Result<Self, FileError> {
         let Destination { protocol, tls, ref client, .. } = *destination;
-        let tls = host.demands.raise(tls);
-        let (trust, auth) = (Trust::of(destination, host), client.auth.clone());
-        let via = client.via.clone();
-        Self { from, to: host.address, protocol, tls, trust, auth, via }
+        let (trust, identity) =
+            (Trust::of(destination, host), Identity::new(client, host, sender)?);
+        let has_password = matches!(identity.login, Some(Login::Password { .. }));
+        let tls = host.demands.raise(if has_password { tls.max(Tls::Must) } else { tls });
+        let (implicit_tls, via) = (client.implicit_tls, client.via.clone());
+        Ok(Self { from, to: host.address, protocol, tls, trust, implicit_tls, identity, via })
+    }
+
+    /// Describes an SMTP session in which neither end proves who it is.
+    pub(crate) fn anonymous(to: SocketAddr, tls: Tls) -> Self {
+        let (protocol, trust, identity) = (Protocol::Smtp, Trust::Anybody, Identity::default());
+        Self { from: None, to, protocol, tls, trust, implicit_tls: false, identity, via: None }
     }
 }
 
@@ -193,8 +163,8 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    /// Connects within `limit`, and introduces itself as `name`. If the server offers TLS, but it
-    /// fails and is not required, connects once more without it.
+    /// Connects within `limit`, and introduces itself as `name`, unless its identity has one. If the
+    /// server offers TLS, but it fails and is not required, connects once more without it.
     pub(crate) async fn open(
         connector: &dyn Connector,
         remote: Remote<'_>,
@@ -230,6 +200,8 @@ impl Session {
         limit: Duration,
     ) -> Result<Self, SessionError> {
         let line = remote.line;
+        let name = line.identity.helo_name.as_deref().unwrap_or(name);
+        let own = line.identity.load_certificate()?;
         let mut tap = Tap::new(remote.tracer.clone(), Direction::Out, line.to.ip());
         if tap.is_on() {
             tap.note([Some(remote.name), None], &format!("connecting to {}", line.to));
@@ -264,68 +236,76 @@ impl Session {
             transactions: 0,
             counted: None,
         };
+        if line.implicit_tls {
+            session = session.encrypted(remote, own.clone()).await?;
+        }
         let stage = "initial connection";
-        let greeting = session.reply(stage, REMOTE_REPLY_TIMEOUT).await?;
+        let greeting = session.reply(stage, REMOTE_REPLY_TIMEOUT).await;
+        let greeting = greeting.map_err(|error| session.after_handshake(error))?;
         if !greeting.is_positive() {
             return Err(SessionError::Refused { stage, reply: greeting });
         }
         session.greet(name).await?;
         let mut session = match (line.tls, session.extensions.starttls) {
+            _ if line.implicit_tls => session,
             (Tls::Never, _) => session,
             (Tls::May, false) => Self { tls_fault: Some(TlsFault::NotOffered), ..session },
             (Tls::Must | Tls::Verify, false) => {
                 return Err(SessionError::Tls(TlsFault::NotOffered));
             }
-            (Tls::May | Tls::Must | Tls::Verify, true) => session.encrypted(remote, name).await?,
+            (Tls::May | Tls::Must | Tls::Verify, true) => {
+                session.starttls(remote, name, own).await?
+            }
         };
-        if let Some(auth) = &line.auth {
-            session.authenticate(auth, remote.token).await?;
+        if let Some(login) = &line.identity.login {
+            session.authenticate(login, remote.token).await?;
         }
         Ok(session)
     }
 
-    /// Authenticates (RFC 4954 §4), with the initial response in the command.
-    async fn authenticate(&mut self, auth: &Auth, token: Option<&str>) -> Result<(), SessionError> {
-        let refused = |why: String| SessionError::Auth(why);
-        let (mechanism, response) = match auth {
-            // RFC 4422 §A.2; RFC 4954 §4 writes an empty response as "=".
-            Auth::External { identity } if identity.is_empty() => {
-                ("EXTERNAL", Zeroizing::new("=".to_owned()))
+    /// Authenticates (RFC 4954 §4).
+    async fn authenticate(
+        &mut self,
+        login: &Login,
+        token: Option<&str>,
+    ) -> Result<(), SessionError> {
+        let exchange = Exchange::new(login, token, &self.mechanisms, !self.encryption.is_none())
+            .map_err(|unable| SessionError::Auth(unable.to_string()))?;
+        let mut reply = self.command("AUTH", &exchange.command).await?;
+        for response in &exchange.responses {
+            if reply.code != 334 {
+                break;
             }
-            Auth::External { identity } => {
-                ("EXTERNAL", Zeroizing::new(BASE64_STANDARD.encode(identity)))
+            if self.tap.is_on() {
+                self.tap.said_secret([Some(&self.host), None]);
             }
-            Auth::Plain { .. } | Auth::Token { .. } if self.encryption.is_none() => {
-                return Err(refused("refusing to send the password without TLS".to_owned()));
-            }
-            Auth::Token { user, .. } => {
-                let token = token.ok_or_else(|| refused("there is no access token".to_owned()))?;
-                let bearer = Zeroizing::new(format!("user={user}\x01auth=Bearer {token}\x01\x01"));
-                ("XOAUTH2", Zeroizing::new(BASE64_STANDARD.encode(bearer.as_bytes())))
-            }
-            Auth::Plain { user, password_file } => {
-                let password = password(password_file).map_err(refused)?;
-                let plain = Zeroizing::new(format!("\0{user}\0{}", *password));
-                ("PLAIN", Zeroizing::new(BASE64_STANDARD.encode(plain.as_bytes())))
-            }
-        };
-        if !self.mechanisms.iter().any(|offered| offered == mechanism) {
-            return Err(refused(format!("{mechanism} is not offered")));
+            self.write("AUTH", response.as_bytes()).await?;
+            reply = self.reply("AUTH", REMOTE_REPLY_TIMEOUT).await?;
         }
-        let command = Zeroizing::new(format!("AUTH {mechanism} {}\r\n", *response));
-        let reply = self.command("AUTH", &command).await?;
-        if reply.code == 334 {
-            // The server wants more than the mechanism has to say. "*" cancels the exchange (RFC
-            // 4954 §4).
-            let reply = self.command("AUTH", "*\r\n").await?;
-            let why = format!("unexpected challenge, then {}", reply.text());
-            return Err(refused(why));
-        }
-        if reply.code == 235 { Ok(()) } else { Err(refused(reply.text())) }
+        Err(SessionError::Auth(match reply.code {
+            235 => return Ok(()),
+            334 if exchange.explains => {
+                let last = self.command("AUTH", "\r\n").await?;
+                format!("{} ({})", last.text(), sasl::challenge(&reply))
+            }
+            // The server wants more than the mechanism has to say. "*" cancels the exchange.
+            334 => {
+                format!(
+                    "unexpected challenge, then {}",
+                    self.command("AUTH", "*\r\n").await?.text()
+                )
+            }
+            _ => reply.text(),
+        }))
     }
 
     /// Starts TLS. Nothing that the server said before the handshake counts after it (RFC 3207).
-    async fn encrypted(mut self, remote: Remote<'_>, name: &str) -> Result<Self, SessionError> {
+    async fn starttls(
+        mut self,
+        remote: Remote<'_>,
+        name: &str,
+        own: Option<Arc<SingleCertAndKey>>,
+    ) -> Result<Self, SessionError> {
         let reply = self.command("STARTTLS", "STARTTLS\r\n").await?;
         if reply.code != 220 {
             // The server refuses TLS, but the session can go on in plaintext.
@@ -338,18 +318,40 @@ impl Session {
         if !self.buffer.is_empty() {
             return Err(SessionError::Tls(TlsFault::Injected));
         }
+        let mut session = self.encrypted(remote, own).await?;
+        let greeted = session.greet(name).await;
+        greeted.map_err(|error| session.after_handshake(error))?;
+        Ok(session)
+    }
+
+    async fn encrypted(
+        self,
+        remote: Remote<'_>,
+        own: Option<Arc<SingleCertAndKey>>,
+    ) -> Result<Self, SessionError> {
         let (to, trust) = (remote.line.to.ip(), &remote.line.trust);
-        let (stream, encryption, tls_fault) =
-            tls::handshake(self.stream, remote.name, to, trust).await.map_err(SessionError::Tls)?;
+        let shaken = tls::handshake(self.stream, remote.name, to, trust, own).await;
+        let (stream, encryption, tls_fault) = shaken.map_err(SessionError::Tls)?;
         let (extensions, mechanisms) = (Extensions::default(), Vec::new());
         let mut session = Self { stream, encryption, tls_fault, extensions, mechanisms, ..self };
         if session.tap.is_on() {
-            session
-                .tap
-                .note([Some(&session.host), None], &format!("TLS: {}", session.encryption.cipher));
+            let text = format!("TLS: {}", session.encryption.cipher);
+            session.tap.note([Some(&session.host), None], &text);
         }
-        session.greet(name).await?;
         Ok(session)
+    }
+
+    /// With TLS 1.3, a server refuses our certificate only after the handshake. Such a host is not
+    /// down: it may well serve other transports.
+    fn after_handshake(&self, error: SessionError) -> SessionError {
+        match error {
+            SessionError::Broken { error: error @ ReplyError::Io(_), .. }
+                if self.line.identity.certificate.is_some() && !self.encryption.is_none() =>
+            {
+                SessionError::Auth(format!("{error} after our client certificate"))
+            }
+            error => error,
+        }
     }
 
     async fn greet(&mut self, name: &str) -> Result<(), SessionError> {
@@ -518,43 +520,4 @@ impl std::fmt::Debug for Session {
 /// Ends sessions with QUIT.
 pub(crate) async fn quit_all(sessions: Vec<Session>) {
     futures::future::join_all(sessions.into_iter().map(Session::quit)).await;
-}
-
-/// Reads the password from the first line of a file. Each node has its own copy.
-fn password(file: &Path) -> Result<Zeroizing<String>, String> {
-    let error = |what: String| format!("cannot read the password file {}: {what}", file.display());
-    let bytes = files::read(file, PASSWORD_FILE_BYTES_MAX).map_err(|e| error(e.to_string()))?;
-    let bytes = Zeroizing::new(bytes);
-    let text = std::str::from_utf8(&bytes).map_err(|e| error(e.to_string()))?;
-    let line = text.lines().next().unwrap_or_default();
-    if line.is_empty() || line.contains('\0') {
-        return Err(error("expected the password in the first line".to_owned()));
-    }
-    Ok(Zeroizing::new(line.to_owned()))
-}
-
-/// Returns the extensions and the mechanisms of AUTH that the server offers.
-fn extensions(reply: &Reply) -> (Extensions, Vec<String>) {
-    let (mut out, mut mechanisms) = (Extensions::default(), Vec::new());
-    for line in reply.lines.iter().skip(1) {
-        let keyword = line.split([' ', '=']).next().unwrap_or_default();
-        match keyword.to_ascii_uppercase().as_str() {
-            "STARTTLS" => out.starttls = true,
-            "PIPELINING" => out.pipelining = true,
-            "SIZE" => out.size = true,
-            "8BITMIME" => out.eight_bit = true,
-            "SMTPUTF8" => out.smtputf8 = true,
-            "DSN" => out.dsn = true,
-            "CHUNKING" => out.chunking = true,
-            "REQUIRETLS" => out.requiretls = true,
-            "LIMITS" => out.limits = Limits::parse(line),
-            // Servers wrote "AUTH=PLAIN" before there was a standard.
-            "AUTH" => {
-                let names = line.split([' ', '=']).skip(1).take(AUTH_MECHANISMS_MAX);
-                mechanisms = names.map(str::to_ascii_uppercase).collect();
-            }
-            _ => {}
-        }
-    }
-    (out, mechanisms)
 }

@@ -14,10 +14,11 @@ use ppsw_policy::{
     route::{Destination, Sts, Tls},
 };
 use rustls::{
-    ClientConfig, RootCertStore,
-    client::{WebPkiServerVerifier, danger::ServerCertVerifier},
+    ClientConfig, ConfigBuilder, RootCertStore,
+    client::{WantsClientCert, WebPkiServerVerifier, danger::ServerCertVerifier},
     crypto::ring,
     pki_types::{CertificateDer, ServerName, pem::PemObject as _},
+    sign::SingleCertAndKey,
 };
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
@@ -38,8 +39,11 @@ const REMOTE_TLS_TIMEOUT: Duration = Duration::from_secs(60);
 /// Largest file of certificate authorities. All public ones take about 250 KiB.
 const AUTHORITIES_BYTES_MAX: u64 = 4 << 20;
 
-/// Shared by all connections, so that TLS sessions are resumed.
+/// Shared by all connections without a client certificate, so that TLS sessions are resumed.
 static ANYBODY: LazyLock<Arc<ClientConfig>> = LazyLock::new(anybody);
+
+/// A configuration that lacks only the client certificate.
+type Builder = ConfigBuilder<ClientConfig, WantsClientCert>;
 
 /// Which certificates are accepted.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -92,12 +96,13 @@ impl Trust {
 }
 
 /// Returns the encrypted stream, and what is wrong with the certificate although it is accepted. An
-/// error says why there is no such stream.
+/// error says why there is no such stream. `own` is the client certificate.
 pub(super) async fn handshake(
     stream: Box<dyn Stream>,
     host: &str,
     address: IpAddr,
     trust: &Trust,
+    own: Option<Arc<SingleCertAndKey>>,
 ) -> Result<(Box<dyn Stream>, Encryption, Option<TlsFault>), TlsFault> {
     // With DANE, the server is asked for the name that has the records (RFC 7672 §8.1).
     let host = if let Trust::Records(dane) = trust { &dane.base } else { host };
@@ -108,13 +113,24 @@ pub(super) async fn handshake(
         Trust::Tested(_, file) => Some(trial(file.as_deref())),
         _ => None,
     };
+    let is_anonymous = own.is_none();
+    // Each of these configurations has its own cache, so no session is resumed under another identity.
+    let finish = |builder: Builder| {
+        Arc::new(match own {
+            Some(own) => builder.with_client_cert_resolver(own),
+            None => builder.with_no_client_auth(),
+        })
+    };
     let config = match (trust, &trial) {
-        (_, Some(Ok(trial))) => verified_by(Arc::clone(trial) as _),
-        (Trust::Anybody | Trust::Tested(..), _) => Arc::clone(&ANYBODY),
-        (Trust::Authorities(_, file), _) => {
-            authorities(file.as_deref()).map_err(TlsFault::Local)?
+        (_, Some(Ok(trial))) => finish(verified_by(Arc::clone(trial) as _)),
+        (Trust::Anybody | Trust::Tested(..), _) if is_anonymous => Arc::clone(&ANYBODY),
+        (Trust::Anybody | Trust::Tested(..), _) => {
+            finish(verified_by(Arc::new(Opportunistic::default())))
         }
-        (Trust::Records(dane), _) => verified_by(Arc::new(Recorded(dane.clone()))),
+        (Trust::Authorities(_, file), _) => {
+            finish(authorities(file.as_deref()).map_err(TlsFault::Local)?)
+        }
+        (Trust::Records(dane), _) => finish(verified_by(Arc::new(Recorded(dane.clone())))),
     };
     let connect = TlsConnector::from(config).connect(name, stream);
     let late = |_| TlsFault::Handshake(format!("no handshake within {REMOTE_TLS_TIMEOUT:?}"));
@@ -135,13 +151,11 @@ fn trial(file: Option<&Path>) -> Result<Arc<Opportunistic>, String> {
     Ok(Arc::new(Opportunistic::testing(strict.map_err(|error| error.to_string())?)))
 }
 
-fn authorities(file: Option<&Path>) -> Result<Arc<ClientConfig>, String> {
-    let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+fn authorities(file: Option<&Path>) -> Result<Builder, String> {
+    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
-        .map_err(|e| e.to_string())?
-        .with_root_certificates(roots(file)?)
-        .with_no_client_auth();
-    Ok(Arc::new(config))
+        .map_err(|e| e.to_string())?;
+    Ok(builder.with_root_certificates(roots(file)?))
 }
 
 /// Reads the authorities for each connection, because the file may change, and few connections need
@@ -167,18 +181,16 @@ fn roots(file: Option<&Path>) -> Result<RootCertStore, String> {
 }
 
 pub(crate) fn anybody() -> Arc<ClientConfig> {
-    verified_by(Arc::new(Opportunistic::default()))
+    Arc::new(verified_by(Arc::new(Opportunistic::default())).with_no_client_auth())
 }
 
 #[allow(clippy::expect_used, reason = "the provider of this program has both versions of TLS")]
-fn verified_by(verifier: Arc<dyn ServerCertVerifier>) -> Arc<ClientConfig> {
+fn verified_by(verifier: Arc<dyn ServerCertVerifier>) -> Builder {
     let mut provider = ring::default_provider();
     provider.kx_groups.push(&P521);
-    let config = ClientConfig::builder_with_provider(Arc::new(provider))
+    ClientConfig::builder_with_provider(Arc::new(provider))
         .with_safe_default_protocol_versions()
         .expect("TLS 1.2 and 1.3")
         .dangerous()
         .with_custom_certificate_verifier(verifier)
-        .with_no_client_auth();
-    Arc::new(config)
 }

@@ -2,7 +2,9 @@
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use hyper::StatusCode;
 use ppsw_spool::log::LogError;
+use zeroize::Zeroizing;
 
 use super::envelope::Sent;
 
@@ -31,15 +33,27 @@ pub(crate) trait Fence: Send + Sync {
     async fn settled(&self, _sent: &[Sent]) {}
 }
 
+/// The response to a form, which may contain secrets.
+pub struct FormAnswer {
+    pub status: StatusCode,
+    pub content: Zeroizing<Vec<u8>>,
+}
+
+impl std::fmt::Debug for FormAnswer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("FormAnswer").field("status", &self.status).finish_non_exhaustive()
+    }
+}
+
 /// Sends forms to web servers.
 #[async_trait]
 pub trait SendForm: Send + Sync + 'static {
-    /// Sends a form, and returns the answer. Trusts the CAs in `ca_pem`, or the public ones if it is
-    /// empty.
+    /// Sends a form, and returns the response, whatever its status is. Trusts the CAs in `ca_pem`, or
+    /// the public ones if it is empty.
     ///
     /// # Errors
-    /// Why there is no answer, or what status it has.
-    async fn send_form(&self, url: &str, form: &str, ca_pem: &str) -> Result<Vec<u8>, String>;
+    /// Why there is no response.
+    async fn send_form(&self, url: &str, form: &str, ca_pem: &str) -> Result<FormAnswer, String>;
 }
 
 /// A content in one piece.

@@ -30,7 +30,7 @@ use super::{
 };
 use crate::{
     auth::sign::Keys,
-    client::{connect::Connector, traits::SendForm},
+    client::{connect::Connector, tokens::Tokens},
     config::Sources,
     deliver::tls_reports::TlsSessions,
     observe::{
@@ -69,7 +69,7 @@ pub struct DeliveryDeps {
     /// Counts sessions with other mail servers.
     pub tls_sessions: TlsSessions,
     /// Fetches access tokens.
-    pub web: Arc<dyn SendForm>,
+    pub(crate) tokens: Tokens,
     /// Shows sessions to operators.
     pub tracer: Tracer,
     pub(crate) lists: Arc<dyn traits::ListProgram>,

@@ -28,7 +28,7 @@ use super::{
     transmit::Transmitter,
 };
 use crate::{
-    client::{session::quit_all, tokens::Tokens},
+    client::session::quit_all,
     sys::{
         contain::{Suspects, Work},
         limits::MESSAGES_TAKEN_MAX,
@@ -127,7 +127,7 @@ impl Deliverer {
             parts.sources.clone(),
         )
         .counted(parts.tls_sessions.clone())
-        .with_tokens(Tokens::new(Arc::clone(&parts.web), Arc::clone(&parts.clock)))
+        .with_tokens(parts.tokens.clone())
         .watched(parts.tracer.clone());
         let stopped = AtomicBool::new(false);
         describe_metrics();

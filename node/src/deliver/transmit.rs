@@ -9,7 +9,7 @@ use std::{
 use ppsw_mail::AddrSpec;
 use ppsw_policy::{
     retry::{Cause, DeliveryError, RetryRule},
-    route::{Auth, Destination, Protocol, Tls},
+    route::{Destination, Protocol, Tls},
 };
 use ppsw_spool::env::Clock;
 
@@ -19,6 +19,7 @@ use crate::{
         connect::Connector,
         envelope::{Mail, Rcpt, RecipientResult, Sent},
         hosts::{Candidate, DownHosts, Tries, candidates},
+        open::open,
         pool::Pool,
         session::{ConnectionKey, Remote, Session, SessionError},
         surplus::Further,
@@ -44,6 +45,22 @@ struct Heard {
     notifies: bool,
     /// How the connection was encrypted.
     encryption: Encryption,
+}
+
+impl Heard {
+    /// Returns the answers if there is no session.
+    fn unopened(error: &SessionError, recipients: usize) -> Self {
+        let answer = match error {
+            SessionError::Fenced => RecipientResult::Fenced,
+            _ => RecipientResult::Deferred {
+                text: error.to_string(),
+                elsewhere: true,
+                cause: error.cause(),
+            },
+        };
+        let answers = vec![answer; recipients];
+        Self { answers, further: None, notifies: false, encryption: Encryption::default() }
+    }
 }
 
 pub(crate) struct Transmitter {
@@ -120,7 +137,7 @@ impl Transmitter {
     /// Orders the hosts of a destination for one message, and waits for a permit for the first that
     /// is not down.
     pub(crate) async fn hosts(&self, destination: &Destination, permits: Permits<'_>) -> Hosts {
-        let candidates = candidates(&destination.hosts);
+        let candidates = candidates(&destination.hosts, destination.client.ip_family);
         let first = candidates.iter().find(|host| self.down.is_down(host.address).is_none());
         let permit = match first {
             Some(host) => permits.enter(host.address).await,
@@ -218,8 +235,11 @@ impl Transmitter {
         asked: &[usize],
     ) -> Heard {
         let recipients: Vec<Rcpt> = asked.iter().map(|i| what.recipients[*i].clone()).collect();
-        let line =
-            ConnectionKey::new(what.destination, candidate, self.source(what, candidate.address));
+        let from = self.source(what, candidate.address);
+        let line = match ConnectionKey::new(what.destination, candidate, from, &what.mail.sender) {
+            Ok(line) => line,
+            Err(error) => return Heard::unopened(&error.into(), recipients.len()),
+        };
         // Number of transactions that a connection had carried when the host accepted no more over
         // it.
         let mut limit = None;
@@ -247,7 +267,7 @@ impl Transmitter {
             opened = self.open(what, candidate, &line) => opened,
             () = what.fence.broken() => Err(SessionError::Fenced),
         };
-        let answer = match opened {
+        match opened {
             Ok(mut session) => {
                 session.counted = counted;
                 let outcome = self.run(what, &mut session, &recipients).await;
@@ -256,16 +276,10 @@ impl Transmitter {
                 {
                     self.pool.learn_limit(candidate.address, limit);
                 }
-                return self.end(what, session, outcome).await;
+                self.end(what, session, outcome).await
             }
-            Err(SessionError::Fenced) => RecipientResult::Fenced,
-            Err(error) => {
-                let cause = error.cause();
-                RecipientResult::Deferred { text: error.to_string(), elsewhere: true, cause }
-            }
-        };
-        let answers = vec![answer; recipients.len()];
-        Heard { answers, further: None, notifies: false, encryption: Encryption::default() }
+            Err(error) => Heard::unopened(&error, recipients.len()),
+        }
     }
 
     /// Returns the source address for a connection.
@@ -341,21 +355,10 @@ impl Transmitter {
         candidate: &Candidate,
         line: &ConnectionKey,
     ) -> Result<Session, SessionError> {
-        let grant = match (&line.auth, &self.tokens) {
-            (Some(Auth::Token { grant_file, .. }), Some(tokens)) => Some((tokens, grant_file)),
-            _ => None,
-        };
-        let token = match grant {
-            Some((tokens, file)) => Some(tokens.get(file).await.map_err(SessionError::Auth)?),
-            None => None,
-        };
-        let token = token.as_ref().map(|token| token.as_str());
-        let remote = Remote { line, name: &candidate.name, token, tracer: &self.tracer };
-        let opened = Session::open(&*self.connector, remote, &self.name, CONNECT_TIMEOUT).await;
+        let remote = Remote { line, name: &candidate.name, token: None, tracer: &self.tracer };
+        let tokens = self.tokens.as_ref();
+        let opened = open(&*self.connector, tokens, remote, &self.name, CONNECT_TIMEOUT).await;
         self.count(what, candidate, line, &opened);
-        if let (Err(SessionError::Auth(_)), Some((tokens, file))) = (&opened, grant) {
-            tokens.refuse(file);
-        }
         match &opened {
             Ok(_) => self.down.mark_up(candidate.address),
             // A host that answers is not down, even if it is busy or has no TLS, which others may
@@ -364,6 +367,7 @@ impl Transmitter {
                 SessionError::Refused { .. }
                 | SessionError::Tls(_)
                 | SessionError::Auth(_)
+                | SessionError::File(_)
                 | SessionError::Fenced
                 | SessionError::Connect { cause: Cause::NoRoute, .. },
             ) => {}

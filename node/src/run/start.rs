@@ -23,6 +23,7 @@ use crate::{
         connect::TcpConnector,
         https::HttpsFetcher,
         sts::{self, StsPolicies},
+        tokens::Tokens,
         via::ClusterConnector,
     },
     config::NodeConfig,
@@ -108,7 +109,7 @@ pub(super) struct Running {
 /// The connections to other servers, and what is known about these.
 struct Outgoing {
     connector: Arc<ClusterConnector>,
-    web: Arc<HttpsFetcher>,
+    tokens: Tokens,
     sts: StsPolicies,
     callouts: Arc<Caller>,
 }
@@ -177,14 +178,16 @@ impl Node<'_> {
         let _ = self.hooks.sts.set(sts.clone());
         tasks.spawn(sts.clone().refresh());
         let connector = Arc::new(ClusterConnector::new(self.plane.clone()));
+        let tokens = Tokens::new(web, Arc::new(self.plane.grants()), Arc::new(SystemClock));
         let callouts = Caller::new(connector.clone(), Arc::new(SystemClock), self.name())
             .with_sts(self.dns.clone(), sts.clone())
+            .with_tokens(tokens.clone())
             .watched(self.hooks.tracer.clone());
         callouts.take_file(&self.config.data.join(CALLOUTS_FILE));
         let callouts = Arc::new(callouts);
         let cached = Arc::clone(&callouts);
         tasks.spawn(async move { cached.upkeep().await });
-        Ok(Outgoing { connector, web, sts, callouts })
+        Ok(Outgoing { connector, tokens, sts, callouts })
     }
 
     /// Returns the keys that sign mail, and those that sign links and sessions.
@@ -226,7 +229,7 @@ impl Node<'_> {
             },
             keys: keys.clone(),
             tls_sessions: hooks.tls_sessions.clone(),
-            web: outgoing.web.clone(),
+            tokens: outgoing.tokens.clone(),
             tracer: hooks.tracer.clone(),
             lists: Arc::new(hooks.lists.clone()),
         };

@@ -12,7 +12,7 @@ use ppsw_mail::{
     AddrSpec,
     message::{HeaderScan, field_values, header_and_body},
 };
-use ppsw_policy::route::{ClientOptions, Protocol, Tls};
+use ppsw_policy::route::{ClientOptions, Tls};
 use ppsw_spool::log::LogError;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
@@ -21,7 +21,6 @@ use crate::{
         connect::TcpConnector,
         envelope::{Mail, Rcpt, RecipientResult},
         session::{ConnectionKey, Remote, Session},
-        tls::Trust,
         traits::{BodySource, NoFence},
         transaction,
     },
@@ -114,15 +113,7 @@ impl Posting {
         // The node accepts mail for `-outgoing` only from itself, so connect from the address that
         // it listens on.
         let connector = TcpConnector::from(smtp.ip());
-        let line = ConnectionKey {
-            from: None,
-            to: smtp,
-            protocol: Protocol::Smtp,
-            tls: Tls::Never,
-            trust: Trust::Anybody,
-            auth: None,
-            via: None,
-        };
+        let line = ConnectionKey::anonymous(smtp, Tls::Never);
         let tracer = Tracer::default();
         let remote = Remote { line: &line, name: "localhost", token: None, tracer: &tracer };
         let opened = Session::open(&connector, remote, "localhost", CONNECT_TIMEOUT).await;

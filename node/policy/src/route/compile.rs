@@ -167,7 +167,7 @@ fn transport(node: &KdlNode, compiler: &mut Compiler<'_>) -> Option<Transport> {
         made.command = Some(command::compile(node, compiler)?);
         return Some(made);
     }
-    let mut said = client::Said::default();
+    let (mut said, mut has_port) = (client::Said::default(), false);
     for setting in Setting::inner(node, &mut compiler.errors) {
         setting.only(&[], &mut compiler.errors);
         match setting.name {
@@ -175,6 +175,7 @@ fn transport(node: &KdlNode, compiler: &mut Compiler<'_>) -> Option<Transport> {
                 let entry = setting.value("a port", &mut compiler.errors)?;
                 let port = number(entry, u64::from(u16::MAX), &mut compiler.errors)?;
                 made.port = u16::try_from(port).unwrap_or(made.port);
+                has_port = true;
             }
             "strip-nul" => made.strip_nul = setting.flag(&mut compiler.errors),
             "randomize" => made.randomize = setting.flag(&mut compiler.errors),
@@ -202,6 +203,9 @@ fn transport(node: &KdlNode, compiler: &mut Compiler<'_>) -> Option<Transport> {
         }
     }
     made.client = said.options(node, made.tls, compiler)?;
+    if made.client.implicit_tls && protocol == Protocol::Smtp && !has_port {
+        made.port = client::IMPLICIT_TLS_PORT;
+    }
     Some(made)
 }
 

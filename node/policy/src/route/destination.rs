@@ -1,6 +1,6 @@
 //! The destination of an address and the way to deliver there.
 
-use std::{net::IpAddr, path::PathBuf, time::Duration};
+use std::{net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use crate::{
     dns::Dane,
@@ -124,6 +124,56 @@ pub struct ClientOptions {
     pub via: Option<String>,
     /// The domain whose key seals the results of sender authentication (ARC).
     pub arc_seal: Option<String>,
+    /// The name for EHLO. Default: that of the node.
+    pub helo_name: Option<String>,
+    /// The certificate that is shown to hosts which ask for one.
+    pub certificate: Option<Arc<CertificateFiles>>,
+    /// Begin with the TLS handshake instead of using STARTTLS (RFC 8314 §3.3).
+    pub implicit_tls: bool,
+    pub ip_family: IpFamily,
+}
+
+/// A certificate chain and its private key, in PEM files on each node.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct CertificateFiles {
+    pub chain: PathBuf,
+    pub key: PathBuf,
+}
+
+/// The versions of IP that a transport uses.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum IpFamily {
+    #[default]
+    Any,
+    PreferV4,
+    PreferV6,
+    OnlyV4,
+    OnlyV6,
+}
+
+impl IpFamily {
+    #[must_use]
+    pub const fn allows(self, address: IpAddr) -> bool {
+        !matches!(self, Self::OnlyV4 | Self::OnlyV6) || self.prefers(address)
+    }
+
+    /// Whether this address comes before those of the other version.
+    #[must_use]
+    pub const fn prefers(self, address: IpAddr) -> bool {
+        match self {
+            Self::Any => false,
+            Self::PreferV4 | Self::OnlyV4 => address.is_ipv4(),
+            Self::PreferV6 | Self::OnlyV6 => address.is_ipv6(),
+        }
+    }
+}
+
+/// The mechanisms by which a password may be sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum PasswordMechanism {
+    /// PLAIN (RFC 4616), or LOGIN if the host offers only that, as Exchange does.
+    PlainOrLogin,
+    Login,
 }
 
 /// Authentication to a host (RFC 4954).
@@ -134,9 +184,11 @@ pub enum Auth {
     External { identity: String },
     /// The first line of a file on each node contains the password, so that it appears in no policy
     /// and no log.
-    Plain { user: String, password_file: PathBuf },
-    /// An access token (XOAUTH2), which Google and Microsoft want. `grant_file` on each node says how
-    /// to get one.
+    Password { user: String, password_file: PathBuf, mechanism: PasswordMechanism },
+    /// A file on each node lists users and passwords by host and, with `by_sender`, by envelope sender.
+    /// Other hosts get no login.
+    Listed { file: PathBuf, by_sender: bool, mechanism: PasswordMechanism },
+    /// An OAuth access token (XOAUTH2). `grant_file` on each node says how to get one.
     Token { user: String, grant_file: PathBuf },
 }
 
@@ -152,6 +204,10 @@ impl Default for ClientOptions {
             auth: None,
             via: None,
             arc_seal: None,
+            helo_name: None,
+            certificate: None,
+            implicit_tls: false,
+            ip_family: IpFamily::Any,
         }
     }
 }

@@ -277,7 +277,8 @@ impl Search<'_> {
     }
 
     fn is_ignored(&self, address: &IpAddr) -> bool {
-        self.definitions.holds(self.ignore_hosts, Subject::Host(*address, None, None))
+        !self.transport.client.ip_family.allows(*address)
+            || self.definitions.holds(self.ignore_hosts, Subject::Host(*address, None, None))
     }
 
     fn is_local_name(&self, name: &str) -> bool {

@@ -21,7 +21,8 @@ mod target;
 mod trace;
 
 pub use destination::{
-    Auth, ClientOptions, Demands, Destination, Host, Program, Protocol, Sts, Tls,
+    Auth, CertificateFiles, ClientOptions, Demands, Destination, Host, IpFamily, PasswordMechanism,
+    Program, Protocol, Sts, Tls,
 };
 pub(crate) use onward::{Onward, onward};
 pub use router::Routes;

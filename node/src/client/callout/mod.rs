@@ -28,10 +28,12 @@ use crate::{
         commands::is_sendable,
         connect::Connector,
         hosts::{Candidate, DownHosts, Tries, candidates},
+        open::open,
         pool::Pool,
         secured::Publications,
         session::{ConnectionKey, Remote, Session, SessionError, quit_all},
         sts::StsPolicies,
+        tokens::Tokens,
     },
     observe::trace::Tracer,
     shared::cache::{Persistent, Record},
@@ -66,6 +68,7 @@ pub struct Caller {
     down: DownHosts,
     tracer: Tracer,
     sts: Option<(Arc<dyn Dns>, StsPolicies)>,
+    tokens: Option<Tokens>,
 }
 
 impl std::fmt::Debug for Caller {
@@ -140,6 +143,7 @@ impl Caller {
             clock,
             tracer: Tracer::default(),
             sts: None,
+            tokens: None,
         }
     }
 
@@ -166,6 +170,11 @@ impl Caller {
     #[must_use]
     pub fn with_sts(self, dns: Arc<dyn Dns>, sts: StsPolicies) -> Self {
         Self { sts: Some((dns, sts)), ..self }
+    }
+
+    /// Authenticates with access tokens where a transport says so.
+    pub(crate) fn with_tokens(self, tokens: Tokens) -> Self {
+        Self { tokens: Some(tokens), ..self }
     }
 
     /// Ends idle sessions. Never returns.
@@ -199,7 +208,7 @@ impl Caller {
         };
         let question = &Question { destination: &destination, ..*question };
         let up = |host: &Candidate| self.down.is_down(host.address).is_none();
-        let hosts = candidates(&question.destination.hosts);
+        let hosts = candidates(&destination.hosts, destination.client.ip_family);
         let mut tries = Tries::new(hosts.clone());
         let (mut last, mut without_utf8) = (None, None);
         while let Some(host) = tries.next(up) {
@@ -231,7 +240,11 @@ impl Caller {
             random: question.options.random,
             time: question.options.time,
         };
-        let line = ConnectionKey::new(question.destination, host, None);
+        let line = match ConnectionKey::new(question.destination, host, None, question.reverse_path)
+        {
+            Ok(line) => line,
+            Err(error) => return later(error.to_string()),
+        };
         // Number of transactions that a session had carried when the host accepted no more over it.
         let mut limit = None;
         if let Some(session) = self.pool.take(&line).await {
@@ -246,8 +259,8 @@ impl Caller {
         }
         let connect = question.options.connect.unwrap_or(question.options.time);
         let remote = Remote { line: &line, name: &host.name, token: None, tracer: &self.tracer };
-        let open = Session::open(&*self.connector, remote, &self.name, connect);
-        let opened = timeout(connect + question.options.time, open).await;
+        let opening = open(&*self.connector, self.tokens.as_ref(), remote, &self.name, connect);
+        let opened = timeout(connect + question.options.time, opening).await;
         match opened {
             Ok(Ok(session)) => {
                 self.down.mark_up(host.address);
@@ -265,10 +278,13 @@ impl Caller {
                 }
             }
             // A host that refuses the session has said nothing about the address. One that fails
-            // the TLS that this domain demands may still serve other domains.
-            Ok(Err(error @ (SessionError::Refused { .. } | SessionError::Tls(_)))) => {
-                later(error.to_string())
-            }
+            // the TLS that this domain demands, or this login, may still serve other domains.
+            Ok(Err(
+                error @ (SessionError::Refused { .. }
+                | SessionError::Tls(_)
+                | SessionError::Auth(_)
+                | SessionError::File(_)),
+            )) => later(error.to_string()),
             Ok(Err(error)) if error.cause() == Cause::NoRoute => {
                 Heard::NoRoute(format!("{}: {error}", host.name))
             }

@@ -228,7 +228,7 @@ async fn copy_of_a_certificate_encrypts_but_does_not_pass_dane() {
                 .with_cert_resolver(Arc::new(shown));
             let (near, far) = tokio::io::duplex(1 << 16);
             let (client, _server) = tokio::join!(
-                handshake(Box::new(near), "mx.example", [192, 0, 2, 1].into(), trust),
+                handshake(Box::new(near), "mx.example", [192, 0, 2, 1].into(), trust, None),
                 TlsAcceptor::from(Arc::new(config)).accept(far)
             );
             assert_eq!(client.is_ok(), expected, "{version:?} {trust:?}");

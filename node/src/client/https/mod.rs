@@ -5,6 +5,7 @@
 //! Uses hyper directly instead of a complete client, because redirections, retries and
 //! decompression need strict limits.
 
+mod send;
 #[cfg(test)]
 mod tests;
 
@@ -15,7 +16,7 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::{
-    HeaderMap, Method, Request, Response, StatusCode,
+    HeaderMap, Request, Response, StatusCode,
     body::{Body, Incoming},
     client::conn::http1,
     header::{self, HeaderName, HeaderValue},
@@ -40,10 +41,7 @@ use tokio_rustls::TlsConnector;
 use url::{Host, Position};
 use zeroize::Zeroizing;
 
-use crate::client::{
-    connect::{Connector, Stream},
-    traits::SendForm,
-};
+use crate::client::connect::{Connector, Stream};
 
 /// Maximum number of redirections that are followed, all on one server.
 pub(crate) const FETCH_REDIRECTIONS_MAX: usize = 3;
@@ -330,16 +328,24 @@ impl HttpsFetcher {
             }
             _ => return Err(FetchError::Status(status.to_string())),
         }
+        let validators = Validators {
+            etag: validator(response.headers(), &header::ETAG),
+            last_modified: validator(response.headers(), &header::LAST_MODIFIED),
+        };
+        Ok(Fetched::File { content: self.content(response, deadline).await?, validators })
+    }
+
+    async fn content(
+        &self,
+        response: Response<Incoming>,
+        deadline: Instant,
+    ) -> Result<Vec<u8>, FetchError> {
         if let Some(encoding) = response.headers().get(header::CONTENT_ENCODING)
             && encoding != "identity"
         {
             let what = format!("unexpected Content-Encoding {encoding:?}");
             return Err(FetchError::Protocol(what));
         }
-        let validators = Validators {
-            etag: validator(response.headers(), &header::ETAG),
-            last_modified: validator(response.headers(), &header::LAST_MODIFIED),
-        };
         let too_large = || FetchError::TooLarge { max: self.fetch_limits.bytes };
         let mut body = response.into_body();
         if body.size_hint().lower() > self.fetch_limits.bytes {
@@ -351,13 +357,13 @@ impl HttpsFetcher {
             let what = || format!("end of the file ({} bytes received)", content.len());
             let frame = match timeout_at(deadline, body.frame()).await {
                 Ok(Some(frame)) => frame,
-                Ok(None) => return Ok(Fetched::File { content, validators }),
+                Ok(None) => return Ok(content),
                 Err(_) => return Err(self.timed_out(&what(), self.fetch_limits.whole)),
             };
             let frame = match frame {
                 Ok(frame) => frame,
                 Err(error) if self.takes_ragged_end && ends(&error) && !has_length => {
-                    return Ok(Fetched::File { content, validators });
+                    return Ok(content);
                 }
                 Err(error) => {
                     let why = deepest(&error);
@@ -395,60 +401,6 @@ impl Fetch for HttpsFetcher {
         known: Option<&Validators>,
     ) -> Result<Fetched, FetchError> {
         self.follow(source, known, Instant::now() + self.fetch_limits.whole).await
-    }
-}
-
-#[async_trait]
-impl SendForm for HttpsFetcher {
-    async fn send_form(&self, url: &str, form: &str, ca_pem: &str) -> Result<Vec<u8>, String> {
-        let form = Bytes::copy_from_slice(form.as_bytes());
-        self.post(url, "application/x-www-form-urlencoded", form, ca_pem).await
-    }
-}
-
-impl HttpsFetcher {
-    /// Sends a document, and returns the answer. Trusts the CAs in `ca_pem`, or the public ones if it is
-    /// empty.
-    pub(crate) async fn post(
-        &self,
-        url: &str,
-        media_type: &str,
-        content: Bytes,
-        ca_pem: &str,
-    ) -> Result<Vec<u8>, String> {
-        self.send(Method::POST, url, &[(header::CONTENT_TYPE, media_type)], content, ca_pem).await
-    }
-
-    /// Like [`Self::post`], with any method and header fields.
-    pub(crate) async fn send(
-        &self,
-        method: Method,
-        url: &str,
-        fields: &[(HeaderName, &str)],
-        content: Bytes,
-        ca_pem: &str,
-    ) -> Result<Vec<u8>, String> {
-        let deadline = Instant::now() + self.fetch_limits.whole;
-        let url = Url::parse(url)?;
-        let answer = async {
-            let tls = self.trust(ca_pem)?;
-            let mut connection = self.connect(url.as_url(), &tls, deadline).await?;
-            let mut request = Request::builder().method(method).uri(path(url.as_url()));
-            for (name, value) in fields {
-                request = request.header(name, *value);
-            }
-            let request = head(request, url.as_url())
-                .body(Full::from(content))
-                .map_err(|error| FetchError::Unusable(format!("the URL: {error}")))?;
-            let sent = connection.sender.send_request(request);
-            let response = self.within(deadline, "answer", sent).await?.map_err(protocol)?;
-            self.read(response, None, deadline).await
-        };
-        match answer.await {
-            Ok(Fetched::File { content, .. }) => Ok(content),
-            Ok(Fetched::NotModified) => Err(format!("{url}: no content")),
-            Err(error) => Err(format!("{url}: {error}")),
-        }
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::{net::IpAddr, path::PathBuf, sync::Arc};
 
-use ppsw_policy::route::{Auth, ClientOptions, Destination, Protocol, Tls};
+use ppsw_policy::route::{Auth, ClientOptions, Destination, PasswordMechanism, Protocol, Tls};
 use ppsw_spool::queue::{Envelope, Recipient};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use rustls::{ServerConfig, crypto::ring, pki_types::PrivateKeyDer};
@@ -214,7 +214,13 @@ async fn client_authenticates_without_revealing_its_password() {
     std::fs::write(&file, "pass word\nsecond line\n").unwrap();
     let auth = |auth| ClientOptions { auth: Some(auth), ..ClientOptions::default() };
     let external = |identity: &str| auth(Auth::External { identity: identity.into() });
-    let plain = |password_file: PathBuf| auth(Auth::Plain { user: "us".into(), password_file });
+    let plain = |password_file: PathBuf| {
+        auth(Auth::Password {
+            user: "us".into(),
+            password_file,
+            mechanism: PasswordMechanism::PlainOrLogin,
+        })
+    };
     let script = Script { ehlo: EHLO, ..Script::default() };
     for (client, line) in
         [(external(""), "AUTH EXTERNAL ="), (external("us"), "AUTH EXTERNAL dXM=")]
@@ -248,12 +254,7 @@ async fn client_authenticates_without_revealing_its_password() {
         (refused, Tls::May, external("us"), "535 5.7.8 who?"),
         (more, Tls::May, external("us"), "unexpected challenge"),
         (silent, Tls::May, external("us"), "EXTERNAL is not offered"),
-        (
-            script.clone(),
-            Tls::May,
-            plain(file.clone()),
-            "refusing to send the password without TLS",
-        ),
+        (script.clone(), Tls::May, plain(file.clone()), "required, but not offered by the server"),
         (
             Script { starttls: works(), ..script },
             Tls::Must,

@@ -28,7 +28,11 @@ use tokio::sync::mpsc;
 
 use crate::{
     auth::sign::Keys,
-    client::{connect::TcpConnector, traits::SendForm},
+    client::{
+        connect::TcpConnector,
+        tokens::{Tokens, tests::Memory},
+        traits::{FormAnswer, SendForm},
+    },
     config::Sources,
     deliver::{
         Deliverer, DeliveryDeps, Programs,
@@ -185,7 +189,11 @@ impl Setting {
                 smtp: None,
             },
             tls_sessions: crate::deliver::tls_reports::TlsSessions::default(),
-            web: Arc::new(Web),
+            tokens: Tokens::new(
+                Arc::new(Web),
+                Arc::new(Memory::default()),
+                Arc::new(ppsw_spool::env::SystemClock),
+            ),
             tracer: Tracer::default(),
             lists: Arc::new(crate::lists::Lists::default()),
         };
@@ -288,7 +296,8 @@ struct Web;
 
 #[async_trait]
 impl SendForm for Web {
-    async fn send_form(&self, _: &str, _: &str, _: &str) -> Result<Vec<u8>, String> {
-        Ok(br#"{"access_token": "tok"}"#.to_vec())
+    async fn send_form(&self, _: &str, _: &str, _: &str) -> Result<FormAnswer, String> {
+        let content = br#"{"access_token": "tok"}"#.to_vec().into();
+        Ok(FormAnswer { status: hyper::StatusCode::OK, content })
     }
 }

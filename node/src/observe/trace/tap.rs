@@ -66,6 +66,11 @@ impl Tap {
         self.record(names, Way::Heard, SECRET.to_owned());
     }
 
+    /// Records our part of an AUTH exchange, without its text.
+    pub(crate) fn said_secret(&mut self, names: Names<'_>) {
+        self.record(names, Way::Said, SECRET.to_owned());
+    }
+
     /// Records commands that we send, each with its line end.
     pub(crate) fn said(&mut self, names: Names<'_>, commands: &[u8]) {
         for command in lines(commands) {

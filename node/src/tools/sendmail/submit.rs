@@ -7,7 +7,7 @@ use bytes::Bytes;
 use ppsw_mail::smtp::address::mailbox_fault;
 use ppsw_policy::{
     retry::Cause,
-    route::{ClientOptions, Protocol, Tls},
+    route::{ClientOptions, Tls},
 };
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
@@ -17,7 +17,6 @@ use crate::{
         connect::TcpConnector,
         envelope::{Mail, Rcpt, RecipientResult},
         session::{ConnectionKey, Remote, Session},
-        tls::Trust,
         traits::{Fence, Whole},
         transaction::{self, After},
     },
@@ -207,15 +206,7 @@ impl Attempt<'_> {
     }
 
     async fn open(&self, to: SocketAddr) -> Result<Session, Failure> {
-        let line = ConnectionKey {
-            from: None,
-            to,
-            protocol: Protocol::Smtp,
-            tls: Tls::May,
-            trust: Trust::Anybody,
-            auth: None,
-            via: None,
-        };
+        let line = ConnectionKey::anonymous(to, Tls::May);
         let (tracer, connector) = (Tracer::default(), TcpConnector::default());
         let remote = Remote { line: &line, name: self.name, token: None, tracer: &tracer };
         // A node that is down must not cost a long wait in the second attempt.

@@ -1,8 +1,9 @@
 //! Options of a transport for the SMTP client.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, sync::Arc};
 
 use kdl::KdlNode;
+use ppsw_mail::smtp::address::{DOMAIN_BYTES_MAX, is_domain, is_literal};
 
 use crate::{
     language::{
@@ -10,31 +11,68 @@ use crate::{
         source::{Setting, number},
     },
     limits::{MESSAGES_PER_CONNECTION_MAX, RECIPIENTS_PER_TRANSACTION_MAX},
-    route::{Auth, ClientOptions, Tls},
+    route::{Auth, CertificateFiles, ClientOptions, IpFamily, PasswordMechanism, Tls},
     tables::canonical,
 };
 
-pub(super) const WORDS: [&str; 11] = [
+/// The port of submission over implicit TLS (RFC 8314 §7.3).
+pub(super) const IMPLICIT_TLS_PORT: u16 = 465;
+
+pub(super) const WORDS: [&str; 18] = [
     "arc-seal",
     "auth",
+    "auth-by-sender",
+    "auth-credentials-file",
     "auth-user",
     "auth-password-file",
     "chunking",
     "connection-max-messages",
     "eight-bit",
+    "helo-name",
+    "ip-family",
     "long-lines",
     "max-recipients",
     "tls-ca-file",
+    "tls-certificate-file",
+    "tls-implicit",
+    "tls-key-file",
     "via",
+];
+
+/// The values of `auth`.
+#[derive(Clone, Copy, Debug)]
+enum Mechanism {
+    External,
+    Password(PasswordMechanism),
+    Token,
+}
+
+const MECHANISMS: [(&str, Mechanism); 4] = [
+    ("external", Mechanism::External),
+    ("plain", Mechanism::Password(PasswordMechanism::PlainOrLogin)),
+    ("login", Mechanism::Password(PasswordMechanism::Login)),
+    ("xoauth2", Mechanism::Token),
+];
+
+const FAMILIES: [(&str, IpFamily); 5] = [
+    ("any", IpFamily::Any),
+    ("prefer-ipv4", IpFamily::PreferV4),
+    ("prefer-ipv6", IpFamily::PreferV6),
+    ("ipv4", IpFamily::OnlyV4),
+    ("ipv6", IpFamily::OnlyV6),
 ];
 
 /// The options of a transport, before they are checked together.
 #[derive(Debug, Default)]
 pub(super) struct Said {
     options: ClientOptions,
-    mechanism: Option<String>,
+    mechanism: Option<Mechanism>,
     user: Option<String>,
     password_file: Option<PathBuf>,
+    credentials_file: Option<PathBuf>,
+    by_sender: bool,
+    certificate_file: Option<PathBuf>,
+    key_file: Option<PathBuf>,
 }
 
 impl Said {
@@ -75,14 +113,26 @@ impl Said {
                 "fold" => self.options.fold_long_lines = true,
                 other => errors.unknown(setting.span, "long-lines", other, ["send", "fold"]),
             },
-            "auth" => match setting.text("external, plain or xoauth2", errors)? {
-                known @ ("external" | "plain" | "xoauth2") => {
-                    self.mechanism = Some(known.to_owned());
+            "auth" => self.mechanism = Some(choice(setting, MECHANISMS, compiler)?),
+            "auth-by-sender" => self.by_sender = setting.flag(errors),
+            "auth-credentials-file" => self.credentials_file = Some(path(setting, compiler)?),
+            "helo-name" => {
+                let name = setting.text("a host name", errors)?;
+                if !(name.is_ascii()
+                    && name.len() <= DOMAIN_BYTES_MAX
+                    && (is_domain(name) || is_literal(name)))
+                {
+                    let what =
+                        format!("expected a host name in ASCII or [ADDRESS], found {name:?}");
+                    errors.at(setting.span, what);
+                    return None;
                 }
-                other => {
-                    errors.unknown(setting.span, "auth", other, ["external", "plain", "xoauth2"]);
-                }
-            },
+                self.options.helo_name = Some(name.to_owned());
+            }
+            "ip-family" => self.options.ip_family = choice(setting, FAMILIES, compiler)?,
+            "tls-certificate-file" => self.certificate_file = Some(path(setting, compiler)?),
+            "tls-key-file" => self.key_file = Some(path(setting, compiler)?),
+            "tls-implicit" => self.options.implicit_tls = setting.flag(errors),
             "auth-user" => {
                 let user = setting.text("a name", errors)?;
                 if user.contains('\0') || user.len() > USER_BYTES_MAX {
@@ -109,41 +159,83 @@ impl Said {
         tls: Tls,
         compiler: &mut Compiler<'_>,
     ) -> Option<ClientOptions> {
-        let mut options = self.options;
-        let encrypted = matches!(tls, Tls::Must | Tls::Verify);
-        let mut wrong = |what: &str| {
-            compiler.errors.at(node.name().span(), what);
-            None
-        };
-        options.auth = match (self.mechanism.as_deref(), self.user, self.password_file) {
-            (Some("plain"), Some(user), Some(password_file)) if encrypted => {
-                Some(Auth::Plain { user, password_file })
-            }
-            (Some("xoauth2"), Some(user), Some(grant_file)) if encrypted => {
-                Some(Auth::Token { user, grant_file })
-            }
-            (Some("plain" | "xoauth2"), Some(_), Some(_)) => {
-                return wrong(
-                    "auth needs tls=\"must\" or tls=\"verify\": passwords and tokens are never sent in plaintext",
-                );
-            }
-            (Some("plain" | "xoauth2"), ..) => {
-                return wrong(
-                    "auth=\"plain\" and auth=\"xoauth2\" need auth-user and auth-password-file",
-                );
-            }
-            (Some(_), user, None) => Some(Auth::External { identity: user.unwrap_or_default() }),
-            (Some(_), _, Some(_)) => {
-                return wrong("auth-password-file is for auth=\"plain\" and auth=\"xoauth2\"");
-            }
-            (None, None, None) => None,
-            (None, ..) => return wrong("auth-user and auth-password-file need auth"),
-        };
-        if options.tls_ca_file.is_some() && tls != Tls::Verify {
-            return wrong("tls-ca-file is for tls=\"verify\"");
-        }
-        Some(options)
+        self.checked(tls).map_err(|what| compiler.errors.at(node.name().span(), what)).ok()
     }
+
+    fn checked(mut self, tls: Tls) -> Result<ClientOptions, &'static str> {
+        let auth = self.auth(tls)?;
+        let certificate = match (self.certificate_file, self.key_file) {
+            (Some(_), _) if tls == Tls::Never => {
+                return Err("tls-certificate-file has no effect with tls=\"never\"");
+            }
+            (Some(chain), key) => Some(Arc::new(CertificateFiles {
+                key: key.unwrap_or_else(|| chain.clone()),
+                chain,
+            })),
+            (None, Some(_)) => return Err("tls-key-file needs tls-certificate-file"),
+            (None, None) => None,
+        };
+        if self.options.implicit_tls && tls < Tls::Must {
+            return Err("tls-implicit needs tls=\"must\" or tls=\"verify\"");
+        }
+        if self.options.tls_ca_file.is_some() && tls != Tls::Verify {
+            return Err("tls-ca-file is for tls=\"verify\"");
+        }
+        Ok(ClientOptions { auth, certificate, ..self.options })
+    }
+
+    fn auth(&mut self, tls: Tls) -> Result<Option<Auth>, &'static str> {
+        const PLAINTEXT: &str = "auth needs tls=\"must\" or tls=\"verify\": passwords and tokens are never sent in plaintext";
+        let given = (self.mechanism, self.user.take(), self.password_file.take());
+        if let Some(file) = self.credentials_file.take() {
+            return match given {
+                (Some(Mechanism::Password(_)), None, None) if tls == Tls::Never => Err(PLAINTEXT),
+                (Some(Mechanism::Password(mechanism)), None, None) => {
+                    Ok(Some(Auth::Listed { file, by_sender: self.by_sender, mechanism }))
+                }
+                (Some(Mechanism::Password(_)), ..) => Err(
+                    "auth-credentials-file replaces auth-user and auth-password-file: remove them",
+                ),
+                _ => Err("auth-credentials-file needs auth=\"plain\" or auth=\"login\""),
+            };
+        }
+        match given {
+            _ if self.by_sender => Err("auth-by-sender needs auth-credentials-file"),
+            (None, None, None) => Ok(None),
+            (None, ..) => Err("auth-user and auth-password-file need auth"),
+            (Some(Mechanism::External), user, None) => {
+                Ok(Some(Auth::External { identity: user.unwrap_or_default() }))
+            }
+            (Some(Mechanism::External), _, Some(_)) => {
+                Err("auth-password-file is for auth=\"plain\", auth=\"login\" and auth=\"xoauth2\"")
+            }
+            (Some(_), Some(_), Some(_)) if tls < Tls::Must => Err(PLAINTEXT),
+            (Some(Mechanism::Password(mechanism)), Some(user), Some(password_file)) => {
+                Ok(Some(Auth::Password { user, password_file, mechanism }))
+            }
+            (Some(Mechanism::Token), Some(user), Some(grant_file)) => {
+                Ok(Some(Auth::Token { user, grant_file }))
+            }
+            (Some(_), ..) => Err(
+                "auth=\"plain\", auth=\"login\" and auth=\"xoauth2\" need auth-user and auth-password-file",
+            ),
+        }
+    }
+}
+
+/// Compiles an option whose value is one of the `known` words.
+fn choice<T: Copy, const N: usize>(
+    setting: &Setting<'_>,
+    known: [(&str, T); N],
+    compiler: &mut Compiler<'_>,
+) -> Option<T> {
+    let words = known.map(|(word, _)| word);
+    let given = setting.text(&words.join(", "), &mut compiler.errors)?;
+    let found = known.iter().find(|(word, _)| *word == given).map(|(_, value)| *value);
+    if found.is_none() {
+        compiler.errors.unknown(setting.span, setting.name, given, words);
+    }
+    found
 }
 
 /// Maximum length of `auth-user`. A longer name would not fit into a command line (RFC 4954 §4.3:
@@ -178,5 +270,44 @@ mod tests {
         assert_eq!(compiled("long-lines=\"send\""), Ok(false));
         assert_eq!(compiled("long-lines=\"fold\""), Ok(true));
         assert!(compiled("long-lines=\"cut\"").unwrap_err().contains("long-lines"));
+    }
+
+    fn compiled(options: &str) -> Result<(u16, super::ClientOptions), String> {
+        let policy = format!("routers {{ }}\ntransports {{ smtp \"smtp\" {options} }}");
+        let files = BTreeMap::from([(POLICY.to_owned(), policy.into_bytes())]);
+        let configuration = Configuration::from_files(&files).map_err(|e| format!("{e:?}"))?;
+        let transport = &configuration.routes().routing.transports[0];
+        Ok((transport.port, transport.client.clone()))
+    }
+
+    #[test]
+    fn defaults_follow_other_options() {
+        assert_eq!(compiled(r#"tls="must" tls-implicit=#true"#).unwrap().0, 465);
+        assert_eq!(compiled(r#"port=25 tls="must" tls-implicit=#true"#).unwrap().0, 25);
+        let files = compiled(r#"tls-certificate-file="/a.pem""#).unwrap().1.certificate.unwrap();
+        assert_eq!(files.key, files.chain);
+    }
+
+    #[test]
+    fn options_that_cannot_work_are_refused() {
+        for (options, expected) in [
+            ("tls-implicit=#true", "tls-implicit needs"),
+            (r#"tls-key-file="/k""#, "needs tls-certificate-file"),
+            (r#"tls="never" tls-certificate-file="/c""#, "has no effect"),
+            (r#"tls-certificate-file="c""#, "absolute path"),
+            (r#"helo-name="a\r\nRSET""#, "expected a host name"),
+            (r#"ip-family="4""#, "ip-family"),
+            (r#"auth="login" auth-user="u" auth-password-file="/p""#, "never sent in plaintext"),
+            (r#"auth="login" tls="must" auth-user="u""#, "auth-password-file"),
+            (r#"auth="plain" tls="never" auth-credentials-file="/p""#, "never sent in plaintext"),
+            (r#"auth="plain" auth-user="u" auth-credentials-file="/p""#, "remove them"),
+            (r#"auth="xoauth2" auth-credentials-file="/p""#, "auth-credentials-file needs"),
+            ("auth-by-sender=#true", "auth-by-sender needs"),
+        ] {
+            let error = compiled(options).unwrap_err();
+            // The report wraps its lines, and then quotes the policy.
+            let message = error.split('╭').next().unwrap().replace("\n  │", "");
+            assert!(message.contains(expected), "{options}: {error}");
+        }
     }
 }

@@ -1,0 +1,166 @@
+//! Finds a user and a password in a file with the format of Postfix's `smtp_sasl_password_maps`.
+
+use ppsw_mail::AddrSpec;
+use zeroize::Zeroizing;
+
+/// Names of ports that keys may have instead of numbers.
+const SERVICES: [(&str, u16); 4] =
+    [("smtp", 25), ("smtps", 465), ("submissions", 465), ("submission", 587)];
+
+/// The connection for which credentials are needed.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Wanted<'a> {
+    /// The envelope sender. Empty if it does not count.
+    pub(super) sender: &'a str,
+    pub(super) host: &'a str,
+    /// The domain whose MX records name the host, if a route says so.
+    pub(super) gateway: Option<&'a str>,
+    pub(super) port: u16,
+}
+
+/// A line that is no entry. Its text is never shown, because it may be a password.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("line {0}: expected KEY USER:PASSWORD")]
+pub(super) struct BadLine(usize);
+
+/// Kinds of keys, the most specific one first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Match {
+    Sender,
+    SenderWithoutSuffix,
+    SenderDomain,
+    HostAndPort,
+    Host,
+    GatewayAndPort,
+    Gateway,
+    Any,
+}
+
+impl Wanted<'_> {
+    fn matches(&self, key: &str) -> Option<Match> {
+        if key == "*" {
+            return Some(Match::Any);
+        }
+        if let Some((local, domain)) = AddrSpec::new(key).parts() {
+            let (own, own_domain) = AddrSpec::new(self.sender).parts()?;
+            let base = own.split_once('+').map_or(own, |(base, _)| base);
+            let kinds = [
+                (own, Match::Sender),
+                (base, Match::SenderWithoutSuffix),
+                ("", Match::SenderDomain),
+            ];
+            let found = kinds.into_iter().find(|(text, _)| text.eq_ignore_ascii_case(local));
+            return found.filter(|_| is_same_name(domain, own_domain)).map(|(_, kind)| kind);
+        }
+        let (name, port) = match key.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
+            Some((name, rest)) => (name, rest.strip_prefix(':')),
+            None => key.split_once(':').map_or((key, None), |(name, port)| (name, Some(port))),
+        };
+        let has_tag = name.get(..5).is_some_and(|tag| tag.eq_ignore_ascii_case("ipv6:"));
+        let name = if has_tag { name.get(5..)? } else { name };
+        if port.is_some_and(|port| port_number(port) != Some(self.port)) {
+            None
+        } else if is_same_name(name, self.host) {
+            Some(if port.is_some() { Match::HostAndPort } else { Match::Host })
+        } else if self.gateway.is_some_and(|gateway| is_same_name(name, gateway)) {
+            Some(if port.is_some() { Match::GatewayAndPort } else { Match::Gateway })
+        } else {
+            None
+        }
+    }
+}
+
+fn is_same_name(a: &str, b: &str) -> bool {
+    a.trim_end_matches('.').eq_ignore_ascii_case(b.trim_end_matches('.'))
+}
+
+fn port_number(port: &str) -> Option<u16> {
+    let named = SERVICES.iter().find(|(name, _)| name.eq_ignore_ascii_case(port));
+    named.map(|(_, number)| *number).or_else(|| port.parse().ok())
+}
+
+/// Returns the user and the password of the most specific entry. Of equal ones, the first counts.
+///
+/// # Errors
+/// Any line that is no entry, because it may be the one that was meant for this host.
+pub(super) fn find(
+    text: &str,
+    wanted: Wanted<'_>,
+) -> Result<Option<(String, Zeroizing<String>)>, BadLine> {
+    let is_entry =
+        |(_, line): &(usize, &str)| !matches!(line.trim().chars().next(), None | Some('#'));
+    let mut lines = (1..).zip(text.lines()).filter(is_entry).peekable();
+    let mut best: Option<(Match, String, Zeroizing<String>)> = None;
+    while let Some((number, first)) = lines.next() {
+        let mut entry = Zeroizing::new(first.to_owned());
+        while let Some((_, more)) = lines.next_if(|(_, line)| line.starts_with([' ', '\t'])) {
+            entry.push_str(more);
+        }
+        let (key, value) = entry.trim().split_once([' ', '\t']).ok_or(BadLine(number))?;
+        let pair = value.trim_start().split_once(':').filter(|_| !value.contains('\0'));
+        let (user, password) = pair.filter(|(user, _)| !user.is_empty()).ok_or(BadLine(number))?;
+        if let Some(kind) = wanted.matches(key)
+            && best.as_ref().is_none_or(|(known, ..)| kind < *known)
+        {
+            best = Some((kind, user.to_owned(), Zeroizing::new(password.to_owned())));
+        }
+    }
+    Ok(best.map(|(_, user, password)| (user, password)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FILE: &str = "\
+# Providers
+relay.example host:1
+[Relay.example]:submission port:a: b#c
+relay.example second:1
+[ipv6:2001:db8::1]:25 six:1
+provider.example
+    # between the lines
+    gateway:1
+@shop.example domain:1
+anna@shop.example anna:1
+anna+x@shop.example suffix:1
+";
+
+    fn found(text: &str, sender: &str, host: &str, port: u16) -> Result<String, BadLine> {
+        let gateway = host.strip_prefix("mx.");
+        let pair = find(text, Wanted { sender, host, gateway, port })?;
+        Ok(pair.map_or_else(String::new, |(user, password)| format!("{user}/{}", *password)))
+    }
+
+    #[test]
+    fn most_specific_entry_counts() {
+        for (sender, host, port, expected) in [
+            ("", "relay.example", 25, "host/1"),
+            ("", "relay.example.", 587, "port/a: b#c"),
+            ("", "2001:db8::1", 25, "six/1"),
+            ("", "2001:db8::1", 26, ""),
+            ("", "mx.provider.example", 25, "gateway/1"),
+            ("", "a.relay.example", 25, ""),
+            ("", "shop.example", 25, ""),
+            ("ben@shop.example", "relay.example", 587, "domain/1"),
+            ("Anna+y@SHOP.example", "relay.example", 587, "anna/1"),
+            ("anna+x@shop.example", "other.example", 25, "suffix/1"),
+            ("anna@relay.example", "other.example", 25, ""),
+        ] {
+            assert_eq!(
+                found(FILE, sender, host, port).unwrap(),
+                expected,
+                "{sender} {host}:{port}"
+            );
+        }
+        assert_eq!(found("* any:1\nb b:1", "", "a", 25).unwrap(), "any/1");
+        assert_eq!(found("* any:1\nb b:1", "", "b", 25).unwrap(), "b/1");
+    }
+
+    #[test]
+    fn bad_lines_are_reported_without_their_text() {
+        for text in ["a u:p\nsecret", "a u:p\nb secret", "a u:p\nb :secret", "a u:p\nb u:\0"] {
+            assert_eq!(found(text, "", "a", 25), Err(BadLine(2)));
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! The extensions that a server announces in its reply to EHLO.
+
+use super::reply::Reply;
+
+/// AUTH mechanisms that are kept of a server's offer. In practice there are fewer.
+const AUTH_MECHANISMS_MAX: usize = 30;
+
+/// Extensions that the server offers (RFC 5321 §4.1.1.1).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Extensions {
+    pub(crate) starttls: bool,
+    pub(crate) pipelining: bool,
+    pub(crate) size: bool,
+    pub(crate) eight_bit: bool,
+    pub(crate) smtputf8: bool,
+    pub(crate) dsn: bool,
+    pub(crate) chunking: bool,
+    pub(crate) requiretls: bool,
+    pub(crate) limits: Limits,
+}
+
+/// Limits that the server announces (RFC 9422). `None`: it does not say.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Limits {
+    /// Transactions of a session.
+    pub(crate) messages: Option<u32>,
+    /// Recipients of a transaction.
+    pub(crate) recipients: Option<u32>,
+    /// Domains of the recipients of a transaction.
+    pub(crate) domains: Option<u32>,
+}
+
+impl Limits {
+    /// Reads the parameters of the keyword. Invalid ones are ignored (RFC 9422 §3).
+    fn parse(text: &str) -> Self {
+        let mut limits = Self::default();
+        for (name, value) in text.split(' ').filter_map(|word| word.split_once('=')) {
+            let slot = match name.to_ascii_uppercase().as_str() {
+                "MAILMAX" => &mut limits.messages,
+                "RCPTMAX" => &mut limits.recipients,
+                "RCPTDOMAINMAX" => &mut limits.domains,
+                _ => continue,
+            };
+            *slot = value.parse().ok().filter(|limit| *limit > 0);
+        }
+        limits
+    }
+}
+
+/// Returns the extensions and the mechanisms of AUTH that the server offers.
+pub(super) fn extensions(reply: &Reply) -> (Extensions, Vec<String>) {
+    let (mut out, mut mechanisms) = (Extensions::default(), Vec::new());
+    for line in reply.lines.iter().skip(1) {
+        let keyword = line.split([' ', '=']).next().unwrap_or_default();
+        match keyword.to_ascii_uppercase().as_str() {
+            "STARTTLS" => out.starttls = true,
+            "PIPELINING" => out.pipelining = true,
+            "SIZE" => out.size = true,
+            "8BITMIME" => out.eight_bit = true,
+            "SMTPUTF8" => out.smtputf8 = true,
+            "DSN" => out.dsn = true,
+            "CHUNKING" => out.chunking = true,
+            "REQUIRETLS" => out.requiretls = true,
+            "LIMITS" => out.limits = Limits::parse(line),
+            // Servers wrote "AUTH=PLAIN" before there was a standard.
+            "AUTH" => {
+                let names = line.split([' ', '=']).skip(1).take(AUTH_MECHANISMS_MAX);
+                mechanisms = names.map(str::to_ascii_uppercase).collect();
+            }
+            _ => {}
+        }
+    }
+    (out, mechanisms)
+}

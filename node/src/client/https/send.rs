@@ -1,0 +1,96 @@
+//! Requests that carry a document or a form.
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use http_body_util::Full;
+use hyper::{
+    Method, Request, Response,
+    body::Incoming,
+    header::{self, HeaderName},
+};
+use ppsw_control::https::Url;
+use tokio::time::Instant;
+use zeroize::Zeroizing;
+
+use super::{Connection, FetchError, Fetched, HttpsFetcher, head, path, protocol};
+use crate::client::traits::{FormAnswer, SendForm};
+
+#[async_trait]
+impl SendForm for HttpsFetcher {
+    async fn send_form(&self, url: &str, form: &str, ca_pem: &str) -> Result<FormAnswer, String> {
+        let (url, deadline) = (Url::parse(url)?, Instant::now() + self.fetch_limits.whole);
+        let fields = [
+            (header::CONTENT_TYPE, "application/x-www-form-urlencoded"),
+            (header::ACCEPT, "application/json"),
+        ];
+        let form = Bytes::copy_from_slice(form.as_bytes());
+        let answer = async {
+            let (_open, response) =
+                self.exchange(Method::POST, &url, &fields, form, ca_pem, deadline).await?;
+            let status = response.status();
+            let content = Zeroizing::new(self.content(response, deadline).await?);
+            Ok(FormAnswer { status, content })
+        };
+        answer.await.map_err(|error: FetchError| format!("{url}: {error}"))
+    }
+}
+
+impl HttpsFetcher {
+    /// Sends a document, and returns the answer. Trusts the CAs in `ca_pem`, or the public ones if it is
+    /// empty.
+    pub(crate) async fn post(
+        &self,
+        url: &str,
+        media_type: &str,
+        content: Bytes,
+        ca_pem: &str,
+    ) -> Result<Vec<u8>, String> {
+        self.send(Method::POST, url, &[(header::CONTENT_TYPE, media_type)], content, ca_pem).await
+    }
+
+    /// Like [`Self::post`], with any method and header fields.
+    pub(crate) async fn send(
+        &self,
+        method: Method,
+        url: &str,
+        fields: &[(HeaderName, &str)],
+        content: Bytes,
+        ca_pem: &str,
+    ) -> Result<Vec<u8>, String> {
+        let (url, deadline) = (Url::parse(url)?, Instant::now() + self.fetch_limits.whole);
+        let answer = async {
+            let (_open, response) =
+                self.exchange(method, &url, fields, content, ca_pem, deadline).await?;
+            self.read(response, None, deadline).await
+        };
+        match answer.await {
+            Ok(Fetched::File { content, .. }) => Ok(content),
+            Ok(Fetched::NotModified) => Err(format!("{url}: no content")),
+            Err(error) => Err(format!("{url}: {error}")),
+        }
+    }
+
+    /// Sends a request. The content of the response can be read while the connection exists.
+    async fn exchange(
+        &self,
+        method: Method,
+        url: &Url,
+        fields: &[(HeaderName, &str)],
+        content: Bytes,
+        ca_pem: &str,
+        deadline: Instant,
+    ) -> Result<(Connection, Response<Incoming>), FetchError> {
+        let tls = self.trust(ca_pem)?;
+        let mut connection = self.connect(url.as_url(), &tls, deadline).await?;
+        let mut request = Request::builder().method(method).uri(path(url.as_url()));
+        for (name, value) in fields {
+            request = request.header(name, *value);
+        }
+        let request = head(request, url.as_url())
+            .body(Full::from(content))
+            .map_err(|error| FetchError::Unusable(format!("the URL: {error}")))?;
+        let sent = connection.sender.send_request(request);
+        let response = self.within(deadline, "answer", sent).await?.map_err(protocol)?;
+        Ok((connection, response))
+    }
+}

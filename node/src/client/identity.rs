@@ -1,0 +1,156 @@
+//! The identity under which a session appears to a host. Sessions are reused only under the same one.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use ppsw_policy::route::{Auth, CertificateFiles, ClientOptions, PasswordMechanism};
+use rustls::{
+    crypto::ring,
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
+    sign::{CertifiedKey, SingleCertAndKey},
+};
+use zeroize::Zeroizing;
+
+use super::{
+    credentials::{self, Wanted},
+    hosts::Candidate,
+};
+use crate::sys::files;
+
+/// Largest password file.
+const PASSWORD_FILE_BYTES_MAX: u64 = 4_096;
+
+/// Largest file of credentials, certificates or a key.
+const SECRET_FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// The HELO name, the client certificate and the login of a session.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Identity {
+    /// `None`: the name of this node.
+    pub(crate) helo_name: Option<String>,
+    pub(crate) certificate: Option<Arc<CertificateFiles>>,
+    pub(crate) login: Option<Login>,
+}
+
+/// The credentials for one host.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Login {
+    External { identity: String },
+    Password { user: String, password: Password, mechanism: PasswordMechanism },
+    Token { user: String, grant_file: PathBuf },
+}
+
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Password(pub(super) Zeroizing<String>);
+
+impl std::fmt::Debug for Password {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("(secret)")
+    }
+}
+
+/// A file of this node that a transport needs, and that cannot be used.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("cannot read the {kind} file {}: {why}", file.display())]
+pub(crate) struct FileError {
+    kind: &'static str,
+    file: PathBuf,
+    why: String,
+}
+
+impl FileError {
+    fn new(kind: &'static str, file: &Path, why: impl ToString) -> Self {
+        Self { kind, file: file.to_owned(), why: why.to_string() }
+    }
+}
+
+impl Identity {
+    /// Returns the identity for mail from `sender` to a host.
+    pub(crate) fn new(
+        client: &ClientOptions,
+        host: &Candidate,
+        sender: &str,
+    ) -> Result<Self, FileError> {
+        let login = match &client.auth {
+            Some(auth) => Login::new(auth, host, sender)?,
+            None => None,
+        };
+        let (helo_name, certificate) = (client.helo_name.clone(), client.certificate.clone());
+        Ok(Self { helo_name, certificate, login })
+    }
+
+    /// Returns the file that says how to get an access token, if one is needed.
+    pub(crate) fn grant_file(&self) -> Option<&Path> {
+        match &self.login {
+            Some(Login::Token { grant_file, .. }) => Some(grant_file),
+            _ => None,
+        }
+    }
+
+    /// Reads the client certificate. Each connection does so, and a renewal therefore needs no reload.
+    pub(super) fn load_certificate(&self) -> Result<Option<Arc<SingleCertAndKey>>, FileError> {
+        let Some(files) = self.certificate.as_deref() else { return Ok(None) };
+        let bad_chain = |why: String| FileError::new("certificate", &files.chain, why);
+        let bad_key = |why: String| FileError::new("key", &files.key, why);
+        let pem =
+            read(&files.chain, SECRET_FILE_BYTES_MAX).map_err(|e| bad_chain(e.to_string()))?;
+        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
+        let chain = chain.ok().filter(|chain| !chain.is_empty());
+        let chain = chain.ok_or_else(|| bad_chain("expected certificates in PEM".to_owned()))?;
+        let pem = read(&files.key, SECRET_FILE_BYTES_MAX).map_err(|e| bad_key(e.to_string()))?;
+        let key = PrivateKeyDer::from_pem_slice(&pem)
+            .map_err(|_| bad_key("expected an unencrypted private key in PEM".to_owned()))?;
+        let own =
+            CertifiedKey::from_der(chain, key, &ring::default_provider()).map_err(|error| {
+                bad_key(format!("expected the key of {}: {error}", files.chain.display()))
+            })?;
+        Ok(Some(Arc::new(own.into())))
+    }
+}
+
+impl Login {
+    fn new(auth: &Auth, host: &Candidate, sender: &str) -> Result<Option<Self>, FileError> {
+        Ok(match auth.clone() {
+            Auth::External { identity } => Some(Self::External { identity }),
+            Auth::Token { user, grant_file } => Some(Self::Token { user, grant_file }),
+            Auth::Password { user, password_file, mechanism } => {
+                Some(Self::Password { user, password: password(&password_file)?, mechanism })
+            }
+            Auth::Listed { file, by_sender, mechanism } => {
+                let wanted = Wanted {
+                    sender: if by_sender { sender } else { "" },
+                    host: &host.name,
+                    gateway: host.demands.gateway.as_deref(),
+                    port: host.address.port(),
+                };
+                let text = text("credentials", &file, SECRET_FILE_BYTES_MAX)?;
+                let found = credentials::find(&text, wanted)
+                    .map_err(|error| FileError::new("credentials", &file, error))?;
+                found.map(|(user, it)| Self::Password { user, password: Password(it), mechanism })
+            }
+        })
+    }
+}
+
+/// Reads the password from the first line of a file. Each node has its own copy.
+fn password(file: &Path) -> Result<Password, FileError> {
+    let text = text("password", file, PASSWORD_FILE_BYTES_MAX)?;
+    let line = text.lines().next().unwrap_or_default();
+    if line.is_empty() || line.contains('\0') {
+        return Err(FileError::new("password", file, "expected the password in the first line"));
+    }
+    Ok(Password(Zeroizing::new(line.to_owned())))
+}
+
+fn text(kind: &'static str, file: &Path, most: u64) -> Result<Zeroizing<String>, FileError> {
+    let bytes = read(file, most).map_err(|error| FileError::new(kind, file, error))?;
+    let text = str::from_utf8(&bytes).map_err(|error| FileError::new(kind, file, error))?;
+    Ok(Zeroizing::new(text.to_owned()))
+}
+
+fn read(file: &Path, most: u64) -> io::Result<Zeroizing<Vec<u8>>> {
+    files::read(file, most).map(Zeroizing::new)
+}

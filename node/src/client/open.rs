@@ -1,0 +1,30 @@
+//! Opens the session that a transport describes, with an access token if it needs one.
+
+use std::time::Duration;
+
+use super::{
+    connect::Connector,
+    session::{Remote, Session, SessionError},
+    tokens::Tokens,
+};
+
+/// Like [`Session::open`]. A token that the server refuses is not used again.
+pub(crate) async fn open(
+    connector: &dyn Connector,
+    tokens: Option<&Tokens>,
+    remote: Remote<'_>,
+    name: &str,
+    limit: Duration,
+) -> Result<Session, SessionError> {
+    let mut grant = None;
+    if let Some((tokens, file)) = tokens.zip(remote.line.identity.grant_file()) {
+        let token = tokens.get(file).await;
+        grant = Some((tokens, file, token.map_err(|error| SessionError::Auth(error.to_string()))?));
+    }
+    let token = grant.as_ref().map(|(.., token)| token.as_str());
+    let opened = Session::open(connector, Remote { token, ..remote }, name, limit).await;
+    if let (Err(SessionError::Auth(_)), Some((tokens, file, token))) = (&opened, &grant) {
+        tokens.refuse(file, token).await;
+    }
+    opened
+}

@@ -1,0 +1,83 @@
+//! The client's side of the SASL mechanisms (RFC 4954), without I/O.
+
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use ppsw_policy::route::PasswordMechanism;
+use zeroize::Zeroizing;
+
+use super::{
+    identity::Login,
+    reply::{Reply, printable},
+};
+
+/// Reasons why a login cannot be tried.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Unable {
+    #[error("refusing to send the password without TLS")]
+    Plaintext,
+    #[error("there is no access token")]
+    NoToken,
+    #[error("{wanted} is not offered; the server offers {offered}")]
+    NotOffered { wanted: &'static str, offered: String },
+}
+
+/// The lines that the client has for one login, each with its line end.
+pub(super) struct Exchange {
+    pub(super) command: Zeroizing<String>,
+    /// Responses to the server's challenges, in order.
+    pub(super) responses: Vec<Zeroizing<String>>,
+    /// The server explains a refusal in a challenge, which needs an empty response (XOAUTH2).
+    pub(super) explains: bool,
+}
+
+impl Exchange {
+    /// Chooses one of the mechanisms that the server has `offered`.
+    pub(super) fn new(
+        login: &Login,
+        token: Option<&str>,
+        offered: &[String],
+        is_encrypted: bool,
+    ) -> Result<Self, Unable> {
+        let offers = |name: &str| offered.iter().any(|it| it == name);
+        let encoded = |text: &str| Zeroizing::new(BASE64_STANDARD.encode(text));
+        let (mechanism, initial, responses) = match login {
+            // RFC 4422 §A.2; RFC 4954 §4 writes an empty response as "=".
+            Login::External { identity } if identity.is_empty() => {
+                ("EXTERNAL", Some(Zeroizing::new("=".to_owned())), Vec::new())
+            }
+            Login::External { identity } => ("EXTERNAL", Some(encoded(identity)), Vec::new()),
+            _ if !is_encrypted => return Err(Unable::Plaintext),
+            Login::Token { user, .. } => {
+                let token = token.ok_or(Unable::NoToken)?;
+                let bearer = Zeroizing::new(format!("user={user}\x01auth=Bearer {token}\x01\x01"));
+                ("XOAUTH2", Some(encoded(&bearer)), Vec::new())
+            }
+            Login::Password { user, password, mechanism: PasswordMechanism::PlainOrLogin }
+                if offers("PLAIN") || !offers("LOGIN") =>
+            {
+                let plain = Zeroizing::new(format!("\0{user}\0{}", *password.0));
+                ("PLAIN", Some(encoded(&plain)), Vec::new())
+            }
+            // The texts of the two challenges differ between servers, but their order does not.
+            Login::Password { user, password, .. } => {
+                ("LOGIN", None, vec![encoded(user), encoded(&password.0)])
+            }
+        };
+        if !offers(mechanism) {
+            let offered = if offered.is_empty() { "no AUTH".to_owned() } else { offered.join(" ") };
+            return Err(Unable::NotOffered { wanted: mechanism, offered: printable(&offered) });
+        }
+        let command = Zeroizing::new(match initial {
+            Some(initial) => format!("AUTH {mechanism} {}\r\n", *initial),
+            None => format!("AUTH {mechanism}\r\n"),
+        });
+        let responses =
+            responses.iter().map(|it| Zeroizing::new(format!("{}\r\n", **it))).collect();
+        Ok(Self { command, responses, explains: matches!(login, Login::Token { .. }) })
+    }
+}
+
+/// Returns the text of a challenge.
+pub(super) fn challenge(reply: &Reply) -> String {
+    let decoded = BASE64_STANDARD.decode(reply.lines.concat().trim()).unwrap_or_default();
+    printable(&String::from_utf8_lossy(&decoded))
+}

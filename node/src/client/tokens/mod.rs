@@ -1,0 +1,190 @@
+//! Access tokens for servers that accept no passwords (OAuth 2.0). A token is valid for about an
+//! hour; a file on each node says how to get the next one. If the provider replaces the refresh token
+//! of that file, the cluster stores the new one for all nodes.
+
+mod grant;
+#[cfg(test)]
+pub(crate) mod tests;
+
+use std::{
+    collections::HashMap,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex},
+    time::{Duration, Instant},
+};
+
+use async_trait::async_trait;
+use ppsw_control::{
+    PlaneError,
+    secrets::grants::{Grants, RefreshToken},
+    sync::MutexExt as _,
+};
+use ppsw_spool::env::Clock;
+use tokio::time::sleep;
+use tracing::warn;
+use zeroize::Zeroizing;
+
+use super::traits::SendForm;
+pub(crate) use grant::TokenError;
+use grant::{Grant, Granted};
+
+/// A token is replaced this long before it expires, so that it does not expire on its way.
+const RESERVE: Duration = Duration::from_secs(60);
+
+/// Pause before a refresh token that the cluster did not store is offered to it again.
+const STORE_PAUSE: Duration = Duration::from_secs(5);
+
+/// Number of such attempts. After them, the next renewal stores its own token.
+const STORE_TRIES: u32 = 720;
+
+/// The refresh tokens that all nodes share. See [`Grants`].
+#[async_trait]
+pub(crate) trait SharedGrants: Send + Sync + 'static {
+    async fn claim(&self, id: &str) -> Result<RefreshToken, PlaneError>;
+    async fn release(&self, id: &str, next: &str, replaces: u64) -> Result<(), PlaneError>;
+}
+
+#[async_trait]
+impl SharedGrants for Grants {
+    async fn claim(&self, id: &str) -> Result<RefreshToken, PlaneError> {
+        Self::claim(self, id).await
+    }
+
+    async fn release(&self, id: &str, next: &str, replaces: u64) -> Result<(), PlaneError> {
+        Self::release(self, id, next, replaces).await
+    }
+}
+
+type Token = Arc<Zeroizing<String>>;
+
+/// The access tokens of this node. Clones share them.
+#[derive(Clone)]
+pub(crate) struct Tokens {
+    web: Arc<dyn SendForm>,
+    shared: Arc<dyn SharedGrants>,
+    clock: Arc<dyn Clock>,
+    /// Each is locked during a request, so that many connections need only one token.
+    files: Arc<Mutex<HashMap<PathBuf, Arc<tokio::sync::Mutex<Known>>>>>,
+    /// The last refresh token that this node has received for each grant. It is needed while the
+    /// cluster cannot store it. The lock also keeps two files with one grant from using it at once.
+    received: Arc<Mutex<HashMap<String, Arc<tokio::sync::Mutex<RefreshToken>>>>>,
+}
+
+/// The result of the last request for one file.
+#[derive(Default)]
+enum Known {
+    #[default]
+    Nothing,
+    Token {
+        token: Token,
+        until: Instant,
+    },
+    Failure {
+        error: TokenError,
+        at: Instant,
+    },
+}
+
+impl Tokens {
+    pub(crate) fn new(
+        web: Arc<dyn SendForm>,
+        shared: Arc<dyn SharedGrants>,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
+        Self { web, shared, clock, files: Arc::default(), received: Arc::default() }
+    }
+
+    /// Returns a valid token.
+    pub(crate) async fn get(&self, file: &Path) -> Result<Token, TokenError> {
+        let asked = self.clock.instant();
+        let mut known = self.known(file).lock_owned().await;
+        match &*known {
+            Known::Token { token, until } if self.clock.instant() < *until => {
+                return Ok(Arc::clone(token));
+            }
+            // Those who have waited for a request share its failure, instead of repeating it in turn.
+            Known::Failure { error, at } if *at > asked => return Err(error.clone()),
+            _ => {}
+        }
+        let (grant, tokens) = (Grant::read(file)?, self.clone());
+        // The caller may give up, but a new refresh token must be stored in any case.
+        let renewal = tokio::spawn(async move {
+            let (granted, now) = (tokens.renew(&grant).await, tokens.clock.instant());
+            match granted {
+                Ok(Granted { access_token, lifetime, .. }) => {
+                    let (token, until) =
+                        (Arc::new(access_token), now + lifetime.saturating_sub(RESERVE));
+                    *known = Known::Token { token: Arc::clone(&token), until };
+                    Ok(token)
+                }
+                Err(error) => {
+                    *known = Known::Failure { error: error.clone(), at: now };
+                    Err(error)
+                }
+            }
+        });
+        renewal.await.map_err(|error| TokenError::Unreachable(error.to_string()))?
+    }
+
+    /// Does not use a token again, because a server has refused it.
+    pub(crate) async fn refuse(&self, file: &Path, refused: &Token) {
+        let mut known = self.known(file).lock_owned().await;
+        if matches!(&*known, Known::Token { token, .. } if Arc::ptr_eq(token, refused)) {
+            *known = Known::Nothing;
+        }
+    }
+
+    fn known(&self, file: &Path) -> Arc<tokio::sync::Mutex<Known>> {
+        Arc::clone(self.files.locked().entry(file.to_owned()).or_default())
+    }
+
+    async fn renew(&self, grant: &Grant) -> Result<Granted, TokenError> {
+        let Some(id) = grant.id() else { return self.ask(grant, "").await };
+        let received = Arc::clone(self.received.locked().entry(id.clone()).or_default());
+        let mut received = received.lock().await;
+        let stored = self.shared.claim(&id).await;
+        let stored = stored.map_err(|error| TokenError::Cluster(error.to_string()))?;
+        let is_ahead = received.serial > stored.serial;
+        let newest = if is_ahead { &received.text } else { &stored.text };
+        let granted = self.ask(grant, newest).await;
+        let next = match &granted {
+            Ok(it) if !it.refresh_token.is_empty() && it.refresh_token != *newest => {
+                it.refresh_token.clone()
+            }
+            _ if is_ahead => newest.clone(),
+            _ => Zeroizing::default(),
+        };
+        // Counting on from our own token keeps its late predecessor from replacing this one.
+        let replaces = stored.serial.max(received.serial);
+        if !next.is_empty() {
+            *received = RefreshToken { text: next.clone(), serial: replaces + 1 };
+        }
+        self.release(id, next, replaces).await;
+        granted
+    }
+
+    async fn ask(&self, grant: &Grant, newest: &str) -> Result<Granted, TokenError> {
+        let (form, authorities) = (grant.form(newest), grant.authorities()?);
+        let answer = self.web.send_form(&grant.token_url, &form, &authorities).await;
+        grant.granted(newest, &answer.map_err(TokenError::Unreachable)?)
+    }
+
+    /// Ends the claim. If the cluster does not store the new token now, keeps trying in the background.
+    async fn release(&self, id: String, next: Zeroizing<String>, replaces: u64) {
+        let Err(error) = self.shared.release(&id, &next, replaces).await else { return };
+        if next.is_empty() {
+            // The claim ends by itself.
+            return;
+        }
+        warn!(%error, "the new refresh token is only in this node's memory until the cluster can store it");
+        let shared = Arc::clone(&self.shared);
+        tokio::spawn(async move {
+            for _ in 0..STORE_TRIES {
+                sleep(STORE_PAUSE).await;
+                if shared.release(&id, &next, replaces).await.is_ok() {
+                    return;
+                }
+            }
+        });
+    }
+}
