@@ -41,8 +41,19 @@ impl Authority {
     /// Issues a certificate for a host, which expires at the beginning of the year `until`. Writes
     /// `NAME.pem` and `NAME.key`.
     pub fn issue(&self, dir: &Path, name: &str, host: &str, until: i32) {
+        self.sign(dir, name, CertificateParams::new([host.to_owned()]).unwrap(), until);
+    }
+
+    /// Like [`Self::issue`], for several hosts, and with the only usage that public CAs still give.
+    pub fn issue_for_servers(&self, dir: &Path, name: &str, hosts: &[&str]) {
+        let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
+        let mut params = CertificateParams::new(hosts).unwrap();
+        params.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth];
+        self.sign(dir, name, params, 2040);
+    }
+
+    fn sign(&self, dir: &Path, name: &str, mut params: CertificateParams, until: i32) {
         let key = KeyPair::generate().unwrap();
-        let mut params = CertificateParams::new([host.to_owned()]).unwrap();
         params.not_before = date_time_ymd(2020, 1, 1);
         params.not_after = date_time_ymd(until, 1, 1);
         let pem = params.signed_by(&key, &self.issuer).unwrap().pem();

@@ -14,6 +14,7 @@ mod anycast;
 mod balancers;
 mod kubernetes;
 mod mailboxes;
+mod microsoft365;
 mod monitoring;
 mod package;
 mod service;
