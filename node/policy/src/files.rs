@@ -1,6 +1,7 @@
 //! File access. No other module of this crate reads or writes files.
 #![allow(clippy::disallowed_methods, reason = "this is the module that owns files")]
 
+mod repository;
 mod text;
 
 use std::{
@@ -53,8 +54,8 @@ pub fn write(path: &Path, content: &[u8]) -> io::Result<()> {
 
 /// Reads all text files below `dir`. The keys are relative paths with `/` as separator. The
 /// directory of a domain may have either form of its name. The contents are converted to UTF-8
-/// ([`as_utf8`]). Skips hidden files and backups of editors (`name~`), and follows symbolic links.
-/// Returns all errors.
+/// ([`as_utf8`]). Skips hidden files, backups of editors (`name~`) and files such as `README.md`, and
+/// follows symbolic links. Returns all errors.
 pub fn read_tree(dir: &Path) -> Result<BTreeMap<String, Vec<u8>>, Vec<FileError>> {
     read_tree_with(dir, &mut |_, content| content)
 }
@@ -88,6 +89,10 @@ impl Tree<'_> {
                 continue;
             };
             if name.starts_with('.') || name.ends_with('~') || (depth == 0 && name == TESTS) {
+                continue;
+            }
+            // The directory of a domain may have capital letters in its name.
+            if repository::is_ignored(&name, depth == 0) && (depth == 0 || !path.is_dir()) {
                 continue;
             }
             let key = format!("{prefix}{name}");
