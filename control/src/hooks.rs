@@ -298,7 +298,7 @@ pub trait Compiled: Send + Sync + 'static {
     ) -> Result<Arc<dyn Compiled>, CompileError>;
     /// Returns the memory that the tables need.
     fn bytes(&self) -> u64;
-    /// Returns objections that `--force` can overrule, such as an open relay.
+    /// Returns the ways in which the policy is an open relay.
     async fn objections(&self) -> Vec<String>;
     /// Looks up a key in all the ways that the policy could, or in the order that `search` names.
     /// `None` if there is no such table or order.

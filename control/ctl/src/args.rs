@@ -326,9 +326,12 @@ pub(crate) struct Session {
     /// Client address.
     #[arg(long, value_name = "IP")]
     pub(crate) client: IpAddr,
-    /// Server address that the client connects to; it selects the personality.
-    #[arg(long, value_name = "IP")]
+    /// Server address that the client connects to. Needed if personalities depend on it.
+    #[arg(long, value_name = "IP", default_value = "0.0.0.0", hide_default_value = true)]
     pub(crate) server: IpAddr,
+    /// Port that the client connects to [default: 25, 587 or 465, by the service].
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
+    pub(crate) port: Option<u16>,
     /// Service that the client connects to.
     #[arg(long, default_value = "smtp", value_parser = ["smtp", "submission", "submissions"])]
     pub(crate) service: String,
@@ -373,9 +376,12 @@ pub(crate) enum TablesCommand {
         /// Author, if the credentials are shared.
         #[arg(long, default_value = "")]
         author: String,
-        /// Push even if a table shrinks by more than a quarter, or the policy is an open relay.
+        /// Push even if a table shrinks by more than a quarter. Also implies --allow-open-relay, with a warning.
         #[arg(long)]
         force: bool,
+        /// Push even if the policy is an open relay.
+        #[arg(long)]
+        allow_open_relay: bool,
     },
     /// List stored versions and recent changes.
     Versions,

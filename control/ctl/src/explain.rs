@@ -77,6 +77,7 @@ fn open(options: &Session, directory: Vec<FileRef>) -> SessionOpen {
     SessionOpen {
         client: options.client.to_string(),
         server: options.server.to_string(),
+        port: options.port.map_or(0, u32::from),
         service: options.service.clone(),
         user: options.auth.clone().unwrap_or_default(),
         tls: options.tls,

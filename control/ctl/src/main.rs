@@ -272,9 +272,9 @@ async fn operate(args: Args) -> Result<(), Failure> {
             _ => Ok(()),
         },
         Command::Tables { command } => match command {
-            TablesCommand::Push { dir, reason, author, force } => {
+            TablesCommand::Push { dir, reason, author, force, allow_open_relay } => {
                 let change = tables::Change { author, reason, force };
-                tables::push(&mut admin, &dir, change, json).await
+                tables::push(&mut admin, &dir, change, allow_open_relay, json).await
             }
             TablesCommand::Versions => tables::versions(&mut admin, json).await,
             TablesCommand::Diff { a, b, dir, table, limit } => {

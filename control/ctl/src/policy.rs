@@ -1,8 +1,12 @@
-//! `policy check`.
+//! `policy check`, and the warnings of a push.
 
-use std::{path::Path, process::ExitCode};
+use std::{collections::BTreeMap, path::Path, process::ExitCode};
 
-use ppsw_policy::{Configuration, Problem, faults_of, tables::TableError};
+use bytes::Bytes;
+use ppsw_policy::{
+    Configuration, Problem, faults_of, passwords,
+    tables::{TableError, Tables},
+};
 use serde_json::{Value, json};
 
 use crate::import::Import;
@@ -40,6 +44,29 @@ pub(crate) async fn check(dir: &Path, as_json: bool) -> ExitCode {
         }
     }
     if problems.is_empty() && faults.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+/// Names the users who cannot log in. A push goes on, so that one bad hash does not hold up all other changes.
+pub(crate) fn warn_of_hashes(files: &BTreeMap<String, Bytes>) {
+    let table = files.get_key_value(passwords::TABLE);
+    let table = BTreeMap::from_iter(table.map(|(path, content)| (path.clone(), content.to_vec())));
+    // The node reports a table that cannot be read.
+    for fault in Tables::from_files(&table).iter().flat_map(passwords::faults) {
+        eprintln!("warning: {fault}");
+    }
+}
+
+/// Says that `--force`, which may have been meant for a shorter table, has let an open relay through.
+pub(crate) fn warn_of_open_relays(findings: &[String]) {
+    for finding in findings {
+        eprintln!("warning: {finding}");
+    }
+    if !findings.is_empty() {
+        eprintln!(
+            "warning: --force has overridden the open-relay check. If that is intended, say so with \
+             --allow-open-relay. Otherwise, go back with `ppswctl tables rollback`."
+        );
+    }
 }
 
 /// Says whose mail will be signed. Scripts read standard output, so this goes to standard error.

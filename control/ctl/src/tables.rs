@@ -37,12 +37,19 @@ pub(crate) async fn push(
     admin: &mut Admin,
     dir: &Path,
     change: Change,
+    allow_open_relay: bool,
     as_json: bool,
 ) -> Result<(), Failure> {
     let files = unpushed::read(dir)?;
+    crate::policy::warn_of_hashes(&files);
     let Change { author, reason, force } = change;
-    let version = client::NewVersion { files, author, reason, force };
+    let version = client::NewVersion { files, author, reason, force, allow_open_relay };
     let pushed = client::push(admin, version).await?;
+    if let Done::Activated(done) = &pushed.done
+        && !allow_open_relay
+    {
+        crate::policy::warn_of_open_relays(&done.open_relays);
+    }
     let sent = json!({ "files": pushed.sent_files, "bytes": pushed.sent_bytes });
     if !as_json && pushed.sent_files > 0 {
         say!("sent {}, {}", counted(pushed.sent_files, "file"), counted(pushed.sent_bytes, "byte"));
@@ -133,8 +140,12 @@ pub(crate) async fn reset(
 /// Prints the result of a push, a rollback or a change. Nodes that lag behind are not a failure: they catch up.
 fn report(done: Done, sent: Option<Value>, as_json: bool) -> Result<(), Failure> {
     let done = match done {
-        Done::Refused(pb::Refusal { lines, forcible }) => {
-            let more = if forcible { "\nIf this is intended, use --force" } else { "" };
+        Done::Refused(pb::Refusal { lines, forcible, open_relay }) => {
+            let more = match (open_relay, forcible) {
+                (true, _) => "\nIf this is intended, use --allow-open-relay rather than --force",
+                (false, true) => "\nIf this is intended, use --force",
+                (false, false) => "",
+            };
             return Err(Failure::Refused(format!("{}{more}", lines.join("\n"))));
         }
         Done::Unchanged(pb::Activated { generation, version }) => {

@@ -19,6 +19,8 @@ pub struct NewVersion {
     pub reason: String,
     /// Overrules objections that can be overruled.
     pub force: bool,
+    /// Overrules only the objection that the policy is an open relay.
+    pub allow_open_relay: bool,
 }
 
 /// Result of a push, and how much was sent.
@@ -34,14 +36,21 @@ pub struct Pushed {
 /// # Errors
 /// The answer of the node.
 pub async fn push(admin: &mut AdminClient<Channel>, version: NewVersion) -> Result<Pushed, Status> {
-    let NewVersion { files, author, reason, force } = version;
+    let NewVersion { files, author, reason, force, allow_open_relay } = version;
     let Offered { refs, offered, sent_files, sent_bytes } = offer(admin, &files).await?;
     if offered.unchanged {
         let (generation, version) = (offered.generation, offered.version);
         let done = Done::Unchanged(pb::Activated { generation, version });
         return Ok(Pushed { done, sent_files, sent_bytes });
     }
-    let push = pb::PushRequest { files: refs, expected: offered.generation, author, reason, force };
+    let push = pb::PushRequest {
+        files: refs,
+        expected: offered.generation,
+        author,
+        reason,
+        force,
+        allow_open_relay,
+    };
     let done = answered(admin.push(push).await?.into_inner())?;
     Ok(Pushed { done, sent_files, sent_bytes })
 }

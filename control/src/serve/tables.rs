@@ -87,11 +87,11 @@ pub(super) async fn push(
     by: String,
     request: pb::PushRequest,
 ) -> Result<pb::ActivateReply, Status> {
-    let pb::PushRequest { files, expected, author, reason, force } = request;
+    let pb::PushRequest { files, expected, author, reason, force, allow_open_relay } = request;
     let credit = pb::Credit { by, author, reason, at_ms: context.now().0 };
-    tracing::info!(by = credit.by, reason = credit.reason, force, "push");
+    tracing::info!(by = credit.by, reason = credit.reason, force, allow_open_relay, "push");
     let by = credit.by.clone();
-    let done = push::push(context, Push { files, expected, credit, force }).await;
+    let done = push::push(context, Push { files, expected, credit, force, allow_open_relay }).await;
     reply(context, ("push", by), done)
 }
 
@@ -145,7 +145,9 @@ fn reply(
     (kind, by): (&'static str, String),
     done: Result<Outcome, VersionError>,
 ) -> Result<pb::ActivateReply, Status> {
+    let open_relay = matches!(done, Err(VersionError::OpenRelay(_)));
     let done = done.map_err(|error| match error {
+        VersionError::OpenRelay(lines) => VersionError::Refused { lines, forcible: true },
         VersionError::Changed(why) => VersionError::refused(why),
         other => other,
     });
@@ -162,7 +164,7 @@ fn reply(
                 text,
                 ..events::EventKind::VersionRefused.of(context.node)
             });
-            ("refused", Ok(Wire::Refused(pb::Refusal { lines, forcible })))
+            ("refused", Ok(Wire::Refused(pb::Refusal { lines, forcible, open_relay })))
         }
         Err(error) => ("failed", Err(status(error))),
     };
@@ -274,7 +276,7 @@ pub(super) async fn files_of(
 
 pub(super) fn status(error: VersionError) -> Status {
     match error {
-        VersionError::Refused { .. } | VersionError::Changed(_) => {
+        VersionError::Refused { .. } | VersionError::OpenRelay(_) | VersionError::Changed(_) => {
             Status::failed_precondition(error.to_string())
         }
         VersionError::Unable(why) => Status::unavailable(why),

@@ -29,7 +29,7 @@ use ppsw_proto::control as pb;
 use self::blobs::Blobs;
 use crate::state::State;
 
-pub use active::{active_file, active_files};
+pub use active::active_files;
 pub use lines::apply_edits;
 pub use pb::{LineEdit, TableEdit};
 
@@ -154,6 +154,9 @@ pub enum VersionError {
         /// Whether `--force` overrules the reasons.
         forcible: bool,
     },
+    /// The policy is an open relay, as these lines say, and nothing else is wrong with it.
+    #[error("{}", .0.join("\n"))]
+    OpenRelay(Vec<String>),
     /// Somebody else has changed the same table or entry.
     #[error("{0}")]
     Changed(String),

@@ -28,6 +28,7 @@ pub(crate) struct Push {
     pub(crate) expected: u64,
     pub(crate) credit: pb::Credit,
     pub(crate) force: bool,
+    pub(crate) allow_open_relay: bool,
 }
 
 /// Creates a version from files whose blobs are on this node, and activates it.
@@ -76,6 +77,8 @@ async fn try_push(
     let new = manifest.paths().filter(|path| !separate.contains(path));
     let review = Review::New(new.map(str::to_owned).collect());
     let compiled = prepare_here(context, &file_set, review).await?;
+    let mut open_relays = compiled.objections().await;
+    open_relays.truncate(limits::REFUSAL_LINES_MAX);
     if !push.force {
         // Edits go on during the push, so the newest state says which tables have them.
         let journal = Arc::clone(&context.state().journal);
@@ -84,14 +87,19 @@ async fn try_push(
             !(separate.contains(path) || edited.contains(path) || is_bookkeeping(path))
         };
         let mut lines = activate::shrunk(context, compiled.as_ref(), replaced);
-        lines.extend(compiled.objections().await);
+        let objections = if push.allow_open_relay { Vec::new() } else { open_relays.clone() };
         if !lines.is_empty() {
+            lines.extend(objections);
             lines.truncate(limits::REFUSAL_LINES_MAX);
             return Err(VersionError::Refused { lines, forcible: true });
         }
+        if !objections.is_empty() {
+            return Err(VersionError::OpenRelay(objections));
+        }
     }
     let entries = compiled.entries();
-    let version = pb::NewVersion { forced: push.force, ..manifest.version(hash, entries) };
+    let forced = push.force || !open_relays.is_empty();
+    let version = pb::NewVersion { forced, ..manifest.version(hash, entries) };
     let command = Change::Activate(pb::Activate {
         id: command_id(),
         expected: state.versions.generation,
@@ -100,7 +108,9 @@ async fn try_push(
     });
     let done = activate::everywhere(context, state, (&file_set, &[]), command).await?;
     let kept = before.map(|files| differing(files, manifest)).unwrap_or_default();
-    Ok(done.map(|done| Outcome::Activated(pb::ActivatedEverywhere { kept, entries, ..done })))
+    Ok(done.map(|done| {
+        Outcome::Activated(pb::ActivatedEverywhere { kept, entries, open_relays, ..done })
+    }))
 }
 
 /// Activates an earlier version again.

@@ -3027,6 +3027,9 @@ pub struct PushRequest {
     pub reason: ::prost::alloc::string::String,
     #[prost(bool, tag = "5")]
     pub force: bool,
+    /// Overrules only the open-relay check. `force` does that too.
+    #[prost(bool, tag = "70")]
+    pub allow_open_relay: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RollbackRequest {
@@ -3097,6 +3100,9 @@ pub struct ActivatedEverywhere {
     pub prepared_ms: u64,
     #[prost(uint64, tag = "8")]
     pub took_ms: u64,
+    /// The findings of the open-relay check that a push has overruled.
+    #[prost(string, repeated, tag = "70")]
+    pub open_relays: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeftBehind {
@@ -3112,6 +3118,9 @@ pub struct Refusal {
     /// `--force` overrules it.
     #[prost(bool, tag = "2")]
     pub forcible: bool,
+    /// `--allow-open-relay` is enough to overrule it.
+    #[prost(bool, tag = "70")]
+    pub open_relay: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListVersionsRequest {}
@@ -3459,6 +3468,9 @@ pub struct SessionOpen {
     /// The client has shown a certificate for this name, signed by a CA that is believed; empty: it has not.
     #[prost(string, tag = "7")]
     pub certificate: ::prost::alloc::string::String,
+    /// The port of the server; 0: the usual one of the service.
+    #[prost(uint32, tag = "70")]
+    pub port: u32,
 }
 /// The reaction to a line of the client. The first one has the banner.
 #[derive(Clone, PartialEq, ::prost::Message)]
