@@ -1,12 +1,9 @@
 //! `ppswd`: runs a node, a development cluster, and their helper processes. See `ppswd --help`.
 
-use std::{
-    collections::BTreeMap, io::Write, net::SocketAddr, path::PathBuf, process::ExitCode,
-    time::Duration,
-};
+use std::{io::Write, net::SocketAddr, path::PathBuf, process::ExitCode, time::Duration};
 
 use clap::{CommandFactory, Parser, Subcommand};
-use ppsw_control::{Recovered, pki::Role, versions::active_file};
+use ppsw_control::{Recovered, pki::Role};
 use ppsw_node::{
     config::{self, NodeConfig},
     run,
@@ -19,13 +16,7 @@ use ppsw_node::{
         sendmail,
     },
 };
-use ppsw_policy::{Configuration, faults, pages, tables::Tables};
-
-/// The table with the names at which users log in, which need certificates.
-const NAMES: &str = "tables/addrparams";
-
-/// Maximum size of this table. It has a line for each address of the service.
-const NAMES_BYTES_MAX: u64 = 16 << 20;
+use ppsw_policy::{Configuration, faults, pages};
 
 /// Exit code for usage errors.
 const EXIT_USAGE: u8 = 2;
@@ -327,30 +318,6 @@ fn credentials(
     Ok(())
 }
 
-/// Checks the certificates that mail clients see, as the node does when it starts. Returns whether it would start.
-fn check_certificates(config: &NodeConfig) -> bool {
-    let certificates = match Certificates::load(&config.certificates) {
-        Ok(certificates) => certificates,
-        Err(errors) => {
-            eprintln!("{errors}");
-            return false;
-        }
-    };
-    // A pushed version counts instead of the node's own directory.
-    let names = active_file(&config.data, NAMES).unwrap_or_else(|error| {
-        eprintln!("warning: cannot read the active version, so missing certificates are not reported: {error}");
-        Some(Vec::new())
-    });
-    let names = names.or_else(|| files::read(&config.config.join(NAMES), NAMES_BYTES_MAX).ok());
-    let names = BTreeMap::from([(NAMES.to_owned(), names.unwrap_or_default())]);
-    // Errors in the table are reported with the others.
-    let tables = Tables::from_files(&names).unwrap_or_default();
-    for warning in run::certificate_warnings(&certificates, &tables) {
-        eprintln!("warning: {warning}");
-    }
-    true
-}
-
 fn check(path: &std::path::Path) -> Result<(), run::Failure> {
     let config = read(path)?;
     let problems = futures::executor::block_on(Configuration::problems(&config.config));
@@ -361,10 +328,12 @@ fn check(path: &std::path::Path) -> Result<(), run::Failure> {
     for fault in faults(&config.config) {
         eprintln!("warning: {fault}");
     }
-    for warning in run::listener_warnings(&config) {
+    let certificates =
+        Certificates::load(&config.certificates).inspect_err(|errors| eprintln!("{errors}")).ok();
+    for warning in run::service_warnings(&config, certificates.as_ref()) {
         eprintln!("warning: {warning}");
     }
-    let starts = check_certificates(&config);
+    let starts = certificates.is_some();
     if !problems.is_empty() {
         return Err(format!("{} errors in {}", problems.len(), config.config.display()).into());
     }

@@ -37,23 +37,7 @@ pub(crate) fn load_or_none(data: &Path) -> Option<RunningVersion> {
     })
 }
 
-/// Reads a file of the last version that ran, without a running node. `None` if no version ran, or it has no such file.
-///
-/// # Errors
-/// If the data directory cannot be read, or is damaged.
-pub fn active_file(data: &Path, path: &str) -> io::Result<Option<Vec<u8>>> {
-    let Some(file_set) = load(data)?.and_then(|running| running.file_set) else { return Ok(None) };
-    let hash = match file_set.changes.get(path) {
-        Some(hash) => Some(*hash),
-        None => {
-            let manifest = Manifest::decode(&blob(data, file_set.manifest)?);
-            manifest.map_err(io::Error::other)?.get(path)
-        }
-    };
-    hash.map(|hash| blob(data, hash)).transpose()
-}
-
-/// Like [`active_file`], for all files by path. `None` if no version ran.
+/// Reads the files of the last version that ran, without a running node. `None` if no version ran.
 ///
 /// # Errors
 /// If the data directory cannot be read, or is damaged.
@@ -151,11 +135,7 @@ mod tests {
         };
         store(dir.path(), &running).unwrap();
         assert_eq!(load(dir.path()).unwrap(), Some(running));
-        std::fs::create_dir(dir.path().join("blobs")).unwrap();
-        std::fs::write(dir.path().join("blobs").join(BlobHash::of(b"b").to_string()), "b").unwrap();
-        let read = active_file(dir.path(), "lists/p/members").unwrap();
-        assert_eq!(read.as_deref(), Some(&b"b"[..]));
-        assert!(active_file(dir.path(), "tables/x").is_err(), "the manifest is missing");
+        assert!(active_files(dir.path()).is_err(), "the manifest is missing");
         let path = dir.path().join("active");
         let text = std::fs::read_to_string(&path).unwrap();
         for bad in [

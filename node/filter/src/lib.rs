@@ -3,10 +3,13 @@
 //! [`Filters`] knows the servers. [`Filters::scan`] starts a [`Scan`] of a complete message, which ends
 //! with a [`FilterResult`](ppsw_policy::FilterResult). [`Milters`] follows a whole SMTP session. A slow
 //! filter slows down only the client whose message it checks, and a slow client slows down nobody.
+//!
+//! [`dovecot`] uses the same kinds of sockets to check passwords.
 
 mod chunks;
 mod clamd;
 mod connection;
+pub mod dovecot;
 mod failure;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]

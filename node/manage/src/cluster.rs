@@ -129,4 +129,6 @@ pub enum SignInError {
     Wrong,
     #[error("Too many failed sign-ins from your network. Try again in ten minutes.")]
     Blocked,
+    #[error("Passwords cannot be checked at the moment. Try again later.")]
+    Unavailable,
 }

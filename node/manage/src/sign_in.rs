@@ -69,7 +69,12 @@ fn account_of(site: &Site, typed: &str) -> String {
     let typed = AddrSpec::new(typed).key();
     let local = AddrSpec::new(&typed).local();
     let is_address = rights::addresses(local, &site.cluster.user_domains()).contains(&typed);
-    if is_address && site.cluster.configuration().password_hash(&typed).is_none() {
+    let configuration = site.cluster.configuration();
+    // The accounts of Dovecot may be named by their addresses.
+    let may_be_account = configuration.password_hash(&typed).is_some()
+        || !configuration.options().dovecot_auth.is_empty()
+            && configuration.password_hash(local).is_none();
+    if is_address && !may_be_account {
         return local.to_owned();
     }
     typed

@@ -272,7 +272,7 @@ async fn follow(configuration: &Configuration, dns: &FixedDns, cases: &str) -> (
         let _ = writeln!(actual, "{line}\n    {reply}\n    {rule}");
         if decision.verdict == Verdict::Accept {
             let recipient = recipients.last().unwrap();
-            let personality = configuration.personality(connection.server.ip()).acl;
+            let personality = configuration.personality_of(connection.ends()).acl;
             let context = MessageContext {
                 sender: bare(sender),
                 personality: &personality,

@@ -22,6 +22,7 @@ pub mod limits;
 pub mod lists;
 pub mod offline;
 pub mod pages;
+pub mod passwords;
 pub mod rate;
 pub mod retry;
 pub mod return_path;
@@ -54,8 +55,10 @@ pub use configuration::{
 pub use files::POLICY;
 pub use language::{
     diagnostic::{Place, PlainError, PolicyError, Problem},
+    endpoints::Endpoints,
+    extensions::{Extension, Extensions},
     filter::{Fallback, Filter, Protocol, check_server},
     options::Options,
-    personality::{Personality, Role, submission_domains, submission_names},
+    personality::{Personality, Qualify, Role},
 };
 pub use rewrite::{AddressPlace, Rewriting};

@@ -21,7 +21,7 @@ pub struct ManageConfig {
     /// a certificate for its host name.
     pub url: Option<String>,
     /// Domains in which the user `anna` has the address `anna@DOMAIN`. Managers are identified
-    /// by these addresses. If empty: the `domain` of the submission service in `addrparams`, and
+    /// by these addresses. If empty: the `domain` of the personalities for submission, and
     /// `qualify_domain`.
     pub user_domains: Vec<String>,
     /// Issuer URL of an OpenID Connect provider for signing in. The redirect URI to register there

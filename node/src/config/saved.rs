@@ -125,7 +125,9 @@ fn result(dir: &Path) -> Result<String, String> {
     }
     let mut text = format!("{node:?}\n{:?}\n", configuration.options());
     for address in ["192.0.2.1", "192.0.2.2"] {
-        let _ = writeln!(text, "{:?}", configuration.personality(address.parse().unwrap()));
+        let server = std::net::SocketAddr::new(address.parse().unwrap(), 25);
+        let ends = policy::Connection::new(server, server, policy::Service::Smtp).ends();
+        let _ = writeln!(text, "{:?}", configuration.personality_of(ends));
     }
     for address in ["10.1.2.3", "2001:db8::1", "192.0.2.1"] {
         // The value is free text, so compare only whether there is one.

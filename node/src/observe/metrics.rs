@@ -40,6 +40,10 @@ pub(crate) fn describe() {
         "AUTH commands refused because too many from the same client had failed."
     );
     describe_counter!(
+        "ppsw_dovecot_failures_total",
+        "Requests to check a password on which a Dovecot server gave no verdict."
+    );
+    describe_counter!(
         "ppsw_logins_total",
         "Passwords of users that were checked for other services than SMTP."
     );

@@ -1,9 +1,9 @@
 //! Chooses the policy and tables that a node runs, and warns of their problems.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use ppsw_control::{Plane, expiry, versions::active_files};
-use ppsw_policy::{Configuration, submission_names, tables::Tables};
+use ppsw_policy::Configuration;
 use ppsw_spool::env::{Clock as _, SystemClock};
 use tokio::sync::watch;
 
@@ -94,40 +94,46 @@ async fn warn_of_open_relays(configuration: &Configuration) {
     }
 }
 
-/// Returns what the policy and tables lack for the listeners of a node that need not run. It looks
-/// at the version that the node ran last, or else at its own directory.
+/// Returns warnings about the listeners and certificates that the policy and tables need, for a node
+/// that need not run. It looks at the version that the node ran last, or else at its own directory.
 #[must_use]
-pub fn listener_warnings(config: &NodeConfig) -> Vec<String> {
+pub fn service_warnings(config: &NodeConfig, certificates: Option<&Certificates>) -> Vec<String> {
     if config.witness {
         return config.unused_listeners().into_iter().collect();
     }
-    let loaded = match active_files(&config.data) {
-        Ok(Some(files)) => Configuration::from_files(&files),
-        Ok(None) => Configuration::load(&config.config),
+    let mut warnings = Vec::new();
+    // The caller reports errors in the directory, and a version with errors never became active.
+    let configuration = match active_files(&config.data) {
+        Ok(Some(files)) => Configuration::from_files(&files).ok(),
+        Ok(None) => Configuration::load(&config.config).ok(),
         Err(error) => {
-            return vec![format!(
-                "cannot read the active version, so listeners without a personality are not reported: {error}"
-            )];
+            warnings.push(format!(
+                "cannot read the active version, so listeners without a personality and missing \
+                 certificates are not reported: {error}"
+            ));
+            None
         }
     };
-    // The caller reports errors in the directory, and a version with errors never became active.
-    let Ok(configuration) = loaded else { return Vec::new() };
-    let reasons = Listeners::of(config).unconfigured(&configuration).reasons;
-    reasons.iter().map(|reason| format!("the node will not be ready: {reason}")).collect()
+    let mut names = BTreeSet::new();
+    if let Some(configuration) = configuration {
+        let reasons = Listeners::of(config).unconfigured(&configuration).reasons;
+        warnings.extend(reasons.iter().map(|why| format!("the node will not be ready: {why}")));
+        names = configuration.submission_names();
+    }
+    warnings.extend(certificates.into_iter().flat_map(|all| certificate_warnings(all, &names)));
+    warnings
 }
 
-/// Returns warnings about the certificates that mail clients see.
-#[must_use]
-pub fn certificate_warnings(certificates: &Certificates, tables: &Tables) -> Vec<String> {
+/// Returns warnings about the certificates that mail clients see. Users log in at `names`.
+fn certificate_warnings(certificates: &Certificates, names: &BTreeSet<String>) -> Vec<String> {
     let now = SystemClock.now();
-    let all = certificates.report(&submission_names(tables), now);
-    all.iter().filter_map(|info| expiry::warning(info, now)).collect()
+    certificates.report(names, now).iter().filter_map(|info| expiry::warning(info, now)).collect()
 }
 
 /// Logs these warnings, and one if the policy asks for client certificates, but there is no CA that
 /// could have signed them.
 pub(super) fn warn_of_certificates(configuration: &Configuration, certificates: &Certificates) {
-    for warning in certificate_warnings(certificates, configuration.tables()) {
+    for warning in certificate_warnings(certificates, &configuration.submission_names()) {
         tracing::warn!("{warning}");
     }
     if configuration.asks_certificates() && !certificates.know_clients() {

@@ -14,7 +14,7 @@ use ppsw_control::{
     QueueHooks, SharedStateHooks, StatusHooks, Unconfigured, Wanted,
     versions::Files,
 };
-use ppsw_policy::{Configuration, submission_names};
+use ppsw_policy::Configuration;
 use ppsw_proto::control as pb;
 use ppsw_spool::{
     PartitionId,
@@ -71,11 +71,9 @@ impl Hooks {
         let _ = self.log.set(log);
         let draining = self.draining.load(Ordering::Acquire);
         front.activity.drain(draining);
-        let _ = self.explainer.set(Explainer::new(
-            front.clone(),
-            configuration,
-            self.sts.get().cloned(),
-        ));
+        let explainer = Explainer::new(front.clone(), configuration, self.sts.get().cloned());
+        let local_smtp = self.programs.get().and_then(|programs| programs.smtp);
+        let _ = self.explainer.set(explainer.with_local_smtp(local_smtp));
         let _ = self.domains.set(domains);
         // Called once, from `node`.
         let _ = self.parts.set((front, deliverer));
@@ -135,7 +133,7 @@ impl StatusHooks for Hooks {
         let Some(((front, _), running)) = self.parts.get().zip(self.live.running()) else {
             return Vec::new();
         };
-        front.certificates.report(&submission_names(running.tables()), SystemClock.now())
+        front.certificates.report(&running.submission_names(), SystemClock.now())
     }
 
     fn busy_senders(&self) -> pb::BusySenders {

@@ -20,7 +20,7 @@ mod serve;
 mod start;
 mod stop;
 
-pub use configuration::{certificate_warnings, listener_warnings};
+pub use configuration::service_warnings;
 pub use stop::Stop;
 
 /// With fewer file descriptors, the node cannot reach its connection limits.

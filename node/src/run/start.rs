@@ -304,7 +304,8 @@ impl Node<'_> {
 
     fn smtp(&self, front: &Arc<FrontEnd>, tasks: &mut Tasks) -> Result<(), Failure> {
         for listener in self.config.open_listeners() {
-            let socket = Listener::open(listener.address, listener.service)?;
+            let socket = Listener::open(listener.address, listener.service)?
+                .for_programs(self.config.local_smtp == Some(listener.address));
             let listener = match listener.proxy_from.as_slice() {
                 [] => socket,
                 balancers => socket.behind(balancers.to_vec()),

@@ -9,7 +9,7 @@ use std::{
 };
 
 use ipnet::IpNet;
-use ppsw_policy::{Personality, Service};
+use ppsw_policy::{Endpoints, Personality, Service};
 use tokio::{
     net::{TcpListener, TcpStream},
     time::{sleep, timeout},
@@ -35,6 +35,8 @@ const PROXY_HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Listener {
     socket: TcpListener,
     service: Service,
+    /// The node's own programs use this listener.
+    is_local_smtp: bool,
     /// Networks of the balancers whose PROXY header is expected here.
     balancers: Option<Vec<IpNet>>,
 }
@@ -42,7 +44,13 @@ pub struct Listener {
 impl Listener {
     /// Opens the address. [`Service::Submissions`] speaks TLS from the first byte.
     pub fn open(address: SocketAddr, service: Service) -> Result<Self, BindError> {
-        Ok(Self { socket: net::listen(address)?, service, balancers: None })
+        Ok(Self { socket: net::listen(address)?, service, is_local_smtp: false, balancers: None })
+    }
+
+    /// Says whether this is the listener for the node's own programs (`local_smtp`).
+    #[must_use]
+    pub fn for_programs(self, is_local_smtp: bool) -> Self {
+        Self { is_local_smtp, ..self }
     }
 
     /// Requires that every connection comes from `balancers` and begins with a PROXY header, whose
@@ -76,8 +84,9 @@ impl Listener {
     fn welcome(&self, front: &Arc<FrontEnd>, stream: TcpStream, client: SocketAddr) {
         // The client has already gone.
         let Ok(server) = stream.local_addr() else { return };
-        let service = self.service;
-        let connection = Connected { stream, client, server, service, is_check: false };
+        let (service, is_at_local_smtp) = (self.service, self.is_local_smtp);
+        let connection =
+            Connected { stream, client, server, service, is_at_local_smtp, is_check: false };
         match &self.balancers {
             None => connection.begin(front),
             Some(balancers) if contains(balancers, client.ip()) => connection.unwrap_proxy(front),
@@ -111,12 +120,22 @@ struct Connected {
     client: SocketAddr,
     server: SocketAddr,
     service: Service,
+    is_at_local_smtp: bool,
     /// The balancer itself is the client. Its health checks come every few seconds, so they are not
     /// logged.
     is_check: bool,
 }
 
 impl Connected {
+    fn endpoints(&self) -> Endpoints {
+        Endpoints {
+            client: self.client.ip().to_canonical(),
+            server: SocketAddr::new(self.server.ip().to_canonical(), self.server.port()),
+            service: self.service,
+            is_at_local_smtp: self.is_at_local_smtp,
+        }
+    }
+
     /// Reads the balancer's PROXY header, and then begins the session.
     fn unwrap_proxy(mut self, front: &Arc<FrontEnd>) {
         let Ok(permit) = Arc::clone(&front.activity.unnamed).try_acquire_owned() else {
@@ -163,7 +182,7 @@ impl Connected {
             // The load is read only if the policy has a limit for it.
             front.eval_context.facts.load().is_some_and(|load| load > most)
         });
-        let personality = policy.personality(self.server.ip().to_canonical());
+        let personality = policy.personality(self.endpoints());
         // Our own hosts are never shed: they would keep their mail, and be as many tomorrow.
         let shed = !relay
             && front.shed_percent(&personality, policy.options()) > rand::random_range(0..100);
@@ -190,6 +209,7 @@ impl Connected {
                 client: self.client,
                 server: self.server,
                 service: self.service,
+                is_at_local_smtp: self.is_at_local_smtp,
                 is_check: self.is_check,
             },
         );
@@ -200,7 +220,7 @@ impl Connected {
     }
 
     fn turn_away(self, front: &FrontEnd, result: &'static str, text: &str) {
-        let personality = front.rules.current().personality(self.server.ip().to_canonical());
+        let personality = front.rules.current().personality(self.endpoints());
         count(&personality, result);
         if !self.is_check {
             front.events.connection_refused(self.client, self.server, text.trim_end());

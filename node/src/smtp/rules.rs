@@ -4,8 +4,8 @@ use std::{net::IpAddr, sync::Arc};
 
 use async_trait::async_trait;
 use ppsw_policy::{
-    AddressPlace, Configuration, Connection, ContentNeeds, Decision, EvaluationContext, Filter,
-    Options, Personality, Rewriting, Signing, Stage, Transaction,
+    AddressPlace, Configuration, Connection, ContentNeeds, Decision, Endpoints, EvaluationContext,
+    Filter, Options, Personality, Rewriting, Signing, Stage, Transaction,
 };
 use ppsw_spool::queue::SenderKind;
 
@@ -17,8 +17,8 @@ pub trait Rules: Send + Sync + 'static {
 /// One version of the configuration, as sessions see it.
 #[async_trait]
 pub trait Policy: Send + Sync {
-    /// Returns the personality of a server address.
-    fn personality(&self, server: IpAddr) -> Personality;
+    /// Returns the personality of a connection.
+    fn personality(&self, ends: Endpoints) -> Personality;
     /// Runs the rules of one stage.
     async fn check(
         &self,
@@ -101,7 +101,7 @@ pub trait Policy: Send + Sync {
     fn scram_decoy(&self, _user: &str) -> ppsw_policy::Decoy {
         ppsw_policy::Decoy::default()
     }
-    /// Returns the crypt(3) hash of a user's password.
+    /// Returns the hash of a user's password.
     fn password_hash(&self, user: &str) -> Option<&str>;
     /// Returns the options outside rules.
     fn options(&self) -> &Options;
@@ -131,8 +131,8 @@ pub trait Policy: Send + Sync {
 
 #[async_trait]
 impl Policy for Configuration {
-    fn personality(&self, server: IpAddr) -> Personality {
-        Self::personality(self, server)
+    fn personality(&self, ends: Endpoints) -> Personality {
+        self.personality_of(ends)
     }
 
     async fn check(

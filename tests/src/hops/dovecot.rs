@@ -1,4 +1,4 @@
-//! A Dovecot that accepts mail by LMTP.
+//! A Dovecot that accepts mail by LMTP, and checks passwords.
 
 use std::{
     fmt::Write as _,
@@ -21,10 +21,14 @@ const ADMINISTRATOR: &str = "/usr/bin/doveadm";
 /// User without privileges that matter.
 const OWNER: u32 = 65_534;
 
+/// TCP port of the authentication service.
+const AUTH_PORT: u16 = 12_345;
+
 /// A running Dovecot.
 pub struct Dovecot {
     dir: TempDir,
     master: Guard,
+    address: IpAddr,
 }
 
 impl Dovecot {
@@ -43,7 +47,14 @@ impl Dovecot {
         for ip in [address.ip(), strict] {
             wait_for_listener(SocketAddr::new(ip, address.port()), &log);
         }
-        Self { dir, master }
+        Self { dir, master, address: address.ip() }
+    }
+
+    /// Returns the Unix socket and the TCP address that check passwords. All users have the password
+    /// `any`.
+    pub fn auth_sockets(&self) -> [String; 2] {
+        let path = self.dir.path().join("run/auth-client");
+        [path.display().to_string(), SocketAddr::new(self.address, AUTH_PORT).to_string()]
     }
 
     /// Sets the users, with the sizes of their mailboxes in bytes. 0 means any size.
@@ -110,8 +121,12 @@ fn configuration(dir: &Path, address: SocketAddr, strict: IpAddr) -> String {
          lmtp_save_to_detail_mailbox = yes\n\
          lda_mailbox_autocreate = yes\n\
          service lmtp {{\n  \
-           inet_listener lmtp {{\n    address = {} {strict}\n    port = {}\n  }}\n\
+           inet_listener lmtp {{\n    address = {0} {strict}\n    port = {1}\n  }}\n\
          }}\n\
+         service auth {{\n  \
+           inet_listener {{\n    address = {0}\n    port = {AUTH_PORT}\n  }}\n\
+         }}\n\
+         auth_failure_delay = 0\n\
          quota_full_tempfail = yes\n\
          local {strict} {{\n  quota_full_tempfail = no\n}}\n",
         address.ip(),

@@ -11,8 +11,8 @@
 //! | anything else | as it is |
 //!
 //! Examples may use [`LISTS`] and [`MEMBERS`] without defining them. Every table that an example
-//! names exists, and is empty. Complete ACLs called `mx`, `smart` or `submit` get an address, so
-//! that an open relay is noticed.
+//! names exists, and is empty. Complete ACLs called `mx`, `smart` or `submit` get an address unless
+//! they have a personality, so that an open relay is noticed.
 
 use std::fs;
 
@@ -97,6 +97,7 @@ fn compile(policy: &str, table: &Regex) -> Result<String, String> {
     let is_complete = |acl: &&str| {
         let rules = policy.split("acl \"").find(|rest| rest.starts_with(&format!("{acl}\"")));
         rules.is_some_and(|rules| rules.contains("rcpt {"))
+            && !policy.contains(&format!("personality \"{acl}\""))
     };
     let acls = ["mx", "smart", "submit"].into_iter().filter(is_complete).zip(10..);
     let lines = acls.map(|(acl, host)| format!("192.0.2.{host} name=mail.example.edu acl={acl}\n"));

@@ -20,6 +20,7 @@ mod dmarc;
 mod filters;
 mod garbage;
 mod milters;
+mod one_address;
 mod peers;
 mod reputation;
 mod satellite;

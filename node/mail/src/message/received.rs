@@ -24,6 +24,8 @@ pub struct Trace<'a> {
     pub service_name: &'a str,
     /// SASL mechanism, if the client is authenticated.
     pub mechanism: Option<&'a str>,
+    /// Omits the address, the names and the login of the client.
+    pub hides_client: bool,
     pub id: MessageId,
     pub sender: &'a str,
     /// The recipient, if there is only one. With several, each would learn of the others (RFC 5321
@@ -43,11 +45,14 @@ impl Trace<'_> {
         let mut field = HeaderBuilder::with_capacity(FIELD_BYTES);
         field.begin("Received");
         let helo = domain(&origin.helo);
-        field.word(&["from ", helo, " (", &name, space, "[", &client, "]:", port, ")"]);
+        if !self.hides_client {
+            field.word(&["from ", helo, " (", &name, space, "[", &client, "]:", port, ")"]);
+        }
         let service = comment(self.service_name);
         field.word(&["by ", self.host_name, " (", &service, " [", &server, "]:", server_port, ")"]);
         field.word(&["with ", &origin.protocol]);
-        if let Some(mechanism) = self.mechanism.filter(|_| !origin.authenticated.is_empty()) {
+        let shows_user = !self.hides_client && !origin.authenticated.is_empty();
+        if let Some(mechanism) = self.mechanism.filter(|_| shows_user) {
             field.word(&["(", mechanism, ":", &comment(&origin.authenticated), ")"]);
         }
         if !origin.tls.is_empty() {
@@ -125,6 +130,7 @@ mod tests {
             host_name: "ppsw-1.csi.cam.ac.uk",
             service_name: "smtp.hermes.cam.ac.uk",
             mechanism: Some("PLAIN"),
+            hides_client: false,
             id: MessageId { second: 1_700_000_000, counter: 1, node: 2 },
             sender: "a(b@example.org",
             recipient: Some("fellows@botolph.cam.ac.uk"),
@@ -157,6 +163,7 @@ mod tests {
             host_name: "h",
             service_name: "s",
             mechanism: None,
+            hides_client: false,
             id: MessageId { second: 1, counter: 1, node: 2 },
             sender: "",
             recipient: None,

@@ -44,7 +44,7 @@ impl<'a> User<'a> {
         transaction: &'a Transaction,
     ) -> Option<Self> {
         let name = connection.authenticated.as_deref()?;
-        let personality = definitions.personalities.at(connection.server.ip());
+        let personality = definitions.personality(connection.ends());
         let address = if name.contains('@') {
             canonical_address(name).into_owned()
         } else {

@@ -229,12 +229,6 @@ const CALLOUT_WORDS: [&str; 8] = [
     "maxwait=4m",
 ];
 
-const SERVICES: [(&str, Service); 3] = [
-    ("smtp", Service::Smtp),
-    ("submission", Service::Submission),
-    ("submissions", Service::Submissions),
-];
-
 const VERIFY: [(&str, Verify); 5] = [
     ("sender", Verify::Sender),
     ("recipient", Verify::Recipient),
@@ -531,10 +525,15 @@ fn services(
 ) -> Option<Vec<Service>> {
     let mut found = Vec::new();
     for word in words.split_whitespace() {
-        match SERVICES.iter().find(|(name, _)| *name == word) {
+        match Service::WORDS.iter().find(|(name, _)| *name == word) {
             Some((_, service)) => found.push(*service),
             None => {
-                compiler.errors.unknown(setting.span, "service", word, SERVICES.map(|(n, _)| n));
+                compiler.errors.unknown(
+                    setting.span,
+                    "service",
+                    word,
+                    Service::WORDS.map(|(n, _)| n),
+                );
                 return None;
             }
         }

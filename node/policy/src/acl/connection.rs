@@ -9,7 +9,8 @@ use std::{
 use ppsw_mail::message::Authors;
 
 use super::{check::Checks, guess::Guesses, settings::Settings};
-use crate::rewrite::Rewriting;
+pub use crate::language::endpoints::Service;
+use crate::{language::endpoints::Endpoints, rewrite::Rewriting};
 
 /// Addresses that stand for unknown clients in simulations. Most are documentation addresses (RFC
 /// 5737, RFC 3849), but lists of bad networks contain those, so one is not.
@@ -30,23 +31,14 @@ pub enum DkimSwitch {
     OnForNamedClient,
 }
 
-/// The kind of port that the client connected to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Service {
-    /// Port 25.
-    Smtp,
-    /// Port 587.
-    Submission,
-    /// Port 465, with TLS from the start.
-    Submissions,
-}
-
 /// Facts and variables of one connection. Rules may set variables.
 #[derive(Clone, Debug)]
 pub struct Connection {
     pub client: SocketAddr,
     pub server: SocketAddr,
     pub service: Service,
+    /// The listener is the one that the node's own programs use (`local_smtp`).
+    pub is_at_local_smtp: bool,
     /// Verified reverse name of the client.
     pub client_name: Option<String>,
     pub helo: Option<String>,
@@ -77,6 +69,7 @@ impl Connection {
             client,
             server,
             service,
+            is_at_local_smtp: false,
             client_name: None,
             helo: None,
             authenticated: None,
@@ -88,6 +81,13 @@ impl Connection {
             is_relay_host: false,
             dkim: None,
         }
+    }
+
+    /// Returns the facts that select the personality.
+    #[must_use]
+    pub fn ends(&self) -> Endpoints {
+        let Self { client, server, service, is_at_local_smtp, .. } = *self;
+        Endpoints { client: client.ip(), server, service, is_at_local_smtp }
     }
 
     /// Removes the variables and controls of the current message.

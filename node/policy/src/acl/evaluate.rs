@@ -119,7 +119,7 @@ pub(crate) async fn run(
     transaction: &Transaction,
     context: Context<'_>,
 ) -> Decision {
-    let personality = acls.definitions.personalities.at(connection.server.ip());
+    let personality = acls.definitions.personality(connection.ends());
     decide(acls, personality, stage, connection, transaction, context, None).await.0
 }
 
@@ -130,7 +130,7 @@ pub(crate) async fn explain(
     transaction: &Transaction,
     context: Context<'_>,
 ) -> (Decision, Explanation) {
-    let personality = acls.definitions.personalities.at(connection.server.ip());
+    let personality = acls.definitions.personality(connection.ends());
     let notes = Some(Notes::default());
     let (decision, notes) =
         decide(acls, personality, stage, connection, transaction, context, notes).await;

@@ -11,9 +11,11 @@ use crate::{
         compiler::{Compiler, LISTS, NameSpan},
         dead_keys::Uses,
         diagnostic::{Errors, PolicyError},
+        escapes,
         list::{Kind, List},
         nesting::{BLOCKS_MAX, shallow},
         options::{self, OptionLists, Options},
+        server::{self, Server},
         source::Setting,
     },
     retry::rules::{self, RetryRules},
@@ -28,6 +30,7 @@ pub(super) struct Compiled {
     pub(super) options: Options,
     pub(super) option_lists: OptionLists,
     pub(super) lists: Vec<List>,
+    pub(super) server: Server,
     pub(super) acls: Vec<Acl>,
     /// Whether the ACL `local` is the policy's own.
     pub(super) defines_local: bool,
@@ -77,6 +80,12 @@ pub(crate) fn document(source: &str, errors: &mut Errors) -> Option<KdlDocument>
             return None;
         }
     };
+    let errors_before = errors.len();
+    escapes::check(source, errors);
+    // The parser's own errors would only be consequences of these.
+    if errors.len() > errors_before {
+        return None;
+    }
     let parsed = KdlDocument::parse_v2(&text);
     for diagnostic in parsed.as_ref().err().into_iter().flat_map(|error| &error.diagnostics) {
         let what = diagnostic.message.as_deref().unwrap_or("this is not valid KDL");
@@ -118,6 +127,7 @@ fn statements(document: &KdlDocument, compiler: &mut Compiler<'_>) -> Compiled {
     let (mut routers, mut transports, mut rewrites, mut retry) = (None, None, None, None);
     let mut filters = None;
     let mut destinations = Vec::new();
+    let mut of_server = Vec::new();
     for node in rest {
         match node.name().value() {
             "routers" => once(&mut routers, node, &mut compiler.errors),
@@ -126,6 +136,7 @@ fn statements(document: &KdlDocument, compiler: &mut Compiler<'_>) -> Compiled {
             "rewrite" => once(&mut rewrites, node, &mut compiler.errors),
             "retry" => once(&mut retry, node, &mut compiler.errors),
             "destination" => destinations.push(node),
+            name if server::STATEMENTS.contains(&name) => of_server.push(node),
             name if options::NAMES.contains(&name) => {
                 options::compile(&Setting::node(node), &mut options, &mut option_lists, compiler);
             }
@@ -140,10 +151,12 @@ fn statements(document: &KdlDocument, compiler: &mut Compiler<'_>) -> Compiled {
                     "routers",
                     "transports",
                 ]);
+                let known = known.chain(server::STATEMENTS);
                 compiler.errors.unknown(node.name().span(), "statement", name, known);
             }
         }
     }
+    let server = Server::compile(&of_server, &lists, options.message_size_limit, compiler);
     compiler.filters = filter::compile(filters, compiler);
     let mut acls: Vec<Acl> = acls.iter().map(|node| rule::compile_acl(node, compiler)).collect();
     let rewrites = rewrite::compile(rewrites, compiler);
@@ -161,6 +174,7 @@ fn statements(document: &KdlDocument, compiler: &mut Compiler<'_>) -> Compiled {
         options,
         option_lists,
         lists,
+        server,
         acls,
         defines_local,
         routing,

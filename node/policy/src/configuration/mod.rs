@@ -7,6 +7,7 @@ pub(crate) mod decoy;
 mod destinations;
 mod edited;
 pub(crate) mod open_relay;
+mod personalities;
 mod recipient;
 pub(crate) mod review;
 mod senders;
@@ -31,7 +32,7 @@ use crate::{
         evaluate::{self, Acls, ContentNeeds},
         explanation::Explanation,
         reach::machine_only,
-        rule::{Acl, Body},
+        rule::Acl,
     },
     clients::Clients,
     dns::Dns,
@@ -43,7 +44,7 @@ use crate::{
         list::Subject,
         listing::{Listing, has_route},
         options::Options,
-        personality::{Personalities, Personality},
+        personality::Personalities,
     },
     rate::Rates,
     retry::{DeliveryError, RetryRule, rules::RetryRules},
@@ -151,6 +152,7 @@ impl Configuration {
             options,
             option_lists,
             lists,
+            server,
             acls,
             defines_local,
             routing,
@@ -159,14 +161,16 @@ impl Configuration {
             doubts,
             table_uses,
         } = compiled;
-        let personalities =
+        let mut personalities =
             Personalities::compile(&tables, options.message_size_limit).map_err(table_errors)?;
+        personalities.named = server.addresses().collect();
         let return_paths = OnceLock::new();
         let local = acls.iter().find(|acl| acl.name == "local");
         let local_is_private = local.and_then(|acl| machine_only(acl, &lists)).is_some();
         let definitions = Definitions {
             tables,
             personalities: personalities.into(),
+            server: server.into(),
             options: options.into(),
             option_lists: option_lists.into(),
             lists: lists.into(),
@@ -215,17 +219,6 @@ impl Configuration {
                 doubts.chain(open.iter().map(|relay| Problem::plain(relay.to_string()))).collect()
             }
         }
-    }
-
-    /// Names of all personalities.
-    #[must_use]
-    pub fn personality_names(&self) -> Vec<String> {
-        self.definitions.personalities.names()
-    }
-
-    /// The personality of a server address.
-    pub fn personality(&self, server: IpAddr) -> Personality {
-        self.definitions.personalities.at(server).clone()
     }
 
     /// Runs the rules of the connection's personality for one stage.
@@ -384,13 +377,13 @@ impl Configuration {
         &self.definitions.tables
     }
 
-    /// The crypt(3) hash of a user's password (`users/passwd`).
+    /// The hash of a user's password (`users/passwd`).
     pub fn password_hash(&self, user: &str) -> Option<&str> {
         self.definitions.tables.get("users/passwd", user).filter(|hash| !hash.is_empty())
     }
 
     /// Whether users can log in with SCRAM-SHA-256. Programs that know it use nothing else, so the
-    /// hashes of all users must be for it.
+    /// hashes of all users must be for it, and Dovecot must have no other users.
     pub fn takes_scram(&self) -> bool {
         let is_scram = |hash: &str| hash.starts_with("{SCRAM-SHA-256}");
         *self.definitions.takes_scram.get_or_init(|| {
@@ -401,7 +394,7 @@ impl Configuration {
                 any |= is_scram(hash);
                 is_scram(hash) || hash.starts_with(['*', '!'])
             });
-            all && any
+            all && any && self.options().dovecot_auth.is_empty()
         })
     }
 
@@ -522,27 +515,6 @@ impl Configuration {
             callouts: &*eval_context.callouts,
         }
     }
-
-    /// Reports personalities whose ACL does not exist or has no rules for recipients.
-    fn missing_acls(&self) -> Vec<miette::Report> {
-        let mut errors = Vec::new();
-        for (name, address) in
-            self.definitions.personalities.acls().into_iter().chain([("local", LOOPBACK)])
-        {
-            let takes = |body: &Body| match body {
-                Body::Stages(stages) => stages.contains_key(&Stage::Rcpt),
-                Body::Rules(_) => false,
-            };
-            if !self.acls().get(name).is_some_and(|acl| takes(&acl.body)) {
-                let what = format!(
-                    "tables/addrparams: {address} has acl={name}, but {POLICY} has no acl {name:?} \
-                     with a block rcpt {{ … }}"
-                );
-                errors.push(PlainError(what).into());
-            }
-        }
-        errors
-    }
 }
 
 /// Begins a listing if the recipient has a route in its local part.
@@ -557,9 +529,6 @@ fn table_errors(errors: Vec<TableError>) -> Vec<miette::Report> {
 
 /// Ends the local part of the return path of a mailing list.
 const LIST_BOUNCES: &str = "-bounces";
-
-/// Represents all addresses without an entry in `addrparams`.
-const LOOPBACK: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
 
 #[cfg(test)]
 mod lookup_tests;

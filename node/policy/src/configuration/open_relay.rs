@@ -2,17 +2,17 @@
 
 use std::{
     fmt,
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr},
 };
 
 use super::{
-    Configuration, LOOPBACK,
+    Configuration,
     simulated::{NAME, everybody_is_good},
 };
 use crate::{
     acl::{
         condition::Condition,
-        connection::{Connection, STRANGERS, Service, Transaction},
+        connection::{Connection, STRANGERS, Transaction},
         decision::{Stage, Verdict},
         rule::{Body, Step},
     },
@@ -47,6 +47,7 @@ const DOMAINS_MAX: usize = 64;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OpenRelay {
     pub personality: String,
+    /// Unspecified if the personality is not tied to an address.
     pub server: IpAddr,
     pub client: IpAddr,
     pub sender: String,
@@ -64,6 +65,8 @@ impl fmt::Display for OpenRelay {
         } else {
             "its acl needs a rule like: deny hosts=\"!+relay\" authenticated=\"!*\""
         };
+        let server =
+            if server.is_unspecified() { "any address".to_owned() } else { server.to_string() };
         write!(
             f,
             "OPEN RELAY: personality {personality:?} ({server}) takes mail from <{sender}> to <{recipient}> from any \
@@ -77,32 +80,30 @@ impl Configuration {
     /// network.
     pub async fn open_relays(&self) -> Vec<OpenRelay> {
         let mut found = Vec::new();
-        let known = self.definitions.personalities.acls();
-        let local = (!known.contains_key("local")).then_some(("local", LOOPBACK));
-        for (personality, server) in known.into_iter().chain(local) {
-            found.extend(match self.open_relay(personality, server).await {
-                None => self.open_by_local_part(personality, server).await,
+        for personality in &self.personality_names() {
+            found.extend(match self.open_relay(personality).await {
+                None => self.open_by_local_part(personality).await,
                 open => open,
             });
         }
         found
     }
 
-    async fn open_relay(&self, personality: &str, server: IpAddr) -> Option<OpenRelay> {
+    async fn open_relay(&self, personality: &str) -> Option<OpenRelay> {
         // Anybody can give a sender in one of our domains.
         let own = self.named_domains().into_iter().take(OWN_SENDERS_MAX);
         let senders = SENDERS.map(str::to_owned).into_iter();
         let senders: Vec<String> =
             senders.chain(own.map(|domain| format!("postmaster@{domain}"))).collect();
         for client in STRANGERS {
-            for service in [Service::Smtp, Service::Submission, Service::Submissions] {
+            for connection in self.connections_to(personality, client) {
                 for (sender, recipient) in
                     senders.iter().flat_map(|sender| FORWARD_PATHS.map(|to| (sender.as_str(), to)))
                 {
-                    if self.takes(client, server, service, sender, recipient).await {
+                    if self.takes(&connection, sender, recipient).await {
                         return Some(OpenRelay {
                             personality: personality.to_owned(),
-                            server,
+                            server: connection.server.ip(),
                             client,
                             sender: sender.to_owned(),
                             recipient: recipient.to_owned(),
@@ -117,8 +118,10 @@ impl Configuration {
 
     /// Tries recipients in our own domains whose local parts name a foreign one. Such mail gets
     /// through if strangers count as relay hosts, or if the policy itself follows the route.
-    async fn open_by_local_part(&self, personality: &str, server: IpAddr) -> Option<OpenRelay> {
+    async fn open_by_local_part(&self, personality: &str) -> Option<OpenRelay> {
         let (client, [sender, _]) = (ROUTING_STRANGER, SENDERS);
+        let connection = self.connections_to(personality, client).into_iter().next()?;
+        let server = connection.server.ip();
         let context = MessageContext { sender, personality, ..<_>::default() };
         let dns = everybody_is_good(client).dns;
         let leaves = |target: &Target| {
@@ -130,7 +133,7 @@ impl Configuration {
                 format!("{FOREIGN}!victim@{domain}"),
                 format!("\"victim@{FOREIGN}\"@{domain}"),
             ] {
-                if !self.takes(client, server, Service::Smtp, sender, &recipient).await {
+                if !self.takes(&connection, sender, &recipient).await {
                     continue;
                 }
                 let routed = route::explain(self.routes(), &*dns, &context, &recipient, false);
@@ -210,19 +213,11 @@ impl Configuration {
     }
 
     /// Whether the policy accepts this recipient.
-    async fn takes(
-        &self,
-        client: IpAddr,
-        server: IpAddr,
-        service: Service,
-        sender: &str,
-        recipient: &str,
-    ) -> bool {
-        let (client, server) = (SocketAddr::new(client, 40_000), SocketAddr::new(server, 25));
-        let mut connection = Connection::new(client, server, service);
+    async fn takes(&self, connection: &Connection, sender: &str, recipient: &str) -> bool {
+        let mut connection = connection.clone();
         connection.client_name = Some(NAME.to_owned());
         connection.helo = Some(NAME.to_owned());
-        let eval_context = everybody_is_good(client.ip());
+        let eval_context = everybody_is_good(connection.client.ip());
         for stage in [Stage::Connect, Stage::Helo, Stage::Mail, Stage::Rcpt] {
             let transaction = Transaction {
                 sender: if stage >= Stage::Mail { sender.to_owned() } else { String::new() },

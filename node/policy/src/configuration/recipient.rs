@@ -95,7 +95,7 @@ impl Configuration {
         {
             return None;
         }
-        let personality = &self.definitions.personalities.at(connection.server.ip()).acl;
+        let personality = &self.definitions.personality(connection.ends()).acl;
         let context = MessageContext { sender: &transaction.sender, personality, ..<_>::default() };
         let rewritten = self.routes().rewrite(recipient);
         let address = rewritten.as_ref().map_or(recipient, |rewriting| &rewriting.new);

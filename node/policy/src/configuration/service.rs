@@ -5,12 +5,15 @@ use std::net::{IpAddr, SocketAddr};
 
 use super::Configuration;
 use crate::{
-    acl::{connection::Connection, reach::machine_only},
-    language::list::{List, Subject},
+    acl::{
+        connection::{Connection, Service},
+        reach::machine_only,
+    },
+    language::{
+        list::{List, Subject},
+        personality::LOCAL,
+    },
 };
-
-/// Name of the ACL for addresses without a personality.
-const LOCAL: &str = "local";
 
 impl Configuration {
     /// Whether this stands in for a policy: it has neither ACLs nor routers, like the file that a
@@ -26,17 +29,14 @@ impl Configuration {
         self.defines_local
     }
 
-    /// Whether other hosts get a service at this address: it has a personality, or the ACL `local`
-    /// is meant for them too.
+    /// Whether other hosts get a service at a listener: it has a personality, or the ACL `local` is
+    /// meant for them too. An address or port that is `None` is known only for each connection.
     #[must_use]
-    pub fn serves_at(&self, server: IpAddr) -> bool {
-        self.definitions.personalities.is_own(server) || self.local_hosts().is_none()
-    }
-
-    /// Whether other hosts get a service at any address.
-    #[must_use]
-    pub fn serves_anywhere(&self) -> bool {
-        !self.definitions.personalities.acls().is_empty() || self.local_hosts().is_none()
+    pub fn serves_at(&self, server: Option<IpAddr>, port: Option<u16>, service: Service) -> bool {
+        let table = &self.definitions.personalities;
+        server.map_or_else(|| table.all().next().is_some(), |server| table.is_own(server))
+            || self.definitions.server.serves(server, port, service)
+            || self.local_hosts().is_none()
     }
 
     /// Returns one server address for each ACL in `addrparams`, beginning with those for strangers.
@@ -53,7 +53,7 @@ impl Configuration {
             return Some("This server has no policy yet, please try later");
         }
         let [client, server] = [connection.client, connection.server].map(|a: SocketAddr| a.ip());
-        if self.definitions.personalities.is_own(server) {
+        if self.definitions.selected_personality(connection.ends()).is_some() {
             return None;
         }
         let client = Subject::Host(client, None, Some(server));

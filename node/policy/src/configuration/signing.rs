@@ -11,7 +11,7 @@ use ppsw_mail::{
 };
 use ppsw_spool::queue::{Envelope, SenderKind};
 
-use super::{Configuration, LOOPBACK, simulated::everybody_is_good};
+use super::{Configuration, simulated::everybody_is_good};
 use crate::{
     acl::{
         author::{Ownership, SEND_AS, User},
@@ -110,7 +110,7 @@ impl Configuration {
             Some(DkimSwitch::On | DkimSwitch::OnForNamedClient) => return Signing::SwitchedOn,
             None => {}
         }
-        let acl = &self.definitions.personalities.at(connection.server.ip()).acl;
+        let acl = &self.definitions.personality(connection.ends()).acl;
         if let Some(refusal) = self.unsigned_personality(acl) {
             return refusal;
         }
@@ -165,14 +165,12 @@ impl Configuration {
 
     /// Describes whose mail is signed, in one sentence for each personality and a last one for all.
     pub async fn signing_summary(&self) -> Vec<String> {
-        let mut servers = self.definitions.personalities.acls();
-        servers.entry("local").or_insert(LOOPBACK);
         let mut lines = Vec::new();
-        for (acl, server) in servers {
+        for acl in &self.personality_names() {
             let mut line = match self.unsigned_personality(acl) {
                 Some(reason) => format!("ACL {acl:?}: no mail is signed, because {reason}."),
                 None => {
-                    let hosts = match self.example_relay_host(acl, server).await {
+                    let hosts = match self.example_relay_host(acl).await {
                         Some(host) => format!("of relay hosts such as {host} is signed"),
                         None => "is signed; no rule relays for a host by its address".to_owned(),
                     };
@@ -210,17 +208,19 @@ impl Configuration {
         }
     }
 
-    /// Tries the addresses that the rules of an ACL name, until one is that of a relay host.
-    async fn example_relay_host(&self, acl: &str, server: IpAddr) -> Option<IpAddr> {
+    /// Tries the addresses that an ACL and its personalities name, until one is that of a relay host.
+    async fn example_relay_host(&self, acl: &str) -> Option<IpAddr> {
         let mut clients = Vec::new();
+        let choices = self.definitions.server.choices.iter().filter(|it| it.personality.acl == acl);
+        for list in choices.filter_map(|choice| choice.selector.hosts.as_ref()) {
+            self.add_hosts(list, &mut clients);
+        }
         for list in evaluate::host_lists(self.acls(), acl) {
             self.add_hosts(list, &mut clients);
         }
         let sender = format!("postmaster@{}", self.options().qualify_domain);
         for client in clients {
-            for (service, port) in [(Service::Smtp, 25), (Service::Submission, 587)] {
-                let ends = (SocketAddr::new(client, 40_000), SocketAddr::new(server, port));
-                let mut connection = Connection::new(ends.0, ends.1, service);
+            for mut connection in self.connections_to(acl, client) {
                 let (eval_context, mut is_admitted) = (everybody_is_good(client), true);
                 for stage in [Stage::Connect, Stage::Helo, Stage::Mail] {
                     is_admitted &=

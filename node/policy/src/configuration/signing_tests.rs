@@ -239,7 +239,7 @@ async fn only_approved_posts_and_local_programs_reach_the_members() {
     ] {
         let policy = configuration("mx", "rcpt { deny }", local);
         let context = route::MessageContext { personality, kind, ..<_>::default() };
-        let dns = everybody_is_good(LOOPBACK).dns;
+        let dns = everybody_is_good(Ipv4Addr::LOCALHOST.into()).dns;
         let to =
             route::route(policy.routes(), &*dns, &context, "club-outgoing@lists.example").await;
         assert_eq!(to[0].address == "anna@ours.example", reaches, "{personality} {kind:?}");

@@ -163,6 +163,11 @@ async fn rules_may_refuse_under_high_load() {
     }
 }
 
+fn personality_at(configuration: &Configuration, server: IpAddr) -> crate::Personality {
+    let client = SocketAddr::from(([9, 9, 9, 9], 4_000));
+    configuration.personality_of(Connection::new(client, (server, 25).into(), Service::Smtp).ends())
+}
+
 /// The words of the policy language that docs/reference/policy.md describes.
 fn policy_words() -> impl Iterator<Item = &'static str> {
     let stages = crate::acl::decision::STAGES.map(|(word, _)| word);
@@ -186,6 +191,7 @@ fn reference_has_every_word() {
     let of_rules = rule::words().chain(rule::verbs()).chain(rule::CONTROLS);
     let entries = (of_rules.map(|word| (policy, word, "Stages")))
         .chain(options::NAMES.into_iter().chain(rewrite::WORDS).map(|w| (policy, w, "Applies to")))
+        .chain(crate::language::server::STATEMENTS.map(|word| (policy, word, "Applies to")))
         .chain(routing_words().map(|word| (routing, word, "Applies to")))
         .chain(crate::acl::filter::words().map(|word| (filters, word, "Applies to")));
     let faults: Vec<String> = entries
@@ -269,7 +275,7 @@ fn addrparams_is_checked() {
 fn empty_policy_relays_only_for_this_host() {
     let files = BTreeMap::from([(POLICY.to_owned(), Vec::new())]);
     let configuration = Configuration::from_files(&files).unwrap();
-    let personality = configuration.personality("192.0.2.1".parse().unwrap());
+    let personality = personality_at(&configuration, "192.0.2.1".parse().unwrap());
     assert_eq!((personality.name.as_str(), personality.acl.as_str()), ("localhost", "local"));
     assert_eq!(personality.size_limit, 104_857_600);
 }
@@ -278,7 +284,7 @@ fn empty_policy_relays_only_for_this_host() {
 fn example_policy_loads() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/cambridge");
     let configuration = Configuration::load(&dir).unwrap_or_else(|errors| panic!("{errors:?}"));
-    let personality = |address: &str| configuration.personality(address.parse().unwrap());
+    let personality = |address: &str| personality_at(&configuration, address.parse().unwrap());
     let mx = personality("131.111.8.140");
     assert_eq!(
         (mx.name.as_str(), mx.acl.as_str(), mx.size_limit),
@@ -293,52 +299,6 @@ fn example_policy_loads() {
     assert_eq!(configuration.parameter("131.111.8.51".parse().unwrap(), "mua"), Some("yes"));
     assert_eq!(configuration.options().errors_reply_to.as_deref(), Some("postmaster@cam.ac.uk"));
     assert!(configuration.is_reserve_host("131.111.1.1".parse().unwrap()));
-}
-
-/// `ppswctl policy check deploy/starter` reports nothing, and the policy does what its comments
-/// say.
-#[tokio::test]
-async fn starter_policy_has_no_problems() {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/starter");
-    let problems = Configuration::problems(&dir).await;
-    let problems: Vec<String> = problems.into_iter().map(|problem| problem.what).collect();
-    assert_eq!(problems, Vec::<String>::new());
-    assert_eq!(review::faults(&dir), Vec::new());
-
-    let configuration = Configuration::load(&dir).unwrap();
-    let ip = |text: &str| text.parse::<IpAddr>().unwrap();
-    let dns = crate::dns::FixedDns::default()
-        .with_address("store.example.edu", ip("198.51.100.9"))
-        .with_address("example.com", ip("203.0.113.9"));
-    let eval_context = EvaluationContext { dns: Arc::new(dns), ..example::eval_context(0) };
-    let (outside, inside) = ("203.0.113.5", "10.1.2.3");
-    let (mx, smart, submit) = ("192.0.2.10", "192.0.2.11", "192.0.2.12");
-    for (server, client, user, sender, recipient, accepted) in [
-        (mx, outside, None, "x@example.com", "anna@example.edu", true),
-        (mx, outside, None, "x@example.com", "ben@example.org", true),
-        (mx, outside, None, "", "postmaster@example.edu", true),
-        (mx, outside, None, "x@example.com", "nobody@example.edu", false),
-        (mx, outside, None, "anna@example.edu", "x@example.com", false),
-        (smart, inside, None, "scanner@example.edu", "x@example.com", true),
-        (smart, outside, None, "scanner@example.edu", "x@example.com", false),
-        (submit, outside, Some("anna"), "anna@example.edu", "x@example.com", true),
-        (submit, outside, Some("anna"), "", "x@example.com", true),
-        (submit, outside, Some("anna"), "ben@example.edu", "x@example.com", false),
-        (submit, outside, None, "anna@example.edu", "x@example.com", false),
-    ] {
-        let address = |host: &str| SocketAddr::new(ip(host), 25);
-        let mut connection = Connection::new(address(client), address(server), Service::Smtp);
-        connection.authenticated = user.map(str::to_owned);
-        let transaction = Transaction {
-            sender: sender.to_owned(),
-            recipient: Some(recipient.to_owned()),
-            ..Transaction::default()
-        };
-        let decision =
-            configuration.check(Stage::Rcpt, &mut connection, &transaction, &eval_context).await;
-        let is_accepted = decision.verdict == Verdict::Accept;
-        assert_eq!(is_accepted, accepted, "{server} {client} {sender} {recipient}: {decision:?}");
-    }
 }
 
 /// Answers each query after 10 seconds. The last digits of a list's name are those of its answer.
@@ -474,10 +434,10 @@ fn role_replaces_the_meaning_of_names() {
     let addresses = "192.0.2.1 name=a.example acl=people role=submission\n\
                      192.0.2.2 name=b.example acl=submit role=mx\n";
     let configuration = with_tables(policy, &[("tables/addrparams", addresses)]).unwrap();
-    let at = |last| configuration.personality(IpAddr::from([192, 0, 2, last]));
+    let at = |last| personality_at(&configuration, IpAddr::from([192, 0, 2, last]));
     assert_eq!([1, 2, 3].map(|last| at(last).label()), ["submit", "mx", "local"]);
     assert!(at(1).takes_bare_addresses(false) && !at(2).takes_bare_addresses(false));
-    assert!(crate::submission_names(configuration.tables()).iter().eq(["a.example"]));
+    assert!(configuration.submission_names().iter().eq(["a.example"]));
     let wrong = with_tables(policy, &[("tables/addrparams", &addresses.replace("=mx", "=relay"))]);
     assert!(wrong.unwrap_err().contains("role=relay: expected mx, smarthost"));
 }
@@ -497,20 +457,6 @@ fn own_domains_for_retries_default_to_the_released_tables() {
 fn error_in_a_lists_router_is_reported_once_at_its_line() {
     let found = errors("\n\nrouters {\n    lists \"l\" domains=\"+nosuch\"\n}", &[]);
     assert!(matches!(&found[..], [only] if only.contains("policy.kdl:4:")), "{found:?}");
-}
-
-#[tokio::test]
-async fn unknown_user_of_the_starter_policy_is_not_an_unknown_domain() {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/starter");
-    let configuration = Configuration::load(&dir).unwrap();
-    let server = configuration.definitions.personalities.acls()["mx"];
-    let client = SocketAddr::from(([9, 9, 9, 9], 4_000));
-    let mut connection = Connection::new(client, (server, 25).into(), Service::Smtp);
-    let recipient = Some("nobody@example.edu".to_owned());
-    let transaction = Transaction { recipient, ..Transaction::default() };
-    let context = simulated::everybody_is_good(client.ip());
-    let decision = configuration.check(Stage::Rcpt, &mut connection, &transaction, &context).await;
-    assert_eq!(decision.codes.enhanced, Some(crate::Enhanced::new("5.1.1")), "{decision:?}");
 }
 
 #[test]

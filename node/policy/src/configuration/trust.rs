@@ -12,11 +12,14 @@ use super::{
     simulated::{Good, NAME},
     verifier::RouteVerifier,
 };
-use crate::acl::{
-    connection::{Connection, DkimSwitch, STRANGERS, Transaction},
-    context::Context,
-    decision::{Stage, Verdict},
-    evaluate,
+use crate::{
+    acl::{
+        connection::{Connection, DkimSwitch, STRANGERS, Transaction},
+        context::Context,
+        decision::{Stage, Verdict},
+        evaluate,
+    },
+    language::endpoints::Endpoints,
 };
 
 /// An address that no pattern for a site's own domains covers (RFC 2606 §2).
@@ -82,9 +85,17 @@ impl Configuration {
         recipient: &str,
         eval_context: &EvaluationContext,
     ) -> bool {
-        self.options().is_for_own_hosts(self.definitions.personalities.at(connection.server.ip()))
+        self.options().is_for_own_hosts(self.definitions.personality(connection.ends()))
             && !recipient.is_empty()
-            && self.refuses_strangers(connection, sender, recipient, eval_context).await
+            && (self.is_singled_out(connection)
+                || self.refuses_strangers(connection, sender, recipient, eval_context).await)
+    }
+
+    /// Whether the client gets its ACL because of its address, so that unknown clients get another.
+    fn is_singled_out(&self, connection: &Connection) -> bool {
+        let ends = connection.ends();
+        let acl = |client| &self.definitions.personality(Endpoints { client, ..ends }).acl;
+        STRANGERS.into_iter().all(|stranger| acl(stranger) != acl(ends.client))
     }
 
     /// Whether the rules refuse every unknown client that says the same as this one.

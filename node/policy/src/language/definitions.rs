@@ -6,9 +6,12 @@ use std::{
 };
 
 use super::{
+    endpoints::Endpoints,
+    extensions::Extensions,
     list::{List, NoFacts, Subject, World},
     options::{OptionLists, Options},
-    personality::Personalities,
+    personality::{Personalities, Personality},
+    server::Server,
     template::Facts,
 };
 use crate::{configuration::decoy::Models, return_path::ReturnPaths, tables::Tables};
@@ -18,6 +21,7 @@ use crate::{configuration::decoy::Models, return_path::ReturnPaths, tables::Tabl
 pub(crate) struct Definitions {
     pub(crate) tables: Tables,
     pub(crate) personalities: Arc<Personalities>,
+    pub(crate) server: Arc<Server>,
     pub(crate) options: Arc<Options>,
     pub(crate) option_lists: Arc<OptionLists>,
     pub(crate) lists: Arc<[List]>,
@@ -37,6 +41,7 @@ impl Definitions {
         Self {
             tables,
             personalities: Arc::clone(&self.personalities),
+            server: Arc::clone(&self.server),
             options: Arc::clone(&self.options),
             option_lists: Arc::clone(&self.option_lists),
             lists: Arc::clone(&self.lists),
@@ -45,6 +50,26 @@ impl Definitions {
             local_is_private: self.local_is_private,
             scram_models: Arc::clone(&self.scram_models),
         }
+    }
+
+    /// Returns the personality of a connection.
+    pub(crate) fn personality(&self, ends: Endpoints) -> &Personality {
+        self.selected_personality(ends).unwrap_or(&self.personalities.local)
+    }
+
+    /// Returns the personality that the table `addrparams` or a statement selects for a connection.
+    pub(crate) fn selected_personality(&self, ends: Endpoints) -> Option<&Personality> {
+        match self.personalities.listed(ends.server.ip()) {
+            None if !ends.is_from_program() => {
+                self.server.choose(ends, &self.world(&NoFacts(&self.tables)))
+            }
+            listed => listed,
+        }
+    }
+
+    /// Returns the extensions that a client is not offered.
+    pub(crate) fn hidden_from(&self, ends: Endpoints) -> Extensions {
+        self.server.hidden_from(ends, &self.world(&NoFacts(&self.tables)))
     }
 
     /// Whether a list contains the subject. Templates in the list get no facts about a session.

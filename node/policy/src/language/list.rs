@@ -225,7 +225,7 @@ fn in_table(name: &str, partial: bool, subject: Subject<'_>, tables: &Tables) ->
 fn is_own(subject: Subject<'_>, personalities: &Personalities) -> bool {
     match subject {
         Subject::Domain(text) => {
-            domain_literal(text).is_some_and(|address| personalities.is_own(address))
+            domain_literal(text).is_some_and(|address| personalities.has_address(address))
         }
         Subject::Host(client, _, server) => {
             server.is_some_and(|server| server.to_canonical() == client.to_canonical())

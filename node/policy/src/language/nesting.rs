@@ -7,7 +7,8 @@ use crate::limits::POLICY_DEPTH_MAX;
 /// Blocks within each other: the deepest conditions, and the blocks around them.
 pub(crate) const BLOCKS_MAX: usize = 2 * POLICY_DEPTH_MAX;
 
-const LINE_ENDS: [char; 7] = ['\n', '\r', '\u{b}', '\u{c}', '\u{85}', '\u{2028}', '\u{2029}'];
+pub(super) const LINE_ENDS: [char; 7] =
+    ['\n', '\r', '\u{b}', '\u{c}', '\u{85}', '\u{2028}', '\u{2029}'];
 
 /// Returns a text with the same meaning and positions, which the parser can read.
 ///
@@ -43,7 +44,7 @@ pub(crate) fn shallow(source: &str) -> Result<Cow<'_, str>, usize> {
 }
 
 /// Returns the text up to the end of a comment that has begun. Comments can be nested.
-fn comment(text: &str) -> &str {
+pub(super) fn comment(text: &str) -> &str {
     let (mut depth, mut at) = (1_usize, 0);
     while let Some(pair) = text.as_bytes().get(at..at + 2) {
         match pair {
@@ -57,7 +58,7 @@ fn comment(text: &str) -> &str {
 }
 
 /// Returns the length of the string at the beginning of a text, or that of the `#` before a keyword.
-fn string_length(text: &str) -> usize {
+pub(super) fn string_length(text: &str) -> usize {
     let (hashes, rest) = text.split_at(text.len() - text.trim_start_matches('#').len());
     let Some(quotes) = ["\"\"\"", "\""].into_iter().find(|quotes| rest.starts_with(quotes)) else {
         return hashes.len();

@@ -8,8 +8,10 @@ use ppsw_mail::AddrSpec;
 use super::{
     compiler::Compiler,
     diagnostic::Errors,
+    filter::check_server,
     list::{Kind, List},
     personality::{Personality, Role},
+    selector::words,
     source::{Setting, duration, flag, load, number, size, text},
 };
 use crate::{destinations::DestinationLimits, tables::canonical};
@@ -20,6 +22,10 @@ pub struct Options {
     pub qualify_domain: String,
     /// The characters that begin the suffix of a local part in searches.
     pub recipient_delimiter: String,
+    /// Dovecot's authentication sockets, which check the users that `users/passwd` lacks.
+    pub dovecot_auth: Vec<String>,
+    /// Whether our `Received` field says nothing about a client that has logged in.
+    pub received_hide_users: bool,
     pub smtp_accept_max: usize,
     pub smtp_accept_reserve: usize,
     pub smtp_accept_max_per_host: usize,
@@ -101,7 +107,7 @@ pub(crate) struct OptionLists {
 }
 
 /// The names of all options.
-pub(crate) const NAMES: [&str; 42] = [
+pub(crate) const NAMES: [&str; 44] = [
     "qualify_domain",
     "arc_trusted_sealers",
     "dkim_domains",
@@ -116,6 +122,8 @@ pub(crate) const NAMES: [&str; 42] = [
     "lists_domain",
     "lists_staff",
     "tls_report_sender",
+    "dovecot_auth",
+    "received_hide_users",
     "smtp_accept_max",
     "smtp_accept_reserve",
     "smtp_accept_max_per_host",
@@ -158,10 +166,13 @@ impl Default for Options {
         Self {
             qualify_domain: "localhost".to_owned(),
             recipient_delimiter: String::new(),
+            dovecot_auth: Vec::new(),
+            received_hide_users: false,
             smtp_accept_max: 400,
             smtp_accept_reserve: 20,
-            smtp_accept_max_per_host: 10,
-            smtp_accept_max_per_relay_host: 10,
+            // Postfix opens 20 connections to each destination, and 100 in all.
+            smtp_accept_max_per_host: 50,
+            smtp_accept_max_per_relay_host: 200,
             smtp_load_reserve: None,
             shed_connections_over: None,
             shed_queue_over: None,
@@ -246,6 +257,11 @@ pub(crate) fn compile(
             lists.lists_staff = Some(compiler.list_of(Kind::Addresses, setting));
             return;
         }
+        "dovecot_auth" => {
+            let (expected, errors) = ("HOST:PORT or the path of a socket", &mut compiler.errors);
+            options.dovecot_auth = words(setting, expected, errors, |word| check_server(word).ok());
+            return;
+        }
         "smtp_reserve_hosts" => {
             lists.reserve_hosts = compiler.list_of(Kind::Hosts, setting);
             return;
@@ -273,6 +289,7 @@ pub(crate) fn compile(
         "smtp_accept_reserve" => count(&mut options.smtp_accept_reserve),
         "smtp_accept_max_per_host" => count(&mut options.smtp_accept_max_per_host),
         "smtp_accept_max_per_relay_host" => count(&mut options.smtp_accept_max_per_relay_host),
+        "received_hide_users" => options.received_hide_users = flag(entry, errors),
         "message_size_limit" => set(&mut options.message_size_limit, size(entry, errors)),
         "bounce_return_size_limit" => {
             set(&mut options.bounce_return_size_limit, size(entry, errors));

@@ -1,22 +1,24 @@
-//! Personalities: the behaviour of the server at each of its addresses, as defined in the table
-//! `addrparams`.
+//! Personalities: the behaviour of the server towards a client. This file also reads those of the
+//! table `addrparams`.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeMap, HashMap},
     net::IpAddr,
 };
 
 use foldhash::quality::RandomState;
 
-use super::{source::parse_size, template::found};
+use super::{extensions::Extensions, source::parse_size, template::found};
 use crate::tables::{TableError, Tables};
 
 /// The table with parameters of server and client addresses.
 const TABLE: &str = "addrparams";
+/// Name of the ACL for connections without a personality.
+pub(crate) const LOCAL: &str = "local";
 /// The parameters that an entry may have.
 const KNOWN: [&str; 7] = ["name", "acl", "role", "domain", "msgsizelim", "benice", "mua"];
 
-/// The kind of clients that an address is meant for (`role` in `addrparams`).
+/// The kind of clients that a personality is meant for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Role {
     /// Servers on the Internet. They are the first to be refused under load.
@@ -51,7 +53,10 @@ impl Role {
     }
 
     fn of_entry(role: Option<&str>, acl: &str) -> Result<Self, String> {
-        let Some(word) = role else { return Ok(Self::of_acl(acl)) };
+        role.map_or_else(|| Ok(Self::of_acl(acl)), Self::parse)
+    }
+
+    pub(super) fn parse(word: &str) -> Result<Self, String> {
         let found = Self::ALL.iter().find(|(_, keyword, _)| *keyword == word);
         found
             .map(|(role, ..)| *role)
@@ -59,18 +64,28 @@ impl Role {
     }
 }
 
-/// The behaviour of the server at one of its addresses (`addrparams`).
+/// The envelope addresses that get `qualify_domain` if they have no domain, whoever the client is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Qualify {
+    pub senders: bool,
+    pub recipients: bool,
+}
+
+/// The behaviour of the server towards a client.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Personality {
     /// Host name for the banner and the certificate.
     pub name: String,
-    /// Name of the ACL; `local` for an address without an entry.
+    /// Name of the ACL; `local` if nothing selects another.
     pub acl: String,
     pub role: Role,
     /// Domain that completes the addresses of submitted messages.
     pub domain: Option<String>,
     /// Maximum size of a message in bytes.
     pub size_limit: u64,
+    pub qualify: Qualify,
+    /// The extensions that this client is not offered (`smtp_hide_extensions`).
+    pub hidden: Extensions,
 }
 
 /// The parsed table `addrparams`.
@@ -78,8 +93,10 @@ pub struct Personality {
 pub(crate) struct Personalities {
     entries: HashMap<IpAddr, BTreeMap<Box<str>, Box<str>>, RandomState>,
     servers: HashMap<IpAddr, Personality, RandomState>,
-    /// The personality of addresses without an entry.
-    local: Personality,
+    /// The server addresses that statements of the policy name.
+    pub(crate) named: Vec<IpAddr>,
+    /// The personality of connections that get no other.
+    pub(super) local: Personality,
 }
 
 impl Personalities {
@@ -97,21 +114,24 @@ impl Personalities {
         if errors.is_empty() { Ok(found) } else { Err(errors) }
     }
 
-    /// The names of all ACLs that personalities use, without duplicates.
-    pub(crate) fn names(&self) -> Vec<String> {
-        let all = self.servers.values().chain([&self.local]);
-        let names: BTreeSet<&str> = all.map(|personality| personality.acl.as_str()).collect();
-        names.into_iter().map(str::to_owned).collect()
+    /// Returns the personality of a server address that has an entry.
+    pub(super) fn listed(&self, server: IpAddr) -> Option<&Personality> {
+        self.servers.get(&server.to_canonical())
     }
 
-    /// Returns the personality of a server address.
-    pub(crate) fn at(&self, server: IpAddr) -> &Personality {
-        self.servers.get(&server.to_canonical()).unwrap_or(&self.local)
+    /// Returns the personalities of all entries.
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Personality> {
+        self.servers.values()
     }
 
-    /// Whether this address belongs to one of our personalities.
+    /// Whether this address has an entry with a personality.
     pub(crate) fn is_own(&self, address: IpAddr) -> bool {
         self.servers.contains_key(&address.to_canonical())
+    }
+
+    /// Whether the table or a statement names this address as one of the service.
+    pub(crate) fn has_address(&self, address: IpAddr) -> bool {
+        self.is_own(address) || self.named.contains(&address.to_canonical())
     }
 
     /// Returns a parameter of an address, even if its value means no (`no`, `0`, `false` or empty).
@@ -152,28 +172,6 @@ impl Personalities {
     }
 }
 
-/// Returns the domains that `Sender` fields get at the submission service: there, users have their own
-/// addresses.
-pub fn submission_domains(tables: &Tables) -> BTreeSet<String> {
-    of_submission(tables, "domain")
-}
-
-/// Returns the names at which users log in: those of addresses for submission in the table `addrparams`.
-pub fn submission_names(tables: &Tables) -> BTreeSet<String> {
-    of_submission(tables, "name")
-}
-
-/// Returns the values of a parameter at all addresses for submission.
-fn of_submission(tables: &Tables, wanted: &str) -> BTreeSet<String> {
-    let of_entry = |entry: &str| {
-        let words = || entry.split_whitespace().filter_map(|word| word.split_once('='));
-        let get = |name: &str| words().find(|(found, _)| *found == name).map(|(_, value)| value);
-        let is_submission = Role::of_entry(get("role"), get("acl")?) == Ok(Role::Submission);
-        get(wanted).filter(|_| is_submission).map(str::to_owned)
-    };
-    tables.entries(TABLE).filter_map(|(_, entry, _)| of_entry(entry)).collect()
-}
-
 impl Personality {
     /// Whether a bare CR or LF from this client is converted to CRLF. Otherwise it is refused: if
     /// two servers disagree about line ends, a sender can smuggle a message past the first one.
@@ -183,13 +181,18 @@ impl Personality {
 
     /// Whether this client may write addresses as `a@example.org` or `Name <a@example.org>`.
     pub fn takes_bare_addresses(&self, is_relay_host: bool) -> bool {
-        self.role == Role::Submission || is_relay_host
+        self.role == Role::Submission || is_relay_host || self.qualify != Qualify::default()
+    }
+
+    /// Whether this has the ACL for connections without a personality.
+    pub(crate) fn is_local(&self) -> bool {
+        self.acl == LOCAL
     }
 
     /// Returns the value of the label `personality` in metrics: one of a closed set.
     #[must_use]
     pub fn label(&self) -> &'static str {
-        if self.role == Role::Other && self.acl == "local" { "local" } else { self.role.label() }
+        if self.role == Role::Other && self.is_local() { "local" } else { self.role.label() }
     }
 }
 
@@ -215,16 +218,12 @@ fn personality(
         size_limit,
         role: Role::of_entry(get("role").as_deref(), &acl)?,
         acl,
+        ..Personality::default()
     }))
 }
 
-/// The personality of addresses without an entry. It relays only for this host.
+/// The personality of connections that get no other. It relays only for this host.
 fn local(size_limit: u64) -> Personality {
-    Personality {
-        name: "localhost".to_owned(),
-        acl: "local".to_owned(),
-        domain: None,
-        size_limit,
-        role: Role::Other,
-    }
+    let (name, acl) = ("localhost".to_owned(), LOCAL.to_owned());
+    Personality { name, acl, size_limit, ..Personality::default() }
 }

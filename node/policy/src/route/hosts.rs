@@ -241,7 +241,7 @@ impl Search<'_> {
         let best = answers.iter().map(|(mx, _)| mx.preference).min().unwrap_or_default();
         let (mut hosts, mut later, mut own): (Vec<Host>, _, Option<u16>) = (Vec::new(), None, None);
         for (Mx { preference, host: name }, found) in answers {
-            if self.is_local_name(&name) {
+            if self.is_local_name(&name) || self.definitions.server.is_named(&name, port, by_mx) {
                 own = Some(own.map_or(preference, |own| own.min(preference)));
                 continue;
             }
@@ -273,6 +273,7 @@ impl Search<'_> {
     /// Whether this address belongs to the service, on whichever node, or this node listens on it.
     fn is_own(&self, address: IpAddr, port: u16) -> bool {
         self.definitions.personalities.is_own(address)
+            || self.definitions.server.receives_at(address, port)
             || own::is_own(SocketAddr::new(address, port))
     }
 

@@ -1,6 +1,6 @@
 //! Addresses on which this node itself receives mail. A host with such an address is no next hop.
 //!
-//! The table `addrparams` contains the addresses of the service. This module finds all others that
+//! Personalities may name the addresses of the service. This module finds all others that
 //! lead here, such as `::1` if the node listens on `[::]`.
 
 use std::{

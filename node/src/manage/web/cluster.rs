@@ -105,11 +105,12 @@ impl Cluster for Node {
         password: Zeroizing<String>,
     ) -> Result<(), SignInError> {
         let password = Zeroizing::new(password.as_bytes().to_vec());
-        let login = check_password(&self.front, client, user.to_owned(), password).await;
+        let login = check_password(&self.front, "manage", client, user.to_owned(), password).await;
         super::count("manage", login);
         match login {
             Login::Right => Ok(()),
             Login::Blocked => Err(SignInError::Blocked),
+            Login::Unavailable => Err(SignInError::Unavailable),
             Login::Wrong => {
                 sleep(FAILURE_DELAY).await;
                 Err(SignInError::Wrong)

@@ -14,7 +14,7 @@ use axum::{
 };
 use ppsw_control::{Plane, secrets::TokenKeys};
 use ppsw_manage::{Provider, ReverseProxy, Settings, Site, UserClaim};
-use ppsw_policy::{Configuration, dns::Dns, submission_domains};
+use ppsw_policy::{Configuration, dns::Dns};
 use tokio::sync::watch;
 use zeroize::Zeroizing;
 
@@ -113,7 +113,7 @@ fn user_domains(settings: &[String], configuration: &Configuration) -> Vec<Strin
         return settings.to_vec();
     }
     let own = configuration.options().qualify_domain.clone();
-    submission_domains(configuration.tables()).into_iter().chain([own]).collect()
+    configuration.submission_domains().into_iter().chain([own]).collect()
 }
 
 fn provider(manage: &ManageConfig, dns: Arc<dyn Dns>) -> io::Result<Option<Provider>> {
@@ -158,6 +158,7 @@ fn count(service: &'static str, login: Login) {
         Login::Right => "right",
         Login::Wrong => "wrong",
         Login::Blocked => "blocked",
+        Login::Unavailable => "unavailable",
     };
     metrics::counter!("ppsw_logins_total", "service" => service, "result" => result).increment(1);
 }

@@ -132,15 +132,21 @@ async fn nginx(State(stores): State<Arc<Stores>>, headers: HeaderMap) -> Respons
     }
     let (user, client) = (text("auth-user"), text("client-ip").parse::<IpAddr>());
     let Ok(client) = client else { return no("Unknown client", None) };
-    let login =
-        check_password(&stores.front, client.to_canonical(), user.clone(), field("auth-pass"))
-            .await;
+    let login = check_password(
+        &stores.front,
+        service,
+        client.to_canonical(),
+        user.clone(),
+        field("auth-pass"),
+    )
+    .await;
     super::count(service, login);
     match login {
         Login::Right => {}
         Login::Blocked => {
             return no("Too many failed logins from your network, try again later", None);
         }
+        Login::Unavailable => return no("Passwords cannot be checked now, try again later", None),
         Login::Wrong => {
             let again =
                 text("auth-login-attempt").parse().is_ok_and(|tries: u32| tries < TRIES_MAX);

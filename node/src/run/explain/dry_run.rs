@@ -268,8 +268,8 @@ impl Rules for ExplainedRules {
 
 #[async_trait]
 impl Policy for Explained {
-    fn personality(&self, server: IpAddr) -> Personality {
-        Policy::personality(&*self.configuration, server)
+    fn personality(&self, ends: ppsw_policy::Endpoints) -> Personality {
+        Policy::personality(&*self.configuration, ends)
     }
 
     async fn check(

@@ -36,6 +36,7 @@ pub struct Explainer {
     configuration: watch::Receiver<Arc<Configuration>>,
     places: Arc<Semaphore>,
     sts: Option<StsPolicies>,
+    local_smtp: Option<SocketAddr>,
 }
 
 impl Explainer {
@@ -45,7 +46,19 @@ impl Explainer {
         configuration: watch::Receiver<Arc<Configuration>>,
         sts: Option<StsPolicies>,
     ) -> Self {
-        Self { front, configuration, places: Arc::new(Semaphore::new(DRY_RUNS_MAX)), sts }
+        Self {
+            front,
+            configuration,
+            places: Arc::new(Semaphore::new(DRY_RUNS_MAX)),
+            sts,
+            local_smtp: None,
+        }
+    }
+
+    /// Names the listener of the node's own programs, so that their sessions can be simulated.
+    #[must_use]
+    pub fn with_local_smtp(self, local_smtp: Option<SocketAddr>) -> Self {
+        Self { local_smtp, ..self }
     }
 
     /// Returns the configuration that this node runs.
@@ -85,7 +98,8 @@ impl Explainer {
         open: &pb::SessionOpen,
         configuration: Arc<Configuration>,
     ) -> Result<Box<dyn DryRun>, String> {
-        let connection = connection(open)?;
+        let mut connection = connection(open)?;
+        connection.is_at_local_smtp = self.local_smtp == Some(connection.server);
         let place = Arc::clone(&self.places).try_acquire_owned().map_err(|_| {
             format!("{DRY_RUNS_MAX} simulated sessions are already running here: try again later")
         })?;
@@ -121,6 +135,11 @@ fn connection(open: &pb::SessionOpen) -> Result<Connection, String> {
         refused: None,
     });
     let client = address("client", &open.client, 0)?;
+    let port = match u16::try_from(open.port) {
+        Ok(0) => port,
+        Ok(given) => given,
+        Err(_) => return Err(format!("--port: expected 1 to 65535, not {}", open.port)),
+    };
     let server = address("server", &open.server, port)?;
     Ok(Connection {
         authenticated: (!open.user.is_empty()).then(|| open.user.clone()),

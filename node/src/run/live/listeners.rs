@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use ppsw_control::Unconfigured;
-use ppsw_policy::Configuration;
+use ppsw_policy::{Configuration, Service};
 
 use crate::config::NodeConfig;
 
@@ -12,7 +12,24 @@ const NO_POLICY: &str =
 
 /// The SMTP listeners of a node.
 #[derive(Clone, Debug, Default)]
-pub(in crate::run) struct Listeners(Vec<(SocketAddr, Purpose)>);
+pub(in crate::run) struct Listeners(Vec<Listener>);
+
+#[derive(Clone, Copy, Debug)]
+struct Listener {
+    address: SocketAddr,
+    service: Service,
+    purpose: Purpose,
+    /// PROXY headers tell the port that clients connect to.
+    is_behind_balancer: bool,
+}
+
+impl Listener {
+    fn is_served(&self, configuration: &Configuration) -> bool {
+        let server = (self.purpose != Purpose::AnyAddress).then_some(self.address.ip());
+        let port = (!self.is_behind_balancer).then_some(self.address.port());
+        configuration.serves_at(server, port, self.service)
+    }
+}
 
 /// The clients of a listener, as far as `ppswd.toml` tells.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,8 +51,8 @@ impl Listeners {
     pub(in crate::run) fn of(config: &NodeConfig) -> Self {
         let localhost = [IpAddr::from(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()];
         let listeners = config.open_listeners().iter().map(|listener| {
-            let address = listener.address;
-            let purpose = if address.ip().is_unspecified() || !listener.proxy_from.is_empty() {
+            let (address, is_behind_balancer) = (listener.address, !listener.proxy_from.is_empty());
+            let purpose = if address.ip().is_unspecified() || is_behind_balancer {
                 Purpose::AnyAddress
             } else if config.local_smtp == Some(address) {
                 Purpose::Programs
@@ -46,7 +63,7 @@ impl Listeners {
             } else {
                 Purpose::Service
             };
-            (address, purpose)
+            Listener { address, service: listener.service, purpose, is_behind_balancer }
         });
         Self(listeners.collect())
     }
@@ -56,27 +73,25 @@ impl Listeners {
         if !self.0.is_empty() && configuration.is_placeholder() {
             return Unconfigured { lacks_policy: true, reasons: vec![NO_POLICY.to_owned()] };
         }
-        let is_served = |(address, purpose): &&(SocketAddr, Purpose)| match purpose {
-            Purpose::AnyAddress => configuration.serves_anywhere(),
-            _ => configuration.serves_at(address.ip()),
-        };
-        let serves = self.0.iter().any(|listener| is_served(&listener));
+        let serves = self.0.iter().any(|listener| listener.is_served(configuration));
         // Beside a service, an address of the machine itself may lack a personality on purpose.
-        let needs_personality = |(_, purpose): &&(SocketAddr, Purpose)| match purpose {
+        let needs_personality = |listener: &&Listener| match listener.purpose {
             Purpose::Service | Purpose::AnyAddress => true,
             Purpose::Programs => false,
             Purpose::Localhost => !serves,
             Purpose::Machine => !(serves && configuration.defines_local()),
         };
-        let lacking = self.0.iter().filter(|one| !is_served(one)).filter(needs_personality);
-        let reasons = lacking.map(|(address, purpose)| {
+        let lacking =
+            self.0.iter().filter(|one| !one.is_served(configuration)).filter(needs_personality);
+        let reasons = lacking.map(|Listener { address, purpose, .. }| {
             let remedy = match purpose {
                 Purpose::AnyAddress => "add the addresses that clients connect to".to_owned(),
                 _ => format!("add the line `{} name=HOST acl=ACL`", address.ip()),
             };
             format!(
                 "the listener {address} has no personality, so mail from other hosts is deferred: \
-                 {remedy} to tables/addrparams, and push it"
+                 add a statement `personality` for it to policy.kdl, or {remedy} to \
+                 tables/addrparams, and push it"
             )
         });
         Unconfigured { lacks_policy: false, reasons: reasons.collect() }
@@ -117,6 +132,23 @@ mod tests {
     fn node_without_a_policy_is_not_ready() {
         assert_eq!(reasons("// Nothing yet.", "", &["0.0.0.0:25", "192.0.2.2:26"]), [NO_POLICY]);
         assert_eq!(reasons("", "", &[]), [""; 0], "no client can come");
+    }
+
+    #[test]
+    fn statements_serve_the_listeners_that_they_match() {
+        let listeners = ["192.0.2.10:25", "0.0.0.0:26", "192.0.2.1:3525+"];
+        for (selector, expected) in [
+            ("", &[][..]),
+            ("hosts=\"10.0.0.0/8\"", &[]),
+            ("ports=25", &["0.0.0.0:26"]),
+            ("servers=\"192.0.2.11\"", &["192.0.2.10:25"]),
+            ("service=\"submission\"", &["192.0.2.10:25", "0.0.0.0:26", "192.0.2.1:3525"]),
+        ] {
+            let policy = format!("{MX}personality \"mx\" name=\"mx.example\" {selector}\n");
+            let found = reasons(&policy, "", &listeners);
+            let named: Vec<_> = found.iter().filter_map(|why| why.split(' ').nth(2)).collect();
+            assert_eq!(named, expected, "{selector}");
+        }
     }
 
     #[test]

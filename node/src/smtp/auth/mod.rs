@@ -6,16 +6,18 @@
 
 pub(super) mod guessing;
 pub(super) mod logins;
+mod md5_crypt;
 mod password;
 pub(super) mod scram;
 
 use std::{net::IpAddr, sync::Arc};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use ppsw_filter::dovecot::{self, Answer};
 use ppsw_mail::smtp::reply::{self, Reply};
+use ppsw_policy::{passwords::BadHash, tables::line::folded};
 use zeroize::Zeroizing;
 
-use password::BadHash;
 use scram::{Challenged, First};
 
 use super::{front_end::FrontEnd, rules::Policy};
@@ -83,11 +85,14 @@ pub(crate) enum Login {
     Wrong,
     /// This client has failed too often, also by SMTP.
     Blocked,
+    /// Dovecot gives no verdict.
+    Unavailable,
 }
 
 /// Checks a password that did not come by SMTP. Failures count with those of SMTP sessions.
 pub(crate) async fn check_password(
     front: &FrontEnd,
+    service: &'static str,
     client: IpAddr,
     user: String,
     password: Zeroizing<Vec<u8>>,
@@ -98,8 +103,12 @@ pub(crate) async fn check_password(
     if !user.is_empty() && user.len() <= USER_BYTES_MAX {
         let policy = front.rules.current();
         let credentials = Credentials { mechanism: "PLAIN", user: user.clone(), password };
-        if credentials.verify(front, policy).await && !(front.is_locked)(&user) {
-            return Login::Right;
+        match credentials.verify(front, policy, service, (client, None)).await {
+            // The caller goes on with the name as it was typed. If Dovecot ignores domains, a user
+            // could otherwise become their namesake in another domain.
+            Answer::Right(name) if folded(&name) == folded(&user) => return Login::Right,
+            Answer::Right(_) | Answer::Wrong => {}
+            Answer::Unavailable => return Login::Unavailable,
         }
     }
     front.activity.guessing.failed(client, front.clock.instant());
@@ -225,9 +234,40 @@ fn user_name(bytes: &[u8]) -> Result<String, Reply> {
 }
 
 impl Credentials {
-    /// Whether the password is the user's. Hashing takes a while, so it runs outside the event
+    /// Checks the password with `users/passwd`, or with Dovecot if the user has no hash there. For a
+    /// locked user, it is wrong.
+    pub(super) async fn verify(
+        self,
+        front: &FrontEnd,
+        policy: Arc<dyn Policy>,
+        service: &'static str,
+        (client, server): (IpAddr, Option<IpAddr>),
+    ) -> Answer {
+        let (user, servers) = (self.user.clone(), &policy.options().dovecot_auth);
+        let answer = if servers.is_empty() || policy.password_hash(&user).is_some() {
+            let is_right = self.fits_hash(front, Arc::clone(&policy)).await;
+            if is_right { Answer::Right(user.clone()) } else { Answer::Wrong }
+        } else {
+            let password = self.password.as_slice();
+            let request = dovecot::Request { service, client, server, user: &user, password };
+            // Boxed, so that it does not enlarge the future of every session.
+            match Box::pin(dovecot::check(servers, &request)).await {
+                // Another spelling of a name must not get around its entry in the table.
+                Answer::Right(name) if policy.password_hash(&name).is_some() => Answer::Wrong,
+                answer => answer,
+            }
+        };
+        match &answer {
+            Answer::Right(name) if (front.is_locked)(name) || (front.is_locked)(&user) => {
+                Answer::Wrong
+            }
+            _ => answer,
+        }
+    }
+
+    /// Whether the password fits the user's hash. Hashing takes a while, so it runs outside the event
     /// loop, a few at a time.
-    pub(super) async fn verify(self, front: &FrontEnd, policy: Arc<dyn Policy>) -> bool {
+    async fn fits_hash(self, front: &FrontEnd, policy: Arc<dyn Policy>) -> bool {
         let Ok(_permit) = front.activity.hashing.acquire().await else { return false };
         let check = move || {
             let hash = policy.password_hash(&self.user);

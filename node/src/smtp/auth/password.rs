@@ -1,46 +1,57 @@
-//! Checks passwords against the crypt(3) hashes of `users/passwd`. The prefix of a hash names its
-//! type.
+//! Checks passwords against the hashes of `users/passwd`.
 
+use ppsw_policy::passwords::{Algorithm, BadHash, Hash};
+use ring::{digest, pbkdf2};
 use sha_crypt::{PasswordVerifier, ShaCrypt};
 
-use super::scram::{self, Stored};
-
-/// Why a hash cannot be used.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum BadHash {
-    /// `*` or `!`: the user is locked on purpose, as in /etc/shadow.
-    #[error("the user is locked")]
-    Locked,
-    #[error(
-        "unknown type of hash; expected one that begins with $y$, $6$, $5$, $2b$, $argon2id$ or {{SCRAM-SHA-256}}"
-    )]
-    Unknown,
-    /// The text does not contain the hash, because it is a secret, too.
-    #[error("the hash is malformed")]
-    Damaged,
-}
+use super::{
+    md5_crypt,
+    scram::{Stored, is_equal},
+};
 
 /// Whether a password belongs to a hash. Takes a while; compares in constant time.
 ///
 /// # Errors
 /// The hash has an unknown type, is damaged, or locks the user.
 pub(super) fn is_right(password: &[u8], hash: &str) -> Result<bool, BadHash> {
-    let starts = |prefixes: &[&str]| prefixes.iter().any(|prefix| hash.starts_with(prefix));
-    if starts(&["$5$", "$6$"]) {
-        judged(ShaCrypt::default().verify_password(password, hash))
-    } else if starts(&["$y$"]) {
-        judged(yescrypt::Yescrypt::default().verify_password(password, hash))
-    } else if starts(&["$argon2id$"]) {
-        judged(argon2::Argon2::default().verify_password(password, hash))
-    } else if starts(&["$2a$", "$2b$", "$2y$"]) {
-        bcrypt::verify(password, hash).map_err(|_| BadHash::Damaged)
-    } else if scram::is_hash(hash) {
-        Stored::parse(hash).map(|stored| stored.is_right(password)).ok_or(BadHash::Damaged)
-    } else if starts(&["*", "!"]) {
-        Err(BadHash::Locked)
-    } else {
-        Err(BadHash::Unknown)
+    match Hash::parse(hash)? {
+        Hash::ShaCrypt(hash) => judged(ShaCrypt::default().verify_password(password, hash)),
+        Hash::Yescrypt(hash) => {
+            judged(yescrypt::Yescrypt::default().verify_password(password, hash))
+        }
+        Hash::Argon2(hash) => judged(argon2::Argon2::default().verify_password(password, hash)),
+        Hash::Bcrypt(hash) => bcrypt::verify(password, hash).map_err(|_| BadHash::Damaged),
+        Hash::Md5Crypt { salt, checksum } => {
+            Ok(is_equal(&md5_crypt::checksum(password, salt.as_bytes()), checksum.as_bytes()))
+        }
+        Hash::Scram { .. } => {
+            Stored::parse(hash).map(|stored| stored.is_right(password)).ok_or(BadHash::Damaged)
+        }
+        Hash::Pbkdf2 { iterations, salt, key } => {
+            let algorithm = pbkdf2::PBKDF2_HMAC_SHA1;
+            Ok(pbkdf2::verify(algorithm, iterations, salt.as_bytes(), password, &key).is_ok())
+        }
+        Hash::Digest { algorithm, digest, salt } => {
+            Ok(is_equal(&digest_of(algorithm, password, &salt), &digest))
+        }
+        // Digests are compared, so that the time does not tell the length of the password.
+        Hash::Plain(text) => {
+            let digest = |text| digest_of(Algorithm::Sha256, text, &[]);
+            Ok(is_equal(&digest(password), &digest(text.as_bytes())))
+        }
     }
+}
+
+fn digest_of(algorithm: Algorithm, password: &[u8], salt: &[u8]) -> Vec<u8> {
+    let mut context = digest::Context::new(match algorithm {
+        Algorithm::Md5 => return md5_crypt::md5(&[password, salt]).to_vec(),
+        Algorithm::Sha1 => &digest::SHA1_FOR_LEGACY_USE_ONLY,
+        Algorithm::Sha256 => &digest::SHA256,
+        Algorithm::Sha512 => &digest::SHA512,
+    });
+    context.update(password);
+    context.update(salt);
+    context.finish().as_ref().to_vec()
 }
 
 fn judged(result: Result<(), sha_crypt::password_hash::Error>) -> Result<bool, BadHash> {
@@ -83,9 +94,42 @@ mod tests {
         }
     }
 
+    /// Created by `doveadm pw -p secret` of Dovecot 2.3.
+    const OF_DOVECOT: [&str; 19] = [
+        "{MD5-CRYPT}$1$OHi4erH4$rbMpKR.QI6dByNVK7tJow1",
+        "{MD5}$1$6E/ByD.i$sHDbUn8FT6auBt5.gFdsJ/",
+        "{SHA256-CRYPT}$5$rounds=1000$D3HcXnYGEckN0rzx$2im1rsrEAlORzcR8lAcLvJbfL4sc6/5bFnS2r8doG79",
+        "{SHA512-CRYPT}$6$/Nxh/r3Qz9mdxvwO$CyfBgxKDH7wck5yt039r767uZCL7m8DShEcVBfBEansbR6sOzRIGEerhayuCkHDbPNNDXi1YJBO9YdLjfVJjc.",
+        "{BLF-CRYPT}$2y$05$SOI2v5uqXqTaDcOMTEjqF.yWAhorRPxZVxf5mQu.igpydwT7Wgjoy",
+        "{CRYPT}$2y$05$pnEsRMoVHPyLyQAVTTWQjupRYdRyuslHJ22KakhcwqdFtrz4mVl02",
+        "{ARGON2I}$argon2i$v=19$m=32768,t=4,p=1$17jSeT9YV3wIYsYHAfZQCw$SSirC3oR0JgGOEmEJb3f2EbwnJx31tK+elUjDyTH3cU",
+        "{ARGON2ID}$argon2id$v=19$m=65536,t=3,p=1$ffG5+wNFPYPVMlEF1W6duw$zAxSI/J19caumJ9lLYo12SzLprTHiDRfswGKGmZfG0I",
+        "{PBKDF2}$1$NURQTQZNEh9oqa/3$5000$975d6186d6173bde686bee8ce1d7910a14cfb4b9",
+        "{SSHA}VsaKD7+4jp6oIsGglETLAoDQo7twb/lS",
+        "{SSHA256.HEX}7282bc5cccfdfa99d0b66b2d6610addb78c8c2f6788572b19eb1fc53ee36cbff5a79924b",
+        "{SSHA512}PbSXTToSbF83eLuCTUcok+7xIn2Q1bXqJvgEZGfqpx4gMjj7aS++7TwbuZXaAFddnLr2/BG5HszAXi1lhZRsllpZq4w=",
+        "{SMD5}NOUMMdcU7AERsvQMBaoezrqspvQ=",
+        "{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=",
+        "{SHA256}K7gNU3sdo+OL0wNhqoVWhr3g6s1xYv72ol/pe/Unols=",
+        "{SHA512}vSsar3708Jvp9Szi2NWZZ02Bqp1qRCFpbcTZPdBhnWgs5WtNZKnvCXdhztmeD2cmW192CF5bDufKRpayrW/isg==",
+        "{PLAIN-MD5}5ebe2294ecd0e0f08eab7690d2a6ee69",
+        "{LDAP-MD5}Xr4ilOzQ4PCOq3aQ0qbuaQ==",
+        "{PLAIN}secret",
+    ];
+
+    #[test]
+    fn hashes_of_dovecot_accept_only_their_password() {
+        for hash in OF_DOVECOT {
+            assert_eq!(is_right(b"secret", hash), Ok(true), "{hash}");
+            assert_eq!(is_right(b"secreT", hash), Ok(false), "{hash}");
+        }
+        let long = "$1$XPMP7r3r$ZyGpu7f5Q30GKtHLkB0.G.";
+        assert_eq!(is_right(&[b'x'; 37], long), Ok(true));
+    }
+
     #[test]
     fn invalid_hashes_accept_no_password() {
-        for hash in ["", "x", "secret", "$1$abc$def", "$7$", "$argon2i$v=19$m=8,t=1,p=1$YQ$YQ"] {
+        for hash in ["", "x", "secret", "$7$", "{CRYPT}saHW9GdxihkGQ", "{NTLM}00"] {
             assert_eq!(is_right(b"secret", hash), Err(BadHash::Unknown), "{hash:?}");
         }
         for hash in ["*", "!", "!$5$saltstring$C3o4O1TC6aRHF4FI.QSZMXtHbaj2gSXr4sUc/3NcUi."] {

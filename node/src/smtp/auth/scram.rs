@@ -4,7 +4,7 @@
 use std::num::NonZeroU32;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use ppsw_policy::Decoy;
+use ppsw_policy::{Decoy, passwords::Hash};
 use ring::{
     digest::{SHA256, digest},
     hmac::{self, HMAC_SHA256},
@@ -15,15 +15,9 @@ use ring::{
 /// Name of the mechanism.
 pub(in crate::smtp) const NAME: &str = "SCRAM-SHA-256";
 
-/// Start of a hash, as `doveadm pw -s SCRAM-SHA-256` prints it.
-const PREFIX: &str = "{SCRAM-SHA-256}";
-
 /// Iterations and salt length of unknown users if no real user can be imitated: the usual ones.
 const ITERATIONS: u32 = 4_096;
 const SALT_BYTES: usize = 16;
-
-/// Most iterations of a hash: they cost a tenth of a second.
-const ITERATIONS_MAX: u32 = 1_000_000;
 
 const KEY_BYTES: usize = 32;
 
@@ -39,14 +33,10 @@ pub(in crate::smtp) struct Stored {
 impl Stored {
     /// Reads `{SCRAM-SHA-256}ITERATIONS,SALT,STORED KEY,SERVER KEY`.
     pub(in crate::smtp) fn parse(hash: &str) -> Option<Self> {
-        let mut fields = hash.strip_prefix(PREFIX)?.split(',');
-        let iterations = fields.next()?.parse().ok()?;
-        let mut bytes = || STANDARD.decode(fields.next()?).ok();
-        let (salt, stored_key, server_key) = (bytes()?, bytes()?, bytes()?);
-        let is_good = (1..=ITERATIONS_MAX).contains(&iterations)
-            && stored_key.len() == KEY_BYTES
-            && server_key.len() == KEY_BYTES;
-        is_good.then_some(Self { iterations, salt, stored_key, server_key })
+        let Ok(Hash::Scram { iterations, salt, stored_key, server_key }) = Hash::parse(hash) else {
+            return None;
+        };
+        Some(Self { iterations, salt, stored_key, server_key })
     }
 
     /// Makes up the keys of a user who does not exist, is locked, or has another type of hash.
@@ -68,11 +58,6 @@ impl Stored {
         let client_key = sign(&salted, "Client Key");
         is_equal(digest(&SHA256, client_key.as_ref()).as_ref(), &self.stored_key)
     }
-}
-
-/// Whether a hash in the password table is for this mechanism.
-pub(in crate::smtp) fn is_hash(hash: &str) -> bool {
-    hash.starts_with(PREFIX)
 }
 
 /// The first message of a client.
@@ -176,7 +161,7 @@ fn sign(key: &[u8], text: &str) -> hmac::Tag {
 }
 
 /// Compares in constant time.
-fn is_equal(a: &[u8], b: &[u8]) -> bool {
+pub(super) fn is_equal(a: &[u8], b: &[u8]) -> bool {
     a.len() == b.len() && a.iter().zip(b).fold(0, |differ, (a, b)| differ | (a ^ b)) == 0
 }
 
@@ -217,7 +202,7 @@ mod tests {
         let stored = digest(&SHA256, sign(&salted, "Client Key").as_ref());
         let encoded = [&salt, stored.as_ref(), sign(&salted, "Server Key").as_ref()]
             .map(|bytes| STANDARD.encode(bytes));
-        format!("{PREFIX}4096,{}", encoded.join(","))
+        format!("{{{NAME}}}4096,{}", encoded.join(","))
     }
 
     #[test]

@@ -198,6 +198,8 @@ impl Session {
             host_name: &self.front.host_name,
             service_name: &mail.personality.name,
             mechanism: self.mechanism,
+            hides_client: self.connection.authenticated.is_some()
+                && self.policy().options().received_hide_users,
             id,
             sender: &mail.transaction.sender,
             recipient,

@@ -5,7 +5,7 @@ use ppsw_mail::smtp::{
     command::{CommandError, MailParameters, RcptParameters},
     reply::{self, Reply},
 };
-use ppsw_policy::{Personality, Service, Stage, Submission, Transaction, Verdict};
+use ppsw_policy::{Extension, Personality, Service, Stage, Submission, Transaction, Verdict};
 use ppsw_spool::queue::Recipient;
 
 use super::{Hello, Session, State, groups::Groups, refusal};
@@ -149,7 +149,15 @@ impl Session {
             || *prdr
             || return_headers_only.is_some()
             || envelope_id.is_some();
+        let used = [
+            (Extension::Size, size.is_some()),
+            (Extension::EightBitMime, eight_bit.is_some()),
+            (Extension::SmtpUtf8, *smtputf8),
+            (Extension::Dsn, return_headers_only.is_some() || envelope_id.is_some()),
+            (Extension::Auth, auth.is_some()),
+        ];
         if (self.hello == Hello::Helo && extended)
+            || used.into_iter().any(|(extension, is_used)| is_used && self.hides(extension))
             || (*requires_tls && !self.offers_requiretls())
             || (*prdr && !self.offers_prdr())
             // AUTH is offered over TLS, and to clients that may name their users.
@@ -179,7 +187,7 @@ impl Session {
         };
         self.tally.idle_commands = 0;
         let dsn = parameters.notify.is_some() || parameters.original.is_some();
-        if dsn && self.hello == Hello::Helo {
+        if dsn && (self.hello == Hello::Helo || self.hides(Extension::Dsn)) {
             let reply = CommandError::UnknownParameter("RCPT").reply();
             return self.protocol_error(reply, State::Envelope(mail)).await;
         }

@@ -3,21 +3,16 @@
 use std::{sync::Arc, time::Duration};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use ppsw_control::TLS_DEMAND_LEVEL;
-use ppsw_filter::Event;
+use ppsw_filter::{Event, dovecot::Answer};
 use ppsw_mail::{
     message::rfc5322_date,
     smtp::reply::{self, Reply},
 };
-use ppsw_policy::{Service, Stage, Transaction};
+use ppsw_policy::{Extension, Service, Stage, Transaction};
 use ppsw_spool::env::UnixMs;
 use tokio::time::sleep;
 
-use super::{
-    Hello, Session, State,
-    envelope::{RECIPIENTS_MAX, SESSION_MESSAGES_MAX},
-    names, refusal,
-};
+use super::{Hello, Session, State, names, refusal};
 use crate::smtp::{
     Rejection,
     auth::{
@@ -134,50 +129,12 @@ impl Session {
             format!("{} Hello {name} [{}]", self.front.host_name, self.connection.client.ip());
         let text = match hello {
             Hello::Helo => text,
-            Hello::Ehlo => format!("{text}\n{}", self.extensions().join("\n")),
+            Hello::Ehlo => match self.extensions().as_slice() {
+                [] => text,
+                lines => format!("{text}\n{}", lines.join("\n")),
+            },
         };
         self.say(Reply::plain(250, text), State::Ready).await
-    }
-
-    fn extensions(&self) -> Vec<String> {
-        let mut list = vec![format!("SIZE {}", self.personality.size_limit), "8BITMIME".into()];
-        if self.offers_pipelining() {
-            list.push("PIPELINING".into());
-        }
-        let always = ["CHUNKING", "SMTPUTF8", "ENHANCEDSTATUSCODES", "DSN"];
-        list.extend(always.map(Into::into));
-        // RFC 9422.
-        list.push(format!("LIMITS MAILMAX={SESSION_MESSAGES_MAX} RCPTMAX={RECIPIENTS_MAX}"));
-        if self.offers_prdr() {
-            list.push("PRDR".into());
-        }
-        if self.may_start_tls() {
-            list.push("STARTTLS".into());
-        }
-        if self.offers_requiretls() {
-            list.push("REQUIRETLS".into());
-        }
-        let mechanisms = self.mechanisms();
-        if !mechanisms.is_empty() {
-            list.push(format!("AUTH {}", mechanisms.join(" ")));
-        }
-        list.push("HELP".into());
-        list
-    }
-
-    /// Whether clients may demand TLS for the rest of the way (RFC 8689 §2). It must protect this
-    /// connection, too.
-    pub(super) fn offers_requiretls(&self) -> bool {
-        self.connection.tls.is_some() && (self.front.supports)(TLS_DEMAND_LEVEL)
-    }
-
-    /// Whether clients may ask for a reply to the message for each recipient.
-    pub(super) fn offers_prdr(&self) -> bool {
-        self.policy().knows_settings(&self.personality.acl)
-    }
-
-    fn may_start_tls(&self) -> bool {
-        self.connection.tls.is_none() && self.front.certificates.has(&self.personality.name)
     }
 
     /// Returns the acceptor for TLS with this client, if this personality has a certificate.
@@ -198,24 +155,6 @@ impl Session {
         Ok(())
     }
 
-    /// Mechanisms of AUTH to offer until the client has authenticated. Passwords need TLS.
-    fn mechanisms(&self) -> Vec<&'static str> {
-        let mut list = Vec::new();
-        if self.connection.authenticated.is_some() {
-            return list;
-        }
-        if self.connection.tls.is_some() {
-            if self.policy().takes_scram() {
-                list.push(scram::NAME);
-            }
-            list.extend(["PLAIN", "LOGIN"]);
-        }
-        if self.is_trusted() {
-            list.push(EXTERNAL);
-        }
-        list
-    }
-
     /// Whether the client may name its user.
     pub(super) fn is_trusted(&self) -> bool {
         self.policy().is_mua(self.connection.client.ip())
@@ -229,7 +168,7 @@ impl Session {
         if !matches!(state, State::Ready | State::Fresh) {
             return self.out_of_sequence("STARTTLS is not allowed in a transaction", state).await;
         }
-        let Some(acceptor) = self.acceptor() else {
+        let Some(acceptor) = self.acceptor().filter(|_| !self.hides(Extension::StartTls)) else {
             let text = "TLS is not available on this address";
             return self.protocol_error(Reply::new(502, reply::BAD_COMMAND, text), state).await;
         };
@@ -265,6 +204,10 @@ impl Session {
         initial: Option<&str>,
         state: State,
     ) -> Result<State, Lost> {
+        if self.hides(Extension::Auth) {
+            let reply = Reply::new(502, reply::BAD_COMMAND, "AUTH is not available");
+            return self.protocol_error(reply, state).await;
+        }
         let trusted = self.is_trusted();
         let external = trusted && mechanism.eq_ignore_ascii_case(EXTERNAL);
         if self.connection.tls.is_none() && !external {
@@ -346,12 +289,19 @@ impl Session {
     async fn authenticate(&mut self, credentials: Credentials) -> Result<State, Lost> {
         let (mechanism, user) = (credentials.mechanism, credentials.user.clone());
         let policy = self.policy();
-        let right = credentials.verify(&self.front, Arc::clone(&policy)).await;
-        if right && !(self.front.is_locked)(&user) {
-            let hash = policy.password_hash(&user).map(str::to_owned);
-            return self.authenticated(mechanism, user, hash).await;
+        let ends = (self.connection.client.ip(), Some(self.connection.server.ip()));
+        match credentials.verify(&self.front, Arc::clone(&policy), "smtp", ends).await {
+            Answer::Right(user) => {
+                let hash = policy.password_hash(&user).map(str::to_owned);
+                self.authenticated(mechanism, user, hash).await
+            }
+            Answer::Wrong => self.not_authenticated(mechanism, &user).await,
+            // After 535, mail programs forget the password, and servers bounce their mail.
+            Answer::Unavailable => {
+                let text = "Passwords cannot be checked now, try again later";
+                self.say(Reply::new(454, reply::POLICY_LATER, text), State::Ready).await
+            }
         }
-        self.not_authenticated(mechanism, &user).await
     }
 
     /// Refuses a login. The reply is the same for a wrong password and for a locked user.

@@ -11,6 +11,7 @@ mod checks;
 mod commit;
 mod decide;
 mod envelope;
+mod extensions;
 mod facts;
 mod greeting;
 mod groups;
@@ -74,6 +75,8 @@ pub(super) struct Ends {
     pub(super) client: SocketAddr,
     pub(super) server: SocketAddr,
     pub(super) service: Service,
+    /// The listener is the one for the node's own programs.
+    pub(super) is_at_local_smtp: bool,
     /// The client is a balancer that connects for itself, most likely for a health check.
     pub(super) is_check: bool,
 }
@@ -155,7 +158,8 @@ struct Session {
 pub(super) async fn serve(front: Arc<FrontEnd>, stream: Box<dyn Transport>, ends: Ends) {
     let server = SocketAddr::new(ends.server.ip().to_canonical(), ends.server.port());
     let client = SocketAddr::new(ends.client.ip().to_canonical(), ends.client.port());
-    let connection = Connection::new(client, server, ends.service);
+    let mut connection = Connection::new(client, server, ends.service);
+    connection.is_at_local_smtp = ends.is_at_local_smtp;
     serve_connection(front, stream, connection, ends.is_check).await;
 }
 
@@ -303,7 +307,11 @@ impl Session {
         }
         let bare_addresses = self.personality.takes_bare_addresses(self.is_relay_host);
         let is_ours = self.is_relay_host || self.connection.authenticated.is_some();
-        let qualifies = is_ours && matches!(self.verb, "MAIL" | "RCPT");
+        let qualifies = match self.verb {
+            "MAIL" => is_ours || self.personality.qualify.senders,
+            "RCPT" => is_ours || self.personality.qualify.recipients,
+            _ => false,
+        };
         let domain = qualifies.then(|| self.policy().options().qualify_domain.clone());
         let next = match command::parse_qualifying(&line, bare_addresses, domain.as_deref()) {
             Ok(command) => {
@@ -510,7 +518,7 @@ impl Session {
     /// Looks up server and client in the current configuration.
     fn look_up_ends(&mut self) {
         let policy = self.policy();
-        self.personality = policy.personality(self.connection.server.ip());
+        self.personality = policy.personality(self.connection.ends());
         self.is_relay_host = policy.is_relay_host(self.connection.client.ip());
     }
 
@@ -531,10 +539,6 @@ impl Session {
             | Command::Help
             | Command::StartTls => false,
         }
-    }
-
-    fn offers_pipelining(&self) -> bool {
-        self.personality.role != Role::Submission && !self.pipelining_off
     }
 
     /// Whether clients that do not wait for replies are refused. Submission forgives them.

@@ -148,6 +148,10 @@ impl Session {
         if let Some(reply) = self.repeated_refusal(&state) {
             return self.skip_chunk(size, reply, state).await;
         }
+        if self.hides(ppsw_policy::Extension::Chunking) && !matches!(state, State::Chunks(_)) {
+            let reply = Reply::new(502, reply::BAD_COMMAND, "BDAT is not available; use DATA");
+            return self.skip_chunk(size, reply, state).await;
+        }
         let receiving = match state {
             State::Chunks(receiving) => Ok(receiving),
             State::Envelope(mail) => match no_recipients(&mail) {

@@ -60,6 +60,8 @@ pub(in crate::smtp) fn options() -> Options {
         qualify_domain: "ppsw.example".into(),
         destinations: Default::default(),
         recipient_delimiter: String::new(),
+        dovecot_auth: Vec::new(),
+        received_hide_users: false,
         smtp_accept_max: 400,
         smtp_accept_reserve: 20,
         smtp_accept_max_per_host: 10,
@@ -121,12 +123,13 @@ pub(in crate::smtp) fn personality(acl: &str) -> Personality {
         domain: Some("users.example".into()),
         size_limit: 10_000,
         role: ppsw_policy::Role::of_acl(acl),
+        ..Personality::default()
     }
 }
 
 #[async_trait]
 impl Policy for TestPolicy {
-    fn personality(&self, _: IpAddr) -> Personality {
+    fn personality(&self, _: ppsw_policy::Endpoints) -> Personality {
         self.personality.clone()
     }
 
@@ -365,7 +368,7 @@ impl Bench {
         })
     }
 
-    /// Uses the personality `local` of a policy.
+    /// Uses a policy without tables.
     pub(in crate::smtp) fn configured(policy: &str) -> Self {
         Self::configured_in(policy, TestDns)
     }
@@ -434,6 +437,7 @@ impl Bench {
             client: SocketAddr::new(self.client, 40_000),
             server: "127.10.1.1:2525".parse().unwrap(),
             service: self.service,
+            is_at_local_smtp: false,
             is_check: false,
         };
         let task = tokio::spawn(serve(Arc::clone(&self.front), Box::new(far), ends));

@@ -21,7 +21,7 @@ pub(crate) fn expect_rates(
     transaction: &Transaction,
     context: Context<'_>,
 ) {
-    let personality = acls.definitions.personalities.at(connection.server.ip());
+    let personality = acls.definitions.personality(connection.ends());
     let mut found = Vec::new();
     if let Some(acl) = acls.get(&personality.acl) {
         rates_of(acls, &acl.body, &mut vec![false; acls.list.len()], &mut found);

@@ -24,7 +24,7 @@ pub(crate) fn session_milters(
     connection: &Connection,
     context: Context<'_>,
 ) -> Vec<Arc<Filter>> {
-    let personality = acls.definitions.personalities.at(connection.server.ip());
+    let personality = acls.definitions.personality(connection.ends());
     let rules = match acls.get(&personality.acl).map(|acl| &acl.body) {
         Some(Body::Stages(stages)) => stages.get(&Stage::Data).map_or(&[][..], Vec::as_slice),
         Some(Body::Rules(_)) | None => &[],

@@ -4,6 +4,7 @@ mod auth;
 mod certificate;
 mod commands;
 mod content;
+mod extensions;
 mod limits;
 mod loose;
 mod settings;

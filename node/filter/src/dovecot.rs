@@ -1,0 +1,177 @@
+//! Asks Dovecot whether a password is right, by its authentication protocol (version 1).
+
+use std::{net::IpAddr, time::Duration};
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use zeroize::Zeroizing;
+
+use crate::{
+    connection::{Connection, connect},
+    failure::Failure,
+};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Time for each answer. After several wrong passwords, Dovecot lets a client wait for 17 seconds.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Dovecot's own limit for a line.
+const LINE_BYTES_MAX: u64 = 16_384;
+
+/// Lines of the greeting, which has one for each mechanism.
+const GREETING_LINES_MAX: usize = 64;
+
+/// Longest password. With it, the request still fits into a line.
+const PASSWORD_BYTES_MAX: usize = 4_096;
+
+/// Longest user name in an answer (RFC 4616 §2).
+const USER_BYTES_MAX: usize = 255;
+
+/// The credentials of a client. It lacks `Debug` because of the password.
+pub struct Request<'a> {
+    /// Dovecot can have a password database for each service, such as `smtp` or `imap`.
+    pub service: &'static str,
+    pub client: IpAddr,
+    pub server: Option<IpAddr>,
+    pub user: &'a str,
+    pub password: &'a [u8],
+}
+
+/// The result of checking a password.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Answer {
+    /// The password is that of this user. Dovecot may give another name than the client did.
+    Right(String),
+    Wrong,
+    /// Nobody can tell now.
+    Unavailable,
+}
+
+/// Why a server gave no verdict.
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error(transparent)]
+    Connection(#[from] Failure),
+    #[error(
+        "it has closed the connection, or does not speak the protocol of an auth-client socket"
+    )]
+    Protocol,
+    #[error("it does not offer PLAIN; add `plain` to its auth_mechanisms")]
+    NoPlain,
+    #[error("its password database is not available; see Dovecot's log")]
+    Temporary,
+    #[error("it is a proxy that checks no passwords; use the socket of a Dovecot that does")]
+    Proxy,
+    #[error("the user name in its answer is empty, too long, or not plain UTF-8")]
+    UserName,
+}
+
+/// Asks the servers in turn, until one gives a verdict.
+pub async fn check(servers: &[String], request: &Request<'_>) -> Answer {
+    let (user, password) = (request.user, request.password);
+    // A NUL would move the borders between the fields of PLAIN.
+    let has_nul = password.contains(&0) || user.as_bytes().contains(&0);
+    if has_nul || !(1..=PASSWORD_BYTES_MAX).contains(&password.len()) {
+        return Answer::Wrong;
+    }
+    for server in servers {
+        match ask(server, request).await {
+            Ok(answer) => return answer,
+            Err(error) => {
+                metrics::counter!("ppsw_dovecot_failures_total").increment(1);
+                tracing::warn!(server, user, "Dovecot cannot check a password: {error}");
+            }
+        }
+    }
+    Answer::Unavailable
+}
+
+async fn ask(server: &str, request: &Request<'_>) -> Result<Answer, Error> {
+    let mut connection = Connection::over(connect(server, CONNECT_TIMEOUT).await?, ANSWER_TIMEOUT);
+    let hello = format!("VERSION\t1\t1\nCPID\t{}\n", std::process::id());
+    connection.write(hello.as_bytes()).await?;
+    read_greeting(&mut connection).await?;
+    let Request { service, client, server, user, password } = *request;
+    let plain = Zeroizing::new([&b"\0"[..], user.as_bytes(), b"\0", password].concat());
+    let response = Zeroizing::new(STANDARD.encode(&*plain));
+    let local = server.map(|address| format!("\tlip={address}")).unwrap_or_default();
+    // Passwords reach us only over TLS. `nologin` says that no mailbox will be opened.
+    let start =
+        format!("AUTH\t1\tPLAIN\tservice={service}\tnologin\tsecured\trip={client}{local}\tresp=");
+    let line = Zeroizing::new([start.as_str(), response.as_str(), "\n"].concat());
+    connection.write(line.as_bytes()).await?;
+    verdict(&connection.read_until(b'\n', LINE_BYTES_MAX).await?, user)
+}
+
+/// Makes sure that the peer is Dovecot, before it gets a password.
+async fn read_greeting(connection: &mut Connection) -> Result<(), Error> {
+    if !connection.read_until(b'\n', LINE_BYTES_MAX).await?.starts_with(b"VERSION\t1\t") {
+        return Err(Error::Protocol);
+    }
+    let mut has_plain = false;
+    for _ in 0..GREETING_LINES_MAX {
+        let line = connection.read_until(b'\n', LINE_BYTES_MAX).await?;
+        let mut fields = line.split(|byte| *byte == b'\t');
+        match (fields.next().unwrap_or_default(), fields.next()) {
+            (b"DONE", _) => return if has_plain { Ok(()) } else { Err(Error::NoPlain) },
+            (b"MECH", Some(name)) => has_plain |= name.eq_ignore_ascii_case(b"PLAIN"),
+            (b"", _) => break,
+            _ => {}
+        }
+    }
+    Err(Error::Protocol)
+}
+
+/// Reads the answer to the request of `user`.
+fn verdict(line: &[u8], user: &str) -> Result<Answer, Error> {
+    let fields: Vec<&[u8]> = line.split(|byte| *byte == b'\t').collect();
+    let [result, b"1", parameters @ ..] = fields.as_slice() else { return Err(Error::Protocol) };
+    let get = |name: &str| {
+        parameters.iter().find_map(|field| match field.strip_prefix(name.as_bytes())? {
+            [] => Some(&[][..]),
+            [b'=', value @ ..] => Some(value),
+            _ => None,
+        })
+    };
+    let has = |name: &str| get(name).is_some();
+    match *result {
+        b"FAIL" if has("temp") || get("code") == Some(&b"temp_fail"[..]) => Err(Error::Temporary),
+        b"FAIL" => Ok(Answer::Wrong),
+        // A proxy says OK to any password, and leaves the check to the server behind it.
+        b"OK" if has("nopassword") && (has("proxy") || has("host")) => Err(Error::Proxy),
+        b"OK" => {
+            let name = get("user").map_or(Ok(user), str::from_utf8).ok().filter(|name| {
+                (1..=USER_BYTES_MAX).contains(&name.len()) && !name.chars().any(char::is_control)
+            });
+            name.map(|name| Answer::Right(name.to_owned())).ok_or(Error::UserName)
+        }
+        _ => Err(Error::Protocol),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_clear_answers_are_verdicts() {
+        let right = |user: &str| Some(Answer::Right(user.to_owned()));
+        for (line, expected) in [
+            ("OK\t1\tuser=anna@example.org\toriginal_user=Anna", right("anna@example.org")),
+            ("OK\t1\tuserdb_uid=1", right("Anna")),
+            ("FAIL\t1\tuser=temp", Some(Answer::Wrong)),
+            ("FAIL\t1\tcode=user_disabled\treason=temp", Some(Answer::Wrong)),
+            ("FAIL\t1\tuser=anna\ttemp", None),
+            ("FAIL\t1\tcode=temp_fail", None),
+            ("OK\t1\tuser=anna\tproxy\thost=192.0.2.1\tnopassword=y", None),
+            ("OK\t1\tuser=a\x01lb", None),
+            ("OK\t1\tuser=", None),
+            ("OK\t2\tuser=anna", None),
+            ("CONT\t1\t", None),
+            ("OK", None),
+            ("", None),
+        ] {
+            assert_eq!(verdict(line.as_bytes(), "Anna").ok(), expected, "{line:?}");
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! Explains backslashes in strings. The parser of KDL loses its way after one that it does not
+//! expect, and then reports many errors in other places.
+
+use super::{
+    diagnostic::Errors,
+    nesting::{LINE_ENDS, comment, string_length},
+};
+
+const HELP: &str = "write a regular expression as a raw string, as in #\"^mx\\.example$\"#, \
+                    or write each backslash twice";
+
+/// Reports each string with a backslash that begins no escape sequence.
+pub(crate) fn check(source: &str, errors: &mut Errors) {
+    let mut at = 0;
+    while let Some(next) = source[at..].find(['"', '#', '/']) {
+        at += next;
+        let rest = &source[at..];
+        let length = match rest.as_bytes() {
+            [b'/', b'/', ..] => rest.find(LINE_ENDS).unwrap_or(rest.len()),
+            [b'/', b'*', ..] => (comment(&rest[2..]).len() + 4).min(rest.len()),
+            [b'/', ..] => 1,
+            _ => string_length(rest),
+        };
+        // Without its closing quote, the beginnings and ends of all later strings are confused.
+        if rest.starts_with('"') && !check_string(&rest[..length], at, errors) {
+            return;
+        }
+        at += length;
+    }
+}
+
+/// Checks a string that begins at `offset`. Returns whether it ends where its author meant it to.
+fn check_string(string: &str, offset: usize, errors: &mut Errors) -> bool {
+    let is_multi_line = string.starts_with("\"\"\"");
+    let (mut wrong, mut quote, mut backspace, mut is_closed) = (None, None, None, true);
+    let mut characters = string.char_indices().peekable();
+    while let Some((at, c)) = characters.next() {
+        if LINE_ENDS.contains(&c) && !is_multi_line {
+            is_closed = false;
+            break;
+        }
+        if c != '\\' {
+            continue;
+        }
+        match characters.next().map(|(_, c)| c) {
+            Some('"') => quote = Some((at, '"')),
+            Some('b') => backspace = backspace.or(Some(at)),
+            Some('u') if string[at..].starts_with("\\u{") => {}
+            Some('\\' | 'f' | 'n' | 'r' | 's' | 't') | None => {}
+            Some(c) if c.is_whitespace() => {
+                while characters.next_if(|(_, c)| c.is_whitespace()).is_some() {}
+            }
+            Some(c) => wrong = wrong.or(Some((at, c))),
+        }
+    }
+    if let Some((at, c)) = wrong.or_else(|| quote.filter(|_| !is_closed)) {
+        let what = match c {
+            '"' => {
+                "this backslash escapes the quotation mark, so the string does not end".to_owned()
+            }
+            c => format!("a backslash in a string begins an escape sequence, but \\{c} is not one"),
+        };
+        errors.help((offset + at, 1).into(), what, HELP);
+    } else if let Some(at) = backspace {
+        let what = format!("with a backslash, b is a backspace and not a word boundary; {HELP}");
+        errors.doubt((offset + at, 1).into(), what);
+    }
+    is_closed
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn found(source: &str) -> Vec<(usize, usize)> {
+        let mut errors = Errors::new("policy.kdl", source);
+        check(source, &mut errors);
+        errors.into_found().iter().map(|error| (error.line, error.column)).collect()
+    }
+
+    #[test]
+    fn each_string_gets_one_error_at_its_first_wrong_backslash() {
+        assert_eq!(found("a \"x\\.y\\.z\"\nb \"\\\\ \\d\""), [(1, 5), (2, 7)]);
+        assert_eq!(found("a \"C:\\\"\nb \"x\" \\\n c"), [(1, 6)]);
+        assert_eq!(found("a \"\\bword\\b\" \"\\ü\""), [(1, 4), (1, 15)]);
+    }
+
+    #[test]
+    fn valid_escapes_raw_strings_and_comments_pass() {
+        let source = "a \"\\\"\\n\\\\.\\u{e9} \\\n  b\" #\"\\.\"# #true // \"\\.\"\n/* \"\\.\" */ \"\"\"\n x\n \"\"\"";
+        assert_eq!(found(source), []);
+    }
+
+    #[test]
+    fn policy_with_a_backslash_has_one_error() {
+        let policy =
+            "acl \"a\" {\n  helo {\n    deny helo-matches=\"^(mx\\.)?a\\.example$\"\n  }\n}\n";
+        let files = [("policy.kdl".to_owned(), policy.into())].into();
+        let errors = crate::Configuration::from_files(&files).unwrap_err();
+        let errors: Vec<String> = errors.iter().map(ToString::to_string).collect();
+        assert!(matches!(&errors[..], [one] if one.contains(":3:28: a backslash")), "{errors:?}");
+    }
+}

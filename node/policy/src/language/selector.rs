@@ -1,0 +1,168 @@
+//! Selects connections by service, port, server address and client address.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use super::{
+    compiler::Compiler,
+    diagnostic::Errors,
+    endpoints::{Endpoints, Service},
+    list::{Kind, List, Matcher, Subject, World},
+    source::{Setting, text},
+};
+
+/// The settings that select connections.
+pub(super) const WORDS: [&str; 4] = ["service", "ports", "servers", "hosts"];
+
+/// Maximum number of words in one setting. The open-relay check tries each pair of address and port.
+const WORDS_MAX: usize = 32;
+
+/// Stands for all addresses and ports that no selector names. None can name this one.
+pub(super) const ELSEWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
+
+/// The conditions of a statement. One that is empty matches everything.
+#[derive(Debug, Default)]
+pub(crate) struct Selector {
+    pub(super) services: Vec<Service>,
+    pub(super) ports: Vec<u16>,
+    pub(super) servers: Vec<IpAddr>,
+    pub(crate) hosts: Option<List>,
+}
+
+impl Selector {
+    /// Adds one of [`WORDS`]. `named` are the named lists of the policy.
+    pub(super) fn set(
+        &mut self,
+        setting: &Setting<'_>,
+        named: &[List],
+        compiler: &mut Compiler<'_>,
+    ) {
+        if setting.name == "hosts" {
+            let hosts = compiler.list_of(Kind::Hosts, setting);
+            if let Some(item) = by_name(&hosts, named) {
+                let what = format!(
+                    "{item:?} can never match here, because the client's name is not known yet"
+                );
+                compiler.errors.help(setting.span, what, "list addresses and networks only");
+            }
+            self.hosts = Some(hosts);
+            return;
+        }
+        let errors = &mut compiler.errors;
+        match setting.name {
+            "service" => {
+                let expected = "smtp, submission or submissions";
+                self.services = words(setting, expected, errors, |word| {
+                    Service::WORDS.iter().find(|(name, _)| *name == word).map(|(_, it)| *it)
+                });
+            }
+            "ports" => {
+                self.ports = words(setting, "a port from 1 to 65535", errors, |word| {
+                    word.parse().ok().filter(|port| *port != 0)
+                });
+            }
+            _ => {
+                let expected = "an IP address that clients connect to, without a port";
+                self.servers = words(setting, expected, errors, |word| {
+                    let address = word.parse::<IpAddr>().ok()?.to_canonical();
+                    (!address.is_unspecified()).then_some(address)
+                });
+            }
+        }
+    }
+
+    pub(super) fn matches(&self, ends: Endpoints, world: &World<'_>) -> bool {
+        let (server, port) = (ends.server.ip(), ends.server.port());
+        let client = Subject::Host(ends.client, None, Some(server));
+        self.matches_listener(Some(server), Some(port), ends.service)
+            && self.hosts.as_ref().is_none_or(|hosts| hosts.holds(client, world))
+    }
+
+    /// Whether some clients of a listener may match. An address or port that is `None` can be any.
+    pub(super) fn matches_listener(
+        &self,
+        server: Option<IpAddr>,
+        port: Option<u16>,
+        service: Service,
+    ) -> bool {
+        admits(&self.services, &service)
+            && port.is_none_or(|port| admits(&self.ports, &port))
+            && server.is_none_or(|server| admits(&self.servers, &server.to_canonical()))
+    }
+
+    /// Whether this matches every connection that `other` matches, as far as that is obvious.
+    pub(super) fn covers(&self, other: &Self) -> bool {
+        self.hosts.is_none()
+            && covers(&self.services, &other.services)
+            && covers(&self.ports, &other.ports)
+            && covers(&self.servers, &other.servers)
+    }
+
+    /// Returns the pairs of server address and port that match. For a condition that is empty, they
+    /// have the value of [`ELSEWHERE`], which is the least likely to match an earlier statement.
+    pub(super) fn examples(&self) -> Vec<SocketAddr> {
+        let (any_server, any_port) = ([ELSEWHERE.ip()], [ELSEWHERE.port()]);
+        let servers = if self.servers.is_empty() { &any_server[..] } else { &self.servers[..] };
+        let ports = if self.ports.is_empty() { &any_port[..] } else { &self.ports[..] };
+        let at = |server: &IpAddr| {
+            let server = *server;
+            ports.iter().map(move |port| SocketAddr::new(server, *port))
+        };
+        servers.iter().flat_map(at).collect()
+    }
+}
+
+fn admits<T: PartialEq>(condition: &[T], value: &T) -> bool {
+    condition.is_empty() || condition.contains(value)
+}
+
+fn covers<T: PartialEq>(wide: &[T], narrow: &[T]) -> bool {
+    wide.is_empty() || !narrow.is_empty() && narrow.iter().all(|value| wide.contains(value))
+}
+
+/// Parses the words in the values of a setting. There must be at least one.
+pub(super) fn words<T>(
+    setting: &Setting<'_>,
+    expected: &str,
+    errors: &mut Errors,
+    parse: impl Fn(&str) -> Option<T>,
+) -> Vec<T> {
+    let (mut found, errors_before) = (Vec::new(), errors.len());
+    for entry in &setting.values {
+        let number = entry.value().as_integer().map(|number| number.to_string());
+        let all = number.as_deref().or_else(|| text(entry, expected, errors));
+        for word in all.unwrap_or_default().split_whitespace() {
+            match parse(word) {
+                Some(value) => found.push(value),
+                None => errors.at(entry.span(), format!("expected {expected}, found {word:?}")),
+            }
+        }
+    }
+    if found.len() > WORDS_MAX {
+        errors.at(setting.span, format!("{:?} takes at most {WORDS_MAX} words", setting.name));
+    } else if found.is_empty() && errors.len() == errors_before {
+        errors.at(setting.span, format!("{:?} is empty; expected {expected}", setting.name));
+    }
+    found
+}
+
+/// Returns an item that needs more than the client's address.
+fn by_name<'a>(list: &'a List, named: &'a [List]) -> Option<&'a str> {
+    let (mut waiting, mut seen) = (vec![list], vec![false; named.len()]);
+    while let Some(list) = waiting.pop() {
+        for item in &list.items {
+            if let Matcher::Named(index) = item.matcher {
+                // A list that contains itself is reported elsewhere.
+                if seen.get_mut(index).is_some_and(|seen| !std::mem::replace(seen, true)) {
+                    waiting.extend(named.get(index));
+                }
+            } else if !matches!(
+                item.matcher,
+                Matcher::Net(_) | Matcher::Own | Matcher::Table { .. }
+            ) && !item.text.chars().all(|c| matches!(c, '!' | '*'))
+            {
+                return Some(&item.text);
+            }
+        }
+    }
+    None
+}

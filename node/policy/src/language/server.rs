@@ -1,0 +1,250 @@
+//! The statements that adapt the SMTP server to a connection: `personality` and
+//! `smtp_hide_extensions`.
+
+use std::net::{IpAddr, SocketAddr};
+
+use kdl::KdlNode;
+use ppsw_mail::smtp::address::is_domain;
+
+use super::{
+    compiler::{Compiler, NameSpan},
+    diagnostic::Errors,
+    endpoints::{Endpoints, Service},
+    extensions::{Extension, Extensions},
+    list::{List, World},
+    personality::{Personality, Qualify, Role},
+    selector::{self, ELSEWHERE, Selector, words},
+    source::{Setting, place, size},
+};
+use crate::tables::canonical;
+
+/// The names of the statements.
+pub(crate) const STATEMENTS: [&str; 2] = [PERSONALITY, "smtp_hide_extensions"];
+const PERSONALITY: &str = "personality";
+
+/// The settings of a personality besides its selector.
+const SETTINGS: [&str; 5] = ["name", "role", "domain", "size-limit", "qualify"];
+
+/// Maximum number of these statements. They are tried for each SMTP command.
+const STATEMENTS_MAX: usize = 64;
+
+const SMTP_PORT: u16 = 25;
+
+/// A statement `personality`.
+#[derive(Debug)]
+pub(crate) struct Choice {
+    pub(crate) selector: Selector,
+    pub(crate) personality: Personality,
+    pub(crate) line: u32,
+}
+
+impl Choice {
+    /// Whether users are expected to log in here.
+    pub(crate) fn is_for_users(&self) -> bool {
+        let services = &self.selector.services;
+        self.personality.role == Role::Submission
+            || !services.is_empty() && !services.contains(&Service::Smtp)
+    }
+}
+
+/// The compiled statements, in the order of the policy.
+#[derive(Debug, Default)]
+pub(crate) struct Server {
+    pub(crate) choices: Vec<Choice>,
+    hidden: Vec<(Selector, Vec<Extension>)>,
+}
+
+impl Server {
+    /// Compiles the statements. `size_limit` is the default maximum size of messages.
+    pub(crate) fn compile(
+        nodes: &[&KdlNode],
+        named: &[List],
+        size_limit: u64,
+        compiler: &mut Compiler<'_>,
+    ) -> Self {
+        let mut server = Self::default();
+        if let Some(node) = nodes.get(STATEMENTS_MAX) {
+            let what = format!(
+                "a policy has at most {STATEMENTS_MAX} statements {STATEMENTS:?}; merge some of them"
+            );
+            compiler.errors.at(node.name().span(), what);
+        }
+        for node in nodes.iter().take(STATEMENTS_MAX) {
+            if node.name().value() == PERSONALITY {
+                server.add_choice(node, named, size_limit, compiler);
+            } else {
+                let (selector, _) = settings(node, &[], named, compiler);
+                server.hidden.push((selector, extensions(node, &mut compiler.errors)));
+            }
+        }
+        server
+    }
+
+    /// Returns the personality of the first statement that matches.
+    pub(super) fn choose(&self, ends: Endpoints, world: &World<'_>) -> Option<&Personality> {
+        let choice = self.choices.iter().find(|choice| choice.selector.matches(ends, world));
+        choice.map(|choice| &choice.personality)
+    }
+
+    /// Returns the extensions that a client must not see.
+    pub(super) fn hidden_from(&self, ends: Endpoints, world: &World<'_>) -> Extensions {
+        let matching = self.hidden.iter().filter(|(selector, _)| selector.matches(ends, world));
+        matching.flat_map(|(_, extensions)| extensions.iter().copied()).collect()
+    }
+
+    /// Whether a statement gives a personality to some clients of a listener.
+    pub(crate) fn serves(
+        &self,
+        server: Option<IpAddr>,
+        port: Option<u16>,
+        service: Service,
+    ) -> bool {
+        let mut public = self.choices.iter().filter(|choice| !choice.personality.is_local());
+        public.any(|choice| choice.selector.matches_listener(server, port, service))
+    }
+
+    /// Returns addresses and ports at which clients may get an ACL.
+    pub(crate) fn entrances(&self, acl: &str) -> Vec<SocketAddr> {
+        let own = self.choices.iter().filter(|choice| choice.personality.acl == acl);
+        own.flat_map(|choice| choice.selector.examples()).chain([ELSEWHERE]).collect()
+    }
+
+    /// Returns the addresses of the service that the statements name. A loopback address is another
+    /// one on each machine.
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = IpAddr> {
+        let all = self.choices.iter().flat_map(|choice| &choice.selector.servers);
+        all.copied().filter(|address| !address.is_loopback())
+    }
+
+    /// Whether a statement says that the cluster receives mail at this address and port.
+    pub(crate) fn receives_at(&self, address: IpAddr, port: u16) -> bool {
+        let address = address.to_canonical();
+        self.choices.iter().any(|Choice { selector, .. }| {
+            !address.is_loopback()
+                && selector.servers.contains(&address)
+                && (selector.ports.contains(&port)
+                    || selector.ports.is_empty() && port == SMTP_PORT)
+        })
+    }
+
+    /// Whether a next hop has the name of a personality. A route may lead to another port of that
+    /// host on purpose, such as that of a message store.
+    pub(crate) fn is_named(&self, host: &str, port: u16, is_mx: bool) -> bool {
+        let mut public = self.choices.iter().filter(|choice| !choice.personality.is_local());
+        (is_mx || port == SMTP_PORT) && public.any(|it| it.personality.name == canonical(host))
+    }
+
+    fn add_choice(
+        &mut self,
+        node: &KdlNode,
+        named: &[List],
+        size_limit: u64,
+        compiler: &mut Compiler<'_>,
+    ) {
+        let errors_before = compiler.errors.len();
+        let Some(acl) = compiler.name(node) else { return };
+        if !compiler.acl_names.contains_key(acl) {
+            let known = compiler.acl_names.keys().map(String::as_str);
+            compiler.errors.unknown(node.span_of_name(), "acl", acl, known);
+        }
+        let (selector, settings) = settings(node, &SETTINGS, named, compiler);
+        let errors = &mut compiler.errors;
+        if let Some(extra) = Setting::node(node).values.get(1) {
+            errors
+                .at(extra.span(), "a personality has one ACL; write other settings as name=value");
+        }
+        let get = |name: &str| settings.iter().find(|setting| setting.name == name);
+        if get("name").is_none() {
+            let help = "add the host name for the greeting, as in name=\"mail.example.org\"";
+            errors.help(node.span_of_name(), "a personality needs a name", help);
+        }
+        let role = get("role").and_then(|setting| role(setting, errors));
+        let role = role.unwrap_or_else(|| Role::of_acl(acl));
+        let is_for_own_hosts = role == Role::Smarthost && selector.hosts.is_some();
+        let personality = Personality {
+            name: get("name").and_then(|setting| domain(setting, errors)).unwrap_or_default(),
+            acl: acl.to_owned(),
+            role,
+            domain: get("domain").and_then(|setting| domain(setting, errors)),
+            size_limit: get("size-limit")
+                .and_then(|setting| size(setting.value("a size", errors)?, errors))
+                .unwrap_or(size_limit),
+            qualify: match get("qualify") {
+                Some(setting) => qualify(setting, errors),
+                None => Qualify { senders: is_for_own_hosts, recipients: is_for_own_hosts },
+            },
+            hidden: Extensions::default(),
+        };
+        // A selector with errors matches too much, and would hide the statements after it.
+        if errors.len() > errors_before {
+            return;
+        }
+        if let Some(earlier) = self.choices.iter().find(|it| it.selector.covers(&selector)) {
+            let what = format!(
+                "this personality is never chosen, because the one in line {} takes all its clients",
+                earlier.line
+            );
+            errors.help(node.span_of_name(), what, "put the more specific one first");
+        }
+        self.choices.push(Choice { selector, personality, line: place(node, errors).line });
+    }
+}
+
+/// Returns the selector of a statement, and those of its other settings that are `known`.
+fn settings<'a>(
+    node: &'a KdlNode,
+    known: &[&str],
+    named: &[List],
+    compiler: &mut Compiler<'_>,
+) -> (Selector, Vec<Setting<'a>>) {
+    let (mut selector, mut others, mut seen) = (Selector::default(), Vec::new(), Vec::new());
+    for setting in Setting::inner(node, &mut compiler.errors) {
+        let (name, span) = (setting.name, setting.span);
+        setting.only(&[], &mut compiler.errors);
+        if seen.contains(&name) {
+            compiler.errors.at(span, format!("{name:?} is given twice; merge the two"));
+        } else if selector::WORDS.contains(&name) {
+            selector.set(&setting, named, compiler);
+        } else if known.contains(&name) {
+            others.push(setting);
+        } else {
+            let known = known.iter().copied().chain(selector::WORDS);
+            compiler.errors.unknown(span, "setting", name, known);
+        }
+        seen.push(name);
+    }
+    (selector, others)
+}
+
+fn extensions(node: &KdlNode, errors: &mut Errors) -> Vec<Extension> {
+    let expected = format!("one of {}", Extension::WORDS.map(|(word, _)| word).join(", "));
+    words(&Setting::node(node), &expected, errors, |word| {
+        let found = Extension::WORDS.iter().find(|(name, _)| name.eq_ignore_ascii_case(word));
+        found.map(|(_, extension)| *extension)
+    })
+}
+
+fn domain(setting: &Setting<'_>, errors: &mut Errors) -> Option<String> {
+    let text = setting.text("a domain name", errors)?;
+    let name = canonical(text);
+    if !is_domain(&name) {
+        errors.at(setting.span, format!("expected a name like mail.example.org, found {text:?}"));
+    }
+    Some(name.into_owned())
+}
+
+fn role(setting: &Setting<'_>, errors: &mut Errors) -> Option<Role> {
+    let role = Role::parse(setting.text("a role", errors)?);
+    role.map_err(|what| errors.at(setting.span, what)).ok()
+}
+
+fn qualify(setting: &Setting<'_>, errors: &mut Errors) -> Qualify {
+    let known = ["senders", "recipients", "none"];
+    let given = words(setting, "senders, recipients or none", errors, |word| {
+        known.into_iter().find(|name| *name == word)
+    });
+    if given.len() > 1 && given.contains(&"none") {
+        errors.at(setting.span, "\"none\" must stand alone");
+    }
+    Qualify { senders: given.contains(&"senders"), recipients: given.contains(&"recipients") }
+}

@@ -1,0 +1,290 @@
+//! Reads the password hashes of `users/passwd`, as crypt(3) and Dovecot write them.
+
+use std::num::NonZeroU32;
+
+use base64::{
+    Engine as _,
+    engine::general_purpose::{STANDARD, STANDARD_NO_PAD},
+};
+
+use crate::{
+    limits::CONFIGURATION_ERRORS_MAX,
+    tables::{TableError, Tables},
+};
+
+/// Name and path of the table.
+pub const TABLE: &str = "users/passwd";
+
+/// Most iterations of PBKDF2: they cost a tenth of a second.
+const ITERATIONS_MAX: u32 = 1_000_000;
+
+/// A plain hash function.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Algorithm {
+    Md5,
+    Sha1,
+    Sha256,
+    Sha512,
+}
+
+impl Algorithm {
+    const fn bytes(self) -> usize {
+        match self {
+            Self::Md5 => 16,
+            Self::Sha1 => 20,
+            Self::Sha256 => 32,
+            Self::Sha512 => 64,
+        }
+    }
+}
+
+/// Dovecot's schemes that hash the password once, and whether a salt follows it.
+const DIGESTS: [(&str, Algorithm, bool); 11] = [
+    ("SSHA", Algorithm::Sha1, true),
+    ("SSHA256", Algorithm::Sha256, true),
+    ("SSHA512", Algorithm::Sha512, true),
+    ("SMD5", Algorithm::Md5, true),
+    ("SHA", Algorithm::Sha1, false),
+    ("SHA1", Algorithm::Sha1, false),
+    ("SHA256", Algorithm::Sha256, false),
+    ("SHA512", Algorithm::Sha512, false),
+    ("MD5", Algorithm::Md5, false),
+    ("PLAIN-MD5", Algorithm::Md5, false),
+    ("LDAP-MD5", Algorithm::Md5, false),
+];
+
+/// Dovecot's schemes whose hashes name their own type between dollar signs.
+const CRYPTS: [&str; 8] = [
+    "CRYPT",
+    "MD5-CRYPT",
+    "SHA256-CRYPT",
+    "SHA512-CRYPT",
+    "BLF-CRYPT",
+    "ARGON2",
+    "ARGON2I",
+    "ARGON2ID",
+];
+
+/// A hash whose form is valid. Texts have no `{SCHEME}`. It lacks `Debug`, because it is a secret.
+pub enum Hash<'a> {
+    Md5Crypt {
+        salt: &'a str,
+        checksum: &'a str,
+    },
+    ShaCrypt(&'a str),
+    Yescrypt(&'a str),
+    Bcrypt(&'a str),
+    Argon2(&'a str),
+    Scram {
+        iterations: u32,
+        salt: Vec<u8>,
+        stored_key: Vec<u8>,
+        server_key: Vec<u8>,
+    },
+    /// PBKDF2 with HMAC-SHA-1.
+    Pbkdf2 {
+        iterations: NonZeroU32,
+        salt: &'a str,
+        key: Vec<u8>,
+    },
+    /// The digest of the password, followed by the salt.
+    Digest {
+        algorithm: Algorithm,
+        digest: Vec<u8>,
+        salt: Vec<u8>,
+    },
+    Plain(&'a str),
+}
+
+/// Why no password fits a hash. The texts do not contain the hash, because it is a secret too.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum BadHash {
+    /// `*` or `!`: the user is locked on purpose, as in /etc/shadow.
+    #[error("the user is locked")]
+    Locked,
+    #[error(
+        "the type of the hash is not supported; make a new one with `openssl passwd -6`, or write \
+         `*` to lock the user"
+    )]
+    Unknown,
+    #[error("the hash is malformed; copy all of it, and nothing after it")]
+    Damaged,
+}
+
+impl<'a> Hash<'a> {
+    /// Reads a value of the table.
+    ///
+    /// # Errors
+    /// The hash has an unknown type, is damaged, or locks the user.
+    pub fn parse(text: &'a str) -> Result<Self, BadHash> {
+        let Some((scheme, rest)) = text.strip_prefix('{').and_then(|it| it.split_once('}')) else {
+            return crypt(text);
+        };
+        let scheme = scheme.to_ascii_uppercase();
+        let hash = match scheme.as_str() {
+            name if CRYPTS.contains(&name) => return crypt(rest),
+            "MD5" if rest.starts_with('$') => return crypt(rest),
+            "PLAIN" | "CLEAR" | "CLEARTEXT" => (!rest.is_empty()).then_some(Self::Plain(rest)),
+            "SCRAM-SHA-256" => scram(rest),
+            "PBKDF2" => pbkdf2(rest),
+            name => return digest(name, rest),
+        };
+        hash.ok_or(BadHash::Damaged)
+    }
+}
+
+/// Returns a fault for each user whose hash fits no password, unless that is meant as a lock.
+#[must_use]
+pub fn faults(tables: &Tables) -> Vec<TableError> {
+    let fault = |(user, hash, line): (&str, &str, usize)| match Hash::parse(hash) {
+        Err(error @ (BadHash::Unknown | BadHash::Damaged)) if !hash.is_empty() => {
+            let what = format!("{user:?} can never log in: {error}");
+            Some(TableError { file: TABLE.to_owned(), line, what })
+        }
+        _ => None,
+    };
+    let mut faults: Vec<TableError> =
+        tables.entries(TABLE).filter_map(fault).take(CONFIGURATION_ERRORS_MAX).collect();
+    faults.sort_by_key(|fault| fault.line);
+    faults
+}
+
+/// Reads a hash of the form `$TYPE$…`.
+fn crypt(text: &str) -> Result<Hash<'_>, BadHash> {
+    if text.starts_with(['*', '!']) {
+        return Err(BadHash::Locked);
+    }
+    let fields: Vec<&str> = text.strip_prefix('$').ok_or(BadHash::Unknown)?.split('$').collect();
+    let Some((kind, fields)) = fields.split_first() else { return Err(BadHash::Unknown) };
+    let is_encoded = |text: &str, length: usize| {
+        let is_digit = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'/');
+        text.len() == length && text.bytes().all(is_digit)
+    };
+    let sha_length = if *kind == "5" { 43 } else { 86 };
+    match (*kind, fields) {
+        ("1", &[salt, checksum]) if salt.len() <= 8 && is_encoded(checksum, 22) => {
+            Ok(Hash::Md5Crypt { salt, checksum })
+        }
+        ("5" | "6", [_, checksum]) if is_encoded(checksum, sha_length) => Ok(Hash::ShaCrypt(text)),
+        ("5" | "6", [rounds, _, checksum])
+            if number(rounds, "rounds=").is_some() && is_encoded(checksum, sha_length) =>
+        {
+            Ok(Hash::ShaCrypt(text))
+        }
+        ("y", [_, _, checksum]) if is_encoded(checksum, 43) => Ok(Hash::Yescrypt(text)),
+        ("2a" | "2b" | "2y", [cost, rest])
+            if matches!(number(cost, ""), Some(4..=31)) && is_encoded(rest, 53) =>
+        {
+            Ok(Hash::Bcrypt(text))
+        }
+        ("argon2i" | "argon2id", [_, costs, salt, key] | [costs, salt, key])
+            if is_argon2(costs, salt, key) =>
+        {
+            Ok(Hash::Argon2(text))
+        }
+        ("1" | "5" | "6" | "y" | "2a" | "2b" | "2y" | "argon2i" | "argon2id", _) => {
+            Err(BadHash::Damaged)
+        }
+        _ => Err(BadHash::Unknown),
+    }
+}
+
+fn number(text: &str, prefix: &str) -> Option<u32> {
+    text.strip_prefix(prefix)?.parse().ok()
+}
+
+/// The lengths are the least that the PHC string format allows.
+fn is_argon2(costs: &str, salt: &str, key: &str) -> bool {
+    let has_cost = |name| costs.split(',').any(|cost| number(cost, name).is_some_and(|n| n > 0));
+    let has_bytes = |text, least| STANDARD_NO_PAD.decode(text).is_ok_and(|it| it.len() >= least);
+    ["m=", "t=", "p="].into_iter().all(has_cost) && has_bytes(salt, 8) && has_bytes(key, 10)
+}
+
+/// Reads `ITERATIONS,SALT,STORED KEY,SERVER KEY`.
+fn scram(text: &str) -> Option<Hash<'_>> {
+    let mut fields = text.split(',');
+    let iterations = iterations(fields.next()?)?.get();
+    let mut bytes = || STANDARD.decode(fields.next()?).ok();
+    let (salt, stored_key, server_key) = (bytes()?, bytes()?, bytes()?);
+    let is_good = [stored_key.len(), server_key.len()] == [Algorithm::Sha256.bytes(); 2];
+    is_good.then_some(Hash::Scram { iterations, salt, stored_key, server_key })
+}
+
+/// Reads `$1$SALT$ITERATIONS$KEY`.
+fn pbkdf2(text: &str) -> Option<Hash<'_>> {
+    let (salt, rest) = text.strip_prefix("$1$")?.split_once('$')?;
+    let (count, key) = rest.split_once('$')?;
+    let key = hex(key).filter(|key| key.len() == Algorithm::Sha1.bytes())?;
+    Some(Hash::Pbkdf2 { iterations: iterations(count)?, salt, key })
+}
+
+fn iterations(text: &str) -> Option<NonZeroU32> {
+    text.parse().ok().filter(|count: &NonZeroU32| count.get() <= ITERATIONS_MAX)
+}
+
+/// Reads one of [`DIGESTS`]. The scheme may end with an encoding, as in `SSHA.HEX`.
+fn digest<'a>(scheme: &str, text: &str) -> Result<Hash<'a>, BadHash> {
+    let (name, encoding) = scheme.split_once('.').unwrap_or((scheme, ""));
+    let found = DIGESTS.into_iter().find(|(known, ..)| *known == name);
+    let (_, algorithm, is_salted) = found.ok_or(BadHash::Unknown)?;
+    let length = algorithm.bytes();
+    let bytes = match encoding {
+        "HEX" => hex(text),
+        "" if !is_salted && text.len() == 2 * length => hex(text),
+        "" | "B64" | "BASE64" => STANDARD.decode(text).ok(),
+        _ => return Err(BadHash::Unknown),
+    };
+    let fits =
+        |bytes: &Vec<u8>| if is_salted { bytes.len() > length } else { bytes.len() == length };
+    let mut digest = bytes.filter(fits).ok_or(BadHash::Damaged)?;
+    let salt = digest.split_off(length);
+    Ok(Hash::Digest { algorithm, digest, salt })
+}
+
+fn hex(text: &str) -> Option<Vec<u8>> {
+    let digit = |byte: &u8| char::from(*byte).to_digit(16);
+    let byte = |pair: &[u8]| u8::try_from(digit(pair.first()?)? * 16 + digit(pair.get(1)?)?).ok();
+    text.as_bytes().chunks(2).map(byte).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GOOD: &str = "$5$saltstring$C3o4O1TC6aRHF4FI.QSZMXtHbaj2gSXr4sUc/3NcUi.";
+
+    #[test]
+    fn hashes_that_fit_no_password_are_faults() {
+        let lines = [
+            (GOOD.to_owned(), ""),
+            (format!("{{sha256-crypt}}{GOOD}"), ""),
+            (format!("!{GOOD}"), ""),
+            ("{CRYPT}*".to_owned(), ""),
+            (String::new(), ""),
+            ("secret".to_owned(), "not supported"),
+            ("{CRYPT}saHW9GdxihkGQ".to_owned(), "not supported"),
+            (format!("{{CRAM-MD5}}{}", "0".repeat(64)), "not supported"),
+            (GOOD[..40].to_owned(), "malformed"),
+            (format!("{GOOD}:1000:1000::/home/u"), "malformed"),
+            ("{SSHA}c2hvcnQ=".to_owned(), "malformed"),
+            ("{SCRAM-SHA-256}4096,c2FsdA==".to_owned(), "malformed"),
+            ("$argon2id$v=19$m=65536,t=2,p=1$c29tZXNhbHQ".to_owned(), "malformed"),
+        ];
+        for (hash, expected) in lines {
+            let files = [(TABLE.to_owned(), format!("# Users.\nu {hash}\n").into_bytes())];
+            let faults = faults(&Tables::from_files(&files.into()).unwrap());
+            assert_eq!(faults.len(), usize::from(!expected.is_empty()), "{hash}");
+            for fault in faults {
+                assert!(fault.line == 2 && fault.what.contains(expected), "{hash}: {fault}");
+                assert!(!fault.what.contains(&hash), "{fault}");
+            }
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn text_without_a_scheme_or_a_type_is_no_hash(text in "[^{$].{0,80}") {
+            proptest::prop_assert!(Hash::parse(&text).is_err());
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! The starter policy on a real node, without `addrparams`, and with logins through a real Dovecot.
+
+use std::{
+    fs,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use ppsw_tests::{
+    client::Client,
+    cluster::{Cluster, PATIENCE},
+    dkim::txt,
+    hops::Dovecot,
+    sink::field,
+    wait_for,
+};
+
+const STRANGER: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 200, 0, 9));
+const INSIDE: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 40, 0, 9));
+const DOVECOT: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 41, 0, 1));
+
+/// A name for which the development cluster has a certificate.
+const NAME: &str = "smtp.hermes.cam.ac.uk";
+
+/// `doveadm pw -s SSHA -p secret`.
+const HASH: &str = "{SSHA}VsaKD7+4jp6oIsGglETLAoDQo7twb/lS";
+
+struct Site {
+    cluster: Cluster,
+    dir: PathBuf,
+    policy: String,
+}
+
+impl Site {
+    fn start() -> Self {
+        let cluster = Cluster::start_with(&["--nodes", "1"]);
+        let (dir, sink) = (cluster.dir().join("starter"), cluster.file.sink.smtp);
+        let starter = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/starter");
+        assert!(Command::new("cp").arg("-r").arg(starter).arg(&dir).status().unwrap().success());
+        let policy = fs::read_to_string(dir.join("policy.kdl"))
+            .unwrap()
+            .replace("mx.example.edu", NAME)
+            .replace(r#"lmtp "store" port=24"#, &format!(r#"smtp "store" port={}"#, sink.port()));
+        for (path, text) in [
+            ("README.md", "# Our mail policy\n".to_owned()),
+            ("tables/inside", format!("{INSIDE}\n")),
+            ("users/stores", format!("anna {0}\nben {0}\n", sink.ip())),
+            ("users/passwd", format!("ben {HASH}\n")),
+        ] {
+            fs::write(dir.join(path), text).unwrap();
+        }
+        let site = Self { cluster, dir, policy };
+        let (code, text) = site.push("", &["--force"]);
+        assert!(code == 0 && !text.contains("warning"), "{text}");
+        site.cluster.wait_ready(1);
+        site
+    }
+
+    /// Pushes the starter policy, with more statements before it.
+    fn push(&self, more: &str, flags: &[&str]) -> (i32, String) {
+        fs::write(self.dir.join("policy.kdl"), format!("{more}\n{}", self.policy)).unwrap();
+        let push = ["tables", "push", self.dir.to_str().unwrap(), "--reason", "test"];
+        self.cluster.ctl(&[&push[..], flags].concat())
+    }
+
+    fn add_dkim_key(&self) {
+        let key = &self.cluster.ctl_json(&["dkim", "add", "example.edu"])[0];
+        let [record, value] = ["record", "value"].map(|name| key[name].as_str().unwrap());
+        let zone = format!(
+            "$TTL 1\n@ SOA ns.example.edu. postmaster.example.edu. 1 60 60 60 1\n\
+             @ NS ns.example.edu.\n{record}. TXT {}\n",
+            txt(value)
+        );
+        fs::write(self.cluster.dir().join("dns/example.edu.zone"), zone).unwrap();
+        wait_for("the key signs", PATIENCE, || {
+            (self.cluster.ctl_json(&["dkim", "list"])[0]["state"] == "signing").then_some(())
+        });
+    }
+
+    fn connect(&self, source: IpAddr) -> Client {
+        let mut client = Client::connect_from(source, self.cluster.node(1).mx).unwrap();
+        client.ehlo().unwrap();
+        client
+    }
+
+    /// Returns the session, or the refusal of the login.
+    fn log_in(&self, user: &str, password: &str) -> Result<Client, String> {
+        let mut client = Client::connect_from(STRANGER, self.cluster.node(1).submission).unwrap();
+        client.ehlo().unwrap();
+        client.start_tls().unwrap();
+        client.ehlo().unwrap();
+        client.auth_plain(user, password).map(|()| client).map_err(|error| error.to_string())
+    }
+
+    /// Sends a message from Anna's address, and returns it as it was delivered.
+    fn send(&self, mut client: Client, sender: &str, subject: &str) -> Vec<u8> {
+        let content = format!("From: anna@example.edu\r\nSubject: {subject}\r\n\r\nHello.\r\n");
+        let sent = client.send(sender, &["ben+tag@example.edu"], content.as_bytes());
+        sent.unwrap().want(250).unwrap();
+        wait_for(subject, PATIENCE, || {
+            let mut maildir = self.cluster.maildir();
+            let mut all = maildir.messages().map(|filed| filed.content.clone());
+            all.find(|content| field(content, "Subject").as_deref() == Some(subject))
+        })
+    }
+}
+
+fn is_signed(message: &[u8]) -> bool {
+    field(message, "DKIM-Signature").is_some()
+}
+
+#[test]
+fn starter_policy_serves_everybody_on_any_listener() {
+    let site = Site::start();
+    site.add_dkim_key();
+    assert!(!is_signed(&site.send(site.connect(STRANGER), "anna@example.edu", "stranger")));
+    assert!(is_signed(&site.send(site.connect(INSIDE), "root", "host")));
+    // Postfix opens 20 connections and more, also from a host that the policy does not know.
+    drop(Vec::from_iter((0..30).map(|_| site.connect(STRANGER))));
+    dovecot_checks_the_users_that_the_table_lacks(&site);
+    open_relay_needs_a_flag(&site);
+}
+
+fn dovecot_checks_the_users_that_the_table_lacks(site: &Site) {
+    let dovecot = Dovecot::start(SocketAddr::new(DOVECOT, 2_424), [127, 41, 0, 2].into());
+    dovecot.set_users(&[("anna", 0), ("ben", 0)]);
+    for (socket, hides) in dovecot.auth_sockets().into_iter().zip([false, true]) {
+        let gone = site.dir.join("gone").display().to_string();
+        let more = format!("dovecot_auth \"{gone} {socket}\"\nreceived_hide_users #{hides}");
+        assert_eq!(site.push(&more, &[]).0, 0);
+        // This Dovecot ignores domains, and its name for the user counts.
+        let client = site.log_in("Anna@any.example", "any").unwrap();
+        let message = site.send(client, "anna@example.edu", &format!("hidden: {hides}"));
+        assert!(is_signed(&message));
+        let text = String::from_utf8_lossy(&message);
+        for private in ["(PLAIN:anna)", &STRANGER.to_string()] {
+            assert_eq!(text.contains(private), !hides, "{text}");
+        }
+    }
+    let refusal = |user, password| site.log_in(user, password).err().unwrap_or_default();
+    for (user, password) in [("ben@any.example", "any"), ("anna", "wrong")] {
+        assert!(refusal(user, password).contains("535"), "{user}: {}", dovecot.log());
+    }
+    drop(dovecot);
+    wait_for("454", PATIENCE, || refusal("anna", "any").contains("454").then_some(()));
+    assert_eq!(refusal("ben", "secret"), "");
+}
+
+fn open_relay_needs_a_flag(site: &Site) {
+    let open = |port: u16| {
+        format!(
+            r#"personality "open" name="{NAME}" ports={port}; acl "open" {{ rcpt {{ accept }} }}"#
+        )
+    };
+    let (code, text) = site.push(&open(26), &[]);
+    assert!(code == 1 && text.contains("--allow-open-relay"), "{text}");
+    let (code, text) = site.push(&open(26), &["--force"]);
+    assert!(code == 0 && text.contains("warning: OPEN RELAY"), "{text}");
+    let (code, text) = site.push(&open(27), &["--allow-open-relay"]);
+    assert!(code == 0 && !text.contains("warning"), "{text}");
+    for (port, reply) in [("27", "250 2.1.5"), ("26", "Relaying is not permitted")] {
+        let commands = "EHLO c.example\nMAIL FROM:<>\nRCPT TO:<a@example.com>\n";
+        let (_, text) = site.cluster.session(&["--client", "192.0.2.7", "--port", port], commands);
+        assert!(text.contains(reply), "{port}: {text}");
+    }
+    fs::write(site.dir.join("domains/example.edu/aliases"), "").unwrap();
+    let (code, text) = site.push(&open(27), &["--allow-open-relay"]);
+    assert!(code == 1 && text.contains("shrinks") && !text.contains("OPEN RELAY"), "{text}");
+}
