@@ -74,6 +74,22 @@ impl Connection {
         Ok(bytes)
     }
 
+    /// Reads a line, and returns it without its LF. `None`: the connection ends before that.
+    pub(crate) async fn read_line(&mut self, max: u64) -> Result<Option<Vec<u8>>, Failure> {
+        let mut bytes = Vec::new();
+        let mut limited = (&mut self.socket).take(max);
+        timeout_at(self.deadline, limited.read_until(b'\n', &mut bytes)).await??;
+        if bytes.pop_if(|last| *last == b'\n').is_some() {
+            return Ok(Some(bytes));
+        }
+        if bytes.len() as u64 == max { Err(Failure::answer(&bytes)) } else { Ok(None) }
+    }
+
+    /// Whether more has arrived than was read.
+    pub(crate) fn has_unread_input(&self) -> bool {
+        !self.socket.buffer().is_empty()
+    }
+
     /// Reads up to `end`, which is not returned, or up to the end of the connection.
     pub(crate) async fn read_until(&mut self, end: u8, max: u64) -> Result<Vec<u8>, Failure> {
         let mut bytes = Vec::new();

@@ -1,4 +1,5 @@
-//! Asks content filters about messages: clamd, rspamd, spamd and milters.
+//! Asks content filters about messages: clamd, rspamd, spamd and milters. [`PolicyServices`] asks
+//! policy services about commands.
 //!
 //! [`Filters`] knows the servers. [`Filters::scan`] starts a [`Scan`] of a complete message, which ends
 //! with a [`FilterResult`](ppsw_policy::FilterResult). [`Milters`] follows a whole SMTP session. A slow
@@ -15,6 +16,7 @@ mod failure;
 #[doc(hidden)]
 pub mod fuzzing;
 mod milter;
+mod policy_service;
 mod rspamd;
 mod scan;
 mod server;
@@ -28,6 +30,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 
 pub use milter::{Event, Message, Milters, Opinion};
+pub use policy_service::PolicyServices;
 use ppsw_policy::{EnvelopeAddress, Filter, FilterResult};
 pub use scan::{Filters, Scan};
 

@@ -110,7 +110,8 @@ impl Checks for Checked {
     }
 
     fn parts(&self) -> &Parts {
-        static NONE: Parts = Parts { list: Vec::new(), containers: Vec::new(), fault: None };
+        static NONE: Parts =
+            Parts { list: Vec::new(), containers: Vec::new(), fault: None, fields: None };
         &NONE
     }
 

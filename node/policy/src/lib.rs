@@ -34,6 +34,10 @@ pub mod wire;
 pub use ppsw_mail::smtp::codes::{Class, Codes, Enhanced};
 
 pub use acl::{
+    access::{
+        pending::Pending,
+        service::{PolicyService, ServiceAnswer},
+    },
     author::Ownership,
     callout::{CalloutOptions, ReversePath},
     check::{Check, Checks, FilterResult, Finding},
@@ -42,6 +46,7 @@ pub use acl::{
     decision::{Decision, Edit, EnvelopeAddress, Stage, Submission, Verdict},
     evaluate::ContentNeeds,
     explanation::{AskedCondition, Explanation, TriedRule},
+    field_change::{FieldChange, FieldPattern},
     settings::Settings,
 };
 pub use configuration::{

@@ -26,6 +26,10 @@ pub(crate) fn describe() {
         "ppsw_filter_messages_total",
         "Messages by content filter and result; unchecked if the filter failed or a limit was exceeded."
     );
+    describe_counter!(
+        "ppsw_policy_service_requests_total",
+        "Requests to policy services; failed if the default action was used instead of an answer."
+    );
     describe_histogram!(
         "ppsw_filter_seconds",
         Unit::Seconds,

@@ -18,7 +18,7 @@ use ppsw_spool::queue::{AcceptError, MessageId};
 use tokio::time::timeout;
 
 use super::{
-    filtering::Filtering,
+    filtering::{Filtering, PartReader},
     intake::{Arrived, Incoming},
     new_body::NewBody,
     rules::Policy,
@@ -142,7 +142,7 @@ struct HeaderWork {
     fix_up: Option<(FixUp, MessageId)>,
     /// Rules inspect the message after its end.
     inspects: bool,
-    needs_parts: bool,
+    part_reader: Option<PartReader>,
 }
 
 /// The results of [`HeaderWork`].
@@ -158,11 +158,11 @@ struct EditedHeader {
 
 impl HeaderWork {
     fn run(self) -> EditedHeader {
-        let Self { mut fields, rewriter, inspects, needs_parts, .. } = self;
+        let Self { mut fields, rewriter, inspects, part_reader, .. } = self;
         let mut facts = scan_header(&fields);
         let readers = inspects.then(|| {
             let (authors, body) = (facts.authors.clone(), BodyHashes::for_header(&fields));
-            let parts = needs_parts.then(|| MimeScan::new(&fields));
+            let parts = part_reader.map(|begin| begin(&fields));
             (Original { header: fields.clone(), authors, body }, parts)
         });
         let mut rewritten = Vec::new();
@@ -399,7 +399,7 @@ impl Content {
             rewriter: self.rewriter.take(),
             fix_up: self.fix_up.take().zip(self.writer.as_ref().map(|writer| writer.id())),
             inspects: self.filtering.is_some(),
-            needs_parts: self.filtering.as_ref().is_some_and(|filtering| filtering.needs_parts),
+            part_reader: self.filtering.as_ref().and_then(Filtering::part_reader),
         };
         let EditedHeader { fields, rewritten, facts, added, readers } =
             blocking::run_if(is_long, move || work.run()).await;

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use ppsw_filter::{Facts, Filters, Message, Milters, Opinion, Scan, unchecked};
+use ppsw_mail::message::MimeScan;
 use ppsw_policy::{ContentNeeds, Filter, FilterResult, Protocol};
 use tokio::sync::Mutex;
 
@@ -12,6 +13,9 @@ use super::{intake::Arrived, new_body::NewMessages};
 
 /// The milters of a session. The session and the checks of its message take turns to use them.
 pub(super) type SharedMilters = Arc<Mutex<Milters>>;
+
+/// Begins to read the parts of the message that has this header.
+pub(super) type PartReader = fn(&[u8]) -> MimeScan;
 
 /// The filters of one message.
 #[derive(Debug)]
@@ -21,7 +25,9 @@ pub(super) struct Filtering {
     milters: Option<SharedMilters>,
     wanted: Vec<Arc<Filter>>,
     /// Whether rules ask for the types and names of the message's parts.
-    pub(super) needs_parts: bool,
+    needs_parts: bool,
+    /// Whether rules check each field as it is written.
+    pub(super) needs_raw_header: bool,
     facts: Arc<Facts>,
     pub(super) new_bodies: Arc<NewMessages>,
     /// One for each scanner, from the end of the message on.
@@ -36,9 +42,26 @@ impl Filtering {
         facts: Facts,
         new_bodies: Arc<NewMessages>,
     ) -> Self {
-        let ContentNeeds { filters: wanted, parts: needs_parts, .. } = needs;
+        let ContentNeeds {
+            filters: wanted, parts: needs_parts, raw_header: needs_raw_header, ..
+        } = needs;
         let facts = Arc::new(facts);
-        Self { filters, milters, wanted, needs_parts, facts, new_bodies, scans: Vec::new() }
+        Self {
+            filters,
+            milters,
+            wanted,
+            needs_parts,
+            needs_raw_header,
+            facts,
+            new_bodies,
+            scans: Vec::new(),
+        }
+    }
+
+    /// Returns the function that begins to read the parts of the message, if rules need them.
+    pub(super) fn part_reader(&self) -> Option<PartReader> {
+        let reader = if self.needs_raw_header { MimeScan::with_fields } else { MimeScan::new };
+        self.needs_parts.then_some(reader)
     }
 
     /// Whether rules may ask a filter.

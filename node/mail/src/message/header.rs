@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::reader::fields;
+use super::reader::{RawField, fields};
 
 /// The fields of a message, without the empty line after them. Those that were added on the way stand
 /// above the others.
@@ -52,11 +52,14 @@ impl Header {
 
     /// Removes the fields with this name whose value is unwanted, but not those that were added.
     pub fn remove(&mut self, name: &str, mut is_unwanted: impl FnMut(&[u8]) -> bool) {
+        self.edit(|field| field.value_of(name).is_some_and(&mut is_unwanted).then(Vec::new));
+    }
+
+    /// Replaces each field for which `change` returns other bytes, but not those that were added.
+    pub fn edit(&mut self, mut change: impl FnMut(&RawField<'_>) -> Option<Vec<u8>>) {
         let own = self.text.split_off(self.added);
         for field in fields(&own) {
-            if !field.value_of(name).is_some_and(&mut is_unwanted) {
-                self.text.extend_from_slice(field.bytes);
-            }
+            self.text.extend_from_slice(change(&field).as_deref().unwrap_or(field.bytes));
         }
     }
 

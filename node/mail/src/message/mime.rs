@@ -24,6 +24,9 @@ const DEPTH_MAX: usize = 100;
 /// Longest header of a part.
 const HEADER_BYTES_MAX: usize = 64 * 1024;
 
+/// Fields of all parts that are kept: enough for a digest of some hundred messages.
+const FIELDS_BYTES_MAX: usize = 4 * 1024 * 1024;
+
 /// Longest line that can be a boundary: two hyphens, 70 characters (RFC 2046 §5.1.1), and some more for
 /// programs that use longer ones.
 const BOUNDARY_BYTES_MAX: usize = 250;
@@ -72,6 +75,35 @@ pub struct Parts {
     /// Why there may be more parts than the list has. Mail programs may find files where a filter sees
     /// none.
     pub fault: Option<&'static str>,
+    /// Set by [`MimeScan::with_fields`].
+    pub fields: Option<PartFields>,
+}
+
+/// The header fields of all parts and attached messages.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PartFields {
+    pub text: Vec<u8>,
+    /// Some fields are missing, because a limit was reached.
+    pub is_incomplete: bool,
+}
+
+impl Parts {
+    /// Notes that a limit has kept a header, or a piece of one, from being read.
+    fn reach_limit(&mut self, fault: &'static str) {
+        self.fault.get_or_insert(fault);
+        self.fields.iter_mut().for_each(|fields| fields.is_incomplete = true);
+    }
+
+    fn keep_fields(&mut self, header: &[u8]) {
+        let Some(fields) = &mut self.fields else { return };
+        if fields.text.len() + header.len() > FIELDS_BYTES_MAX {
+            fields.is_incomplete = true;
+            return;
+        }
+        // A blank at the start would continue the last field of the part before.
+        fields.text.extend_from_slice(header.trim_ascii());
+        fields.text.extend_from_slice(if header.is_empty() { b"" } else { b"\r\n" });
+    }
 }
 
 /// The context in which a part appears.
@@ -126,6 +158,15 @@ impl MimeScan {
     #[must_use]
     pub fn new(header: &[u8]) -> Self {
         let mut scan = Self::default();
+        scan.begin(header);
+        scan
+    }
+
+    /// Like [`Self::new`], but also keeps the fields of the parts.
+    #[must_use]
+    pub fn with_fields(header: &[u8]) -> Self {
+        let parts = Parts { fields: Some(PartFields::default()), ..Parts::default() };
+        let mut scan = Self { parts, ..Self::default() };
         scan.begin(header);
         scan
     }
@@ -194,7 +235,7 @@ impl MimeScan {
         let Some(header) = &mut self.header else { return self.take_body(line) };
         if !line.trim_ascii().is_empty() {
             if header.len() + line.len() > HEADER_BYTES_MAX {
-                self.parts.fault.get_or_insert("a part with a very long header");
+                self.parts.reach_limit("a part with a very long header");
                 return;
             }
             return header.extend_from_slice(line);
@@ -243,9 +284,12 @@ impl MimeScan {
     fn begin(&mut self, header: &[u8]) {
         self.headers += 1;
         if self.parts.list.len() >= PARTS_MAX || self.headers > HEADERS_MAX {
-            self.parts.fault.get_or_insert("more than 1,000 parts");
+            self.parts.reach_limit("more than 1,000 parts");
             self.is_full = true;
             return;
+        }
+        if self.headers > 1 {
+            self.parts.keep_fields(header);
         }
         let Fields { kind, is_attachment, encoding, names } = self.read(header);
         let body = Body {
@@ -273,7 +317,7 @@ impl MimeScan {
             self.parts.fault.get_or_insert("an encoded multipart or message");
         }
         if self.level.depth >= DEPTH_MAX {
-            self.parts.fault.get_or_insert("more than 100 levels of parts");
+            self.parts.reach_limit("more than 100 levels of parts");
             return;
         }
         self.level.depth += 1;

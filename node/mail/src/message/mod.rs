@@ -30,7 +30,7 @@ pub use edit::{claimed_server, field, verbatim_field};
 pub use fixups::{HeaderFacts, Submitter, fix_up, scan_header};
 pub use fold::LineFolder;
 pub use header::Header;
-pub use mime::{MimeScan, Part, Parts};
+pub use mime::{MimeScan, Part, PartFields, Parts};
 pub use reader::{
     HeaderEnd, HeaderScan, RawField, field_values, fields, header_and_body, name_and_value,
 };

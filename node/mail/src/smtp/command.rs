@@ -55,6 +55,8 @@ pub struct MailParameters {
     pub return_headers_only: Option<bool>,
     /// RFC 3461 §4.4, as given (xtext).
     pub envelope_id: Option<String>,
+    /// The client gave the address without its domain.
+    pub was_bare: bool,
 }
 
 /// Parameters of RCPT.
@@ -64,6 +66,8 @@ pub struct RcptParameters {
     pub notify: Option<String>,
     /// RFC 3461 §4.2, as given.
     pub original: Option<String>,
+    /// The client gave the address without its domain.
+    pub was_bare: bool,
 }
 
 /// The reason why a line is not a valid command.
@@ -282,28 +286,31 @@ struct PathParser<'a> {
 }
 
 impl PathParser<'_> {
-    fn parse(self, text: &str) -> Result<(Path, &str), PathError> {
+    /// Returns the path, the text after it, and whether it is invalid without the added domain.
+    fn parse(self, text: &str) -> Result<(Path, &str, bool), PathError> {
         let path = if self.bare_addresses { parse_bare_path(text) } else { parse_path(text) };
-        match (path, self.domain) {
+        let was_bare = matches!(path, Err(PathError::NoDomain));
+        let parsed = match (path, self.domain) {
             (Err(PathError::NoDomain) | Ok((Path::Postmaster, _)), Some(domain)) => {
                 qualified_path(text, domain)
             }
             (path, _) => path,
-        }
+        };
+        parsed.map(|(path, rest)| (path, rest, was_bare))
     }
 }
 
 fn parse_mail(rest: &str, paths: PathParser<'_>) -> Result<Command<'static>, CommandError> {
     const SYNTAX: CommandError = CommandError::Syntax("MAIL FROM:<reverse-path> [parameters]");
     let path = after_keyword(rest, "FROM").ok_or(SYNTAX)?;
-    let (sender, rest) = paths.parse(path).map_err(CommandError::Sender)?;
+    let (sender, rest, was_bare) = paths.parse(path).map_err(CommandError::Sender)?;
     if sender == Path::Postmaster {
         return Err(CommandError::Sender(PathError::NoDomain));
     }
     if !(rest.is_empty() || rest.starts_with(' ')) {
         return Err(SYNTAX);
     }
-    let mut found = MailParameters::default();
+    let mut found = MailParameters { was_bare, ..MailParameters::default() };
     for (key, value) in parameters(rest) {
         match key.as_str() {
             "SIZE" => set(&mut found.size, value.and_then(decimal), "SIZE")?,
@@ -367,11 +374,11 @@ fn xtext(value: &str, longest: usize) -> Option<String> {
 fn parse_rcpt(rest: &str, paths: PathParser<'_>) -> Result<Command<'static>, CommandError> {
     const SYNTAX: CommandError = CommandError::Syntax("RCPT TO:<forward-path> [parameters]");
     let path = after_keyword(rest, "TO").ok_or(SYNTAX)?;
-    let (recipient, rest) = paths.parse(path).map_err(CommandError::Recipient)?;
+    let (recipient, rest, was_bare) = paths.parse(path).map_err(CommandError::Recipient)?;
     if recipient == Path::Null || !(rest.is_empty() || rest.starts_with(' ')) {
         return Err(SYNTAX);
     }
-    let mut found = RcptParameters::default();
+    let mut found = RcptParameters { was_bare, ..RcptParameters::default() };
     for (key, value) in parameters(rest) {
         match key.as_str() {
             "NOTIFY" => set(&mut found.notify, value.and_then(notify), "NOTIFY")?,

@@ -33,6 +33,7 @@ fn parameters_of_mail_and_rcpt_are_parsed() {
     assert_eq!(
         parameters,
         MailParameters {
+            was_bare: false,
             size: Some(100),
             eight_bit: Some(true),
             smtputf8: true,

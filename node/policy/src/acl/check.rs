@@ -67,6 +67,10 @@ pub trait Checks: Debug + Send + Sync {
     async fn finding(&self, check: Check) -> Finding;
     /// Returns the texts of all fields with this name.
     fn fields(&self, name: &str) -> Vec<String>;
+    /// Returns our `Received` field and the header, as they are written, if there are any.
+    fn raw_header(&self) -> (&[u8], &[u8]) {
+        (&[], &[])
+    }
     fn parts(&self) -> &Parts;
     /// Returns what a filter thinks of the message. `edits` are the changes that rules and filters
     /// have made before.

@@ -7,6 +7,7 @@ use ppsw_mail::smtp::codes::Enhanced;
 use regex::Regex;
 
 use super::{
+    access,
     callout::{CalloutOptions, ReversePath},
     check::{CHECKS, Check},
     connection::Service,
@@ -55,7 +56,8 @@ pub(crate) enum Condition {
     /// The verification succeeds. With callout options, hosts are asked too, if the address can be
     /// routed.
     Verify(Verify, Option<CalloutOptions>),
-    DnsLists(Vec<DnsList>),
+    /// The weights of the lists that list the client add up to at least this threshold.
+    DnsLists(Vec<DnsList>, i32),
     /// More messages than this wait for their first attempt.
     QueueOver(u64),
     /// The load average of this machine, times 100, is above this.
@@ -86,6 +88,10 @@ pub(crate) enum Condition {
     HeloEquals(Template),
     HeloMatches(Regex),
     HeloDomains(List),
+    /// The text matches the expression.
+    Matches(Template, Regex),
+    /// `DEFER_IF_PERMIT` will turn an acceptance into a deferral.
+    DeferralPending,
     /// The check of the message has one of these results.
     Checked(Check, Vec<&'static str>),
     Content(Content),
@@ -119,7 +125,7 @@ impl Condition {
                 | Self::AuthorIsUser
                 | Self::SenderIsUser
                 | Self::Verify(..)
-                | Self::DnsLists(_)
+                | Self::DnsLists(..)
                 | Self::QueueOver(_)
                 | Self::RateOver(..)
                 | Self::Reputation(_)
@@ -167,7 +173,7 @@ pub(crate) enum Verify {
 }
 
 /// Names of all conditions.
-pub(crate) const CONDITIONS: [&str; 44] = [
+pub(crate) const CONDITIONS: [&str; 46] = [
     "hosts",
     "senders",
     "sender-domains",
@@ -191,6 +197,8 @@ pub(crate) const CONDITIONS: [&str; 44] = [
     "size-over",
     "recipients-over",
     "lookup",
+    "matches",
+    "deferral-pending",
     "has-lines",
     "var",
     "client-param",
@@ -256,7 +264,8 @@ fn test(
     compiler: &mut Compiler<'_>,
 ) -> Option<Test> {
     if !CONDITIONS.contains(&setting.name) {
-        compiler.errors.unknown(setting.span, "condition or modifier", setting.name, words());
+        let known = words().chain(access::source::WORDS);
+        compiler.errors.unknown(setting.span, "condition or modifier", setting.name, known);
         return None;
     }
     check_stage(setting, stage, compiler);
@@ -264,6 +273,10 @@ fn test(
         "any" | "all" | "not" => return group(setting, stage, depth, compiler),
         "verify" => return verify(setting, stage, compiler),
         "rate-over" => return rate_over(setting, compiler),
+        "dnslists" => {
+            let (lists, threshold) = dns_list::compile(setting, compiler)?;
+            return Some(Test::new(false, Condition::DnsLists(lists, threshold)));
+        }
         _ => setting.only(&[], &mut compiler.errors),
     }
     let plain = |condition| Some(Test::new(false, condition));
@@ -288,7 +301,10 @@ fn test(
             };
             Some(Test::new(negated, condition))
         }
-        "dnslists" => dns_list::compile(setting, compiler).map(Condition::DnsLists).and_then(plain),
+        "deferral-pending" => {
+            Some(Test::new(!setting.flag(&mut compiler.errors), Condition::DeferralPending))
+        }
+        "matches" => content::matches(setting, compiler),
         "var" => variable(setting, compiler),
         "size-over" => {
             let entry = setting.value("a size", &mut compiler.errors)?;

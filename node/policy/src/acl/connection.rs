@@ -7,8 +7,9 @@ use std::{
 };
 
 use ppsw_mail::message::Authors;
+use ppsw_spool::queue::MessageId;
 
-use super::{check::Checks, guess::Guesses, settings::Settings};
+use super::{access::pending::Pending, check::Checks, guess::Guesses, settings::Settings};
 pub use crate::language::endpoints::Service;
 use crate::{language::endpoints::Endpoints, rewrite::Rewriting};
 
@@ -42,7 +43,11 @@ pub struct Connection {
     /// Verified reverse name of the client.
     pub client_name: Option<String>,
     pub helo: Option<String>,
+    /// The client has greeted with `EHLO`.
+    pub is_esmtp: bool,
     pub authenticated: Option<String>,
+    /// The SASL mechanism with which the client has authenticated.
+    pub mechanism: Option<&'static str>,
     /// TLS version and cipher.
     pub tls: Option<String>,
     /// The certificate that the client sent, valid or not.
@@ -57,6 +62,8 @@ pub struct Connection {
     pub is_relay_host: bool,
     /// Set by a rule, for the current message.
     pub dkim: Option<DkimSwitch>,
+    /// The actions that `check` rules have left for later stages.
+    pub pending: Pending,
 }
 
 /// Variables with this prefix belong to a message, as in Exim.
@@ -72,7 +79,9 @@ impl Connection {
             is_at_local_smtp: false,
             client_name: None,
             helo: None,
+            is_esmtp: false,
             authenticated: None,
+            mechanism: None,
             tls: None,
             certificate: None,
             guesses: None,
@@ -80,6 +89,7 @@ impl Connection {
             queue_length: None,
             is_relay_host: false,
             dkim: None,
+            pending: Pending::default(),
         }
     }
 
@@ -93,6 +103,7 @@ impl Connection {
     /// Removes the variables and controls of the current message.
     pub fn forget_message(&mut self) {
         self.dkim = None;
+        self.pending.forget_message();
         self.variables.retain(|name, _| !name.starts_with(MESSAGE_VARIABLE));
     }
 
@@ -120,8 +131,16 @@ pub struct Transaction {
     pub sender: String,
     /// The recipient that is being checked (`rcpt` only).
     pub recipient: Option<String>,
+    /// The client gave the sender, or the latest recipient, without a domain.
+    pub sender_was_bare: bool,
+    pub recipient_was_bare: bool,
+    /// The recipient that was accepted last.
+    pub last_recipient: Option<String>,
     pub recipients_accepted: usize,
     pub size_declared: Option<u64>,
+    /// The id and the real size of the message (`data` only).
+    pub id: Option<MessageId>,
+    pub size: Option<u64>,
     /// Personal settings that all recipients share (`data` only).
     pub settings: Settings,
     /// The authors in the header, after rewriting and fix-ups (`data` only).

@@ -10,6 +10,7 @@ use crate::{
         compiler::Compiler,
         list::Glob,
         source::{Setting, text},
+        template::Scope,
     },
 };
 
@@ -75,6 +76,18 @@ fn header(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
     };
     let (name, single) = (name.into(), setting.name == "single-header");
     Some(Test::new(negated, Condition::Content(Content::Header { name, text, single })))
+}
+
+/// Compiles `matches "TEXT" "REGEX"`.
+pub(super) fn matches(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
+    let [subject, pattern] = setting.values.as_slice() else {
+        compiler.errors.at(setting.span, "expected a line: matches \"TEXT\" \"REGEX\"");
+        return None;
+    };
+    let written = text(subject, "a text like \"{sender}\"", &mut compiler.errors)?;
+    let template = compiler.template(subject.span(), written, Scope::Rule)?;
+    let written = text(pattern, "a regular expression", &mut compiler.errors)?;
+    Some(Test::new(false, Condition::Matches(template, regex(pattern.span(), written, compiler)?)))
 }
 
 pub(super) fn regex(

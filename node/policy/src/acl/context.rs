@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use super::callout::CalloutOptions;
+use super::{
+    access::service::{PolicyService, ServiceAnswer},
+    callout::CalloutOptions,
+};
 use crate::{clients::Clients, dns::Dns, language::listing::Listing, rate::Rates};
 
 /// The services that rules may use while they run.
@@ -83,6 +86,8 @@ pub(crate) trait Verifier: Send + Sync {
     -> Verification;
     /// Whether redirections lead from an address to `mailbox`, which is in canonical form.
     async fn leads_to(&self, request: &Request<'_>, mailbox: &str) -> bool;
+    /// Sends a complete request to a policy service.
+    async fn ask_service(&self, service: &PolicyService, request: &str) -> ServiceAnswer;
     /// Returns the domain of the address if a router looks it up in the DNS.
     fn domain_in_dns(&self, request: &Request<'_>) -> Option<String>;
 }

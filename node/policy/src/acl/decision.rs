@@ -7,7 +7,7 @@ use ppsw_mail::smtp::{
     reply::{self, Reply},
 };
 
-use super::settings::Settings;
+use super::{field_change::FieldChange, settings::Settings};
 use crate::{clients::ClientEvent, language::diagnostic::Place};
 
 /// The point of a session at which rules run.
@@ -152,6 +152,10 @@ pub enum Edit {
     RemoveFields {
         name: String,
     },
+    /// Changes fields that the message came with, depending on their content.
+    ChangeFields(FieldChange),
+    /// Replaces our `Received` field by any number of complete fields.
+    ReplaceTrace(Vec<u8>),
     /// Adds `Authentication-Results` (RFC 8601), and removes such fields that claim to be ours.
     AuthenticationResults,
     /// Replaces the body by the one that the filter with this name has sent.

@@ -21,6 +21,8 @@ pub(crate) struct DnsList {
     pub(crate) subject: Option<Template>,
     /// Selects the answers that count.
     pub(crate) filter: Filter,
+    /// Counts towards the threshold.
+    pub(crate) weight: i32,
 }
 
 impl DnsList {
@@ -70,12 +72,28 @@ impl Filter {
 }
 
 /// Compiles lists such as `zone`, `zone/{sender_domain}`, `zone=127.0.0.2,127.0.0.3`,
-/// `zone!=127.0.0.255`, `zone&0.0.0.4`.
-pub(crate) fn compile(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Vec<DnsList>> {
+/// `zone!=127.0.0.255`, `zone&0.0.0.4`, `zone*2`. Also returns their threshold.
+pub(crate) fn compile(
+    setting: &Setting<'_>,
+    compiler: &mut Compiler<'_>,
+) -> Option<(Vec<DnsList>, i32)> {
+    setting.only(&["threshold"], &mut compiler.errors);
+    let mut threshold = 1;
+    if let Some(entry) = setting.option("threshold") {
+        threshold = entry.value().as_integer().and_then(|n| i32::try_from(n).ok()).unwrap_or(0);
+        if threshold < 1 {
+            compiler.errors.at(entry.span(), "expected a number from 1");
+        }
+    }
     let mut found = Vec::new();
     for entry in &setting.values {
         let words = text(entry, "names of DNS lists", &mut compiler.errors)?;
         for word in words.split_whitespace() {
+            let weighted = word.rsplit_once('*').map(|(list, n)| (list, n.parse::<i16>()));
+            let (word, weight) = match weighted {
+                Some((list, Ok(weight))) => (list, i32::from(weight)),
+                _ => (word, 1),
+            };
             let (head, subject) = match word.split_once('/') {
                 Some((head, subject)) => (head, Some(subject)),
                 None => (word, None),
@@ -86,15 +104,19 @@ pub(crate) fn compile(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Opt
             };
             let end = head.find(['=', '!', '&']).unwrap_or(head.len());
             let (zone, filter) = head.split_at(end);
+            if zone.contains('*') {
+                let what = format!("expected a weight like *2 or *-1, but found {zone:?}");
+                compiler.errors.doubt(entry.span(), what);
+            }
             let filter = filter_of(filter, entry.span(), compiler);
-            found.push(DnsList { zone: zone.into(), subject, filter });
+            found.push(DnsList { zone: zone.into(), subject, filter, weight });
         }
     }
     if found.is_empty() || found.len() > DNS_LISTS_MAX {
         let max = DNS_LISTS_MAX;
         compiler.errors.at(setting.span, format!("expected 1 to {max} DNS lists"));
     }
-    Some(found)
+    Some((found, threshold))
 }
 
 type MakeFilter = fn(Vec<Ipv4Addr>) -> Filter;

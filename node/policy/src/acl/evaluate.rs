@@ -1,12 +1,18 @@
 //! Runs the rules of an ACL.
 
+mod access;
+mod actions;
 mod authors;
+mod calls;
 mod clients;
+mod delegation;
 mod expect;
+mod header_checks;
 mod inspect;
 mod milters;
 mod offline;
 mod refusal;
+mod restrictions;
 mod verify;
 mod why;
 
@@ -29,6 +35,7 @@ use super::{
     context::Context,
     decision::{Decision, Edit, Stage, Submission, Verdict},
     explanation::{Explanation, Notes},
+    field_change::FieldChange,
     rule::{Acl, Body, Control, Rule, Step, Test, Verb},
     settings::Settings,
 };
@@ -41,7 +48,6 @@ use crate::{
         source::parse_duration,
         template::{Facts, Placeholder, found},
     },
-    limits,
     tables::{Tables, canonical},
 };
 
@@ -108,6 +114,7 @@ struct Evaluation<'a> {
     /// The highest spam score that a filter has given, in hundredths of a point.
     score: Option<i32>,
     depth: usize,
+    checking: calls::Checking,
     /// Notes for an explanation, if one was requested.
     notes: Option<Notes>,
 }
@@ -152,16 +159,17 @@ async fn decide(
         // Loading the policy refuses such personalities. If one gets here, nothing is accepted.
         Some(Body::Rules(_)) | None => return (refused(), notes),
     };
-    let Some(rules) = rules else {
-        // A stage without rules accepts. Only recipients need a rule that accepts them.
-        let rcpt = stage == Stage::Rcpt;
-        return (if rcpt { refused() } else { Decision::default() }, notes);
-    };
+    if let Some(decision) = calls::without_rules(stage, rules.is_some(), &mut connection.pending) {
+        return (decision, notes);
+    }
+    let rules = rules.map_or(&[][..], Vec::as_slice);
     let mut evaluation = Evaluation {
         notes,
         ..Evaluation::new(acls, personality, stage, connection, transaction, context)
     };
+    evaluation.resume();
     let verdict = evaluation.rules(rules).await;
+    let verdict = evaluation.conclude(verdict);
     let mut decision = evaluation.decision;
     if !matches!(verdict, Verdict::Accept | Verdict::Discard) {
         decision.codes = evaluation.codes;
@@ -197,33 +205,33 @@ impl<'a> Evaluation<'a> {
             filter_results: String::new(),
             score: None,
             depth: 0,
+            checking: calls::Checking::default(),
             notes: None,
         }
     }
 }
 
 impl Evaluation<'_> {
-    /// Returns the verdict of a list of rules. If no rule decides, it refuses.
-    fn rules<'b>(&'b mut self, rules: &'b [Rule]) -> BoxFuture<'b, Verdict> {
+    /// Returns the verdict of a list of rules. `None`: no rule decides.
+    fn rules<'b>(&'b mut self, rules: &'b [Rule]) -> BoxFuture<'b, Option<Verdict>> {
         async move {
             for rule in rules {
                 let noted = self.begin_note();
                 let verdict = self.rule(rule).await;
                 self.note_rule(noted, rule, verdict.as_ref());
                 self.record_rule(rule, verdict.as_ref());
-                if let Some(verdict) = verdict {
+                if verdict.is_some() {
                     return verdict;
                 }
             }
-            self.record_no_rule();
-            Verdict::Deny(self.refuse(None, Class::Never))
+            None
         }
         .boxed()
     }
 
     /// Returns the verdict of one rule, or `None` if the next rule must run.
     async fn rule(&mut self, rule: &Rule) -> Option<Verdict> {
-        (self.reason, self.codes) = (None, Codes::default());
+        (self.reason, self.codes, self.checking.hangs_up) = (None, Codes::default(), false);
         let mut endpass = false;
         let mut truth = Truth::Yes;
         for step in &rule.steps {
@@ -246,6 +254,9 @@ impl Evaluation<'_> {
             }
         }
         match (rule.verb, truth) {
+            _ if self.checking.discards => Some(Verdict::Discard),
+            // Boxed, so that other rules do not pay for the size of this future.
+            (Verb::Check, Truth::Yes) => Box::pin(self.check(rule)).await,
             (Verb::Warn, _) | (Verb::Require, Truth::Yes) => None,
             (_, Truth::Later) => Some(Verdict::Defer(self.refuse(None, Class::Later))),
             (Verb::Accept, Truth::Yes) => {
@@ -295,6 +306,12 @@ impl Evaluation<'_> {
             }
             Step::RemoveHeader(name) => {
                 self.edit(Edit::RemoveFields { name: name.to_string() });
+            }
+            Step::ChangeHeader(pattern) => {
+                self.edit(Edit::ChangeFields(FieldChange::Matching(pattern.clone())));
+            }
+            Step::PrefixSubject(tag) => {
+                self.edit(Edit::ChangeFields(FieldChange::PrefixSubject(tag.fill_reply(self))));
             }
             Step::Hold(reason) => {
                 let (reason, score) = (reason.fill_reply(self), self.score);
@@ -360,8 +377,8 @@ impl Evaluation<'_> {
                 self.codes = self.codes_of(*verify, callout.is_some(), truth, by_host).await;
                 truth
             }
-            Condition::DnsLists(lists) => {
-                let truth = self.dns_lists(lists).await;
+            Condition::DnsLists(lists, threshold) => {
+                let truth = self.dns_lists(lists, *threshold).await;
                 if truth == Truth::Yes {
                     self.codes = Codes::default();
                 }
@@ -479,6 +496,8 @@ impl Evaluation<'_> {
                 .is_some_and(|text| !text.is_empty() && text.eq_ignore_ascii_case(helo)),
             Condition::HeloMatches(regex) => regex.is_match(helo),
             Condition::HeloDomains(list) => self.holds(list, Subject::Domain(helo)),
+            Condition::Matches(text, regex) => text.fill(self).is_some_and(|t| regex.is_match(&t)),
+            Condition::DeferralPending => self.checking.if_permit.is_some(),
             // `condition` handles these.
             Condition::Any(_)
             | Condition::All(_)
@@ -486,7 +505,7 @@ impl Evaluation<'_> {
             | Condition::AuthorIsUser
             | Condition::SenderIsUser
             | Condition::Verify(..)
-            | Condition::DnsLists(_)
+            | Condition::DnsLists(..)
             | Condition::QueueOver(_)
             | Condition::RateOver(..)
             | Condition::Reputation(_)
@@ -517,32 +536,6 @@ impl Evaluation<'_> {
             Some(parts) => Some(parts),
             // Only the address `postmaster` may lack a domain (RFC 5321 §4.1.1.3).
             None => Some((recipient, &self.acls.definitions.options.qualify_domain)),
-        }
-    }
-
-    async fn acl(&mut self, index: usize) -> Truth {
-        let Some(acl) = self.acls.list.get(index) else { return Truth::Later };
-        let Body::Rules(rules) = &acl.body else { return Truth::Later };
-        if self.depth >= limits::POLICY_DEPTH_MAX {
-            self.decision.log.push(format!("acl {:?}: calls are nested too deeply", acl.name));
-            return Truth::Later;
-        }
-        self.depth += 1;
-        let verdict = self.rules(rules).await;
-        self.depth -= 1;
-        match verdict {
-            Verdict::Accept | Verdict::Discard => {
-                (self.reason, self.codes) = (None, Codes::default());
-                Truth::Yes
-            }
-            Verdict::Deny(text) | Verdict::Drop(text) => {
-                self.reason = Some(text);
-                Truth::No
-            }
-            Verdict::Defer(text) => {
-                self.reason = Some(text);
-                Truth::Later
-            }
         }
     }
 }

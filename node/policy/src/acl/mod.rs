@@ -1,6 +1,7 @@
 //! ACLs decide which clients and addresses are accepted, stage by stage. They do not depend on
 //! routes: a [`Verifier`](context::Verifier) tells them whether an address can be delivered.
 
+pub(crate) mod access;
 pub(crate) mod author;
 pub(crate) mod callout;
 pub(crate) mod check;
@@ -8,10 +9,12 @@ pub(crate) mod condition;
 pub(crate) mod connection;
 pub(crate) mod content;
 pub(crate) mod context;
+pub(crate) mod cycles;
 pub(crate) mod decision;
 mod dns_list;
 pub(crate) mod evaluate;
 pub(crate) mod explanation;
+pub(crate) mod field_change;
 pub(crate) mod filter;
 pub(crate) mod guess;
 pub(crate) mod reach;

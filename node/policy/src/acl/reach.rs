@@ -20,6 +20,9 @@ pub(crate) fn machine_only<'a>(acl: &'a Acl, named: &[List]) -> Option<Vec<&'a L
                 break;
             }
             (Verb::Accept | Verb::Discard, list) => admitted.push(list?),
+            (Verb::Check, list) if rule.check.as_ref().is_some_and(|check| check.may_accept()) => {
+                admitted.push(list?);
+            }
             _ => {}
         }
     }

@@ -8,12 +8,14 @@ use miette::SourceSpan;
 use ppsw_mail::smtp::codes::{Class, Codes};
 
 use super::{
+    access::source::{self, Check},
     condition::{self, CONDITIONS, Condition},
     decision::{STAGES, Stage},
+    field_change::FieldPattern,
 };
 use crate::language::{
     compiler::{Compiler, NameSpan, negation},
-    diagnostic::{Errors, Place},
+    diagnostic::Place,
     source::{Setting, flag, parse_duration, place, text},
     template::{Scope, Template, is_name},
 };
@@ -23,7 +25,7 @@ use crate::language::{
 pub(crate) struct Acl {
     pub(crate) name: String,
     pub(crate) body: Body,
-    span: SourceSpan,
+    pub(super) span: SourceSpan,
 }
 
 /// The content of an ACL.
@@ -48,6 +50,8 @@ pub(crate) enum Verb {
     Discard,
     /// Refuses and closes the connection.
     Drop,
+    /// Carries out the action that a table or a policy service gives.
+    Check,
 }
 
 /// One rule.
@@ -60,6 +64,8 @@ pub(crate) struct Rule {
     pub(crate) codes: Codes,
     /// Conditions and modifiers in the order of the policy.
     pub(crate) steps: Vec<Step>,
+    /// Set if the verb is `check`.
+    pub(crate) check: Option<Box<Check>>,
 }
 
 /// A condition, or a modifier that applies if the conditions before it hold.
@@ -73,6 +79,9 @@ pub(crate) enum Step {
     Delay(Template),
     AddHeader(Box<str>, Template),
     RemoveHeader(Box<str>),
+    /// Removes or changes the fields whose content matches.
+    ChangeHeader(FieldPattern),
+    PrefixSubject(Template),
     Hold(Template),
     Redirect(Template),
     /// Sets the personal settings of the recipient.
@@ -109,12 +118,22 @@ pub(crate) enum Control {
     Dkim(bool),
 }
 
+impl Acl {
+    /// Returns the rules of all stages.
+    pub(crate) fn rules(&self) -> Vec<&Rule> {
+        match &self.body {
+            Body::Stages(stages) => stages.values().flatten().collect(),
+            Body::Rules(rules) => rules.iter().collect(),
+        }
+    }
+}
+
 impl Verb {
     /// The class of the verb's refusals. `accept` and `discard` refuse only after `endpass`.
     fn refusal(self) -> Option<Class> {
         match self {
             Self::Defer => Some(Class::Later),
-            Self::Warn => None,
+            Self::Warn | Self::Check => None,
             _ => Some(Class::Never),
         }
     }
@@ -132,13 +151,13 @@ impl Rule {
 
     /// Whether the rules after this one can never run.
     fn always_decides(&self) -> bool {
-        let ends = !matches!(self.verb, Verb::Require | Verb::Warn);
+        let ends = !matches!(self.verb, Verb::Require | Verb::Warn | Verb::Check);
         ends && !self.steps.iter().any(|step| matches!(step, Step::Test(_)))
     }
 }
 
 /// Verbs by name.
-const VERBS: [(&str, Verb); 7] = [
+const VERBS: [(&str, Verb); 8] = [
     ("accept", Verb::Accept),
     ("deny", Verb::Deny),
     ("require", Verb::Require),
@@ -146,9 +165,10 @@ const VERBS: [(&str, Verb); 7] = [
     ("warn", Verb::Warn),
     ("discard", Verb::Discard),
     ("drop", Verb::Drop),
+    ("check", Verb::Check),
 ];
 
-const MODIFIERS: [&str; 12] = [
+const MODIFIERS: [&str; 14] = [
     "message",
     "code",
     "delay",
@@ -156,6 +176,8 @@ const MODIFIERS: [&str; 12] = [
     "log",
     "add-header",
     "remove-header",
+    "replace-header",
+    "prefix-subject",
     "hold",
     "redirect",
     "settings",
@@ -174,7 +196,8 @@ pub(crate) const CONTROLS: [&str; 6] = [
 ];
 
 /// Modifiers that change a message.
-const EDITS: [&str; 4] = ["add-header", "remove-header", "hold", "redirect"];
+const EDITS: [&str; 6] =
+    ["add-header", "remove-header", "replace-header", "prefix-subject", "hold", "redirect"];
 
 pub(crate) fn compile_acl(node: &KdlNode, compiler: &mut Compiler<'_>) -> Acl {
     let setting = Setting::node(node);
@@ -249,9 +272,13 @@ fn rule(node: &KdlNode, stage: Option<Stage>, compiler: &mut Compiler<'_>) -> Op
     }
     let place = place(node, &compiler.errors);
     let (message, codes) = (None, Codes::default());
-    let mut rule = Rule { place, verb: *verb, message, codes, steps: Vec::new() };
+    let mut rule = Rule { place, verb: *verb, message, codes, steps: Vec::new(), check: None };
     let mut code = None;
-    for setting in Setting::inner(node, &mut compiler.errors) {
+    let settings = Setting::inner(node, &mut compiler.errors).into_iter();
+    let (of_check, settings): (Vec<_>, Vec<_>) =
+        settings.partition(|setting| source::WORDS.contains(&setting.name));
+    rule.check = source::compile(&of_check, *verb == Verb::Check, span, stage, compiler);
+    for setting in settings {
         if setting.name == "message" {
             setting.only(&[], &mut compiler.errors);
             let text = setting.text("a text", &mut compiler.errors);
@@ -391,6 +418,15 @@ fn modifier(
             let value = compiler.template(setting.span, value.trim(), Scope::Rule)?;
             Some(Step::AddHeader(name, value))
         }
+        "remove-header" | "replace-header"
+            if setting.name == "replace-header" || setting.values.len() > 1 =>
+        {
+            FieldPattern::compile(setting, compiler).map(Step::ChangeHeader)
+        }
+        "prefix-subject" => {
+            let tag = setting.text("a text like \"[EXTERNAL]\"", &mut compiler.errors)?;
+            compiler.template(setting.span, tag, Scope::Rule).map(Step::PrefixSubject)
+        }
         "remove-header" => {
             let name = setting.text("a name like \"X-Spam\"", &mut compiler.errors)?;
             field_name(name, setting, compiler).map(Step::RemoveHeader)
@@ -463,71 +499,6 @@ fn control(
             None
         }
     }
-}
-
-/// Reports ACLs that call themselves, and calls of ACLs that have stages.
-pub(crate) fn refuse_cycles(acls: &[Acl], errors: &mut Errors) {
-    let mut reported = vec![false; acls.len()];
-    for (start, acl) in acls.iter().enumerate() {
-        // The caller of each ACL on a path from `start`.
-        let mut callers: Vec<Option<usize>> = vec![None; acls.len()];
-        let mut waiting: Vec<(usize, usize)> = calls(acl).into_iter().map(|i| (start, i)).collect();
-        while let Some((caller, index)) = waiting.pop() {
-            if index == start {
-                if !reported[start] {
-                    let cycle = way(caller, start, &callers);
-                    let names = cycle.iter().chain([&start]).map(|i| acls[*i].name.as_str());
-                    let names = names.collect::<Vec<_>>().join(" → ");
-                    let help = format!("remove one of these calls: {names}");
-                    errors.help(acl.span, "this acl calls itself", &help);
-                    cycle.into_iter().for_each(|index| reported[index] = true);
-                }
-                break;
-            }
-            if let Some(called) = acls.get(index)
-                && callers[index].is_none()
-            {
-                callers[index] = Some(caller);
-                if matches!(called.body, Body::Stages(_)) {
-                    let what = format!(
-                        "{:?} has stages; only an acl without stages can be called",
-                        called.name
-                    );
-                    errors.at(acl.span, what);
-                }
-                waiting.extend(calls(called).into_iter().map(|i| (index, i)));
-            }
-        }
-    }
-}
-
-/// Returns the path from `start` to `last`, without duplicates.
-fn way(last: usize, start: usize, callers: &[Option<usize>]) -> Vec<usize> {
-    let mut way = vec![last];
-    let mut at = last;
-    while at != start {
-        let Some(caller) = callers[at] else { break };
-        at = caller;
-        way.push(at);
-    }
-    way.reverse();
-    way
-}
-
-fn calls(acl: &Acl) -> Vec<usize> {
-    let rules: Vec<&Rule> = match &acl.body {
-        Body::Stages(stages) => stages.values().flatten().collect(),
-        Body::Rules(rules) => rules.iter().collect(),
-    };
-    let tests = rules.iter().flat_map(|rule| &rule.steps).filter_map(|step| match step {
-        Step::Test(test) => Some(test),
-        _ => None,
-    });
-    let mut found = Vec::new();
-    for test in tests {
-        condition::calls(test, &mut found);
-    }
-    found
 }
 
 /// Splits off the `!` of a negated value.

@@ -2,7 +2,13 @@
 
 use async_trait::async_trait;
 
-use crate::{acl::callout::CalloutOptions, route::Destination};
+use crate::{
+    acl::{
+        access::service::{PolicyService, ServiceAnswer},
+        callout::CalloutOptions,
+    },
+    route::Destination,
+};
 
 /// The address to ask about, and how.
 #[derive(Clone, Copy, Debug)]
@@ -34,4 +40,9 @@ pub enum Answer {
 pub trait Callouts: Send + Sync + 'static {
     /// Asks the hosts about an address. Returns within `maxwait` of the options.
     async fn ask(&self, question: Question<'_>) -> Answer;
+
+    /// Sends a complete request to a policy service. Simulations keep this default.
+    async fn ask_service(&self, _service: &PolicyService, _request: &str) -> ServiceAnswer {
+        ServiceAnswer::NotAsked
+    }
 }

@@ -4,7 +4,7 @@ use kdl::{KdlDocument, KdlNode};
 
 use crate::{
     acl::{
-        filter,
+        cycles, filter,
         rule::{self, Acl},
     },
     language::{
@@ -168,7 +168,7 @@ fn statements(document: &KdlDocument, compiler: &mut Compiler<'_>) -> Compiled {
         compiler.errors.enter_built_in(LOCAL);
         acls.extend(local.nodes().iter().map(|node| rule::compile_acl(node, compiler)));
     }
-    rule::refuse_cycles(&acls, &mut compiler.errors);
+    cycles::refuse_cycles(&acls, &mut compiler.errors);
     let (doubts, table_uses) = (Vec::new(), std::mem::take(&mut compiler.table_uses));
     Compiled {
         options,

@@ -1,7 +1,9 @@
 //! The configuration: the ACLs, routes and tables of one version, loaded from `policy.kdl` and the
 //! files next to it.
 
+mod actions;
 pub(crate) mod callouts;
+mod claims;
 pub(crate) mod compile;
 pub(crate) mod decoy;
 mod destinations;
@@ -215,6 +217,7 @@ impl Configuration {
                 let doubts = doubts.map(|error| Problem::of_report(&error.into()));
                 let doubts =
                     doubts.chain(configuration.table_uses.problems(configuration.tables()));
+                let doubts = doubts.chain(configuration.ignored_actions());
                 let open = configuration.open_relays().await;
                 doubts.chain(open.iter().map(|relay| Problem::plain(relay.to_string()))).collect()
             }
@@ -530,6 +533,8 @@ fn table_errors(errors: Vec<TableError>) -> Vec<miette::Report> {
 /// Ends the local part of the return path of a mailing list.
 const LIST_BOUNCES: &str = "-bounces";
 
+#[cfg(test)]
+mod access_tests;
 #[cfg(test)]
 mod lookup_tests;
 #[cfg(test)]

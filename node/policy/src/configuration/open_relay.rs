@@ -54,11 +54,14 @@ pub struct OpenRelay {
     pub recipient: String,
     /// The recipient is in one of our domains, and its local part leads to the foreign one.
     pub by_local_part: bool,
+    /// The HELO name that the stranger must give, if it matters.
+    pub helo: Option<String>,
 }
 
 impl fmt::Display for OpenRelay {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { personality, server, client, sender, recipient, by_local_part } = self;
+        let Self { personality, server, client, sender, recipient, by_local_part, helo } = self;
+        let helo = helo.as_ref().map(|name| format!(", that greets as {name}")).unwrap_or_default();
         let remedy = if *by_local_part {
             "the local part leads to a foreign domain, so its acl needs a rule like: \
              deny hosts=\"!+relay\" local-parts=\"*%* *!* *@*\""
@@ -70,7 +73,7 @@ impl fmt::Display for OpenRelay {
         write!(
             f,
             "OPEN RELAY: personality {personality:?} ({server}) takes mail from <{sender}> to <{recipient}> from any \
-             client, such as {client}; {remedy}"
+             client, such as {client}{helo}; {remedy}"
         )
     }
 }
@@ -81,12 +84,44 @@ impl Configuration {
     pub async fn open_relays(&self) -> Vec<OpenRelay> {
         let mut found = Vec::new();
         for personality in &self.personality_names() {
-            found.extend(match self.open_relay(personality).await {
-                None => self.open_by_local_part(personality).await,
-                open => open,
-            });
+            let mut open = self.open_relay(personality).await;
+            if open.is_none() {
+                open = self.open_by_local_part(personality).await;
+            }
+            if open.is_none() {
+                open = self.open_by_claim(personality).await;
+            }
+            found.extend(open);
         }
         found
+    }
+
+    /// Tries the names and addresses for which access tables make exceptions.
+    async fn open_by_claim(&self, acl: &str) -> Option<OpenRelay> {
+        let connections = self.connections_to(acl, ROUTING_STRANGER);
+        for claim in self.claims(FOREIGN) {
+            let sender = claim.sender.as_deref().unwrap_or(SENDERS[0]);
+            let recipient = claim.recipient.as_deref().unwrap_or(FORWARD_PATHS[0]);
+            for connection in &connections {
+                let stranger = Connection {
+                    client_name: (!claim.is_nameless).then(|| NAME.to_owned()),
+                    helo: Some(claim.helo.as_deref().unwrap_or(NAME).to_owned()),
+                    ..connection.clone()
+                };
+                if self.admits(stranger, sender, recipient).await {
+                    return Some(OpenRelay {
+                        personality: acl.to_owned(),
+                        server: connection.server.ip(),
+                        client: connection.client.ip(),
+                        sender: sender.to_owned(),
+                        recipient: recipient.to_owned(),
+                        by_local_part: false,
+                        helo: claim.helo.clone(),
+                    });
+                }
+            }
+        }
+        None
     }
 
     async fn open_relay(&self, personality: &str) -> Option<OpenRelay> {
@@ -108,6 +143,7 @@ impl Configuration {
                             sender: sender.to_owned(),
                             recipient: recipient.to_owned(),
                             by_local_part: false,
+                            helo: None,
                         });
                     }
                 }
@@ -147,6 +183,7 @@ impl Configuration {
                         sender,
                         recipient,
                         by_local_part,
+                        helo: None,
                     });
                 }
             }
@@ -217,6 +254,11 @@ impl Configuration {
         let mut connection = connection.clone();
         connection.client_name = Some(NAME.to_owned());
         connection.helo = Some(NAME.to_owned());
+        self.admits(connection, sender, recipient).await
+    }
+
+    /// Like [`Self::takes`], for a client whose names are given.
+    async fn admits(&self, mut connection: Connection, sender: &str, recipient: &str) -> bool {
         let eval_context = everybody_is_good(connection.client.ip());
         for stage in [Stage::Connect, Stage::Helo, Stage::Mail, Stage::Rcpt] {
             let transaction = Transaction {

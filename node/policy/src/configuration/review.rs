@@ -30,6 +30,7 @@ pub fn faults_of(files: &BTreeMap<String, Vec<u8>>) -> Vec<TableError> {
     let mut faults = policy.unwrap_or_default();
     faults.extend(configuration.routes().faults(&|_| true));
     faults.extend(passwords::faults(configuration.tables()));
+    faults.extend(configuration.action_faults(&|_| true));
     faults
 }
 
@@ -53,6 +54,7 @@ pub fn review(configuration: &Configuration, files: &Files) -> Result<(), Vec<St
         faults.extend(configuration.routes().policy_faults(&text));
     }
     faults.extend(configuration.routes().faults(&looked_at));
+    faults.extend(configuration.action_faults(&looked_at));
     if faults.is_empty() {
         return Ok(());
     }

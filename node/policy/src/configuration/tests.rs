@@ -188,10 +188,12 @@ fn reference_has_every_word() {
     let policy = include_str!("../../../../docs/reference/policy.md");
     let routing = include_str!("../../../../docs/reference/routing.md");
     let filters = include_str!("../../../../docs/reference/filters.md");
+    let access = include_str!("../../../../docs/reference/access.md");
     let of_rules = rule::words().chain(rule::verbs()).chain(rule::CONTROLS);
     let entries = (of_rules.map(|word| (policy, word, "Stages")))
         .chain(options::NAMES.into_iter().chain(rewrite::WORDS).map(|w| (policy, w, "Applies to")))
         .chain(crate::language::server::STATEMENTS.map(|word| (policy, word, "Applies to")))
+        .chain(crate::acl::access::source::WORDS.map(|word| (access, word, "Stages")))
         .chain(routing_words().map(|word| (routing, word, "Applies to")))
         .chain(crate::acl::filter::words().map(|word| (filters, word, "Applies to")));
     let faults: Vec<String> = entries
@@ -202,6 +204,9 @@ fn reference_has_every_word() {
 
     let missing: Vec<&str> = policy_words().filter(|word| !is_word_in(policy, word)).collect();
     assert!(missing.is_empty(), "docs/reference/policy.md lacks {missing:?}");
+    for (name, _) in crate::acl::access::restriction::RESTRICTIONS {
+        assert!(is_word_in(access, name), "docs/reference/access.md lacks {name}");
+    }
     for flag in rewrite::flag_letters() {
         assert!(policy.contains(&format!("`{flag}`")), "docs/reference/policy.md lacks `{flag}`");
     }

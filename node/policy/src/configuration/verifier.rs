@@ -10,6 +10,7 @@ use super::{
 };
 use crate::{
     acl::{
+        access::service::{PolicyService, ServiceAnswer},
         callout::{CalloutOptions, ReversePath},
         context::{Request, Verification, Verifier},
     },
@@ -31,6 +32,10 @@ pub(super) struct RouteVerifier<'a> {
 
 #[async_trait]
 impl Verifier for RouteVerifier<'_> {
+    async fn ask_service(&self, service: &PolicyService, request: &str) -> ServiceAnswer {
+        self.callouts.ask_service(service, request).await
+    }
+
     async fn verify(
         &self,
         request: &Request<'_>,

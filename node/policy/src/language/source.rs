@@ -23,11 +23,28 @@ pub(crate) struct Setting<'a> {
 
 /// Properties that belong to the property before them instead of the node, as in
 /// `verify="recipient" callout="defer-ok"`.
-const OPTIONS: [(&str, &[&str]); 4] = [
+const OPTIONS: [(&str, &[&str]); 11] = [
     ("callout", &["verify"]),
     ("sender-retain", &["control"]),
     ("domain", &["control"]),
     ("per", &["rate-over"]),
+    ("threshold", &["dnslists"]),
+    ("timeout", &["policy-service"]),
+    ("default-action", &["policy-service"]),
+    ("context", &["policy-service"]),
+    ("mismatch", &["sender-logins"]),
+    ("part-headers", &["header-checks"]),
+    (
+        "dotted",
+        &[
+            "client-access",
+            "reverse-client-access",
+            "helo-access",
+            "sender-access",
+            "sender-mx-access",
+            "recipient-access",
+        ],
+    ),
 ];
 
 impl<'a> Setting<'a> {

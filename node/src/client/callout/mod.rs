@@ -16,9 +16,10 @@ use std::{io, path::Path, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use metrics::counter;
+use ppsw_filter::PolicyServices;
 use ppsw_policy::{
-    Answer, Callouts, Question, dns::Dns, limits::MESSAGES_PER_CONNECTION_MAX, retry::Cause,
-    route::Destination,
+    Answer, Callouts, PolicyService, Question, ServiceAnswer, dns::Dns,
+    limits::MESSAGES_PER_CONNECTION_MAX, retry::Cause, route::Destination,
 };
 use ppsw_spool::env::Clock;
 use tokio::time::{sleep, timeout};
@@ -69,6 +70,7 @@ pub struct Caller {
     tracer: Tracer,
     sts: Option<(Arc<dyn Dns>, StsPolicies)>,
     tokens: Option<Tokens>,
+    services: PolicyServices,
 }
 
 impl std::fmt::Debug for Caller {
@@ -93,6 +95,10 @@ impl Persistent for Caller {
 
 #[async_trait]
 impl Callouts for Caller {
+    async fn ask_service(&self, service: &PolicyService, request: &str) -> ServiceAnswer {
+        self.services.ask(service, request).await
+    }
+
     async fn ask(&self, question: Question<'_>) -> Answer {
         if question.destination.hosts.is_empty() {
             return Answer::Yes;
@@ -144,6 +150,7 @@ impl Caller {
             tracer: Tracer::default(),
             sts: None,
             tokens: None,
+            services: PolicyServices::default(),
         }
     }
 

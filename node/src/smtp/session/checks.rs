@@ -12,7 +12,7 @@ use tokio::{sync::Mutex, task::yield_now};
 use crate::{
     auth::verify::SenderCheck,
     smtp::{filtering::Filtering, intake::Arrived},
-    sys::limits::LONG_HEADER_BYTES,
+    sys::{blocking, limits::LONG_HEADER_BYTES},
 };
 
 #[derive(Debug)]
@@ -20,6 +20,8 @@ pub(super) struct MessageChecks {
     pub(super) sender: SenderCheck,
     /// Our name in `Authentication-Results`.
     pub(super) server: String,
+    /// Our `Received` field. Empty unless filters or rules read it.
+    pub(super) received: String,
     /// The header before any changes.
     pub(super) header: Header,
     /// Empty unless rules ask for them.
@@ -41,6 +43,10 @@ impl Checks for MessageChecks {
 
     fn fields(&self, name: &str) -> Vec<String> {
         field_texts(self.header.as_bytes(), name)
+    }
+
+    fn raw_header(&self) -> (&[u8], &[u8]) {
+        (self.received.as_bytes(), self.header.as_bytes())
     }
 
     fn parts(&self) -> &Parts {
@@ -113,6 +119,15 @@ impl MessageChecks {
                 header.remove(name, |found| found == value && std::mem::take(&mut is_first));
             }
             Edit::RemoveFields { name } => header.remove(name, |_| true),
+            Edit::ChangeFields(change) => {
+                let is_long = header.as_bytes().len() > LONG_HEADER_BYTES;
+                let (change, mut old) = (change.clone(), std::mem::take(header));
+                let work = move || {
+                    change.apply(&mut old);
+                    old
+                };
+                *header = blocking::run_if(is_long, work).await;
+            }
             Edit::AuthenticationResults => {
                 // Other programs trust the fields with our name, so only we may write them.
                 let is_forged = |value: &[u8]| {

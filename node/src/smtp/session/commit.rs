@@ -150,9 +150,9 @@ impl Session {
         let Receiving { mail, content, id, .. } = receiving;
         let origin = self.origin(mail);
         let received = self.front.clock.now();
-        let mut prepend = self.trace(mail, *id, &origin, received);
-        prepend.push_str(&content.added);
-        let mut prepend = prepend.into_bytes();
+        let trace = || self.trace(mail, *id, &origin, received).into_bytes();
+        let mut prepend = changes.trace.unwrap_or_else(trace);
+        prepend.extend_from_slice(content.added.as_bytes());
         prepend.extend_from_slice(changes.header.as_bytes());
         Envelope {
             sender: mail.transaction.sender.clone(),

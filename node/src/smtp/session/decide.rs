@@ -44,6 +44,7 @@ impl Session {
     pub(super) async fn decide(&mut self, receiving: &mut Receiving) -> Result<Answer, Reply> {
         let Receiving { mail, content, id, .. } = &mut *receiving;
         mail.transaction.authors = std::mem::take(&mut content.facts.authors);
+        (mail.transaction.id, mail.transaction.size) = (Some(*id), Some(content.size));
         let of_author =
             |change: &&Rewriting| change.place == AddressPlace::Header(AddressField::From);
         mail.transaction.rewritten_authors =

@@ -76,7 +76,12 @@ impl Session {
         };
         let limit = self.personality.size_limit;
         let declared = parameters.size;
-        let transaction = Transaction { sender, size_declared: declared, ..Transaction::default() };
+        let transaction = Transaction {
+            sender,
+            sender_was_bare: parameters.was_bare,
+            size_declared: declared,
+            ..Transaction::default()
+        };
         if declared.is_some_and(|size| size > limit) {
             let text = format!("Message is larger than {limit} bytes");
             let reply = Reply::new(552, reply::TOO_BIG, text);
@@ -142,6 +147,7 @@ impl Session {
             auth,
             return_headers_only,
             envelope_id,
+            was_bare: _,
         } = parameters;
         let extended = size.is_some()
             || eight_bit.is_some()
@@ -222,9 +228,10 @@ impl Session {
         parameters: RcptParameters,
     ) -> Reply {
         mail.transaction.recipient = Some(address.clone());
+        mail.transaction.recipient_was_bare = parameters.was_bare;
         mail.transaction.recipients_accepted = mail.recipients.len() + mail.discarded;
         let decision = self.check(Stage::Rcpt, &mail.transaction).await;
-        mail.transaction.recipient = None;
+        let checked = mail.transaction.recipient.take();
         let recipient = Recipient {
             address,
             notify: parameters.notify.unwrap_or_default(),
@@ -258,6 +265,7 @@ impl Session {
             mail.recipients.push(recipient);
         }
         mail.transaction.recipients_accepted = mail.recipients.len() + mail.discarded;
+        mail.transaction.last_recipient = checked;
         Reply::new(250, reply::RECIPIENT_OK, "Recipient OK")
     }
 

@@ -105,6 +105,7 @@ impl Session {
         self.look_up_ends();
         self.connection.forget_message();
         let before = self.connection.helo.replace(name.to_owned());
+        self.connection.is_esmtp = hello == Hello::Ehlo;
         let decision = self.check(Stage::Helo, &Transaction::default()).await;
         if let Some(reply) = refusal(&decision, 550, 450) {
             self.note_rejection(&Rejection {
@@ -115,6 +116,7 @@ impl Session {
             });
             let next = if before.is_some() { State::Ready } else { State::Fresh };
             self.connection.helo = before;
+            self.connection.is_esmtp = self.hello == Hello::Ehlo;
             return self.say(reply, next).await;
         }
         if let Some(reply) = self.greet_milters(Event::Helo).await {
@@ -281,6 +283,7 @@ impl Session {
         self.wire.hear_until(Some(revoked));
         self.connection.authenticated = Some(user);
         self.mechanism = Some(mechanism);
+        self.connection.mechanism = self.mechanism;
         self.expect_rates(&Transaction::default());
         let reply = Reply::new(235, reply::AUTH_OK, "Authentication succeeded");
         self.say(reply, State::Ready).await

@@ -39,6 +39,8 @@ pub(super) struct Inspection(Arc<MessageChecks>);
 pub(super) struct Changes {
     /// All fields of the message.
     pub(super) header: Header,
+    /// The fields that take the place of our `Received` field.
+    pub(super) trace: Option<Vec<u8>>,
     pub(super) quarantine: Option<Quarantine>,
     /// Somebody has to decide about the message.
     for_people: bool,
@@ -81,8 +83,11 @@ impl Session {
             None => SpfCheck::when_needed(Arc::clone(&dns), self.sender(&mail.transaction.sender)),
         };
         let header = [std::mem::take(&mut content.added).as_bytes(), &fields].concat();
+        let mut received = String::new();
+        if body.is_ok() || filtering.needs_raw_header {
+            received = self.trace(mail, id, &self.origin(mail), self.front.clock.now());
+        }
         if let Ok(body) = &body {
-            let received = self.trace(mail, id, &self.origin(mail), self.front.clock.now());
             filtering.scan(&[received.as_bytes(), &header].concat(), body);
         }
         let policy = self.policy();
@@ -91,6 +96,7 @@ impl Session {
         let checks = MessageChecks {
             sender: SenderCheck::new(site, spf, original),
             server,
+            received,
             header: Header::new(header),
             parts: parts.map(MimeScan::finish).unwrap_or_default(),
             body,
@@ -174,6 +180,7 @@ impl Inspection {
                 Edit::Hold { reason, score, recheck } => {
                     changes.hold(reason, score, recheck);
                 }
+                Edit::ReplaceTrace(fields) => changes.trace = Some(fields),
                 Edit::Discard => changes.discard = true,
                 Edit::Sender(EnvelopeAddress { address, parameters }) => {
                     let address = qualified(address);
@@ -217,6 +224,7 @@ impl Inspection {
                 | Edit::ChangeField { .. }
                 | Edit::RemoveField { .. }
                 | Edit::RemoveFields { .. }
+                | Edit::ChangeFields(_)
                 | Edit::AuthenticationResults => {}
             }
         }
@@ -233,6 +241,7 @@ fn changes_author(edit: &Edit) -> bool {
         | Edit::ChangeField { name, .. }
         | Edit::RemoveField { name, .. }
         | Edit::RemoveFields { name } => name.eq_ignore_ascii_case("From"),
+        Edit::ChangeFields(_) => true,
         _ => false,
     }
 }

@@ -297,6 +297,7 @@ impl Session {
         });
         let line_ends = if self.is_strict() { LineEnds::Refuse } else { LineEnds::Normalise };
         let needs = policy.inspects_content(&mail.personality.acl);
+        let needs = needs.or_else(|| self.connection.pending.has_edits().then(Default::default));
         let spares_signed = kind == SenderKind::Stranger;
         let keeps_author = spares_signed && needs.as_ref().is_some_and(|needs| needs.sender);
         let rewriter =

@@ -380,6 +380,12 @@ impl Bench {
         Self::by(Configuration::from_files(&files).unwrap(), eval_context)
     }
 
+    /// Uses a policy with tables, which are given by path.
+    pub(in crate::smtp) fn with_files(files: &[(&str, &str)]) -> Self {
+        let files = files.iter().map(|(path, text)| ((*path).to_owned(), text.as_bytes().to_vec()));
+        Self::by(Configuration::from_files(&files.collect()).unwrap(), example::eval_context(0))
+    }
+
     pub(in crate::smtp) fn of(policy: TestPolicy) -> Self {
         let eval_context = EvaluationContext {
             dns: Arc::new(TestDns),

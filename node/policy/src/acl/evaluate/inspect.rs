@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::{Acls, Evaluation, Truth};
 use crate::{
     acl::{
+        access::source::Source,
         check::{Check, FilterResult},
         condition::{self, Condition, ScoreLimit},
         content::{Content, attachment},
@@ -143,11 +144,15 @@ impl Evaluation<'_> {
 /// change the message.
 pub(crate) fn inspects_content(acls: Acls<'_>, acl: &str) -> Option<ContentNeeds> {
     let mut wanted = Wanted::default();
-    for step in steps(acls, acl, Stage::Data) {
+    let rules = rules(acls, acl, Stage::Data);
+    for step in rules.iter().flat_map(|rule| &rule.steps) {
         match step {
-            Step::AddHeader(..) | Step::RemoveHeader(_) | Step::Hold(_) | Step::Redirect(_) => {
-                wanted.content = true
-            }
+            Step::AddHeader(..)
+            | Step::RemoveHeader(_)
+            | Step::ChangeHeader(_)
+            | Step::PrefixSubject(_)
+            | Step::Hold(_)
+            | Step::Redirect(_) => wanted.content = true,
             Step::Control(Control::AuthenticationResults) => {
                 (wanted.content, wanted.needs.sender) = (true, true);
             }
@@ -155,12 +160,20 @@ pub(crate) fn inspects_content(acls: Acls<'_>, acl: &str) -> Option<ContentNeeds
             _ => {}
         }
     }
+    for check in rules.iter().filter_map(|rule| rule.check.as_deref()) {
+        // Any action may change the message.
+        wanted.content = true;
+        if let Source::HeaderChecks { reads_parts, .. } = check.source {
+            wanted.needs.raw_header = true;
+            wanted.needs.parts |= reads_parts;
+        }
+    }
     wanted.content.then_some(wanted.needs)
 }
 
 /// Whether recipients may have personal settings.
 pub(crate) fn knows_settings(acls: Acls<'_>, acl: &str) -> bool {
-    steps(acls, acl, Stage::Rcpt).iter().any(|step| matches!(step, Step::Settings(_)))
+    steps(acls, acl, Stage::Rcpt).any(|step| matches!(step, Step::Settings(_)))
 }
 
 /// Whether any rule of an ACL switches signing on or off.
@@ -187,7 +200,12 @@ pub(crate) fn host_lists<'a>(acls: Acls<'a>, acl: &str) -> Vec<&'a List> {
 }
 
 /// Returns the steps of all rules that may run in a stage, also in auxiliary ACLs.
-fn steps<'a>(acls: Acls<'a>, acl: &str, stage: Stage) -> Vec<&'a Step> {
+fn steps<'a>(acls: Acls<'a>, acl: &str, stage: Stage) -> impl Iterator<Item = &'a Step> + use<'a> {
+    rules(acls, acl, stage).into_iter().flat_map(|rule| &rule.steps)
+}
+
+/// Returns all rules that may run in a stage, also in auxiliary ACLs.
+fn rules<'a>(acls: Acls<'a>, acl: &str, stage: Stage) -> Vec<&'a Rule> {
     let Some(Body::Stages(stages)) = acls.get(acl).map(|acl| &acl.body) else { return Vec::new() };
     let (mut called, mut seen) = (Vec::new(), vec![false; acls.list.len()]);
     let mut rules: Vec<&Rule> = stages.get(&stage).into_iter().flatten().collect();
@@ -197,8 +215,9 @@ fn steps<'a>(acls: Acls<'a>, acl: &str, stage: Stage) -> Vec<&'a Step> {
             if let Step::Test(test) = step {
                 condition::calls(test, &mut called);
             }
-            found.push(step);
         }
+        called.extend(rule.check.iter().flat_map(|check| &check.classes));
+        found.push(rule);
         for index in called.drain(..).filter(|index| !std::mem::replace(&mut seen[*index], true)) {
             if let Body::Rules(inner) = &acls.list[index].body {
                 rules.extend(inner);
@@ -215,6 +234,8 @@ pub struct ContentNeeds {
     pub filters: Vec<Arc<Filter>>,
     /// The types and names of its parts.
     pub parts: bool,
+    /// Its fields as they are written, with our `Received` field. With `parts`, also those of its parts.
+    pub raw_header: bool,
     /// The results of SPF, DKIM or DMARC.
     pub sender: bool,
 }

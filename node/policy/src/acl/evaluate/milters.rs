@@ -52,7 +52,8 @@ impl Evaluation<'_> {
                         passed.extend(milters(only).filter(|_| only.negated));
                     }
                 }
-                Verb::Accept | Verb::Discard => {
+                Verb::Check if !rule.check.as_ref().is_some_and(|check| check.may_accept()) => {}
+                Verb::Accept | Verb::Discard | Verb::Check => {
                     if tests(rule).any(|test| self.known(test) == Some(false)) {
                         continue;
                     }

@@ -96,7 +96,7 @@ impl Evaluation<'_> {
         Truth::of(known.iter().any(|address| address.to_canonical() == client))
     }
 
-    async fn reverse_host(&mut self) -> Truth {
+    pub(super) async fn reverse_host(&mut self) -> Truth {
         if self.connection.client_name.is_some() {
             return Truth::Yes;
         }
@@ -120,9 +120,9 @@ impl Evaluation<'_> {
         truth
     }
 
-    /// Queries all lists in parallel. Of those that list the subject, the first in the policy
-    /// counts. A list that does not answer lists nobody.
-    pub(super) async fn dns_lists(&mut self, lists: &[DnsList]) -> Truth {
+    /// Queries all lists in parallel. Of those that list the subject, the first with the highest
+    /// weight is named. A list that does not answer lists nobody.
+    pub(super) async fn dns_lists(&mut self, lists: &[DnsList], threshold: i32) -> Truth {
         let client = self.connection.client.ip();
         let questions: Vec<Option<String>> = lists
             .iter()
@@ -142,15 +142,22 @@ impl Evaluation<'_> {
             }
         }))
         .await;
+        let (mut score, mut heaviest) = (0, None::<(&DnsList, String)>);
         for ((list, question), answers) in lists.iter().zip(questions).zip(answers) {
             let Some(name) = question.filter(|_| list.is_listing(&answers)) else { continue };
-            let texts = dns.texts(&name).await.unwrap_or_default();
-            let zone = list.zone.to_string();
-            self.reason = Some(format!("listed at {zone}"));
-            self.listed = Some((zone, texts.join(" ")));
-            return Truth::Yes;
+            score += list.weight;
+            if heaviest.as_ref().is_none_or(|(known, _)| list.weight > known.weight) {
+                heaviest = Some((list, name));
+            }
         }
-        Truth::No
+        let Some((list, name)) = heaviest.filter(|_| score >= threshold) else {
+            return Truth::No;
+        };
+        let texts = dns.texts(&name).await.unwrap_or_default();
+        let zone = list.zone.to_string();
+        self.reason = Some(format!("listed at {zone}"));
+        self.listed = Some((zone, texts.join(" ")));
+        Truth::Yes
     }
 }
 
@@ -210,6 +217,17 @@ mod tests {
         let decision =
             configuration.check(Stage::Rcpt, &mut connection, &transaction, &eval_context).await;
         matches!(decision.verdict, Verdict::Deny(_))
+    }
+
+    #[tokio::test]
+    async fn weights_add_up_to_the_threshold() {
+        for (lists, expected) in [
+            ("bl.example*2 other.example\" threshold=3 log=\"", false),
+            ("bl.example*2 bl.example=127.0.0.2\" threshold=3 log=\"", true),
+            ("bl.example*2 bl.example=127.0.0.2*-2", false),
+        ] {
+            assert_eq!(is_listed(lists, &["127.0.0.2"]).await, expected, "{lists}");
+        }
     }
 
     #[tokio::test]

@@ -78,6 +78,8 @@ impl Evaluation<'_> {
             Step::Delay(delay) => format!("delay {}", delay.fill_reply(self)),
             Step::AddHeader(name, value) => format!("add {name}: {}", value.fill_reply(self)),
             Step::RemoveHeader(name) => format!("remove {name}"),
+            Step::ChangeHeader(pattern) => pattern.describe(),
+            Step::PrefixSubject(tag) => format!("prefix the subject with {}", tag.fill_reply(self)),
             Step::Hold(reason) => format!("hold {:?}", reason.fill_reply(self)),
             Step::Settings(text) => format!("settings {:?}", text.fill_reply(self)),
             Step::Redirect(address) => format!("redirect to {}", address.fill_reply(self)),
@@ -170,6 +172,10 @@ impl Evaluation<'_> {
                 Some(text) => format!("found {text:?}"),
                 None => "a table has no such entry".to_owned(),
             },
+            Condition::Matches(text, _) => format!("the text is {:?}", text.fill_reply(self)),
+            Condition::DeferralPending => {
+                self.checking.if_permit.as_ref().map(|reply| reply.text.clone()).unwrap_or_default()
+            }
             Condition::HasLines(name) => {
                 let name = name.fill(self).unwrap_or_default();
                 let lines = self.acls.definitions.tables.lines(&name).map_or(0, <[String]>::len);
@@ -196,7 +202,7 @@ impl Evaluation<'_> {
             Condition::Verify(Verify::ReverseHost, _) => {
                 connection.client_name.clone().unwrap_or_else(|| format!("{client} has no name"))
             }
-            Condition::DnsLists(_) => match &self.listed {
+            Condition::DnsLists(..) => match &self.listed {
                 Some((zone, text)) if self.reason.is_some() => format!("listed at {zone}: {text}"),
                 _ => "listed nowhere".to_owned(),
             },

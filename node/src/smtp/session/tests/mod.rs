@@ -1,5 +1,6 @@
 //! Sessions over pipes in memory, with fakes.
 
+mod actions;
 mod auth;
 mod certificate;
 mod commands;

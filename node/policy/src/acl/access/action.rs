@@ -1,0 +1,224 @@
+//! The actions in access tables and in the answers of policy services (Postfix's access(5)).
+
+use ppsw_mail::{
+    AddrSpec,
+    smtp::codes::{Class, Codes, Enhanced},
+};
+
+use super::restriction::Restriction;
+
+/// An action, which borrows from its text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Action<'a> {
+    /// Ends the current list of rules, which accepts.
+    Permit,
+    Dunno,
+    Reject(Wording<'a>),
+    Defer(Wording<'a>),
+    /// Refuses with this reply code.
+    Reply(u16, Wording<'a>),
+    DeferIfPermit(Wording<'a>),
+    DeferIfReject(Wording<'a>),
+    Effect(Effect<'a>),
+    Prepend(Field<'a>),
+    /// Names of ACLs and built-in restrictions; see [`names`].
+    Restrictions(&'a str),
+}
+
+/// An action that access tables and header checks have in common.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Effect<'a> {
+    Discard(&'a str),
+    Hold(&'a str),
+    Redirect(&'a str),
+    Bcc(&'a str),
+    Log(&'a str),
+}
+
+/// The text of a refusal, and the enhanced status code that preceded it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Wording<'a> {
+    pub(crate) status: Option<Enhanced>,
+    pub(crate) text: &'a str,
+}
+
+/// A header field in an action.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Field<'a> {
+    pub(crate) name: &'a str,
+    /// Everything after the colon.
+    pub(crate) value: &'a str,
+}
+
+/// The reason why a text is not a usable action.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum BadAction {
+    #[error("expected an action such as OK, DUNNO or REJECT, but found nothing")]
+    Empty,
+    #[error("expected an address with its domain, but found {0:?}")]
+    Address(String),
+    #[error("expected a header field like \"X-Name: value\", but found {0:?}")]
+    Field(String),
+    #[error("FILTER is not supported; call a filter with `passes`, or choose a host with a router")]
+    Filter,
+    #[error("HANGUP is not supported; write \"421 text\" or \"521 text\" to close the connection")]
+    Hangup,
+    #[error(
+        "expected an action such as OK or REJECT, a built-in restriction or the name of an acl \
+         without stages, but found {0:?}"
+    )]
+    Unknown(String),
+    #[error(
+        "expected REJECT, DISCARD, HOLD, IGNORE, STRIP, REPLACE, PREPEND, REDIRECT, BCC, WARN, \
+         INFO, PASS or DUNNO, but found {0:?}"
+    )]
+    NotForHeaders(String),
+}
+
+/// A complete reply that refuses.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Refusal {
+    pub(crate) reply: u16,
+    pub(crate) status: Enhanced,
+    pub(crate) text: String,
+}
+
+impl Refusal {
+    pub(crate) fn new(reply: u16, status: &str, text: String) -> Self {
+        Self { reply, status: Enhanced::new(status), text }
+    }
+
+    /// Returns the refusal with those of the codes that are given.
+    pub(crate) fn with(self, codes: Codes) -> Self {
+        let reply = codes.reply.unwrap_or(self.reply);
+        Self { reply, status: codes.enhanced.unwrap_or(self.status), text: self.text }
+    }
+
+    pub(crate) const fn class(&self) -> Class {
+        if self.reply < 500 { Class::Later } else { Class::Never }
+    }
+
+    /// Returns both codes. The reply code decides their class.
+    pub(crate) fn codes(&self) -> Codes {
+        Codes { reply: Some(self.reply), enhanced: Some(self.status.of_class(self.class())) }
+    }
+}
+
+impl<'a> Action<'a> {
+    pub(crate) fn parse(text: &'a str) -> Result<Self, BadAction> {
+        let text = text.trim();
+        let (word, rest) = first_word(text);
+        let keyword = word.to_ascii_uppercase();
+        if let Some(effect) = Effect::parse(&keyword, rest)? {
+            return Ok(Self::Effect(effect));
+        }
+        let is_number = word.bytes().all(|byte| byte.is_ascii_digit());
+        let code = word.parse().ok().filter(|code| word.len() == 3 && (400..600).contains(code));
+        Ok(match (keyword.as_str(), code) {
+            ("", _) => return Err(BadAction::Empty),
+            ("OK" | "RELAY", _) => Self::Permit,
+            ("DUNNO", _) => Self::Dunno,
+            ("REJECT", _) => Self::Reject(Wording::parse(rest)),
+            ("DEFER", _) => Self::Defer(Wording::parse(rest)),
+            ("DEFER_IF_PERMIT", _) => Self::DeferIfPermit(Wording::parse(rest)),
+            ("DEFER_IF_REJECT", _) => Self::DeferIfReject(Wording::parse(rest)),
+            ("PREPEND", _) => Self::Prepend(Field::parse(rest)?),
+            ("FILTER", _) => return Err(BadAction::Filter),
+            ("HANGUP", _) => return Err(BadAction::Hangup),
+            // Programs for POP before SMTP write the time of the login.
+            _ if is_number && rest.is_empty() => Self::Permit,
+            (_, Some(code)) => Self::Reply(code, Wording::parse(rest)),
+            _ => Self::Restrictions(text),
+        })
+    }
+
+    /// Whether the action may accept mail that is then delivered.
+    pub(crate) fn may_accept(self) -> bool {
+        let may_accept = |name| {
+            use Restriction::{Permit, PermitAuthenticated};
+            matches!(Restriction::named(name), None | Some(Permit | PermitAuthenticated))
+        };
+        match self {
+            Self::Restrictions(list) => names(list).any(may_accept),
+            action => action == Self::Permit,
+        }
+    }
+}
+
+impl<'a> Effect<'a> {
+    /// Returns `None` if the keyword, which is in upper case, is that of another action.
+    pub(super) fn parse(keyword: &str, rest: &'a str) -> Result<Option<Self>, BadAction> {
+        let address = || match AddrSpec::new(rest).parts() {
+            Some(_) => Ok(rest),
+            None => Err(BadAction::Address(rest.to_owned())),
+        };
+        Ok(Some(match keyword {
+            "DISCARD" => Self::Discard(rest),
+            "HOLD" => Self::Hold(rest),
+            "REDIRECT" => Self::Redirect(address()?),
+            "BCC" => Self::Bcc(address()?),
+            "WARN" | "INFO" => Self::Log(rest),
+            _ => return Ok(None),
+        }))
+    }
+}
+
+impl<'a> Wording<'a> {
+    pub(super) fn parse(text: &'a str) -> Self {
+        let (word, rest) = first_word(text);
+        let status = Enhanced::parse(word);
+        Self { status, text: if status.is_some() { rest } else { text } }
+    }
+
+    /// Returns the text, or `default` if there is none.
+    pub(crate) const fn or(self, default: &'a str) -> &'a str {
+        if self.text.is_empty() { default } else { self.text }
+    }
+}
+
+impl<'a> Field<'a> {
+    pub(super) fn parse(text: &'a str) -> Result<Self, BadAction> {
+        let field = text.split_once(':').map(|(name, value)| Self { name: name.trim_end(), value });
+        let is_name = |name: &str| !name.is_empty() && name.bytes().all(|b| b.is_ascii_graphic());
+        field.filter(|field| is_name(field.name)).ok_or_else(|| BadAction::Field(text.to_owned()))
+    }
+}
+
+/// Splits off the first word, and the blanks after it.
+pub(super) fn first_word(text: &str) -> (&str, &str) {
+    let (word, rest) = text.split_once([' ', '\t']).unwrap_or((text, ""));
+    (word, rest.trim_start())
+}
+
+/// Splits a list whose items are separated by commas or blanks.
+pub(crate) fn names(list: &str) -> impl Iterator<Item = &str> {
+    list.split([',', ' ', '\t']).filter(|name| !name.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn actions_are_read_as_postfix_reads_them() {
+        let wording = |status, text| Wording { status: Enhanced::parse(status), text };
+        for (text, expected) in [
+            ("ok, really", Action::Restrictions("ok, really")),
+            ("Ok because", Action::Permit),
+            ("1700000000", Action::Permit),
+            ("reject", Action::Reject(wording("", ""))),
+            ("REJECT\t5.1.1  Who?", Action::Reject(wording("5.1.1", "Who?"))),
+            ("REJECT 550 Who?", Action::Reject(wording("", "550 Who?"))),
+            ("500 No", Action::Reply(500, wording("", "No"))),
+            ("450 4.7.1", Action::Reply(450, wording("4.7.1", ""))),
+            ("250 Fine", Action::Restrictions("250 Fine")),
+            ("HOLD a b", Action::Effect(Effect::Hold("a b"))),
+            ("PREPEND X-A : b:c", Action::Prepend(Field { name: "X-A", value: " b:c" })),
+        ] {
+            assert_eq!(Action::parse(text), Ok(expected), "{text}");
+        }
+        for bad in [" ", "BCC me", "REDIRECT", "PREPEND no field", "PREPEND a b: c", "FILTER a:b"] {
+            assert!(Action::parse(bad).is_err(), "{bad}");
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Actions that are carried out in a later stage than the one that has ordered them.
+
+use std::hash::{BuildHasher, RandomState};
+
+use super::action::Refusal;
+use crate::acl::decision::{Edit, Stage};
+
+/// Maximum number of changes that actions may order for one message: one for each recipient.
+const EDITS_MAX: usize = 1_000;
+
+/// The actions that wait for the recipients or the content of a message.
+#[derive(Clone, Debug, Default)]
+pub struct Pending {
+    /// Those from before `MAIL`, which concern every message of the connection.
+    lasting: Option<Box<Actions>>,
+    current: Option<Box<Actions>>,
+    /// Lets policy services recognize the requests that concern the same message.
+    instance: Option<u64>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Actions {
+    pub(crate) edits: Vec<Edit>,
+    pub(crate) discards: bool,
+    /// The reply to recipients that the rules accept (`DEFER_IF_PERMIT`).
+    pub(crate) deferral: Option<Refusal>,
+}
+
+impl Pending {
+    /// Whether the current message will be changed, held or redirected.
+    #[must_use]
+    pub fn has_edits(&self) -> bool {
+        self.current().is_some_and(|actions| !actions.edits.is_empty())
+    }
+
+    pub(crate) fn current(&self) -> Option<&Actions> {
+        self.current.as_deref()
+    }
+
+    pub(crate) fn forget_message(&mut self) {
+        self.current.clone_from(&self.lasting);
+        self.instance = None;
+    }
+
+    pub(crate) fn record(&mut self, stage: Stage, change: impl Fn(&mut Actions)) {
+        if stage < Stage::Mail {
+            change(self.lasting.get_or_insert_default());
+        }
+        change(self.current.get_or_insert_default());
+    }
+
+    pub(crate) fn instance(&mut self) -> u64 {
+        *self.instance.get_or_insert_with(|| RandomState::new().hash_one(()))
+    }
+}
+
+/// Adds the change that an action orders, unless it is there already: the rules for recipients order
+/// it again for each of them.
+pub(crate) fn add_edit(edits: &mut Vec<Edit>, edit: &Edit) {
+    let is_redirect = |edit: &Edit| matches!(edit, Edit::Redirect(_));
+    match edit {
+        Edit::Redirect(_) => edits.retain(|known| !is_redirect(known)),
+        // A redirection also replaces the recipients of copies.
+        Edit::AddRecipient(_) if edits.iter().any(is_redirect) => return,
+        _ if edits.contains(edit) => return,
+        _ if edits.len() >= EDITS_MAX => {
+            let reason = format!("rules want more than {EDITS_MAX} changes");
+            let hold = Edit::Hold { reason, score: None, recheck: None };
+            if !edits.contains(&hold) {
+                edits.push(hold);
+            }
+            return;
+        }
+        _ => {}
+    }
+    edits.push(edit.clone());
+}

@@ -1,0 +1,75 @@
+//! Checks the calls between ACLs.
+
+use super::{
+    access::source::Source,
+    condition,
+    rule::{Acl, Body, Step},
+};
+use crate::language::diagnostic::Errors;
+
+/// Reports ACLs that call themselves, and calls of ACLs that have stages.
+pub(crate) fn refuse_cycles(acls: &[Acl], errors: &mut Errors) {
+    let mut reported = vec![false; acls.len()];
+    for (start, acl) in acls.iter().enumerate() {
+        // The caller of each ACL on a path from `start`.
+        let mut callers: Vec<Option<usize>> = vec![None; acls.len()];
+        let mut waiting: Vec<(usize, usize)> = calls(acl).into_iter().map(|i| (start, i)).collect();
+        while let Some((caller, index)) = waiting.pop() {
+            if index == start {
+                if !reported[start] {
+                    let cycle = way(caller, start, &callers);
+                    let names = cycle.iter().chain([&start]).map(|i| acls[*i].name.as_str());
+                    let names = names.collect::<Vec<_>>().join(" → ");
+                    let help = format!("remove one of these calls: {names}");
+                    errors.help(acl.span, "this acl calls itself", &help);
+                    cycle.into_iter().for_each(|index| reported[index] = true);
+                }
+                break;
+            }
+            if let Some(called) = acls.get(index)
+                && callers[index].is_none()
+            {
+                callers[index] = Some(caller);
+                if matches!(called.body, Body::Stages(_)) {
+                    let what = format!(
+                        "{:?} has stages; only an acl without stages can be called",
+                        called.name
+                    );
+                    errors.at(acl.span, what);
+                }
+                waiting.extend(calls(called).into_iter().map(|i| (index, i)));
+            }
+        }
+    }
+}
+
+/// Returns the path from `start` to `last`, without duplicates.
+fn way(last: usize, start: usize, callers: &[Option<usize>]) -> Vec<usize> {
+    let mut way = vec![last];
+    let mut at = last;
+    while at != start {
+        let Some(caller) = callers[at] else { break };
+        at = caller;
+        way.push(at);
+    }
+    way.reverse();
+    way
+}
+
+fn calls(acl: &Acl) -> Vec<usize> {
+    let rules = acl.rules();
+    let tests = rules.iter().flat_map(|rule| &rule.steps).filter_map(|step| match step {
+        Step::Test(test) => Some(test),
+        _ => None,
+    });
+    let mut found = Vec::new();
+    for test in tests {
+        condition::calls(test, &mut found);
+    }
+    // An ACL may search a table that names it, for another key than the one that led to it.
+    let checks = rules.iter().filter_map(|rule| rule.check.as_deref());
+    for check in checks.filter(|check| matches!(check.source, Source::Action(_))) {
+        found.extend(&check.classes);
+    }
+    found
+}

@@ -1,0 +1,157 @@
+//! Finds the actions of `check` rules in access tables.
+
+use std::net::IpAddr;
+
+use ppsw_mail::AddrSpec;
+
+use super::Evaluation;
+use crate::{
+    acl::{
+        access::{
+            action::{Refusal, names},
+            restriction::Party,
+            source::{Key, Mismatch, Source},
+        },
+        decision::{Stage, Verdict},
+        rule::Rule,
+    },
+    dns::DnsError,
+    language::{list::domain_literal, listing::has_route},
+    limits,
+    tables::{Search, line::folded},
+};
+
+/// Stands for the name of a client that has none.
+pub(super) const UNKNOWN: &str = "unknown";
+
+impl Evaluation<'_> {
+    /// Returns the verdict of a `check` rule whose conditions hold.
+    pub(super) async fn check(&mut self, rule: &Rule) -> Option<Verdict> {
+        let check = rule.check.as_deref()?;
+        let warned = self.checking.warns_only;
+        self.checking.warns_only |= check.warns_only;
+        let verdict = match &check.source {
+            Source::Table(key, search) => self.access(rule, *key, search).await,
+            Source::SenderLogins(search, mismatch) => self.sender_login(rule, search, *mismatch),
+            Source::HeaderChecks { search, reads_parts } => {
+                self.header_checks(rule, search, *reads_parts).await
+            }
+            Source::Service(service) => match self.ask_service(service).await {
+                Some(action) => self.act(rule, &action, self.latest_fact()).await,
+                None => None,
+            },
+            Source::Action(action) => self.act(rule, action, self.latest_fact()).await,
+        };
+        self.checking.warns_only = warned;
+        verdict
+    }
+
+    /// Returns the fact that a reply names if no table has been searched for one.
+    fn latest_fact(&self) -> Key {
+        match self.stage {
+            Stage::Rcpt => Key::Address(Party::Recipient),
+            Stage::Mail | Stage::Predata | Stage::Data => Key::Address(Party::Sender),
+            Stage::Helo => Key::Helo,
+            _ => Key::Client,
+        }
+    }
+
+    async fn access(&mut self, rule: &Rule, key: Key, search: &Search) -> Option<Verdict> {
+        let keys = self.keys(key).await;
+        let tables = &self.acls.definitions.tables;
+        let Some(hit) = keys.iter().find_map(|key| tables.search(search, key)) else {
+            self.note(|| format!("no entry for {}", keys.join(" or ")));
+            return None;
+        };
+        let (table, found) = (hit.table, &hit.found);
+        self.note(|| format!("{table}, line {}: {} {}", found.line, found.key, found.value));
+        match self.act(rule, &found.value, key).await {
+            Some(Verdict::Accept) if !key.may_permit() => {
+                Some(self.misconfigured(&format!("{table}, line {} must not accept", found.line)))
+            }
+            // The entry is meant for the domain, not for the one to which the local part leads.
+            Some(Verdict::Accept)
+                if key == Key::Address(Party::Recipient) && keys.iter().any(|to| has_route(to)) =>
+            {
+                None
+            }
+            verdict => verdict,
+        }
+    }
+
+    /// Returns the texts to search for, in order.
+    async fn keys(&self, key: Key) -> Vec<String> {
+        let address = self.connection.client.ip().to_canonical();
+        let one = |text: Option<&str>| text.map(str::to_owned).into_iter().collect();
+        match key {
+            Key::Client => {
+                let name = self.connection.client_name.as_deref().unwrap_or(UNKNOWN);
+                vec![name.to_owned(), address.to_string()]
+            }
+            Key::ReverseClient => {
+                let name = self.reverse_name().await.unwrap_or_else(|_| UNKNOWN.to_owned());
+                vec![name, address.to_string()]
+            }
+            Key::Helo => one(self.connection.helo.as_deref()),
+            Key::Address(party) => one(self.party(party)),
+            Key::Login => one(self.connection.authenticated.as_deref()),
+            Key::SenderMx => self.sender_hosts().await,
+        }
+    }
+
+    /// Returns the client's PTR name, which need not resolve to its address.
+    pub(super) async fn reverse_name(&self) -> Result<String, DnsError> {
+        if let Some(name) = &self.connection.client_name {
+            return Ok(name.clone());
+        }
+        let names = self.context.dns.names(self.connection.client.ip().to_canonical()).await?;
+        let name = names.first().ok_or(DnsError::NoRecord)?;
+        Ok(name.trim_end_matches('.').to_ascii_lowercase())
+    }
+
+    /// Returns the name of each mail host of the sender, followed by its addresses.
+    async fn sender_hosts(&self) -> Vec<String> {
+        let sender = AddrSpec::new(self.party(Party::Sender).unwrap_or_default());
+        if let Some(address) = domain_literal(sender.domain()) {
+            return vec![address.to_string()];
+        }
+        if sender.domain().is_empty() || self.context.is_simulation {
+            return Vec::new();
+        }
+        let (domain, dns) = (sender.canonical_domain(), self.context.dns);
+        let hosts = match dns.mx(&domain).await {
+            Ok(hosts) => hosts.into_iter().map(|mx| mx.host).collect(),
+            Err(DnsError::NoRecord) => vec![domain.into_owned()],
+            Err(DnsError::NoName | DnsError::Temporary(_)) => Vec::new(),
+        };
+        let hosts = hosts.into_iter().filter(|host| !host.is_empty()).take(limits::MX_HOSTS_MAX);
+        let with_addresses = hosts.map(|host| async move {
+            let addresses = dns.addresses(&host).await.unwrap_or_default();
+            let addresses = addresses.iter().take(limits::HOST_ADDRESSES_MAX);
+            [host].into_iter().chain(addresses.map(IpAddr::to_string)).collect::<Vec<_>>()
+        });
+        let with_addresses: Vec<_> = with_addresses.collect();
+        futures::future::join_all(with_addresses).await.concat()
+    }
+
+    /// Refuses a sender that does not belong to the user.
+    fn sender_login(&mut self, rule: &Rule, search: &Search, which: Mismatch) -> Option<Verdict> {
+        let sender = self.party(Party::Sender).filter(|sender| !sender.is_empty())?;
+        let owners = self.acls.definitions.tables.search(search, sender).map(|hit| hit.found.value);
+        let why = match (self.connection.authenticated.as_deref(), owners, which) {
+            (None, None, _)
+            | (None, _, Mismatch::Authenticated)
+            | (Some(_), _, Mismatch::Unauthenticated)
+            | (Some(_), None, Mismatch::Known) => return None,
+            (None, Some(_), _) => "not logged in".to_owned(),
+            (Some(user), Some(owners), _)
+                if names(&owners).any(|owner| folded(owner) == folded(user)) =>
+            {
+                return None;
+            }
+            (Some(user), ..) => format!("not owned by user {user}"),
+        };
+        let text = self.rejected(Key::Address(Party::Sender), &why);
+        self.reject(rule, Refusal::new(553, "5.7.1", text).with(rule.codes))
+    }
+}

@@ -1,0 +1,217 @@
+//! Carries out the actions of `check` rules.
+
+use ppsw_mail::smtp::codes::Codes;
+
+use super::{Evaluation, POLICY_LOG_LINES_MAX};
+use crate::{
+    acl::{
+        access::{
+            action::{Action, BadAction, Effect, Refusal, Wording, names},
+            pending::add_edit,
+            restriction::{Party, Restriction},
+            source::Key,
+        },
+        decision::{Edit, EnvelopeAddress, Stage, Verdict},
+        rule::Rule,
+    },
+    language::template::bounded,
+};
+
+impl Evaluation<'_> {
+    /// Carries out an action. `about` is the fact that has led to it. `None`: the next rule runs.
+    pub(super) async fn act(&mut self, rule: &Rule, action: &str, about: Key) -> Option<Verdict> {
+        let refusal = |reply, wording: Wording<'_>, default: &str| {
+            let codes = Codes { reply: None, enhanced: wording.status };
+            Refusal::new(reply, "5.7.1", self.rejected(about, wording.or(default))).with(codes)
+        };
+        match Action::parse(action) {
+            Ok(Action::Permit) => Some(Verdict::Accept),
+            Ok(Action::Dunno) => None,
+            Ok(Action::Reject(wording)) => {
+                let refusal = refusal(554, wording, "Access denied");
+                self.reject(rule, refusal.with(rule.codes))
+            }
+            Ok(Action::Defer(wording)) => {
+                let refusal = refusal(450, wording, "Access denied");
+                self.reject(rule, refusal)
+            }
+            Ok(Action::Reply(code, wording)) => {
+                let refusal = refusal(code, wording, "Access denied");
+                self.reject(rule, refusal)
+            }
+            Ok(Action::DeferIfPermit(wording)) => {
+                let refusal = refusal(450, wording, "Service unavailable");
+                self.defer_if_permit(refusal)
+            }
+            Ok(Action::DeferIfReject(wording)) => {
+                let refusal = refusal(450, wording, "Service unavailable");
+                self.defer_if_reject(refusal)
+            }
+            Ok(Action::Effect(effect)) => {
+                let (name, kind) = self.described(about);
+                self.effect(effect, &format!("{kind} <{name}>"))
+            }
+            Ok(Action::Prepend(field)) => {
+                let (name, value) = (field.name.to_owned(), field.value.to_owned());
+                self.order(&Edit::AddField { name, value });
+                None
+            }
+            Ok(Action::Restrictions(list)) => self.restrictions(rule, list, about).await,
+            Err(bad) => Some(self.misconfigured(&bad.to_string())),
+        }
+    }
+
+    async fn restrictions(&mut self, rule: &Rule, list: &str, about: Key) -> Option<Verdict> {
+        for name in names(list) {
+            let verdict = match (Restriction::named(name), self.acls.get(name)) {
+                (Some(restriction), _) => self.restrict(rule, restriction, about).await,
+                (None, Some(acl)) => self.class(acl).await,
+                (None, None) => {
+                    Some(self.misconfigured(&BadAction::Unknown(name.to_owned()).to_string()))
+                }
+            };
+            if verdict.is_some() {
+                return verdict;
+            }
+        }
+        None
+    }
+
+    /// Applies an action that concerns the whole message. `cause` describes what has matched.
+    pub(super) fn effect(&mut self, effect: Effect<'_>, cause: &str) -> Option<Verdict> {
+        let with = |text: &str| match text {
+            "" => cause.to_owned(),
+            text => format!("{cause}: {text}"),
+        };
+        match effect {
+            Effect::Log(text) => self.log(&with(text)),
+            Effect::Hold(text) => {
+                let reason = bounded(if text.is_empty() { cause } else { text });
+                self.order(&Edit::Hold { reason, score: self.score, recheck: None });
+            }
+            Effect::Redirect(address) => {
+                self.log(&format!("redirecting to {address} because of {cause}"));
+                self.order(&Edit::Redirect(address.to_owned()));
+            }
+            Effect::Bcc(address) => {
+                // The sender must not learn of the copy.
+                let (address, parameters) = (address.to_owned(), vec!["NOTIFY=NEVER".to_owned()]);
+                self.order(&Edit::AddRecipient(EnvelopeAddress { address, parameters }));
+            }
+            Effect::Discard(text) => {
+                self.log(&format!("discarding because of {}", with(text)));
+                if self.stage < Stage::Data {
+                    self.connection.pending.record(self.stage, |actions| actions.discards = true);
+                }
+                // The stages before `MAIL` also guard logins, so their rules are not skipped.
+                self.checking.discards = self.stage >= Stage::Mail;
+                return Some(Verdict::Discard);
+            }
+        }
+        None
+    }
+
+    /// Orders a change of the message, which may not have arrived yet.
+    fn order(&mut self, edit: &Edit) {
+        if self.stage == Stage::Data {
+            add_edit(&mut self.decision.edits, edit);
+        } else {
+            self.connection.pending.record(self.stage, |later| add_edit(&mut later.edits, edit));
+        }
+    }
+
+    /// Refuses, with the rule's message if it has one. `None`: the refusal is only logged.
+    pub(super) fn reject(&mut self, rule: &Rule, mut refusal: Refusal) -> Option<Verdict> {
+        refusal.text = bounded(&refusal.text.replace('\n', " "));
+        if let Some(message) = &rule.message {
+            self.reason = Some(std::mem::take(&mut refusal.text));
+            let text = message.fill_reply(self);
+            let (codes, text) =
+                Codes::split(&text).unwrap_or_else(|| (Codes::default(), text.as_str()));
+            refusal = Refusal { text: text.to_owned(), ..refusal.with(codes) };
+        }
+        if self.checking.warns_only {
+            self.log(&format!("would refuse: {} {}", refusal.reply, refusal.text));
+            return None;
+        }
+        Some(self.verdict_of(refusal))
+    }
+
+    pub(super) fn defer_if_permit(&mut self, refusal: Refusal) -> Option<Verdict> {
+        if self.checking.warns_only {
+            self.log(&format!("would defer: {}", refusal.text));
+            return None;
+        }
+        self.checking.if_permit.get_or_insert_with(|| Box::new(refusal));
+        self.is_deferred_anyway().then_some(Verdict::Accept)
+    }
+
+    pub(super) fn defer_if_reject(&mut self, refusal: Refusal) -> Option<Verdict> {
+        self.checking.if_reject.get_or_insert_with(|| Box::new(refusal));
+        self.is_deferred_anyway().then_some(Verdict::Accept)
+    }
+
+    /// Whether the remaining rules of the ACL cannot change the result.
+    const fn is_deferred_anyway(&self) -> bool {
+        self.checking.if_permit.is_some() && self.checking.if_reject.is_some()
+    }
+
+    /// Defers the command because an action cannot be carried out. Only the log has the reason.
+    pub(super) fn misconfigured(&mut self, why: &str) -> Verdict {
+        self.log(&format!("invalid action: {why}"));
+        self.verdict_of(Refusal::new(451, "4.3.5", "Server configuration error".to_owned()))
+    }
+
+    pub(super) fn log(&mut self, text: &str) {
+        if self.decision.log.len() < POLICY_LOG_LINES_MAX {
+            self.decision.log.push(bounded(text));
+        }
+    }
+
+    /// Adds a line to the explanation of the current rule, if one was requested.
+    pub(super) fn note(&mut self, text: impl FnOnce() -> String) {
+        if let Some(notes) = &mut self.notes {
+            notes.effects.push(bounded(&text()));
+        }
+    }
+
+    /// Words a refusal as Postfix does, because programs that read logs and bounces know that form.
+    pub(super) fn rejected(&self, about: Key, text: &str) -> String {
+        let (name, kind) = self.described(about);
+        bounded(&format!("<{name}>: {kind} rejected: {text}"))
+    }
+
+    fn described(&self, about: Key) -> (String, &'static str) {
+        let connection = &*self.connection;
+        let own = |text: Option<&str>| text.unwrap_or_default().to_owned();
+        match about {
+            Key::Client | Key::ReverseClient => {
+                let name = connection.client_name.as_deref().unwrap_or("unknown");
+                (format!("{name}[{}]", connection.client.ip().to_canonical()), "Client host")
+            }
+            Key::Helo => (own(connection.helo.as_deref()), "Helo command"),
+            Key::Address(Party::Sender) | Key::SenderMx => {
+                (self.transaction.sender.clone(), "Sender address")
+            }
+            Key::Address(Party::Recipient) => {
+                (own(self.party(Party::Recipient)), "Recipient address")
+            }
+            Key::Login => (own(connection.authenticated.as_deref()), "SASL login name"),
+        }
+    }
+
+    /// Returns an address of the envelope, if this stage has it. After `RCPT`, the recipient is
+    /// known only if there is no other.
+    pub(super) fn party(&self, party: Party) -> Option<&str> {
+        let transaction = self.transaction;
+        match party {
+            _ if !(Stage::Mail..=Stage::Data).contains(&self.stage) => None,
+            Party::Sender => Some(&transaction.sender),
+            Party::Recipient if self.stage <= Stage::Rcpt => transaction.recipient.as_deref(),
+            Party::Recipient => transaction
+                .last_recipient
+                .as_deref()
+                .filter(|_| transaction.recipients_accepted == 1),
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! Runs auxiliary ACLs, and ends lists of rules.
+
+use ppsw_mail::smtp::codes::{Class, Codes};
+
+use super::{Evaluation, Truth};
+use crate::{
+    acl::{
+        access::{action::Refusal, pending::Pending},
+        decision::{Decision, Stage, Verdict},
+        explanation::AskedCondition,
+        rule::{Acl, Body},
+    },
+    limits,
+};
+
+/// Maximum number of ACLs that actions may call for one command. Tables and policy services can
+/// name them in a loop, which no check of the policy can find.
+const CLASS_CALLS_MAX: u32 = 1_000;
+
+/// The state of `check` rules during one stage.
+#[derive(Debug, Default)]
+pub(super) struct Checking {
+    /// Replaces an acceptance by the stage (`DEFER_IF_PERMIT`).
+    pub(super) if_permit: Option<Box<Refusal>>,
+    /// Replaces a permanent refusal by the current ACL (`DEFER_IF_REJECT`).
+    pub(super) if_reject: Option<Box<Refusal>>,
+    /// The message is discarded, so no further rule runs.
+    pub(super) discards: bool,
+    /// A refusal closes the connection.
+    pub(super) hangs_up: bool,
+    /// Refusals are only logged.
+    pub(super) warns_only: bool,
+    calls: u32,
+}
+
+/// Returns the decision of a stage in which no rule runs.
+pub(super) fn without_rules(
+    stage: Stage,
+    has_rules: bool,
+    pending: &mut Pending,
+) -> Option<Decision> {
+    if stage == Stage::Mail {
+        // An earlier `MAIL` may have been refused after it had ordered something.
+        pending.forget_message();
+    }
+    let actions = pending.current();
+    if (Stage::Mail..=Stage::Data).contains(&stage) && actions.is_some_and(|all| all.discards) {
+        return Some(Decision { verdict: Verdict::Discard, ..Decision::default() });
+    }
+    // A stage without rules accepts. Only recipients need a rule that accepts them.
+    if has_rules || stage == Stage::Rcpt {
+        return None;
+    }
+    let edits = actions.filter(|_| stage == Stage::Data).map(|all| all.edits.clone());
+    Some(Decision { edits: edits.unwrap_or_default(), ..Decision::default() })
+}
+
+impl Evaluation<'_> {
+    /// Takes over the actions that earlier stages have left for this one.
+    pub(super) fn resume(&mut self) {
+        let Some(actions) = self.connection.pending.current() else { return };
+        match self.stage {
+            Stage::Rcpt => self.checking.if_permit = actions.deferral.clone().map(Box::new),
+            Stage::Data => self.decision.edits.clone_from(&actions.edits),
+            _ => {}
+        }
+    }
+
+    /// Returns the verdict of the stage, given that of its rules.
+    pub(super) fn conclude(&mut self, verdict: Option<Verdict>) -> Verdict {
+        match self.end_rules(verdict) {
+            Verdict::Deny(text) if self.checking.hangs_up => Verdict::Drop(text),
+            verdict @ (Verdict::Accept | Verdict::Discard) => {
+                let Some(deferral) = self.checking.if_permit.take() else { return verdict };
+                if self.stage >= Stage::Rcpt {
+                    return self.verdict_of(*deferral);
+                }
+                // The rules for recipients may still refuse for good.
+                self.connection.pending.record(self.stage, |actions| {
+                    actions.deferral.get_or_insert_with(|| (*deferral).clone());
+                });
+                verdict
+            }
+            verdict => verdict,
+        }
+    }
+
+    /// Returns the verdict of an ACL, given that of its rules. If none has decided, it refuses.
+    fn end_rules(&mut self, verdict: Option<Verdict>) -> Verdict {
+        let verdict = verdict.unwrap_or_else(|| {
+            self.record_no_rule();
+            Verdict::Deny(self.refuse(None, Class::Never))
+        });
+        match (verdict, self.checking.if_reject.take()) {
+            (Verdict::Deny(_) | Verdict::Drop(_), Some(deferral)) => self.verdict_of(*deferral),
+            (verdict, _) => verdict,
+        }
+    }
+
+    /// Returns the verdict for a refusal, and sets its codes.
+    pub(super) fn verdict_of(&mut self, refusal: Refusal) -> Verdict {
+        self.codes = refusal.codes();
+        // RFC 7504 §3.
+        self.checking.hangs_up = refusal.reply == 521;
+        match refusal.class() {
+            Class::Later => Verdict::Defer(refusal.text),
+            Class::Never => Verdict::Deny(refusal.text),
+        }
+    }
+
+    /// Evaluates the condition `acl`.
+    pub(super) async fn acl(&mut self, index: usize) -> Truth {
+        let Some(acl) = self.acls.list.get(index) else { return Truth::Later };
+        let Body::Rules(rules) = &acl.body else { return Truth::Later };
+        if self.depth >= limits::POLICY_DEPTH_MAX {
+            self.decision.log.push(format!("acl {:?}: calls are nested too deeply", acl.name));
+            return Truth::Later;
+        }
+        let outer = self.checking.if_reject.take();
+        self.depth += 1;
+        let verdict = self.rules(rules).await;
+        self.depth -= 1;
+        let verdict = self.end_rules(verdict);
+        self.checking.if_reject = outer;
+        match verdict {
+            Verdict::Accept | Verdict::Discard => {
+                (self.reason, self.codes) = (None, Codes::default());
+                Truth::Yes
+            }
+            Verdict::Deny(text) | Verdict::Drop(text) => {
+                self.reason = Some(text);
+                Truth::No
+            }
+            Verdict::Defer(text) => {
+                self.reason = Some(text);
+                Truth::Later
+            }
+        }
+    }
+
+    /// Runs the ACL that an action names, as if its rules stood in the place of the current one.
+    pub(super) async fn class(&mut self, acl: &Acl) -> Option<Verdict> {
+        let name = &acl.name;
+        let Body::Rules(rules) = &acl.body else {
+            return Some(self.misconfigured(&format!("acl {name:?} has stages")));
+        };
+        self.checking.calls += 1;
+        if self.depth >= limits::POLICY_DEPTH_MAX || self.checking.calls > CLASS_CALLS_MAX {
+            return Some(self.misconfigured(&format!("acl {name:?}: calls are nested too deeply")));
+        }
+        let noted = self.begin_note();
+        self.depth += 1;
+        let verdict = self.rules(rules).await;
+        self.depth -= 1;
+        if let Some(mut outer) = noted {
+            let (answer, why) = match &verdict {
+                Some(verdict) => ("yes", format!("its verdict is {}", verdict.name())),
+                None => ("no", "no rule decides".to_owned()),
+            };
+            let rules = self.notes.take().unwrap_or_default().rules;
+            let text = format!("acl {name:?}").into();
+            outer.conditions.push(AskedCondition { text, answer, why, conditions: vec![], rules });
+            self.notes = Some(outer);
+        }
+        match verdict {
+            Some(Verdict::Deny(text) | Verdict::Defer(text) | Verdict::Drop(text))
+                if self.checking.warns_only =>
+            {
+                self.log(&format!("would refuse: {text}"));
+                None
+            }
+            verdict => verdict,
+        }
+    }
+}

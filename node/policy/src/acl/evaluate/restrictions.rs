@@ -1,0 +1,173 @@
+//! Evaluates the built-in restrictions, with the replies that Postfix gives by default.
+
+use ppsw_mail::AddrSpec;
+
+use super::{Evaluation, Truth};
+use crate::{
+    acl::{
+        access::{
+            action::Refusal,
+            restriction::{Party, Restriction, is_fqdn, is_valid_helo},
+            source::Key,
+        },
+        decision::{Stage, Verdict},
+        rule::Rule,
+    },
+    dns::DnsError,
+    language::list::domain_literal,
+};
+
+/// The answer of the DNS about a name that should receive mail.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Presence {
+    Found,
+    NullMx,
+    Missing,
+    Unknown,
+}
+
+impl Evaluation<'_> {
+    /// Applies a restriction. It does nothing in a stage that lacks the fact that it examines.
+    pub(super) async fn restrict(
+        &mut self,
+        rule: &Rule,
+        restriction: Restriction,
+        about: Key,
+    ) -> Option<Verdict> {
+        let refusal = |reply, status, text| Refusal::new(reply, status, self.rejected(about, text));
+        let refusal = match restriction {
+            Restriction::Permit => return Some(Verdict::Accept),
+            Restriction::PermitAuthenticated => {
+                return self.connection.authenticated.is_some().then_some(Verdict::Accept);
+            }
+            Restriction::DeferIfPermit => {
+                let refusal = refusal(450, "4.7.0", "defer_if_permit requested");
+                return self.defer_if_permit(refusal);
+            }
+            Restriction::DeferIfReject => {
+                let refusal = refusal(450, "4.7.0", "defer_if_reject requested");
+                return self.defer_if_reject(refusal);
+            }
+            Restriction::Reject => refusal(554, "5.7.1", "Access denied"),
+            Restriction::Defer => refusal(450, "4.3.2", "Try again later"),
+            Restriction::Plaintext if self.connection.tls.is_some() => return None,
+            Restriction::Plaintext => refusal(450, "4.7.1", "Session encryption is required"),
+            Restriction::MultiRecipientBounce => {
+                let current = usize::from(self.stage == Stage::Rcpt);
+                let count = self.transaction.recipients_accepted + current;
+                if count < 2 || self.party(Party::Sender) != Some("") {
+                    return None;
+                }
+                refusal(550, "5.5.3", "Multi-recipient bounce")
+            }
+            Restriction::InvalidHelo | Restriction::NonFqdnHelo => self.helo_fault(restriction)?,
+            Restriction::NonFqdn(party) => self.unqualified(party)?,
+            // A simulation asks whom the rules admit if the DNS has no objection.
+            _ if self.context.is_simulation => return None,
+            Restriction::UnknownClient | Restriction::UnknownReverseClient => {
+                return self.unknown_client(rule, restriction).await;
+            }
+            Restriction::UnknownHelo => match self.helo_fault(restriction) {
+                Some(refusal) => refusal,
+                None => return self.unknown_helo(rule).await,
+            },
+            Restriction::UnknownDomain(party) => return self.unknown_domain(rule, party).await,
+        };
+        self.reject(rule, refusal.with(rule.codes))
+    }
+
+    fn helo_fault(&self, restriction: Restriction) -> Option<Refusal> {
+        let helo = self.connection.helo.as_deref()?;
+        let (reply, text) = match restriction {
+            _ if domain_literal(helo).is_some() => return None,
+            _ if helo.starts_with('[') => (501, "invalid ip address"),
+            Restriction::InvalidHelo if !is_valid_helo(helo) => (501, "Invalid name"),
+            Restriction::NonFqdnHelo if !is_fqdn(helo) => (504, "need fully-qualified hostname"),
+            _ => return None,
+        };
+        Some(Refusal::new(reply, "5.5.2", self.rejected(Key::Helo, text)))
+    }
+
+    fn unqualified(&self, party: Party) -> Option<Refusal> {
+        let domain = AddrSpec::new(self.party(party).filter(|one| !one.is_empty())?).domain();
+        let was_bare = match party {
+            Party::Sender => self.transaction.sender_was_bare,
+            Party::Recipient => self.transaction.recipient_was_bare,
+        };
+        if !was_bare && (domain.starts_with('[') || is_fqdn(domain)) {
+            return None;
+        }
+        let text = self.rejected(Key::Address(party), "need fully-qualified address");
+        Some(Refusal::new(504, "5.5.2", text))
+    }
+
+    async fn unknown_client(&mut self, rule: &Rule, restriction: Restriction) -> Option<Verdict> {
+        let (truth, status, name) = if restriction == Restriction::UnknownClient {
+            (self.reverse_host().await, "4.7.25", "hostname")
+        } else {
+            let truth = match self.reverse_name().await {
+                Err(DnsError::Temporary(_)) => Truth::Later,
+                found => Truth::of(found.is_ok()),
+            };
+            (truth, "4.7.1", "reverse hostname")
+        };
+        let client = self.connection.client.ip().to_canonical();
+        let text = format!("Client host rejected: cannot find your {name}, [{client}]");
+        let refusal = Refusal::new(450, status, text);
+        match truth {
+            Truth::Yes => None,
+            Truth::No => self.reject(rule, refusal.with(rule.codes)),
+            Truth::Later => self.reject(rule, refusal),
+        }
+    }
+
+    async fn unknown_helo(&mut self, rule: &Rule) -> Option<Verdict> {
+        let helo = self.connection.helo.as_deref().filter(|helo| !helo.starts_with('['))?;
+        let refusal = Refusal::new(450, "4.7.1", self.rejected(Key::Helo, "Host not found"));
+        let is_name = is_valid_helo(helo) && helo.parse::<std::net::IpAddr>().is_err();
+        match if is_name { self.presence(helo).await } else { Presence::Missing } {
+            Presence::Found | Presence::NullMx => None,
+            Presence::Missing => self.reject(rule, refusal.with(rule.codes)),
+            Presence::Unknown => self.defer_if_permit(refusal),
+        }
+    }
+
+    async fn unknown_domain(&mut self, rule: &Rule, party: Party) -> Option<Verdict> {
+        let domain = AddrSpec::new(self.party(party)?).canonical_domain().into_owned();
+        if domain.is_empty() || domain.starts_with('[') {
+            return None;
+        }
+        // RFC 3463 §3.2 and RFC 7505 §4.
+        let (missing, (reply, null_mx)) = match party {
+            Party::Sender => ("4.1.8", (550, "5.7.27")),
+            Party::Recipient => ("4.1.2", (556, "5.1.10")),
+        };
+        let about = Key::Address(party);
+        let refusal = Refusal::new(450, missing, self.rejected(about, "Domain not found"));
+        match self.presence(&domain).await {
+            Presence::Found => None,
+            Presence::Missing => self.reject(rule, refusal.with(rule.codes)),
+            Presence::Unknown => self.defer_if_permit(refusal),
+            Presence::NullMx => {
+                let text = format!("Domain {domain} does not accept mail (nullMX)");
+                self.reject(rule, Refusal::new(reply, null_mx, self.rejected(about, &text)))
+            }
+        }
+    }
+
+    async fn presence(&self, name: &str) -> Presence {
+        let name = name.strip_suffix('.').unwrap_or(name);
+        let of_mx = match self.context.dns.mx(name).await {
+            Ok(hosts) if hosts.iter().all(|mx| mx.host.is_empty()) => return Presence::NullMx,
+            Ok(_) => return Presence::Found,
+            Err(DnsError::NoName) => return Presence::Missing,
+            Err(DnsError::NoRecord) => Presence::Missing,
+            Err(DnsError::Temporary(_)) => Presence::Unknown,
+        };
+        match self.context.dns.addresses(name).await {
+            Ok(_) => Presence::Found,
+            Err(DnsError::Temporary(_)) => Presence::Unknown,
+            Err(DnsError::NoName | DnsError::NoRecord) => of_mx,
+        }
+    }
+}

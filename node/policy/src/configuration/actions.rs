@@ -1,0 +1,164 @@
+//! Checks the actions in tables, and rules that take a table of actions for a plain list.
+
+use ppsw_mail::smtp::address::mailbox_fault;
+
+use super::Configuration;
+use crate::{
+    acl::{
+        access::{
+            action::{Action, BadAction, Effect, names},
+            header_action::HeaderAction,
+            restriction::Restriction,
+            source::{Key, Source, lone_code},
+        },
+        condition::Condition,
+        rule::{Acl, Body, Rule, Step, Test, Verb},
+    },
+    files::POLICY,
+    language::diagnostic::Problem,
+    limits::CONFIGURATION_ERRORS_MAX,
+    tables::TableError,
+};
+
+/// First words by which a table of actions is recognized. `OK` is also the usual value in plain
+/// lists.
+const TELLING_WORDS: [&str; 9] = [
+    "DUNNO",
+    "REJECT",
+    "DEFER",
+    "DEFER_IF_PERMIT",
+    "DISCARD",
+    "HOLD",
+    "REDIRECT",
+    "PREPEND",
+    "BCC",
+];
+
+impl Configuration {
+    /// Finds the entries whose actions cannot be carried out. `looked_at` selects files by path; with
+    /// the policy, it selects all tables.
+    pub(super) fn action_faults(&self, looked_at: &dyn Fn(&str) -> bool) -> Vec<TableError> {
+        let (mut found, mut done) = (Vec::new(), Vec::new());
+        for check in self.acls.iter().flat_map(Acl::rules).filter_map(|rule| rule.check.as_deref())
+        {
+            let (key, search) = match &check.source {
+                Source::Table(key, search) => (Some(*key), search),
+                Source::HeaderChecks { search, .. } => (None, search),
+                Source::SenderLogins(..) | Source::Service(_) | Source::Action(_) => continue,
+            };
+            for table in &search.tables {
+                let file =
+                    if table.contains('/') { table.to_string() } else { format!("tables/{table}") };
+                let usage = (table, key.map(Key::may_permit));
+                if done.contains(&usage) || !looked_at(&file) && !looked_at(POLICY) {
+                    continue;
+                }
+                done.push(usage);
+                let is_patterns = self.tables().is_patterns(table);
+                let faults = self.tables().values(table).filter_map(|(_, value, line)| {
+                    let has_groups = is_patterns && value.contains('$');
+                    let what = self.action_fault(value, key, has_groups)?;
+                    Some(TableError { file: file.clone(), line, what })
+                });
+                found.extend(faults.take(CONFIGURATION_ERRORS_MAX.saturating_sub(found.len())));
+            }
+        }
+        found
+    }
+
+    /// Checks an action for an access table with this `key`, or else for a header field.
+    /// `has_groups`: a pattern fills in parts of it, so only its keyword is known now.
+    fn action_fault(&self, value: &str, key: Option<Key>, has_groups: bool) -> Option<String> {
+        let effect = match key {
+            None => match HeaderAction::parse(value) {
+                Ok(HeaderAction::Effect(effect)) => Ok(effect),
+                other => Err(other.err()?),
+            },
+            Some(key) => match Action::parse(value) {
+                Ok(Action::Effect(effect)) => Ok(effect),
+                Ok(Action::Permit) if !key.may_permit() => {
+                    let what = "this table must not accept, because the client controls the DNS \
+                                records that are looked up in it; write DUNNO";
+                    return Some(what.to_owned());
+                }
+                Ok(Action::Permit) => return lone_code(value),
+                Ok(Action::Restrictions(list)) => {
+                    let is_known =
+                        |name: &str| has_groups && name.contains('$') || self.is_class(name);
+                    Err(BadAction::Unknown(names(list).find(|name| !is_known(name))?.to_owned()))
+                }
+                other => Err(other.err()?),
+            },
+        };
+        match effect {
+            Ok(Effect::Redirect(address) | Effect::Bcc(address)) if !has_groups => {
+                mailbox_fault(address).map(|fault| format!("{address:?} is no address: {fault}"))
+            }
+            Err(BadAction::Address(_) | BadAction::Field(_)) if has_groups => None,
+            other => other.err().map(|bad| bad.to_string()),
+        }
+    }
+
+    /// Whether an action can name this restriction or ACL.
+    fn is_class(&self, name: &str) -> bool {
+        Restriction::named(name).is_some()
+            || self.acls().get(name).is_some_and(|acl| matches!(acl.body, Body::Rules(_)))
+    }
+
+    /// Reports each `lookup` in a table of actions. It would treat all entries alike.
+    pub(super) fn ignored_actions(&self) -> Vec<Problem> {
+        let mut problems = Vec::new();
+        for rule in self.acls.iter().flat_map(Acl::rules) {
+            let refuses =
+                matches!(rule.verb, Verb::Deny | Verb::Defer | Verb::Drop | Verb::Discard);
+            for (table, is_negated) in looked_up(rule) {
+                let word = |value| str::split_whitespace(value).next().unwrap_or_default();
+                let is_telling = |word: &str| {
+                    TELLING_WORDS.contains(&word) || word == "OK" && refuses && !is_negated
+                };
+                let mut entries = self.tables().values(table);
+                let Some((key, value, _)) = entries.find(|(_, value, _)| is_telling(word(value)))
+                else {
+                    continue;
+                };
+                let what = format!(
+                    "table {table:?} contains actions, such as {} for {key}, but lookup treats all \
+                     its entries alike",
+                    word(value)
+                );
+                let help = format!(
+                    "write check client-access={table:?}, or helo-access, sender-access or \
+                     recipient-access"
+                );
+                let line = rule.place.line as usize;
+                let report = format!("{POLICY}:{line}: {what}; {help}");
+                let (file, line, help) = (Some(POLICY.to_owned()), Some(line), Some(help));
+                problems.push(Problem { file, line, column: None, what, help, report });
+            }
+        }
+        problems
+    }
+}
+
+/// Returns the tables in the `lookup` conditions of a rule, and whether each condition is negated.
+fn looked_up(rule: &Rule) -> Vec<(&str, bool)> {
+    let tests = rule.steps.iter().filter_map(|step| match step {
+        Step::Test(test) => Some((test, false)),
+        _ => None,
+    });
+    let mut tests: Vec<(&Test, bool)> = tests.collect();
+    let mut found = Vec::new();
+    while let Some((test, outer)) = tests.pop() {
+        let is_negated = outer != test.negated;
+        match &test.condition {
+            Condition::Lookup(text) => {
+                found.extend(text.table_names().into_iter().map(|table| (table, is_negated)));
+            }
+            Condition::Any(inner) | Condition::All(inner) => {
+                tests.extend(inner.iter().map(|test| (test, is_negated)));
+            }
+            _ => {}
+        }
+    }
+    found
+}
