@@ -14,6 +14,7 @@ mod bare;
 mod clauses;
 mod client_names;
 mod corpus;
+mod delegation;
 mod dialogues;
 mod dkim_peer;
 mod dmarc;
