@@ -42,7 +42,7 @@ fn wrapped(block: &str) -> Vec<String> {
     let outer = match word {
         // Unlike the verb, the router has a name.
         "accept" | "discard" if rest.starts_with('"') => "routers",
-        "accept" | "deny" | "defer" | "discard" | "drop" | "require" | "warn" => {
+        "accept" | "deny" | "defer" | "discard" | "drop" | "require" | "warn" | "check" => {
             return ["rcpt", "data"].map(|stage| acl(&within(stage, block))).to_vec();
         }
         "connect" | "helo" | "starttls" | "auth" | "mail" | "rcpt" | "predata" | "data"
@@ -87,8 +87,7 @@ fn compile(policy: &str, table: &Regex) -> Result<String, String> {
         fs::write(path, text).unwrap();
     };
     write("policy.kdl", policy);
-    let searched =
-        r#"(?:tables="|sender-(?:relayhosts|transports)="|\bmap "|\{search:[\w-]+:)([\w./ -]+)"#;
+    let searched = r#"(?:(?:tables|-access|-logins|header-checks)="|sender-(?:relayhosts|transports)="|\bmap "|\{search:[\w-]+:)([\w./ -]+)"#;
     let searched = Regex::new(searched).unwrap();
     let found = table.captures_iter(policy).chain(searched.captures_iter(policy));
     for name in found.flat_map(|found| found.get(1).unwrap().as_str().split(' ')) {
