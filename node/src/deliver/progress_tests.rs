@@ -104,7 +104,7 @@ async fn reported(
         routing: &routing,
         now,
         knows_age: true,
-        active_rules: &std::sync::Arc::default,
+        active_rules: &Arc::default,
         name: "us.example",
     };
     let mut results = decided_results(&attempted, &plan);
@@ -217,7 +217,7 @@ fn expiry_follows_the_rules_of_the_policy() {
             routing: &routing,
             now,
             knows_age: true,
-            active_rules: &std::sync::Arc::default,
+            active_rules: &Arc::default,
             name: "us.example",
         }
         .expiry()

@@ -33,7 +33,8 @@ pub(super) async fn steps<'a, I: Stream<Item = Input> + Unpin>(
         ));
     }
     let client = Client {
-        server: Some(options.server),
+        server: Some(options.server).filter(|server| !server.is_unspecified()),
+        port: options.port,
         service: Some(match options.service.as_str() {
             "submission" => Service::Submission,
             "submissions" => Service::Submissions,

@@ -104,7 +104,8 @@ pub(super) fn read(text: &str, is_permanent: bool, envelope: &mut Envelope) -> R
         };
     }
     let is_custom = !has(&BUILT_IN);
-    Ok(Facts::of(&[Fact::Dns, Fact::Server, Fact::Callout])
+    Ok(Facts::of(&[Fact::Server, Fact::Callout])
+        .with(Fact::Dns, is_custom)
         .with(Fact::DnsList, has(&LISTED))
         .with(Fact::PolicyService, is_custom)
         .with(Fact::History, is_custom && !is_permanent))

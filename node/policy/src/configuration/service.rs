@@ -1,7 +1,10 @@
 //! Which addresses of a node offer a service. Where the configuration lacks one, the fault is ours,
 //! so clients are told to try again.
 
-use std::net::{IpAddr, SocketAddr};
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, SocketAddr},
+};
 
 use super::Configuration;
 use crate::{
@@ -10,8 +13,9 @@ use crate::{
         reach::machine_only,
     },
     language::{
+        definitions::Definitions,
         list::{List, Subject},
-        personality::LOCAL,
+        personality::{LOCAL, Role},
     },
 };
 
@@ -39,12 +43,23 @@ impl Configuration {
             || self.local_hosts().is_none()
     }
 
-    /// Returns one server address for each ACL in `addrparams`, beginning with those for strangers.
-    pub(crate) fn example_servers(&self) -> Vec<IpAddr> {
-        let mut servers: Vec<IpAddr> =
-            self.definitions.personalities.acls().into_values().collect();
-        servers.sort_by_key(|server| self.personality(*server).role != crate::Role::Mx);
-        servers
+    /// Returns the server addresses and the ports by which personalities are selected, beginning
+    /// with the address for strangers. `other` stands for all addresses that the policy does not name.
+    pub(crate) fn example_listeners(&self, other: IpAddr) -> (Vec<IpAddr>, Vec<u16>) {
+        let Definitions { personalities, server, .. } = &self.definitions;
+        let mut servers: Vec<IpAddr> = personalities.acls().into_values().collect();
+        let is_mx = |server: IpAddr| {
+            let connection = Connection::new((other, 0).into(), (server, 25).into(), Service::Smtp);
+            self.definitions.personality(connection.ends()).role == Role::Mx
+        };
+        servers.extend(server.serves(Some(other), None, Service::Smtp).then_some(other));
+        let named: BTreeSet<SocketAddr> =
+            self.personality_names().iter().flat_map(|acl| server.entrances(acl)).collect();
+        let addresses: BTreeSet<IpAddr> = named.iter().map(SocketAddr::ip).collect();
+        servers.extend(addresses.into_iter().filter(|address| !address.is_unspecified()));
+        servers.sort_by_key(|server| (server.is_loopback(), !is_mx(*server)));
+        let ports: BTreeSet<u16> = named.iter().map(SocketAddr::port).collect();
+        (servers, ports.into_iter().filter(|port| *port != 0).collect())
     }
 
     /// Returns the text of a temporary refusal if there is no service for this client.

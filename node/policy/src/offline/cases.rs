@@ -49,11 +49,6 @@ const FACTS: [&str; 16] = [
 ];
 const RESULTS: [&str; 7] = ["accept", "hold", "discard", "reject", "defer", "deliver", "bounce"];
 const RECORDS: [&str; 6] = ["mx", "address", "name", "txt", "missing", "broken"];
-const SERVICES: [(&str, Service); 3] = [
-    ("smtp", Service::Smtp),
-    ("submission", Service::Submission),
-    ("submissions", Service::Submissions),
-];
 
 /// The content of a file with test cases.
 #[derive(Debug, Default)]
@@ -172,7 +167,8 @@ fn fact(
             client.port = port.try_into().ok();
         }
         "service" => {
-            client.service = word(setting.value("a service", errors)?, "service", &SERVICES, errors)
+            client.service =
+                word(setting.value("a service", errors)?, "service", &Service::WORDS, errors)
         }
         "user" => client.user = owned("the name of a user", errors),
         "tls" => client.tls = setting.flag(errors),

@@ -52,6 +52,10 @@ impl Checks for OfflineChecks {
         field_texts(&self.header, name)
     }
 
+    fn raw_header(&self) -> (&[u8], &[u8]) {
+        (&[], &self.header)
+    }
+
     fn parts(&self) -> &Parts {
         &self.parts
     }

@@ -6,7 +6,7 @@ use ppsw_mail::{
     message::Authors,
     smtp::{
         address::Path,
-        command::{self, Command},
+        command::{self, Command, MailParameters},
         reply::{self, Reply},
     },
 };
@@ -64,7 +64,7 @@ impl<'a> Session<'a> {
     }
 
     pub(super) fn personality(&self) -> Personality {
-        self.configuration.personality(self.connection.server.ip())
+        self.configuration.personality_of(self.connection.ends())
     }
 
     /// Returns the banner, or the refusal of the connection.
@@ -79,9 +79,14 @@ impl<'a> Session<'a> {
     pub async fn command(&mut self, line: &str) -> Reply {
         let client = self.connection.client.ip();
         let is_relay_host = self.configuration.is_reserve_host(client);
-        let bare = self.personality().takes_bare_addresses(is_relay_host);
+        let personality = self.personality();
+        let bare = personality.takes_bare_addresses(is_relay_host);
         let is_ours = is_relay_host || self.connection.authenticated.is_some();
-        let domain = is_ours.then_some(&*self.configuration.options().qualify_domain);
+        let qualifies = match command::verb(line.as_bytes()) {
+            "MAIL" => is_ours || personality.qualify.senders,
+            _ => is_ours || personality.qualify.recipients,
+        };
+        let domain = qualifies.then_some(&*self.configuration.options().qualify_domain);
         let command = match command::parse_qualifying(line.as_bytes(), bare, domain) {
             Ok(command) => command,
             Err(error) => return error.reply(),
@@ -89,8 +94,10 @@ impl<'a> Session<'a> {
         let answer = match command {
             Command::Ehlo(name) | Command::Helo(name) => self.hello(name).await,
             Command::StartTls => self.start_tls().await,
-            Command::Mail { sender, parameters } => self.mail(sender, parameters.size).await,
-            Command::Rcpt { recipient, .. } => self.rcpt(recipient).await,
+            Command::Mail { sender, parameters } => self.mail(sender, &parameters).await,
+            Command::Rcpt { recipient, parameters } => {
+                self.rcpt(recipient, parameters.was_bare).await
+            }
             Command::Data => self.data().await,
             Command::Rset => {
                 self.reset();
@@ -132,33 +139,37 @@ impl<'a> Session<'a> {
         Ok(Reply::new(220, reply::OK, "Ready to start TLS"))
     }
 
-    async fn mail(&mut self, sender: Path, size: Option<u64>) -> Result<Reply, Reply> {
+    async fn mail(&mut self, sender: Path, parameters: &MailParameters) -> Result<Reply, Reply> {
+        let (size, sender_was_bare) = (parameters.size, parameters.was_bare);
         match (&self.connection.helo, &self.message) {
             (None, _) => return Err(out_of_sequence("Say HELO or EHLO first")),
             (_, Some(_)) => return Err(out_of_sequence("Sender already given")),
             _ => self.check_size(size.unwrap_or(0))?,
         }
         let sender = if let Path::Mailbox(address) = sender { address } else { String::new() };
-        let transaction = Transaction { sender, size_declared: size, ..Transaction::default() };
+        let transaction =
+            Transaction { sender, sender_was_bare, size_declared: size, ..Transaction::default() };
         let mut message = Message { transaction, ..Message::default() };
         self.check_message(Stage::Mail, &mut message).await?;
         self.message = Some(message);
         Ok(Reply::new(250, reply::SENDER_OK, "Sender OK"))
     }
 
-    async fn rcpt(&mut self, recipient: Path) -> Result<Reply, Reply> {
+    async fn rcpt(&mut self, recipient: Path, was_bare: bool) -> Result<Reply, Reply> {
         let mut message = self.take_message()?;
         let address = match recipient {
             Path::Mailbox(address) => address,
             _ => format!("postmaster@{}", self.configuration.options().qualify_domain),
         };
         message.transaction.recipient = Some(address.clone());
+        message.transaction.recipient_was_bare = was_bare;
         let decision = self.check(Stage::Rcpt, &message.transaction).await;
         message.transaction.recipient = None;
         let refusal = decision.refusal(550, 451);
         if refusal.is_none() {
             let is_discarded = decision.verdict == Verdict::Discard;
             let rule = decision.rule.unwrap_or_default();
+            message.transaction.last_recipient = Some(address.clone());
             message.recipients.push(Accepted { address, rule, is_discarded });
             message.transaction.recipients_accepted += 1;
             message.transaction.settings = decision.settings;
@@ -197,6 +208,7 @@ impl<'a> Session<'a> {
         self.check_size(size).inspect_err(|_| self.reset())?;
         let checks = OfflineChecks::of(content);
         message.transaction.authors = Authors::of(&checks.header);
+        message.transaction.size = Some(size);
         message.transaction.checks = Some(Arc::new(checks));
         let checked = self.check_message(Stage::Data, &mut message).await;
         self.reset();
@@ -216,7 +228,11 @@ impl<'a> Session<'a> {
         let decision = self.check(stage, &message.transaction).await;
         decision.refusal(550, 451).map_or(Ok(()), Err)?;
         if decision.verdict == Verdict::Discard || decision.edits.contains(&Edit::Discard) {
-            message.discarded = Some(decision.rule.unwrap_or_default());
+            // An action for one recipient can discard the whole message.
+            let of_recipient =
+                message.recipients.iter().find(|to| to.is_discarded).map(|to| to.rule.clone());
+            let rule = message.discarded.take().or(decision.rule).or(of_recipient);
+            message.discarded = Some(rule.unwrap_or_default());
         }
         message.edits.extend(decision.edits);
         Ok(())

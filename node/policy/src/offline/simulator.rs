@@ -19,7 +19,10 @@ use super::{
 use crate::{
     Answer, Callouts, ClientCertificate, Configuration, Connection, Edit, EvaluationContext, Place,
     Question, Service, Stage,
-    acl::guess::{Fact, Guesses},
+    acl::{
+        access::service::{PolicyService, ServiceAnswer},
+        guess::{Fact, Guesses},
+    },
     clients::Clients,
     configuration::simulated::Good,
     dns::Dns,
@@ -129,6 +132,7 @@ pub struct Simulator {
     context: EvaluationContext,
     dns: Arc<OfflineDns>,
     servers: Vec<IpAddr>,
+    ports: Vec<u16>,
 }
 
 impl std::fmt::Debug for Simulator {
@@ -150,7 +154,8 @@ impl Simulator {
             rates: Rates::default().into(),
             clients: Clients::default(),
         };
-        Self { servers: configuration.example_servers(), configuration, context, dns }
+        let (servers, ports) = configuration.example_listeners(ANY_SERVER);
+        Self { configuration, context, dns, servers, ports }
     }
 
     #[must_use]
@@ -182,10 +187,15 @@ impl Simulator {
                 guesses.choose(Fact::Service, 0, &all).copied().unwrap_or(Service::Smtp)
             }
         });
-        let port = client.port.unwrap_or(match service {
-            Service::Smtp => 25,
-            Service::Submission => 587,
-            Service::Submissions => 465,
+        let port = client.port.unwrap_or_else(|| {
+            let usual = match service {
+                Service::Smtp => 25,
+                Service::Submission => 587,
+                Service::Submissions => 465,
+            };
+            let others = self.ports.iter().copied().filter(|port| *port != usual);
+            let all: Vec<u16> = [usual].into_iter().chain(others).collect();
+            guesses.choose(Fact::Service, 1, &all).copied().unwrap_or(usual)
         });
         let server =
             client.server.or_else(|| guesses.choose(Fact::Server, 0, &self.servers).copied());
@@ -333,7 +343,7 @@ async fn send(
     session.finish(&envelope.content, size).await.map_err(|reply| (Stage::Data, reply))
 }
 
-/// Guesses the answers of other hosts. By default, they accept every address.
+/// Guesses the answers of other hosts and of policy services. By default, they have no objection.
 struct Unasked(Arc<Guesses>);
 
 #[async_trait]
@@ -343,5 +353,13 @@ impl Callouts for Unasked {
         let text = || "the host was not asked offline".to_owned();
         let all = [Answer::Yes, Answer::No(text()), Answer::Later(text())];
         self.0.choose(Fact::Callout, subject as usize, &all).cloned().unwrap_or(Answer::Yes)
+    }
+
+    async fn ask_service(&self, service: &PolicyService, _: &str) -> ServiceAnswer {
+        let all = ["", "REJECT", "DEFER", "OK", "HOLD", "DISCARD"];
+        match self.0.choose(Fact::PolicyService, std::ptr::from_ref(service).addr(), &all) {
+            None | Some(&"") => ServiceAnswer::NotAsked,
+            Some(action) => ServiceAnswer::Action((*action).to_owned()),
+        }
     }
 }

@@ -57,6 +57,9 @@ impl Evaluation<'_> {
     }
 
     async fn access(&mut self, rule: &Rule, key: Key, search: &Search) -> Option<Verdict> {
+        if let Some(action) = self.guessed_action(rule, key) {
+            return self.act(rule, action, key).await;
+        }
         let keys = self.keys(key).await;
         let tables = &self.acls.definitions.tables;
         let Some(hit) = keys.iter().find_map(|key| tables.search(search, key)) else {

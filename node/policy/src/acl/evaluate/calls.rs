@@ -10,6 +10,7 @@ use crate::{
         explanation::AskedCondition,
         rule::{Acl, Body},
     },
+    language::diagnostic::Place,
     limits,
 };
 
@@ -22,6 +23,8 @@ const CLASS_CALLS_MAX: u32 = 1_000;
 pub(super) struct Checking {
     /// Replaces an acceptance by the stage (`DEFER_IF_PERMIT`).
     pub(super) if_permit: Option<Box<Refusal>>,
+    /// The rule that has ordered that.
+    pub(super) deferring: Option<Box<Place>>,
     /// Replaces a permanent refusal by the current ACL (`DEFER_IF_REJECT`).
     pub(super) if_reject: Option<Box<Refusal>>,
     /// The message is discarded, so no further rule runs.
@@ -73,6 +76,7 @@ impl Evaluation<'_> {
             verdict @ (Verdict::Accept | Verdict::Discard) => {
                 let Some(deferral) = self.checking.if_permit.take() else { return verdict };
                 if self.stage >= Stage::Rcpt {
+                    self.decision.rule = self.checking.deferring.take().map(|place| *place);
                     return self.verdict_of(*deferral);
                 }
                 // The rules for recipients may still refuse for good.

@@ -3,6 +3,7 @@
 use super::{Evaluation, Truth};
 use crate::{
     acl::{
+        access::source::Key,
         condition::{Condition, Verify},
         decision::Verdict,
         guess::Fact,
@@ -15,6 +16,9 @@ impl Evaluation<'_> {
     /// Records the rule that has given a verdict. A rule that only passes on the verdict of an
     /// auxiliary ACL leaves the rule of that ACL, which says more.
     pub(super) fn record_rule(&mut self, rule: &Rule, verdict: Option<&Verdict>) {
+        if self.checking.if_permit.is_some() && self.checking.deferring.is_none() {
+            self.checking.deferring = Some(Box::new(rule.place.clone()));
+        }
         let is_own = matches!(rule.verb, Verb::Deny | Verb::Drop | Verb::Defer | Verb::Discard);
         match verdict {
             None => self.decision.rule = None,
@@ -45,7 +49,9 @@ impl Evaluation<'_> {
             | Condition::HeloMatches(_)
             | Condition::HeloDomains(_)
             | Condition::Verify(Verify::Helo, _) => Fact::Helo,
-            Condition::Lookup(_) if test.text.contains("{helo}") => Fact::Helo,
+            Condition::Lookup(_) | Condition::Matches(..) if test.text.contains("{helo}") => {
+                Fact::Helo
+            }
             Condition::Certificate(_) | Condition::Verify(Verify::Certificate, _) => Fact::Tls,
             Condition::Verify(Verify::ReverseHost, _) => Fact::ClientName,
             Condition::DnsLists(..) => Fact::DnsList,
@@ -65,6 +71,24 @@ impl Evaluation<'_> {
             | Condition::ScoreOver(..) => Fact::Content,
             _ => return None,
         })
+    }
+
+    /// Returns the action of an access table whose key this evaluation does not know, unless the key
+    /// is known or the table is to be searched for its default.
+    pub(super) fn guessed_action(&self, rule: &Rule, key: Key) -> Option<&'static str> {
+        let guesses = self.connection.guesses.as_ref().filter(|_| !self.context.is_simulation)?;
+        let subject = std::ptr::from_ref(rule).addr();
+        let guessed = match key {
+            Key::Helo if guesses.is_unknown(Fact::Helo) => {
+                return guesses.choose(Fact::Helo, subject, &["DUNNO", "OK"]).copied();
+            }
+            Key::ReverseClient if self.connection.client_name.is_some() => return None,
+            Key::ReverseClient | Key::SenderMx => {
+                guesses.choose(Fact::Dns, subject, &[None, Some("REJECT"), Some("DEFER")])
+            }
+            _ => return None,
+        };
+        guessed.copied().flatten()
     }
 
     /// Evaluates a condition that depends on `fact`, and reverses the result if the guess says so.
