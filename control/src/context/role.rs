@@ -1,7 +1,7 @@
-//! The part that this node plays: whether it is a witness, and whether it votes in the control group.
+//! The part that this node plays: whether it is a witness, and where it votes.
 
 use super::Context;
-use crate::state::SITE_LEVEL;
+use crate::state::{SITE_LEVEL, State};
 
 impl Context {
     /// Whether this node takes no mail and leads nothing. The other nodes learn that a moment after its start.
@@ -14,6 +14,15 @@ impl Context {
         let state = self.state();
         (self.is_witness() && state.known() && state.require_level(SITE_LEVEL).is_err())
             .then(|| "a witness needs ppswd 0.3.0 or newer on all nodes".to_owned())
+    }
+
+    /// Whether this node has replicas or is about to get some, so that an empty log at its next start would be a loss.
+    /// Only a witness can be without any.
+    pub(crate) fn has_replicas(&self, state: &State) -> bool {
+        !self.is_witness()
+            || !self.groups.log().groups().is_empty()
+            || state.partitions.values().any(|voters| voters.contains(&self.node))
+            || state.layout().control_voters().contains(&self.node)
     }
 
     /// Whether the leader of the control group keeps this replica up to date. A voter is not told when it loses its

@@ -118,8 +118,9 @@ fn sign_node(
         pki::request_key_hash(csr).map_err(|error| Status::invalid_argument(error.to_string()))?;
     // The first node was never admitted. It renews its certificate with the key that it has.
     let renews = caller.is_some_and(|caller| caller.node == node && caller.key_hash == key_hash);
-    // The state of the replica, because that of the context may be a moment older.
-    let state = context.machine.watch().borrow().clone();
+    // The state of the context may be a moment older than the replica, and the replica of a node without a vote far older.
+    let replica = context.machine.watch().borrow().clone();
+    let state = std::cmp::max_by_key(context.state(), replica, |state| state.revision);
     match state.members.get(&node) {
         Some(member) if member.key_hash == key_hash || renews => {}
         Some(_) => {

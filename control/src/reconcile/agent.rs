@@ -112,6 +112,9 @@ impl Agent {
         if !state.known() {
             return;
         }
+        if self.book.started != self.context.has_replicas(&state) {
+            self.update_book(&state).await;
+        }
         self.follow_drain(&state);
         self.announce(&state);
         self.open_partitions(&state).await;
@@ -168,6 +171,7 @@ impl Agent {
     async fn update_book(&mut self, state: &State) {
         let mut book = AddressBook::of(state, self.context.node);
         book.home_made = self.book.home_made;
+        book.started = self.context.has_replicas(state);
         // Each edit of a table is a revision, and does not deserve a write of its own.
         let is_recent = |at: Instant| {
             self.context.clock.instant().saturating_duration_since(at) < REVISION_INTERVAL

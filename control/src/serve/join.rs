@@ -7,13 +7,15 @@ use bytes::Bytes;
 use ppsw_proto::control::{self as pb, command::Change, join_server::Join};
 use ppsw_spool::NodeId;
 use prost::Message;
+use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
 use crate::{
     access,
     context::Context,
+    limits,
     pki::{self, issue},
-    state::overview,
+    state::{State, overview},
     token,
 };
 
@@ -38,7 +40,15 @@ impl Join for Service {
         // The control group decides; this check only keeps strangers away from it. The state of this node may be a
         // moment older than its replica.
         let newest = context.machine.watch().borrow().clone();
-        if [&state, &newest].iter().all(|state| state.token(&token_hash, now_ms).is_none()) {
+        let has_token = |state: &Arc<State>| state.token(&token_hash, now_ms).is_some();
+        let mut is_known = has_token(&state) || has_token(&newest);
+        if !is_known && !context.has_control_vote() {
+            // Without a vote, it learns of a new token only when it next asks for the state.
+            let mut states = context.state.subscribe();
+            let heard = async { states.wait_for(has_token).await.is_ok() };
+            is_known = timeout(limits::STATE_TIMEOUT, heard).await.unwrap_or(false);
+        }
+        if !is_known {
             metrics::counter!("ppsw_control_refused_joins_total").increment(1);
             return Err(Status::permission_denied(
                 "the token is unknown, revoked or expired: get a new one with `ppswctl token create`",

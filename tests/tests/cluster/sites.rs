@@ -122,3 +122,23 @@ fn two_sites_and_a_witness_survive_the_loss_of_a_site() {
     let (code, text) = cluster.ctl(&["drain", "4"]);
     assert!(code == 1 && text.contains("nodes 1, 2 are down"), "{text}");
 }
+
+#[test]
+fn witness_that_no_group_needs_keeps_its_number() {
+    let mut cluster = Cluster::start();
+    for (node, site) in [(1, "a"), (2, "b"), (3, "c")] {
+        reconfigure(&mut cluster, node, &format!("site = \"{site}\""));
+        cluster.wait_ready(node);
+    }
+    wait_line(&cluster, "survives the loss of any one site");
+    let witness = cluster.join_with(4, "site = \"c\"\nwitness = true");
+    let is_healthy = |cluster: &Cluster| {
+        let status = cluster.ctl_json(&["status"]);
+        let node = status["nodes"].as_array()?.last()?;
+        (node["witness"] == true && node["not_ready"] == json!([])).then(|| node["id"].clone())
+    };
+    wait_for("the witness", PATIENCE, || is_healthy(&cluster));
+    cluster.terminate(witness);
+    cluster.restart(witness);
+    assert_eq!(wait_for("its return", PATIENCE, || is_healthy(&cluster)), witness);
+}
