@@ -438,6 +438,25 @@ impl Plane {
         Ok(self.context.command(change).await?)
     }
 
+    /// Locks a user in the background, because a rule of the policy says so. An existing lock stays as it is.
+    pub fn lock_by_policy(&self, user: &str, reason: &str) {
+        if self.active_rules().locks.of(user, self.context.now()).is_some() {
+            return;
+        }
+        let reason = reason[..reason.floor_char_boundary(limits::REASON_BYTES_MAX)]
+            .replace(char::is_control, " ");
+        let reason =
+            if reason.trim().is_empty() { "a rule has matched".to_owned() } else { reason };
+        let (context, user) = (Arc::clone(&self.context), user.to_owned());
+        tokio::spawn(async move {
+            let request = pb::LockUserRequest { user: user.clone(), reason, duration_ms: 0 };
+            // The rule matches again at the user's next attempt.
+            if let Err(status) = serve::users::lock(&context, "policy".to_owned(), request).await {
+                tracing::warn!(user, error = status.message(), "cannot lock a user");
+            }
+        });
+    }
+
     /// Ends a login at the web pages on all nodes. Does nothing while some members cannot do that.
     ///
     /// # Errors

@@ -59,7 +59,8 @@ async fn offline(simulator: &Simulator, request: &RouteRequest) -> Result<RouteR
         ));
     }
     let RouteRequest { address, sender, personality, message, verify, .. } = request;
-    let context = MessageContext { id: message.parse().ok(), sender, personality, kind: None };
+    let context =
+        MessageContext { id: message.parse().ok(), sender, personality, ..<_>::default() };
     let routes = simulator.configuration().routes();
     let (targets, stops) =
         route::explain(routes, simulator.dns(), &context, address, *verify).await;

@@ -21,7 +21,7 @@ mod search;
 mod standing;
 pub(crate) mod starting;
 mod tables;
-mod users;
+pub(crate) mod users;
 pub(crate) mod view;
 mod watch;
 

@@ -17,7 +17,7 @@ const LOCK_TIME_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
 /// The table with the users that can log in with a password.
 const PASSWORDS: &str = "users/passwd";
 
-pub(super) async fn lock(
+pub(crate) async fn lock(
     context: &Arc<Context>,
     by: String,
     request: pb::LockUserRequest,

@@ -47,7 +47,9 @@ proxy_from = ["192.0.2.101/32", "192.0.2.102/32"]
 
 [[source]]
 personality = "*"
+name = "main"
 address = "192.0.2.10"
+helo_name = "out.example.org"
 
 [[table_source]]
 table = "users/stores"

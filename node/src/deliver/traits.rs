@@ -19,8 +19,8 @@ use ppsw_spool::{
     env::{Clock as _, SystemClock},
     log::LogError,
     queue::{
-        BodyReader, Created, Envelope, MessageId, Outcome, Provenance, QueuedMessage, Replica,
-        Spool, TlsDemand,
+        BodyReader, Created, Envelope, FilterVerdict, MessageId, Outcome, Provenance,
+        QueuedMessage, Replica, Spool, TlsDemand,
     },
 };
 use tokio::sync::{mpsc, watch};
@@ -279,6 +279,10 @@ impl Routing for Configured {
             sender: &envelope.sender,
             personality: &envelope.origin.personality,
             kind: Some(provenance::kind_of(envelope)),
+            is_spam: envelope
+                .provenance
+                .as_ref()
+                .is_some_and(|it| it.filters >= FilterVerdict::Spam),
         };
         let recipients: Vec<QueuedRecipient<'_>> = numbers
             .iter()

@@ -1,10 +1,6 @@
 //! Sends one message to one destination: tries the hosts until each recipient has an answer.
 
-use std::{
-    net::{IpAddr, SocketAddr},
-    sync::Arc,
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use ppsw_mail::AddrSpec;
 use ppsw_policy::{
@@ -235,11 +231,24 @@ impl Transmitter {
         asked: &[usize],
     ) -> Heard {
         let recipients: Vec<Rcpt> = asked.iter().map(|i| what.recipients[*i].clone()).collect();
-        let from = self.source(what, candidate.address);
-        let line = match ConnectionKey::new(what.destination, candidate, from, &what.mail.sender) {
-            Ok(line) => line,
-            Err(error) => return Heard::unopened(&error.into(), recipients.len()),
+        let name = what.destination.client.source.as_deref();
+        let source = match self.sources.choose(name, what.personality, candidate.address.ip()) {
+            Ok(source) => source,
+            Err(error) => {
+                let error =
+                    SessionError::Connect { text: error.to_string(), cause: Cause::NoRoute };
+                return Heard::unopened(&error, recipients.len());
+            }
         };
+        let from = source.map(|source| source.address);
+        let mut line =
+            match ConnectionKey::new(what.destination, candidate, from, &what.mail.sender) {
+                Ok(line) => line,
+                Err(error) => return Heard::unopened(&error.into(), recipients.len()),
+            };
+        if line.identity.helo_name.is_none() {
+            line.identity.helo_name = source.and_then(|source| source.helo_name.clone());
+        }
         // Number of transactions that a connection had carried when the host accepted no more over
         // it.
         let mut limit = None;
@@ -280,13 +289,6 @@ impl Transmitter {
             }
             Err(error) => Heard::unopened(&error, recipients.len()),
         }
-    }
-
-    /// Returns the source address for a connection.
-    fn source(&self, what: &Transmission<'_>, to: SocketAddr) -> Option<IpAddr> {
-        let fits = |(_, from): &&(String, IpAddr)| from.is_ipv4() == to.is_ipv4();
-        let of = |name: &str| self.sources.iter().filter(fits).find(|(of, _)| of == name);
-        of(what.personality).or_else(|| of("*")).map(|(_, from)| *from)
     }
 
     async fn end(

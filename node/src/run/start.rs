@@ -260,6 +260,10 @@ impl Node<'_> {
             intake: Arc::new(plane.spool()),
             events: Arc::new(self.log.clone()),
             certificates,
+            lock_user: {
+                let plane = plane.clone();
+                Arc::new(move |user, reason| plane.lock_by_policy(user, reason))
+            },
             is_locked: {
                 let plane = plane.clone();
                 Arc::new(move |user| {

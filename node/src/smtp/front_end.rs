@@ -45,6 +45,9 @@ const PROXY_HEADERS_PENDING_MAX: usize = 256;
 /// Whether operators have locked a user.
 pub type IsLocked = Arc<dyn Fn(&str) -> bool + Send + Sync>;
 
+/// Locks a user for a reason, in the background.
+pub type LockUser = Arc<dyn Fn(&str, &str) + Send + Sync>;
+
 /// Whether all nodes support messages that the policy holds.
 pub type Supports = Arc<dyn Fn(u32) -> bool + Send + Sync>;
 
@@ -62,6 +65,7 @@ pub struct FrontEnd {
     pub events: Arc<dyn Events>,
     pub certificates: Certificates,
     pub is_locked: IsLocked,
+    pub lock_user: LockUser,
     pub supports: Supports,
     pub clock: Arc<dyn Clock>,
     /// Senders whose bounces come to tagged addresses.

@@ -32,7 +32,7 @@ mod wire;
 
 pub(crate) use auth::{Login, check_password};
 pub use events::{Arrival, Events, Peer, Rejection, SigningNote};
-pub use front_end::{Activity, FrontEnd, IsLocked, Supports};
+pub use front_end::{Activity, FrontEnd, IsLocked, LockUser, Supports};
 pub use intake::{Arrived, Incoming, Intake};
 pub use listener::Listener;
 pub use rules::{Policy, Rules};

@@ -16,6 +16,7 @@ mod https_domains;
 mod next_hops;
 mod pacing;
 mod relay;
+mod reputation;
 mod return_paths;
 mod routes;
 mod sts;

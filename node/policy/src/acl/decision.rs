@@ -96,6 +96,8 @@ pub struct Decision {
     pub banner: Option<String>,
     /// Lines for the log.
     pub log: Vec<String>,
+    /// The reason for which the authenticated user, if there is one, must be locked.
+    pub lock_user: Option<String>,
     /// Changes of the message, in order (`data` only).
     pub edits: Vec<Edit>,
     /// The kind of bad mail that filters have found (`data` only).
@@ -218,6 +220,7 @@ impl Default for Decision {
             log: Vec::new(),
             edits: Vec::new(),
             bad_mail: None,
+            lock_user: None,
             filtered: false,
         }
     }

@@ -294,6 +294,7 @@ impl Evaluation<'_> {
                     self.decision.log.push(text);
                 }
             }
+            Step::LockUser(reason) => self.decision.lock_user = Some(reason.fill_reply(self)),
             Step::Delay(delay) => {
                 let text = delay.fill_reply(self);
                 let delay = parse_duration(&text).unwrap_or_default();

@@ -76,6 +76,8 @@ pub(crate) enum Step {
     Endpass,
     Set(Box<str>, Template),
     Log(Template),
+    /// Locks the authenticated user, with this reason.
+    LockUser(Template),
     Delay(Template),
     AddHeader(Box<str>, Template),
     RemoveHeader(Box<str>),
@@ -168,12 +170,13 @@ const VERBS: [(&str, Verb); 8] = [
     ("check", Verb::Check),
 ];
 
-const MODIFIERS: [&str; 14] = [
+const MODIFIERS: [&str; 15] = [
     "message",
     "code",
     "delay",
     "set",
     "log",
+    "lock-user",
     "add-header",
     "remove-header",
     "replace-header",
@@ -430,6 +433,10 @@ fn modifier(
         "remove-header" => {
             let name = setting.text("a name like \"X-Spam\"", &mut compiler.errors)?;
             field_name(name, setting, compiler).map(Step::RemoveHeader)
+        }
+        "lock-user" => {
+            let reason = setting.text("the reason", &mut compiler.errors)?;
+            compiler.template(setting.span, reason, Scope::Rule).map(Step::LockUser)
         }
         "hold" => {
             let reason = setting.text("the reason", &mut compiler.errors)?;

@@ -298,7 +298,12 @@ impl Outcome {
     }
 
     fn context(&self) -> MessageContext<'_> {
-        MessageContext { id: None, sender: &self.sender, personality: &self.acl, kind: self.kind }
+        MessageContext {
+            sender: &self.sender,
+            personality: &self.acl,
+            kind: self.kind,
+            ..<_>::default()
+        }
     }
 }
 

@@ -121,6 +121,7 @@ impl AddressResolver<'_> {
                 };
                 is_approved == *wanted
             }
+            Precondition::Spam(wanted) => view.context.is_spam == *wanted,
             Precondition::Fraction(of) => {
                 view.context.id.is_some_and(|id| super::resolver::sample(id, *of))
             }

@@ -37,12 +37,13 @@ const KINDS: [&str; 6] = ["redirect", "manualroute", "dnslookup", "accept", "fai
 /// Stands for several routers, see [`lists`].
 const LISTS: &str = "lists";
 
-const COMMON: [&str; 25] = [
+const COMMON: [&str; 26] = [
     "domains",
     "local-parts",
     "senders",
     "personality",
     "list-approved",
+    "spam",
     "fraction",
     "local-part-prefix",
     "local-part-suffix",
@@ -426,6 +427,9 @@ fn way<T: Copy, const N: usize>(
 }
 
 fn precondition(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Precondition> {
+    if setting.name == "spam" {
+        return Some(Precondition::Spam(setting.flag(&mut compiler.errors)));
+    }
     if setting.name == "list-approved" {
         return Some(Precondition::ListApproved(setting.flag(&mut compiler.errors)));
     }

@@ -126,6 +126,8 @@ pub struct ClientOptions {
     pub arc_seal: Option<String>,
     /// The name for EHLO. Default: that of the node.
     pub helo_name: Option<String>,
+    /// The name of the source in `ppswd.toml` from which to connect.
+    pub source: Option<String>,
     /// The certificate that is shown to hosts which ask for one.
     pub certificate: Option<Arc<CertificateFiles>>,
     /// Begin with the TLS handshake instead of using STARTTLS (RFC 8314 §3.3).
@@ -205,6 +207,7 @@ impl Default for ClientOptions {
             via: None,
             arc_seal: None,
             helo_name: None,
+            source: None,
             certificate: None,
             implicit_tls: false,
             ip_family: IpFamily::Any,

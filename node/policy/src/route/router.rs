@@ -112,6 +112,8 @@ pub(crate) enum Precondition {
     },
     /// Whether the message may go to the members of a list (true) or may not (false).
     ListApproved(bool),
+    /// Whether the message is spam (true) or not (false).
+    Spam(bool),
     /// Whether the message belongs to a sample of one in this many messages. The answer for a
     /// message never changes.
     Fraction(u64),

@@ -86,6 +86,8 @@ pub struct MessageContext<'a> {
     pub personality: &'a str,
     /// `None` until the message has been accepted.
     pub kind: Option<SenderKind>,
+    /// A content filter or a rule found spam or malware when the message arrived.
+    pub is_spam: bool,
 }
 
 /// A recipient of a queued message.

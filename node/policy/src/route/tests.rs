@@ -585,6 +585,23 @@ async fn routing_stops_at_an_expansion_that_must_be_recorded() {
 }
 
 #[tokio::test]
+async fn stored_verdict_keeps_spam_inside() {
+    let c = configuration(
+        &format!(
+            "domains \"local\" \"d.example\"\nrouters {{ fail \"kept\" spam=#true message=\"kept\"\n{DNS} }}\n\
+             transports {{ smtp \"smtp\" port=26 }}"
+        ),
+        &[],
+    );
+    for is_spam in [false, true] {
+        let context = MessageContext { is_spam, ..MessageContext::default() };
+        let asked = [QueuedRecipient { address: "a@w.example", ancestors: Vec::new() }];
+        let result = shown(&route_recipients(c.routes(), &names(), &context, &asked).await[0]);
+        assert_eq!(result.contains("kept"), is_spam, "{result}");
+    }
+}
+
+#[tokio::test]
 async fn approval_is_for_one_list_and_one_copy_for_each_member() {
     let c = configuration(
         &format!(

@@ -144,11 +144,14 @@ async fn messages_leave_from_the_address_of_their_personality() {
     let mut table = Table::default();
     table.routes.insert("a@y".to_owned(), vec![deliver_to("a@y", &there)]);
     let address = |text: &str| text.parse::<IpAddr>().unwrap();
-    let sources = vec![
-        ("mx".to_owned(), address("::1")),
-        ("mx".to_owned(), address("127.0.0.7")),
-        ("*".to_owned(), address("127.0.0.8")),
-    ];
+    let source = |(personality, from): (&str, &str)| crate::config::SourceConfig {
+        personality: Some(personality.to_owned()),
+        name: None,
+        address: address(from),
+        helo_name: None,
+    };
+    let sources = [("mx", "::1"), ("mx", "127.0.0.7"), ("*", "127.0.0.8")];
+    let sources = crate::config::Sources(sources.map(source).into());
     let setting = Setting::with(table, Arc::new(|| None), sources);
     for (number, personality) in (1..).zip(["mx", "smart", "mx"]) {
         let recipients = vec![Recipient { address: "a@y".into(), ..Recipient::default() }];

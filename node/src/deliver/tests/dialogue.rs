@@ -94,7 +94,7 @@ pub(super) fn transmitter() -> Transmitter {
         Arc::new(TcpConnector::default()),
         Arc::new(SystemClock),
         "us.example".into(),
-        Vec::new(),
+        Default::default(),
     )
 }
 
@@ -426,7 +426,12 @@ async fn final_dot_waiting_for_a_slow_reader_is_not_sent_after_the_lease() {
         read_on: Arc::clone(&read_on),
         server: Mutex::default(),
     });
-    let us = Transmitter::new(Arc::clone(&pipe) as _, Arc::new(SystemClock), "us".into(), vec![]);
+    let us = Transmitter::new(
+        Arc::clone(&pipe) as _,
+        Arc::new(SystemClock),
+        "us".into(),
+        Default::default(),
+    );
     let hosts = vec![Host {
         name: "slow".into(),
         addresses: vec![[192, 0, 2, 1].into()],

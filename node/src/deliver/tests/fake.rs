@@ -155,7 +155,7 @@ pub(crate) const START: u64 = 1_795_464_000_000;
 
 impl Setting {
     pub(super) fn new(table: Table) -> Self {
-        Self::with(table, Arc::new(|| None), Vec::new())
+        Self::with(table, Arc::new(|| None), Sources::default())
     }
 
     pub(super) fn with(table: Table, load: LoadAverage, sources: Sources) -> Self {

@@ -70,7 +70,12 @@ async fn ipv4_address_behind_many_ipv6_addresses_is_reached_at_once() {
     ] {
         let machine = Arc::new(Machine { six: trouble, asked: Mutex::default() });
         let clock = Arc::new(SystemClock);
-        let us = Transmitter::new(Arc::clone(&machine) as _, clock, "us.example".into(), vec![]);
+        let us = Transmitter::new(
+            Arc::clone(&machine) as _,
+            clock,
+            "us.example".into(),
+            Default::default(),
+        );
         let server = Server::start(Script::default()).await;
         let there = at(&server, [six(8), vec![server.address.ip()]].concat());
         let (fence, mail) = (Switch::default(), Mail::default());
@@ -85,7 +90,8 @@ async fn host_is_not_down_if_only_this_machine_has_no_route() {
     let machine =
         Arc::new(Machine { six: io::ErrorKind::NetworkUnreachable, asked: Mutex::default() });
     let clock = Arc::new(SystemClock);
-    let us = Transmitter::new(Arc::clone(&machine) as _, clock, "us.example".into(), vec![]);
+    let us =
+        Transmitter::new(Arc::clone(&machine) as _, clock, "us.example".into(), Default::default());
     let server = Server::start(Script::default()).await;
     let there = at(&server, six(2));
     for tries in [2, 4] {

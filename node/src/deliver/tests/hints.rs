@@ -208,7 +208,7 @@ async fn busy_machine_delivers_less() {
         (Some(1_000), Some(500));
     let given = Arc::clone(&load);
     let average = move || Some(given.load(Ordering::SeqCst) as f64);
-    let setting = Setting::with(table, Arc::new(average), Vec::new());
+    let setting = Setting::with(table, Arc::new(average), Default::default());
     let later = setting.put(1, "s@x", &["later@y"]);
     setting.until("tried", || setting.outcomes_of(later) == 1).await;
     // Above a load of 5, nothing is tried again.

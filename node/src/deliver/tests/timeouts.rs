@@ -81,7 +81,7 @@ async fn silent_server_is_given_up_in_time() {
             Arc::new(Tired(replies)),
             Arc::new(SystemClock),
             "us.example".into(),
-            Vec::new(),
+            Default::default(),
         );
         let hosts = vec![Host {
             name: "tired".into(),

@@ -79,6 +79,7 @@ pub(super) fn begin(
         events: Arc::new(Silence(Arc::clone(&explained))),
         certificates: front.certificates.clone(),
         is_locked: Arc::clone(&front.is_locked),
+        lock_user: Arc::new(|_, _| {}),
         supports: Arc::clone(&front.supports),
         clock: Arc::clone(&front.clock),
         tagged: front.tagged.clone(),

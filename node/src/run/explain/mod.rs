@@ -77,7 +77,7 @@ impl Explainer {
             id: request.message.parse().ok(),
             sender: &request.sender,
             personality: &request.personality,
-            kind: None,
+            ..MessageContext::default()
         };
         let (targets, stops) =
             route::explain(configuration.routes(), dns, &context, &request.address, request.verify)

@@ -455,6 +455,11 @@ impl Session {
         for line in &decision.log {
             self.front.events.note(&self.peer(), line);
         }
+        if let Some((user, reason)) =
+            self.connection.authenticated.as_ref().zip(decision.lock_user.as_ref())
+        {
+            (self.front.lock_user)(user, reason);
+        }
         if !decision.delay.is_zero() && stage != Stage::NotQuit {
             // Earlier replies must not wait for this one.
             if self.wire.flush().await.is_ok() {

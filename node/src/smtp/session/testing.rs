@@ -415,6 +415,7 @@ impl Bench {
             intake: Arc::new(TestIntake(Arc::clone(&spool))),
             events: Arc::clone(&events) as Arc<dyn Events>,
             certificates,
+            lock_user: Arc::new(|_, _| {}),
             is_locked: {
                 let locked = Arc::clone(&locked);
                 Arc::new(move |user| *locked.lock().unwrap() == user)

@@ -74,6 +74,7 @@ impl Evaluation<'_> {
         let effect = match step {
             Step::Test(_) | Step::Endpass => return,
             Step::Set(name, value) => format!("set {name} to {:?}", value.fill_reply(self)),
+            Step::LockUser(reason) => format!("lock the user: {:?}", reason.fill_reply(self)),
             Step::Log(text) => format!("log {:?}", text.fill_reply(self)),
             Step::Delay(delay) => format!("delay {}", delay.fill_reply(self)),
             Step::AddHeader(name, value) => format!("add {name}: {}", value.fill_reply(self)),

@@ -18,7 +18,7 @@ use crate::{
 /// The port of submission over implicit TLS (RFC 8314 §7.3).
 pub(super) const IMPLICIT_TLS_PORT: u16 = 465;
 
-pub(super) const WORDS: [&str; 18] = [
+pub(super) const WORDS: [&str; 19] = [
     "arc-seal",
     "auth",
     "auth-by-sender",
@@ -32,6 +32,7 @@ pub(super) const WORDS: [&str; 18] = [
     "ip-family",
     "long-lines",
     "max-recipients",
+    "source",
     "tls-ca-file",
     "tls-certificate-file",
     "tls-implicit",
@@ -128,6 +129,9 @@ impl Said {
                     return None;
                 }
                 self.options.helo_name = Some(name.to_owned());
+            }
+            "source" => {
+                self.options.source = Some(setting.text("the name of a source", errors)?.to_owned())
             }
             "ip-family" => self.options.ip_family = choice(setting, FAMILIES, compiler)?,
             "tls-certificate-file" => self.certificate_file = Some(path(setting, compiler)?),
