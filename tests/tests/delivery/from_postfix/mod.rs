@@ -1,8 +1,9 @@
 //! Imports configurations of Postfix, sends the same envelopes to Postfix and to a node, and
-//! compares the replies and the deliveries.
+//! compares the replies and the deliveries. Then replays the log of Postfix against the policy.
 //! docs/internals/testing.md lists its environment variables.
 
 mod envelopes;
+mod replay;
 mod servers;
 mod world;
 
@@ -75,6 +76,9 @@ fn compare(folder: &Path, envelopes: &[Envelope], node: &Node, world: &World) ->
             println!("{name}: {envelope:?}\n   Postfix: {expected:?}\n  ppswitch: {found:?}");
             differences += 1;
         }
+    }
+    if differences == 0 {
+        replay::check(name, &postfix, &policy);
     }
     let with = |test: fn(&Outcome) -> bool| expected.iter().filter(|one| test(&one.0)).count();
     let delivered = with(|outcome| !outcome.deliveries.is_empty());
