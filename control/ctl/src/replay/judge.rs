@@ -5,7 +5,7 @@
 
 use ppsw_mail::AddrSpec;
 use ppsw_policy::{
-    Stage,
+    Enhanced, Stage,
     offline::{Envelope, Fact, Facts, Fate, Outcome, Simulator},
     route::Target,
 };
@@ -27,6 +27,9 @@ const ANY_SENDER: &str = "sender@assumed.example";
 
 /// Shortest reply of a rule by which its refusal is recognized in a log.
 const REPLY_BYTES_MIN: usize = 8;
+
+/// Facts that decide which rules apply to a client.
+const PATHS: [Fact; 4] = [Fact::User, Fact::Tls, Fact::Helo, Fact::ClientName];
 
 /// The result for the recipients of a record.
 #[derive(Debug, Default)]
@@ -190,7 +193,12 @@ async fn of_refusal(
         let changed = guesses.changed();
         let is_named = reply.text().len() >= REPLY_BYTES_MIN && logged.text.contains(reply.text());
         let suspect = changed.iter().rev().find(|fact| logged.suspects.has(**fact));
-        if is_alike(reply.code()) && (is_refused || is_named || suspect.is_some()) {
+        // The default may have led to an earlier refusal than the real one.
+        let status = Enhanced::find(&logged.text);
+        let is_other_path = is_refused
+            && changed.iter().all(|fact| PATHS.contains(fact))
+            && (status.is_none() || status == Enhanced::find(&reply.summary()));
+        if is_alike(reply.code()) && (is_named || suspect.is_some() || is_other_path) {
             return (same, suspect.or_else(|| changed.last()).copied());
         }
     }

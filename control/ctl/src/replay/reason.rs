@@ -105,7 +105,7 @@ pub(super) fn read(text: &str, is_permanent: bool, envelope: &mut Envelope) -> R
     }
     let is_custom = !has(&BUILT_IN);
     Ok(Facts::of(&[Fact::Server, Fact::Callout])
-        .with(Fact::Dns, is_custom)
+        .with(Fact::Dns, envelope.faulty_name.is_some())
         .with(Fact::DnsList, has(&LISTED))
         .with(Fact::PolicyService, is_custom)
         .with(Fact::History, is_custom && !is_permanent))

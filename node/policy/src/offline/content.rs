@@ -27,7 +27,7 @@ pub(super) struct OfflineChecks {
 impl OfflineChecks {
     pub(super) fn of(content: &Content) -> Self {
         let (header, body) = header_and_body(&content.bytes);
-        let mut scan = MimeScan::new(header);
+        let mut scan = MimeScan::with_fields(header);
         scan.add(body);
         Self { header: header.to_vec(), parts: scan.finish(), results: content.results.clone() }
     }

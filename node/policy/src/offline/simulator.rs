@@ -361,7 +361,7 @@ impl Callouts for Unasked {
     }
 
     async fn ask_service(&self, service: &PolicyService, _: &str) -> ServiceAnswer {
-        let all = ["", "REJECT", "DEFER", "OK", "HOLD", "DISCARD"];
+        let all = ["", "REJECT guessed", "DEFER guessed", "OK", "HOLD", "DISCARD"];
         match self.0.choose(Fact::PolicyService, std::ptr::from_ref(service).addr(), &all) {
             None | Some(&"") => ServiceAnswer::NotAsked,
             Some(action) => ServiceAnswer::Action((*action).to_owned()),

@@ -57,8 +57,8 @@ impl Evaluation<'_> {
     }
 
     async fn access(&mut self, rule: &Rule, key: Key, search: &Search) -> Option<Verdict> {
-        if let Some(action) = self.guessed_action(rule, key) {
-            return self.act(rule, action, key).await;
+        if let Some(action) = self.guessed_action(rule, key, search) {
+            return self.act(rule, &action, key).await;
         }
         let keys = self.keys(key).await;
         let tables = &self.acls.definitions.tables;

@@ -1,5 +1,7 @@
 //! Records the rule that decides, and replaces what an offline evaluation cannot know by guesses.
 
+use std::collections::BTreeSet;
+
 use super::{Evaluation, Truth};
 use crate::{
     acl::{
@@ -10,7 +12,11 @@ use crate::{
         rule::{Rule, Test, Verb},
     },
     language::diagnostic::Place,
+    tables::Search,
 };
+
+/// Entries of an access table whose actions are tried for a key that is not known.
+const ENTRIES_MAX: usize = 200;
 
 impl Evaluation<'_> {
     /// Records the rule that has given a verdict. A rule that only passes on the verdict of an
@@ -73,22 +79,27 @@ impl Evaluation<'_> {
         })
     }
 
-    /// Returns the action of an access table whose key this evaluation does not know, unless the key
-    /// is known or the table is to be searched for its default.
-    pub(super) fn guessed_action(&self, rule: &Rule, key: Key) -> Option<&'static str> {
+    /// Guesses the action of an access table whose key this evaluation does not know. `None`: the
+    /// table is searched as usual.
+    pub(super) fn guessed_action(&self, rule: &Rule, key: Key, search: &Search) -> Option<String> {
         let guesses = self.connection.guesses.as_ref().filter(|_| !self.context.is_simulation)?;
         let subject = std::ptr::from_ref(rule).addr();
-        let guessed = match key {
-            Key::Helo if guesses.is_unknown(Fact::Helo) => {
-                return guesses.choose(Fact::Helo, subject, &["DUNNO", "OK"]).copied();
+        match key {
+            Key::Helo if guesses.is_unknown(Fact::Helo) => guesses
+                .choose(Fact::Helo, subject, &["DUNNO", "OK"])
+                .map(|action| (*action).to_owned()),
+            Key::ReverseClient if self.connection.client_name.is_some() => None,
+            Key::ReverseClient | Key::SenderMx if guesses.differs(Fact::Dns, subject) => {
+                let tables = &self.acls.definitions.tables;
+                let entries = search.tables.iter().flat_map(|table| tables.values(table));
+                let actions: BTreeSet<&str> =
+                    entries.take(ENTRIES_MAX).map(|(_, action, _)| action).collect();
+                guesses
+                    .choose(Fact::Dns, subject, &Vec::from_iter(actions))
+                    .map(|action| (*action).to_owned())
             }
-            Key::ReverseClient if self.connection.client_name.is_some() => return None,
-            Key::ReverseClient | Key::SenderMx => {
-                guesses.choose(Fact::Dns, subject, &[None, Some("REJECT"), Some("DEFER")])
-            }
-            _ => return None,
-        };
-        guessed.copied().flatten()
+            _ => None,
+        }
     }
 
     /// Evaluates a condition that depends on `fact`, and reverses the result if the guess says so.
