@@ -138,7 +138,8 @@ fn node_that_was_down_learns_of_untagged_mail() {
     fs::write(cluster.dir().join("config/users/settings"), settings).unwrap();
     cluster.apply_config();
 
-    // Only node 1 knows that both users have sent nothing but tagged mail for years.
+    // Only node 1 knows that both users have sent nothing but tagged mail for years. It has that
+    // from release 0.2.0.
     cluster.terminate(1);
     let store = sled::open(cluster.node_dir(1).join("data/learned/store")).unwrap();
     for user in ["spqr1", "spqr2"] {

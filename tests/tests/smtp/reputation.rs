@@ -123,8 +123,9 @@ fn knowledge_survives_a_restart_but_not_damage() {
     // As if the power had failed while the node wrote them.
     cluster.terminate(1);
     let learned = cluster.node_dir(1).join("data/learned");
-    std::fs::write(learned.join("open"), "").unwrap();
-    std::fs::write(learned.join("store/db"), [0x55; 100_000]).unwrap();
+    for file in std::fs::read_dir(learned).unwrap() {
+        std::fs::write(file.unwrap().path(), [0x55; 100_000]).unwrap();
+    }
     start(&mut cluster);
     assert_eq!(send(&cluster, 1, "127.203.0.1", TO).code, 451);
     assert_eq!(record(&cluster, "127.202.0.0/24"), None);

@@ -4,12 +4,18 @@
 //! All of it is in memory, and `store` has a copy on disk. Losing the copy costs some lookups and
 //! delays, so nothing waits for it.
 
+mod released;
 mod store;
 
-use std::{io, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    path::PathBuf,
+    sync::{Arc, mpsc},
+    thread,
+    time::Duration,
+};
 
 use ppsw_spool::env::Clock;
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::{sync::oneshot, time::sleep};
 
 use store::Store;
 
@@ -31,11 +37,18 @@ pub(crate) trait Persistent: Send + Sync {
 }
 
 /// All persistent soft state of a node, and its copy on disk.
+///
+/// One thread does all the work. The allocator keeps what a thread has freed for that thread, so a
+/// pool of threads would in time keep room for one dump each.
 #[derive(Clone)]
 pub(crate) struct StateCache {
-    parts: Arc<[Arc<dyn Persistent>]>,
-    store: Arc<Store>,
-    clock: Arc<dyn Clock>,
+    jobs: mpsc::Sender<(Job, oneshot::Sender<()>)>,
+}
+
+#[derive(Clone, Copy)]
+enum Job {
+    Load,
+    Save,
 }
 
 impl StateCache {
@@ -44,14 +57,30 @@ impl StateCache {
         clock: Arc<dyn Clock>,
         parts: Vec<Arc<dyn Persistent>>,
     ) -> Self {
-        Self { parts: parts.into(), store: Arc::new(Store::new(dir)), clock }
+        let (jobs, waiting) = mpsc::channel::<(Job, oneshot::Sender<()>)>();
+        let work = move || {
+            let (path, mut store) = (dir.display().to_string(), Store::new(dir));
+            // Dropping the sender tells the caller that the job has ended.
+            for (job, _ended) in waiting {
+                let (what, done) = match job {
+                    Job::Load => ("read", store.load(&parts, &*clock)),
+                    Job::Save => ("save", store.save(&parts, &*clock)),
+                };
+                match done {
+                    Ok(records) => tracing::debug!(records, "{what} the state cache"),
+                    Err(error) => tracing::warn!(path, %error, "cannot {what} the state cache"),
+                }
+            }
+        };
+        if let Err(error) = thread::Builder::new().name("cache".to_owned()).spawn(work) {
+            tracing::warn!(%error, "cannot start the thread of the state cache");
+        }
+        Self { jobs }
     }
 
     /// Reads the copy.
     pub(crate) async fn load(&self) {
-        let Self { parts, store, clock } = self.clone();
-        let read = spawn_blocking(move || store.load(&parts, &*clock)).await;
-        self.report("read", read.map_err(io::Error::other).flatten());
+        self.run(Job::Load).await;
     }
 
     /// Updates the copy periodically. Never returns.
@@ -64,16 +93,13 @@ impl StateCache {
 
     /// Saves everything. A failure only means a colder cache after the next start.
     pub(crate) async fn save(&self) {
-        let Self { parts, store, clock } = self.clone();
-        let saved = spawn_blocking(move || store.save(&parts, &*clock)).await;
-        self.report("save", saved.map_err(io::Error::other).flatten());
+        self.run(Job::Save).await;
     }
 
-    fn report(&self, what: &str, done: io::Result<usize>) {
-        let path = self.store.dir().display();
-        match done {
-            Ok(records) => tracing::debug!(records, "{what} the state cache"),
-            Err(error) => tracing::warn!(%path, %error, "cannot {what} the state cache"),
+    async fn run(&self, job: Job) {
+        let (ended, end) = oneshot::channel();
+        if self.jobs.send((job, ended)).is_ok() {
+            end.await.unwrap_or_default();
         }
     }
 }

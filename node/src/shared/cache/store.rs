@@ -1,174 +1,112 @@
-//! The copy on disk, in sled.
+//! The copy on disk: a file for each part, which is replaced whole.
 //!
-//! sled may crash the process when it opens damaged files. So a marker file exists while the
-//! store is open: if a process finds it at startup, an earlier one died with an open store, and
-//! the whole store is deleted. It is open only while it is read or written, so this is rare.
+//! A file has [`MAGIC`], each key and value behind its length, and the SHA-256 of all that. Nothing
+//! is synced, so a power failure may leave a file that fails its checksum. It is then ignored.
 
-use std::{
-    io,
-    path::{Path, PathBuf},
-    sync::{Arc, Mutex},
-};
+use std::{collections::HashMap, io, path::PathBuf, sync::Arc};
 
 use ppsw_spool::env::Clock;
+use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 
-use super::{Persistent, Record};
+use super::{Persistent, Record, released};
 use crate::sys::files;
 
-/// Memory of an open store.
-const CACHE_BYTES: u64 = 8 << 20;
+const MAGIC: &[u8] = b"ppswitch learned 1\n";
 
-/// A larger store is deleted, and written anew. A full cache takes about 100 MB.
-const STORE_BYTES_MAX: u64 = 512 << 20;
-
-const MARK: &str = "open";
-
-/// Records are written in groups, so that they need little memory.
-const BATCH_RECORDS: usize = 10_000;
-
-/// How often, and at which interval, opening is tried again while the store is locked.
-const OPEN_RETRIES: u32 = 100;
-const OPEN_PAUSE: std::time::Duration = std::time::Duration::from_millis(20);
-
-/// Opens the store. After the previous use, sled's threads may hold its lock a little longer.
-#[allow(clippy::disallowed_methods, reason = "this runs on a blocking thread")]
-fn open(config: &sled::Config) -> sled::Result<sled::Db> {
-    for _ in 0..OPEN_RETRIES {
-        match config.open() {
-            // sled reports the lock with this kind, and passes on errors of the disk with their own.
-            Err(sled::Error::Io(error)) if error.kind() == io::ErrorKind::Other => {
-                std::thread::sleep(OPEN_PAUSE);
-            }
-            opened => return opened,
-        }
-    }
-    config.open()
-}
+/// The largest part takes about a tenth of this when it is full.
+const FILE_BYTES_MAX: u64 = 512 << 20;
 
 pub(super) struct Store {
     dir: PathBuf,
-    /// One process opens the store once.
-    using: Mutex<()>,
+    /// The checksum of each file that this process has written.
+    written: HashMap<&'static str, Vec<u8>>,
 }
 
 impl Store {
     pub(super) fn new(dir: PathBuf) -> Self {
-        Self { dir, using: Mutex::default() }
+        Self { dir, written: HashMap::new() }
     }
 
-    pub(super) fn dir(&self) -> &Path {
-        &self.dir
-    }
-
-    /// Gives each part its records. Returns their number.
-    ///
-    /// # Errors
-    /// The store cannot be read. The next use deletes it.
+    /// Gives each part its records. Returns their number, or the last error.
     pub(super) fn load(
         &self,
         parts: &[Arc<dyn Persistent>],
         clock: &dyn Clock,
     ) -> io::Result<usize> {
-        if !self.dir.exists() {
-            return Ok(0);
+        if let Some(loaded) = released::load(&self.dir, parts, clock) {
+            return loaded;
         }
-        self.with_open(|store| {
-            let mut number = 0;
-            for part in parts {
-                let tree = store.open_tree(part.name())?;
-                let read = |entry: sled::Result<(sled::IVec, sled::IVec)>| {
-                    entry.map(|(key, value)| (key.to_vec(), value.to_vec()))
-                };
-                let records = tree.iter().map(read).collect::<sled::Result<Vec<Record>>>()?;
-                number += records.len();
-                part.load(records, clock);
+        let mut loaded = Ok(0);
+        for part in parts {
+            let path = self.path(&**part);
+            let damaged = || io::Error::other(format!("{} is damaged", path.display()));
+            match files::read(&path, FILE_BYTES_MAX)
+                .and_then(|file| decode(&file).ok_or_else(damaged))
+            {
+                Ok(records) => {
+                    loaded = loaded.map(|number| number + records.len());
+                    part.load(records, clock);
+                }
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => loaded = Err(error),
             }
-            Ok(number)
-        })
+        }
+        loaded
     }
 
-    /// Writes what has changed. Returns the number of records.
-    ///
-    /// # Errors
-    /// The store cannot be written. The next use deletes it.
+    /// Writes the parts that have changed. Returns the number of all records.
     pub(super) fn save(
-        &self,
+        &mut self,
         parts: &[Arc<dyn Persistent>],
         clock: &dyn Clock,
     ) -> io::Result<usize> {
-        self.with_open(|store| {
-            let mut number = 0;
-            for part in parts {
-                let records = part.dump(clock);
-                number += records.len();
-                update(&store.open_tree(part.name())?, records)?;
+        let mut number = 0;
+        for part in parts {
+            let records = part.dump(clock);
+            number += records.len();
+            let (file, path) = (encode(records), self.path(&**part));
+            let checksum = file[file.len() - SHA256_OUTPUT_LEN..].to_vec();
+            if self.written.get(part.name()) != Some(&checksum) || !files::exists(&path) {
+                files::replace(&path, &file)?;
+                self.written.insert(part.name(), checksum);
             }
-            Ok(number)
-        })
+        }
+        released::remove(&self.dir)?;
+        Ok(number)
     }
 
-    fn with_open<T>(&self, work: impl FnOnce(&sled::Db) -> sled::Result<T>) -> io::Result<T> {
-        let _using =
-            self.using.lock().map_err(|_| io::Error::other("an earlier use has failed"))?;
-        let mark = self.dir.join(MARK);
-        if mark.exists() {
-            tracing::warn!(path = %self.dir.display(),
-                "state cache was not closed cleanly; discarding it");
-            files::remove_dir(&self.dir)?;
-        }
-        files::create_marker(&mark)?;
-        let config = sled::Config::new()
-            .path(self.dir.join("store"))
-            .cache_capacity(CACHE_BYTES)
-            .mode(sled::Mode::LowSpace)
-            .flush_every_ms(None);
-        let store = open(&config)?;
-        let result = work(&store)?;
-        store.flush()?;
-        let bytes = store.size_on_disk()?;
-        drop(store);
-        if bytes > STORE_BYTES_MAX {
-            files::remove_dir(&self.dir)?;
-        } else {
-            files::remove(&mark)?;
-        }
-        Ok(result)
+    fn path(&self, part: &dyn Persistent) -> PathBuf {
+        self.dir.join(part.name()).with_extension("records")
     }
 }
 
-/// Makes a tree contain exactly these records. Unchanged ones are not written.
-fn update(tree: &sled::Tree, mut records: Vec<Record>) -> sled::Result<()> {
-    records.sort_unstable();
-    let is_known = |key: &[u8]| records.binary_search_by(|(known, _)| (**known).cmp(key)).is_ok();
-    let mut batch = sled::Batch::default();
-    let mut changes = 0;
-    let apply = |batch: &mut sled::Batch, changes: &mut usize, force: bool| {
-        if *changes >= BATCH_RECORDS || force {
-            *changes = 0;
-            return tree.apply_batch(std::mem::take(batch));
-        }
-        Ok(())
+fn encode(records: Vec<Record>) -> Vec<u8> {
+    let mut file = MAGIC.to_vec();
+    for field in records.into_iter().flat_map(<[Vec<u8>; 2]>::from) {
+        file.extend((field.len() as u32).to_le_bytes());
+        file.extend(field);
+    }
+    file.extend_from_slice(digest(&SHA256, &file).as_ref());
+    file
+}
+
+fn decode(file: &[u8]) -> Option<Vec<Record>> {
+    let (content, checksum) = file.split_last_chunk::<SHA256_OUTPUT_LEN>()?;
+    let mut rest =
+        content.strip_prefix(MAGIC).filter(|_| digest(&SHA256, content).as_ref() == checksum)?;
+    let mut field = || {
+        let (length, after) = rest.split_first_chunk()?;
+        let (field, after) = after.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+        rest = after;
+        Some(field.to_vec())
     };
-    for key in tree.iter().keys() {
-        let key = key?;
-        if !is_known(&key) {
-            batch.remove(key);
-            changes += 1;
-            apply(&mut batch, &mut changes, false)?;
-        }
-    }
-    for (key, value) in &records {
-        if tree.get(key)?.is_none_or(|old| old != value) {
-            batch.insert(key.as_slice(), value.as_slice());
-            changes += 1;
-            apply(&mut batch, &mut changes, false)?;
-        }
-    }
-    apply(&mut batch, &mut changes, true)
+    Some(std::iter::from_fn(|| field().zip(field())).collect())
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Mutex;
+
     use ppsw_spool::env::SystemClock;
 
     use super::*;
@@ -206,7 +144,7 @@ mod tests {
     #[test]
     fn records_are_kept_changed_and_removed() {
         let dir = tempfile::tempdir().unwrap();
-        let store = Store::new(dir.path().join("learned"));
+        let mut store = Store::new(dir.path().join("learned"));
         assert_eq!(read(&store), []);
         let (part, parts) = parts(records(0..25_000));
         assert_eq!(store.save(&parts, &SystemClock).unwrap(), 25_000);
@@ -219,19 +157,45 @@ mod tests {
     }
 
     #[test]
-    fn store_of_a_process_that_died_is_deleted() {
+    fn damaged_file_is_reported_and_replaced() {
         let dir = tempfile::tempdir().unwrap();
-        let store = Store::new(dir.path().join("learned"));
-        let (_, parts) = parts(records(0..10));
-        store.save(&parts, &SystemClock).unwrap();
-        files::create_marker(&store.dir().join(MARK)).unwrap();
-        // It would crash this process, or tell nonsense.
-        let inner = store.dir().join("store/db");
-        let mut damaged = files::read(&inner, 1 << 20).unwrap();
-        damaged.iter_mut().step_by(7).for_each(|byte| *byte ^= 0x55);
-        files::write(&inner, &damaged).unwrap();
-        assert_eq!(read(&store), []);
+        let (part, parts) = parts(records(0..10));
+        Store::new(dir.path().to_owned()).save(&parts, &SystemClock).unwrap();
+        let mut store = Store::new(dir.path().to_owned());
+        let mut file = files::read(&store.path(&*part), 1 << 20).unwrap();
+        file[40] ^= 1;
+        files::write(&store.path(&*part), &file).unwrap();
+        assert!(store.load(&parts, &SystemClock).unwrap_err().to_string().ends_with("is damaged"));
         store.save(&parts, &SystemClock).unwrap();
         assert_eq!(read(&store), records(0..10));
+    }
+
+    #[test]
+    fn store_of_a_released_version_is_read_unless_it_was_left_open() {
+        for (is_open, expected) in [(false, records(0..10)), (true, Vec::new())] {
+            let dir = tempfile::tempdir().unwrap();
+            let made = sled::Config::new()
+                .path(dir.path().join("made"))
+                .flush_every_ms(None)
+                .open()
+                .unwrap();
+            for (key, value) in records(0..10) {
+                made.open_tree("test").unwrap().insert(key, value).unwrap();
+            }
+            made.flush().unwrap();
+            // A copy, because sled's threads may keep the lock of the original.
+            for name in ["conf", "db"] {
+                let content = files::read(&dir.path().join("made").join(name), 1 << 24).unwrap();
+                files::write(&dir.path().join("store").join(name), &content).unwrap();
+            }
+            if is_open {
+                files::create_marker(&dir.path().join("open")).unwrap();
+            }
+            let mut store = Store::new(dir.path().to_owned());
+            let (_, parts) = parts(read(&store));
+            store.save(&parts, &SystemClock).unwrap();
+            assert!(!files::exists(&dir.path().join("store")));
+            assert_eq!(read(&store), expected);
+        }
     }
 }
