@@ -24,7 +24,8 @@ pub(super) fn status_of(router: &Router, outcome: Outcome) -> (Outcome, Status) 
     let of_policy =
         matches!(router.action, Action::Redirect { .. } | Action::Aliases(_) | Action::Fail { .. });
     match outcome {
-        Outcome::Fail(why) if of_policy => {
+        // The code of `error:` must reach a client, which sees only the text.
+        Outcome::Fail(why) if of_policy || matches!(router.action, Action::NextHop(_)) => {
             let status = Status::split(&why).0.unwrap_or(Status::UNKNOWN_USER);
             (Outcome::Fail(why), status)
         }

@@ -40,6 +40,24 @@ const SENDER: Faults = Faults {
     null_mx: Enhanced::new("5.7.27"),
 };
 
+impl Faults {
+    /// Returns the equivalent of a code for a recipient, which is how routers see every address.
+    fn instead_of(&self, code: Enhanced) -> Enhanced {
+        let pairs = [
+            (RECIPIENT.mailbox, self.mailbox),
+            (RECIPIENT.domain, self.domain),
+            (RECIPIENT.null_mx, self.null_mx),
+        ];
+        pairs.iter().find(|(of_recipient, _)| *of_recipient == code).map_or(code, |(_, own)| *own)
+    }
+}
+
+/// Splits off the status code of a permanent failure, as in `5.2.1 This mailbox is closed`.
+fn leading_status(reason: &str) -> Option<(Enhanced, &str)> {
+    let (word, text) = reason.split_once(' ').filter(|_| reason.starts_with('5'))?;
+    Some((Enhanced::parse(word)?, text))
+}
+
 impl Evaluation<'_> {
     /// Returns the text of a refusal and sets its codes. The text is the rule's message, else the
     /// reason, else a default.
@@ -95,6 +113,12 @@ impl Evaluation<'_> {
         if let Some((codes, text)) = Codes::split(&reason) {
             self.reason = Some(text.to_owned());
             return codes;
+        }
+        if truth == Truth::No
+            && let Some((code, text)) = leading_status(&reason)
+        {
+            self.reason = Some(text.to_owned());
+            return Codes::of(faults.instead_of(code));
         }
         let told = if calls { Enhanced::find(&reason) } else { None };
         self.reason = Some(reason).filter(|reason| !reason.is_empty());

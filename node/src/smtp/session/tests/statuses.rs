@@ -9,12 +9,14 @@ const ROUTES: &str = r#"
     routers {
         redirect "gone" domains="+here" local-parts="gone*" allow-fail=#true \
             to=":fail: 550 5.1.6 {local_part} has moved"
+        fail "closed" local-parts="closed" message="5.2.1 Closed"
+        nexthop "tabled" domains="*.tabled.example.org" transport="mx"
         accept "known" domains="+here" local-parts="known" transport="smtp"
         manualroute "broken" domains="+here" local-parts="later" route="broken.example.org" \
             transport="smtp"
         dnslookup "remote" domains="!+here" transport="smtp" ignore-hosts="10.0.0.0/8"
     }
-    transports { smtp "smtp" hosts="127.10.0.1" }
+    transports { smtp "smtp" hosts="127.10.0.1"; smtp "mx" }
 "#;
 
 /// Returns the reply to RCPT in a session with these rules for `rcpt`.
@@ -37,6 +39,8 @@ async fn recipient_that_cannot_be_verified_gets_the_code_of_its_fault() {
         ("nobody@here.example", "550 5.1.1 Unrouteable address"),
         ("gone1@here.example", "550 5.1.6 gone1 has moved"),
         ("x@nosuch.example.org", "550 5.1.2 Unrouteable address"),
+        ("closed@here.example", "550 5.2.1 Closed"),
+        ("x@no.tabled.example.org", "550 5.1.2 no such domain"),
         ("x@nomx.example.org", "550 5.1.2 Unrouteable address"),
         ("x@null.example.org", "550 5.1.10 null.example.org does not accept mail (null MX)"),
         ("x@bogus.example.org", "550 5.1.2 all relevant MX records point to non-existent hosts"),
@@ -58,6 +62,7 @@ async fn sender_that_cannot_be_verified_gets_the_code_of_its_fault() {
     for (sender, code) in [
         ("nobody@here.example", "550-5.1.7 "),
         ("x@nosuch.example.org", "550-5.1.8 "),
+        ("x@no.tabled.example.org", "550-5.1.8 "),
         ("x@null.example.org", "550-5.7.27 "),
         ("x@broken.example.org", "451-4.4.3 "),
     ] {
