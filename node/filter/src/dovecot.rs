@@ -60,7 +60,7 @@ enum Error {
     NoPlain,
     #[error("its password database is not available; see Dovecot's log")]
     Temporary,
-    #[error("it is a proxy that checks no passwords; use the socket of a Dovecot that does")]
+    #[error("it is a proxy, which may accept any password; use the socket of a Dovecot behind it")]
     Proxy,
     #[error("the user name in its answer is empty, too long, or not plain UTF-8")]
     UserName,
@@ -137,8 +137,10 @@ fn verdict(line: &[u8], user: &str) -> Result<Answer, Error> {
     match *result {
         b"FAIL" if has("temp") || get("code") == Some(&b"temp_fail"[..]) => Err(Error::Temporary),
         b"FAIL" => Ok(Answer::Wrong),
-        // A proxy says OK to any password, and leaves the check to the server behind it.
-        b"OK" if has("nopassword") && (has("proxy") || has("host")) => Err(Error::Proxy),
+        // With these fields, Dovecot may say OK to any password, and the answer does not show whether
+        // it has. A proxy leaves the check to the server behind it.
+        b"OK" if has("proxy") || has("proxy_maybe") => Err(Error::Proxy),
+        b"OK" if has("nologin") => Ok(Answer::Wrong),
         b"OK" => {
             let name = get("user").map_or(Ok(user), str::from_utf8).ok().filter(|name| {
                 (1..=USER_BYTES_MAX).contains(&name.len()) && !name.chars().any(char::is_control)
@@ -163,7 +165,8 @@ mod tests {
             ("FAIL\t1\tcode=user_disabled\treason=temp", Some(Answer::Wrong)),
             ("FAIL\t1\tuser=anna\ttemp", None),
             ("FAIL\t1\tcode=temp_fail", None),
-            ("OK\t1\tuser=anna\tproxy\thost=192.0.2.1\tnopassword=y", None),
+            ("OK\t1\tuser=anna\tproxy\thost=192.0.2.1", None),
+            ("OK\t1\tuser=anna\tnologin", Some(Answer::Wrong)),
             ("OK\t1\tuser=a\x01lb", None),
             ("OK\t1\tuser=", None),
             ("OK\t2\tuser=anna", None),
