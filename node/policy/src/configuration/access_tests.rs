@@ -277,6 +277,8 @@ async fn only_clients_that_a_table_admits_are_relay_hosts() {
         let kind = configuration.sender_kind(&mut connection, sender, "b@z", &world()).await;
         assert_eq!(kind, expected, "{client}");
     }
+    let summary = configuration.signing_summary().await;
+    assert!(summary[0].contains("relay hosts such as 198.51.100.1"), "{summary:?}");
 }
 
 #[tokio::test]

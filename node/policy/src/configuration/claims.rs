@@ -1,18 +1,21 @@
 //! Finds what a stranger could say to match an entry of an access table that accepts. The
 //! open-relay check tries these claims, because nobody verifies a sender or a HELO name.
 
-use std::collections::HashMap;
+use std::{collections::HashMap, net::IpAddr};
 
 use ppsw_mail::AddrSpec;
 
 use super::Configuration;
-use crate::acl::{
-    access::{
-        action::Action,
-        restriction::Party,
-        source::{Key, Source},
+use crate::{
+    acl::{
+        access::{
+            action::Action,
+            restriction::Party,
+            source::{Key, Source},
+        },
+        rule::Acl,
     },
-    rule::Acl,
+    tables::line::net,
 };
 
 /// Entries with the same action that are tried from one table, and entries in all for each kind of
@@ -63,6 +66,16 @@ impl Configuration {
         claims
     }
 
+    /// Returns examples of the addresses that `client-access` may accept.
+    pub(super) fn accepted_clients(&self) -> Vec<IpAddr> {
+        let address = |key: &String| match net(key) {
+            Some(net) => net.hosts().next(),
+            // The key may be the leading octets of an address.
+            None => (1..=3).find_map(|more| format!("{key}{}", ".1".repeat(more)).parse().ok()),
+        };
+        self.accepting_keys(Key::Client).iter().filter_map(address).collect()
+    }
+
     /// Returns examples of the keys whose actions may accept. For recipients, these are only the keys
     /// without a domain.
     fn accepting_keys(&self, kind: Key) -> Vec<String> {
@@ -81,7 +94,8 @@ impl Configuration {
                 {
                     continue;
                 }
-                let key = if is_patterns { example(key) } else { key.to_owned() };
+                let is_pattern = is_patterns && net(key).is_none();
+                let key = if is_pattern { example(key) } else { key.to_owned() };
                 if kind == Key::Address(Party::Recipient) && !key.ends_with('@') {
                     continue;
                 }

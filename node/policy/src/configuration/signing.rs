@@ -215,6 +215,7 @@ impl Configuration {
         for list in choices.filter_map(|choice| choice.selector.hosts.as_ref()) {
             self.add_hosts(list, &mut clients);
         }
+        clients.extend(self.accepted_clients());
         for list in evaluate::host_lists(self.acls(), acl) {
             self.add_hosts(list, &mut clients);
         }
