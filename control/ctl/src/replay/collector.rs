@@ -12,7 +12,7 @@ use ppsw_policy::{
 
 use super::{
     reason,
-    record::{Accepted, Body, End, Logged, Place, Record, Refused},
+    record::{Accepted, Body, End, Handling, Logged, Place, Record, Refused},
 };
 
 /// Approximate memory for messages whose last line has not come yet. Beyond it, the oldest are
@@ -209,7 +209,8 @@ impl<'a> Collector<'a> {
             deliveries.map(|((to, address), end)| ((given(to), address), end)).collect();
         // A list of the recipients is better, because deliveries may be missing or shared.
         let mut recipients: BTreeSet<String> = envelope.recipients.drain(..).map(given).collect();
-        if recipients.is_empty() {
+        // The lines about a hold name only some.
+        if recipients.is_empty() || accepted.handling == Handling::Held {
             recipients.extend(accepted.deliveries.keys().map(|(recipient, _)| recipient.clone()));
         }
         if recipients.is_empty() {

@@ -163,6 +163,10 @@ impl Sides<'_> {
         match (&recipient.fate, self.logged.handling, &self.outcome.held) {
             (Fate::Refused(..), ..) => return by_rule(Kind::Refused),
             _ if was_dropped && own().all(is_discarded) => return None,
+            // Exim also lists the recipients that it has discarded.
+            (Fate::Discarded, ..) if ends.is_empty() && !self.logged.deliveries.is_empty() => {
+                return None;
+            }
             (Fate::Discarded, ..) => return by_rule(Kind::Discarded),
             (_, Handling::Discarded, _) => return by_rule(Kind::Kept),
             (_, Handling::Held, None) => return by_rule(Kind::Released),
@@ -173,7 +177,9 @@ impl Sides<'_> {
             let found = match address {
                 Some(address) => self.targets.get(&AddrSpec::new(address).key()).map(Vec::as_slice),
                 // The log does not say which of the final addresses it was.
-                None if **end == End::Local && !own().any(is_delivered) => {
+                None if **end == End::Local
+                    && !own().any(|to| is_delivered(to) || is_discarded(to)) =>
+                {
                     return Some((Kind::Undeliverable, None));
                 }
                 None => continue,

@@ -6,7 +6,7 @@
 use ppsw_mail::AddrSpec;
 use ppsw_policy::{
     Enhanced, Stage,
-    offline::{Envelope, Fact, Facts, Fate, Outcome, Simulator},
+    offline::{Envelope, Fact, Facts, Fate, Outcome, Recipient, Simulator},
     route::Target,
 };
 
@@ -18,6 +18,9 @@ use super::{
 
 /// Evaluations of one record. Each guess that makes a rule refuse needs one more.
 const EVALUATIONS_MAX: usize = 48;
+
+/// Most recipients of a message that are also evaluated one by one.
+const ALONE_MAX: usize = 20;
 
 /// The size in a log includes the fields that the server has added.
 const ADDED_BYTES: u64 = 4_096;
@@ -75,7 +78,19 @@ async fn of_message(
     envelope.size = envelope.size.map(|size| size.saturating_sub(ADDED_BYTES));
     guesses.begin(unknown);
     let mut outcome = simulator.run(envelope).await;
-    if remove_copies(envelope, &outcome) {
+    let is_stopped = |recipient: &Recipient| matches!(recipient.fate, Fate::Refused(stage, _) if stage > Stage::Rcpt);
+    let mut has_changed = remove_copies(envelope, &outcome);
+    if outcome.recipients.iter().any(is_stopped)
+        && (2..=ALONE_MAX).contains(&envelope.recipients.len())
+    {
+        // A refused message has no copies, but it may have been refused because of them.
+        for recipient in envelope.recipients.clone() {
+            let alone = Envelope { recipients: vec![recipient], ..envelope.clone() };
+            remove_copies(envelope, &with_best_content(simulator, &alone).await);
+        }
+        has_changed = true;
+    }
+    if has_changed {
         guesses.begin(unknown);
         outcome = simulator.run(envelope).await;
     }
@@ -169,26 +184,19 @@ async fn of_refusal(
     }
     let (guesses, same) = (simulator.guesses(), Comparison::default());
     guesses.begin(unknown);
-    let first = simulator.run(envelope).await;
-    let Some(recipient) = first.recipients.first() else { return (same, None) };
     let is_alike = |code: u16| (code >= 500) == logged.is_permanent;
-    let is_refused = match &recipient.fate {
-        Fate::Refused(stage, _) if logged.stage < Stage::Rcpt && *stage > logged.stage => {
+    let is_refused = match simulator.refusal(envelope).await {
+        Some((stage, _)) if logged.stage < Stage::Rcpt && stage > logged.stage => {
             return (same, Some(Fact::Envelope));
         }
-        Fate::Refused(_, reply) if is_alike(reply.code()) => return (same, None),
-        Fate::Refused(..) => true,
-        Fate::Discarded | Fate::Accepted(_) => false,
+        Some((_, reply)) if is_alike(reply.code()) => return (same, None),
+        refusal => refusal.is_some(),
     };
     for _ in 1..EVALUATIONS_MAX {
         if !guesses.advance() {
             break;
         }
-        let other = simulator.run(envelope).await;
-        let Some(Fate::Refused(_, reply)) = other.recipients.first().map(|first| &first.fate)
-        else {
-            continue;
-        };
+        let Some((_, reply)) = simulator.refusal(envelope).await else { continue };
         // Nearly every policy has some rule that could refuse. It counts only if the log points to it.
         let changed = guesses.changed();
         let is_named = reply.text().len() >= REPLY_BYTES_MIN && logged.text.contains(reply.text());
@@ -227,6 +235,22 @@ async fn of_refusal(
         routed: None,
     };
     (Comparison { changes: vec![change], ..same }, None)
+}
+
+/// Returns the outcome for a content that the rules accept, if there is any.
+async fn with_best_content(simulator: &Simulator, envelope: &Envelope) -> Outcome {
+    let is_refused = |outcome: &Outcome| {
+        outcome.recipients.iter().any(|recipient| matches!(recipient.fate, Fate::Refused(..)))
+    };
+    simulator.guesses().begin(Facts::of(&[Fact::Content]));
+    let mut outcome = simulator.run(envelope).await;
+    for _ in 1..EVALUATIONS_MAX {
+        if !is_refused(&outcome) || !simulator.guesses().advance() {
+            break;
+        }
+        outcome = simulator.run(envelope).await;
+    }
+    outcome
 }
 
 fn origin(envelope: &Envelope) -> String {

@@ -222,14 +222,14 @@ impl Simulator {
 
     /// Returns what a node would do with an envelope.
     pub async fn run(&self, envelope: &Envelope) -> Outcome {
-        self.dns.faulty.locked().clone_from(&envelope.faulty_name);
-        let mut client = envelope.client.clone();
-        if client.user.is_none() && self.guesses().differs(Fact::User, 0) {
-            client.user = Some(envelope.sender.clone());
-        }
-        let mut session = self.session(&client).await;
-        let mut refusals = Vec::new();
-        let message = send(&mut session, envelope, &mut refusals).await;
+        let (mut session, mut refusals) = (self.session_for(envelope).await, Vec::new());
+        let size = envelope.size.unwrap_or(envelope.content.bytes.len() as u64);
+        let message = match send(&mut session, envelope, &mut refusals).await {
+            Ok(()) => {
+                session.finish(&envelope.content, size).await.map_err(|reply| (Stage::Data, reply))
+            }
+            Err(refusal) => Err(refusal),
+        };
         let acl = session.personality().acl;
         let inspects_content = self.configuration.inspects_content(&acl).is_some();
         let mut outcome = Outcome { acl, inspects_content, ..Outcome::default() };
@@ -247,6 +247,22 @@ impl Simulator {
         });
         outcome.recipients = of_each.collect();
         outcome
+    }
+
+    /// Returns the first refusal of an envelope before its content, with the stage.
+    pub async fn refusal(&self, envelope: &Envelope) -> Option<(Stage, Reply)> {
+        let mut refusals = Vec::new();
+        let sent = send(&mut self.session_for(envelope).await, envelope, &mut refusals).await;
+        refusals.into_iter().flatten().next().or_else(|| sent.err())
+    }
+
+    async fn session_for(&self, envelope: &Envelope) -> Session<'_> {
+        self.dns.faulty.locked().clone_from(&envelope.faulty_name);
+        let mut client = envelope.client.clone();
+        if client.user.is_none() && self.guesses().differs(Fact::User, 0) {
+            client.user = Some(envelope.sender.clone());
+        }
+        self.session(&client).await
     }
 
     /// Returns the first router that decides about an accepted recipient.
@@ -327,12 +343,12 @@ impl Recipient {
 
 type Refusal = (Stage, Reply);
 
-/// Plays the client. `refusals` gets an entry for each `RCPT`.
+/// Plays the client up to `DATA`. `refusals` gets an entry for each `RCPT`.
 async fn send(
     session: &mut Session<'_>,
     envelope: &Envelope,
     refusals: &mut Vec<Option<Refusal>>,
-) -> Result<Message, Refusal> {
+) -> Result<(), Refusal> {
     let checked = |stage, reply: Reply| if reply.is_error() { Err((stage, reply)) } else { Ok(()) };
     checked(Stage::Connect, session.connect().await)?;
     let helo = envelope.helo.as_deref().unwrap_or(ANY_HELO);
@@ -343,9 +359,7 @@ async fn send(
         let reply = session.command(&format!("RCPT TO:<{recipient}>")).await;
         refusals.push(checked(Stage::Rcpt, reply).err());
     }
-    checked(Stage::Predata, session.command("DATA").await)?;
-    let size = envelope.size.unwrap_or(envelope.content.bytes.len() as u64);
-    session.finish(&envelope.content, size).await.map_err(|reply| (Stage::Data, reply))
+    checked(Stage::Predata, session.command("DATA").await)
 }
 
 /// Guesses the answers of other hosts and of policy services. By default, they have no objection.
