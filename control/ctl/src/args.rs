@@ -1,6 +1,6 @@
 //! The command line.
 
-use std::{net::IpAddr, path::PathBuf, time::Duration};
+use std::{path::PathBuf, time::Duration};
 
 use clap::{Args as ClapArgs, Parser, Subcommand, builder::NonEmptyStringValueParser as NonEmpty};
 use ppsw_control::Pattern;
@@ -23,7 +23,9 @@ pub(crate) use dkim::{DkimCommand, NewKey};
 pub(crate) use log::LogFilter;
 pub(crate) use postfix::ImportCommand;
 pub(crate) use queue::{Filter, QueueCommand, Selection};
-pub(crate) use rehearsal::{PolicyTest, Replay, SoftBounce, Unpushed};
+pub(crate) use rehearsal::{
+    PolicyCommand, PolicyTest, Replay, Route, Session, SoftBounce, Unpushed,
+};
 
 /// Heading of the options that every command has.
 const GLOBAL: &str = "Global options";
@@ -258,36 +260,6 @@ pub(crate) enum Command {
     },
 }
 
-/// Addresses to route, and the message they belong to.
-#[derive(Debug, ClapArgs)]
-pub(crate) struct Route {
-    #[arg(required = true)]
-    pub(crate) addresses: Vec<String>,
-    #[command(flatten)]
-    pub(crate) unpushed: Unpushed,
-    /// Route as for address verification.
-    #[arg(long)]
-    pub(crate) verify: bool,
-    /// Sender of the message; `<>` for a bounce.
-    #[arg(long, value_name = "ADDRESS", default_value = "<>")]
-    pub(crate) from: String,
-    /// Personality that received the message: mx, smart, submit or local.
-    #[arg(long, value_name = "NAME", default_value = "mx")]
-    pub(crate) personality: String,
-    /// Same as --personality local: a message generated on this machine.
-    #[arg(long, conflicts_with = "personality")]
-    pub(crate) local: bool,
-    /// Message id, for routers that handle only a percentage of messages.
-    #[arg(long, value_name = "ID", default_value = "")]
-    pub(crate) id: String,
-    /// Show only the routers that decide.
-    #[arg(long)]
-    pub(crate) short: bool,
-    /// Show for each host what its domain publishes about TLS (DANE, MTA-STS), and what is accepted.
-    #[arg(long)]
-    pub(crate) tls: bool,
-}
-
 /// Filter for sessions.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Trace {
@@ -318,50 +290,6 @@ pub(crate) struct Trace {
     /// Exit after this number of lines.
     #[arg(long, value_name = "LINES")]
     pub(crate) count: Option<u64>,
-}
-
-/// The connection to simulate.
-#[derive(Debug, ClapArgs)]
-pub(crate) struct Session {
-    /// Client address.
-    #[arg(long, value_name = "IP")]
-    pub(crate) client: IpAddr,
-    /// Server address that the client connects to. Needed if personalities depend on it.
-    #[arg(long, value_name = "IP", default_value = "0.0.0.0", hide_default_value = true)]
-    pub(crate) server: IpAddr,
-    /// Port that the client connects to [default: 25, 587 or 465, by the service].
-    #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
-    pub(crate) port: Option<u16>,
-    /// Service that the client connects to.
-    #[arg(long, default_value = "smtp", value_parser = ["smtp", "submission", "submissions"])]
-    pub(crate) service: String,
-    /// The client has authenticated as this user, over TLS.
-    #[arg(long, value_name = "USER", value_parser = NonEmpty::new())]
-    pub(crate) auth: Option<String>,
-    /// The client uses TLS.
-    #[arg(long)]
-    pub(crate) tls: bool,
-    /// The client has presented a certificate for this name, over TLS, signed by a CA in `clients.pem`.
-    #[arg(long, value_name = "NAME", value_parser = NonEmpty::new())]
-    pub(crate) certificate: Option<String>,
-    /// Verify addresses with callouts [default: every callout succeeds].
-    #[arg(long)]
-    pub(crate) callout: bool,
-    /// Check this message: sent after DATA, or after the last command if DATA is missing.
-    #[arg(long, value_name = "FILE")]
-    pub(crate) message: Option<PathBuf>,
-    #[command(flatten)]
-    pub(crate) unpushed: Unpushed,
-}
-
-#[derive(Debug, Subcommand)]
-pub(crate) enum PolicyCommand {
-    /// Report all errors in a policy and its tables, and whether it is an open relay. Needs no cluster.
-    Check { dir: PathBuf },
-    /// Run the test cases in DIR/tests.kdl. Needs no cluster and no network. Exit code 1: a case has failed.
-    Test(PolicyTest),
-    /// Run the envelopes in mail logs through a policy, and show what would change. Sends nothing. Exit code 1: there are changes.
-    Replay(Replay),
 }
 
 #[derive(Debug, Subcommand)]
