@@ -29,7 +29,7 @@ const REMOVED: &str = "ppsw-removed";
 
 /// Methods that a viewer may call. They change nothing, and show no contents of tables, which include password
 /// hashes.
-const VIEWERS: [&str; 16] = [
+const VIEWERS: [&str; 18] = [
     "Status",
     "Queue",
     "Summarise",
@@ -38,6 +38,8 @@ const VIEWERS: [&str; 16] = [
     "ListLocks",
     "ListClients",
     "ListDkim",
+    "CheckDns",
+    "DnsRecords",
     "Route",
     "Session",
     "ListVersions",

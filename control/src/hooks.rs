@@ -195,6 +195,31 @@ pub trait ConfigurationHooks: Send + Sync + 'static {
 /// The explanations, traces and searches that operators ask for.
 #[async_trait]
 pub trait DiagnosticHooks: Send + Sync + 'static {
+    /// Returns what other mail servers see of this node.
+    ///
+    /// # Errors
+    /// The node is starting.
+    fn appearance(&self) -> Result<pb::NodeAppearance, HookError> {
+        Err(HookError::Starting)
+    }
+    /// Checks the DNS of a domain, or of all domains if `domain` is empty.
+    ///
+    /// # Errors
+    /// See [`HookError`].
+    async fn check_dns(
+        &self,
+        _nodes: Appearances,
+        _domain: &str,
+    ) -> Result<Vec<pb::DnsFinding>, HookError> {
+        Err(HookError::Starting)
+    }
+    /// Returns the records that a domain should publish, as a zone file.
+    ///
+    /// # Errors
+    /// See [`HookError`].
+    fn dns_records(&self, _nodes: Appearances, _domain: &str) -> Result<String, HookError> {
+        Err(HookError::Starting)
+    }
     /// Explains where mail for an address would go. `files` replace the running configuration.
     ///
     /// # Errors
@@ -254,6 +279,9 @@ pub enum HookError {
     #[error("{0}")]
     Refused(String),
 }
+
+/// The appearance of each node by its number, or `None` if it has not answered.
+pub type Appearances = std::collections::BTreeMap<u64, Option<pb::NodeAppearance>>;
 
 impl From<HookError> for Status {
     fn from(error: HookError) -> Self {

@@ -49,8 +49,8 @@ pub use enrol::{init, join};
 pub use error::PlaneError;
 pub use files::write_secret_file;
 pub use hooks::{
-    CompileError, Compiled, ConfigurationHooks, DiagnosticHooks, DrainHooks, DryRun, HookError,
-    NodeHooks, QueueHooks, SharedStateHooks, StatusHooks, Unconfigured,
+    Appearances, CompileError, Compiled, ConfigurationHooks, DiagnosticHooks, DrainHooks, DryRun,
+    HookError, NodeHooks, QueueHooks, SharedStateHooks, StatusHooks, Unconfigured,
 };
 pub use plane::Plane;
 pub use recover::{Recovered, recover};

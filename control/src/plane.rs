@@ -34,7 +34,7 @@ use crate::{
     dial::{self, Dialer},
     error::PlaneError,
     events::{EventKind, EventLog, observe},
-    hooks::NodeHooks,
+    hooks::{HookError, NodeHooks},
     https::Password,
     identity::{AddressBook, Identity},
     limits, metrics, outcome,
@@ -436,6 +436,14 @@ impl Plane {
     /// change may still be applied later.
     pub async fn command(&self, change: Change) -> Result<Bytes, PlaneError> {
         Ok(self.context.command(change).await?)
+    }
+
+    /// Checks the DNS of a domain, or of all domains if `domain` is empty.
+    ///
+    /// # Errors
+    /// The name is no domain, or this node is starting.
+    pub async fn check_dns(&self, domain: &str) -> Result<Vec<pb::DnsFinding>, HookError> {
+        serve::dns::check(&self.context, domain).await
     }
 
     /// Locks a user in the background, because a rule of the policy says so. An existing lock stays as it is.

@@ -120,6 +120,16 @@ groups:
           summary: "the clock of {{ $labels.instance }} differs from the others by {{ $value | humanizeDuration }}"
           description: "Check its time synchronisation. At more than a minute, the node takes no mail."
           runbook_url: https://ppswitch.example/docs/runbook.md#ppswclockwrong
+      - alert: PpswDnsWrong
+        # The check is repeated every hour while it finds errors.
+        expr: max(ppsw_dns_errors) > 0
+        for: 2h
+        labels:
+          severity: warning
+        annotations:
+          summary: "the DNS of the cluster's domains has errors"
+          description: "Other servers may refuse our mail, or be unable to deliver to us."
+          runbook_url: https://ppswitch.example/docs/runbook.md#ppswdnswrong
       - alert: PpswBackupOld
         # Also if there has never been one, after a day.
         expr: time() - max(ppsw_backup_timestamp_seconds) > 26 * 3600

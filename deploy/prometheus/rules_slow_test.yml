@@ -25,6 +25,17 @@ tests:
         eval_time: 49h
         exp_samples:
           - { labels: 'ALERTS{alertname="PpswHeldForgotten",alertstate="firing",severity="info"}', value: 1 }
+  - name: "PpswDnsWrong: the error must survive a second check"
+    interval: 5m
+    input_series:
+      - { series: 'ppsw_dns_errors{instance="a"}', values: 1x40 }
+      - { series: 'ppsw_dns_errors{instance="b"}', values: 0x40 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertname="PpswDnsWrong",alertstate="firing"}', eval_time: 1h, exp_samples: [] }
+      - expr: 'ALERTS{alertname="PpswDnsWrong",alertstate="firing"}'
+        eval_time: 3h
+        exp_samples:
+          - { labels: 'ALERTS{alertname="PpswDnsWrong",alertstate="firing",severity="warning"}', value: 1 }
   - name: "PpswBackupOld: one backup may fail"
     interval: 30m
     input_series:

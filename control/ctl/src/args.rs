@@ -11,6 +11,7 @@ mod backup;
 mod clients;
 mod credentials;
 mod dkim;
+mod dns;
 mod log;
 mod postfix;
 mod queue;
@@ -20,6 +21,7 @@ pub(crate) use backup::{BackupFile, Restore};
 pub(crate) use clients::{ClientFilter, ClientsCommand, Period};
 pub(crate) use credentials::{CaCommand, CredentialsCommand};
 pub(crate) use dkim::{DkimCommand, NewKey};
+pub(crate) use dns::DnsCommand;
 pub(crate) use log::LogFilter;
 pub(crate) use postfix::ImportCommand;
 pub(crate) use queue::{Filter, QueueCommand, Selection};
@@ -181,6 +183,11 @@ pub(crate) enum Command {
     Clients {
         #[command(subcommand)]
         command: Option<ClientsCommand>,
+    },
+    /// Print or check the DNS records of your domains.
+    Dns {
+        #[command(subcommand)]
+        command: DnsCommand,
     },
     /// Manage the keys that sign mail (DKIM).
     Dkim {

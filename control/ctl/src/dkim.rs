@@ -1,5 +1,6 @@
 //! `dkim add|list|rotate|remove` and `secrets rotate`.
 
+use ppsw_control::secrets::dkim::zone_text;
 use ppsw_control::state::dkim::{RETIRED_KEY_MS, signs};
 use ppsw_proto::control::{
     AddDkimRequest, DkimKey, ListDkimRequest, RemoveDkimRequest, RotateSecretRequest,
@@ -12,9 +13,6 @@ use crate::{
     age::rfc3339,
     args::{DkimCommand, NewKey},
 };
-
-/// Longest text in one string of a TXT record (RFC 1035 §3.3).
-const STRING_BYTES_MAX: usize = 255;
 
 pub(crate) async fn run(
     admin: &mut Admin,
@@ -49,7 +47,7 @@ pub(crate) async fn run(
     }
     for key in &keys {
         say!("{} {}, {}", key.domain, key.selector, explain(key));
-        say!("{}. IN TXT {}\n", record(key), strings(&key.value));
+        say!("{}. IN TXT {}\n", record(key), zone_text(&key.value));
     }
     if keys.is_empty() {
         say!("no keys: `ppswctl dkim add DOMAIN` creates one");
@@ -99,19 +97,6 @@ fn explain(key: &DkimKey) -> String {
     }
 }
 
-/// Quotes the text of a TXT record as zone files have it.
-fn strings(value: &str) -> String {
-    let pieces: Vec<String> = value
-        .as_bytes()
-        .chunks(STRING_BYTES_MAX)
-        .map(|piece| format!("\"{}\"", String::from_utf8_lossy(piece)))
-        .collect();
-    match pieces.as_slice() {
-        [one] => one.clone(),
-        many => format!("( {} )", many.join(" ")),
-    }
-}
-
 fn to_json(key: &DkimKey) -> Value {
     json!({
         "domain": key.domain,
@@ -133,9 +118,9 @@ mod tests {
 
     #[test]
     fn long_records_have_several_strings() {
-        assert_eq!(strings("v=DKIM1"), "\"v=DKIM1\"");
+        assert_eq!(zone_text("v=DKIM1"), "\"v=DKIM1\"");
         let long = "x".repeat(300);
         let expected = format!("( \"{}\" \"{}\" )", "x".repeat(255), "x".repeat(45));
-        assert_eq!(strings(&long), expected);
+        assert_eq!(zone_text(&long), expected);
     }
 }

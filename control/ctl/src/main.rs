@@ -14,6 +14,7 @@ mod backup;
 mod clients;
 mod credentials;
 mod dkim;
+mod dns;
 mod domains;
 mod drain;
 mod events;
@@ -69,6 +70,9 @@ enum Failure {
     /// The cluster refused the command, or failed to carry it out.
     #[error("{0}")]
     Refused(String),
+    /// The result was printed, and it shows a problem.
+    #[error("{0}")]
+    Found(String),
     /// The command line, or a file that it names, is invalid.
     #[error("{0}")]
     Usage(String),
@@ -89,7 +93,7 @@ enum Failure {
 impl Failure {
     const fn exit_code(&self) -> u8 {
         match self {
-            Self::Refused(_) => 1,
+            Self::Refused(_) | Self::Found(_) => 1,
             Self::Usage(_) => 2,
             Self::Unreachable(_) => 3,
             Self::TimedOut(_) => 4,
@@ -158,7 +162,7 @@ fn main() -> ExitCode {
             let name = format!("`{}` needs", command_name(&matches));
             let text = failure.to_string().replacen("this command needs", &name, 1);
             // After a result, a second object would make the output useless.
-            if json && !matches!(failure, Failure::Incomplete(_)) {
+            if json && !matches!(failure, Failure::Incomplete(_) | Failure::Found(_)) {
                 let code = failure.exit_code();
                 say!("{}", serde_json::json!({ "error": text, "code": code }));
             }
@@ -338,6 +342,7 @@ async fn operate(args: Args) -> Result<(), Failure> {
             ClientsCommand::Forget { client } => clients::forget(&mut admin, client, json).await,
         },
         Command::Backup(file) => backup::backup(&mut admin, &file, json).await,
+        Command::Dns { command } => dns::run(&mut admin, command, json).await,
         Command::Dkim { command } => dkim::run(&mut admin, command, json).await,
         Command::Secrets { command: SecretsCommand::Rotate } => {
             dkim::rotate_secret(&mut admin, json).await

@@ -161,6 +161,20 @@ fn ed25519(der: &[u8]) -> Result<Ed25519KeyPair, String> {
         .map_err(|error| format!("this ed25519 key cannot sign: {error}"))
 }
 
+/// Quotes the text of a TXT record for a zone file, in strings of at most 255 bytes (RFC 1035 §3.3, §5.1).
+#[must_use]
+pub fn zone_text(text: &str) -> String {
+    let escaped = |byte: &u8| match byte {
+        b' '..=b'~' if !b"\"\\".contains(byte) => char::from(*byte).to_string(),
+        _ => format!("\\{byte:03}"),
+    };
+    let quoted = |piece: &[u8]| format!("\"{}\"", String::from_iter(piece.iter().map(escaped)));
+    match Vec::from_iter(text.as_bytes().chunks(255).map(quoted)).as_slice() {
+        [one] => one.clone(),
+        many => format!("( {} )", many.join(" ")),
+    }
+}
+
 /// Whether one of the DNS records of a selector has this public key. White space does not matter, and neither do other
 /// tags.
 #[must_use]

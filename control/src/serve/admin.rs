@@ -165,6 +165,22 @@ impl Admin for Service {
         Ok(Response::new(pb::ListLocksReply { locks }))
     }
 
+    async fn check_dns(
+        &self,
+        request: Request<pb::CheckDnsRequest>,
+    ) -> Result<Response<pb::CheckDnsReply>, Status> {
+        let findings = super::dns::check(&self.0, &request.get_ref().domain).await?;
+        Ok(Response::new(pb::CheckDnsReply { findings }))
+    }
+
+    async fn dns_records(
+        &self,
+        request: Request<pb::DnsRecordsRequest>,
+    ) -> Result<Response<pb::DnsRecordsReply>, Status> {
+        let zone = super::dns::records(&self.0, &request.get_ref().domain).await?;
+        Ok(Response::new(pb::DnsRecordsReply { zone }))
+    }
+
     async fn list_clients(
         &self,
         request: Request<pb::ListClientsRequest>,

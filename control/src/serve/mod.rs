@@ -4,6 +4,7 @@ mod admin;
 mod credentials;
 mod directory;
 mod dkim;
+pub(crate) mod dns;
 mod domains;
 mod explain;
 pub(crate) mod held;

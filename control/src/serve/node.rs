@@ -51,6 +51,13 @@ impl Node for Service {
         Ok(Response::new(self.0.report()))
     }
 
+    async fn appearance(
+        &self,
+        _: Request<pb::ReportRequest>,
+    ) -> Result<Response<pb::NodeAppearance>, Status> {
+        Ok(Response::new(self.0.hooks.appearance()?))
+    }
+
     type QueueStream = BoxStream<'static, Result<pb::QueuePage, Status>>;
 
     async fn queue(

@@ -85,6 +85,17 @@ pub(crate) async fn change(
     review(&site, &posted, &subject, (draft, findings), (&subject.page(), &subject.page())).await
 }
 
+/// Shows whether the DNS records of the domain are right.
+pub(crate) async fn dns(
+    State(site): State<Site>,
+    SignedIn(user): SignedIn,
+    Path(name): Path<String>,
+) -> Result<Response, PageError> {
+    let subject = managed(&site, &user, Kind::Domain, &name)?;
+    let findings = site.cluster.check_dns(&subject.name).await;
+    Ok(pages::dns::dns(&Visitor::new(&site, &user), &subject, findings.as_deref()))
+}
+
 /// Says if the address has changed since its form was opened.
 fn conflict(form: &Form, document: &Document) -> Option<String> {
     let (was, opened) = (form.get("was").to_lowercase(), form.get("opened"));

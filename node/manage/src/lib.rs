@@ -72,6 +72,7 @@ pub fn router(site: Site) -> Router {
         .route("/manage/", get(subjects::home))
         .route("/manage/domains/{name}", get(domains::page).post(domains::change))
         .route("/manage/domains/{name}/check", post(domains::check))
+        .route("/manage/domains/{name}/dns", get(domains::dns))
         .route("/manage/domains/{name}/import", get(import::page).post(import::change))
         .route("/manage/lists/{name}", get(list::page).post(list::change))
         .route("/manage/lists/{name}/held", get(held::page).post(held::decide))

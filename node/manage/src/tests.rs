@@ -97,6 +97,10 @@ impl Cluster for Memory {
         if user == *password { Ok(()) } else { Err(SignInError::Wrong) }
     }
 
+    async fn check_dns(&self, _: &str) -> Option<Vec<ppsw_proto::control::DnsFinding>> {
+        None
+    }
+
     fn is_locked(&self, user: &str) -> bool {
         user == "locked"
     }

@@ -49,6 +49,7 @@ proxy_from = ["192.0.2.101/32", "192.0.2.102/32"]
 personality = "*"
 name = "main"
 address = "192.0.2.10"
+public_address = "198.51.100.10"
 helo_name = "out.example.org"
 
 [[table_source]]

@@ -16,6 +16,8 @@ pub struct SourceConfig {
     pub(crate) name: Option<String>,
     /// An address of this machine.
     pub(crate) address: IpAddr,
+    /// The address that other servers see, if NAT translates this one. Only `ppswctl dns` uses it.
+    pub(crate) public_address: Option<IpAddr>,
     /// Name to greet with from this address, which should be its PTR name. Defaults to the `name` of the
     /// node. A transport's `helo-name` takes precedence.
     pub(crate) helo_name: Option<String>,

@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use ppsw_control::{
-    CompileError, Compiled, ConfigurationHooks, DiagnosticHooks, DrainHooks, DryRun,
+    Appearances, CompileError, Compiled, ConfigurationHooks, DiagnosticHooks, DrainHooks, DryRun,
     HookError::{self, Invalid, Refused, Starting},
     QueueHooks, SharedStateHooks, StatusHooks, Unconfigured, Wanted,
     versions::Files,
@@ -28,7 +28,7 @@ use crate::{
     client::sts::StsPolicies,
     deliver::{Deliverer, Programs, tls_reports::TlsSessions},
     lists::Lists,
-    manage::domains::Domains,
+    manage::{dns::DnsChecker, domains::Domains},
     observe::{history::HistoryWriter, maillog::MailLog, search::Searcher, trace::Tracer},
     run::explain::Explainer,
     shared::{batv::BatvSenders, broadcast::Broadcast, rates, reputation},
@@ -46,6 +46,7 @@ pub(super) struct Hooks {
     explainer: OnceLock<Explainer>,
     domains: OnceLock<Domains>,
     pub(super) sts: OnceLock<StsPolicies>,
+    pub(super) dns_checker: OnceLock<DnsChecker>,
     pub(super) broadcast: OnceLock<Arc<Broadcast>>,
     pub(super) suspects: Suspects,
     pub(super) tagged: BatvSenders,
@@ -269,6 +270,22 @@ impl ConfigurationHooks for Hooks {
 
 #[async_trait]
 impl DiagnosticHooks for Hooks {
+    fn appearance(&self) -> Result<pb::NodeAppearance, HookError> {
+        Ok(self.dns_checker.get().ok_or(Starting)?.appearance())
+    }
+
+    async fn check_dns(
+        &self,
+        nodes: Appearances,
+        domain: &str,
+    ) -> Result<Vec<pb::DnsFinding>, HookError> {
+        self.dns_checker.get().ok_or(Starting)?.check(nodes, domain).await
+    }
+
+    fn dns_records(&self, nodes: Appearances, domain: &str) -> Result<String, HookError> {
+        self.dns_checker.get().ok_or(Starting)?.records(nodes, domain)
+    }
+
     async fn route(
         &self,
         request: pb::RouteRequest,

@@ -159,6 +159,7 @@ impl Node<'_> {
         let deliverer = self.deliverer(&outgoing, &keys, &load);
         let front = self.front_end(&outgoing, &keys, load)?;
         let domains = self.table_updates(tasks)?;
+        self.dns_checks(&front, &outgoing, tasks);
         let (configuration, log) = (self.configuration.clone(), self.log.clone());
         self.hooks.attach(front.clone(), deliverer.clone(), domains, configuration, log);
         self.plane.spool().reset_outage();
@@ -279,6 +280,19 @@ impl Node<'_> {
             activity: Activity::default(),
             tracer: self.hooks.tracer.clone(),
         }))
+    }
+
+    fn dns_checks(&self, front: &FrontEnd, outgoing: &Outgoing, tasks: &mut Tasks) {
+        use crate::manage::dns::{Addresses, DnsChecker, check_daily};
+        self.hooks.dns_checker.get_or_init(|| DnsChecker {
+            plane: self.plane.clone(),
+            configuration: self.configuration.clone(),
+            dns: self.dns.clone(),
+            sts: outgoing.sts.clone(),
+            certificates: front.certificates.clone(),
+            addresses: Addresses::of(self.config),
+        });
+        tasks.spawn(check_daily(self.plane.clone()));
     }
 
     /// Starts the updates of tables from web servers and commands.

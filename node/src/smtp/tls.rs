@@ -110,6 +110,7 @@ struct Own {
     /// be resumed.
     config: Arc<ServerConfig>,
     validity: Validity,
+    chain: Vec<CertificateDer<'static>>,
 }
 
 /// Accepts TLS from one client.
@@ -224,8 +225,8 @@ impl Certificates {
         };
         let leaf = chain.first().cloned().unwrap_or_else(|| CertificateDer::from(Vec::new()));
         let validity = Validity::of(&leaf, name);
-        let key =
-            CertifiedKey::from_der(chain, key, &ring::default_provider()).map_err(unusable)?;
+        let key = CertifiedKey::from_der(chain.clone(), key, &ring::default_provider())
+            .map_err(unusable)?;
         let key = Arc::new(SingleCertAndKey::from(key));
         let mut held = self.held.write_locked();
         let config = Arc::new(config(&key, &held.keys, None).map_err(unusable)?);
@@ -233,7 +234,7 @@ impl Certificates {
         let mut keys = held.keys.write_locked();
         keys.insert(name.clone(), Arc::clone(&key));
         drop(keys);
-        held.by_name.insert(name, Own { key, config, validity });
+        held.by_name.insert(name, Own { key, config, validity, chain });
         Ok(())
     }
 
@@ -253,6 +254,12 @@ impl Certificates {
     /// Whether clients can be asked for certificates, because there is a CA to verify them.
     pub fn know_clients(&self) -> bool {
         self.held.read_locked().clients.is_some()
+    }
+
+    /// Returns the chain that each name shows.
+    pub(crate) fn chains(&self) -> Vec<(String, Vec<CertificateDer<'static>>)> {
+        let held = self.held.read_locked();
+        held.by_name.iter().map(|(name, own)| (name.clone(), own.chain.clone())).collect()
     }
 
     /// Whether a personality has a certificate.

@@ -102,6 +102,15 @@ pub fn is_of_machine(address: IpAddr) -> bool {
     own.is_ok_and(|own| own.ip() == address)
 }
 
+/// Returns the address from which this machine would connect to `to`, or `None` if it has no route.
+/// Connecting a UDP socket only consults the routing table.
+pub(crate) fn source_towards(to: IpAddr) -> Option<IpAddr> {
+    let to = SocketAddr::new(to, 25);
+    let socket = Socket::new(Domain::for_address(to), Type::DGRAM, None).ok()?;
+    socket.connect(&to.into()).ok()?;
+    Some(socket.local_addr().ok()?.as_socket()?.ip())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -791,7 +791,6 @@ pub struct OpenGrantRequest {
     pub node: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct OpenGrantReply {
     /// Another node uses the token now.
     #[prost(bool, tag = "1")]
@@ -804,7 +803,6 @@ pub struct OpenGrantReply {
 }
 /// As ReleaseGrant, before the token is encrypted.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct CloseGrantRequest {
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
@@ -4048,6 +4046,110 @@ pub struct RecordBackup {
     #[prost(uint64, tag = "1")]
     pub at_ms: u64,
 }
+/// A node as other mail servers see it.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NodeAppearance {
+    #[prost(message, repeated, tag = "1")]
+    pub sources: ::prost::alloc::vec::Vec<SourceAddress>,
+    /// The addresses of its listeners for SMTP.
+    #[prost(string, repeated, tag = "2")]
+    pub listeners: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "3")]
+    pub certificates: ::prost::alloc::vec::Vec<ShownCertificate>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SourceAddress {
+    #[prost(string, tag = "1")]
+    pub address: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub helo_name: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ShownCertificate {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// DER, the server's own first.
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    pub chain: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckDnsRequest {
+    /// Empty: all domains of the cluster.
+    #[prost(string, tag = "1")]
+    pub domain: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CheckDnsReply {
+    #[prost(message, repeated, tag = "1")]
+    pub findings: ::prost::alloc::vec::Vec<DnsFinding>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DnsFinding {
+    #[prost(string, tag = "1")]
+    pub domain: ::prost::alloc::string::String,
+    /// `mx`, `spf`, `ptr`, `dkim`, `dmarc`, `mta-sts`, `tlsrpt`, `tlsa` or `dnsbl`.
+    #[prost(string, tag = "2")]
+    pub check: ::prost::alloc::string::String,
+    #[prost(enumeration = "dns_finding::State", tag = "3")]
+    pub state: i32,
+    #[prost(string, tag = "4")]
+    pub message: ::prost::alloc::string::String,
+    /// Lines of a zone file that repair the problem. May be empty.
+    #[prost(string, tag = "5")]
+    pub fix: ::prost::alloc::string::String,
+}
+/// Nested message and enum types in `DnsFinding`.
+pub mod dns_finding {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum State {
+        Ok = 0,
+        Warning = 1,
+        Error = 2,
+    }
+    impl State {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Ok => "STATE_OK",
+                Self::Warning => "STATE_WARNING",
+                Self::Error => "STATE_ERROR",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "STATE_OK" => Some(Self::Ok),
+                "STATE_WARNING" => Some(Self::Warning),
+                "STATE_ERROR" => Some(Self::Error),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DnsRecordsRequest {
+    #[prost(string, tag = "1")]
+    pub domain: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DnsRecordsReply {
+    #[prost(string, tag = "1")]
+    pub zone: ::prost::alloc::string::String,
+}
 /// The origin of a change to a users' table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -4604,6 +4706,28 @@ pub mod node_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("ppsw.control.v1.Node", "Report"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns what other mail servers see of this node. From feature level 6 on.
+        pub async fn appearance(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReportRequest>,
+        ) -> std::result::Result<tonic::Response<super::NodeAppearance>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ppsw.control.v1.Node/Appearance",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ppsw.control.v1.Node", "Appearance"));
             self.inner.unary(req, path, codec).await
         }
         /// Messages of the partitions that this node leads.
@@ -5216,6 +5340,11 @@ pub mod node_server {
             &self,
             request: tonic::Request<super::ReportRequest>,
         ) -> std::result::Result<tonic::Response<super::NodeReport>, tonic::Status>;
+        /// Returns what other mail servers see of this node. From feature level 6 on.
+        async fn appearance(
+            &self,
+            request: tonic::Request<super::ReportRequest>,
+        ) -> std::result::Result<tonic::Response<super::NodeAppearance>, tonic::Status>;
         /// Server streaming response type for the Queue method.
         type QueueStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::QueuePage, tonic::Status>,
@@ -5594,6 +5723,49 @@ pub mod node_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ReportSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ppsw.control.v1.Node/Appearance" => {
+                    #[allow(non_camel_case_types)]
+                    struct AppearanceSvc<T: Node>(pub Arc<T>);
+                    impl<T: Node> tonic::server::UnaryService<super::ReportRequest>
+                    for AppearanceSvc<T> {
+                        type Response = super::NodeAppearance;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReportRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Node>::appearance(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AppearanceSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -7003,6 +7175,53 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("ppsw.control.v1.Admin", "ListLocks"));
             self.inner.unary(req, path, codec).await
         }
+        /// Compares the DNS with the addresses, keys and certificates of the cluster.
+        pub async fn check_dns(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CheckDnsRequest>,
+        ) -> std::result::Result<tonic::Response<super::CheckDnsReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ppsw.control.v1.Admin/CheckDns",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ppsw.control.v1.Admin", "CheckDns"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the records that a domain should publish.
+        pub async fn dns_records(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DnsRecordsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DnsRecordsReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ppsw.control.v1.Admin/DnsRecords",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ppsw.control.v1.Admin", "DnsRecords"));
+            self.inner.unary(req, path, codec).await
+        }
         pub async fn list_clients(
             &mut self,
             request: impl tonic::IntoRequest<super::ListClientsRequest>,
@@ -8166,6 +8385,16 @@ pub mod admin_server {
             &self,
             request: tonic::Request<super::ListLocksRequest>,
         ) -> std::result::Result<tonic::Response<super::ListLocksReply>, tonic::Status>;
+        /// Compares the DNS with the addresses, keys and certificates of the cluster.
+        async fn check_dns(
+            &self,
+            request: tonic::Request<super::CheckDnsRequest>,
+        ) -> std::result::Result<tonic::Response<super::CheckDnsReply>, tonic::Status>;
+        /// Returns the records that a domain should publish.
+        async fn dns_records(
+            &self,
+            request: tonic::Request<super::DnsRecordsRequest>,
+        ) -> std::result::Result<tonic::Response<super::DnsRecordsReply>, tonic::Status>;
         async fn list_clients(
             &self,
             request: tonic::Request<super::ListClientsRequest>,
@@ -8846,6 +9075,92 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListLocksSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ppsw.control.v1.Admin/CheckDns" => {
+                    #[allow(non_camel_case_types)]
+                    struct CheckDnsSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::CheckDnsRequest>
+                    for CheckDnsSvc<T> {
+                        type Response = super::CheckDnsReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CheckDnsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::check_dns(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CheckDnsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ppsw.control.v1.Admin/DnsRecords" => {
+                    #[allow(non_camel_case_types)]
+                    struct DnsRecordsSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::DnsRecordsRequest>
+                    for DnsRecordsSvc<T> {
+                        type Response = super::DnsRecordsReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DnsRecordsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::dns_records(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DnsRecordsSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

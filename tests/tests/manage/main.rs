@@ -9,6 +9,7 @@
 )]
 
 mod conditions;
+mod dns_check;
 mod explain;
 mod mail_log;
 mod manager_pages;

@@ -1,5 +1,6 @@
 //! The pages as HTML. maud escapes every text.
 
+pub(crate) mod dns;
 pub(crate) mod domain;
 mod fields;
 pub(crate) mod held;
@@ -110,6 +111,7 @@ pub(crate) fn heading(subject: &ManagedObject, title: &str, here: &str) -> Marku
         Kind::Domain => &[
             ("Addresses", ""),
             ("Import and export", "/import"),
+            ("DNS", "/dns"),
             ("Managers", "/managers"),
             ("History", "/history"),
             ("API tokens", "/scripts"),

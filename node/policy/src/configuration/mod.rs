@@ -10,6 +10,7 @@ mod destinations;
 mod edited;
 pub(crate) mod open_relay;
 mod personalities;
+mod published;
 mod recipient;
 pub(crate) mod review;
 mod senders;

@@ -124,6 +124,10 @@ impl Personalities {
         self.servers.values()
     }
 
+    pub(crate) fn by_address(&self) -> impl Iterator<Item = (IpAddr, &Personality)> {
+        self.servers.iter().map(|(address, personality)| (*address, personality))
+    }
+
     /// Whether this address has an entry with a personality.
     pub(crate) fn is_own(&self, address: IpAddr) -> bool {
         self.servers.contains_key(&address.to_canonical())

@@ -44,6 +44,27 @@ pub(crate) fn names_authority(record: &Tlsa) -> bool {
     record.usage == DANE_TA && is_usable(record)
 }
 
+/// Whether a sender that uses DANE would accept a server with this chain.
+pub(crate) fn accepts(dane: &Dane, chain: &[CertificateDer<'_>], now: UnixTime) -> bool {
+    let Some(((own, issuers), name)) =
+        chain.split_first().zip(ServerName::try_from(&*dane.base).ok())
+    else {
+        return false;
+    };
+    Recorded(dane.clone()).verify_server_cert(own, issuers, &name, &[], now).is_ok()
+}
+
+/// Returns the record for the public key of a certificate, which RFC 7672 §3.1 recommends.
+pub(crate) fn record_for(certificate: &[u8]) -> Option<Tlsa> {
+    let key = signature::parse(certificate).ok()?.tbs_certificate.subject_pki.raw;
+    Some(Tlsa {
+        usage: DANE_EE,
+        selector: 1,
+        matching: 1,
+        data: digest(&SHA256, key).as_ref().to_vec(),
+    })
+}
+
 /// Accepts certificates that match one of the records. The server must have the key.
 #[derive(Debug)]
 pub(super) struct Recorded(pub(super) Dane);

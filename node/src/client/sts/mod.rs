@@ -4,7 +4,7 @@
 //! Policies stay valid for weeks, whatever happens to the DNS. So they survive restarts, and nodes tell
 //! each other about them.
 
-mod policy;
+pub(crate) mod policy;
 mod refresh;
 
 use std::{

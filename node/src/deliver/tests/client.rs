@@ -148,6 +148,7 @@ async fn messages_leave_from_the_address_of_their_personality() {
         personality: Some(personality.to_owned()),
         name: None,
         address: address(from),
+        public_address: None,
         helo_name: None,
     };
     let sources = [("mx", "::1"), ("mx", "127.0.0.7"), ("*", "127.0.0.8")];

@@ -118,6 +118,10 @@ impl Cluster for Node {
         }
     }
 
+    async fn check_dns(&self, domain: &str) -> Option<Vec<pb::DnsFinding>> {
+        self.plane.check_dns(domain).await.ok()
+    }
+
     fn is_locked(&self, user: &str) -> bool {
         (self.front.is_locked)(&canonical_user(user))
     }

@@ -73,6 +73,8 @@ pub(crate) const CASES: &[Case] = &[
     ("backup", credentials::backup),
     ("restore", credentials::restore),
     ("dkim-list", credentials::dkim_list),
+    ("dns-records", credentials::dns_records),
+    ("dns-check", credentials::dns_check),
     ("dkim-rotate", credentials::dkim_rotate),
     ("dkim-remove", credentials::dkim_remove),
     ("secrets-rotate", credentials::rotate_secret),

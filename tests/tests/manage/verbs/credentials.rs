@@ -78,6 +78,23 @@ pub(crate) fn dkim_list(stage: &mut Stage) {
     assert!(keys.as_array().unwrap().iter().all(|key| key["state"] == "waiting"), "{keys}");
 }
 
+pub(crate) fn dns_records(stage: &mut Stage) {
+    if stage.is_mixed() {
+        return;
+    }
+    stage.human(0, &["dns", "records", "a.example"], &["a.example. IN MX 10 mx.cam.ac.uk."]);
+    stage.json(0, &["dns", "records", "a.example"], &["zone"]);
+    stage.human(1, &["dns", "records", "a b"], &["expected a domain"]);
+}
+
+pub(crate) fn dns_check(stage: &mut Stage) {
+    if stage.is_mixed() {
+        return;
+    }
+    stage.human(1, &["dns", "check", "cam.ac.uk"], &["There is no SPF record", "v=spf1"]);
+    stage.json(1, &["dns", "check", "cam.ac.uk"], &["domain", "check", "state", "message"]);
+}
+
 pub(crate) fn dkim_rotate(stage: &mut Stage) {
     if stage.lacks_features() {
         return;

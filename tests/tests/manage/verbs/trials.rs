@@ -107,6 +107,8 @@ pub(crate) const TRIALS: &[Trial] = {
         trial("user list", "", Viewer, Shows("spqr9")),
         trial("dkim add", "example.org", Administrator, NO_MAJORITY),
         trial("dkim list", "", Viewer, Shows("no keys")),
+        trial("dns records", "example.org", Viewer, Shows("v=spf1")),
+        trial("dns check", "example.org", Viewer, Fails(1, "the DNS has")),
         trial("dkim rotate", "example.org", Administrator, NO_MAJORITY),
         trial("dkim remove", "example.org", Administrator, Fails(1, "has no such key")),
         trial("secrets rotate", "", Administrator, NO_MAJORITY),

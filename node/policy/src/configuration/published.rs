@@ -1,0 +1,79 @@
+//! The facts of a policy that the DNS has to agree with.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+};
+
+use super::Configuration;
+use crate::{
+    acl::{
+        condition::Condition,
+        rule::{Body, Rule, Step, Verb},
+    },
+    language::personality::{Personality, Role},
+};
+
+impl Configuration {
+    /// Returns the domains that the cluster names in its options, or whose aliases it has.
+    #[must_use]
+    pub fn hosted_domains(&self) -> BTreeSet<String> {
+        let options = self.options();
+        let named = [
+            Some(&options.qualify_domain),
+            options.lists_domain.as_ref(),
+            options.srs_domain.as_ref(),
+        ];
+        let tables = self.tables().names();
+        let managed =
+            tables.filter_map(|name| name.strip_prefix("domains/")?.strip_suffix("/aliases"));
+        let all = named.into_iter().flatten().map(String::as_str).chain(managed);
+        all.filter(|domain| domain.contains('.')).map(str::to_owned).collect()
+    }
+
+    /// Returns the host names that take mail from the Internet, with the addresses that `addrparams`
+    /// gives them. It is empty if the cluster serves only its own hosts and users.
+    #[must_use]
+    pub fn mail_exchangers(&self) -> BTreeMap<String, BTreeSet<IpAddr>> {
+        let listed =
+            self.definitions.personalities.by_address().map(|(address, it)| (it, Some(address)));
+        let chosen = self.definitions.server.choices.iter().filter(|choice| !choice.is_for_users());
+        let all: Vec<(&Personality, Option<IpAddr>)> =
+            listed.chain(chosen.map(|it| (&it.personality, None))).collect();
+        let role =
+            if all.iter().any(|(it, _)| it.role == Role::Mx) { Role::Mx } else { Role::Other };
+        let mut exchangers: BTreeMap<String, BTreeSet<IpAddr>> = BTreeMap::new();
+        for (personality, address) in all {
+            if personality.role == role
+                && personality.acl != "local"
+                && personality.name.contains('.')
+            {
+                exchangers
+                    .entry(personality.name.to_ascii_lowercase())
+                    .or_default()
+                    .extend(address);
+            }
+        }
+        exchangers
+    }
+
+    /// Returns the DNSBLs that rules hold against the addresses of clients.
+    #[must_use]
+    pub fn blocklists(&self) -> BTreeSet<String> {
+        let rules = self.acls.iter().flat_map(|acl| match &acl.body {
+            Body::Stages(stages) => stages.values().flatten().collect::<Vec<&Rule>>(),
+            Body::Rules(rules) => rules.iter().collect(),
+        });
+        let refusing =
+            rules.filter(|rule| matches!(rule.verb, Verb::Deny | Verb::Drop | Verb::Defer));
+        let lists = refusing.flat_map(|rule| &rule.steps).flat_map(|step| match step {
+            Step::Test(test) if !test.negated => match &test.condition {
+                Condition::DnsLists(lists, _) => lists.as_slice(),
+                _ => &[],
+            },
+            _ => &[],
+        });
+        let of_addresses = lists.filter(|list| list.subject.is_none() && list.weight > 0);
+        of_addresses.map(|list| list.zone.to_string()).collect()
+    }
+}

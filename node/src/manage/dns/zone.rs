@@ -1,0 +1,130 @@
+//! The records that a domain should publish, as lines of a zone file. Pure.
+
+use std::{collections::BTreeSet, net::IpAddr};
+
+use ppsw_control::secrets::dkim::zone_text;
+use ppsw_proto::control as pb;
+
+use super::site::{Site, Source};
+use crate::client::dane;
+
+/// Returns all records. Those that belong in another zone, or need preparation, are comments.
+pub(super) fn all(site: &Site, domain: &str) -> String {
+    let is_inside = |name: &str| name == domain || name.ends_with(&format!(".{domain}"));
+    let receiving =
+        site.exchangers.iter().flat_map(|(name, all)| all.iter().map(move |it| (name, *it)));
+    let sending = site.sources.iter().filter(|it| it.helo_name.contains('.'));
+    let hosts = BTreeSet::from_iter(receiving.chain(sending.map(|it| (&it.helo_name, it.address))));
+    let addresses = |inside: bool| {
+        let hosts = hosts.iter().filter(|(name, _)| is_inside(name) == inside);
+        lines(hosts.map(|(name, it)| address(name, *it)))
+    };
+    let comment = |text: String| lines(text.lines().map(|line| format!("; {line}")));
+    let keys = site.keys_of(domain);
+    let keys = match keys.first() {
+        None => format!(
+            "; There is no key yet: run `ppswctl dkim add {domain}`, and this command again."
+        ),
+        Some(key) if key.domain != domain => {
+            format!("; The keys of {} sign for this domain.", key.domain)
+        }
+        Some(_) => lines(keys.into_iter().map(dkim)),
+    };
+    let silent = site
+        .silent
+        .iter()
+        .map(|node| format!("; Node {node} has not answered: its addresses are missing."));
+    let sections = [
+        ("THESE RECORDS ARE INCOMPLETE", lines(silent)),
+        ("Incoming mail", mx(site, domain)),
+        (
+            "Addresses of the nodes. Behind a load balancer, the MX host has its address instead.",
+            addresses(true),
+        ),
+        ("SPF. Add any other servers that send for this domain.", spf(site, domain)),
+        ("DKIM", keys),
+        (
+            "DMARC. Change the policy to quarantine, and then to reject, when the reports are clean.",
+            dmarc(domain),
+        ),
+        ("TLS reports", tlsrpt(domain)),
+        (
+            "MTA-STS is optional. Serve the policy before you publish this.",
+            comment(mta_sts(domain)),
+        ),
+        (
+            "DANE is optional, and needs DNSSEC.",
+            comment(lines(site.exchangers.keys().map(|it| tlsa(site, it, it)))),
+        ),
+        ("These belong in the zones of the host names.", comment(addresses(false))),
+        ("Ask the owner of the addresses for these.", comment(lines(site.sources.iter().map(ptr)))),
+    ];
+    let filled = sections.into_iter().filter(|(_, records)| !records.is_empty());
+    lines(filled.map(|(title, records)| format!("; {title}\n{records}\n")))
+}
+
+fn lines(lines: impl Iterator<Item = String>) -> String {
+    Vec::from_iter(lines.filter(|line| !line.is_empty())).join("\n")
+}
+
+pub(super) fn txt(name: &str, text: &str) -> String {
+    format!("{name}. IN TXT {}", zone_text(text))
+}
+
+pub(super) fn mx(site: &Site, domain: &str) -> String {
+    lines(site.exchangers.keys().map(|name| format!("{domain}. IN MX 10 {name}.")))
+}
+
+pub(super) fn address(name: &str, address: IpAddr) -> String {
+    format!("{name}. IN {} {address}", if address.is_ipv4() { "A" } else { "AAAA" })
+}
+
+pub(super) fn spf(site: &Site, domain: &str) -> String {
+    let addresses = site.sources.iter().map(|source| source.address);
+    txt(domain, &format!("v=spf1 {}~all", spf_terms(addresses)))
+}
+
+/// Returns a mechanism and a space for each address.
+pub(super) fn spf_terms(addresses: impl Iterator<Item = IpAddr>) -> String {
+    addresses.map(|it| format!("ip{}:{it} ", if it.is_ipv4() { 4 } else { 6 })).collect()
+}
+
+pub(super) fn dkim(key: &pb::DkimKey) -> String {
+    txt(&format!("{}._domainkey.{}", key.selector, key.domain), &key.value)
+}
+
+pub(super) fn dmarc(domain: &str) -> String {
+    txt(&format!("_dmarc.{domain}"), &format!("v=DMARC1; p=none; rua=mailto:postmaster@{domain}"))
+}
+
+pub(super) fn tlsrpt(domain: &str) -> String {
+    txt(&format!("_smtp._tls.{domain}"), &format!("v=TLSRPTv1; rua=mailto:postmaster@{domain}"))
+}
+
+pub(super) fn mta_sts(domain: &str) -> String {
+    txt(&format!("_mta-sts.{domain}"), "v=STSv1; id=1")
+}
+
+/// Returns a record of `host` for each key that a node has for our name `name`.
+pub(super) fn tlsa(site: &Site, host: &str, name: &str) -> String {
+    let shown = site.certificates.iter().filter(|shown| shown.name == name);
+    let records =
+        BTreeSet::from_iter(shown.filter_map(|shown| dane::record_for(shown.chain.first()?)));
+    lines(records.iter().map(|record| format!("_25._tcp.{host}. IN TLSA {record}")))
+}
+
+pub(super) fn ptr(source: &Source) -> String {
+    let zone = if source.address.is_ipv4() { "in-addr.arpa" } else { "ip6.arpa" };
+    format!("{}.{zone}. IN PTR {}.", reversed(source.address), source.helo_name)
+}
+
+/// Returns the labels under which the reverse zones and DNSBLs have an address (RFC 5782 §2).
+pub(super) fn reversed(address: IpAddr) -> String {
+    let labels: Vec<String> = match address {
+        IpAddr::V4(v4) => v4.octets().iter().rev().map(u8::to_string).collect(),
+        IpAddr::V6(v6) => {
+            format!("{:032x}", v6.to_bits()).chars().rev().map(String::from).collect()
+        }
+    };
+    labels.join(".")
+}
