@@ -132,6 +132,9 @@ fn lose(
             problems.push(format!("the witness, node {node}, has delivered mail"));
         }
     }
+    for problem in &problems {
+        println!("  FAILED nevertheless: {problem}");
+    }
     row.verdict.violations.extend(problems.iter().map(|problem| format!("nodes: {problem}")));
     Ok((row, takeover.filter(|_| !site.is_witness)))
 }
