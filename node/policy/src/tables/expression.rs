@@ -78,6 +78,8 @@ pub enum BadExpression {
         "look-around is only possible as ^(?!…) or ^(?=…) at the start, without captures; use `if` and `!` in a pattern table"
     )]
     LookAround,
+    #[error("POSIX has no \\{0}; write a class like [0-9], or drop .regexp from the file's name")]
+    NotPosix(char),
     #[error("the regular expression is too large; repeat less, or divide it")]
     TooLarge,
     #[error("invalid regular expression: {0}")]
@@ -196,6 +198,8 @@ impl Translation<'_> {
             let is_swapped = self.syntax == Syntax::Basic && "(){}|+?".contains(c);
             match (is_escaped != is_swapped, c) {
                 (true, _) if self.syntax == Syntax::Pcre => self.pcre_escape(c, false),
+                // Postfix takes these without a word, but they match nothing there.
+                (true, 'a'..='z') if !"bsw".contains(c) => return Err(BadExpression::NotPosix(c)),
                 (true, _) => self.posix_escape(c),
                 (false, '[') => self.class()?,
                 (false, '{') => self.repetition(),
@@ -337,7 +341,7 @@ mod tests {
             (Pcre, r"^a.b$", "a\nb", "ab"),
             (Pcre, r"^[äö]$", "Ö", "o"),
             (Pcre, r"^(?!owner-|x\))(?=.*@).*-out", "list-out@x", "owner-list-out@x"),
-            (Extended, r"^[\w]\d$", r"\d", "a1"),
+            (Extended, r"^[\w]\w$", r"\d", "a1"),
             (Extended, r"\<cheap\>", "so cheap!", "cheaper"),
             (Extended, r"^[[:digit:]]{,2}\.$", "12.", "123."),
             (Basic, r"^\(ab\)\{2\}(c)+$", "abab(c)+", "ababc"),
@@ -369,6 +373,8 @@ mod tests {
             let error = Expression::new(text).unwrap_err().to_string();
             assert!(error.contains(expected), "{text}: {error}");
         }
+        let error = Expression::with(r"^\d+", Flags::new(Extended)).unwrap_err();
+        assert_eq!(error, BadExpression::NotPosix('d'));
     }
 
     proptest::proptest! {

@@ -380,7 +380,7 @@ mod tests {
     #[test]
     fn name_of_the_file_selects_the_syntax() {
         results("patterns/t.pcre", r"/^\d (a)$/x $1", &[("1a", Some("a")), ("d (a)", None)]);
-        results("patterns/t.regexp", r"/^\d (a)$/x y", &[("1a", None), ("d (a)", Some("y"))]);
+        results("patterns/t.regexp", r"/^d (a)$/x y", &[("1a", None), ("d (a)", Some("y"))]);
     }
 
     #[test]
