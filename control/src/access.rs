@@ -29,7 +29,7 @@ const REMOVED: &str = "ppsw-removed";
 
 /// Methods that a viewer may call. They change nothing, and show no contents of tables, which include password
 /// hashes.
-const VIEWERS: [&str; 18] = [
+const VIEWERS: [&str; 19] = [
     "Status",
     "Queue",
     "Summarise",
@@ -40,6 +40,7 @@ const VIEWERS: [&str; 18] = [
     "ListDkim",
     "CheckDns",
     "DnsRecords",
+    "DnsReports",
     "Route",
     "Session",
     "ListVersions",

@@ -213,6 +213,10 @@ pub trait DiagnosticHooks: Send + Sync + 'static {
     ) -> Result<Vec<pb::DnsFinding>, HookError> {
         Err(HookError::Starting)
     }
+    /// Sums up the reports that have arrived for a domain.
+    fn reports(&self, _domain: &str) -> Vec<pb::ReportedSource> {
+        Vec::new()
+    }
     /// Returns the records that a domain should publish, as a zone file.
     ///
     /// # Errors

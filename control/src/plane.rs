@@ -446,6 +446,12 @@ impl Plane {
         serve::dns::check(&self.context, domain).await
     }
 
+    /// Sums up the DMARC and TLS reports that have arrived for a domain.
+    #[must_use]
+    pub fn reports(&self, domain: &str) -> Vec<pb::ReportedSource> {
+        self.context.hooks.reports(domain)
+    }
+
     /// Locks a user in the background, because a rule of the policy says so. An existing lock stays as it is.
     pub fn lock_by_policy(&self, user: &str, reason: &str) {
         if self.active_rules().locks.of(user, self.context.now()).is_some() {

@@ -1,6 +1,9 @@
-//! `dns records|check`.
+//! `dns records|check|reports`.
 
-use ppsw_proto::control::{CheckDnsRequest, DnsFinding, DnsRecordsRequest, dns_finding::State};
+use comfy_table::{Table, presets};
+use ppsw_proto::control::{
+    CheckDnsRequest, DnsFinding, DnsRecordsRequest, ReportedSource, dns_finding::State,
+};
 use serde_json::{Value, json};
 
 use crate::{Failure, address::Admin, args::DnsCommand, plural::counted};
@@ -18,6 +21,13 @@ pub(crate) async fn run(
             } else {
                 say!("{}", zone.trim_end());
             }
+            Ok(())
+        }
+        DnsCommand::Reports { domain } => {
+            show_reports(
+                &admin.dns_reports(DnsRecordsRequest { domain }).await?.into_inner().sources,
+                as_json,
+            );
             Ok(())
         }
         DnsCommand::Check { domain } => {
@@ -44,6 +54,38 @@ fn show(findings: &[DnsFinding], as_json: bool) -> Result<(), Failure> {
     match findings.iter().filter(|finding| finding.state() == State::Error).count() {
         0 => Ok(()),
         errors => Err(Failure::Found(format!("the DNS has {}", counted(errors, "error")))),
+    }
+}
+
+fn show_reports(sources: &[ReportedSource], as_json: bool) {
+    if as_json {
+        let rows = sources.iter().map(
+            |ReportedSource { kind, source, passed, failed, problems, reporters }| {
+                json!({
+                    "kind": kind, "source": source, "passed": passed, "failed": failed,
+                    "problems": problems, "reporters": reporters,
+                })
+            },
+        );
+        say!("{}", Value::from_iter(rows));
+    } else if sources.is_empty() {
+        say!("no reports have arrived in the last 30 days");
+    } else {
+        let mut table = Table::new();
+        table.load_style(presets::UTF8_BORDERS_ONLY);
+        table.set_header(["report", "source", "passed", "failed", "problems", "reported by"]);
+        for one in sources {
+            let (passed, failed) = (one.passed.to_string(), one.failed.to_string());
+            table.add_row([
+                &one.kind,
+                &one.source,
+                &passed,
+                &failed,
+                &one.problems.join(", "),
+                &one.reporters.join(", "),
+            ]);
+        }
+        say!("{table}");
     }
 }
 

@@ -181,6 +181,15 @@ impl Admin for Service {
         Ok(Response::new(pb::DnsRecordsReply { zone }))
     }
 
+    async fn dns_reports(
+        &self,
+        request: Request<pb::DnsRecordsRequest>,
+    ) -> Result<Response<pb::DnsReportsReply>, Status> {
+        Ok(Response::new(pb::DnsReportsReply {
+            sources: self.0.hooks.reports(&request.get_ref().domain),
+        }))
+    }
+
     async fn list_clients(
         &self,
         request: Request<pb::ListClientsRequest>,

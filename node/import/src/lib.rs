@@ -3,12 +3,13 @@
 //!
 //! From the bottom up: `source` turns bytes into a text or, with `workbook`, into rows; `delimited` splits a text into rows,
 //! and `heading` finds the one that names the columns; `scan` and `date` read single cells; `aliases` and `people` decide
-//! what the rows mean.
+//! what the rows mean. [`feedback`] uses the same readers of ZIP and XML for the reports of other mail servers.
 
 mod aliases;
 mod date;
 mod delimited;
 mod error;
+pub mod feedback;
 mod heading;
 mod people;
 mod report;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use ppsw_control::versions::{NewLines, Stamp};
 use ppsw_lists::List;
 use ppsw_policy::Configuration;
-use ppsw_proto::control::DnsFinding;
+use ppsw_proto::control::{DnsFinding, ReportedSource};
 use zeroize::Zeroizing;
 
 /// The cluster, as one of its nodes sees it.
@@ -48,6 +48,8 @@ pub trait Cluster: Send + Sync + 'static {
     ) -> Result<(), SignInError>;
     /// Compares the DNS of a domain with the cluster. `None` if this node cannot do that now.
     async fn check_dns(&self, domain: &str) -> Option<Vec<DnsFinding>>;
+    /// Sums up the DMARC and TLS reports that have arrived for a domain.
+    fn reports(&self, domain: &str) -> Vec<ReportedSource>;
     /// Whether administrators have locked a user.
     fn is_locked(&self, user: &str) -> bool;
     /// Returns why mail to an address would fail. `None`: no problem is known.

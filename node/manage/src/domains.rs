@@ -93,7 +93,12 @@ pub(crate) async fn dns(
 ) -> Result<Response, PageError> {
     let subject = managed(&site, &user, Kind::Domain, &name)?;
     let findings = site.cluster.check_dns(&subject.name).await;
-    Ok(pages::dns::dns(&Visitor::new(&site, &user), &subject, findings.as_deref()))
+    Ok(pages::dns::dns(
+        &Visitor::new(&site, &user),
+        &subject,
+        findings.as_deref(),
+        &site.cluster.reports(&subject.name),
+    ))
 }
 
 /// Says if the address has changed since its form was opened.

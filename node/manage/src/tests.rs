@@ -101,6 +101,10 @@ impl Cluster for Memory {
         None
     }
 
+    fn reports(&self, _: &str) -> Vec<ppsw_proto::control::ReportedSource> {
+        Vec::new()
+    }
+
     fn is_locked(&self, user: &str) -> bool {
         user == "locked"
     }

@@ -17,6 +17,7 @@ use super::{
     lease::Lease,
     plan::{Plan, plan},
     progress::{Known, transmit},
+    read_reports,
     record::{Unrecorded, record},
     standing::{obey, suspend, wait_for_unlock},
     traits::Routing,
@@ -38,6 +39,10 @@ pub(super) async fn attempt(
         return ended;
     }
     let routing = context.parts.router.current();
+    if read_reports::is_expected(message, &*routing) {
+        // Boxed, so that the future of every attempt does not grow.
+        Box::pin(read_reports::read(context, replica, message, &*routing)).await;
+    }
     let (begun, ended) = (OnceCell::new(), CancellationToken::new());
     let fence = Lease {
         replica,

@@ -68,6 +68,7 @@ pub struct DeliveryDeps {
     pub keys: Keys,
     /// Counts sessions with other mail servers.
     pub tls_sessions: TlsSessions,
+    pub(crate) received_reports: crate::shared::received::ReceivedReports,
     /// Fetches access tokens.
     pub(crate) tokens: Tokens,
     /// Shows sessions to operators.

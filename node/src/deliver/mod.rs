@@ -16,11 +16,13 @@
 //!   checks again that the lease holds and that the recipients are still open.
 //! - A message is not touched again before its outcome is recorded.
 
+mod attachment;
 mod attempt;
 mod contained;
 mod context;
 mod delivery;
 mod destinations;
+pub(crate) mod dmarc_reports;
 mod learned;
 mod lease;
 mod list;
@@ -31,6 +33,7 @@ mod pipe;
 pub(crate) mod plan;
 mod program;
 mod progress;
+mod read_reports;
 pub(crate) mod recheck;
 mod record;
 mod result;

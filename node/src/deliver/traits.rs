@@ -68,6 +68,10 @@ pub trait Routing: Send + Sync + 'static {
     fn member_path(&self, _return_path: &str, _member: &str) -> Option<String> {
         None
     }
+    /// See [`Configuration::hosted_domains`].
+    fn hosts(&self, _domain: &str) -> bool {
+        false
+    }
     /// Whether mail of authors in this domain is signed, if there is a key for it.
     fn signs_for(&self, _domain: &str) -> bool {
         true
@@ -336,6 +340,9 @@ impl Routing for Configured {
         let name = self.configuration.list_of_bounces(return_path)?;
         let (_, domain) = AddrSpec::new(return_path).parts()?;
         ppsw_lists::return_path(&List { name, domain }, member)
+    }
+    fn hosts(&self, domain: &str) -> bool {
+        self.configuration.hosted_domains().contains(domain)
     }
     fn signs_for(&self, domain: &str) -> bool {
         self.configuration.signs_for(domain)

@@ -31,7 +31,9 @@ use crate::{
     manage::{dns::DnsChecker, domains::Domains},
     observe::{history::HistoryWriter, maillog::MailLog, search::Searcher, trace::Tracer},
     run::explain::Explainer,
-    shared::{batv::BatvSenders, broadcast::Broadcast, rates, reputation},
+    shared::{
+        batv::BatvSenders, broadcast::Broadcast, rates, received::ReceivedReports, reputation,
+    },
     smtp::FrontEnd,
     sys::contain::Suspects,
 };
@@ -51,6 +53,7 @@ pub(super) struct Hooks {
     pub(super) suspects: Suspects,
     pub(super) tagged: BatvSenders,
     pub(super) tls_sessions: TlsSessions,
+    pub(super) received_reports: ReceivedReports,
     pub(super) live: Live,
     pub(super) lists: Lists,
     pub(super) tracer: Tracer,
@@ -280,6 +283,15 @@ impl DiagnosticHooks for Hooks {
         domain: &str,
     ) -> Result<Vec<pb::DnsFinding>, HookError> {
         self.dns_checker.get().ok_or(Starting)?.check(nodes, domain).await
+    }
+
+    fn reports(&self, domain: &str) -> Vec<pb::ReportedSource> {
+        /// The reply must fit into one message.
+        const SOURCES_MAX: usize = 1_000;
+        let domain = ppsw_policy::tables::canonical(domain.trim_end_matches('.'));
+        let mut sources = self.received_reports.summary(&domain, SystemClock.now());
+        sources.truncate(SOURCES_MAX);
+        sources
     }
 
     fn dns_records(&self, nodes: Appearances, domain: &str) -> Result<String, HookError> {

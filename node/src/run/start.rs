@@ -230,6 +230,7 @@ impl Node<'_> {
             },
             keys: keys.clone(),
             tls_sessions: hooks.tls_sessions.clone(),
+            received_reports: hooks.received_reports.clone(),
             tokens: outgoing.tokens.clone(),
             tracer: hooks.tracer.clone(),
             lists: Arc::new(hooks.lists.clone()),
@@ -277,6 +278,7 @@ impl Node<'_> {
             },
             clock: Arc::new(SystemClock),
             tagged: self.hooks.tagged.clone(),
+            dmarc_results: crate::shared::daily::DailyCounts::of_dmarc(),
             activity: Activity::default(),
             tracer: self.hooks.tracer.clone(),
         }))
@@ -357,6 +359,8 @@ impl Node<'_> {
             Arc::new(hooks.tagged.clone()),
             Arc::new(outgoing.sts.clone()),
             Arc::new(hooks.tls_sessions.clone()),
+            Arc::new(front.dmarc_results.clone()),
+            Arc::new(hooks.received_reports.clone()),
         ];
         let broadcast = Broadcast::new(self.plane.node(), Arc::new(SystemClock), topics);
         let broadcast = Arc::clone(hooks.broadcast.get_or_init(|| Arc::new(broadcast)));
@@ -368,6 +372,8 @@ impl Node<'_> {
             Arc::new(outgoing.sts.clone()),
             Arc::new(hooks.tagged.clone()),
             Arc::new(hooks.tls_sessions.clone()),
+            Arc::new(front.dmarc_results.clone()),
+            Arc::new(hooks.received_reports.clone()),
         ];
         let cache =
             StateCache::new(self.config.data.join(LEARNED_DIR), Arc::new(SystemClock), kept);
@@ -380,7 +386,7 @@ impl Node<'_> {
         cache
     }
 
-    /// Starts the TLS reports, and the expiry and rechecks of held mail.
+    /// Starts the TLS and DMARC reports, and the expiry and rechecks of held mail.
     fn queue_upkeep(
         &self,
         front: &FrontEnd,
@@ -399,6 +405,15 @@ impl Node<'_> {
             clock: Arc::new(SystemClock),
         };
         tasks.spawn(async move { reporter.run().await });
+        let reporter = crate::deliver::dmarc_reports::DmarcReporter {
+            results: front.dmarc_results.clone(),
+            plane: self.plane.clone(),
+            configuration: self.configuration.clone(),
+            dns: self.dns.clone(),
+            mail: self.own_mail(),
+            clock: Arc::new(SystemClock),
+        };
+        tasks.spawn(reporter.run());
         let expiry = Expiry {
             plane: self.plane.clone(),
             deliverer: deliverer.clone(),

@@ -4,6 +4,8 @@
 pub(crate) mod batv;
 pub(crate) mod broadcast;
 pub(crate) mod cache;
+pub(crate) mod daily;
 pub(crate) mod leader;
 pub(crate) mod rates;
+pub(crate) mod received;
 pub(crate) mod reputation;

@@ -70,6 +70,7 @@ pub struct FrontEnd {
     pub clock: Arc<dyn Clock>,
     /// Senders whose bounces come to tagged addresses.
     pub tagged: BatvSenders,
+    pub dmarc_results: crate::shared::daily::DailyCounts,
     /// Sessions, transactions and drain of this node.
     pub activity: Activity,
     /// Shows sessions to operators.

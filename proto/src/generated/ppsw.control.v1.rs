@@ -791,6 +791,7 @@ pub struct OpenGrantRequest {
     pub node: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct OpenGrantReply {
     /// Another node uses the token now.
     #[prost(bool, tag = "1")]
@@ -803,6 +804,7 @@ pub struct OpenGrantReply {
 }
 /// As ReleaseGrant, before the token is encrypted.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct CloseGrantRequest {
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
@@ -1801,6 +1803,13 @@ pub struct ClientNews {
     pub resets: ::prost::alloc::vec::Vec<ReputationReset>,
     #[prost(message, repeated, tag = "70")]
     pub paces: ::prost::alloc::vec::Vec<PaceNews>,
+    /// Like `tls_sessions`, for DMARC reports. `host` is the client's address, and `result` is JSON.
+    #[prost(message, repeated, tag = "71")]
+    pub dmarc_results: ::prost::alloc::vec::Vec<TlsSessions>,
+    #[prost(uint64, tag = "72")]
+    pub dmarc_reported_day: u64,
+    #[prost(message, repeated, tag = "73")]
+    pub reports: ::prost::alloc::vec::Vec<ReceivedReport>,
 }
 /// A node's demand for a destination with limits (node/src/deliver/destinations/pace.rs).
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4149,6 +4158,48 @@ pub struct DnsRecordsRequest {
 pub struct DnsRecordsReply {
     #[prost(string, tag = "1")]
     pub zone: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DnsReportsReply {
+    #[prost(message, repeated, tag = "1")]
+    pub sources: ::prost::alloc::vec::Vec<ReportedSource>,
+}
+/// The summary of a DMARC or TLS report that another server has sent us.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReceivedReport {
+    /// Ours.
+    #[prost(string, tag = "1")]
+    pub domain: ::prost::alloc::string::String,
+    /// The domain of the message's author.
+    #[prost(string, tag = "2")]
+    pub sender: ::prost::alloc::string::String,
+    /// The message has passed DMARC.
+    #[prost(bool, tag = "3")]
+    pub is_verified: bool,
+    #[prost(string, tag = "4")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "5")]
+    pub arrived_ms: u64,
+    #[prost(message, repeated, tag = "6")]
+    pub sources: ::prost::alloc::vec::Vec<ReportedSource>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportedSource {
+    /// `dmarc` or `tls`.
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    /// For DMARC, the address that has sent in the domain's name. For TLS, the organization that has sent to it.
+    #[prost(string, tag = "2")]
+    pub source: ::prost::alloc::string::String,
+    /// Messages or sessions.
+    #[prost(uint64, tag = "3")]
+    pub passed: u64,
+    #[prost(uint64, tag = "4")]
+    pub failed: u64,
+    #[prost(string, repeated, tag = "5")]
+    pub problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "6")]
+    pub reporters: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The origin of a change to a users' table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -7222,6 +7273,31 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("ppsw.control.v1.Admin", "DnsRecords"));
             self.inner.unary(req, path, codec).await
         }
+        /// Sums up the DMARC and TLS reports that have arrived for a domain.
+        pub async fn dns_reports(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DnsRecordsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DnsReportsReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ppsw.control.v1.Admin/DnsReports",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ppsw.control.v1.Admin", "DnsReports"));
+            self.inner.unary(req, path, codec).await
+        }
         pub async fn list_clients(
             &mut self,
             request: impl tonic::IntoRequest<super::ListClientsRequest>,
@@ -8395,6 +8471,11 @@ pub mod admin_server {
             &self,
             request: tonic::Request<super::DnsRecordsRequest>,
         ) -> std::result::Result<tonic::Response<super::DnsRecordsReply>, tonic::Status>;
+        /// Sums up the DMARC and TLS reports that have arrived for a domain.
+        async fn dns_reports(
+            &self,
+            request: tonic::Request<super::DnsRecordsRequest>,
+        ) -> std::result::Result<tonic::Response<super::DnsReportsReply>, tonic::Status>;
         async fn list_clients(
             &self,
             request: tonic::Request<super::ListClientsRequest>,
@@ -9161,6 +9242,49 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DnsRecordsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ppsw.control.v1.Admin/DnsReports" => {
+                    #[allow(non_camel_case_types)]
+                    struct DnsReportsSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::DnsRecordsRequest>
+                    for DnsReportsSvc<T> {
+                        type Response = super::DnsReportsReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DnsRecordsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::dns_reports(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DnsReportsSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -10,6 +10,7 @@
 
 mod crashes;
 mod dane;
+mod dmarc_reports;
 mod dsn;
 mod from_postfix;
 mod https_domains;

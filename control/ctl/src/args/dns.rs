@@ -10,6 +10,12 @@ pub(crate) enum DnsCommand {
         #[arg(value_parser = NonEmpty::new())]
         domain: String,
     },
+    /// Sum up the DMARC and TLS reports that have arrived for a domain in the last 30 days.
+    Reports {
+        /// The mail domain.
+        #[arg(value_parser = NonEmpty::new())]
+        domain: String,
+    },
     /// Compare the DNS with the addresses, keys and certificates of all nodes.
     ///
     /// Checks MX, SPF, DKIM, DMARC, MTA-STS, TLS reporting, TLSA, reverse DNS and DNSBLs, and prints the record that repairs

@@ -150,6 +150,70 @@ pub async fn are_aligned(
     within(CHECK_TIME_MAX, evaluate).await
 }
 
+/// The record that applies to an author domain, as an aggregate report quotes it (RFC 9990).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Published {
+    /// The domain that has the record: that of the author, or a parent.
+    pub domain: String,
+    pub policy: Policy,
+    pub for_subdomains: Policy,
+    pub is_dkim_strict: bool,
+    pub is_spf_strict: bool,
+    pub is_testing: bool,
+    /// The URIs in `rua`.
+    pub report_to: Vec<String>,
+}
+
+/// Returns the record that applies to an author domain.
+///
+/// # Errors
+/// The DNS failed temporarily.
+pub async fn published(dns: &dyn Lookup, author: &str) -> Result<Option<Published>, LookupError> {
+    within(CHECK_TIME_MAX, async {
+        let Some((record, policy)) = Tree::new(dns, author).policy().await? else {
+            return Ok(None);
+        };
+        let labels: Vec<&str> = author.split('.').collect();
+        let domain = labels[labels.len().saturating_sub(record.owner_labels)..].join(".");
+        let texts = dns.texts(&format!("_dmarc.{domain}")).await?;
+        let tags = texts
+            .iter()
+            .filter(|text| Record::parse(text).is_some())
+            .flat_map(|text| text.split(';'));
+        let rua = tags
+            .filter_map(|tag| tag.split_once('='))
+            .filter(|(name, _)| name.trim().eq_ignore_ascii_case("rua"));
+        Ok(Some(Published {
+            domain,
+            policy: record.policy.unwrap_or(policy),
+            for_subdomains: record.for_subdomains.unwrap_or(policy),
+            is_dkim_strict: record.dkim == Alignment::Strict,
+            is_spf_strict: record.spf == Alignment::Strict,
+            is_testing: record.is_testing,
+            report_to: rua
+                .flat_map(|(_, uris)| uris.split(','))
+                .map(|uri| uri.trim().to_owned())
+                .collect(),
+        }))
+    })
+    .await
+}
+
+/// Tells whether a domain is aligned with an author domain.
+///
+/// # Errors
+/// The DNS failed temporarily.
+pub async fn is_aligned(
+    dns: &dyn Lookup,
+    author: &str,
+    domain: &str,
+    is_strict: bool,
+) -> Result<bool, LookupError> {
+    let alignment = if is_strict { Alignment::Strict } else { Alignment::Relaxed };
+    let identifiers = [Identifier { domain, alignment, has_passed: true }];
+    within(CHECK_TIME_MAX, is_confirmed(&mut Tree::new(dns, author), author, &identifiers)).await
+}
+
 async fn check_author(
     dns: &dyn Lookup,
     author: &str,

@@ -28,6 +28,8 @@ pub(super) struct Record {
     pub(super) spf: Alignment,
     pub(super) is_testing: bool,
     pub(super) boundary: Option<Boundary>,
+    /// The number of labels in the domain that has the record, once a walk has found it.
+    pub(super) owner_labels: usize,
 }
 
 impl Record {
@@ -55,6 +57,7 @@ impl Record {
         let for_subdomains = policy("sp").or(own);
         Some(Self {
             policy: own,
+            owner_labels: 0,
             for_subdomains,
             for_missing_subdomains: policy("np").or(for_subdomains),
             dkim: alignment("adkim"),

@@ -115,7 +115,8 @@ impl<'a> Tree<'a> {
         let found = match self.dns.texts(&name).await {
             Ok(texts) => {
                 let mut records = texts.iter().filter_map(|text| Record::parse(text));
-                Ok(records.next().filter(|_| records.next().is_none()))
+                let only = records.next().filter(|_| records.next().is_none());
+                Ok(only.map(|record| Record { owner_labels: name::labels(domain), ..record }))
             }
             Err(LookupError::NoName | LookupError::NoRecord) => Ok(None),
             Err(error) => Err(error),

@@ -1,7 +1,7 @@
 //! Reads the cells of an Excel workbook (Office Open XML, ECMA-376). Formulas are not run: their last results are used.
 
-mod xml;
-mod zip;
+pub(crate) mod xml;
+pub(crate) mod zip;
 
 use std::collections::HashMap;
 

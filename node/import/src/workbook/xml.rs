@@ -2,7 +2,7 @@
 
 /// A piece of a document. Names have no prefix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Event<'a> {
+pub(crate) enum Event<'a> {
     /// The name of an element, and its attributes. An empty element also has an [`Event::End`].
     Start(&'a str, Attributes<'a>),
     End(&'a str),
@@ -13,10 +13,10 @@ pub(super) enum Event<'a> {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Attributes<'a>(&'a str);
+pub(crate) struct Attributes<'a>(&'a str);
 
 impl Attributes<'_> {
-    pub(super) fn get(self, wanted: &str) -> Option<String> {
+    pub(crate) fn get(self, wanted: &str) -> Option<String> {
         let mut rest = self.0;
         loop {
             let (name, after) = rest.split_once('=')?;
@@ -30,11 +30,11 @@ impl Attributes<'_> {
         }
     }
 
-    pub(super) fn number(self, wanted: &str) -> Option<usize> {
+    pub(crate) fn number(self, wanted: &str) -> Option<usize> {
         self.get(wanted)?.parse().ok()
     }
 
-    pub(super) fn is_set(self, wanted: &str) -> bool {
+    pub(crate) fn is_set(self, wanted: &str) -> bool {
         matches!(self.get(wanted).as_deref(), Some("1" | "true"))
     }
 }
@@ -44,7 +44,7 @@ fn without_prefix(name: &str) -> &str {
 }
 
 /// Returns the pieces of a document, up to the first one that is not closed.
-pub(super) fn events(document: &str) -> impl Iterator<Item = Event<'_>> {
+pub(crate) fn events(document: &str) -> impl Iterator<Item = Event<'_>> {
     let (mut rest, mut empty) = (document, None);
     std::iter::from_fn(move || {
         if let Some(name) = empty.take() {
@@ -90,7 +90,7 @@ fn tag_length(tag: &str) -> Option<usize> {
 }
 
 /// Replaces references to characters.
-pub(super) fn unescaped(text: &str) -> String {
+pub(crate) fn unescaped(text: &str) -> String {
     let character = |name: &str| match name {
         "amp" => Some('&'),
         "lt" => Some('<'),

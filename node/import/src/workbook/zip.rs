@@ -11,7 +11,7 @@ const UNPACKED_MIB_MAX: usize = 64;
 
 const TRUNCATED: Unreadable = Unreadable::Damaged("it is incomplete");
 
-pub(super) struct Archive<'a> {
+pub(crate) struct Archive<'a> {
     file: &'a [u8],
     /// The headers in the central directory, by the name of their file in lower case.
     headers: HashMap<String, &'a [u8]>,
@@ -26,7 +26,7 @@ fn number(bytes: &[u8], at: usize, length: usize) -> Result<usize, Unreadable> {
 }
 
 impl<'a> Archive<'a> {
-    pub(super) fn open(file: &'a [u8]) -> Result<Self, Unreadable> {
+    pub(crate) fn open(file: &'a [u8]) -> Result<Self, Unreadable> {
         let end = file.windows(4).rposition(|mark| mark == b"PK\x05\x06").ok_or(TRUNCATED)?;
         let mut rest = file.get(number(file, end + 16, 4)?..).ok_or(TRUNCATED)?;
         let mut headers = HashMap::new();
@@ -42,12 +42,17 @@ impl<'a> Archive<'a> {
         Ok(Self { file, headers, budget: UNPACKED_MIB_MAX << 20 })
     }
 
-    pub(super) fn has(&self, name: &str) -> bool {
+    /// Returns the name of some file that ends like this.
+    pub(crate) fn find(&self, ending: &str) -> Option<String> {
+        self.headers.keys().filter(|name| name.ends_with(ending)).min().cloned()
+    }
+
+    pub(crate) fn has(&self, name: &str) -> bool {
         self.headers.contains_key(name)
     }
 
     /// Unpacks a text file. `None`: the archive does not have it.
-    pub(super) fn text(&mut self, name: &str) -> Result<Option<String>, Unreadable> {
+    pub(crate) fn text(&mut self, name: &str) -> Result<Option<String>, Unreadable> {
         let Some(header) = self.headers.get(&name.to_lowercase()).copied() else { return Ok(None) };
         let local = self.file.get(number(header, 42, 4)?..).ok_or(TRUNCATED)?;
         let start = 30 + number(local, 26, 2)? + number(local, 28, 2)?;
@@ -77,7 +82,7 @@ impl<'a> Archive<'a> {
     }
 
     /// Counts bytes that the content takes in memory.
-    pub(super) fn spend(&mut self, bytes: usize) -> Result<(), Unreadable> {
+    pub(crate) fn spend(&mut self, bytes: usize) -> Result<(), Unreadable> {
         self.budget =
             self.budget.checked_sub(bytes).ok_or(Unreadable::Unpacked(UNPACKED_MIB_MAX))?;
         Ok(())

@@ -36,5 +36,5 @@ pub use reader::{
 };
 pub use received::{Trace, rfc5322_date};
 pub use status::Status;
-pub use text::{delivery_status, first_text};
+pub use text::{delivery_status, files, first_text};
 pub use values::{Mailbox, MediaType, field_texts, mailboxes, without_open_words};

@@ -46,6 +46,32 @@ pub fn delivery_status(header: &[u8], body: &[u8]) -> Option<String> {
     Some(text)
 }
 
+/// Returns the decoded content of each part that is no text for people, in a complete message.
+pub fn files<'a>(header: &[u8], body: &'a [u8]) -> impl Iterator<Item = Cow<'a, [u8]>> + use<'a> {
+    let is_file = |part: &Part| {
+        !matches!(&*part.content_type, "text/plain" | "text/html") || part.body.is_attachment
+    };
+    parts(header, body)
+        .into_iter()
+        .filter(is_file)
+        .map(move |part| decoded(&part, raw(&part, body)))
+}
+
+fn raw<'a>(part: &Part, body: &'a [u8]) -> &'a [u8] {
+    body.get(part.body.start..part.body.end.unwrap_or(usize::MAX).min(body.len()))
+        .unwrap_or_default()
+}
+
+/// Content that cannot be decoded stays as it is.
+fn decoded<'a>(part: &Part, raw: &'a [u8]) -> Cow<'a, [u8]> {
+    let decoded = match part.body.encoding {
+        Encoding::Base64 => base64_decode(raw),
+        Encoding::QuotedPrintable => quoted_printable_decode(raw),
+        Encoding::Identity | Encoding::Unknown => None,
+    };
+    decoded.map_or(Cow::Borrowed(raw), Cow::Owned)
+}
+
 fn parts(header: &[u8], body: &[u8]) -> Vec<Part> {
     let mut scan = MimeScan::new(header);
     scan.add(body);
@@ -54,16 +80,10 @@ fn parts(header: &[u8], body: &[u8]) -> Vec<Part> {
 
 /// Decodes the beginning of a part. Also returns whether more may follow.
 fn text(part: &Part, body: &[u8]) -> (String, bool) {
-    let rest = body.get(part.body.start..).unwrap_or_default();
     let whole = part.body.end.map(|end| end.saturating_sub(part.body.start));
-    let raw = &rest[..whole.unwrap_or(usize::MAX).min(rest.len()).min(PART_BYTES_MAX)];
-    let decoded = match part.body.encoding {
-        Encoding::Base64 => base64_decode(raw),
-        Encoding::QuotedPrintable => quoted_printable_decode(raw),
-        Encoding::Identity | Encoding::Unknown => None,
-    };
-    // What cannot be decoded is shown as it is.
-    let bytes = decoded.map_or(Cow::Borrowed(raw), Cow::Owned);
+    let raw = raw(part, body);
+    let raw = &raw[..raw.len().min(PART_BYTES_MAX)];
+    let bytes = decoded(part, raw);
     let text = match part.body.charset.as_ref().and_then(|name| charset_decoder(name.as_bytes())) {
         Some(decode) => decode(&bytes),
         None => String::from_utf8_lossy(&bytes).into_owned(),

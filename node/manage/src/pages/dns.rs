@@ -1,17 +1,21 @@
-//! The state of a domain's DNS records.
+//! The state of a domain's DNS records, and what other servers report about it.
 
 use axum::response::Response;
-use maud::html;
-use ppsw_proto::control::{DnsFinding, dns_finding::State};
+use maud::{Markup, html};
+use ppsw_proto::control::{DnsFinding, ReportedSource, dns_finding::State};
 
 use super::{Visitor, counted, heading, page};
 use crate::rights::ManagedObject;
+
+/// Rows of a table. `ppswctl dns reports` shows more.
+const SOURCES_MAX: usize = 100;
 
 /// `findings` is `None` if the node could not check.
 pub(crate) fn dns(
     visitor: &Visitor,
     subject: &ManagedObject,
     findings: Option<&[DnsFinding]>,
+    reported: &[ReportedSource],
 ) -> Response {
     let errors = findings.map(|all| all.iter().filter(|it| it.state() == State::Error).count());
     let body = html! {
@@ -52,6 +56,45 @@ pub(crate) fn dns(
                 }
             }
         }
+        section {
+            h2 { "Who sends in your name" }
+            p {
+                "Other providers report on the mail that claims to come from this domain. Mail that fails is either "
+                "forged, or comes from a service that your SPF and DKIM records do not cover yet."
+            }
+            (sources(reported, "dmarc", "Sending address"))
+        }
+        section {
+            h2 { "Encryption of incoming mail" }
+            (sources(reported, "tls", "Provider"))
+        }
     };
     page(&subject.name, Some(visitor), body)
+}
+
+fn sources(reported: &[ReportedSource], kind: &str, title: &str) -> Markup {
+    let sources = Vec::from_iter(reported.iter().filter(|it| it.kind == kind).take(SOURCES_MAX));
+    html! {
+        @if sources.is_empty() {
+            p.soft { "No reports have arrived in the last 30 days." }
+        } @else {
+            table {
+                caption { "The last 30 days, beginning with the most failures" }
+                thead { tr {
+                    @for name in [title, "Passed", "Failed", "Problems", "Reported by"] { th scope="col" { (name) } }
+                } }
+                tbody {
+                    @for one in sources {
+                        tr {
+                            th scope="row" { (one.source) }
+                            td data-label="Passed" { (one.passed) }
+                            td data-label="Failed" { (one.failed) }
+                            td data-label="Problems" { (one.problems.join(", ")) }
+                            td data-label="Reported by" { (one.reporters.join(", ")) }
+                        }
+                    }
+                }
+            }
+        }
+    }
 }

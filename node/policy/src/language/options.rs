@@ -71,6 +71,10 @@ pub struct Options {
     pub srs_domain: Option<String>,
     /// Sends reports about TLS to other domains (RFC 8460).
     pub tls_report_sender: Option<String>,
+    /// Sends aggregate DMARC reports to other domains (RFC 9990).
+    pub dmarc_report_sender: Option<String>,
+    /// The local parts whose mail is searched for reports, in lower case. They may end with `*`.
+    pub report_recipients: Vec<String>,
     /// Domain of mailing lists.
     pub lists_domain: Option<String>,
     /// Whether mail for `user@[192.0.2.1]` is sent to that address.
@@ -107,7 +111,7 @@ pub(crate) struct OptionLists {
 }
 
 /// The names of all options.
-pub(crate) const NAMES: [&str; 44] = [
+pub(crate) const NAMES: [&str; 46] = [
     "qualify_domain",
     "arc_trusted_sealers",
     "dkim_domains",
@@ -122,6 +126,8 @@ pub(crate) const NAMES: [&str; 44] = [
     "lists_domain",
     "lists_staff",
     "tls_report_sender",
+    "dmarc_report_sender",
+    "report_recipients",
     "dovecot_auth",
     "received_hide_users",
     "smtp_accept_max",
@@ -197,6 +203,8 @@ impl Default for Options {
             srs_domain: None,
             lists_domain: None,
             tls_report_sender: None,
+            dmarc_report_sender: None,
+            report_recipients: ["postmaster", "dmarc*", "tls*"].map(str::to_owned).into(),
             allow_domain_literals: false,
         }
     }
@@ -346,10 +354,23 @@ pub(crate) fn compile(
             let domain = text(entry, "a domain", errors);
             options.lists_domain = domain.map(|domain| canonical(domain).into_owned());
         }
-        "tls_report_sender" => {
+        "report_recipients" => {
+            let names =
+                text(entry, "local parts like \"postmaster dmarc*\"", errors).unwrap_or_default();
+            if names.contains('@') {
+                errors.at(
+                    setting.span,
+                    "expected local parts without a domain, like \"postmaster dmarc*\"",
+                );
+            }
+            options.report_recipients = names.split_whitespace().map(str::to_lowercase).collect();
+        }
+        "tls_report_sender" | "dmarc_report_sender" => {
             let address = text(entry, "an address", errors);
             if address.is_some_and(|address| !is_address(address)) {
                 errors.at(setting.span, "expected an address like postmaster@example.org");
+            } else if setting.name == "dmarc_report_sender" {
+                options.dmarc_report_sender = address.map(str::to_owned);
             } else {
                 options.tls_report_sender = address.map(str::to_owned);
             }

@@ -7,6 +7,7 @@ mod body;
 mod finding;
 mod lookup;
 mod spf;
+mod tally;
 #[cfg(test)]
 mod tests;
 
@@ -29,6 +30,7 @@ pub(crate) use body::BodyHashes;
 use finding::Outcome;
 pub(crate) use lookup::Records;
 pub(crate) use spf::{Sender, SpfCheck};
+pub(crate) use tally::Row;
 
 use crate::sys::{blocking, limits};
 
@@ -50,6 +52,8 @@ pub(crate) struct Site {
     pub(crate) server: String,
     pub(crate) trusts: Trust,
     pub(crate) now: UnixMs,
+    /// The cluster sends DMARC reports.
+    pub(crate) reports: bool,
 }
 
 /// The checks of one message.
@@ -72,6 +76,7 @@ struct Report {
     arc: AuthResult,
     /// The value of `Authentication-Results`.
     results: String,
+    rows: Vec<Row>,
 }
 
 impl std::fmt::Debug for SenderCheck {
@@ -102,7 +107,7 @@ impl SenderCheck {
     /// Returns the results for the envelope, if a rule has asked for them. `sealable`: they are also
     /// in the header.
     pub(crate) fn authentication(&self, sealable: bool) -> Option<Authentication> {
-        let Report { spf, dkim, dmarc, arc, results } = self.report.get()?;
+        let Report { spf, dkim, dmarc, arc, results, .. } = self.report.get()?;
         let results = if sealable { results.clone() } else { String::new() };
         Some(Authentication {
             spf: *spf,
@@ -111,6 +116,11 @@ impl SenderCheck {
             arc: *arc,
             results,
         })
+    }
+
+    /// Returns the results for DMARC reports, if a rule has asked for them.
+    pub(crate) fn rows(&self) -> &[Row] {
+        self.report.get().map_or(&[], |report| report.rows.as_slice())
     }
 
     async fn report(&self) -> &Report {
@@ -151,6 +161,11 @@ impl SenderCheck {
             found = vec![Dmarc { result, domain, published: None, why }];
         }
         Report {
+            rows: if self.site.reports {
+                tally::rows(&found, &spf, &signatures)
+            } else {
+                Vec::new()
+            },
             spf: finding::spf(&spf).result,
             dkim: finding::dkim(&signatures),
             dmarc,

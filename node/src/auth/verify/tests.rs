@@ -22,7 +22,7 @@ fn check_from(sender: &str, header: &str) -> SenderCheck {
         address: sender.into(),
     };
     let spf = SpfCheck::start(Arc::clone(&dns), sender);
-    let site = Site { dns, server, trusts: Arc::new(|_| false), now: UnixMs(0) };
+    let site = Site { dns, server, trusts: Arc::new(|_| false), now: UnixMs(0), reports: false };
     let header = header.as_bytes().to_vec();
     let (authors, body) = (Authors::of(&header), BodyHashes::for_header(&header));
     SenderCheck::new(site, spf, Original { header, authors, body })

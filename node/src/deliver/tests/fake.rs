@@ -188,6 +188,7 @@ impl Setting {
                 dir: dir.path().join("programs"),
                 smtp: None,
             },
+            received_reports: Default::default(),
             tls_sessions: crate::deliver::tls_reports::TlsSessions::default(),
             tokens: Tokens::new(
                 Arc::new(Web),

@@ -1,70 +1,19 @@
 //! TLS reports (RFC 8460): tells other domains, once a day for the whole cluster, how well TLS with
 //! their mail servers worked.
-//!
-//! Each node counts its sessions and broadcasts the increments, so the leader of the control group can
-//! report, whichever node that is.
 
-mod counts;
 mod report;
 mod send;
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard},
-    time::Duration,
-};
-
-use ppsw_control::sync::MutexExt as _;
-use ppsw_proto::control as pb;
-use ppsw_spool::env::{Clock, UnixMs};
-use prost::Message as _;
+use ppsw_spool::env::UnixMs;
 
 use crate::{
     client::tls_failure::{Failure, PolicyFailure},
-    shared::{
-        broadcast::{PAGE_RECORDS, Topic},
-        cache::{Persistent, Record},
-    },
+    shared::daily::{DAY_MS, DailyCounts, Subject},
 };
-use counts::{Counts, SUBJECTS_MAX, UNKNOWN_RUN, to_proto};
 pub(crate) use send::Reporter;
 
-/// Pause between two broadcasts of new counts. A crash loses those since the last one.
-const BROADCAST_PERIOD: Duration = Duration::from_secs(2);
-
-/// Begins the key of a saved count that has a stamp. No key of an older version begins with it.
-const STAMPED: &[u8] = b"\0";
-
-const DAY_MS: u64 = 86_400_000;
-
-/// Sessions with the same result.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) struct SessionKey {
-    /// Since 1970.
-    day: u64,
-    /// Domain of the recipients.
-    domain: String,
-    /// Name of the mail server; empty if a failure concerns all of them.
-    host: String,
-    /// Whether TLSA records decided about the certificate.
-    dane: bool,
-    /// `result-type` of RFC 8460 §4.3; empty: success.
-    result: String,
-}
-
-/// Numbers of TLS sessions with other domains. Clones share them.
-#[derive(Clone, Debug, Default)]
-pub struct TlsSessions(Arc<Mutex<State>>);
-
-#[derive(Debug, Default)]
-struct State {
-    /// Counts of the whole cluster.
-    counts: Counts,
-    /// Counts of this node that have not been broadcast, and are not in `counts` yet.
-    update: HashMap<SessionKey, u32>,
-    /// The last reported day that this node has broadcast.
-    announced: u64,
-}
+/// Numbers of TLS sessions with other domains.
+pub type TlsSessions = DailyCounts;
 
 impl TlsSessions {
     /// Counts a session. `failure`: what was wrong with its TLS.
@@ -83,18 +32,14 @@ impl TlsSessions {
         if !is_plain(domain) || !is_plain(host) {
             return;
         }
-        let subject = SessionKey {
+        let subject = Subject {
             day: now.0 / DAY_MS,
             domain: domain.to_lowercase(),
             host: host.to_lowercase(),
             dane,
             result: failure.map(Failure::name).unwrap_or_default().to_owned(),
         };
-        let mut state = self.lock();
-        if state.update.len() < SUBJECTS_MAX {
-            let count = state.update.entry(subject).or_default();
-            *count = count.saturating_add(1);
-        }
+        self.add(subject);
     }
 
     /// Counts an attempt that a domain's policy has failed before any session.
@@ -102,109 +47,17 @@ impl TlsSessions {
         let PolicyFailure { domain, host, failure } = failure;
         self.count(domain, host, *failure == Failure::Dnssec, Some(*failure), now);
     }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.locked()
-    }
-}
-
-impl Topic for TlsSessions {
-    fn name(&self) -> &'static str {
-        "tls-sessions"
-    }
-
-    fn period(&self) -> Duration {
-        BROADCAST_PERIOD
-    }
-
-    fn take_update(&self) -> pb::ClientNews {
-        let mut state = self.lock();
-        let tls_reported_day = state.counts.reported;
-        let announced = std::mem::replace(&mut state.announced, tls_reported_day);
-        if state.update.is_empty() && announced == tls_reported_day {
-            return pb::ClientNews::default();
-        }
-        let tls_sessions = state.update.drain().map(to_proto).collect();
-        pb::ClientNews { tls_sessions, tls_reported_day, ..<_>::default() }
-    }
-
-    fn stamped(&self, update: &pb::ClientNews) {
-        self.lock().counts.add(update.stamp.as_ref(), update.tls_sessions.clone());
-    }
-
-    fn learn(&self, update: &mut pb::ClientNews, _: UnixMs) {
-        let counts = &mut self.lock().counts;
-        counts.forget(update.tls_reported_day);
-        counts.add(update.stamp.as_ref(), std::mem::take(&mut update.tls_sessions));
-    }
-
-    fn snapshot(&self) -> Vec<pb::ClientNews> {
-        let counts = &self.lock().counts;
-        let mut pages =
-            vec![pb::ClientNews { tls_reported_day: counts.reported, ..<_>::default() }];
-        for (stamp, sessions) in counts.by_run().iter().filter(|(it, _)| it.run != UNKNOWN_RUN) {
-            pages.extend(sessions.chunks(PAGE_RECORDS).map(|page| pb::ClientNews {
-                stamp: Some(stamp.clone()),
-                tls_sessions: page.to_vec(),
-                ..<_>::default()
-            }));
-        }
-        pages
-    }
-
-    fn merge(&self, page: pb::ClientNews, _: UnixMs) {
-        let counts = &mut self.lock().counts;
-        counts.forget(page.tls_reported_day);
-        if let Some(stamp) = page.stamp {
-            counts.merge(&stamp, page.tls_sessions);
-        }
-    }
-}
-
-impl Persistent for TlsSessions {
-    fn name(&self) -> &'static str {
-        "tls-sessions"
-    }
-
-    fn dump(&self, _: &dyn Clock) -> Vec<Record> {
-        let state = self.lock();
-        // A record without a domain has the last day that was reported.
-        let reported = pb::TlsSessions { day: state.counts.reported, ..<_>::default() };
-        let mut records = vec![(b"reported".to_vec(), reported.encode_to_vec())];
-        let mut save = |prefix: &[u8], sessions: pb::TlsSessions| {
-            // Without its count, a subject is a key.
-            let subject = pb::TlsSessions { count: 0, ..sessions.clone() }.encode_to_vec();
-            records.push(([prefix, &subject].concat(), sessions.encode_to_vec()));
-        };
-        state.update.clone().into_iter().for_each(|unsent| save(&[], to_proto(unsent)));
-        for (stamp, totals) in state.counts.by_run() {
-            let prefix = [STAMPED, &stamp.encode_length_delimited_to_vec()].concat();
-            totals.into_iter().for_each(|total| save(&prefix, total));
-        }
-        records
-    }
-
-    fn load(&self, records: Vec<Record>, _: &dyn Clock) {
-        let (counts, mut unstamped) = (&mut self.lock().counts, Vec::new());
-        for (key, value) in records {
-            let Ok(sessions) = pb::TlsSessions::decode(&*value) else { continue };
-            let stamp = key.strip_prefix(STAMPED).map(pb::NewsStamp::decode_length_delimited);
-            match stamp.and_then(Result::ok).filter(|stamp| stamp.run != UNKNOWN_RUN) {
-                Some(stamp) => counts.merge(&stamp, vec![sessions]),
-                None if sessions.domain.is_empty() => counts.forget(sessions.day),
-                None => unstamped.push(sessions),
-            }
-        }
-        counts.add(None, unstamped);
-    }
 }
 
 #[cfg(test)]
 mod tests {
+    use ppsw_proto::control as pb;
     use ppsw_spool::env::SystemClock;
+    use prost::Message as _;
     use rustls::{CertificateError, Error};
 
     use super::*;
+    use crate::shared::{broadcast::Topic as _, cache::Persistent as _};
 
     #[test]
     fn errors_have_their_result_type() {
@@ -241,7 +94,7 @@ mod tests {
     }
 
     fn sums(node: &TlsSessions) -> Vec<u32> {
-        node.lock().counts.finished(6).into_iter().map(|(_, count)| count).collect()
+        node.finished(6).into_iter().map(|(_, count)| count).collect()
     }
 
     #[test]
@@ -278,8 +131,8 @@ mod tests {
     fn a_reported_day_is_not_counted_again() {
         let [leader, told, late] = [(); 3].map(|()| TlsSessions::default());
         let counted = update(&late, 1, 1, 1);
-        assert!(late.lock().counts.finished(5).is_empty(), "the day is not over");
-        leader.lock().counts.forget(5);
+        assert!(late.finished(5).is_empty(), "the day is not over");
+        leader.forget(5);
         told.learn(&mut leader.take_update(), NOW);
         assert_eq!(leader.take_update(), pb::ClientNews::default());
         catch_up(&late, &leader);

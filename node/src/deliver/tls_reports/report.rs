@@ -1,13 +1,11 @@
 //! The report to one domain about one day, as JSON (RFC 8460 §4) and as a message (§5.3).
 
-use std::{collections::BTreeMap, io::Write as _};
+use std::collections::BTreeMap;
 
-use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
-use flate2::{Compression, write::GzEncoder};
 use ppsw_mail::{
     AddrSpec,
-    message::{HeaderBuilder, OwnMessage, date::rfc3339},
+    message::{OwnMessage, date::rfc3339},
 };
 use ppsw_spool::{
     env::UnixMs,
@@ -15,10 +13,8 @@ use ppsw_spool::{
 };
 use serde_json::{Value, json};
 
-use super::{DAY_MS, Failure, SessionKey};
-
-/// Characters of a line of base64 (RFC 2045 §6.8).
-const BASE64_LINE: usize = 76;
+use super::{DAY_MS, Failure, Subject};
+use crate::deliver::attachment;
 
 /// The policy of a domain, as the report quotes it.
 #[derive(Clone, Debug, Default)]
@@ -33,7 +29,7 @@ pub(super) struct Report<'a> {
     pub(super) day: u64,
     /// Address of the postmasters here.
     pub(super) from: &'a str,
-    pub(super) sessions: &'a [(SessionKey, u32)],
+    pub(super) sessions: &'a [(Subject, u32)],
     pub(super) dane: Policy,
     /// `None`: the domain has no MTA-STS policy, or it is not available.
     pub(super) sts: Option<Policy>,
@@ -57,7 +53,7 @@ impl Report<'_> {
         format!("{}.{}@{}", self.day, self.domain, self.submitter())
     }
 
-    fn kind(&self, subject: &SessionKey) -> Kind {
+    fn kind(&self, subject: &Subject) -> Kind {
         let is_unavailable = Failure::WITHOUT_POLICY.iter().any(|it| it.name() == subject.result);
         if subject.dane {
             Kind::Tlsa
@@ -125,10 +121,7 @@ impl Report<'_> {
 
     /// Returns the report in the form in which it is sent.
     pub(super) fn compressed(&self) -> Vec<u8> {
-        let mut gzip = GzEncoder::new(Vec::new(), Compression::default());
-        // Writing to memory does not fail.
-        _ = gzip.write_all(self.json().to_string().as_bytes());
-        gzip.finish().unwrap_or_default()
+        attachment::gzip(&self.json().to_string())
     }
 
     pub(super) fn to_message(&self, to: &str, id: MessageId, now: UnixMs) -> (Envelope, Bytes) {
@@ -136,11 +129,6 @@ impl Report<'_> {
         let begin = self.day * DAY_MS / 1_000;
         let file = format!("{submitter}!{domain}!{begin}!{}.json.gz", begin + DAY_MS / 1_000 - 1);
         let boundary = format!("report-{id}");
-        let encoded = BASE64_STANDARD.encode(self.compressed());
-        let lines: Vec<&str> = (0..encoded.len())
-            .step_by(BASE64_LINE)
-            .filter_map(|at| encoded.get(at..(at + BASE64_LINE).min(encoded.len())))
-            .collect();
         let subject =
             &format!("Report Domain: {domain} Submitter: {submitter} Report-ID: <{report}>");
         let from = ("", self.from);
@@ -158,13 +146,12 @@ impl Report<'_> {
             .finish();
         let about =
             format!("This is a report about TLS with the mail servers of {domain} (RFC 8460).\r\n");
-        text += &HeaderBuilder::part(&boundary)
-            .field("Content-Type", "text/plain; charset=us-ascii")
-            .body(&about);
-        text += &HeaderBuilder::part(&boundary)
-            .content(&["application/tlsrpt+gzip"], "base64")
-            .items("Content-Disposition", &["attachment;", &format!("filename=\"{file}\"")])
-            .body(&format!("{}\r\n--{boundary}--\r\n", lines.join("\r\n")));
+        text += &attachment::parts(
+            &boundary,
+            &about,
+            ("application/tlsrpt+gzip", &file),
+            &self.compressed(),
+        );
         // A report must arrive although TLS fails (RFC 8460 §5.3).
         let envelope = Envelope { tls: TlsDemand::Optional, ..message.envelope(text.as_bytes()) };
         (envelope, Bytes::from(text))
@@ -195,7 +182,7 @@ mod tests {
     fn report_is_readable() {
         let session = |dane, result: &str, count| {
             let (domain, host) = ("a.example".to_owned(), "mx.a.example".to_owned());
-            (SessionKey { day: 20_000, domain, host, dane, result: result.to_owned() }, count)
+            (Subject { day: 20_000, domain, host, dane, result: result.to_owned() }, count)
         };
         let policy = Policy { text: vec!["x".to_owned()], hosts: Vec::new() };
         let report = Report {

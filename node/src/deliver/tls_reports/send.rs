@@ -1,6 +1,6 @@
 //! Sends the reports about each finished day.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use ppsw_control::Plane;
 use ppsw_policy::{Configuration, dns::Dns};
@@ -8,7 +8,7 @@ use ppsw_spool::env::Clock;
 use tokio::sync::watch;
 
 use super::{
-    DAY_MS, Failure, SessionKey, TlsSessions,
+    Failure, Subject, TlsSessions,
     report::{Policy, Report, destinations},
 };
 use crate::{
@@ -18,12 +18,9 @@ use crate::{
         public::PublicOnly,
         sts::{self, StsPolicies},
     },
-    deliver::own_mail::OwnMail,
-    shared::leader::OnLeader,
+    deliver::{attachment::is_plain, own_mail::OwnMail},
+    shared::{daily, leader::OnLeader},
 };
-
-/// How often the leader looks whether a day has ended.
-const CHECK_PERIOD: Duration = Duration::from_secs(60);
 
 /// Places to which one domain may want its reports.
 const DESTINATIONS_MAX: usize = 5;
@@ -53,30 +50,27 @@ impl Reporter {
 
     /// Never returns.
     pub(crate) async fn run(&self) {
-        let mut job = OnLeader::every(CHECK_PERIOD, || self.plane.leads_control());
+        let mut job = OnLeader::every(daily::SETTLED, || self.plane.leads_control());
         loop {
             job.turn().await;
-            let now = self.clock.now();
-            // By then, all nodes have told their last counts of the day.
-            let today = now.0.saturating_sub(CHECK_PERIOD.as_millis() as u64) / DAY_MS;
-            let finished = self.sessions.lock().counts.finished(today);
+            let finished = self.sessions.finished(daily::today(self.clock.now()));
             let Some(last) = finished.last().map(|(subject, _)| subject.day) else { continue };
             let from = self.configuration.borrow().options().tls_report_sender.clone();
             if let Some(from) = from {
-                let same = |a: &(SessionKey, u32), b: &(SessionKey, u32)| {
+                let same = |a: &(Subject, u32), b: &(Subject, u32)| {
                     (a.0.day, &a.0.domain) == (b.0.day, &b.0.domain)
                 };
                 for sessions in finished.chunk_by(same) {
                     self.report(&from, sessions).await;
                 }
             }
-            self.sessions.lock().counts.forget(last);
+            self.sessions.forget(last);
         }
     }
 
     /// Reports about one domain and one day, if the domain wants that.
-    async fn report(&self, from: &str, sessions: &[(SessionKey, u32)]) {
-        let Some((SessionKey { day, domain, .. }, _)) = sessions.first() else { return };
+    async fn report(&self, from: &str, sessions: &[(Subject, u32)]) {
+        let Some((Subject { day, domain, .. }, _)) = sessions.first() else { return };
         let records = self.dns.texts(&format!("_smtp._tls.{domain}")).await.unwrap_or_default();
         let to = destinations(&records);
         if to.is_empty() {
@@ -116,10 +110,10 @@ impl Reporter {
         }
     }
 
-    async fn dane(&self, sessions: &[(SessionKey, u32)]) -> Policy {
+    async fn dane(&self, sessions: &[(Subject, u32)]) -> Policy {
         const SMTP: u16 = 25;
         let mut policy = Policy::default();
-        for (SessionKey { host, .. }, _) in sessions.iter().filter(|(subject, _)| subject.dane) {
+        for (Subject { host, .. }, _) in sessions.iter().filter(|(subject, _)| subject.dane) {
             if !policy.hosts.contains(host) {
                 let records = self.dns.tlsa(host, SMTP).await.unwrap_or_default().records;
                 policy.text.extend(records.iter().map(ToString::to_string));
@@ -128,12 +122,6 @@ impl Reporter {
         }
         policy
     }
-}
-
-/// Whether an address can be written into a header field and a command as it is.
-fn is_plain(address: &str) -> bool {
-    address.contains('@')
-        && address.bytes().all(|byte| byte.is_ascii_graphic() && !b"<>,;:\"()[]\\%".contains(&byte))
 }
 
 #[cfg(test)]

@@ -122,6 +122,10 @@ impl Cluster for Node {
         self.plane.check_dns(domain).await.ok()
     }
 
+    fn reports(&self, domain: &str) -> Vec<pb::ReportedSource> {
+        self.plane.reports(domain)
+    }
+
     fn is_locked(&self, user: &str) -> bool {
         (self.front.is_locked)(&canonical_user(user))
     }

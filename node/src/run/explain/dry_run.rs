@@ -83,6 +83,7 @@ pub(super) fn begin(
         supports: Arc::clone(&front.supports),
         clock: Arc::clone(&front.clock),
         tagged: front.tagged.clone(),
+        dmarc_results: crate::shared::daily::DailyCounts::of_dmarc(),
         activity: Activity::default(),
         // A separate tracer, so that `ppswctl trace` does not show dry runs.
         tracer: Tracer::default(),

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use ppsw_auth::dmarc::Policy;
 use ppsw_mail::{
     message::{
         AddressField, Status,
@@ -39,6 +40,18 @@ struct Part {
     groups: Vec<usize>,
 }
 
+/// Returns the mildest treatment of a message, in the terms of DMARC. `None` if it will come again.
+fn treatment(parts: &[Part]) -> Option<Policy> {
+    let is_hold = |edit: &Edit| matches!(edit, Edit::Hold { .. });
+    let of_part = |part: &Part| match &part.fate {
+        Err(reply) => (reply.code() >= 500).then_some(Policy::Reject),
+        Ok(accepted) if accepted.discard => Some(Policy::Reject),
+        Ok(accepted) if accepted.edits.iter().any(is_hold) => Some(Policy::Quarantine),
+        Ok(_) => Some(Policy::None),
+    };
+    parts.iter().map(of_part).min()?
+}
+
 impl Session {
     /// Asks the rules for whole messages, and then commits the message.
     pub(super) async fn decide(&mut self, receiving: &mut Receiving) -> Result<Answer, Reply> {
@@ -53,6 +66,9 @@ impl Session {
         let inspection = self.inspect(mail, content, *id, body);
         receiving.mail.transaction.checks = inspection.as_ref().map(Inspection::checks);
         let mut parts = self.parts(receiving, inspection.as_ref()).await;
+        if let Some((inspection, treatment)) = inspection.as_ref().zip(treatment(&parts)) {
+            self.count_for_reports(inspection, treatment);
+        }
         if parts.len() > 1 {
             return self.accept_parts(receiving, inspection.as_ref(), parts).await;
         }

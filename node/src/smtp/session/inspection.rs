@@ -21,6 +21,7 @@ use super::{
 };
 use crate::{
     auth::verify::{Sender, SenderCheck, Site, SpfCheck},
+    shared::daily::{DAY_MS, Subject},
     smtp::{
         content::{Content, Inspected},
         intake::Arrived,
@@ -66,6 +67,23 @@ impl Session {
         }
     }
 
+    /// Counts a message for the DMARC reports to the domains of its authors.
+    pub(super) fn count_for_reports(
+        &self,
+        inspection: &Inspection,
+        treatment: ppsw_auth::dmarc::Policy,
+    ) {
+        for row in inspection.0.sender.rows() {
+            self.front.dmarc_results.add(Subject {
+                day: self.front.clock.now().0 / DAY_MS,
+                domain: row.author.clone(),
+                host: self.connection.client.ip().to_canonical().to_string(),
+                dane: false,
+                result: serde_json::to_string(&row.treated(treatment)).unwrap_or_default(),
+            });
+        }
+    }
+
     /// Prepares the checks of a message, if its rules need any.
     pub(super) fn inspect(
         &self,
@@ -91,8 +109,10 @@ impl Session {
             filtering.scan(&[received.as_bytes(), &header].concat(), body);
         }
         let policy = self.policy();
+        let reports = policy.options().dmarc_report_sender.is_some();
         let trusts = Arc::new(move |domain: &str| policy.trusts_sealer(domain));
-        let site = Site { dns, server: server.clone(), trusts, now: self.front.clock.now() };
+        let site =
+            Site { dns, server: server.clone(), trusts, now: self.front.clock.now(), reports };
         let checks = MessageChecks {
             sender: SenderCheck::new(site, spf, original),
             server,

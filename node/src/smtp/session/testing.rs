@@ -89,6 +89,8 @@ pub(in crate::smtp) fn options() -> Options {
         srs_domain: None,
         lists_domain: None,
         tls_report_sender: None,
+        dmarc_report_sender: None,
+        report_recipients: Vec::new(),
         allow_domain_literals: true,
     }
 }
@@ -423,6 +425,7 @@ impl Bench {
             supports: Arc::new(|_| true),
             clock: Arc::new(SystemClock),
             tagged: BatvSenders::default(),
+            dmarc_results: crate::shared::daily::DailyCounts::of_dmarc(),
             activity: Activity::default(),
             tracer: Tracer::default(),
         };

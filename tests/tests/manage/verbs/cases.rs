@@ -74,6 +74,7 @@ pub(crate) const CASES: &[Case] = &[
     ("restore", credentials::restore),
     ("dkim-list", credentials::dkim_list),
     ("dns-records", credentials::dns_records),
+    ("dns-reports", credentials::dns_reports),
     ("dns-check", credentials::dns_check),
     ("dkim-rotate", credentials::dkim_rotate),
     ("dkim-remove", credentials::dkim_remove),

@@ -87,6 +87,14 @@ pub(crate) fn dns_records(stage: &mut Stage) {
     stage.human(1, &["dns", "records", "a b"], &["expected a domain"]);
 }
 
+pub(crate) fn dns_reports(stage: &mut Stage) {
+    if stage.is_mixed() {
+        return;
+    }
+    stage.human(0, &["dns", "reports", "a.example"], &["no reports have arrived"]);
+    assert_eq!(stage.json(0, &["dns", "reports", "a.example"], &[]).to_string(), "[]");
+}
+
 pub(crate) fn dns_check(stage: &mut Stage) {
     if stage.is_mixed() {
         return;

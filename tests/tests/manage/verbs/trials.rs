@@ -108,6 +108,7 @@ pub(crate) const TRIALS: &[Trial] = {
         trial("dkim add", "example.org", Administrator, NO_MAJORITY),
         trial("dkim list", "", Viewer, Shows("no keys")),
         trial("dns records", "example.org", Viewer, Shows("v=spf1")),
+        trial("dns reports", "example.org", Viewer, Shows("no reports")),
         trial("dns check", "example.org", Viewer, Fails(1, "the DNS has")),
         trial("dkim rotate", "example.org", Administrator, NO_MAJORITY),
         trial("dkim remove", "example.org", Administrator, Fails(1, "has no such key")),

@@ -1,16 +1,16 @@
-//! The numbers of TLS sessions of the whole cluster. Pure.
+//! The counts of the whole cluster. Pure.
 //!
 //! News holds increments, because older versions add whatever they receive. Snapshots hold totals. So
-//! that no session counts twice, the totals are kept for each process that counted them, together with
+//! that no event counts twice, the totals are kept for each process that counted them, together with
 //! the number of its last news that they may include.
 
 use std::collections::{BTreeMap, HashMap};
 
 use ppsw_proto::control as pb;
 
-use super::SessionKey;
+use super::Subject;
 
-/// Different subjects of all days. Beyond this number, sessions are not counted.
+/// Different subjects of all days. Beyond this number, events are not counted.
 pub(super) const SUBJECTS_MAX: usize = 100_000;
 
 /// Stands for the process of counts that came without a stamp. Snapshots leave these out.
@@ -19,7 +19,7 @@ pub(super) const UNKNOWN_RUN: u64 = 0;
 #[derive(Debug, Default)]
 pub(super) struct Counts {
     /// The totals of each subject, by process.
-    totals: HashMap<SessionKey, BTreeMap<u64, u32>>,
+    totals: HashMap<Subject, BTreeMap<u64, u32>>,
     /// The number of the last news of each process.
     numbers: HashMap<u64, u64>,
     /// The reports about this day and those before it have been sent.
@@ -59,7 +59,7 @@ impl Counts {
 
     fn update(&mut self, all: Vec<pb::TlsSessions>, change: impl Fn(&mut BTreeMap<u64, u32>, u32)) {
         for pb::TlsSessions { day, domain, host, dane, result, count } in all {
-            let subject = SessionKey { day, domain, host, dane, result };
+            let subject = Subject { day, domain, host, dane, result };
             let has_room = self.totals.len() < SUBJECTS_MAX || self.totals.contains_key(&subject);
             if day > self.reported && has_room {
                 change(self.totals.entry(subject).or_default(), count);
@@ -77,7 +77,7 @@ impl Counts {
     }
 
     /// Returns the sums of the days before this one, in the order of days and domains.
-    pub(super) fn finished(&self, today: u64) -> Vec<(SessionKey, u32)> {
+    pub(super) fn finished(&self, today: u64) -> Vec<(Subject, u32)> {
         let sum =
             |totals: &BTreeMap<u64, u32>| totals.values().copied().fold(0, u32::saturating_add);
         let finished = self.totals.iter().filter(|(subject, _)| subject.day < today);
@@ -102,7 +102,7 @@ impl Counts {
     }
 }
 
-pub(super) fn to_proto((subject, count): (SessionKey, u32)) -> pb::TlsSessions {
-    let SessionKey { day, domain, host, dane, result } = subject;
+pub(super) fn to_proto((subject, count): (Subject, u32)) -> pb::TlsSessions {
+    let Subject { day, domain, host, dane, result } = subject;
     pb::TlsSessions { day, domain, host, dane, result, count }
 }

@@ -1,0 +1,136 @@
+//! Reads aggregate DMARC reports (RFC 7489, RFC 9990), and unpacks them and TLS reports.
+
+use std::{io::Read as _, net::IpAddr};
+
+use flate2::read::GzDecoder;
+
+use crate::workbook::{
+    xml::{Event, events, unescaped},
+    zip::Archive,
+};
+
+/// The unpacked size of a report. A ZIP archive has the limit of workbooks instead.
+pub const UNPACKED_BYTES_MAX: u64 = 32 << 20;
+
+/// Reports have five levels of elements.
+const DEPTH_MAX: usize = 16;
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Aggregate {
+    pub organization: String,
+    pub id: String,
+    /// The domain whose policy the report is about.
+    pub domain: String,
+    pub records: Vec<Record>,
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Record {
+    pub source: Option<IpAddr>,
+    pub count: u64,
+    /// With a domain that is aligned with the author's.
+    pub passes_dkim: bool,
+    pub passes_spf: bool,
+    /// The domain of the envelope sender, which often shows who is behind an address.
+    pub spf_domain: String,
+}
+
+/// Returns the text of a report that may be compressed. `None` if it is damaged or too large. Senders
+/// often get the media type wrong, so the content decides.
+#[must_use]
+pub fn unpack(file: &[u8]) -> Option<String> {
+    let mut text = Vec::new();
+    match file {
+        [b'P', b'K', ..] => {
+            let mut archive = Archive::open(file).ok()?;
+            let name = archive.find(".xml")?;
+            return archive.text(&name).ok()?;
+        }
+        [0x1f, 0x8b, ..] => {
+            GzDecoder::new(file).take(UNPACKED_BYTES_MAX + 1).read_to_end(&mut text).ok()?
+        }
+        _ => file.take(UNPACKED_BYTES_MAX + 1).read_to_end(&mut text).ok()?,
+    };
+    (text.len() as u64 <= UNPACKED_BYTES_MAX).then(|| String::from_utf8_lossy(&text).into_owned())
+}
+
+/// Returns `None` if the text is no complete report.
+#[must_use]
+pub fn aggregate(text: &str) -> Option<Aggregate> {
+    let (mut report, mut record) = (Aggregate::default(), Record::default());
+    let (mut path, mut content) = (Vec::new(), String::new());
+    for event in events(text) {
+        match event {
+            Event::Start(name, _) if name.starts_with(['?', '!']) => {}
+            Event::Start(..) if path.len() == DEPTH_MAX => return None,
+            Event::Start(name, _) => {
+                path.push(name);
+                content.clear();
+            }
+            Event::Text(text) => content += &unescaped(text),
+            Event::Literal(text) => content += text,
+            Event::End(_) => {
+                let (value, is_pass) =
+                    (content.trim(), content.trim().eq_ignore_ascii_case("pass"));
+                match path.strip_prefix(&["feedback"])? {
+                    [] => return Some(report).filter(|report| !report.domain.is_empty()),
+                    ["report_metadata", "org_name"] => value.clone_into(&mut report.organization),
+                    ["report_metadata", "report_id"] => value.clone_into(&mut report.id),
+                    ["policy_published", "domain"] => value.clone_into(&mut report.domain),
+                    ["record", "row", "source_ip"] => record.source = value.parse().ok(),
+                    ["record", "row", "count"] => record.count = value.parse().unwrap_or(0),
+                    ["record", "row", "policy_evaluated", "dkim"] => record.passes_dkim = is_pass,
+                    ["record", "row", "policy_evaluated", "spf"] => record.passes_spf = is_pass,
+                    ["record", "auth_results", "spf", "domain"] => {
+                        value.clone_into(&mut record.spf_domain)
+                    }
+                    ["record"] => report
+                        .records
+                        .extend(Some(std::mem::take(&mut record)).filter(|it| it.count > 0)),
+                    _ => {}
+                }
+                path.pop();
+                content.clear();
+            }
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+
+    use flate2::{Compression, write::GzEncoder};
+
+    use super::*;
+
+    #[test]
+    fn prefixes_and_case_do_not_matter_but_the_end_does() {
+        let text = "\u{feff}<?xml version='1.0'?><d:feedback xmlns:d='urn:x'><d:policy_published><d:domain> a.example \
+                    </d:domain></d:policy_published><record><row><source_ip>2001:DB8::1</source_ip><count>7</count>\
+                    <policy_evaluated><dkim>Pass</dkim><spf/></policy_evaluated></row></record></d:feedback>";
+        let record = Record {
+            source: "2001:db8::1".parse().ok(),
+            count: 7,
+            passes_dkim: true,
+            ..<_>::default()
+        };
+        let expected =
+            Aggregate { domain: "a.example".into(), records: vec![record], ..<_>::default() };
+        assert_eq!(aggregate(text), Some(expected));
+        assert_eq!(aggregate(text.trim_end_matches("</d:feedback>")), None);
+        assert_eq!(aggregate(&"<feedback>".repeat(100)), None);
+    }
+
+    #[test]
+    fn compression_bomb_is_refused() {
+        let packed = |mebibytes| {
+            let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
+            (0..mebibytes).for_each(|_| gzip.write_all(&vec![b' '; 1 << 20]).unwrap());
+            gzip.finish().unwrap()
+        };
+        assert_eq!(unpack(&packed(1)).map(|text| text.len()), Some(1 << 20));
+        assert_eq!(unpack(&packed(33)), None);
+    }
+}
