@@ -59,8 +59,9 @@ const SUSPECTS_INTERVAL: Duration = Duration::from_millis(50);
 /// so one scan serves several wake-ups.
 const SCAN_COALESCE: Duration = Duration::from_millis(2);
 
-/// The pause after a scan is at least this multiple of its duration, so that scans of a long queue
-/// take a tenth of a core.
+/// The pause after a scan is this multiple of its duration, so that scans of a long queue
+/// take a tenth of a core. It ends after [`SCAN_INTERVAL`], because a scan also takes long if the
+/// machine stands still.
 const SCAN_PAUSE_FACTOR: u32 = 9;
 
 /// Delivers the messages of the partitions that this node leads. Clones share it.
@@ -176,7 +177,8 @@ impl Deliverer {
             }
             let longest = if suspects_wait { SUSPECTS_INTERVAL } else { SCAN_INTERVAL };
             shared.wait(&replicas, &mut changes, longest).await;
-            tokio::time::sleep(SCAN_COALESCE.max(took * SCAN_PAUSE_FACTOR)).await;
+            tokio::time::sleep((took * SCAN_PAUSE_FACTOR).clamp(SCAN_COALESCE, SCAN_INTERVAL))
+                .await;
             shared.tidy();
         }
         shared.attempts.close();
