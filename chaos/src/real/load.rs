@@ -65,8 +65,7 @@ pub(super) struct Taken {
 pub(super) struct Load {
     shared: Arc<LoadShared>,
     threads: Vec<JoinHandle<()>>,
-    /// The clients with ordinary mail, whose pauses are measured.
-    clients: Vec<(u16, u16)>,
+    nodes: u16,
 }
 
 struct LoadShared {
@@ -105,18 +104,18 @@ impl Load {
             next: AtomicU64::new(1),
             taken: Mutex::default(),
         });
-        let mut clients: Vec<_> =
+        let clients: Vec<_> =
             (1..=nodes).flat_map(|node| (0..=CHECKED).map(move |client| (node, client))).collect();
         let threads = clients.iter().map(|&(node, client)| {
             let shared = Arc::clone(&shared);
             std::thread::spawn(move || Sender::new(&shared, node, client).run())
         });
         let threads = threads.collect();
-        clients.retain(|(_, client)| *client < CLIENTS);
-        Self { threads, clients, shared }
+        Self { threads, nodes, shared }
     }
 
-    /// Lets every client finish its message. Returns the pauses of all clients.
+    /// Lets every client finish its message. Returns the longest time for which each node accepted no
+    /// ordinary mail. A single client would also pause while it sends megabytes.
     pub(super) fn stop(self) -> Pauses {
         let end = self.shared.sink.now();
         self.shared.stop.store(true, Ordering::Relaxed);
@@ -125,10 +124,10 @@ impl Load {
             let _ = thread.join();
         }
         let taken = self.shared.taken.lock().unwrap_or_else(PoisonError::into_inner);
-        let pauses = self.clients.iter().map(|&(node, client)| {
+        let pauses = (1..=self.nodes).map(|node| {
             let mut last = self.shared.begin;
             let mut longest = Duration::ZERO;
-            let own = taken.iter().filter(|taken| (taken.node, taken.client) == (node, client));
+            let own = taken.iter().filter(|taken| taken.node == node && taken.client < CLIENTS);
             for at in own.map(|taken| taken.at.min(end)).chain([end]) {
                 longest = longest.max(at.saturating_sub(last));
                 last = at;
@@ -148,7 +147,7 @@ impl Pauses {
         self.0.iter().map(|(_, pause)| *pause).max()
     }
 
-    /// The longest pause of clients whose node is not in the list.
+    /// The longest pause of a node that is not in the list.
     pub(super) fn longest_elsewhere(&self, faulty: &[u16]) -> Option<Duration> {
         self.0.iter().filter(|(node, _)| !faulty.contains(node)).map(|(_, pause)| *pause).max()
     }

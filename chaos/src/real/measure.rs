@@ -99,10 +99,7 @@ impl Measure {
                 "kill -9 of a leader until the first delivery of its partition by another",
                 &samples.delivery,
             ),
-            line(
-                "longest time without 250 for a client of another node, per kill -9",
-                &samples.elsewhere,
-            ),
+            line("longest time without 250 at another node, per kill -9", &samples.elsewhere),
             line("time without a leader at a planned hand-over (upper bound)", &samples.handover),
         ]
     }

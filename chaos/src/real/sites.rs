@@ -120,7 +120,7 @@ fn lose(
     let mut row = row?;
     let mut problems = Vec::new();
     if let Some(pause) = row.pause_elsewhere.filter(|pause| *pause > RECOVERY_MAX) {
-        problems.push(format!("a client of another site got no 250 for {pause:.1?}"));
+        problems.push(format!("a node of another site accepted nothing for {pause:.1?}"));
     }
     if takeover.is_none_or(|time| time > RECOVERY_MAX) {
         problems.push(format!("other sites did not lead all partitions within {RECOVERY_MAX:?}"));
