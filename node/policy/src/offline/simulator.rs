@@ -257,7 +257,11 @@ impl Simulator {
     }
 
     async fn session_for(&self, envelope: &Envelope) -> Session<'_> {
-        self.dns.faulty.locked().clone_from(&envelope.faulty_name);
+        // An address that was logged without a domain has the one that completes it.
+        let own = &self.configuration.options().qualify_domain;
+        let faulty =
+            envelope.faulty_name.as_ref().map(|name| if name.is_empty() { own } else { name });
+        *self.dns.faulty.locked() = faulty.cloned();
         let mut client = envelope.client.clone();
         if client.user.is_none() && self.guesses().differs(Fact::User, 0) {
             client.user = Some(envelope.sender.clone());
