@@ -286,10 +286,10 @@ struct PathParser<'a> {
 }
 
 impl PathParser<'_> {
-    /// Returns the path, the text after it, and whether it is invalid without the added domain.
+    /// Returns the path, the text after it, and whether the client gave it without a domain.
     fn parse(self, text: &str) -> Result<(Path, &str, bool), PathError> {
         let path = if self.bare_addresses { parse_bare_path(text) } else { parse_path(text) };
-        let was_bare = matches!(path, Err(PathError::NoDomain));
+        let was_bare = matches!(path, Err(PathError::NoDomain) | Ok((Path::Postmaster, _)));
         let parsed = match (path, self.domain) {
             (Err(PathError::NoDomain) | Ok((Path::Postmaster, _)), Some(domain)) => {
                 qualified_path(text, domain)

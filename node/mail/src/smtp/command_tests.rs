@@ -47,6 +47,7 @@ fn parameters_of_mail_and_rcpt_are_parsed() {
     let line = b"RCPT TO:<Postmaster> NOTIFY=success,FAILURE ORCPT=rfc822;a+2Bb@c.org";
     let Ok(Command::Rcpt { recipient, parameters }) = parse(line) else { panic!() };
     assert_eq!(recipient, Path::Postmaster);
+    assert!(parameters.was_bare);
     assert_eq!(parameters.notify.as_deref(), Some("SUCCESS,FAILURE"));
     assert_eq!(parameters.original.as_deref(), Some("rfc822;a+2Bb@c.org"));
 }

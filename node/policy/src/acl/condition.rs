@@ -92,6 +92,8 @@ pub(crate) enum Condition {
     Matches(Template, Regex),
     /// `DEFER_IF_PERMIT` will turn an acceptance into a deferral.
     DeferralPending,
+    /// The client gave the recipient without a domain.
+    BareRecipient,
     /// The check of the message has one of these results.
     Checked(Check, Vec<&'static str>),
     Content(Content),
@@ -173,12 +175,13 @@ pub(crate) enum Verify {
 }
 
 /// Names of all conditions.
-pub(crate) const CONDITIONS: [&str; 46] = [
+pub(crate) const CONDITIONS: [&str; 47] = [
     "hosts",
     "senders",
     "sender-domains",
     "domains",
     "local-parts",
+    "bare-recipient",
     "service",
     "authenticated",
     "authors",
@@ -301,6 +304,9 @@ fn test(
             };
             Some(Test::new(negated, condition))
         }
+        "bare-recipient" => {
+            Some(Test::new(!setting.flag(&mut compiler.errors), Condition::BareRecipient))
+        }
         "deferral-pending" => {
             Some(Test::new(!setting.flag(&mut compiler.errors), Condition::DeferralPending))
         }
@@ -390,7 +396,9 @@ fn check_stage(setting: &Setting<'_>, stage: Option<Stage>, compiler: &mut Compi
     let value = setting.values.first().and_then(|entry| entry.value().as_string());
     let value = value.map(|value| opposite(value).1);
     let needs = match (setting.name, value) {
-        ("domains" | "local-parts", _) | ("verify", Some("recipient")) => Stage::Rcpt,
+        ("domains" | "local-parts" | "bare-recipient", _) | ("verify", Some("recipient")) => {
+            Stage::Rcpt
+        }
         ("senders" | "sender-domains" | "sender-is-user" | "size-over", _)
         | ("verify", Some("sender")) => Stage::Mail,
         ("recipients-over" | "greylist", _) => Stage::Rcpt,

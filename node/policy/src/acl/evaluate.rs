@@ -498,6 +498,7 @@ impl Evaluation<'_> {
             Condition::HeloMatches(regex) => regex.is_match(helo),
             Condition::HeloDomains(list) => self.holds(list, Subject::Domain(helo)),
             Condition::Matches(text, regex) => text.fill(self).is_some_and(|t| regex.is_match(&t)),
+            Condition::BareRecipient => self.transaction.recipient_was_bare,
             Condition::DeferralPending => self.checking.if_permit.is_some(),
             // `condition` handles these.
             Condition::Any(_)

@@ -89,10 +89,13 @@ impl Evaluation<'_> {
     }
 
     fn unqualified(&self, party: Party) -> Option<Refusal> {
-        let domain = AddrSpec::new(self.party(party).filter(|one| !one.is_empty())?).domain();
+        let address = AddrSpec::new(self.party(party).filter(|one| !one.is_empty())?);
+        let domain = address.domain();
+        // This recipient needs no domain (RFC 5321 §4.5.1).
+        let is_postmaster = address.local().eq_ignore_ascii_case("postmaster");
         let was_bare = match party {
             Party::Sender => self.transaction.sender_was_bare,
-            Party::Recipient => self.transaction.recipient_was_bare,
+            Party::Recipient => self.transaction.recipient_was_bare && !is_postmaster,
         };
         if !was_bare && (domain.starts_with('[') || is_fqdn(domain)) {
             return None;

@@ -174,6 +174,7 @@ impl Evaluation<'_> {
                 None => "a table has no such entry".to_owned(),
             },
             Condition::Matches(text, _) => format!("the text is {:?}", text.fill_reply(self)),
+            Condition::BareRecipient => String::new(),
             Condition::DeferralPending => {
                 self.checking.if_permit.as_ref().map(|reply| reply.text.clone()).unwrap_or_default()
             }
