@@ -29,7 +29,7 @@ const REMOVED: &str = "ppsw-removed";
 
 /// Methods that a viewer may call. They change nothing, and show no contents of tables, which include password
 /// hashes.
-const VIEWERS: [&str; 19] = [
+const VIEWERS: [&str; 20] = [
     "Status",
     "Queue",
     "Summarise",
@@ -38,6 +38,7 @@ const VIEWERS: [&str; 19] = [
     "ListLocks",
     "ListClients",
     "ListDkim",
+    "ListCertificates",
     "CheckDns",
     "DnsRecords",
     "DnsReports",

@@ -350,13 +350,15 @@ impl Context {
         std::iter::once(own).chain(for_smtp).collect()
     }
 
-    /// Returns the certificates that the nodes share: the CA, credentials, and the CAs of fetched domains.
+    /// Returns the certificates that the nodes share: the CA, credentials, the CAs of fetched domains, and those for mail.
     pub(crate) fn shared_certificates(&self) -> Vec<pb::CertificateInfo> {
         let (state, identity) = (self.state(), self.identity());
         let ca = info("ca", &pki::ca_name(&identity.ca).unwrap_or_default(), &identity.ca);
         let domains = state.https_domains.values().filter(|domain| !domain.ca_pem.is_empty());
         let domains = domains.map(|domain| info("domain", &domain.domain, &domain.ca_pem));
-        std::iter::once(ca).chain(state.expiring_credentials()).chain(domains).collect()
+        let for_smtp = state.describe_certificates(self.now().0);
+        let own = std::iter::once(ca).chain(state.expiring_credentials());
+        own.chain(domains).chain(for_smtp).collect()
     }
 
     /// Returns the state of this replica if it leads the control group, because `state` may be a moment behind.

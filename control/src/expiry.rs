@@ -15,7 +15,7 @@ pub fn warning(info: &CertificateInfo, now: UnixMs) -> Option<String> {
         return Some(info.problem.clone());
     }
     let expires = UnixMs(info.expires_ms);
-    if info.expires_ms == 0 || expires > now.plus(NOTICE) {
+    if !needs_replacing(info) || expires > now.plus(NOTICE) {
         return None;
     }
     let what = subject(info);
@@ -26,6 +26,12 @@ pub fn warning(info: &CertificateInfo, now: UnixMs) -> Option<String> {
         1 => format!("{what} expires in 1 day"),
         days => format!("{what} expires in {days} days"),
     })
+}
+
+/// Whether somebody must act before a certificate expires. Those from ACME may never be valid for much longer than the
+/// notice, so they count only while their renewal has a problem.
+pub(crate) fn needs_replacing(info: &CertificateInfo) -> bool {
+    info.expires_ms > 0 && (info.kind != "acme" || !info.problem.is_empty())
 }
 
 /// Names a certificate.
@@ -65,6 +71,7 @@ mod tests {
         ] {
             assert_eq!(warning(&info("credential", expires), now).as_deref(), expected);
         }
+        assert_eq!(warning(&info("acme", 120 * DAY), now), None);
         let wrong = CertificateInfo { problem: "no key".to_owned(), ..info("smtp", 0) };
         assert_eq!(warning(&wrong, now).as_deref(), Some("no key"));
     }

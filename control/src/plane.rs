@@ -621,6 +621,12 @@ impl Plane {
         secrets::current(&self.context).await.map_err(PlaneError::Peer)
     }
 
+    /// Returns the TLS certificates of the cluster.
+    #[must_use]
+    pub fn certificates(&self) -> secrets::certificates::CertificateStore {
+        secrets::certificates::CertificateStore(self.context.clone())
+    }
+
     /// Returns the refresh tokens of OAuth grants.
     #[must_use]
     pub fn grants(&self) -> secrets::grants::Grants {

@@ -8,6 +8,7 @@ use ppsw_control::Pattern;
 use crate::age;
 
 mod backup;
+mod certificates;
 mod clients;
 mod credentials;
 mod dkim;
@@ -18,6 +19,7 @@ mod queue;
 mod rehearsal;
 
 pub(crate) use backup::{BackupFile, Restore};
+pub(crate) use certificates::{CertificateOrder, CertificatesCommand};
 pub(crate) use clients::{ClientFilter, ClientsCommand, Period};
 pub(crate) use credentials::{CaCommand, CredentialsCommand};
 pub(crate) use dkim::{DkimCommand, NewKey};
@@ -188,6 +190,11 @@ pub(crate) enum Command {
     Dns {
         #[command(subcommand)]
         command: DnsCommand,
+    },
+    /// Manage the TLS certificates that all nodes show to mail clients.
+    Certificates {
+        #[command(subcommand)]
+        command: CertificatesCommand,
     },
     /// Manage the keys that sign mail (DKIM).
     Dkim {

@@ -11,6 +11,7 @@ mod address;
 mod age;
 mod args;
 mod backup;
+mod certificates;
 mod clients;
 mod credentials;
 mod dkim;
@@ -343,6 +344,7 @@ async fn operate(args: Args) -> Result<(), Failure> {
         },
         Command::Backup(file) => backup::backup(&mut admin, &file, json).await,
         Command::Dns { command } => dns::run(&mut admin, command, json).await,
+        Command::Certificates { command } => certificates::run(&mut admin, command, json).await,
         Command::Dkim { command } => dkim::run(&mut admin, command, json).await,
         Command::Secrets { command: SecretsCommand::Rotate } => {
             dkim::rotate_secret(&mut admin, json).await

@@ -24,7 +24,7 @@ const LONG_INTERVAL: u32 = 15;
 const SEARCH_MAX: usize = 100_000;
 
 /// Kinds of certificates.
-const CERTIFICATES: [&str; 6] = ["node", "ca", "credential", "smtp", "clients", "domain"];
+const CERTIFICATES: [&str; 7] = ["node", "ca", "credential", "smtp", "acme", "clients", "domain"];
 
 /// Updates the gauges until the control plane stops.
 pub(crate) async fn run(context: Arc<Context>) {
@@ -60,7 +60,8 @@ fn tell_soft_bounce(context: &Context) {
 fn tell_certificates(context: &Context) {
     let all = [context.certificates(), context.shared_certificates()].concat();
     for kind in CERTIFICATES {
-        let known = all.iter().filter(|info| info.kind == kind && info.expires_ms > 0);
+        let known =
+            all.iter().filter(|info| info.kind == kind && crate::expiry::needs_replacing(info));
         let first = known.map(|info| info.expires_ms).min();
         let seconds = first.map_or(f64::INFINITY, |ms| ms as f64 / 1000.0);
         gauge!("ppsw_certificate_expiry_timestamp_seconds", "kind" => kind).set(seconds);

@@ -1,6 +1,7 @@
 //! Secrets of mail, which all nodes share: keys that sign it (DKIM), and secrets that mark return paths. The control group
 //! stores them encrypted, and a node without the CA's key gets them from another one.
 
+pub mod certificates;
 pub mod dkim;
 pub mod grants;
 mod tokens;

@@ -38,6 +38,10 @@ pub(crate) enum Purpose<'a> {
     Password(&'a str),
     /// The refresh token of the OAuth grant with this id.
     RefreshToken(&'a str),
+    /// A private key of the TLS certificate with this name.
+    TlsKey(&'a str),
+    /// The keys of the account at this ACME directory.
+    AcmeAccount(&'a str),
 }
 
 impl Purpose<'_> {
@@ -50,6 +54,8 @@ impl Purpose<'_> {
             Self::PathSecret(number) => format!("path secret\0{number}"),
             Self::Password(domain) => format!("https password\0{domain}"),
             Self::RefreshToken(grant) => format!("refresh token\0{grant}"),
+            Self::TlsKey(name) => format!("tls key\0{name}"),
+            Self::AcmeAccount(directory) => format!("acme account\0{directory}"),
         })
     }
 
@@ -62,6 +68,10 @@ impl Purpose<'_> {
             }
             Self::PathSecret(number) => {
                 format!("the SRS secret {number} cannot be read: {why}")
+            }
+            Self::TlsKey(name) => format!("the TLS key of {name} cannot be read: {why}"),
+            Self::AcmeAccount(directory) => {
+                format!("the key of the account at {directory} cannot be read: {why}")
             }
             Self::RefreshToken(_) => format!("a refresh token cannot be read: {why}"),
             Self::Password(domain) => format!(

@@ -8,8 +8,8 @@ use ppsw_spool::NodeId;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
-    credentials, dkim, domains, explain, import, log, operate, pages, queue, search, standing,
-    tables, users, view, watch,
+    certificates, credentials, dkim, domains, explain, import, log, operate, pages, queue, search,
+    standing, tables, users, view, watch,
 };
 use crate::{
     context::Context,
@@ -227,6 +227,37 @@ impl Admin for Service {
     ) -> Result<Response<pb::DkimReply>, Status> {
         let by = caller(&request);
         dkim::remove(&self.0, request.into_inner(), &by).await.map(Response::new)
+    }
+
+    async fn set_certificate(
+        &self,
+        request: Request<pb::SetCertificateRequest>,
+    ) -> Result<Response<pb::CertificatesReply>, Status> {
+        let by = caller(&request);
+        certificates::set(&self.0, request.into_inner(), by).await.map(Response::new)
+    }
+
+    async fn order_certificate(
+        &self,
+        request: Request<pb::OrderCertificateRequest>,
+    ) -> Result<Response<pb::CertificatesReply>, Status> {
+        let by = caller(&request);
+        certificates::order(&self.0, request.into_inner(), by).await.map(Response::new)
+    }
+
+    async fn list_certificates(
+        &self,
+        _: Request<pb::ListCertificatesRequest>,
+    ) -> Result<Response<pb::CertificatesReply>, Status> {
+        Ok(Response::new(certificates::list(&self.0)))
+    }
+
+    async fn remove_certificate(
+        &self,
+        request: Request<pb::RemoveCertificateRequest>,
+    ) -> Result<Response<pb::CertificatesReply>, Status> {
+        let by = caller(&request);
+        certificates::remove(&self.0, &request.get_ref().name, &by).await.map(Response::new)
     }
 
     async fn rotate_secret(

@@ -1,6 +1,7 @@
 //! The gRPC server of a node. Its services are for Raft groups, other nodes, operators and joining machines.
 
 mod admin;
+mod certificates;
 mod credentials;
 mod directory;
 mod dkim;

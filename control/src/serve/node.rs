@@ -129,6 +129,13 @@ impl Node for Service {
         secrets::open(&self.0).map(Response::new).map_err(Status::failed_precondition)
     }
 
+    async fn open_certificates(
+        &self,
+        _: Request<pb::OpenSecretsRequest>,
+    ) -> Result<Response<pb::StoredSecrets>, Status> {
+        secrets::certificates::open(&self.0).map(Response::new).map_err(Status::failed_precondition)
+    }
+
     async fn open_grant(
         &self,
         request: Request<pb::OpenGrantRequest>,

@@ -6,7 +6,7 @@ use ppsw_proto::control as pb;
 use ppsw_spool::group::Reply;
 use prost::Message;
 
-use super::{BACKUP_LEVEL, Locks, State, dkim};
+use super::{BACKUP_LEVEL, Locks, State, certificates, dkim};
 
 impl State {
     /// Returns the parts with secrets, which are still encrypted for this cluster.
@@ -15,6 +15,7 @@ impl State {
             dkim_keys: self.dkim_keys.values().cloned().collect(),
             path_secrets: self.path_secrets.to_vec(),
             grants: self.replaced_grants(),
+            certificates: self.certificates.values().cloned().collect(),
             https_domains: self
                 .https_domains
                 .values()
@@ -58,6 +59,10 @@ impl State {
         let domain =
             |it: pb::HttpsDomain| (it.domain.clone(), Arc::new(pb::HttpsDomain { setting, ..it }));
         self.https_domains = secrets.https_domains.into_iter().map(domain).collect();
+        let certificate =
+            |it: pb::ServerCertificate| pb::ServerCertificate { serial: setting, ..it };
+        self.certificates =
+            certificates::from_proto(secrets.certificates.into_iter().map(certificate).collect());
         self.locks = Locks::new(restore.locks);
         let (generation, version) = (self.versions.generation, self.versions.active);
         Reply::Value(pb::Activated { generation, version }.encode_to_vec().into())

@@ -5,6 +5,7 @@ pub(crate) mod alone;
 mod backup;
 mod blob;
 pub(crate) mod busy;
+pub mod certificates;
 pub(crate) mod clocks;
 mod credentials;
 pub mod dkim;
@@ -144,6 +145,8 @@ pub struct State {
     pub path_secrets: Arc<Vec<pb::PathSecret>>,
     /// OAuth grants with their refresh tokens, by id. Shared between states.
     pub(crate) grants: Arc<grants::Grants>,
+    /// TLS certificates that all nodes show. Shared between states.
+    pub certificates: Arc<certificates::ServerCertificates>,
     /// When the last backup was stored. 0: never.
     pub backup_ms: u64,
     /// Number of changes. The state with the higher revision is newer.
@@ -296,6 +299,7 @@ impl State {
             Some(Change::StartDkimKey(start)) => self.start_dkim_key(start),
             Some(Change::RemoveDkimKeys(remove)) => self.remove_dkim_keys(&remove),
             Some(Change::AddPathSecret(add)) => self.add_path_secret(add),
+            Some(Change::PutCertificate(put)) => return self.put_certificate(put),
             Some(Change::ClaimGrant(claim)) => return self.claim_grant(claim),
             Some(Change::ReleaseGrant(release)) => self.release_grant(release),
             None => {
@@ -340,6 +344,7 @@ impl State {
             dkim_keys: self.dkim_keys.values().cloned().collect(),
             path_secrets: self.path_secrets.to_vec(),
             grants: self.grants.values().cloned().collect(),
+            certificates: self.certificates.values().cloned().collect(),
             backup_ms: self.backup_ms,
         }
     }
@@ -384,6 +389,7 @@ impl State {
             dkim_keys: dkim::from_proto(state.dkim_keys),
             path_secrets: Arc::new(state.path_secrets),
             grants: Arc::new(state.grants.into_iter().map(|g| (g.id.clone(), g)).collect()),
+            certificates: certificates::from_proto(state.certificates),
             backup_ms: state.backup_ms,
             revision: state.revision,
         })

@@ -18,7 +18,7 @@ use super::{
 use crate::{
     context::Context,
     limits,
-    secrets::vault::Purpose,
+    secrets::{certificates, vault::Purpose},
     state::{BACKUP_LEVEL, BlobHash, FileSet, State, is_table_path},
 };
 
@@ -90,6 +90,11 @@ fn convert(
     for grant in &mut secrets.grants {
         convert(Purpose::RefreshToken(&grant.id), &mut grant.sealed)?;
     }
+    for certificate in &mut secrets.certificates {
+        for (purpose, key) in certificates::keys(certificate) {
+            convert(purpose, key)?;
+        }
+    }
     Ok(secrets)
 }
 
@@ -147,6 +152,7 @@ async fn check_unused(context: &Arc<Context>, state: &Arc<State>) -> Result<(), 
         ("DKIM keys", state.dkim_keys.len()),
         // Each cluster makes its first secret by itself.
         ("rotated SRS secrets", state.path_secrets.len().saturating_sub(1)),
+        ("TLS certificates", state.certificates.len()),
         ("fetched domains", state.https_domains.len()),
         ("locked users", state.locks.all(context.now()).count()),
         ("tables that were changed without a push", tables),

@@ -108,6 +108,7 @@ fn show(content: &pb::BackupContent, result: &str, as_json: bool) {
     let key = |key: &pb::DkimKey| format!("{}._domainkey.{}", key.selector, key.domain);
     let keys: Vec<String> = secrets.dkim_keys.iter().map(key).collect();
     let domains: Vec<String> = secrets.https_domains.iter().map(|it| it.domain.clone()).collect();
+    let certificates: Vec<String> = secrets.certificates.iter().map(|it| it.name.clone()).collect();
     let locked: Vec<String> = content.locks.iter().map(|lock| lock.user.clone()).collect();
     let credential = |it: &pb::Credential| format!("{} ({})", it.name, it.role);
     let credentials =
@@ -118,7 +119,7 @@ fn show(content: &pb::BackupContent, result: &str, as_json: bool) {
             "cluster": content.cluster, "created": created,
             "pushed_files": pushed, "changed_tables": changed,
             "srs_secrets": secrets.path_secrets.len(), "dkim_keys": keys,
-            "refresh_tokens": secrets.grants.len(),
+            "refresh_tokens": secrets.grants.len(), "certificates": certificates,
             "fetched_domains": domains, "locked_users": locked, "credentials": credentials,
         });
         return say!("{all}");
@@ -130,6 +131,7 @@ fn show(content: &pb::BackupContent, result: &str, as_json: bool) {
     say!("OAuth refresh tokens: {}", secrets.grants.len());
     for (kind, names) in [
         ("DKIM keys", keys),
+        ("TLS certificates", certificates),
         ("fetched domains", domains),
         ("locked users", locked),
         ("credentials", credentials),

@@ -1,0 +1,172 @@
+//! `certificates set|order|list|remove`.
+
+use std::{path::PathBuf, time::Duration};
+
+use ppsw_control::state::certificates::{names, order_ms};
+use ppsw_proto::control::{
+    AcmeSettings, IssuedCertificate, ListCertificatesRequest, OrderCertificateRequest,
+    RemoveCertificateRequest, ServerCertificate, SetCertificateRequest,
+};
+use ppsw_spool::env::{Clock as _, SystemClock};
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use crate::{
+    Failure,
+    address::{Admin, read},
+    age::rfc3339,
+    args::{CertificateOrder, CertificatesCommand},
+};
+
+/// Pause between two questions whether the leader has looked at a new certificate.
+const POLL_PERIOD: Duration = Duration::from_millis(250);
+
+/// Number of these questions. Afterwards the certificate is shown as waiting.
+const POLLS: usize = 120;
+
+pub(crate) async fn run(
+    admin: &mut Admin,
+    command: CertificatesCommand,
+    as_json: bool,
+) -> Result<(), Failure> {
+    let is_removal = matches!(command, CertificatesCommand::Remove { .. });
+    let all = match command {
+        CertificatesCommand::Set { names, cert_file, key_file, force } => {
+            let (chain, key) = (read(&cert_file)?, read(&key_file)?);
+            let set = admin.set_certificate(SetCertificateRequest { names, chain, key, force });
+            let stored = set.await?.into_inner().certificates;
+            checked(admin, stored).await?
+        }
+        CertificatesCommand::Order(order) => {
+            admin.order_certificate(request(*order)?).await?.into_inner().certificates
+        }
+        CertificatesCommand::List => list(admin).await?,
+        CertificatesCommand::Remove { name } => {
+            let removed = admin.remove_certificate(RemoveCertificateRequest { name }).await?;
+            removed.into_inner().certificates
+        }
+    };
+    if as_json {
+        say!("{}", all.iter().map(to_json).collect::<Value>());
+    } else if is_removal {
+        all.iter().for_each(|it| say!("removed the certificate of {}", it.name));
+    } else if all.is_empty() {
+        say!("no certificates: `ppswctl certificates order` or `set` adds one");
+    } else {
+        all.iter().for_each(show);
+    }
+    Ok(())
+}
+
+async fn list(admin: &mut Admin) -> Result<Vec<ServerCertificate>, Failure> {
+    Ok(admin.list_certificates(ListCertificatesRequest {}).await?.into_inner().certificates)
+}
+
+/// Waits until the leader has activated the stored certificate, or has said why it cannot.
+async fn checked(
+    admin: &mut Admin,
+    mut stored: Vec<ServerCertificate>,
+) -> Result<Vec<ServerCertificate>, Failure> {
+    for _ in 0..POLLS {
+        let unchecked = stored.iter().find(|it| it.next.is_some() && it.waits_for.is_empty());
+        let Some(name) = unchecked.map(|it| it.name.clone()) else { break };
+        sleep(POLL_PERIOD).await;
+        stored = list(admin).await?;
+        stored.retain(|it| it.name == name);
+    }
+    Ok(stored)
+}
+
+fn request(order: CertificateOrder) -> Result<OrderCertificateRequest, Failure> {
+    if !order.agree_tos {
+        return Err(Failure::Usage("read the CA's terms, and add --agree-tos".to_owned()));
+    }
+    let content = |file: Option<PathBuf>| -> Result<String, Failure> {
+        let Some(file) = file else { return Ok(String::new()) };
+        let text = read(&file)?;
+        if text.is_empty() {
+            return Err(Failure::Usage(format!("{} is empty", file.display())));
+        }
+        Ok(text)
+    };
+    let before = order.renew_before.unwrap_or_default();
+    let settings = AcmeSettings {
+        names: order.names,
+        directory: order.directory,
+        contact: order.contact.unwrap_or_default(),
+        ca_pem: content(order.ca_file)?,
+        binding_id: order.eab_id.unwrap_or_default(),
+        renew_before_ms: u64::try_from(before.as_millis()).unwrap_or(u64::MAX),
+    };
+    Ok(OrderCertificateRequest {
+        settings: Some(settings),
+        binding_key: content(order.eab_key_file)?,
+        key: content(order.key_file)?,
+        new_key: order.new_key,
+    })
+}
+
+fn state(certificate: &ServerCertificate) -> &'static str {
+    let now_ms = SystemClock.now().0;
+    match (&certificate.active, &certificate.acme) {
+        (Some(active), _) if active.expires_ms <= now_ms => "expired",
+        (_, Some(acme)) if !acme.error.is_empty() => "failed",
+        _ if certificate.next.is_some() => "waiting",
+        (_, Some(acme)) if !acme.issued || acme.attempts > 0 => "ordering",
+        _ => "active",
+    }
+}
+
+fn all_names(certificate: &ServerCertificate) -> Vec<&str> {
+    let mut all = Vec::new();
+    for name in names(certificate) {
+        if !all.contains(&name.as_str()) {
+            all.push(name.as_str());
+        }
+    }
+    all
+}
+
+/// Returns the content of the TLSA record for the key of a certificate.
+fn tlsa(issued: &IssuedCertificate) -> String {
+    let digits = issued.key_sha256.iter().map(|byte| format!("{byte:02x}"));
+    format!("3 1 1 {}", Vec::from_iter(digits).concat())
+}
+
+fn show(certificate: &ServerCertificate) {
+    let time = |ms: u64| rfc3339(ms).as_str().unwrap_or("now").to_owned();
+    say!("{}: {}", all_names(certificate).join(", "), state(certificate));
+    for (label, issued) in [("in use", &certificate.active), ("next", &certificate.next)] {
+        if let Some(issued) = issued {
+            say!("  {label}: expires {}, TLSA {}", time(issued.expires_ms), tlsa(issued));
+        }
+    }
+    if !certificate.waits_for.is_empty() {
+        say!("  waits for {}", certificate.waits_for);
+    }
+    if let Some((acme, order)) = certificate.acme.as_ref().zip(order_ms(certificate)) {
+        let directory = acme.settings.as_ref().map_or("", |it| it.directory.as_str());
+        say!("  next order: {}, from {directory}", time(order));
+        if !acme.error.is_empty() {
+            say!("  error: {}", acme.error);
+        }
+    }
+}
+
+fn to_json(certificate: &ServerCertificate) -> Value {
+    let (active, acme) = (certificate.active.as_ref(), certificate.acme.as_ref());
+    let now_ms = SystemClock.now().0;
+    json!({
+        "name": certificate.name,
+        "names": all_names(certificate),
+        "state": state(certificate),
+        "expires": active.map(|it| rfc3339(it.expires_ms)),
+        "tlsa": active.map(tlsa),
+        "next_tlsa": certificate.next.as_ref().map(tlsa),
+        "waits_for": Some(&certificate.waits_for).filter(|text| !text.is_empty()),
+        "directory": acme.and_then(|it| it.settings.as_ref()).map(|it| &it.directory),
+        "next_order": order_ms(certificate).map(|ms| rfc3339(ms.max(now_ms))),
+        "error": acme.map(|it| &it.error).filter(|text| !text.is_empty()),
+        "by": certificate.by,
+    })
+}

@@ -1,0 +1,226 @@
+//! Checks TLS certificates for mail clients, stores them for all nodes, and decrypts their keys.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::FutureExt as _;
+use ppsw_proto::control::{self as pb, command::Change};
+use ppsw_spool::Opaque;
+use prost::Message as _;
+use ring::digest::{SHA256, digest};
+use rustls::{
+    client::verify_server_name,
+    pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject as _},
+    server::ParsedCertificate,
+    sign::CertifiedKey,
+};
+use tonic::Status;
+use x509_parser::prelude::{FromDer as _, X509Certificate};
+
+use super::vault::Purpose;
+use crate::{
+    context::Context, error::PlaneError, pki::issue, state::certificates::ServerCertificates,
+};
+
+/// Tries of a change while others change the same certificate.
+const TRIES: usize = 5;
+
+/// Why a certificate cannot be shown to clients.
+#[derive(Debug, thiserror::Error)]
+pub enum Unfit {
+    #[error("expected certificates in PEM form, that of the server first")]
+    NoCertificate,
+    #[error("expected an unencrypted private key in PEM form")]
+    NoKey,
+    #[error("the key does not belong to the first certificate, which must be that of the server")]
+    OtherKey,
+    #[error("the certificate or its key cannot be used: {0}")]
+    Unusable(rustls::Error),
+    #[error("the certificate is not valid for {0}: expected this name among its DNS names")]
+    OtherName(String),
+    #[error("the certificate has expired")]
+    Expired,
+}
+
+/// Combines a chain with its decrypted key.
+///
+/// # Errors
+/// If they do not belong together, or TLS cannot use them.
+pub fn certified(chain: &[Bytes], key: &[u8]) -> Result<CertifiedKey, Unfit> {
+    let chain = chain.iter().map(|der| CertificateDer::from(der.to_vec())).collect();
+    let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| Unfit::NoKey)?;
+    let provider = rustls::crypto::ring::default_provider();
+    CertifiedKey::from_der(chain, key, &provider).map_err(|error| match error {
+        rustls::Error::InconsistentKeys(_) => Unfit::OtherKey,
+        error => Unfit::Unusable(error),
+    })
+}
+
+/// Reads a chain, and checks it against its key and names. The caller adds the encrypted key to the result.
+///
+/// # Errors
+/// Why clients would refuse it.
+pub fn read(
+    names: &[String],
+    chain: &[u8],
+    key: &[u8],
+    now_ms: u64,
+) -> Result<pb::IssuedCertificate, Unfit> {
+    let ders: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain).collect();
+    let ders = ders.map_err(|_| Unfit::NoCertificate)?;
+    let own = ders.first().ok_or(Unfit::NoCertificate)?;
+    let (_, fields) = X509Certificate::from_der(own).map_err(|_| Unfit::NoCertificate)?;
+    let chain: Vec<Bytes> = ders.iter().map(|der| Bytes::copy_from_slice(der)).collect();
+    certified(&chain, key)?;
+    let parsed = ParsedCertificate::try_from(own).map_err(Unfit::Unusable)?;
+    for name in names {
+        let server = ServerName::try_from(name.as_str());
+        if !server.is_ok_and(|server| verify_server_name(&parsed, &server).is_ok()) {
+            return Err(Unfit::OtherName(name.clone()));
+        }
+    }
+    let ms = |seconds: i64| u64::try_from(seconds).unwrap_or(0).saturating_mul(1000);
+    let valid_from_ms = ms(fields.validity().not_before.timestamp());
+    let expires_ms = ms(fields.validity().not_after.timestamp());
+    if expires_ms <= now_ms.max(valid_from_ms) {
+        return Err(Unfit::Expired);
+    }
+    let key_sha256 = Bytes::copy_from_slice(digest(&SHA256, fields.public_key().raw).as_ref());
+    let (names, key) = (names.to_vec(), Bytes::new());
+    Ok(pb::IssuedCertificate { names, chain, key, valid_from_ms, expires_ms, key_sha256 })
+}
+
+/// Returns all secrets that a certificate has.
+pub(crate) fn keys(certificate: &mut pb::ServerCertificate) -> Vec<(Purpose<'_>, &mut Bytes)> {
+    let pb::ServerCertificate { name, active, next, acme, .. } = certificate;
+    let own = Purpose::TlsKey(name.as_str());
+    let mut keys = Vec::new();
+    for issued in [active, next].into_iter().flatten() {
+        keys.push((own, &mut issued.key));
+    }
+    if let Some(pb::AcmeRenewal { settings, account_key, binding_key, key, .. }) = acme {
+        let account =
+            Purpose::AcmeAccount(settings.as_ref().map_or("", |it| it.directory.as_str()));
+        keys.extend([(own, key), (account, account_key), (account, binding_key)]);
+    }
+    keys.retain(|(_, key)| !key.is_empty());
+    keys
+}
+
+/// Returns the certificates with their keys decrypted.
+pub(crate) fn open(context: &Context) -> Result<pb::StoredSecrets, String> {
+    let vault = context.vault()?;
+    let mut certificates = Vec::from_iter(context.last_state().certificates.values().cloned());
+    for certificate in &mut certificates {
+        for (purpose, key) in keys(certificate) {
+            let plain = vault.decrypt(purpose, key)?;
+            *key = Bytes::copy_from_slice(&plain);
+        }
+    }
+    Ok(pb::StoredSecrets { certificates, ..pb::StoredSecrets::default() })
+}
+
+/// Replaces a certificate with the result of `change`, which is called again if another change comes first. Returns that
+/// result.
+pub(crate) async fn update(
+    context: &Context,
+    name: &str,
+    change: impl Fn(Option<pb::ServerCertificate>) -> Result<Option<pb::ServerCertificate>, Status>,
+) -> Result<Option<pb::ServerCertificate>, Status> {
+    for _ in 0..TRIES {
+        let present = context.newest_state().certificates.get(name).cloned();
+        let replaces = present.as_ref().map_or(0, |present| present.serial);
+        let new = change(present)?;
+        let put = pb::PutCertificate { name: name.to_owned(), replaces, certificate: new.clone() };
+        let result = context.command_and_wait(Change::PutCertificate(put)).await?;
+        let result = pb::PutCertificateResult::decode(result);
+        if !result.map_err(|error| Status::internal(error.to_string()))?.outdated {
+            return Ok(new);
+        }
+    }
+    Err(Status::aborted(format!("others keep changing the certificate of {name}: try again")))
+}
+
+/// The TLS certificates of the cluster.
+#[derive(Clone)]
+pub struct CertificateStore(pub(crate) Opaque<Arc<Context>>);
+
+impl std::fmt::Debug for CertificateStore {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("CertificateStore").finish_non_exhaustive()
+    }
+}
+
+impl CertificateStore {
+    /// Returns the certificates. Until the control group answers, these are the ones that the node had when it stopped.
+    #[must_use]
+    pub fn all(&self) -> Arc<ServerCertificates> {
+        Arc::clone(&self.0.last_state().certificates)
+    }
+
+    /// Returns the certificates with their keys decrypted.
+    ///
+    /// # Errors
+    /// If no node that has the CA's key answers.
+    pub async fn open(&self) -> Result<Vec<pb::ServerCertificate>, PlaneError> {
+        let context: &Context = &self.0;
+        if self.all().is_empty() {
+            return Ok(Vec::new());
+        }
+        let opened = if context.identity().ca_key.is_some() {
+            open(context).map_err(PlaneError::Refused)?
+        } else {
+            let asked = issue::ask(context, |mut client| {
+                async move { client.open_certificates(pb::OpenSecretsRequest {}).await }.boxed()
+            });
+            asked.await.map_err(failed)?
+        };
+        Ok(opened.certificates)
+    }
+
+    /// Changes a certificate. `change` sees its newest state, and returns false if that is no longer the expected one.
+    ///
+    /// # Errors
+    /// In that case, if the certificate has been removed, or if there is no majority.
+    pub async fn change(
+        &self,
+        name: &str,
+        change: impl Fn(&mut pb::ServerCertificate) -> bool,
+    ) -> Result<(), PlaneError> {
+        let changed = update(&self.0, name, move |mut present| {
+            if present.as_mut().is_some_and(&change) {
+                return Ok(present);
+            }
+            Err(Status::aborted("the certificate has been changed in the meantime"))
+        });
+        changed.await.map(drop).map_err(failed)
+    }
+}
+
+fn failed(status: Status) -> PlaneError {
+    PlaneError::Peer(status.message().to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_certificates_that_clients_accept_are_read() {
+        let make = || rcgen::generate_simple_self_signed(["*.example.org".to_owned()]).unwrap();
+        let (made, other) = (make(), make().signing_key.serialize_pem());
+        let (chain, key) = (made.cert.pem(), made.signing_key.serialize_pem());
+        let check = |name: &str, chain: &str, key: &str, now_ms| {
+            read(&[name.to_owned()], chain.as_bytes(), key.as_bytes(), now_ms)
+        };
+        let name = "mx.example.org";
+        // A key in the same file must not be stored with the chain.
+        let both = format!("{key}{chain}");
+        assert_eq!(check(name, &both, &both, 0).unwrap().chain, [made.cert.der().to_vec()]);
+        assert!(matches!(check(name, &key, &key, 0), Err(Unfit::NoCertificate)));
+        assert!(matches!(check(name, &chain, &chain, 0), Err(Unfit::NoKey)));
+        assert!(matches!(check(name, &chain, &other, 0), Err(Unfit::OtherKey)));
+        assert!(matches!(check("example.org", &chain, &key, 0), Err(Unfit::OtherName(_))));
+        assert!(matches!(check(name, &chain, &key, u64::MAX), Err(Unfit::Expired)));
+    }
+}

@@ -1,0 +1,186 @@
+//! TLS certificates that all nodes show to mail clients, and when those from ACME are renewed.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use ppsw_proto::control as pb;
+use ppsw_spool::group::Reply;
+use prost::Message as _;
+
+use super::{State, check_text};
+
+/// Level of the command that changes certificates.
+pub(crate) const CERTIFICATE_LEVEL: u32 = 6;
+
+/// All certificates must fit into the one entry that restores a backup.
+const CERTIFICATES_MAX: usize = 32;
+
+/// Size of a certificate with its successor, keys and settings.
+const CERTIFICATE_BYTES_MAX: usize = 64 << 10;
+
+/// The certificates by their first name.
+pub type ServerCertificates = BTreeMap<String, pb::ServerCertificate>;
+
+pub(super) fn from_proto(all: Vec<pb::ServerCertificate>) -> Arc<ServerCertificates> {
+    Arc::new(all.into_iter().map(|it| (it.name.clone(), it)).collect())
+}
+
+/// Returns the names that a certificate has or will have. They may be repeated.
+pub fn names(certificate: &pb::ServerCertificate) -> impl Iterator<Item = &String> {
+    let issued = certificate.active.iter().chain(&certificate.next).flat_map(|it| &it.names);
+    let settings = certificate.acme.iter().flat_map(|acme| &acme.settings);
+    settings.flat_map(|settings| &settings.names).chain(issued)
+}
+
+/// Returns when the next order begins, or `None` if the cluster does not renew this certificate.
+#[must_use]
+pub fn order_ms(certificate: &pb::ServerCertificate) -> Option<u64> {
+    let acme = certificate.acme.as_ref()?;
+    let newest = certificate.next.as_ref().or(certificate.active.as_ref());
+    let due = newest.filter(|_| acme.issued).map_or(0, |newest| {
+        let lifetime = newest.expires_ms.saturating_sub(newest.valid_from_ms);
+        let wanted = acme.settings.as_ref().map_or(0, |settings| settings.renew_before_ms);
+        // A CA may shorten its lifetimes, and each certificate would then be due when it is issued.
+        let before = if (1..lifetime).contains(&wanted) { wanted } else { lifetime / 3 };
+        newest.expires_ms - before
+    });
+    Some(due.max(acme.retry_ms))
+}
+
+/// Describes a certificate for `ppswctl status`. One that the cluster renews needs attention only if it has a problem.
+fn info(certificate: &pb::ServerCertificate, now_ms: u64) -> pb::CertificateInfo {
+    let pb::ServerCertificate { name, active, waits_for, acme, .. } = certificate;
+    let error = acme.as_ref().map_or("", |acme| acme.error.as_str());
+    let is_overdue = |active: &pb::IssuedCertificate| {
+        let lifetime = active.expires_ms.saturating_sub(active.valid_from_ms);
+        now_ms >= active.expires_ms - lifetime / 10
+    };
+    let problem = if !error.is_empty() {
+        format!("the order of a certificate for {name} has failed: {error}")
+    } else if !waits_for.is_empty() {
+        format!("the new certificate of {name} waits for {waits_for}")
+    } else if acme.is_some() && active.as_ref().is_some_and(is_overdue) {
+        format!("the certificate of {name} has not been renewed in time")
+    } else {
+        String::new()
+    };
+    pb::CertificateInfo {
+        kind: if acme.is_some() { "acme" } else { "smtp" }.to_owned(),
+        name: name.clone(),
+        expires_ms: active.as_ref().map_or(0, |active| active.expires_ms),
+        problem,
+    }
+}
+
+impl State {
+    pub(crate) fn describe_certificates(&self, now_ms: u64) -> Vec<pb::CertificateInfo> {
+        self.certificates.values().map(|certificate| info(certificate, now_ms)).collect()
+    }
+
+    pub(super) fn put_certificate(&mut self, put: pb::PutCertificate) -> Reply {
+        let pb::PutCertificate { name, replaces, certificate } = put;
+        if let Err(why) = self.require_level(CERTIFICATE_LEVEL) {
+            return Reply::Refused(why);
+        }
+        let present = self.certificates.get(&name);
+        let serial = present.map_or(0, |present| present.serial);
+        let new =
+            certificate.map(|new| pb::ServerCertificate { name: name.clone(), serial, ..new });
+        if new.as_ref() == present {
+            // The command was repeated after a lost answer.
+            return Reply::Done;
+        }
+        if replaces != serial {
+            return Reply::Value(
+                pb::PutCertificateResult { outdated: true }.encode_to_vec().into(),
+            );
+        }
+        let Some(new) = new else {
+            Arc::make_mut(&mut self.certificates).remove(&name);
+            return Reply::Done;
+        };
+        if let Err(why) = self.check_certificate(&new) {
+            return Reply::Refused(why);
+        }
+        let new = pb::ServerCertificate { serial: self.revision + 1, ..new };
+        Arc::make_mut(&mut self.certificates).insert(name, new);
+        Reply::Done
+    }
+
+    fn check_certificate(&self, new: &pb::ServerCertificate) -> Result<(), String> {
+        check_text("a name", &new.name)?;
+        let bytes = new.encoded_len();
+        if bytes > CERTIFICATE_BYTES_MAX {
+            return Err(format!(
+                "expected at most {CERTIFICATE_BYTES_MAX} bytes of certificates and keys for {}, found {bytes}",
+                new.name
+            ));
+        }
+        let others = Vec::from_iter(self.certificates.values().filter(|it| it.name != new.name));
+        if others.len() >= CERTIFICATES_MAX {
+            return Err(format!(
+                "the cluster has {CERTIFICATES_MAX} certificates, and no more are allowed: give each one several names"
+            ));
+        }
+        for other in others {
+            if let Some(taken) = names(new).find(|name| names(other).any(|it| it == *name)) {
+                return Err(format!(
+                    "{taken} belongs to the certificate of {}: name that one first to replace it, or remove it",
+                    other.name
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::encode_command;
+
+    fn issued(names: &[&str]) -> pb::ServerCertificate {
+        let names = names.iter().map(|name| (*name).to_owned()).collect();
+        let active =
+            pb::IssuedCertificate { names, valid_from_ms: 100, expires_ms: 190, ..<_>::default() };
+        pb::ServerCertificate { active: Some(active), ..<_>::default() }
+    }
+
+    fn put(state: &mut State, name: &str, replaces: u64, names: &[&str]) -> Reply {
+        let certificate = (!names.is_empty()).then(|| issued(names));
+        let put = pb::PutCertificate { name: name.to_owned(), replaces, certificate };
+        state.apply(&encode_command(pb::command::Change::PutCertificate(put)))
+    }
+
+    #[test]
+    fn changes_need_the_present_serial_and_free_names() {
+        let mut state = State::default();
+        assert!(matches!(put(&mut state, "a", 0, &["a"]), Reply::Refused(_)), "older nodes");
+        state.settings.feature_level = CERTIFICATE_LEVEL;
+        for _ in 0..2 {
+            assert_eq!(put(&mut state, "a", 0, &["a", "b"]), Reply::Done);
+        }
+        assert!(matches!(put(&mut state, "a", 0, &["a"]), Reply::Value(_)));
+        assert!(matches!(put(&mut state, "b", 0, &["b"]), Reply::Refused(_)));
+        assert_eq!(State::from_proto(state.to_proto()).unwrap(), state);
+        let serial = state.certificates["a"].serial;
+        assert_eq!(put(&mut state, "a", serial, &[]), Reply::Done);
+        assert_eq!(put(&mut state, "b", 0, &["b"]), Reply::Done);
+    }
+
+    #[test]
+    fn renewal_is_due_in_time_and_reported_when_it_is_late() {
+        let with = |is_issued, renew_before_ms, retry_ms| {
+            let settings = Some(pb::AcmeSettings { renew_before_ms, ..<_>::default() });
+            let acme = pb::AcmeRenewal { settings, issued: is_issued, retry_ms, ..<_>::default() };
+            pb::ServerCertificate { acme: Some(acme), ..issued(&["a"]) }
+        };
+        assert_eq!(order_ms(&issued(&["a"])), None);
+        assert_eq!(order_ms(&with(false, 0, 0)), Some(0));
+        assert_eq!(order_ms(&with(true, 0, 0)), Some(160));
+        assert_eq!(order_ms(&with(true, 50, 0)), Some(140));
+        assert_eq!(order_ms(&with(true, 90, 0)), Some(160));
+        assert_eq!(order_ms(&with(true, 0, 170)), Some(170));
+        assert_eq!(info(&with(true, 0, 0), 170).problem, "");
+        assert!(info(&with(true, 0, 0), 185).problem.contains("not been renewed"));
+    }
+}
