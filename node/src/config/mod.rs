@@ -83,7 +83,8 @@ pub struct NodeConfig {
     /// (`ppswctl tables push`).
     pub config: PathBuf,
     /// Directory with TLS certificates: `NAME.pem` and `NAME.key` for each personality that offers TLS,
-    /// and `clients.pem` with the CAs for client certificates. Reloaded on SIGHUP.
+    /// and `clients.pem` with the CAs for client certificates. Reloaded on SIGHUP. The certificates of
+    /// the cluster (`ppswctl certificates`) take precedence.
     pub certificates: PathBuf,
     /// Address and port for other nodes and ppswctl. Use an address of this machine, not one that moves
     /// between nodes. Only nodes and operators need access.
@@ -93,6 +94,12 @@ pub struct NodeConfig {
     pub http: SocketAddr,
     /// Address and port for HAProxy's agent check.
     pub agent: Option<SocketAddr>,
+    /// Address and port of an HTTP server that answers only the challenges of ACME. Port 80 of the
+    /// names in `ppswctl certificates order` must lead to it.
+    pub acme_http: Option<SocketAddr>,
+    /// Address and port of an HTTPS server for the MTA-STS policies in the table `mta_sts`. It may be
+    /// the same as `address` in the section `manage`.
+    pub mta_sts_https: Option<SocketAddr>,
     /// DNS resolvers. If empty, those in `/etc/resolv.conf` are used.
     #[serde(default)]
     pub dns: Vec<SocketAddr>,
@@ -369,6 +376,7 @@ impl NodeConfig {
         self.table_source.iter().try_for_each(TableSourceConfig::check)?;
         let mut seen = std::collections::BTreeSet::new();
         let own = [self.control, self.http].into_iter().chain(self.agent);
+        let own = own.chain(self.acme_http).chain(self.mta_sts_https);
         for address in self.listener.iter().map(|l| l.address).chain(own) {
             if !seen.insert(address) {
                 return Err(format!(

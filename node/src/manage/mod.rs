@@ -1,6 +1,7 @@
 //! The sources of tables besides an operator's push: web servers of managed domains, commands such
 //! as `ldapsearch`, and the web pages for managers.
 
+pub(crate) mod certificates;
 pub(crate) mod dns;
 pub mod domains;
 pub(crate) mod table_sources;

@@ -34,6 +34,7 @@ use crate::{
     dns::{self, Resolver},
     lists::{self, expiry::Expiry},
     manage::{
+        certificates,
         domains::{self, Domains},
         table_sources::Sources,
         web,
@@ -163,7 +164,8 @@ impl Node<'_> {
         let (configuration, log) = (self.configuration.clone(), self.log.clone());
         self.hooks.attach(front.clone(), deliverer.clone(), domains, configuration, log);
         self.plane.spool().reset_outage();
-        self.smtp(&front, tasks)?;
+        let has_certificates = self.certificates(&front.certificates, tasks)?;
+        self.smtp(&front, &has_certificates, tasks)?;
         let cache = self.shared(&front, &deliverer, &outgoing, tasks);
         self.queue_upkeep(&front, &deliverer, outgoing.sts, tasks)?;
         let pages = self.lists_and_pages(&front, keys, page_keys, tasks)?;
@@ -246,7 +248,6 @@ impl Node<'_> {
     ) -> Result<Arc<FrontEnd>, Failure> {
         let plane = self.plane;
         let certificates = Certificates::load(&self.config.certificates)?;
-        warn_of_certificates(&self.configuration.borrow(), &certificates);
         Ok(Arc::new(FrontEnd {
             host_name: self.name(),
             rules: Arc::new(CurrentRules(self.configuration.clone())),
@@ -322,7 +323,43 @@ impl Node<'_> {
         Ok(domains)
     }
 
-    fn smtp(&self, front: &Arc<FrontEnd>, tasks: &mut Tasks) -> Result<(), Failure> {
+    /// Starts the work on the certificates of the cluster. The result turns true when the node shows them.
+    fn certificates(
+        &self,
+        shown: &Certificates,
+        tasks: &mut Tasks,
+    ) -> Result<watch::Receiver<bool>, Failure> {
+        let (plane, (loaded, is_loaded)) = (self.plane, watch::channel(false));
+        let (configuration, checked) = (Arc::clone(&self.configuration.borrow()), shown.clone());
+        tasks.spawn(certificates::follow(plane.clone(), shown.clone(), move || {
+            warn_of_certificates(&configuration, &checked);
+            loaded.send_replace(true);
+        }));
+        let direct = Arc::new(TcpConnector::default());
+        let web = HttpsFetcher::new(self.dns.clone(), direct, certificates::FETCH)?;
+        tasks.spawn(certificates::renew(plane.clone(), web));
+        tasks.spawn(certificates::activate(plane.clone(), self.dns.clone(), shown.clone()));
+        if let Some(address) = self.config.acme_http {
+            let router = certificates::challenges(plane);
+            tasks.serve(http::serve_setting("acme_http", address, None, router));
+        }
+        if let Some(address) = self.config.mta_sts_https
+            && Some(address) != self.config.manage.address
+        {
+            let (shown, router) =
+                (shown.clone(), certificates::mta_sts(self.configuration.clone()));
+            let tls: http::Tls = Arc::new(move || shown.web_by_name());
+            tasks.serve(http::serve_setting("mta_sts_https", address, Some(tls), router));
+        }
+        Ok(is_loaded)
+    }
+
+    fn smtp(
+        &self,
+        front: &Arc<FrontEnd>,
+        has_certificates: &watch::Receiver<bool>,
+        tasks: &mut Tasks,
+    ) -> Result<(), Failure> {
         for listener in self.config.open_listeners() {
             let socket = Listener::open(listener.address, listener.service)?
                 .for_programs(self.config.local_smtp == Some(listener.address));
@@ -330,8 +367,12 @@ impl Node<'_> {
                 [] => socket,
                 balancers => socket.behind(balancers.to_vec()),
             };
-            let front = front.clone();
-            tasks.spawn(async move { listener.run(front).await });
+            let (front, mut has_certificates) = (front.clone(), has_certificates.clone());
+            tasks.spawn(async move {
+                // The first clients must not see an old file. This fails only if the node stops.
+                let _ = has_certificates.wait_for(|has| *has).await;
+                listener.run(front).await;
+            });
         }
         let (states, configuration) = (self.plane.watch_state(), self.configuration.clone());
         tasks.spawn(follow_logins(front.clone(), states, configuration));
@@ -482,7 +523,8 @@ impl Node<'_> {
             let plane = plane.clone();
             Box::pin(async move { plane.view().await })
         });
-        let mut router = http::router(self.metrics.clone(), ready, views);
+        let mut router = http::router(self.metrics.clone(), ready, views)
+            .merge(certificates::challenges(self.plane));
         match config.manage.address {
             Some(address) if address == config.http => router = router.merge(pages),
             Some(address) => self.pages_with_tls(address, pages, certificates.clone(), tasks)?,
@@ -501,12 +543,23 @@ impl Node<'_> {
         tasks: &mut Tasks,
     ) -> Result<(), Failure> {
         let name = self.config.manage.host()?;
-        if certificates.web(&name).is_none() {
+        let is_shared = self
+            .plane
+            .certificates()
+            .all()
+            .values()
+            .any(|it| it.active.as_ref().is_some_and(|active| active.names.contains(&name)));
+        if !is_shared && certificates.web(&name).is_none() {
             tracing::warn!(
                 "nobody can open the pages for managers: `certificates` has no {name}.pem with its {name}.key"
             );
         }
         let tls: http::Tls = Arc::new(move || certificates.web(&name));
+        let pages = if self.config.mta_sts_https == Some(address) {
+            pages.merge(certificates::mta_sts(self.configuration.clone()))
+        } else {
+            pages
+        };
         tasks.serve(http::serve(address, Some(tls), pages));
         Ok(())
     }

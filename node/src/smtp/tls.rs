@@ -76,6 +76,10 @@ pub struct Certificates {
 #[derive(Default)]
 struct Held {
     by_name: BTreeMap<String, Own>,
+    /// The certificates of the cluster. In `by_name`, they take the place of files.
+    shared: BTreeMap<String, CertifiedKey>,
+    /// The certificates from these files.
+    displaced: BTreeMap<String, Own>,
     keys: Keys,
     clients: Option<Authorities>,
     client_cas: Vec<Validity>,
@@ -111,6 +115,34 @@ struct Own {
     config: Arc<ServerConfig>,
     validity: Validity,
     chain: Vec<CertificateDer<'static>>,
+}
+
+impl Own {
+    fn new(name: &str, key: CertifiedKey, keys: &Keys) -> Result<Self, Error> {
+        let (validity, chain) = (Validity::of(key.end_entity_cert()?, name), key.cert.clone());
+        let key = Arc::new(SingleCertAndKey::from(key));
+        let config = Arc::new(config(&key, keys, None)?);
+        Ok(Self { key, config, validity, chain })
+    }
+}
+
+impl Held {
+    fn share(&mut self, shared: BTreeMap<String, CertifiedKey>) {
+        self.by_name.retain(|name, _| !self.shared.contains_key(name));
+        self.by_name.append(&mut self.displaced);
+        for (name, key) in &shared {
+            match Own::new(name, key.clone(), &self.keys) {
+                Ok(own) => {
+                    let file = self.by_name.insert(name.clone(), own);
+                    self.displaced.extend(file.map(|file| (name.clone(), file)));
+                }
+                Err(error) => tracing::error!(name, %error, "cannot use a TLS certificate"),
+            }
+        }
+        self.shared = shared;
+        let keys = self.by_name.iter().map(|(name, own)| (name.clone(), Arc::clone(&own.key)));
+        *self.keys.write_locked() = keys.collect();
+    }
 }
 
 /// Accepts TLS from one client.
@@ -185,9 +217,16 @@ impl Certificates {
                 return Err(errors);
             }
         };
-        let new = std::mem::take(&mut *new.held.write_locked());
-        *self.held.write_locked() = new;
+        let mut new = std::mem::take(&mut *new.held.write_locked());
+        let mut held = self.held.write_locked();
+        new.share(std::mem::take(&mut held.shared));
+        *held = new;
         Ok(())
+    }
+
+    /// Replaces the certificates of the cluster, whose names are in lower case.
+    pub(crate) fn share(&self, shared: BTreeMap<String, CertifiedKey>) {
+        self.held.write_locked().share(shared);
     }
 
     /// Describes the certificates, with what is wrong. `needed` are the names where users log in,
@@ -198,7 +237,9 @@ impl Certificates {
         let refused = held.refused.iter().map(|why| {
             missing("", format!("{why}. The old ones are in use, and the next start would fail"))
         });
-        let own = held.by_name.iter().map(|(name, own)| own.validity.of_server(name, now));
+        // The cluster reports its own.
+        let files = held.by_name.iter().filter(|(name, _)| !held.shared.contains_key(*name));
+        let own = files.map(|(name, own)| own.validity.of_server(name, now));
         let lacking =
             needed.iter().filter(|name| !held.by_name.contains_key(&name.to_ascii_lowercase()));
         let lacking = lacking.map(|name| {
@@ -223,18 +264,13 @@ impl Certificates {
             Error::InconsistentKeys(_) => TlsError::Mismatch { name: name.to_owned() },
             source => TlsError::Unusable { name: name.to_owned(), source },
         };
-        let leaf = chain.first().cloned().unwrap_or_else(|| CertificateDer::from(Vec::new()));
-        let validity = Validity::of(&leaf, name);
-        let key = CertifiedKey::from_der(chain.clone(), key, &ring::default_provider())
-            .map_err(unusable)?;
-        let key = Arc::new(SingleCertAndKey::from(key));
+        let key =
+            CertifiedKey::from_der(chain, key, &ring::default_provider()).map_err(unusable)?;
         let mut held = self.held.write_locked();
-        let config = Arc::new(config(&key, &held.keys, None).map_err(unusable)?);
+        let own = Own::new(name, key, &held.keys).map_err(unusable)?;
         let name = name.to_ascii_lowercase();
-        let mut keys = held.keys.write_locked();
-        keys.insert(name.clone(), Arc::clone(&key));
-        drop(keys);
-        held.by_name.insert(name, Own { key, config, validity, chain });
+        held.keys.write_locked().insert(name.clone(), Arc::clone(&own.key));
+        held.by_name.insert(name, own);
         Ok(())
     }
 
@@ -271,6 +307,12 @@ impl Certificates {
     /// Returns the acceptor for a web server with this name, if it has a certificate.
     pub(crate) fn web(&self, name: &str) -> Option<TlsAcceptor> {
         self.acceptor(name, None).map(|acceptor| acceptor.tls())
+    }
+
+    /// Returns the acceptor for a web server with all names. Clients must ask for one.
+    pub(crate) fn web_by_name(&self) -> Option<TlsAcceptor> {
+        let held = self.held.read_locked();
+        held.by_name.values().next().map(|own| TlsAcceptor::from(Arc::clone(&own.config)))
     }
 
     /// Returns the acceptor for a personality, if it has a certificate. `ask`: request one with this

@@ -9,6 +9,7 @@
 )]
 
 mod backup;
+mod certificates;
 mod clocks;
 mod cost;
 mod credentials;

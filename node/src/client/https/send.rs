@@ -70,6 +70,25 @@ impl HttpsFetcher {
         }
     }
 
+    /// Sends a request, and returns the whole response, whatever its status.
+    pub(crate) async fn call(
+        &self,
+        method: Method,
+        url: &Url,
+        fields: &[(HeaderName, &str)],
+        content: Bytes,
+        ca_pem: &str,
+    ) -> Result<Response<Vec<u8>>, FetchError> {
+        let deadline = Instant::now() + self.fetch_limits.whole;
+        let (_open, response) =
+            self.exchange(method, url, fields, content, ca_pem, deadline).await?;
+        let (status, headers) = (response.status(), response.headers().clone());
+        let mut whole = Response::new(self.content(response, deadline).await?);
+        *whole.status_mut() = status;
+        *whole.headers_mut() = headers;
+        Ok(whole)
+    }
+
     /// Sends a request. The content of the response can be read while the connection exists.
     async fn exchange(
         &self,

@@ -35,6 +35,18 @@ impl Resolver {
         Ok(answer?.pop().unwrap_or_default())
     }
 
+    /// Returns the TLSA records of one of our own mail servers, and for how long caches may keep them. They count even
+    /// without DNSSEC, because other servers may validate them although our resolver does not.
+    pub(crate) async fn own_tlsa(&self, host: &str) -> Result<(Vec<Tlsa>, Duration), DnsError> {
+        let mut inquiry = Inquiry { resolver: self, time: Duration::MAX };
+        let found = match name::parse(&format!("_25._tcp.{host}")) {
+            Some(owner) => inquiry.ask(owner, RecordType::TLSA).await?,
+            None => None,
+        };
+        let records = found.iter().flat_map(|found| found.records.iter()).filter_map(tlsa);
+        Ok((records.take(TLSA_RECORDS_MAX).collect(), inquiry.time))
+    }
+
     pub(super) async fn owner_of_signed_mx(
         &self,
         domain: &str,

@@ -88,6 +88,16 @@ pub fn router(handle: PrometheusHandle, ready: Readiness, views: Views) -> Route
 /// The address cannot be bound.
 pub async fn serve(address: SocketAddr, tls: Option<Tls>, router: Router) -> io::Result<()> {
     let setting = if tls.is_some() { "manage.address" } else { "http" };
+    serve_setting(setting, address, tls, router).await
+}
+
+/// Like [`serve`], for the address of another setting.
+pub(crate) async fn serve_setting(
+    setting: &str,
+    address: SocketAddr,
+    tls: Option<Tls>,
+    router: Router,
+) -> io::Result<()> {
     let listener = listen::bind(address, setting).await?;
     serve::serve(listener, tls, router).await;
     Ok(())

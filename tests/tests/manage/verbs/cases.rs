@@ -1,7 +1,7 @@
 //! The cases of all verbs, in the order in which they run. Later cases may need the results of
 //! earlier ones.
 
-use super::{credentials, nodes, queue, rehearsal, stage::Stage, tables, watching};
+use super::{certificates, credentials, nodes, queue, rehearsal, stage::Stage, tables, watching};
 
 /// Name of a verb, such as `queue-hold`, and a function that calls it at least once with output for
 /// people and once with `--json`.
@@ -70,8 +70,12 @@ pub(crate) const CASES: &[Case] = &[
     ("user-list", queue::user_list),
     ("user-unlock", queue::user_unlock),
     ("dkim-add", credentials::dkim_add),
+    ("certificates-set", certificates::set),
+    ("certificates-order", certificates::order),
     ("backup", credentials::backup),
     ("restore", credentials::restore),
+    ("certificates-list", certificates::list),
+    ("certificates-remove", certificates::remove),
     ("dkim-list", credentials::dkim_list),
     ("dns-records", credentials::dns_records),
     ("dns-reports", credentials::dns_reports),

@@ -3,6 +3,7 @@
 //! `verbs/trials.rs`. Other tests check single verbs in depth.
 
 mod cases;
+mod certificates;
 mod credentials;
 mod nodes;
 mod queue;

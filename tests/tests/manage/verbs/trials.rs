@@ -3,7 +3,7 @@
 
 use ppsw_tests::{client::send_message, cluster::PATIENCE, wait_for};
 
-use super::{rehearsal, stage::Stage};
+use super::{certificates, rehearsal, stage::Stage};
 
 /// The role that a verb requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,6 +106,20 @@ pub(crate) const TRIALS: &[Trial] = {
         trial("user unlock", "spqr9", Operator, NO_MAJORITY),
         trial("user list", "", Viewer, Shows("spqr9")),
         trial("dkim add", "example.org", Administrator, NO_MAJORITY),
+        trial(
+            "certificates set",
+            "a.example --cert-file {certificate} --key-file {key}",
+            Administrator,
+            NO_MAJORITY,
+        ),
+        trial(
+            "certificates order",
+            "a.example --directory https://127.0.0.1:1/dir --agree-tos",
+            Administrator,
+            NO_MAJORITY,
+        ),
+        trial("certificates list", "", Viewer, Shows("no certificates")),
+        trial("certificates remove", "a.example", Administrator, Fails(1, "has no certificate")),
         trial("dkim list", "", Viewer, Shows("no keys")),
         trial("dns records", "example.org", Viewer, Shows("v=spf1")),
         trial("dns reports", "example.org", Viewer, Shows("no reports")),
@@ -205,7 +219,10 @@ pub(crate) fn prepare(stage: &mut Stage) {
     stage.cluster.ctl_json(&["domains", "set", "lists.cam.ac.uk", "--aliases", &few]);
     let backup = stage.path("backup").display().to_string();
     stage.cluster.ctl_json(&["backup", &backup, "--passphrase-file", &password]);
+    let [certificate, key] = certificates::files(stage, "a.example");
     for (name, value) in [
+        ("certificate", certificate),
+        ("key", key),
         ("new-backup", format!("{backup}.new")),
         ("backup", backup),
         ("passphrase", password),

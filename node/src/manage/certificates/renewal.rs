@@ -1,0 +1,154 @@
+//! Orders the certificates that are due. One node does this for all.
+
+use std::time::Duration;
+
+use ppsw_control::{
+    Plane, PlaneError,
+    secrets::certificates::{CertificateStore, Unfit, read},
+    state::certificates::order_ms,
+};
+use ppsw_proto::control as pb;
+use ppsw_spool::env::{Clock as _, SystemClock};
+use tokio::time::timeout;
+
+use super::acme::{self, AcmeError};
+use crate::{
+    client::https::{FetchLimits, HttpsFetcher},
+    shared::leader::OnLeader,
+};
+
+/// Limits for one request to a CA.
+pub(crate) const FETCH: FetchLimits = FetchLimits {
+    connect: Duration::from_secs(10),
+    whole: Duration::from_secs(60),
+    bytes: 64 << 10,
+};
+
+/// Pause between two looks for certificates that are due.
+const TURN: Duration = Duration::from_secs(1);
+
+/// Time for a whole order. Some CAs take minutes to issue.
+const ORDER_TIME_MAX: Duration = Duration::from_secs(15 * 60);
+
+/// Pause after the first failure. Each further one is four times as long, so that at most five orders fail in the first
+/// hour: Let's Encrypt allows no more.
+const BACKOFF_MIN: Duration = Duration::from_secs(15);
+
+const BACKOFF_MAX: Duration = Duration::from_secs(4 * 3600);
+
+/// Characters of an error that are stored.
+const ERROR_CHARS_MAX: usize = 500;
+
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error(transparent)]
+    Cluster(#[from] PlaneError),
+    #[error(transparent)]
+    Acme(#[from] AcmeError),
+    #[error("the CA has sent a useless certificate: {0}")]
+    Unfit(#[from] Unfit),
+    #[error("the CA has not finished the order in time")]
+    Timeout,
+    #[error("the settings have been changed in the meantime")]
+    Changed,
+}
+
+/// Never returns.
+pub(crate) async fn renew(plane: Plane, web: HttpsFetcher) {
+    let store = plane.certificates();
+    let mut job = OnLeader::every(TURN, || plane.leads_control());
+    loop {
+        job.turn().await;
+        // The one that has waited longest comes first, so that none can keep the others waiting.
+        let all = store.all();
+        let first = all.values().filter_map(|it| Some((order_ms(it)?, it))).min_by_key(|it| it.0);
+        if let Some((due_ms, certificate)) = first
+            && due_ms <= SystemClock.now().0
+            && let Err(error) = attempt(&store, &web, certificate).await
+        {
+            tracing::warn!(name = certificate.name, "cannot record an order: {error}");
+        }
+    }
+}
+
+fn backoff(attempts: u32) -> Duration {
+    BACKOFF_MIN.saturating_mul(4_u32.saturating_pow(attempts.saturating_sub(1))).min(BACKOFF_MAX)
+}
+
+/// Whether two renewals come from the same command of an operator. Each one encrypts the key anew.
+fn is_same(one: &pb::AcmeRenewal, other: &pb::AcmeRenewal) -> bool {
+    one.key == other.key
+}
+
+async fn attempt(
+    store: &CertificateStore,
+    web: &HttpsFetcher,
+    certificate: &pb::ServerCertificate,
+) -> Result<(), PlaneError> {
+    let (name, Some(sealed)) = (&certificate.name, &certificate.acme) else { return Ok(()) };
+    let attempts = sealed.attempts.saturating_add(1);
+    let retry_ms = || SystemClock.now().plus(backoff(attempts)).0;
+    // The attempt counts before it begins, so that changing leaders do not order again and again.
+    let begun = store.change(name, |it| {
+        let Some(acme) = it.acme.as_mut().filter(|acme| **acme == *sealed) else { return false };
+        (acme.attempts, acme.retry_ms) = (attempts, retry_ms());
+        true
+    });
+    begun.await?;
+    let Err(failure) = order(store, web, name, sealed).await else {
+        tracing::info!(name, "TLS certificate issued");
+        return Ok(());
+    };
+    let plain = |c: char| if c.is_control() { ' ' } else { c };
+    let error: String = failure.to_string().chars().take(ERROR_CHARS_MAX).map(plain).collect();
+    tracing::warn!(name, attempts, "cannot order a TLS certificate: {error}");
+    let recorded = store.change(name, |it| {
+        let Some(acme) = it.acme.as_mut().filter(|acme| is_same(acme, sealed)) else {
+            return false;
+        };
+        (acme.error, acme.retry_ms) = (error.clone(), retry_ms());
+        true
+    });
+    recorded.await
+}
+
+/// Orders a certificate, and stores it as the next one.
+async fn order(
+    store: &CertificateStore,
+    web: &HttpsFetcher,
+    name: &str,
+    sealed: &pb::AcmeRenewal,
+) -> Result<(), Failure> {
+    let opened = store.open().await?.into_iter().find(|it| it.name == name);
+    let opened = opened.and_then(|it| it.acme).filter(|it| it.settings == sealed.settings);
+    let opened = opened.ok_or(Failure::Changed)?;
+    let settings = opened.settings.as_ref().ok_or(Failure::Changed)?;
+    let chain = timeout(ORDER_TIME_MAX, acme::order(web, settings, &opened)).await;
+    let chain = chain.map_err(|_| Failure::Timeout)??;
+    let now = SystemClock.now();
+    let mut issued = read(&settings.names, &chain, &opened.key, now.0)?;
+    issued.key = sealed.key.clone();
+    let stored = store.change(name, |it| {
+        let Some(acme) = it.acme.as_mut().filter(|acme| is_same(acme, sealed)) else {
+            return false;
+        };
+        (acme.issued, acme.attempts, acme.retry_ms) = (true, 0, now.plus(BACKOFF_MIN).0);
+        acme.error.clear();
+        (it.next, it.use_from_ms) = (Some(issued.clone()), 0);
+        it.waits_for.clear();
+        true
+    });
+    Ok(stored.await?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn at_most_five_orders_fail_in_the_first_hour() {
+        let sixth: Duration = (1..=5).map(backoff).sum();
+        assert!(sixth > Duration::from_secs(3600));
+        assert_eq!((backoff(1), backoff(u32::MAX)), (BACKOFF_MIN, BACKOFF_MAX));
+    }
+}
