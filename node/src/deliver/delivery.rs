@@ -103,7 +103,7 @@ pub(super) async fn run(
             transmission(context, &fence, (hosts, permits.under(&permit)), &fields).await
         }
     };
-    teach(&permit, &sent);
+    teach(&permit, message, &sent);
     DeliveryResult::Sent(sent)
 }
 

@@ -4,10 +4,10 @@ use std::{sync::Arc, time::Duration};
 
 use ppsw_mail::AddrSpec;
 use ppsw_policy::{
-    retry::{Cause, DeliveryError, RetryRule},
+    retry::{Cause, DeliveryError, RetryRule, Stage},
     route::{Destination, Protocol, Tls},
 };
-use ppsw_spool::env::Clock;
+use ppsw_spool::{env::Clock, queue::QueuedMessage};
 
 use super::destinations::{DestinationPermit, HostPermit, Permits};
 use crate::{
@@ -388,7 +388,7 @@ fn is_without_route(answer: &RecipientResult) -> bool {
 }
 
 /// Tells the queue of the destination how its hosts have answered.
-pub(super) fn teach(permit: &DestinationPermit, sent: &[Sent]) {
+pub(super) fn teach(permit: &DestinationPermit, message: &QueuedMessage, sent: &[Sent]) {
     let throttling = sent.iter().find_map(|sent| match &sent.answer {
         RecipientResult::Deferred { text, cause: Cause::Throttled { to, .. }, .. } => {
             Some((text, to))
@@ -397,6 +397,9 @@ pub(super) fn teach(permit: &DestinationPermit, sent: &[Sent]) {
     });
     let is_delivered = |sent: &Sent| matches!(sent.answer, RecipientResult::Delivered(_));
     match throttling {
+        // The host objects to this recipient or this message, which is no reason to slow down others again.
+        Some((reply, Some(Stage::Rcpt | Stage::Data)))
+            if message.recipients.iter().any(|attempt| attempt.last_error == *reply) => {}
         Some((reply, to)) => {
             if sent.iter().any(is_delivered) {
                 permit.answered();
