@@ -47,7 +47,7 @@ pub(crate) async fn run(
     }
     for key in &keys {
         say!("{} {}, {}", key.domain, key.selector, explain(key));
-        say!("{}. IN TXT {}\n", record(key), zone_text(&key.value));
+        say!("{}. IN TXT {}\n", record(key), strings(&key.value));
     }
     if keys.is_empty() {
         say!("no keys: `ppswctl dkim add DOMAIN` creates one");
@@ -97,6 +97,12 @@ fn explain(key: &DkimKey) -> String {
     }
 }
 
+/// Puts a record of several strings into parentheses, so that it can be broken into lines.
+fn strings(value: &str) -> String {
+    let text = zone_text(value);
+    if text.contains("\" \"") { format!("( {text} )") } else { text }
+}
+
 fn to_json(key: &DkimKey) -> Value {
     json!({
         "domain": key.domain,
@@ -118,9 +124,9 @@ mod tests {
 
     #[test]
     fn long_records_have_several_strings() {
-        assert_eq!(zone_text("v=DKIM1"), "\"v=DKIM1\"");
+        assert_eq!(strings("v=DKIM1"), "\"v=DKIM1\"");
         let long = "x".repeat(300);
         let expected = format!("( \"{}\" \"{}\" )", "x".repeat(255), "x".repeat(45));
-        assert_eq!(zone_text(&long), expected);
+        assert_eq!(strings(&long), expected);
     }
 }

@@ -169,10 +169,7 @@ pub fn zone_text(text: &str) -> String {
         _ => format!("\\{byte:03}"),
     };
     let quoted = |piece: &[u8]| format!("\"{}\"", String::from_iter(piece.iter().map(escaped)));
-    match Vec::from_iter(text.as_bytes().chunks(255).map(quoted)).as_slice() {
-        [one] => one.clone(),
-        many => format!("( {} )", many.join(" ")),
-    }
+    Vec::from_iter(text.as_bytes().chunks(255).map(quoted)).join(" ")
 }
 
 /// Whether one of the DNS records of a selector has this public key. White space does not matter, and neither do other

@@ -68,12 +68,18 @@ pub(super) async fn read(
     let author = envelope.provenance.as_ref().map_or("", |it| it.author.as_str());
     let sender =
         text(AddrSpec::new(if author.is_empty() { &envelope.sender } else { author }).domain());
-    for report in blocking::run(move || in_message(&content)).await {
+    let reports = blocking::run(move || in_message(&content)).await;
+    if reports.is_empty() {
+        tracing::info!(%id, "found no readable DMARC or TLS report in a message for one of the report_recipients");
+    }
+    for report in reports {
         // Untrusted clients reach only our own domains.
         let is_addressed = |to: &str| {
             kind == SenderKind::Stranger && AddrSpec::new(to).canonical_domain() == report.domain
         };
+        let parent = report.domain.split_once('.').map_or("", |(_, parent)| parent);
         if routing.hosts(&report.domain)
+            || routing.hosts(parent)
             || envelope.recipients.iter().any(|to| is_addressed(&to.address))
         {
             let (sender, is_verified) = (sender.clone(), dmarc == Some(AuthResult::Pass));
@@ -127,7 +133,12 @@ fn of_dmarc(xml: &str) -> Option<pb::ReceivedReport> {
             ..<_>::default()
         })
     });
-    Some(received("dmarc", &report.domain, &report.id, sources))
+    Some(received(
+        "dmarc",
+        &report.domain,
+        &format!("{} {}", report.id, report.organization),
+        sources,
+    ))
 }
 
 /// Reads a TLS report (RFC 8460 §4), which may be about several domains.

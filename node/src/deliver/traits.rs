@@ -68,7 +68,7 @@ pub trait Routing: Send + Sync + 'static {
     fn member_path(&self, _return_path: &str, _member: &str) -> Option<String> {
         None
     }
-    /// See [`Configuration::hosted_domains`].
+    /// See [`Configuration::knows_domain`].
     fn hosts(&self, _domain: &str) -> bool {
         false
     }
@@ -342,7 +342,7 @@ impl Routing for Configured {
         ppsw_lists::return_path(&List { name, domain }, member)
     }
     fn hosts(&self, domain: &str) -> bool {
-        self.configuration.hosted_domains().contains(domain)
+        self.configuration.knows_domain(domain)
     }
     fn signs_for(&self, domain: &str) -> bool {
         self.configuration.signs_for(domain)

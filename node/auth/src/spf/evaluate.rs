@@ -36,8 +36,8 @@ pub(super) enum Failure {
     SeveralRecords(String),
     #[error("the SPF record of {domain} has the invalid term {term}")]
     Syntax { domain: String, term: String },
-    #[error("the SPF record of {0} refers to a domain that has none")]
-    MissingRecord(String),
+    #[error("the SPF record of {0} refers to {1}, which has none")]
+    MissingRecord(String, String),
     #[error("the SPF records need more than {TERMS_MAX} DNS lookups")]
     TooManyTerms,
     #[error("the SPF records cause more than {VOID_TERMS_MAX} void lookups")]
@@ -92,7 +92,7 @@ impl<'a> Evaluation<'a> {
     async fn follow(&mut self, spec: &DomainSpec<'_>, domain: &str) -> Result<SpfResult, Failure> {
         let target = self.begin_term(Some(spec), domain).await?;
         match self.check_host(&target).await? {
-            SpfResult::None => Err(Failure::MissingRecord(domain.to_owned())),
+            SpfResult::None => Err(Failure::MissingRecord(domain.to_owned(), target.clone())),
             result => Ok(result),
         }
     }

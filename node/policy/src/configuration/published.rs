@@ -11,7 +11,10 @@ use crate::{
         condition::Condition,
         rule::{Body, Rule, Step, Verb},
     },
-    language::personality::{Personality, Role},
+    language::{
+        list::Subject,
+        personality::{Personality, Role},
+    },
 };
 
 impl Configuration {
@@ -29,6 +32,16 @@ impl Configuration {
             tables.filter_map(|name| name.strip_prefix("domains/")?.strip_suffix("/aliases"));
         let all = named.into_iter().flatten().map(String::as_str).chain(managed);
         all.filter(|domain| domain.contains('.')).map(str::to_owned).collect()
+    }
+
+    /// Whether a domain is hosted, or is in a domain list that does not match foreign domains too.
+    #[must_use]
+    pub fn knows_domain(&self, domain: &str) -> bool {
+        let definitions = &self.definitions;
+        let mut lists = definitions.lists.iter().chain([&definitions.option_lists.own_domains]);
+        let holds = |list, domain| definitions.holds(list, Subject::Domain(domain));
+        lists.any(|list| holds(list, domain) && !holds(list, "foreign.invalid"))
+            || self.hosted_domains().contains(domain)
     }
 
     /// Returns the host names that take mail from the Internet, with the addresses that `addrparams`

@@ -56,9 +56,15 @@ impl DnsChecker {
         nodes: Appearances,
         domain: &str,
     ) -> Result<Vec<pb::DnsFinding>, HookError> {
-        let site = self.site(nodes);
+        let mut site = self.site(nodes);
         let only = if domain.is_empty() { None } else { Some(checked_name(domain)?) };
         let domains = only.clone().map_or_else(|| site.domains(), |domain| vec![domain]);
+        let configuration = Arc::clone(&self.configuration.borrow());
+        let listed = domains
+            .iter()
+            .filter(|it| !site.hosted.contains(*it) && configuration.knows_domain(it));
+        let listed = Vec::from_iter(listed.cloned());
+        site.hosted.extend(listed);
         let checks: Vec<_> =
             domains.iter().map(|domain| self.check_domain(&site, domain).boxed()).collect();
         let mut findings = stream::iter(checks).buffered(DOMAINS_AT_ONCE).concat().await;
@@ -102,14 +108,14 @@ impl DnsChecker {
     }
 }
 
-/// Runs one check. A failure of the DNS is only a warning, because it may be over in a minute.
+/// Runs one check. A failure of the DNS is an error, because other servers get no answer either.
 async fn run(
     domain: &str,
     check: &str,
     work: impl Future<Output = finding::Checked>,
 ) -> Vec<pb::DnsFinding> {
     let unknown = |why: &dyn std::fmt::Display| {
-        vec![Finding::warning(format!("This could not be checked: {why}."))]
+        vec![Finding::error(format!("This could not be checked: {why}."))]
     };
     let findings = match timeout(CHECK_TIME_MAX, work).await {
         Ok(Ok(findings)) => findings,

@@ -47,7 +47,12 @@ pub(super) async fn mx(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
         let fix = || {
             Vec::from_iter(own.into_iter().flatten().map(|it| zone::address(name, *it))).join("\n")
         };
-        if name.parse::<IpAddr>().is_ok() {
+        if name.is_empty() {
+            findings.push(
+                Finding::error("A null MX stands beside other MX records. Remove it.")
+                    .fix(ours.clone()),
+            );
+        } else if name.parse::<IpAddr>().is_ok() {
             let text = format!("An MX record has the address {name} instead of a name.");
             findings.push(Finding::error(text).fix(ours.clone()));
         } else if addresses.is_empty() {
@@ -101,7 +106,7 @@ pub(super) async fn mta_sts(dns: &dyn Dns, sts: &StsPolicies, domain: &str) -> C
     let hosts = or_none(dns.mx(domain).await)?;
     let lacking = hosts.iter().filter(|mx| !published.allows(&mx.host)).map(|mx| {
         Finding::error(format!(
-            "The policy lacks the line `mx: {}`. Add it, and change the id.",
+            "The policy lacks the line \"mx: {}\". Add it, and change the id.",
             mx.host
         ))
     });

@@ -7,6 +7,7 @@ use ppsw_auth::{
     spf::{self, Query, SpfResult},
 };
 use ppsw_control::secrets::dkim::is_published;
+use ppsw_mail::{AddrSpec, smtp::address::is_domain};
 use ppsw_policy::dns::{Dns, DnsError};
 
 use super::{
@@ -23,58 +24,86 @@ const COMMON_BLOCKLIST: &str = "zen.spamhaus.org";
 const NOBODY: IpAddr = IpAddr::V4(Ipv4Addr::new(240, 0, 0, 1));
 
 pub(super) async fn spf(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
-    let fresh = zone::spf(site, domain);
-    let records = of_version(or_none(dns.texts(domain).await)?, "v=spf1");
-    let record = match records.as_slice() {
-        [] => return Ok(vec![Finding::error("There is no SPF record.").fix(fresh)]),
-        [record] => record,
-        _ => {
-            return Ok(vec![
-                Finding::error("There are several SPF records, so none counts. Merge them.")
-                    .fix(fresh),
-            ]);
-        }
+    let texts = or_none(dns.texts(domain).await)?;
+    let is_mistyped = texts.iter().any(|text| text.to_ascii_lowercase().contains("v=spf"));
+    let records = of_version(texts, "v=spf1");
+    let Some(record) = records.first() else {
+        let hint = if is_mistyped {
+            " One TXT record looks like it, but does not begin with v=spf1 and a space."
+        } else {
+            ""
+        };
+        return Ok(vec![
+            Finding::error(format!("There is no SPF record.{hint}")).fix(zone::spf(site, domain)),
+        ]);
     };
+    // A repair keeps the other senders of the domain.
+    let terms = Vec::from_iter(records.iter().flat_map(|record| record.split_whitespace().skip(1)));
+    let repaired = |ours: &[&Source], terms: &[&str]| zone::spf_with(domain, ours, terms);
+    let everybody = Vec::from_iter(&site.sources);
+    if records.len() > 1 {
+        let text = "There are several SPF records, so none counts. Merge them.";
+        return Ok(vec![Finding::error(text).fix(repaired(&everybody, &terms))]);
+    }
     let (lookup, sender) = (Records(dns), format!("postmaster@{domain}"));
     let check = |client| spf::check(&lookup, Query { client, helo: domain, sender: &sender });
     // A stranger's address makes the evaluation reach every term.
     let stranger = check(NOBODY).await;
     match stranger.result {
         SpfResult::Pass => {
-            return Ok(vec![Finding::error("The SPF record allows everybody to send.").fix(fresh)]);
+            let finding = Finding::error(
+                "The SPF record, or one that it includes, allows everybody to send.",
+            );
+            let is_own = terms.iter().any(|term| matches!(*term, "all" | "+all"));
+            return Ok(vec![if is_own {
+                finding.fix(repaired(&everybody, &terms))
+            } else {
+                finding
+            }]);
         }
         SpfResult::PermError => {
-            return Ok(vec![
-                Finding::error(format!("The SPF record is invalid: {}.", stranger.why)).fix(fresh),
-            ]);
+            let text = format!(
+                "The SPF record is invalid: {}. Correct or remove that term in {record:?}.",
+                stranger.why
+            );
+            return Ok(vec![Finding::error(text)]);
         }
+        SpfResult::TempError => return Err(DnsError::Temporary(stranger.why)),
         _ => {}
     }
     let mut missing = Vec::new();
     for source in &site.sources {
-        let found = check(source.address).await;
-        match found.result {
-            SpfResult::Pass => {}
-            SpfResult::TempError => return Err(DnsError::Temporary(found.why)),
-            _ => missing.push(source),
+        if check(source.address).await.result != SpfResult::Pass {
+            missing.push(source);
         }
     }
-    let Some(first) = missing.first() else {
+    let finding = if let Some(first) = missing.first() {
+        let named =
+            Vec::from_iter(missing.iter().map(|it| format!("{} (node {})", it.address, it.node)));
+        Finding::error(format!(
+            "The SPF record does not allow {}.{}",
+            named.join(", "),
+            nat_hint(first)
+        ))
+    } else if terms
+        .iter()
+        .copied()
+        .skip_while(|term| !zone::is_all(term))
+        .skip(1)
+        .any(|term| !term.contains('='))
+    {
+        Finding::warning("The SPF record has terms after all, which are never read.")
+    } else {
         return Ok(vec![Finding::ok("The SPF record allows all addresses of the nodes.")]);
     };
-    let named: Vec<String> =
-        missing.iter().map(|it| format!("{} (node {})", it.address, it.node)).collect();
-    let text = format!("The SPF record does not allow {}.{}", named.join(", "), nat_hint(first));
-    let terms = zone::spf_terms(missing.iter().map(|source| source.address));
-    let rest = record.split_once(' ').map_or("~all", |(_, rest)| rest);
-    Ok(vec![Finding::error(text).fix(zone::txt(domain, &format!("v=spf1 {terms}{rest}")))])
+    Ok(vec![finding.fix(repaired(&missing, &terms))])
 }
 
 pub(super) async fn dkim(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
     let keys = site.keys_of(domain);
     if keys.is_empty() {
         return Ok(vec![Finding::warning(format!(
-            "Mail is not signed. Run `ppswctl dkim add {domain}`."
+            "Mail is not signed. The postmaster can create a key with: ppswctl dkim add {domain}"
         ))]);
     }
     let any_signs = keys.iter().any(|key| key.signing_ms != 0);
@@ -82,13 +111,21 @@ pub(super) async fn dkim(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
     for key in keys {
         let name = format!("{}._domainkey.{}", key.selector, key.domain);
         let texts = or_none(dns.texts(&name).await)?;
-        if is_published(&key.value, &texts) {
+        let is_usable = |text: &String| {
+            tag(text, "k").unwrap_or("rsa").eq_ignore_ascii_case(&key.algorithm)
+                && tag(text, "h").is_none_or(|hashes| hashes.contains("sha256"))
+        };
+        if is_published(&key.value, &texts) && texts.iter().any(is_usable) {
             findings.push(Finding::ok(format!("{name} has the right key.")));
             continue;
         }
         let text = format!(
             "{name} {}.",
-            if texts.is_empty() { "does not exist" } else { "has another key" }
+            if texts.is_empty() {
+                "does not exist"
+            } else {
+                "has another key, or a wrong k= or h="
+            }
         );
         let is_spare = key.retired_ms != 0 || key.signing_ms == 0 && any_signs;
         findings.push(
@@ -100,34 +137,51 @@ pub(super) async fn dkim(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
 }
 
 pub(super) async fn dmarc(dns: &dyn Dns, domain: &str) -> Checked {
-    let wrong = |text: &str| Ok(vec![Finding::error(text).fix(zone::dmarc(domain))]);
     let records = of_version(or_none(dns.texts(&format!("_dmarc.{domain}")).await)?, "v=DMARC1");
-    let is_policy = |word: &str| {
-        ["none", "quarantine", "reject"].iter().any(|it| word.eq_ignore_ascii_case(it))
+    let first = records.first().map_or("", String::as_str);
+    let wrong = |text: &str| Ok(vec![Finding::error(text).fix(zone::dmarc_like(domain, first))]);
+    let is_invalid = |name| tag(first, name).is_some_and(|word| !zone::is_policy(word));
+    if records.len() > 1 {
+        return wrong("There are several DMARC records, so none counts.");
+    } else if !records.is_empty() && !first.starts_with("v=DMARC1") {
+        return wrong("The DMARC record must begin with v=DMARC1, in exactly this case.");
+    } else if !records.is_empty()
+        && (tag(first, "p").is_none() || is_invalid("p") || is_invalid("sp"))
+    {
+        return wrong("The policy in the DMARC record must be none, quarantine or reject.");
+    }
+    let published = dmarc::published(&Records(dns), domain).await;
+    let Some(published) = published.map_err(|error| DnsError::Temporary(error.to_string()))? else {
+        return wrong("There is no DMARC record, which the large providers require.");
     };
-    match records.as_slice() {
-        [_, _, ..] => return wrong("There are several DMARC records, so none counts."),
-        [record] if !tag(record, "p").is_some_and(is_policy) => {
-            return wrong("The DMARC record needs p=none, p=quarantine or p=reject.");
+    let policy =
+        if published.domain == domain { published.policy } else { published.for_subdomains };
+    let mut findings = vec![Finding::ok(match policy {
+        Policy::None => "The policy is none, so forged mail is not refused yet.".to_owned(),
+        policy if published.is_testing => {
+            format!("The policy is {}, but only as a test.", policy.word())
         }
-        [record]
-            if tag(record, "rua")
-                .is_some_and(|to| !to.to_ascii_lowercase().starts_with("mailto:")) =>
-        {
+        policy => format!("The policy is {}.", policy.word()),
+    })];
+    for uri in published.report_to.iter().filter(|_| published.domain == domain) {
+        let uri = uri.to_ascii_lowercase();
+        let Some(address) = uri.strip_prefix("mailto:") else {
             let text =
                 "The rua of the DMARC record does not begin with mailto:, so no reports arrive.";
-            return Ok(vec![Finding::warning(text).fix(zone::dmarc(domain))]);
+            findings.push(Finding::warning(text).fix(zone::dmarc_like(domain, first)));
+            continue;
+        };
+        let receiver = AddrSpec::new(address.split('!').next().unwrap_or_default()).domain();
+        let name = format!("{domain}._report._dmarc.{receiver}");
+        if dmarc::is_aligned(&Records(dns), domain, receiver, false).await == Ok(false)
+            && of_version(dns.texts(&name).await.unwrap_or_default(), "v=DMARC1").is_empty()
+            && is_domain(receiver)
+        {
+            let text = format!("{receiver} has not agreed to get the reports, so none are sent.");
+            findings.push(Finding::warning(text).fix(zone::txt(&name, "v=DMARC1")));
         }
-        _ => {}
     }
-    match dmarc::published_policy(&Records(dns), domain).await {
-        Ok(None) => wrong("There is no DMARC record, which the large providers require."),
-        Ok(Some(Policy::None)) => {
-            Ok(vec![Finding::ok("The policy is none, so forged mail is not refused yet.")])
-        }
-        Ok(Some(policy)) => Ok(vec![Finding::ok(format!("The policy is {}.", policy.word()))]),
-        Err(error) => Err(DnsError::Temporary(error.to_string())),
-    }
+    Ok(findings)
 }
 
 pub(super) async fn ptr(dns: &dyn Dns, source: &Source) -> Checked {

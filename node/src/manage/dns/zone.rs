@@ -5,7 +5,10 @@ use std::{collections::BTreeSet, net::IpAddr};
 use ppsw_control::secrets::dkim::zone_text;
 use ppsw_proto::control as pb;
 
-use super::site::{Site, Source};
+use super::{
+    finding::tag,
+    site::{Site, Source},
+};
 use crate::client::dane;
 
 /// Returns all records. Those that belong in another zone, or need preparation, are comments.
@@ -80,20 +83,63 @@ pub(super) fn address(name: &str, address: IpAddr) -> String {
 }
 
 pub(super) fn spf(site: &Site, domain: &str) -> String {
-    let addresses = site.sources.iter().map(|source| source.address);
-    txt(domain, &format!("v=spf1 {}~all", spf_terms(addresses)))
+    spf_with(domain, &Vec::from_iter(&site.sources), &[])
 }
 
-/// Returns a mechanism and a space for each address.
-pub(super) fn spf_terms(addresses: impl Iterator<Item = IpAddr>) -> String {
-    addresses.map(|it| format!("ip{}:{it} ", if it.is_ipv4() { 4 } else { 6 })).collect()
+/// Returns an SPF record with these sources, and with the terms that the domain has already.
+pub(super) fn spf_with(domain: &str, sources: &[&Source], terms: &[&str]) -> String {
+    let ours = sources
+        .iter()
+        .map(|it| format!("ip{}:{}", if it.address.is_ipv4() { 4 } else { 6 }, it.address));
+    let mut all = Vec::from_iter(ours);
+    for term in terms.iter().filter(|term| !is_all(term)) {
+        if !all.iter().any(|known| known == term) {
+            all.push((*term).to_owned());
+        }
+    }
+    // `all` would disable a redirection.
+    let redirects = terms.iter().any(|term| term.starts_with("redirect="));
+    let end = terms.iter().find(|term| is_all(term) && term.starts_with(['-', '~', '?']));
+    all.extend(end.copied().or_else(|| (!redirects).then_some("~all")).map(str::to_owned));
+    txt(domain, &format!("v=spf1 {}", all.join(" ")))
+}
+
+pub(super) fn is_all(term: &str) -> bool {
+    term.trim_start_matches(['+', '-', '~', '?']).eq_ignore_ascii_case("all")
+}
+
+pub(super) fn is_policy(word: &str) -> bool {
+    ["none", "quarantine", "reject"].iter().any(|policy| word.eq_ignore_ascii_case(policy))
+}
+
+/// Returns a valid DMARC record that keeps everything that is right in `record`.
+pub(super) fn dmarc_like(domain: &str, record: &str) -> String {
+    if record.is_empty() {
+        return dmarc(domain);
+    }
+    let policy = tag(record, "p").filter(|word| is_policy(word)).unwrap_or("none");
+    let mut tags = vec!["v=DMARC1".to_owned(), format!("p={policy}")];
+    for (name, value) in record.split(';').filter_map(|tag| tag.split_once('=')) {
+        let (name, value) = (name.trim().to_ascii_lowercase(), value.trim());
+        let uri =
+            |to: &str| format!("{}{}", if to.contains(':') { "" } else { "mailto:" }, to.trim());
+        match name.as_str() {
+            "v" | "p" => {}
+            "sp" if !is_policy(value) => {}
+            "rua" => {
+                tags.push(format!("rua={}", Vec::from_iter(value.split(',').map(uri)).join(",")))
+            }
+            _ => tags.push(format!("{name}={value}")),
+        }
+    }
+    txt(&format!("_dmarc.{domain}"), &tags.join("; "))
 }
 
 pub(super) fn dkim(key: &pb::DkimKey) -> String {
     txt(&format!("{}._domainkey.{}", key.selector, key.domain), &key.value)
 }
 
-pub(super) fn dmarc(domain: &str) -> String {
+fn dmarc(domain: &str) -> String {
     txt(&format!("_dmarc.{domain}"), &format!("v=DMARC1; p=none; rua=mailto:postmaster@{domain}"))
 }
 
@@ -127,4 +173,26 @@ pub(super) fn reversed(address: IpAddr) -> String {
         }
     };
     labels.join(".")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repairs_keep_what_is_right() {
+        let ours = Source { node: 1, address: [192, 0, 2, 1].into(), helo_name: String::new() };
+        let spf = |terms: &str| spf_with("a.example", &[&ours], &Vec::from_iter(terms.split(' ')));
+        let expected = |terms: &str| txt("a.example", &format!("v=spf1 ip4:192.0.2.1 {terms}"));
+        assert_eq!(
+            spf("ip4:192.0.2.1 -all include:b.example ~all"),
+            expected("include:b.example -all")
+        );
+        assert_eq!(spf("mx +all"), expected("mx ~all"));
+        assert_eq!(spf("redirect=b.example"), expected("redirect=b.example"));
+        assert_eq!(
+            dmarc_like("a.example", "v=dmarc1; p=reject; sp=nope; rua=x@a.example; adkim=s"),
+            txt("_dmarc.a.example", "v=DMARC1; p=reject; rua=mailto:x@a.example; adkim=s")
+        );
+    }
 }
