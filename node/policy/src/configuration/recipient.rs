@@ -116,7 +116,7 @@ impl Configuration {
     }
 
     /// Whether the client is trusted to choose where mail goes: it is a relay host or a user, or the
-    /// rules would let it write to a foreign domain.
+    /// rules would let it write to a foreign domain without a reservation.
     async fn may_relay(
         &self,
         connection: &Connection,
@@ -126,6 +126,6 @@ impl Configuration {
         let client = connection.client.ip().to_canonical();
         connection.authenticated.is_some()
             || self.is_reserve_host(client)
-            || self.relays_for(connection, &transaction.sender, eval_context).await
+            || self.relays_outright_for(connection, &transaction.sender, eval_context).await
     }
 }

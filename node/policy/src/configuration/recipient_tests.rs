@@ -73,6 +73,22 @@ async fn verdict(configuration: &Configuration, mut from: Connection, to: &str) 
 }
 
 #[tokio::test]
+async fn relaying_that_a_later_stage_must_confirm_permits_no_routes() {
+    let rule = r#"accept hosts="10.2.0.0/16" domains="!*.example" { set "acl_m_relay" "yes" }"#;
+    let configuration = gateway(&GATEWAY.replace(r#"accept hosts="10.2.0.0/16""#, rule));
+    for (to, is_accepted) in [
+        ("x%far.test@relay.example", false),
+        ("far.test!x@relay.example", false),
+        (r#""x@far.test"@relay.example"#, false),
+        // This one sets the variable, so the later stage knows about it.
+        ("x%y@far.test", true),
+    ] {
+        let said = verdict(&configuration, connection("10.2.0.1", MX), to).await;
+        assert_eq!(said == Verdict::Accept, is_accepted, "{to}: {said:?}");
+    }
+}
+
+#[tokio::test]
 async fn strangers_cannot_route_by_the_local_part() {
     let configuration = gateway(GATEWAY);
     for to in [

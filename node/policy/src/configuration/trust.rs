@@ -46,7 +46,7 @@ impl Configuration {
     }
 
     /// Whether the rules would let the client write to a foreign domain.
-    pub(super) async fn relays_for(
+    async fn relays_for(
         &self,
         connection: &Connection,
         sender: &str,
@@ -54,6 +54,19 @@ impl Configuration {
     ) -> bool {
         self.accepts(Stage::Rcpt, &mut connection.clone(), sender, NOBODYS_ADDRESS, eval_context)
             .await
+    }
+
+    /// Like [`Self::relays_for`], but false if a foreign recipient would change a variable. A later
+    /// stage may use it to refuse the message, and would not do so for a recipient that looks local.
+    pub(super) async fn relays_outright_for(
+        &self,
+        connection: &Connection,
+        sender: &str,
+        eval_context: &EvaluationContext,
+    ) -> bool {
+        let mut after = connection.clone();
+        self.accepts(Stage::Rcpt, &mut after, sender, NOBODYS_ADDRESS, eval_context).await
+            && after.variables == connection.variables
     }
 
     /// Whether the rules relay for the client because of who it is. If they relay for everybody who
