@@ -109,6 +109,8 @@ pub(super) struct Inspected {
     pub(super) original: Original,
     /// The fields to store. The spool gets them with the envelope, so rules can still change them.
     pub(super) fields: Vec<u8>,
+    /// The header ends at a malformed line.
+    pub(super) is_header_broken: bool,
     /// Set if rules need the parts of the message.
     pub(super) parts: Option<MimeScan>,
     pub(super) filtering: Filtering,
@@ -421,7 +423,9 @@ impl Content {
                 }
                 None => fields,
             };
-            self.inspected = Some(Inspected { original, fields, parts, filtering });
+            let is_header_broken = end.separator_missing;
+            self.inspected =
+                Some(Inspected { original, fields, is_header_broken, parts, filtering });
         } else {
             self.pass(&fields).await;
         }

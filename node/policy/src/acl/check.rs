@@ -67,6 +67,10 @@ pub trait Checks: Debug + Send + Sync {
     async fn finding(&self, check: Check) -> Finding;
     /// Returns the texts of all fields with this name.
     fn fields(&self, name: &str) -> Vec<String>;
+    /// Whether the header ends at a malformed line, after which other servers may find more fields.
+    fn is_header_broken(&self) -> bool {
+        false
+    }
     /// Returns our `Received` field and the header, as they are written, if there are any.
     fn raw_header(&self) -> (&[u8], &[u8]) {
         (&[], &[])

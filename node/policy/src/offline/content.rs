@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use ppsw_mail::message::{MimeScan, Parts, field_texts, header_and_body};
+use ppsw_mail::message::{HeaderScan, MimeScan, Parts, field_texts, header_and_body};
 
 use crate::{Check, Checks, Edit, Filter, FilterResult, Finding};
 
@@ -20,6 +20,7 @@ pub struct Content {
 #[derive(Debug)]
 pub(super) struct OfflineChecks {
     pub(super) header: Vec<u8>,
+    is_header_broken: bool,
     parts: Parts,
     results: Vec<(Check, &'static str)>,
 }
@@ -29,7 +30,13 @@ impl OfflineChecks {
         let (header, body) = header_and_body(&content.bytes);
         let mut scan = MimeScan::with_fields(header);
         scan.add(body);
-        Self { header: header.to_vec(), parts: scan.finish(), results: content.results.clone() }
+        let end = HeaderScan::default().end(&content.bytes);
+        Self {
+            header: header.to_vec(),
+            is_header_broken: end.is_some_and(|end| end.separator_missing),
+            parts: scan.finish(),
+            results: content.results.clone(),
+        }
     }
 }
 
@@ -52,6 +59,10 @@ impl Checks for OfflineChecks {
         field_texts(&self.header, name)
     }
 
+    fn is_header_broken(&self) -> bool {
+        self.is_header_broken
+    }
+
     fn raw_header(&self) -> (&[u8], &[u8]) {
         (&[], &self.header)
     }
@@ -64,6 +75,39 @@ impl Checks for OfflineChecks {
         FilterResult {
             why: format!("{}: not asked offline", filter.name),
             ..FilterResult::default()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::{
+        Configuration, Connection, Service, Stage, Transaction, Verdict, example, files::POLICY,
+    };
+
+    #[tokio::test]
+    async fn single_header_needs_a_header_that_ends_properly() {
+        let policy = r#"acl "local" { rcpt { deny }; data { accept single-header="X-Org" } }"#;
+        let files = BTreeMap::from([(POLICY.to_owned(), policy.as_bytes().to_vec())]);
+        let configuration = Configuration::from_files(&files).unwrap();
+        for (message, is_single) in [
+            ("X-Org: a\r\n\r\nX-Org: b\r\n", true),
+            ("X-Org: a\r\n", true),
+            ("X-Org: a\r\nX-Org: b\r\n\r\n", false),
+            ("X-Org: a\r\nbroken line\r\nX-Org: b\r\n\r\n", false),
+        ] {
+            let content = Content { bytes: message.into(), results: Vec::new() };
+            let checks: Arc<dyn Checks> = Arc::new(OfflineChecks::of(&content));
+            let transaction = Transaction { checks: Some(checks), ..Transaction::default() };
+            let address = "127.0.0.1:25".parse().unwrap();
+            let mut connection = Connection::new(address, address, Service::Smtp);
+            let world = example::eval_context(0);
+            let decision =
+                configuration.check(Stage::Data, &mut connection, &transaction, &world).await;
+            assert_eq!(decision.verdict == Verdict::Accept, is_single, "{message}");
         }
     }
 }

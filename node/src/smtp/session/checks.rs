@@ -24,6 +24,8 @@ pub(super) struct MessageChecks {
     pub(super) received: String,
     /// The header before any changes.
     pub(super) header: Header,
+    /// The header ends at a malformed line.
+    pub(super) is_header_broken: bool,
     /// Empty unless rules ask for them.
     pub(super) parts: Parts,
     /// The body for filters, or why it cannot be read.
@@ -43,6 +45,10 @@ impl Checks for MessageChecks {
 
     fn fields(&self, name: &str) -> Vec<String> {
         field_texts(self.header.as_bytes(), name)
+    }
+
+    fn is_header_broken(&self) -> bool {
+        self.is_header_broken
     }
 
     fn raw_header(&self) -> (&[u8], &[u8]) {

@@ -92,7 +92,8 @@ impl Session {
         id: MessageId,
         body: Result<Arc<dyn Arrived>, String>,
     ) -> Option<Inspection> {
-        let Inspected { original, fields, parts, mut filtering } = content.inspected.take()?;
+        let Inspected { original, fields, is_header_broken, parts, mut filtering } =
+            content.inspected.take()?;
         let server = mail.personality.name.clone();
         // Not started at MAIL if no rule needed it then. The policy may have changed since.
         let dns = Arc::clone(&self.front.eval_context.dns);
@@ -118,6 +119,7 @@ impl Session {
             server,
             received,
             header: Header::new(header),
+            is_header_broken,
             parts: parts.map(MimeScan::finish).unwrap_or_default(),
             body,
             filtering,

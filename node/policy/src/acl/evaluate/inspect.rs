@@ -35,7 +35,8 @@ impl Evaluation<'_> {
             Content::Header { name, text, single } => {
                 let matches =
                     |value: &String| text.as_ref().is_none_or(|text| text.is_match(value));
-                let fields = Some(checks.fields(name)).filter(|all| !single || all.len() == 1);
+                let fields = Some(checks.fields(name))
+                    .filter(|all| !single || all.len() == 1 && !checks.is_header_broken());
                 let value = fields.into_iter().flatten().find(matches);
                 value.map(|value| format!("{name}: {value}"))
             }
