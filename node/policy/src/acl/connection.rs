@@ -22,6 +22,15 @@ pub(crate) const STRANGERS: [IpAddr; 4] = [
     IpAddr::V4(Ipv4Addr::new(9, 9, 9, 9)),
 ];
 
+/// Returns an address that no single site shares with one of [`STRANGERS`]. A site may own the network
+/// of a stranger, so rules are open to everybody only if they admit both.
+pub(crate) fn unrelated_to(stranger: IpAddr) -> IpAddr {
+    match stranger {
+        IpAddr::V4(address) => Ipv4Addr::from_bits(address.to_bits() ^ (1 << 23)).into(),
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() ^ (1 << 111)).into(),
+    }
+}
+
 /// The effect of `control="dkim on"` and `control="dkim off"`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DkimSwitch {

@@ -249,6 +249,10 @@ async fn claims_of_strangers_are_open_relays() {
         ("helo-access", "tables/t", "pc.a.example OK", true),
         ("recipient-access", "tables/t", "postmaster@ OK", true),
         ("recipient-access", "tables/t", "partner.example OK", false),
+        ("recipient-access", "patterns/t", r"/partner\.example/ OK", true),
+        ("recipient-access", "patterns/t", r"/@partner\.example/ OK", true),
+        ("recipient-access", "patterns/t", r"/^postmaster@.*$/ OK", true),
+        ("recipient-access", "patterns/t", r"/@partner\.example$/ OK", false),
         ("client-access", "tables/t", "unknown OK", true),
         ("client-access", "tables/t", "10.0.0.0/8 OK", false),
     ] {

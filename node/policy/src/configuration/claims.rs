@@ -1,5 +1,5 @@
-//! Finds what a stranger could say to match an entry of an access table that accepts. The
-//! open-relay check tries these claims, because nobody verifies a sender or a HELO name.
+//! Finds what a stranger could say to match a condition, or an entry of an access table that accepts.
+//! The open-relay check tries these claims, because nobody verifies a sender or a HELO name.
 
 use std::{collections::HashMap, net::IpAddr};
 
@@ -13,8 +13,10 @@ use crate::{
             restriction::Party,
             source::{Key, Source},
         },
-        rule::Acl,
+        condition::Condition,
+        rule::{Acl, Step, Test},
     },
+    language::list::NoFacts,
     tables::line::net,
 };
 
@@ -22,6 +24,9 @@ use crate::{
 /// key. The policy treats entries with the same action alike, and a push waits for the check.
 const ENTRIES_OF_ACTION_MAX: usize = 3;
 const ENTRIES_MAX: usize = 24;
+
+/// Examples that are tried from the conditions of rules, for each kind of key.
+const EXAMPLES_MAX: usize = 8;
 
 /// The words of a stranger. `None` stands for something that no table lists.
 #[derive(Clone, Debug, Default)]
@@ -40,10 +45,10 @@ impl Configuration {
         if !self.accepting_keys(Key::Client).is_empty() {
             claims.push(Claim { is_nameless: true, ..Claim::default() });
         }
-        for key in self.accepting_keys(Key::Helo) {
+        for key in self.claimed_keys(Key::Helo) {
             claims.push(Claim { helo: Some(completed_name(&key)), ..Claim::default() });
         }
-        for key in self.accepting_keys(Key::Address(Party::Sender)) {
+        for key in self.claimed_keys(Key::Address(Party::Sender)) {
             let sender = match AddrSpec::new(&key).parts() {
                 _ if key == "<>" => String::new(),
                 Some((local, domain)) => {
@@ -55,7 +60,7 @@ impl Configuration {
             claims.push(Claim { sender: Some(sender), ..Claim::default() });
         }
         // An entry with a domain opens only that domain, which is its purpose.
-        let keys = self.accepting_keys(Key::Address(Party::Recipient));
+        let keys = self.claimed_keys(Key::Address(Party::Recipient));
         let for_strangers = claims.clone();
         for key in keys {
             let recipient = Some(format!("{key}{foreign}"));
@@ -64,6 +69,49 @@ impl Configuration {
         }
         claims.remove(0);
         claims
+    }
+
+    /// Returns the conditions of all rules, with those inside of `any` and `all`.
+    pub(super) fn all_conditions(&self) -> Vec<&Condition> {
+        let steps = self.acls.iter().flat_map(Acl::rules).flat_map(|rule| &rule.steps);
+        let mut tests: Vec<&Test> = steps
+            .filter_map(|step| if let Step::Test(test) = step { Some(test) } else { None })
+            .collect();
+        let mut conditions = Vec::new();
+        while let Some(test) = tests.pop() {
+            match &test.condition {
+                Condition::Any(inner) | Condition::All(inner) => tests.extend(inner),
+                other => conditions.push(other),
+            }
+        }
+        conditions
+    }
+
+    /// Like [`Self::accepting_keys`], with examples of what the conditions of rules look for.
+    fn claimed_keys(&self, kind: Key) -> Vec<String> {
+        let mut texts: Vec<String> = Vec::new();
+        for condition in self.all_conditions() {
+            match (condition, kind) {
+                (Condition::HeloDomains(list), Key::Helo)
+                | (
+                    Condition::Senders(list) | Condition::SenderDomains(list),
+                    Key::Address(Party::Sender),
+                )
+                | (Condition::LocalParts(list), Key::Address(Party::Recipient)) => {
+                    self.add_examples(list, &mut texts);
+                }
+                (Condition::HeloEquals(name), Key::Helo) => {
+                    texts.extend(name.fill(&NoFacts(self.tables())));
+                }
+                (Condition::HeloMatches(regex), Key::Helo) => texts.push(example(regex.as_str())),
+                _ => {}
+            }
+        }
+        let suffix = if kind == Key::Address(Party::Recipient) { "@" } else { "" };
+        let texts = texts.into_iter().filter(|text| !text.is_empty()).take(EXAMPLES_MAX);
+        let mut keys = self.accepting_keys(kind);
+        keys.extend(texts.map(|text| text + suffix));
+        keys
     }
 
     /// Returns examples of the addresses that `client-access` may accept.
@@ -76,8 +124,8 @@ impl Configuration {
         self.accepting_keys(Key::Client).iter().filter_map(address).collect()
     }
 
-    /// Returns examples of the keys whose actions may accept. For recipients, these are only the keys
-    /// without a domain.
+    /// Returns examples of the keys whose actions may accept. For recipients, these are
+    /// beginnings of addresses, which a foreign domain completes.
     fn accepting_keys(&self, kind: Key) -> Vec<String> {
         let checks = self.acls.iter().flat_map(Acl::rules).filter_map(|rule| rule.check.as_deref());
         let tables = checks.flat_map(|check| match &check.source {
@@ -95,13 +143,20 @@ impl Configuration {
                     continue;
                 }
                 let is_pattern = is_patterns && net(key).is_none();
-                let key = if is_pattern { example(key) } else { key.to_owned() };
-                if kind == Key::Address(Party::Recipient) && !key.ends_with('@') {
+                let found = match (kind == Key::Address(Party::Recipient), is_pattern) {
+                    (true, true) => beginnings(key),
+                    (true, false) if !key.ends_with('@') => Vec::new(),
+                    (false, true) => vec![example(key)],
+                    (_, false) => vec![key.to_owned()],
+                };
+                if found.is_empty() {
                     continue;
                 }
                 counts.insert(value, count + 1);
-                if !keys.contains(&key) {
-                    keys.push(key);
+                for key in found {
+                    if !keys.contains(&key) {
+                        keys.push(key);
+                    }
                 }
                 if keys.len() >= ENTRIES_MAX {
                     return keys;
@@ -117,9 +172,27 @@ fn completed_name(key: &str) -> String {
     if key.starts_with('.') { format!("any{key}") } else { key.to_owned() }
 }
 
+/// Guesses beginnings of addresses that a pattern matches whichever domain follows them.
+fn beginnings(pattern: &str) -> Vec<String> {
+    let body = pattern.rsplit_once('/').map_or(pattern, |(body, _)| body);
+    if body.strip_suffix('$').is_some_and(|rest| !rest.ends_with(['*', '+', ')'])) {
+        return Vec::new();
+    }
+    let text = example(pattern);
+    if text.ends_with('@') {
+        vec![text]
+    } else if text.starts_with('@') {
+        vec![format!("any{text}.")]
+    } else if text.contains('@') {
+        vec![format!("{text}.")]
+    } else {
+        vec![format!("any@{}.", completed_name(&text)), format!("{text}@")]
+    }
+}
+
 /// Guesses a text that a pattern such as `/^(a|b)@x\.example$/` matches. It takes the first of
 /// several alternatives, and one repetition. A wrong guess only wastes a trial.
-fn example(pattern: &str) -> String {
+pub(super) fn example(pattern: &str) -> String {
     let body = pattern.strip_prefix('/').and_then(|rest| rest.rsplit_once('/'));
     let mut chars = body.map_or(pattern, |(body, _)| body).chars().peekable();
     let (mut text, mut depth, mut skipped_from) = (String::new(), 0_u32, None);

@@ -7,12 +7,13 @@ use std::{
 
 use super::{
     Configuration,
-    simulated::{NAME, everybody_is_good},
+    claims::example,
+    simulated::{CIPHER, NAME, everybody_is_good},
 };
 use crate::{
     acl::{
         condition::Condition,
-        connection::{Connection, STRANGERS, Transaction},
+        connection::{Connection, STRANGERS, Transaction, unrelated_to},
         decision::{Stage, Verdict},
         rule::{Body, Step},
     },
@@ -56,11 +57,23 @@ pub struct OpenRelay {
     pub by_local_part: bool,
     /// The HELO name that the stranger must give, if it matters.
     pub helo: Option<String>,
+    /// The stranger must use TLS.
+    pub is_encrypted: bool,
 }
 
 impl fmt::Display for OpenRelay {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { personality, server, client, sender, recipient, by_local_part, helo } = self;
+        let Self {
+            personality,
+            server,
+            client,
+            sender,
+            recipient,
+            by_local_part,
+            helo,
+            is_encrypted,
+        } = self;
+        let tls = if *is_encrypted { " over TLS" } else { "" };
         let helo = helo.as_ref().map(|name| format!(", that greets as {name}")).unwrap_or_default();
         let remedy = if *by_local_part {
             "the local part leads to a foreign domain, so its acl needs a rule like: \
@@ -73,7 +86,7 @@ impl fmt::Display for OpenRelay {
         write!(
             f,
             "OPEN RELAY: personality {personality:?} ({server}) takes mail from <{sender}> to <{recipient}> from any \
-             client, such as {client}{helo}; {remedy}"
+             client, such as {client}{tls}{helo}; {remedy}"
         )
     }
 }
@@ -96,9 +109,22 @@ impl Configuration {
         found
     }
 
-    /// Tries the names and addresses for which access tables make exceptions.
+    /// Returns the ways in which a stranger reaches an ACL. Anybody can use TLS.
+    fn ways_to(&self, acl: &str, client: IpAddr) -> Vec<Connection> {
+        let mut ways = self.connections_to(acl, client);
+        if self.all_conditions().into_iter().any(|it| matches!(it, Condition::Encrypted)) {
+            let mut encrypted = ways.clone();
+            for way in &mut encrypted {
+                way.tls = Some(CIPHER.to_owned());
+            }
+            ways.extend(encrypted);
+        }
+        ways
+    }
+
+    /// Tries the names and addresses for which rules and access tables make exceptions.
     async fn open_by_claim(&self, acl: &str) -> Option<OpenRelay> {
-        let connections = self.connections_to(acl, ROUTING_STRANGER);
+        let connections = self.ways_to(acl, ROUTING_STRANGER);
         for claim in self.claims(FOREIGN) {
             let sender = claim.sender.as_deref().unwrap_or(SENDERS[0]);
             let recipient = claim.recipient.as_deref().unwrap_or(FORWARD_PATHS[0]);
@@ -117,6 +143,7 @@ impl Configuration {
                         recipient: recipient.to_owned(),
                         by_local_part: false,
                         helo: claim.helo.clone(),
+                        is_encrypted: connection.tls.is_some(),
                     });
                 }
             }
@@ -131,7 +158,7 @@ impl Configuration {
         let senders: Vec<String> =
             senders.chain(own.map(|domain| format!("postmaster@{domain}"))).collect();
         for client in STRANGERS {
-            for connection in self.connections_to(personality, client) {
+            for connection in self.ways_to(personality, client) {
                 for (sender, recipient) in
                     senders.iter().flat_map(|sender| FORWARD_PATHS.map(|to| (sender.as_str(), to)))
                 {
@@ -144,6 +171,7 @@ impl Configuration {
                             recipient: recipient.to_owned(),
                             by_local_part: false,
                             helo: None,
+                            is_encrypted: connection.tls.is_some(),
                         });
                     }
                 }
@@ -184,6 +212,7 @@ impl Configuration {
                         recipient,
                         by_local_part,
                         helo: None,
+                        is_encrypted: connection.tls.is_some(),
                     });
                 }
             }
@@ -205,7 +234,7 @@ impl Configuration {
         while let Some(test) = tests.pop() {
             match &test.condition {
                 Condition::Domains(list) | Condition::SenderDomains(list) => {
-                    self.add_domains(list, &mut domains)
+                    self.add_examples(list, &mut domains)
                 }
                 Condition::Any(inner) | Condition::All(inner) => tests.extend(inner),
                 _ => {}
@@ -213,37 +242,42 @@ impl Configuration {
         }
         for (condition, _) in self.routing.routers.iter().flat_map(|router| &router.conditions) {
             if let Precondition::Domains(list) = condition {
-                self.add_domains(list, &mut domains);
+                self.add_examples(list, &mut domains);
             }
         }
         domains
     }
 
-    fn add_domains(&self, list: &List, domains: &mut Vec<String>) {
+    /// Adds texts that the items of a list match.
+    pub(super) fn add_examples(&self, list: &List, texts: &mut Vec<String>) {
         for item in &list.items {
             let examples = match &item.matcher {
                 Matcher::Glob(glob) => vec![glob.example("any")],
+                Matcher::Address(local, domain) => {
+                    vec![format!("{}@{}", local.example("any"), domain.example("any"))]
+                }
+                Matcher::Expression(_) => vec![example(item.text.trim_start_matches('!'))],
                 Matcher::Table { .. } | Matcher::Search(_) => {
                     let entries =
                         item.matcher.tables().iter().flat_map(|name| self.tables().entries(name));
-                    let example = |key: &str| match key.strip_prefix('.') {
+                    let completed = |key: &str| match key.strip_prefix('.') {
                         Some(parent) => format!("any.{parent}"),
                         None => key.replace('*', "any"),
                     };
-                    entries.take(DOMAINS_OF_TABLE_MAX).map(|(key, ..)| example(key)).collect()
+                    entries.take(DOMAINS_OF_TABLE_MAX).map(|(key, ..)| completed(key)).collect()
                 }
                 Matcher::Named(index) => {
                     // The recursion ends: lists that contain themselves do not compile.
                     if let Some(list) = self.definitions.lists.get(*index) {
-                        self.add_domains(list, domains);
+                        self.add_examples(list, texts);
                     }
                     continue;
                 }
                 _ => continue,
             };
-            for domain in examples {
-                if domains.len() < DOMAINS_MAX && !domains.contains(&domain) {
-                    domains.push(domain);
+            for text in examples {
+                if texts.len() < DOMAINS_MAX && !texts.contains(&text) {
+                    texts.push(text);
                 }
             }
         }
@@ -257,8 +291,19 @@ impl Configuration {
         self.admits(connection, sender, recipient).await
     }
 
-    /// Like [`Self::takes`], for a client whose names are given.
-    async fn admits(&self, mut connection: Connection, sender: &str, recipient: &str) -> bool {
+    /// Like [`Self::takes`], for a client whose names are given. Its address may happen to be one of
+    /// the site's own, so an unrelated one must succeed too.
+    async fn admits(&self, connection: Connection, sender: &str, recipient: &str) -> bool {
+        let mut other = connection.clone();
+        other.client.set_ip(unrelated_to(connection.client.ip()));
+        let is_same_acl = self.definitions.personality(other.ends()).acl
+            == self.definitions.personality(connection.ends()).acl;
+        is_same_acl
+            && self.admits_one(connection, sender, recipient).await
+            && self.admits_one(other, sender, recipient).await
+    }
+
+    async fn admits_one(&self, mut connection: Connection, sender: &str, recipient: &str) -> bool {
         let eval_context = everybody_is_good(connection.client.ip());
         for stage in [Stage::Connect, Stage::Helo, Stage::Mail, Stage::Rcpt] {
             let transaction = Transaction {
@@ -314,6 +359,17 @@ mod tests {
             (r#"accept authenticated="*""#, vec![]),
             (r#"accept hosts="10.0.0.0/8""#, vec![]),
             ("discard", vec![]),
+            ("accept encrypted=#true", vec!["mx"]),
+            (r#"require encrypted=#true; accept service="submission""#, vec!["mx"]),
+            (r#"require encrypted=#true; accept authenticated="*""#, vec![]),
+            (r#"accept helo-domains="*.ours.example""#, vec!["mx"]),
+            (r#"accept helo-equals="pc.ours.example""#, vec!["mx"]),
+            (r#"accept senders="app@ours.example""#, vec!["mx"]),
+            (r#"accept local-parts="postmaster""#, vec!["mx"]),
+            (r#"accept local-parts="postmaster" encrypted=#true"#, vec!["mx"]),
+            (r#"accept local-parts="postmaster" domains="ours.example""#, vec![]),
+            (r#"accept local-parts="postmaster" bare-recipient=#true"#, vec![]),
+            (r#"accept hosts="192.0.2.0/24 203.0.113.0/24 9.9.9.0/24 2001:db8::/32""#, vec![]),
         ] {
             let policy = format!("acl \"mx\" {{ rcpt {{ {rules} }} }}\n{ROUTERS}");
             assert_eq!(open(&policy, ONE).await, expected, "{rules}");

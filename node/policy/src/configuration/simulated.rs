@@ -22,6 +22,9 @@ use crate::{
 /// Host name of the stranger.
 pub(super) const NAME: &str = "client.relay-test.example";
 
+/// The TLS version and cipher of a simulated client that encrypts.
+pub(super) const CIPHER: &str = "TLS1.3:TLS_AES_256_GCM_SHA384";
+
 /// Returns services that have no objection to `client`, and ask no other host.
 pub(super) fn everybody_is_good(client: IpAddr) -> EvaluationContext {
     // Otherwise, greylisting would hide that a policy relays.

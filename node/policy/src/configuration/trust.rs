@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     acl::{
-        connection::{Connection, DkimSwitch, STRANGERS, Transaction},
+        connection::{Connection, DkimSwitch, STRANGERS, Transaction, unrelated_to},
         context::Context,
         decision::{Stage, Verdict},
         evaluate,
@@ -108,7 +108,8 @@ impl Configuration {
     fn is_singled_out(&self, connection: &Connection) -> bool {
         let ends = connection.ends();
         let acl = |client| &self.definitions.personality(Endpoints { client, ..ends }).acl;
-        STRANGERS.into_iter().all(|stranger| acl(stranger) != acl(ends.client))
+        let own = acl(ends.client);
+        STRANGERS.into_iter().all(|it| acl(it) != own || acl(unrelated_to(it)) != own)
     }
 
     /// Whether the rules refuse every unknown client that says the same as this one.
@@ -119,16 +120,18 @@ impl Configuration {
         recipient: &str,
         eval_context: &EvaluationContext,
     ) -> bool {
-        'clients: for client in STRANGERS {
-            let mut stranger = Connection {
-                client_name: Some(NAME.to_owned()),
-                helo: like.helo.clone(),
-                tls: like.tls.clone(),
-                ..Connection::new(SocketAddr::new(client, 40_000), like.server, like.service)
-            };
-            for stage in [Stage::Connect, Stage::Helo, Stage::Mail, Stage::Rcpt] {
-                if !self.accepts(stage, &mut stranger, sender, recipient, eval_context).await {
-                    continue 'clients;
+        'clients: for first in STRANGERS {
+            for client in [first, unrelated_to(first)] {
+                let mut stranger = Connection {
+                    client_name: Some(NAME.to_owned()),
+                    helo: like.helo.clone(),
+                    tls: like.tls.clone(),
+                    ..Connection::new(SocketAddr::new(client, 40_000), like.server, like.service)
+                };
+                for stage in [Stage::Connect, Stage::Helo, Stage::Mail, Stage::Rcpt] {
+                    if !self.accepts(stage, &mut stranger, sender, recipient, eval_context).await {
+                        continue 'clients;
+                    }
                 }
             }
             return false;
