@@ -11,11 +11,15 @@ use ppsw_mail::{
 };
 use ppsw_spool::queue::{Envelope, SenderKind};
 
-use super::{Configuration, simulated::everybody_is_good};
+use super::{
+    Configuration,
+    simulated::{CIPHER, NAME, everybody_is_good},
+};
 use crate::{
     acl::{
         author::{Ownership, SEND_AS, User},
-        connection::{Connection, DkimSwitch, Service, Transaction},
+        condition::{Condition, Verify},
+        connection::{ClientCertificate, Connection, DkimSwitch, STRANGERS, Service, Transaction},
         decision::Stage,
         evaluate,
     },
@@ -27,6 +31,9 @@ const EXAMPLES_OF_TABLE_MAX: usize = 4;
 
 /// Addresses that `policy check` tries for each personality.
 const EXAMPLES_MAX: usize = 64;
+
+/// Names in certificates that `policy check` tries.
+const CERTIFICATES_MAX: usize = 8;
 
 /// The decision whether the author's domain signs a message, as its reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -170,12 +177,22 @@ impl Configuration {
             let mut line = match self.unsigned_personality(acl) {
                 Some(reason) => format!("ACL {acl:?}: no mail is signed, because {reason}."),
                 None => {
-                    let hosts = match self.example_relay_host(acl).await {
-                        Some(host) => format!("of relay hosts such as {host} is signed"),
-                        None => "is signed; no rule relays for a host by its address".to_owned(),
+                    let host = self.example_relay_host(acl, None).await;
+                    let hosts = match (host, self.example_certified_host(acl).await) {
+                        (Some(host), None) => {
+                            format!("and of relay hosts such as {host} is signed")
+                        }
+                        (Some(host), Some(other)) => {
+                            format!("and of relay hosts such as {host}, or {other}, is signed")
+                        }
+                        (None, Some(host)) => {
+                            format!("and of relay hosts such as {host} is signed")
+                        }
+                        (None, None) => {
+                            "is signed; no rule relays for a host by its address".to_owned()
+                        }
                     };
-                    let and = if hosts.starts_with("of") { "and " } else { "" };
-                    format!("ACL {acl:?}: mail of authenticated users {and}{hosts}.")
+                    format!("ACL {acl:?}: mail of authenticated users {hosts}.")
                 }
             };
             if evaluate::switches_dkim(self.acls(), acl) {
@@ -208,8 +225,28 @@ impl Configuration {
         }
     }
 
+    /// Describes a client that is a relay host only because of its certificate.
+    async fn example_certified_host(&self, acl: &str) -> Option<String> {
+        let mut names = Vec::new();
+        for condition in self.all_conditions() {
+            match condition {
+                Condition::Certificate(list) => self.add_examples(list, &mut names),
+                Condition::Verify(Verify::Certificate, _) => names.push(NAME.to_owned()),
+                _ => {}
+            }
+        }
+        names.truncate(CERTIFICATES_MAX);
+        for name in names {
+            if let Some(host) = self.example_relay_host(acl, Some(name.as_str())).await {
+                return Some(format!("{host} with a certificate for {name}"));
+            }
+        }
+        None
+    }
+
     /// Tries the addresses that an ACL and its personalities name, until one is that of a relay host.
-    async fn example_relay_host(&self, acl: &str) -> Option<IpAddr> {
+    /// With `certified`, it must need a certificate for this name to be one.
+    async fn example_relay_host(&self, acl: &str, certified: Option<&str>) -> Option<IpAddr> {
         let mut clients = Vec::new();
         let choices = self.definitions.server.choices.iter().filter(|it| it.personality.acl == acl);
         for list in choices.filter_map(|choice| choice.selector.hosts.as_ref()) {
@@ -219,20 +256,37 @@ impl Configuration {
         for list in evaluate::host_lists(self.acls(), acl) {
             self.add_hosts(list, &mut clients);
         }
-        let sender = format!("postmaster@{}", self.options().qualify_domain);
+        if certified.is_some() {
+            clients.extend(STRANGERS);
+        }
         for client in clients {
-            for mut connection in self.connections_to(acl, client) {
-                let (eval_context, mut is_admitted) = (everybody_is_good(client), true);
-                for stage in [Stage::Connect, Stage::Helo, Stage::Mail] {
-                    is_admitted &=
-                        self.accepts(stage, &mut connection, &sender, "", &eval_context).await;
+            for plain in self.connections_to(acl, client) {
+                let mut connection = plain.clone();
+                if let Some(name) = certified {
+                    let names = vec![name.to_owned()];
+                    connection.tls = Some(CIPHER.to_owned());
+                    connection.certificate = Some(ClientCertificate { names, ..<_>::default() });
                 }
-                if is_admitted && self.is_relay_host(&connection, &sender, &eval_context).await {
+                if self.becomes_relay_host(connection).await
+                    && (certified.is_none() || !self.becomes_relay_host(plain).await)
+                {
                     return Some(client);
                 }
             }
         }
         None
+    }
+
+    /// Whether a new client gets as far as RCPT, and is a relay host there.
+    async fn becomes_relay_host(&self, mut connection: Connection) -> bool {
+        let sender = format!("postmaster@{}", self.options().qualify_domain);
+        let eval_context = everybody_is_good(connection.client.ip());
+        for stage in [Stage::Connect, Stage::Helo, Stage::Mail] {
+            if !self.accepts(stage, &mut connection, &sender, "", &eval_context).await {
+                return false;
+            }
+        }
+        self.is_relay_host(&connection, &sender, &eval_context).await
     }
 
     fn add_hosts(&self, list: &List, hosts: &mut Vec<IpAddr>) {

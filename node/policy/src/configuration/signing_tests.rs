@@ -226,6 +226,21 @@ async fn summary_names_a_relay_host() {
 }
 
 #[tokio::test]
+async fn summary_names_hosts_that_relay_by_certificate() {
+    for (rules, expected) in [
+        (r#"accept hosts="+inside" certificate="a.example""#, "such as 198.51.100.1 with a"),
+        (r#"accept certificate="a.example""#, "with a certificate for a.example is signed."),
+        (r#"accept hosts="+inside"; accept certificate="a.example""#, "198.51.100.1, or "),
+        (r#"accept domains="+local" certificate="a.example""#, "no rule relays"),
+        // A simulated stranger is in this network.
+        (r#"accept hosts="203.0.113.0/24""#, "such as 203.0.113.1 is signed."),
+    ] {
+        let lines = rcpt(rules).signing_summary().await;
+        assert!(lines[1].contains(expected), "{rules}: {lines:?}");
+    }
+}
+
+#[tokio::test]
 async fn only_approved_posts_and_local_programs_reach_the_members() {
     let public = format!("acl \"local\" {{ rcpt {{ {ONE_ADDRESS} }} }}");
     for (local, personality, kind, reaches) in [
