@@ -105,6 +105,25 @@ fn mistakes_get_one_error_each() {
     }
 }
 
+#[test]
+fn personality_whose_hosts_an_earlier_one_takes_is_reported() {
+    for (first, second, is_hidden) in [
+        ("10.0.0.0/8", "10.9.0.0/16", true),
+        ("10.0.0.0/9 10.128.0.0/9", "10.0.0.0/8", true),
+        ("+inside", "198.51.100.7", true),
+        ("10.9.0.0/16", "10.0.0.0/8", false),
+        ("10.0.0.0/8", "10.9.0.0/16 +inside", false),
+        ("!10.9.0.0/16 10.0.0.0/8", "10.9.0.0/16", false),
+    ] {
+        let text = format!(
+            "personality \"smart\" name=\"a\" hosts={first:?}\n\
+             personality \"printers\" name=\"a\" hosts={second:?}\n"
+        );
+        let errors = load(&text, "").err().unwrap_or_default();
+        assert_eq!(errors.contains("never chosen"), is_hidden, "{text}: {errors}");
+    }
+}
+
 #[tokio::test]
 async fn open_relay_check_tries_every_way_to_an_acl() {
     let mx = r#"personality "mx" name="a""#;

@@ -16,6 +16,8 @@ enum Form {
     /// A domain, a host name or a local part.
     Word,
     Address,
+    /// `*@domain` or `user@*`
+    StarredAddress,
     /// `@domain`
     CatchAll,
     /// `user@`
@@ -39,6 +41,7 @@ impl Form {
             {
                 Self::Expression
             }
+            Some((local, domain)) if local == "*" || domain.contains('*') => Self::StarredAddress,
             Some(("", _)) => Self::CatchAll,
             Some((_, "")) => Self::User,
             Some(_) => Self::Address,
@@ -58,6 +61,9 @@ impl Form {
                 "the policy looks up only addresses here; to find domains, use the search order `access`"
             }
             Self::Address => "the policy looks up no addresses here; remove the entry",
+            Self::StarredAddress => {
+                "* is no wildcard in an address; write DOMAIN or USER@ in an access table, or use a table in patterns/"
+            }
             Self::CatchAll => "only the search order `address` tries @DOMAIN",
             Self::User => "only the search order `access` tries USER@",
             Self::Dotted => {
@@ -170,4 +176,23 @@ fn ignored_action(tables: &Tables, name: &str, uses: &[Use]) -> Option<(usize, S
         "{key:?} says {value}, but matches like the entries that refuse: a list ignores actions; use the verb `check`"
     );
     Some((line, what))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stars_in_addresses_are_no_wildcards() {
+        let access = Use::Search(Order::Access(Parents::Dotted));
+        for (key, is_found) in [
+            ("*@a.example", false),
+            ("anna@*", false),
+            ("anna@*.example", false),
+            ("anna@a.example", true),
+            ("a*b@a.example", true),
+        ] {
+            assert_eq!(access.finds(Form::of(key)), is_found, "{key}");
+        }
+    }
 }

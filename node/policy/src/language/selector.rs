@@ -2,6 +2,8 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
+use ipnet::IpNet;
+
 use super::{
     compiler::Compiler,
     diagnostic::Errors,
@@ -90,8 +92,11 @@ impl Selector {
     }
 
     /// Whether this matches every connection that `other` matches, as far as that is obvious.
-    pub(super) fn covers(&self, other: &Self) -> bool {
-        self.hosts.is_none()
+    pub(super) fn covers(&self, other: &Self, named: &[List]) -> bool {
+        let has_hosts = |wide: &List| {
+            other.hosts.as_ref().is_some_and(|narrow| covers_hosts(wide, narrow, named))
+        };
+        self.hosts.as_ref().is_none_or(has_hosts)
             && covers(&self.services, &other.services)
             && covers(&self.ports, &other.ports)
             && covers(&self.servers, &other.servers)
@@ -117,6 +122,45 @@ fn admits<T: PartialEq>(condition: &[T], value: &T) -> bool {
 
 fn covers<T: PartialEq>(wide: &[T], narrow: &[T]) -> bool {
     wide.is_empty() || !narrow.is_empty() && narrow.iter().all(|value| wide.contains(value))
+}
+
+/// Whether one list has all hosts of another, whatever their tables contain.
+fn covers_hosts(wide: &List, narrow: &List, named: &[List]) -> bool {
+    let (Some(wide), Some(narrow)) = (members(wide, named), members(narrow, named)) else {
+        return false;
+    };
+    let nets: Vec<IpNet> = wide
+        .iter()
+        .filter_map(|it| if let Matcher::Net(net) = it { Some(*net) } else { None })
+        .collect();
+    let nets = IpNet::aggregate(&nets);
+    !narrow.is_empty()
+        && narrow.into_iter().all(|member| match member {
+            Matcher::Net(net) => nets.iter().any(|outer| outer.contains(net)),
+            Matcher::Table { .. } => wide.iter().any(|it| it.tables() == member.tables()),
+            Matcher::Own => wide.iter().any(|it| matches!(it, Matcher::Own)),
+            _ => false,
+        })
+}
+
+/// Returns the items of a list and of the lists that it names. `None` if there are exceptions.
+fn members<'a>(list: &'a List, named: &'a [List]) -> Option<Vec<&'a Matcher>> {
+    let (mut waiting, mut seen, mut found) = (vec![list], vec![false; named.len()], Vec::new());
+    while let Some(list) = waiting.pop() {
+        for item in &list.items {
+            if item.negated {
+                return None;
+            }
+            let Matcher::Named(index) = item.matcher else {
+                found.push(&item.matcher);
+                continue;
+            };
+            if !std::mem::replace(seen.get_mut(index)?, true) {
+                waiting.extend(named.get(index));
+            }
+        }
+    }
+    Some(found)
 }
 
 /// Parses the words in the values of a setting. There must be at least one.

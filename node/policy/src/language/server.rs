@@ -179,7 +179,7 @@ impl Server {
         if errors.len() > errors_before {
             return;
         }
-        if let Some(earlier) = self.choices.iter().find(|it| it.selector.covers(&selector)) {
+        if let Some(earlier) = self.choices.iter().find(|it| it.selector.covers(&selector, named)) {
             let what = format!(
                 "this personality is never chosen, because the one in line {} takes all its clients",
                 earlier.line
