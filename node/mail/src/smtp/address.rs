@@ -45,25 +45,36 @@ pub enum PathError {
 
 /// Parses the path at the start of `text`. Returns it with the text after the closing bracket.
 pub fn parse_path(text: &str) -> Result<(Path, &str), PathError> {
+    bracketed(text, FinalDot::Refused)
+}
+
+/// The treatment of a dot at the end of a domain, which RFC 5321 §4.1.2 does not allow.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FinalDot {
+    Refused,
+    Removed,
+}
+
+fn bracketed(text: &str, dot: FinalDot) -> Result<(Path, &str), PathError> {
     let text = text.strip_prefix('<').ok_or(PathError::NoBrackets)?;
     if let Some(rest) = text.strip_prefix('>') {
         return Ok((Path::Null, rest));
     }
-    let (path, rest) = address(skip_source_route(text)?, |rest| rest.starts_with('>'))?;
+    let (path, rest) = address(skip_source_route(text)?, dot, |rest| rest.starts_with('>'))?;
     Ok((path, rest.strip_prefix('>').ok_or(PathError::Domain)?))
 }
 
 /// Like [`parse_path`], for clients that may omit the brackets or put a name before them:
-/// `a@example.org`, `Name <a@example.org>`.
+/// `a@example.org`, `Name <a@example.org>`. A dot at the end of the domain is removed.
 pub fn parse_bare_path(text: &str) -> Result<(Path, &str), PathError> {
     if text.starts_with('<') {
-        return parse_path(text);
+        return bracketed(text, FinalDot::Removed);
     }
-    let bare = address(text, |rest| rest.is_empty() || rest.starts_with(' '));
+    let bare = address(text, FinalDot::Removed, |rest| rest.is_empty() || rest.starts_with(' '));
     match bare {
         // In `a@example.org <b@example.org>`, the first address is a display name.
         Ok((_, rest)) if !rest.trim_start().starts_with('<') => bare,
-        _ => behind_name(text).map_or(bare, parse_path),
+        _ => behind_name(text).map_or(bare, |path| bracketed(path, FinalDot::Removed)),
     }
 }
 
@@ -105,14 +116,18 @@ fn behind_name(text: &str) -> Option<&str> {
 
 /// Parses `local-part@domain` or `postmaster`. `ends` tells whether the rest of the text begins
 /// after the address.
-fn address(text: &str, ends: impl Fn(&str) -> bool) -> Result<(Path, &str), PathError> {
+fn address(
+    text: &str,
+    dot: FinalDot,
+    ends: impl Fn(&str) -> bool,
+) -> Result<(Path, &str), PathError> {
     let (local, rest) = local_part(text)?;
     if ends(rest) {
         let postmaster = local.eq_ignore_ascii_case("postmaster");
         return if postmaster { Ok((Path::Postmaster, rest)) } else { Err(PathError::NoDomain) };
     }
     let rest = rest.strip_prefix('@').ok_or(PathError::LocalPart)?;
-    let (domain, rest) = domain(rest)?;
+    let (domain, rest) = domain(rest, dot)?;
     let address = format!("{local}@{domain}");
     if address.len() > ADDRESS_BYTES_MAX {
         return Err(PathError::TooLong);
@@ -134,7 +149,7 @@ pub fn mailbox_fault(text: &str) -> Option<String> {
 fn skip_source_route(text: &str) -> Result<&str, PathError> {
     let mut rest = text;
     while let Some(after) = rest.strip_prefix('@') {
-        let (_, after) = domain(after).map_err(|_| PathError::SourceRoute)?;
+        let (_, after) = domain(after, FinalDot::Refused).map_err(|_| PathError::SourceRoute)?;
         if let Some(mailbox) = after.strip_prefix(':') {
             return Ok(mailbox);
         }
@@ -180,7 +195,7 @@ fn is_atext(c: char) -> bool {
         || (!c.is_ascii() && !c.is_control())
 }
 
-fn domain(text: &str) -> Result<(&str, &str), PathError> {
+fn domain(text: &str, dot: FinalDot) -> Result<(&str, &str), PathError> {
     if text.starts_with('[') {
         let end = text.find(']').ok_or(PathError::Literal)? + 1;
         let (literal, rest) = text.split_at(end);
@@ -188,6 +203,7 @@ fn domain(text: &str) -> Result<(&str, &str), PathError> {
     }
     let end = text.find(['>', ',', ':', ' ']).unwrap_or(text.len());
     let (name, rest) = text.split_at(end);
+    let name = name.strip_suffix('.').filter(|_| dot == FinalDot::Removed).unwrap_or(name);
     if name.len() > DOMAIN_BYTES_MAX {
         return Err(PathError::DomainTooLong);
     }

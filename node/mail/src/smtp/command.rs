@@ -145,7 +145,8 @@ pub fn chunk_size(line: &[u8]) -> Option<u64> {
     }
 }
 
-/// Parses a line without its line end. `bare_addresses`: angle brackets are optional.
+/// Parses a line without its line end. `bare_addresses`: angle brackets are optional, a domain may
+/// end with a dot, and words after the name in EHLO or HELO are ignored.
 pub fn parse(line: &[u8], bare_addresses: bool) -> Result<Command<'_>, CommandError> {
     parse_qualifying(line, bare_addresses, None)
 }
@@ -167,12 +168,14 @@ pub fn parse_qualifying<'a>(
         if rest.is_empty() { Ok(command) } else { Err(CommandError::Syntax(syntax)) }
     };
     let path = PathParser { bare_addresses, domain };
+    let host =
+        rest.split_once([' ', '\t']).filter(|_| bare_addresses).map_or(rest, |(host, _)| host);
     match name.to_ascii_uppercase().as_str() {
         "AUTH" => parse_auth(rest),
         "BDAT" => parse_bdat(rest),
         "DATA" => bare(Command::Data, "DATA"),
-        "EHLO" => Ok(Command::Ehlo(hello_name(rest, "EHLO")?)),
-        "HELO" => Ok(Command::Helo(hello_name(rest, "HELO")?)),
+        "EHLO" => Ok(Command::Ehlo(hello_name(host, "EHLO")?)),
+        "HELO" => Ok(Command::Helo(hello_name(host, "HELO")?)),
         "HELP" => Ok(Command::Help),
         "MAIL" => parse_mail(rest, path),
         "NOOP" => Ok(Command::Noop),

@@ -91,6 +91,23 @@ fn each_error_has_its_reply_code() {
 }
 
 #[test]
+fn final_dots_and_spaces_in_names_need_tolerance() {
+    for (sloppy, proper) in [
+        ("EHLO my pc", "EHLO my"),
+        ("MAIL FROM:<a@x.example.> SIZE=1", "MAIL FROM:<a@x.example> SIZE=1"),
+        ("RCPT TO:<a@x.example.>", "RCPT TO:<a@x.example>"),
+        ("RCPT TO:a@x.example.", "RCPT TO:<a@x.example>"),
+        ("RCPT TO:Anna <a@x.example.>", "RCPT TO:<a@x.example>"),
+    ] {
+        assert_eq!(super::parse(sloppy.as_bytes(), true), parse(proper.as_bytes()), "{sloppy}");
+        assert_eq!(code(sloppy.as_bytes()), 501, "{sloppy}");
+    }
+    for bad in ["RCPT TO:<a@x.example..>", "RCPT TO:<a@.>", "EHLO a(b c"] {
+        assert!(super::parse(bad.as_bytes(), true).is_err(), "{bad}");
+    }
+}
+
+#[test]
 fn metric_labels_are_a_closed_set() {
     assert_eq!(verb(b"mail FROM:<>"), "MAIL");
     assert_eq!(verb(b"XYZZY"), "other");
