@@ -62,6 +62,8 @@ fn verbs_fail_with_a_reason() {
     assert_eq!(tried, stage.verbs, "each verb of ppswctl needs its line in verbs/trials.rs");
     trials::prepare(&mut stage);
     viewers_look_only(&stage);
+    // The trial of `import` runs again, and needs an empty directory.
+    std::fs::remove_dir_all(stage.path("gateway")).unwrap();
     wrong_nodes_are_told(&stage);
     credentials::bad_ones_are_told(&stage);
     without_a_majority(&mut stage);
@@ -89,6 +91,10 @@ fn viewers_look_only(stage: &Stage) {
                 let clear =
                     text.contains(&format!("` needs {role} credentials; these are a viewer's"));
                 assert!(code == Some(1) && clear, "{name} as a viewer: {code:?} {text}");
+            }
+            // The domain has no records, which the verb reports with its exit code.
+            May::Viewer if name == "dns-check" => {
+                assert!(code == Some(1) && text.contains("the DNS has"), "{name}: {text}");
             }
             May::Viewer | May::Anybody => assert_eq!(code, Some(0), "{name} as a viewer: {text}"),
         }

@@ -80,10 +80,14 @@ pub(crate) fn get(stage: &mut Stage) {
     let found = stage.json(0, &key, &["version", "generation", "entries", "found"]);
     assert_eq!(found["found"][0]["how"], "exact", "{found}");
     stage.human(1, &["tables", "get", "nocallout", "no.example"], &["\"no.example\" not found"]);
+    stage.human(1, &["tables", "get", "nosuch", "x"], &["nosuch"]);
+    // Released nodes search one table at a time.
+    if stage.is_mixed() {
+        return;
+    }
     let search =
         ["tables", "get", "--search", "access", "badtlds nocallout", "a@b.third.example.org"];
     stage.human(0, &search, &["tried badtlds: b.third.example.org", "exact third.example.org"]);
-    stage.human(1, &["tables", "get", "nosuch", "x"], &["nosuch"]);
 }
 
 pub(crate) fn rollback(stage: &mut Stage) {
