@@ -6,6 +6,8 @@
 mod proxy;
 #[path = "../../../node/src/client/reply.rs"]
 mod reply;
+#[path = "../../../node/src/client/throttling.rs"]
+mod throttling;
 
 use futures::FutureExt;
 
