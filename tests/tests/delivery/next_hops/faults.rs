@@ -32,13 +32,20 @@ use Fate::{Fails, Taken, Waits, WaitsHere};
 /// Options of smtp-sink(1), number of lines in the message, and the result. `-Q`: 421; `-q`: closes
 /// the connection; `-r`: 4xx; `-f`: 5xx; `-A`: 5xx during the data; `-W` and `-w`: delays the reply
 /// by this many seconds; `-H`: delays reading the data.
-const FAULTS: [(&str, &str, usize, Fate); 34] = [
+type Fault = (&'static str, &'static str, usize, Fate);
+
+/// A 421 is a throttling reply, so these messages are tried again within seconds.
+const THROTTLING: [Fault; 6] = [
     ("-Q", "CONNECT", FEW, Waits("after initial connection: 421 4.0.0 Server closing connection")),
     ("-Q", "EHLO", FEW, Waits("after EHLO: 421 4.0.0 Server closing connection")),
     ("-Q", "MAIL", FEW, Waits("after MAIL: 421 4.0.0 Server closing connection")),
     ("-Q", "RCPT", FEW, Waits("after RCPT: 421 4.0.0 Server closing connection")),
     ("-Q", "DATA", FEW, Waits("after DATA: 421 4.0.0 Server closing connection")),
     ("-Q", ".", FEW, WaitsHere("after end of data: 421 4.0.0 Server closing connection")),
+];
+
+/// After these faults, messages wait for their retry schedule.
+const FAULTS: [Fault; 28] = [
     ("-q", "CONNECT", FEW, Waits("remote host closed the connection after initial connection")),
     ("-q", "EHLO", FEW, Waits("remote host closed the connection after EHLO")),
     ("-q", "MAIL", FEW, Waits(" after MAIL")),
@@ -131,12 +138,12 @@ fn counts<'a>(sinks: impl Iterator<Item = &'a PostfixSink>) -> BTreeMap<String, 
     counts
 }
 
-fn start() -> (Cluster, Vec<Case>, PostfixSink) {
+fn start(faults: &[Fault]) -> (Cluster, Vec<Case>, PostfixSink) {
     let cluster = Cluster::start();
     let port = cluster.file.sink.smtp.port();
     let other = address(2, 1, port);
     let mut domains = Vec::new();
-    let cases = FAULTS.iter().zip(1..).map(|(&(option, command, lines, fate), number)| {
+    let cases = faults.iter().zip(1..).map(|(&(option, command, lines, fate), number)| {
         let at = address(1, number, port);
         domains.push((format!("alone{number}"), vec![at.ip()]));
         domains.push((format!("two{number}"), vec![at.ip(), other.ip()]));
@@ -153,12 +160,51 @@ fn start() -> (Cluster, Vec<Case>, PostfixSink) {
 
 #[test]
 fn faulty_servers_cause_neither_loss_nor_duplicates() {
-    let (cluster, mut cases, other) = start();
+    let (cluster, mut cases, other) = start(&FAULTS);
     let mut client = client(&cluster);
     one_server(&cluster, &mut client, &mut cases);
     another_server(&cluster, &mut client, &cases, &other);
     repaired(&cluster, cases, &other);
     client.quit();
+}
+
+#[test]
+fn servers_that_reply_421_cause_neither_loss_nor_duplicates() {
+    let (cluster, cases, other) = start(&THROTTLING);
+    let mut client = client(&cluster);
+    // The domains with a second server come first, while no destination has been slowed down.
+    for case in &cases {
+        case.send(&mut client, false);
+    }
+    wait_for_queue(&cluster, &waiting(&cases, false));
+    let passed_on = cases.iter().filter(|case| matches!(case.fate, Waits(_)));
+    assert_eq!(counts([&other].into_iter()), passed_on.map(|case| (case.id(false), 1)).collect());
+
+    for case in &cases {
+        case.send(&mut client, true);
+    }
+    client.quit();
+    for case in &cases {
+        let (Waits(why) | WaitsHere(why)) = case.fate else { unreachable!() };
+        let [to, _] = case.recipients(true);
+        wait_for(&format!("{why:?} for {to}"), PATIENCE, || {
+            queue(&cluster)
+                .into_iter()
+                .find(|one| one.address == to && one.last_error.contains(why))
+        });
+    }
+
+    let expected =
+        cases.iter().flat_map(|case| [(case.id(true), 1), (case.id(false), 1)]).collect();
+    let addresses: Vec<SocketAddr> = cases.iter().map(|case| case.at).collect();
+    drop(cases);
+    let healthy: Vec<PostfixSink> = addresses.into_iter().map(PostfixSink::start).collect();
+    // An attempt may have begun while the servers were being replaced.
+    wait_for("an empty queue", PATIENCE, || {
+        retry(&cluster);
+        queue(&cluster).is_empty().then_some(())
+    });
+    assert_eq!(counts(healthy.iter().chain([&other])), expected);
 }
 
 /// The recipients of all messages that must wait, in the order of the cases.
