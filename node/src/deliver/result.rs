@@ -152,9 +152,10 @@ impl Attempted<'_> {
     /// Returns the short wait after a throttling reply, which is no fault of the message. It doubles
     /// with each attempt, in case the host does object to this message.
     fn throttled_wait(&self, cause: Cause) -> Option<Duration> {
+        // This comes first, because every member of a long list is judged.
+        let Cause::Throttled { .. } = cause else { return None };
         let attempts = self.message.recipients.iter().map(|it| it.attempts).max().unwrap_or(0);
-        let applies = matches!(cause, Cause::Throttled { .. }) && attempts < THROTTLED_ATTEMPTS_MAX;
-        applies.then(|| Duration::from_secs(1 << attempts))
+        (attempts < THROTTLED_ATTEMPTS_MAX).then(|| Duration::from_secs(1 << attempts))
     }
 
     /// Judges an answer by the retry rules. Returns `None` if the result is unknown and nothing may
