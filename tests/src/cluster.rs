@@ -267,9 +267,9 @@ impl Cluster {
             .args(["--token", &token, "--peer", &peer])
             .output()
             .unwrap();
-        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        assert!(output.status.success(), "{text}");
-        let id = text.trim().rsplit(' ').next().unwrap().parse().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        let said = String::from_utf8_lossy(&output.stdout);
+        let id = said.trim().rsplit(' ').next().unwrap().parse().unwrap();
         let at = |text: SocketAddr| at_place(place, &text.to_string()).parse().unwrap();
         let model = self.file.nodes[0].clone();
         let node = Node {
