@@ -88,8 +88,8 @@ async fn load(config: &NodeConfig) -> Result<Arc<Configuration>, Failure> {
 
 /// Logs an error for each personality that relays for everybody. The policy is still used, because
 /// that may be intended where strangers cannot connect.
-async fn warn_of_open_relays(configuration: &Configuration) {
-    for relay in configuration.open_relays().await {
+async fn warn_of_open_relays(configuration: &Arc<Configuration>) {
+    for relay in super::live::open_relays(configuration).await {
         tracing::error!("{relay}");
     }
 }

@@ -247,8 +247,7 @@ impl Compiled for Prepared {
     }
 
     async fn objections(&self) -> Vec<String> {
-        let open = self.configuration.open_relays().await;
-        open.iter().map(ToString::to_string).collect()
+        open_relays(&self.configuration).await
     }
 
     fn look_up(&self, table: &str, key: &str, search: &str) -> Option<pb::GetReply> {
@@ -361,6 +360,14 @@ impl Side {
         let text = String::from_utf8_lossy(content);
         Self { lines: text.lines().map(str::to_owned).collect(), ..Self::default() }
     }
+}
+
+/// Describes the open relays of a policy. The simulation never waits, so it runs on a thread of its
+/// own: the node must go on answering its peers.
+pub(super) async fn open_relays(configuration: &Arc<Configuration>) -> Vec<String> {
+    let configuration = Arc::clone(configuration);
+    let search = move || futures::executor::block_on(configuration.open_relays());
+    crate::sys::blocking::run(search).await.iter().map(ToString::to_string).collect()
 }
 
 #[cfg(test)]
