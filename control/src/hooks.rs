@@ -213,6 +213,13 @@ pub trait DiagnosticHooks: Send + Sync + 'static {
     ) -> Result<Vec<pb::DnsFinding>, HookError> {
         Err(HookError::Starting)
     }
+    /// Whether one of our host names has TLSA records by which senders verify its certificate.
+    ///
+    /// # Errors
+    /// The node is starting, or the DNS gives no answer.
+    async fn has_tlsa(&self, _host: &str) -> Result<bool, HookError> {
+        Err(HookError::Starting)
+    }
     /// Sums up the reports that have arrived for a domain.
     fn reports(&self, _domain: &str) -> Vec<pb::ReportedSource> {
         Vec::new()

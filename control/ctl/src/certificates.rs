@@ -41,8 +41,9 @@ pub(crate) async fn run(
             admin.order_certificate(request(*order)?).await?.into_inner().certificates
         }
         CertificatesCommand::List => list(admin).await?,
-        CertificatesCommand::Remove { name } => {
-            let removed = admin.remove_certificate(RemoveCertificateRequest { name }).await?;
+        CertificatesCommand::Remove { name, force } => {
+            let removed =
+                admin.remove_certificate(RemoveCertificateRequest { name, force }).await?;
             removed.into_inner().certificates
         }
     };

@@ -257,7 +257,7 @@ impl Admin for Service {
         request: Request<pb::RemoveCertificateRequest>,
     ) -> Result<Response<pb::CertificatesReply>, Status> {
         let by = caller(&request);
-        certificates::remove(&self.0, &request.get_ref().name, &by).await.map(Response::new)
+        certificates::remove(&self.0, request.into_inner(), &by).await.map(Response::new)
     }
 
     async fn rotate_secret(

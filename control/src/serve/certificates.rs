@@ -2,6 +2,7 @@
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use bytes::Bytes;
+use futures::future::join_all;
 use ppsw_proto::control as pb;
 use rcgen::KeyPair;
 use rustls::pki_types::{CertificateDer, ServerName, pem::PemObject as _};
@@ -9,6 +10,7 @@ use tonic::Status;
 
 use crate::{
     context::Context,
+    hooks::HookError,
     https::Url,
     limits,
     secrets::{
@@ -38,6 +40,10 @@ pub(super) async fn set(
             "the certificate is not valid yet: omit --force, and it is used as soon as it is",
         ));
     }
+    if !force {
+        let remedy = "name it too, or add --force, which skips the TLSA check for all names";
+        check_dropped_names(context, &name, &names, remedy).await?;
+    }
     issued.key = seal(&vault, Purpose::TlsKey(&name), key.as_bytes())?;
     let stored = update(context, &name, |present| {
         let (old, new) = (present.and_then(|it| it.active), Some(issued.clone()));
@@ -59,6 +65,8 @@ pub(super) async fn order(
     let pb::OrderCertificateRequest { settings, binding_key, key, new_key } = request;
     let vault = vault(context)?;
     let (name, settings) = checked_settings(settings.unwrap_or_default())?;
+    let remedy = "name it too, or remove its TLSA records and wait for their TTL";
+    check_dropped_names(context, &name, &settings.names, remedy).await?;
     let account = account(context, &vault, &settings, &binding_key)?;
     let purpose = Purpose::TlsKey(&name);
     let wanted_key = if new_key { generate()?.serialize_pem() } else { key };
@@ -137,18 +145,51 @@ pub(super) fn list(context: &Context) -> pb::CertificatesReply {
 
 pub(super) async fn remove(
     context: &Context,
-    name: &str,
+    request: pb::RemoveCertificateRequest,
     by: &str,
 ) -> Result<pb::CertificatesReply, Status> {
+    let pb::RemoveCertificateRequest { name, force } = request;
     let name = name.trim_end_matches('.').to_ascii_lowercase();
     let Some(removed) = context.state().certificates.get(&name).cloned() else {
         return Err(Status::not_found(format!(
             "the cluster has no certificate whose first name is {name:?}: `ppswctl certificates list` shows all"
         )));
     };
+    if !force {
+        let remedy = "make sure that no record refuses the file of any node, and add --force";
+        check_dropped_names(context, &name, &[], remedy).await?;
+    }
     update(context, &name, |_| Ok(None)).await?;
-    tracing::info!(name, by, "TLS certificate removed");
+    tracing::info!(name, by, force, "TLS certificate removed");
     Ok(reply([removed]))
+}
+
+/// Refuses to take the certificate `name` away from a host that may have TLSA records. `kept` are the hosts that keep it.
+/// The others return to the files of each node, which the cluster cannot compare with the records.
+async fn check_dropped_names(
+    context: &Context,
+    name: &str,
+    kept: &[String],
+    remedy: &str,
+) -> Result<(), Status> {
+    let active = context.newest_state().certificates.get(name).and_then(|it| it.active.clone());
+    let mut dropped = active.map(|active| active.names).unwrap_or_default();
+    dropped.retain(|host| !kept.contains(host));
+    let questions = Vec::from_iter(dropped.iter().map(|host| context.hooks.has_tlsa(host)));
+    let answers = join_all(questions).await;
+    for (host, answer) in dropped.iter().zip(answers) {
+        let found = match answer {
+            Ok(false) => continue,
+            Ok(true) => "it has TLSA records".to_owned(),
+            Err(HookError::Refused(why)) => format!("it may have TLSA records ({why})"),
+            Err(error) => return Err(error.into()),
+        };
+        return Err(Status::failed_precondition(format!(
+            "{host} would lose the certificate of the cluster, but {found}, so mail from servers that use DANE \
+             could stop: {remedy}"
+        )));
+    }
+    Ok(())
 }
 
 fn vault(context: &Context) -> Result<Vault, Status> {

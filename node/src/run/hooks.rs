@@ -285,6 +285,10 @@ impl DiagnosticHooks for Hooks {
         self.dns_checker.get().ok_or(Starting)?.check(nodes, domain).await
     }
 
+    async fn has_tlsa(&self, host: &str) -> Result<bool, HookError> {
+        self.dns_checker.get().ok_or(Starting)?.has_tlsa(host).await
+    }
+
     fn reports(&self, domain: &str) -> Vec<pb::ReportedSource> {
         /// The reply must fit into one message.
         const SOURCES_MAX: usize = 1_000;

@@ -161,7 +161,9 @@ fn three_nodes_get_and_renew_one_certificate_while_one_is_down() {
     // Without the certificate, the nodes show their files again. A backup brings it back.
     let backup = dir.join("backup").display().to_string();
     cluster.ctl_json(&["backup", &backup, "--passphrase-file", &binding]);
-    cluster.ctl_json(&["certificates", "remove", MX]);
+    let (code, refusal) = cluster.ctl(&["certificates", "remove", MX]);
+    assert!(code == 1 && refusal.contains("has TLSA records"), "{refusal}");
+    cluster.ctl_json(&["certificates", "remove", MX, "--force"]);
     let is_valid = || verified(cluster.node(1).mx, &root).is_some();
     wait_for("the file", PATIENCE, || (!is_valid()).then_some(()));
     cluster.ctl_json(&["restore", &backup, "--passphrase-file", &binding, "--replace"]);

@@ -35,10 +35,15 @@ pub(crate) enum CertificatesCommand {
     /// A certificate is `active`, `ordering`, `waiting` for its TLSA records, `failed` if the last order did, or `expired`.
     List,
     /// Remove a certificate and end its renewal. The nodes return to their own files.
+    ///
+    /// The command refuses if one of the certificate's names has TLSA records, or if the DNS gives no answer.
     Remove {
         /// The first name of the certificate.
         #[arg(value_parser = NonEmpty::new())]
         name: String,
+        /// Remove it even if servers that use DANE might refuse the files.
+        #[arg(long)]
+        force: bool,
     },
 }
 

@@ -16,11 +16,15 @@ use std::{sync::Arc, time::Duration};
 use futures::{FutureExt as _, StreamExt as _, future::join_all, stream};
 use ppsw_control::{Appearances, HookError, Plane};
 use ppsw_mail::smtp::address::is_domain;
-use ppsw_policy::{Configuration, dns::Dns, tables::canonical};
+use ppsw_policy::{Configuration, tables::canonical};
 use ppsw_proto::control as pb;
 use tokio::{sync::watch, time::timeout};
 
-use crate::{client::sts::StsPolicies, smtp::Certificates};
+use crate::{
+    client::{dane, sts::StsPolicies},
+    dns::Resolver,
+    smtp::Certificates,
+};
 pub(crate) use appearance::Addresses;
 pub(crate) use daily::check_daily;
 use finding::Finding;
@@ -35,7 +39,7 @@ const CHECK_TIME_MAX: Duration = Duration::from_secs(25);
 pub(crate) struct DnsChecker {
     pub(crate) plane: Plane,
     pub(crate) configuration: watch::Receiver<Arc<Configuration>>,
-    pub(crate) dns: Arc<dyn Dns>,
+    pub(crate) dns: Arc<Resolver>,
     pub(crate) sts: StsPolicies,
     pub(crate) certificates: Certificates,
     pub(crate) addresses: Addresses,
@@ -48,6 +52,12 @@ impl DnsChecker {
 
     pub(crate) fn records(&self, nodes: Appearances, domain: &str) -> Result<String, HookError> {
         Ok(zone::all(&self.site(nodes), &checked_name(domain)?))
+    }
+
+    pub(crate) async fn has_tlsa(&self, host: &str) -> Result<bool, HookError> {
+        let answer = self.dns.own_tlsa(host).await;
+        let (records, _) = answer.map_err(|error| HookError::Refused(error.to_string()))?;
+        Ok(records.iter().any(dane::is_usable))
     }
 
     /// Checks one domain, or all if `domain` is empty.
