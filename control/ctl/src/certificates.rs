@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use ppsw_control::state::certificates::{names, order_ms};
+use ppsw_control::state::certificates::{names, order_ms, waiting};
 use ppsw_proto::control::{
     AcmeSettings, IssuedCertificate, ListCertificatesRequest, OrderCertificateRequest,
     RemoveCertificateRequest, ServerCertificate, SetCertificateRequest,
@@ -143,7 +143,7 @@ fn show(certificate: &ServerCertificate) {
         }
     }
     if !certificate.waits_for.is_empty() {
-        say!("  waits for {}", certificate.waits_for);
+        say!("  {}", waiting(certificate, SystemClock.now().0));
     }
     if let Some((acme, order)) = certificate.acme.as_ref().zip(order_ms(certificate)) {
         let directory = acme.settings.as_ref().map_or("", |it| it.directory.as_str());

@@ -46,6 +46,16 @@ pub fn order_ms(certificate: &pb::ServerCertificate) -> Option<u64> {
     Some(due.max(acme.retry_ms))
 }
 
+/// Says what the next certificate waits for, and how to end the wait if `--force` can.
+#[must_use]
+pub fn waiting(certificate: &pb::ServerCertificate, now_ms: u64) -> String {
+    let is_valid =
+        |next: &pb::IssuedCertificate| (next.valid_from_ms..next.expires_ms).contains(&now_ms);
+    let can_force = certificate.acme.is_none() && certificate.next.as_ref().is_some_and(is_valid);
+    let hint = if can_force { " (`ppswctl certificates set --force` does not wait)" } else { "" };
+    format!("waits for {}{hint}", certificate.waits_for)
+}
+
 /// Describes a certificate for `ppswctl status`. One that the cluster renews needs attention only if it has a problem.
 fn info(certificate: &pb::ServerCertificate, now_ms: u64) -> pb::CertificateInfo {
     let pb::ServerCertificate { name, active, waits_for, acme, .. } = certificate;
@@ -57,7 +67,7 @@ fn info(certificate: &pb::ServerCertificate, now_ms: u64) -> pb::CertificateInfo
     let problem = if !error.is_empty() {
         format!("the order of a certificate for {name} has failed: {error}")
     } else if !waits_for.is_empty() {
-        format!("the new certificate of {name} waits for {waits_for}")
+        format!("the new certificate of {name} {}", waiting(certificate, now_ms))
     } else if acme.is_some() && active.as_ref().is_some_and(is_overdue) {
         format!("the certificate of {name} has not been renewed in time")
     } else {

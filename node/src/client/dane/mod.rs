@@ -44,25 +44,42 @@ pub(crate) fn names_authority(record: &Tlsa) -> bool {
     record.usage == DANE_TA && is_usable(record)
 }
 
-/// Whether a sender that uses DANE would accept a server with this chain.
+/// Returns the records that count for every sender. Of each usage and selector, some senders use only the strongest
+/// digest (RFC 7671 §9).
+pub(crate) fn decisive(records: &[Tlsa]) -> Vec<Tlsa> {
+    let is_displaced = |it: &Tlsa| it.matching == 1 && has_sha512(records, it.usage, it.selector);
+    records.iter().filter(|it| is_usable(it) && !is_displaced(it)).cloned().collect()
+}
+
+fn has_sha512(records: &[Tlsa], usage: u8, selector: u8) -> bool {
+    records
+        .iter()
+        .any(|it| (it.usage, it.selector, it.matching) == (usage, selector, 2) && is_usable(it))
+}
+
+/// Whether all senders that use DANE would accept a server with this chain.
 pub(crate) fn accepts(dane: &Dane, chain: &[CertificateDer<'_>], now: UnixTime) -> bool {
     let Some(((own, issuers), name)) =
         chain.split_first().zip(ServerName::try_from(&*dane.base).ok())
     else {
         return false;
     };
-    Recorded(dane.clone()).verify_server_cert(own, issuers, &name, &[], now).is_ok()
+    let dane = Dane { records: decisive(&dane.records), ..dane.clone() };
+    Recorded(dane).verify_server_cert(own, issuers, &name, &[], now).is_ok()
 }
 
 /// Returns the record for the public key of a certificate, which RFC 7672 §3.1 recommends.
 pub(crate) fn record_for(certificate: &[u8]) -> Option<Tlsa> {
+    record_beside(certificate, &[])
+}
+
+/// Like [`record_for`], with a digest that counts beside the `published` records.
+pub(crate) fn record_beside(certificate: &[u8], published: &[Tlsa]) -> Option<Tlsa> {
     let key = signature::parse(certificate).ok()?.tbs_certificate.subject_pki.raw;
-    Some(Tlsa {
-        usage: DANE_EE,
-        selector: 1,
-        matching: 1,
-        data: digest(&SHA256, key).as_ref().to_vec(),
-    })
+    let (matching, algorithm) =
+        if has_sha512(published, DANE_EE, 1) { (2, &SHA512) } else { (1, &SHA256) };
+    let data = digest(algorithm, key).as_ref().to_vec();
+    Some(Tlsa { usage: DANE_EE, selector: 1, matching, data })
 }
 
 /// Accepts certificates that match one of the records. The server must have the key.

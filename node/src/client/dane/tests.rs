@@ -123,6 +123,20 @@ fn authority_vouches_for_the_host_or_the_domain() {
 }
 
 #[test]
+fn only_the_strongest_digest_counts_for_our_own_certificates() {
+    let name = "mx.example.org";
+    let (old, new) = (issued(&[name], name, None), issued(&[name], name, None));
+    let now = UnixTime::since_unix_epoch(Duration::ZERO);
+    let strong = record(DANE_EE, 1, 2, &old[0]);
+    let beside = |other: Tlsa| accepts(&dane(vec![strong.clone(), other], name), &new, now);
+    assert!(!beside(record(DANE_EE, 1, 1, &new[0])));
+    for (selector, matching) in [(1, 2), (1, 0), (0, 1)] {
+        assert!(beside(record(DANE_EE, selector, matching, &new[0])));
+    }
+    assert!(beside(record_beside(&new[0], std::slice::from_ref(&strong)).unwrap()));
+}
+
+#[test]
 fn malformed_records_are_unusable() {
     let [own, _] = issued(&["mx.example.org"], "x", None);
     for (selector, matching) in [(0, 0), (0, 1), (0, 2), (1, 0), (1, 1), (1, 2)] {

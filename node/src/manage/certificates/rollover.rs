@@ -1,6 +1,6 @@
 //! Puts new certificates into use when servers that use DANE accept them (RFC 7671 §8.1). One node does this for all.
 
-use std::{sync::Arc, time::Duration};
+use std::{slice, sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use ppsw_control::{Plane, PlaneError, listing::rfc3339};
@@ -61,8 +61,11 @@ async fn check(
     let at = UnixTime::since_unix_epoch(Duration::from_millis(now.0.max(next.valid_from_ms)));
     let (mut needed, mut delay) = (None, Duration::ZERO);
     for (host, answer) in next.names.iter().zip(answers) {
-        let old = shown.iter().find(|(name, _)| name == host).map(|(_, old)| old.as_slice());
-        match judge(host, answer, old, &chain, at) {
+        // A name without a certificate of its own gets that of the personality that answers, which may be any.
+        let has_own = shown.iter().any(|(name, _)| name == host);
+        let old = shown.iter().filter(|(name, _)| !has_own || name == host);
+        let old = Vec::from_iter(old.map(|(_, old)| old.as_slice()));
+        match judge(host, answer, &old, &chain, at) {
             Verdict::After(time) => delay = delay.max(time),
             Verdict::Needs(what) => needed = needed.or(Some(what)),
         }
@@ -70,6 +73,7 @@ async fn check(
     let use_from_ms = match certificate.use_from_ms {
         _ if needed.is_some() => 0,
         0 => now.plus(delay).0,
+        known if delay.is_zero() => known.min(now.0),
         known => known,
     };
     let time = |ms: u64| rfc3339(ms).as_str().unwrap_or_default().to_owned();
@@ -106,34 +110,41 @@ async fn check(
     Ok(())
 }
 
-/// Compares a new chain with the TLSA records of a host, which shows `old` now.
+/// Compares a new chain with the TLSA records of a host. It shows one of `old` now, or something unknown if that is empty.
 fn judge(
     host: &str,
     answer: Result<(Vec<Tlsa>, Duration), DnsError>,
-    old: Option<&Chain>,
+    old: &[&Chain],
     new: &Chain,
     now: UnixTime,
 ) -> Verdict {
-    let record = |chain: &Chain| chain.first().and_then(|own| dane::record_for(own));
-    let (mut records, time) = match answer {
+    let key = |chain: &Chain| chain.first().and_then(|own| dane::record_for(own));
+    let keeps_key = !old.is_empty() && old.iter().all(|old| key(old) == key(new));
+    let (published, time) = match answer {
         Ok(answer) => answer,
         // A failing DNS must not let a certificate expire, and the recommended records name only the key.
-        Err(_) if old.is_none_or(|old| record(old) == record(new)) => (Vec::new(), Duration::ZERO),
+        Err(_) if keeps_key => return Verdict::After(Duration::ZERO),
         Err(_) => return Verdict::Needs(format!("an answer of the DNS for _25._tcp.{host} TLSA")),
     };
-    records.retain(dane::is_usable);
-    let accepts = |record: &Tlsa, chain: &Chain| {
-        let records = vec![record.clone()];
+    let accept = |records: &[Tlsa], chain: &Chain| {
+        let records = records.to_vec();
         dane::accepts(&Dane { base: host.to_owned(), records, domains: Vec::new() }, chain, now)
     };
-    let fitting = Vec::from_iter(records.iter().filter(|it| accepts(it, new)));
-    if records.is_empty() || fitting.iter().any(|it| old.is_none_or(|old| accepts(it, old))) {
+    let (fitting, others): (Vec<Tlsa>, Vec<Tlsa>) =
+        dane::decisive(&published).into_iter().partition(|it| accept(slice::from_ref(it), new));
+    // Waiting protects only a certificate that works now, through records that caches may have without the new ones.
+    let is_protected =
+        old.is_empty() || old.iter().any(|old| accept(&others, old) && !accept(&fitting, old));
+    if others.is_empty() {
         Verdict::After(Duration::ZERO)
     } else if fitting.is_empty() {
-        let content = record(new).map(|it| it.to_string()).unwrap_or_default();
+        let record = new.first().and_then(|own| dane::record_beside(own, &published));
+        let content = record.map(|it| it.to_string()).unwrap_or_default();
         Verdict::Needs(format!("the record _25._tcp.{host}. IN TLSA {content}"))
-    } else {
+    } else if is_protected {
         Verdict::After(time.min(CACHE_TIME_MAX))
+    } else {
+        Verdict::After(Duration::ZERO)
     }
 }
 
@@ -141,27 +152,61 @@ fn judge(
 mod tests {
     use super::*;
 
+    const HOST: &str = "mx.example.org";
+    const TTL: Duration = Duration::from_secs(300);
+    const AT_ONCE: Verdict = Verdict::After(Duration::ZERO);
+
+    fn make() -> (Tlsa, Vec<CertificateDer<'static>>) {
+        let made = rcgen::generate_simple_self_signed([HOST.to_owned()]).unwrap();
+        (dane::record_for(made.cert.der()).unwrap(), vec![made.cert.der().clone()])
+    }
+
+    /// Without records, the DNS fails.
+    fn verdict(records: Option<Vec<&Tlsa>>, old: &[&Chain], new: &Chain) -> Verdict {
+        let answer = records.map(|records| (Vec::from_iter(records.into_iter().cloned()), TTL));
+        let answer = answer.ok_or_else(|| DnsError::Temporary(String::new()));
+        judge(HOST, answer, old, new, UnixTime::since_unix_epoch(Duration::ZERO))
+    }
+
     #[test]
     fn new_key_waits_for_its_record_and_for_caches() {
-        let (host, ttl) = ("mx.example.org", Duration::from_secs(300));
-        let make = || {
-            let made = rcgen::generate_simple_self_signed([host.to_owned()]).unwrap();
-            (dane::record_for(made.cert.der()).unwrap(), vec![made.cert.der().clone()])
-        };
         let ((old_record, old), (new_record, new)) = (make(), make());
-        let verdict = |records: Option<Vec<Tlsa>>, next: &Chain| {
-            let answer = records.map(|records| (records, ttl));
-            let answer = answer.ok_or_else(|| DnsError::Temporary(String::new()));
-            let now = UnixTime::since_unix_epoch(Duration::ZERO);
-            judge(host, answer, Some(old.as_slice()), next, now)
-        };
-        let at_once = Verdict::After(Duration::ZERO);
-        assert_eq!(verdict(Some(Vec::new()), &new), at_once);
-        assert_eq!(verdict(Some(vec![old_record.clone()]), &old), at_once);
-        let needed = Verdict::Needs(format!("the record _25._tcp.{host}. IN TLSA {new_record}"));
-        assert_eq!(verdict(Some(vec![old_record.clone()]), &new), needed);
-        assert_eq!(verdict(Some(vec![old_record, new_record]), &new), Verdict::After(ttl));
-        assert_eq!(verdict(None, &old), at_once);
-        assert!(matches!(verdict(None, &new), Verdict::Needs(_)));
+        let shown = [old.as_slice()];
+        assert_eq!(verdict(Some(Vec::new()), &shown, &new), AT_ONCE);
+        assert_eq!(verdict(Some(vec![&old_record, &new_record]), &shown, &old), AT_ONCE);
+        let needed = Verdict::Needs(format!("the record _25._tcp.{HOST}. IN TLSA {new_record}"));
+        assert_eq!(verdict(Some(vec![&old_record]), &shown, &new), needed);
+        assert_eq!(
+            verdict(Some(vec![&old_record, &new_record]), &shown, &new),
+            Verdict::After(TTL)
+        );
+        assert_eq!(verdict(None, &shown, &old), AT_ONCE);
+        assert!(matches!(verdict(None, &shown, &new), Verdict::Needs(_)));
+    }
+
+    #[test]
+    fn refused_key_is_replaced_at_once() {
+        let ((_, old), (stale_record, _), (new_record, new)) = (make(), make(), make());
+        let shown = [old.as_slice()];
+        assert_eq!(verdict(Some(vec![&stale_record, &new_record]), &shown, &new), AT_ONCE);
+    }
+
+    #[test]
+    fn name_without_its_own_certificate_waits_too() {
+        let ((old_record, old), (_, other), (new_record, new)) = (make(), make(), make());
+        for shown in [vec![other.as_slice(), old.as_slice()], Vec::new()] {
+            assert_eq!(verdict(Some(Vec::new()), &shown, &new), AT_ONCE);
+            assert!(matches!(verdict(None, &shown, &new), Verdict::Needs(_)));
+            let both = Some(vec![&old_record, &new_record]);
+            assert_eq!(verdict(both, &shown, &new), Verdict::After(TTL));
+        }
+    }
+
+    #[test]
+    fn new_key_needs_the_strongest_digest() {
+        let ((_, old), (new_record, new)) = (make(), make());
+        let strong = Tlsa { matching: 2, data: vec![0; 64], ..new_record };
+        let found = verdict(Some(vec![&strong, &new_record]), &[old.as_slice()], &new);
+        assert!(matches!(found, Verdict::Needs(what) if what.contains("TLSA 3 1 2 ")));
     }
 }

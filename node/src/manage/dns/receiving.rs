@@ -169,11 +169,12 @@ fn compare(site: &Site, dane: &Dane, name: &str, now: UnixTime) -> Option<Findin
     let shown = Vec::from_iter(site.certificates.iter().filter(|shown| shown.name == name));
     let refused = shown.iter().filter(|shown| !dane::accepts(dane, &shown.chain, now));
     let refused = Vec::from_iter(refused.map(|shown| shown.node.to_string())).join(", ");
+    let usable = dane.records.iter().filter(|it| dane::is_usable(it)).count();
     let finding = if shown.is_empty() {
         Finding::error(format!(
             "{host} has TLSA records but no certificate, so servers that use DANE send nothing."
         ))
-    } else if !dane.records.iter().any(dane::is_usable) {
+    } else if usable == 0 {
         Finding::warning(format!(
             "No TLSA record of {host} can be used for mail, which needs usage 2 or 3."
         ))
@@ -181,12 +182,16 @@ fn compare(site: &Site, dane: &Dane, name: &str, now: UnixTime) -> Option<Findin
         return Some(Finding::ok(format!(
             "The TLSA records of {host} match the certificates of all nodes."
         )));
+    } else if dane::decisive(&dane.records).len() < usable {
+        Finding::error(format!(
+            "No TLSA record of {host} matches the certificate of node {refused}. Senders ignore SHA-256 beside SHA-512."
+        ))
     } else {
         Finding::error(format!(
             "No TLSA record of {host} matches the certificate of node {refused}."
         ))
     };
-    Some(finding.fix(zone::tlsa(site, host, name)))
+    Some(finding.fix(zone::tlsa(site, host, name, &dane.records)))
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, net::IpAddr};
 
 use ppsw_control::secrets::dkim::zone_text;
+use ppsw_policy::dns::Tlsa;
 use ppsw_proto::control as pb;
 
 use super::{
@@ -57,7 +58,7 @@ pub(super) fn all(site: &Site, domain: &str) -> String {
         ),
         (
             "DANE is optional, and needs DNSSEC.",
-            comment(lines(site.exchangers.keys().map(|it| tlsa(site, it, it)))),
+            comment(lines(site.exchangers.keys().map(|it| tlsa(site, it, it, &[])))),
         ),
         ("These belong in the zones of the host names.", comment(addresses(false))),
         ("Ask the owner of the addresses for these.", comment(lines(site.sources.iter().map(ptr)))),
@@ -151,11 +152,12 @@ pub(super) fn mta_sts(domain: &str) -> String {
     txt(&format!("_mta-sts.{domain}"), "v=STSv1; id=1")
 }
 
-/// Returns a record of `host` for each key that a node has for our name `name`.
-pub(super) fn tlsa(site: &Site, host: &str, name: &str) -> String {
+/// Returns a record of `host` for each key that a node has for our name `name`, to add to the `published` ones.
+pub(super) fn tlsa(site: &Site, host: &str, name: &str, published: &[Tlsa]) -> String {
     let shown = site.certificates.iter().filter(|shown| shown.name == name);
-    let records =
-        BTreeSet::from_iter(shown.filter_map(|shown| dane::record_for(shown.chain.first()?)));
+    let records = BTreeSet::from_iter(
+        shown.filter_map(|shown| dane::record_beside(shown.chain.first()?, published)),
+    );
     lines(records.iter().map(|record| format!("_25._tcp.{host}. IN TLSA {record}")))
 }
 
