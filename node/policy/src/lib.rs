@@ -28,6 +28,7 @@ pub mod retry;
 pub mod return_path;
 mod rewrite;
 pub mod route;
+pub mod sts;
 pub mod tables;
 pub mod wire;
 

@@ -24,6 +24,7 @@ use crate::{
     },
     limits::CONFIGURATION_ERRORS_MAX,
     lists::{SETTINGS, Settings, ban, names::clash},
+    sts,
     tables::{
         TableError, Tables,
         line::{looks_like_net, net},
@@ -146,6 +147,9 @@ impl Routes<'_> {
         }
         for (line, what) in self.definitions.tables.doubts(table) {
             faults.add(*line, what.clone());
+        }
+        if table == sts::TABLE {
+            sts::faults(&self.definitions.tables).for_each(|(line, what)| faults.add(line, what));
         }
         self.odd_nets(table, faults);
         self.value_faults(table, |line, what| faults.add(line, what));
@@ -444,6 +448,11 @@ transports { smtp "smtp" port=25; }
                 "tables/routes",
                 "a.example mx1.example,mx2.example:26\nb.example mail.example:smtp\nc.example http://c.example/\n",
                 &["tables/routes:2: \"mail.example:smtp\" in a route", "tables/routes:3: "],
+            ),
+            (
+                "tables/mta_sts",
+                "a.example none\nb.example enforcing mx.example\n.c.example none\n",
+                &["mta_sts:2: expected the mode", "mta_sts:3: expected a domain"],
             ),
             ("tables/ports", "a@b.example mail.example:1\n", &["tables/ports:1: "]),
             ("tables/long", "long.example short..example\n", &["tables/long:1: "]),

@@ -9,23 +9,13 @@ use axum::{
     routing::get,
 };
 use ppsw_control::{Plane, secrets::certificates::CertificateStore};
-use ppsw_mail::smtp::address::is_domain;
-use ppsw_policy::Configuration;
+use ppsw_policy::{Configuration, sts};
 use tokio::sync::watch;
 
 use super::jws::thumbprint;
 
 /// Longest token of a challenge. Usual ones have 43 characters.
 const TOKEN_BYTES_MAX: usize = 256;
-
-/// The table with the MTA-STS policy of each domain.
-const STS_TABLE: &str = "mta_sts";
-
-/// Seconds for which senders keep a policy, unless its entry has another value: a week.
-const MAX_AGE: u32 = 604_800;
-
-/// Highest `max_age` (RFC 8461 §3.2).
-const MAX_AGE_MAX: u32 = 31_557_600;
 
 type Current = watch::Receiver<Arc<Configuration>>;
 
@@ -68,47 +58,9 @@ async fn policy(
     let configuration = Arc::clone(&current.borrow());
     let host = host(&headers).unwrap_or_default();
     let entry =
-        host.strip_prefix("mta-sts.").and_then(|it| configuration.tables().get(STS_TABLE, it));
+        host.strip_prefix("mta-sts.").and_then(|it| configuration.tables().get(sts::TABLE, it));
     let entry = entry.ok_or((StatusCode::NOT_FOUND, "This domain has no MTA-STS policy.\n"))?;
-    policy_text(entry).ok_or((
-        StatusCode::INTERNAL_SERVER_ERROR,
-        "In the table mta_sts, expected enforce, testing or none, followed by the MX hosts.\n",
-    ))
-}
-
-/// Turns an entry such as `enforce mx.example.org max_age=86400` into a policy. Returns `None` if it is not valid.
-fn policy_text(entry: &str) -> Option<String> {
-    let mut words = entry.split([' ', '\t', ',']).filter(|word| !word.is_empty());
-    let mode = words.next().filter(|mode| ["enforce", "testing", "none"].contains(mode))?;
-    let (mut hosts, mut max_age) = (Vec::new(), MAX_AGE);
-    for word in words {
-        let host = word.trim_end_matches('.');
-        if let Some(seconds) = word.strip_prefix("max_age=") {
-            max_age = seconds.parse::<u32>().ok().filter(|seconds| *seconds <= MAX_AGE_MAX)?;
-        } else if host.is_ascii() && is_domain(host.strip_prefix("*.").unwrap_or(host)) {
-            hosts.push(format!("mx: {host}\r\n"));
-        } else {
-            return None;
-        }
-    }
-    let text =
-        format!("version: STSv1\r\nmode: {mode}\r\n{}max_age: {max_age}\r\n", hosts.concat());
-    (mode == "none" || !hosts.is_empty()).then_some(text)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn entries_become_policies() {
-        assert_eq!(
-            policy_text("enforce a.example., *.b.example max_age=60").unwrap(),
-            "version: STSv1\r\nmode: enforce\r\nmx: a.example\r\nmx: *.b.example\r\nmax_age: 60\r\n"
-        );
-        assert!(policy_text("none").is_some());
-        for wrong in ["", "enforce", "a.example", "testing a.example max_age=1w", "testing a/b"] {
-            assert_eq!(policy_text(wrong), None, "{wrong}");
-        }
-    }
+    // A push refuses such an entry, but a stored version may have one.
+    let invalid = "The entry of this domain in the table mta_sts is not valid.\n";
+    sts::policy_text(entry).map_err(|_| (StatusCode::INTERNAL_SERVER_ERROR, invalid))
 }
