@@ -66,6 +66,8 @@ fn printed_records_pass_and_mistakes_are_found() {
         assert!(records.contains(&right), "{right} is not in\n{records}");
         expect(&cluster, &records.replace(&right, &wrong), &[check]);
     }
+    let alias = format!("MX 10 alias.{domain}.\nalias.{domain}. IN CNAME mx.cam.ac.uk.");
+    expect(&cluster, &records.replace("MX 10 mx.cam.ac.uk.", &alias), &["mx"]);
 
     // The zone bl.example lists this address, and its name has no address.
     fs::write(

@@ -190,6 +190,20 @@ impl StsPolicies {
         }
     }
 
+    /// Fetches a policy whatever the cache has, and also returns whether the cache has another one with this id. That one
+    /// stays, as it does at other senders.
+    pub(crate) async fn inspect(&self, domain: &str, id: &str) -> Result<(Policy, bool), String> {
+        let (policy, text) = self.file(domain).await.map_err(|(_, why)| why)?;
+        let now = self.now();
+        let cached = self.lock().get(domain).and_then(|known| known.policy.clone());
+        let cached = cached.filter(|(_, file)| file.id == id && now.0 < file.expires_ms);
+        if cached.is_none() {
+            self.keep_and_tell(domain, id.to_owned(), policy.clone(), text);
+        }
+        let has_changed = cached.is_some_and(|(cached, _)| *cached != policy);
+        Ok((policy, has_changed))
+    }
+
     pub(crate) fn now(&self) -> UnixMs {
         self.0.clock.now()
     }
@@ -218,12 +232,7 @@ impl StsPolicies {
         let id = id.to_owned();
         match self.file(domain).await {
             Ok((policy, text)) => {
-                let expires_ms = self.now().plus(policy.max_age).0;
-                self.keep(
-                    policy,
-                    pb::StsPolicy { domain: domain.to_owned(), id, text, expires_ms },
-                );
-                self.0.update.locked().push(domain.to_owned());
+                self.keep_and_tell(domain, id, policy, text);
                 Ok(())
             }
             Err((failure, why)) => {
@@ -267,6 +276,12 @@ impl StsPolicies {
         };
         let url = Url::parse(&format!("https://mta-sts.{domain}/.well-known/mta-sts.txt"))?;
         Ok(Source { url, user: String::new(), password: Password::new(String::new()), ca_pem })
+    }
+
+    fn keep_and_tell(&self, domain: &str, id: String, policy: Policy, text: String) {
+        let expires_ms = self.now().plus(policy.max_age).0;
+        self.keep(policy, pb::StsPolicy { domain: domain.to_owned(), id, text, expires_ms });
+        self.0.update.locked().push(domain.to_owned());
     }
 
     fn keep(&self, policy: Policy, file: pb::StsPolicy) {

@@ -62,6 +62,23 @@ const ENFORCED: &str = "version: STSv1\nmode: enforce\nmx: mx.a.example\nmax_age
 const TESTING: &str = "version: STSv1\nmode: testing\nmx: mx.a.example\nmax_age: 1000\n";
 
 #[tokio::test]
+async fn inspection_fetches_anew_and_notices_a_change_under_the_same_id() {
+    let files = Arc::new(Files(Mutex::new(vec![ENFORCED, ENFORCED, ENFORCED, TESTING])));
+    let time = Arc::new(Time(AtomicU64::new(1_000)));
+    let sts = StsPolicies::new(Arc::new(Record::default()), files, time, None);
+    for (id, mode, expected) in [
+        ("1", Mode::Testing, false),
+        ("1", Mode::Enforce, true),
+        ("1", Mode::Enforce, true),
+        ("2", Mode::Enforce, false),
+    ] {
+        let (policy, has_changed) = sts.inspect("a.example", id).await.unwrap();
+        assert_eq!((policy.mode, has_changed), (mode, expected));
+    }
+    assert!(sts.inspect("a.example", "2").await.is_err());
+}
+
+#[tokio::test]
 async fn policy_counts_until_it_expires() {
     let (dns, time) = (Arc::new(Record::default()), Arc::new(Time(AtomicU64::new(1_000))));
     let files = Arc::new(Files(Mutex::new(vec![TESTING, ENFORCED])));

@@ -101,6 +101,16 @@ impl Resolver {
         })
     }
 
+    /// Whether a name has a CNAME record.
+    pub(crate) async fn is_alias(&self, host: &str) -> Result<bool, DnsError> {
+        let Some(name) = name::parse(host) else { return Ok(false) };
+        match self.records(name, RecordType::CNAME).await {
+            Ok(_) => Ok(true),
+            Err(Missing { error: DnsError::NoName | DnsError::NoRecord, .. }) => Ok(false),
+            Err(missing) => Err(missing.error),
+        }
+    }
+
     /// Returns the records of one type, in the order of the answer.
     async fn records(&self, name: Name, kind: RecordType) -> Result<Found, Missing> {
         self.question(name, kind, false).await

@@ -105,7 +105,7 @@ impl DnsChecker {
             run(domain, "spf", sending::spf(dns, site, domain)).boxed(),
             run(domain, "dkim", sending::dkim(dns, site, domain)).boxed(),
             run(domain, "dmarc", sending::dmarc(dns, domain)).boxed(),
-            run(domain, "mta-sts", receiving::mta_sts(dns, &self.sts, domain)).boxed(),
+            run(domain, "mta-sts", receiving::mta_sts(dns, &self.sts, site, domain)).boxed(),
             run(domain, "tlsrpt", receiving::tlsrpt(dns, domain)).boxed(),
             run(domain, "tlsa", receiving::tlsa(dns, site, domain)).boxed(),
         ];

@@ -4,23 +4,41 @@ use std::{net::IpAddr, time::Duration};
 
 use ppsw_policy::dns::{Dane, Dns, DnsError};
 use ppsw_spool::env::{Clock as _, SystemClock};
-use rustls::pki_types::UnixTime;
+use rustls::{
+    client::verify_server_name,
+    pki_types::{ServerName, UnixTime},
+    server::ParsedCertificate,
+};
 
 use super::{
     finding::{Checked, Finding, of_version, or_none, tag},
-    site::Site,
+    site::{Shown, Site},
     zone,
 };
-use crate::client::{
-    dane,
-    sts::{StsPolicies, Unavailable, policy},
+use crate::{
+    client::{
+        dane,
+        sts::{
+            StsPolicies,
+            policy::{self, Mode},
+        },
+    },
+    dns::Resolver,
 };
 
 /// MX hosts of a domain that are checked.
 const HOSTS_MAX: usize = 10;
 
-/// Returns the MX hosts with their addresses. The null MX is an empty name.
-async fn hosts(dns: &dyn Dns, domain: &str) -> Result<Vec<(String, Vec<IpAddr>)>, DnsError> {
+/// The target of an MX record.
+struct Host {
+    /// Empty for the null MX.
+    name: String,
+    preference: u16,
+    addresses: Vec<IpAddr>,
+}
+
+/// Returns the MX hosts, the preferred one first.
+async fn hosts(dns: &dyn Dns, domain: &str) -> Result<Vec<Host>, DnsError> {
     let mut hosts = Vec::new();
     for record in or_none(dns.mx(domain).await)?.into_iter().take(HOSTS_MAX) {
         let addresses = if record.host.is_empty() {
@@ -28,21 +46,21 @@ async fn hosts(dns: &dyn Dns, domain: &str) -> Result<Vec<(String, Vec<IpAddr>)>
         } else {
             or_none(dns.addresses(&record.host).await)?
         };
-        hosts.push((record.host, addresses));
+        hosts.push(Host { name: record.host, preference: record.preference, addresses });
     }
     Ok(hosts)
 }
 
-pub(super) async fn mx(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
+pub(super) async fn mx(dns: &Resolver, site: &Site, domain: &str) -> Checked {
     let (hosts, ours) = (hosts(dns, domain).await?, zone::mx(site, domain));
-    if hosts.iter().all(|(name, _)| name.is_empty()) {
+    if hosts.iter().all(|host| host.name.is_empty()) {
         return Ok(vec![
             Finding::error("There is no MX host, so the domain gets neither mail nor bounces.")
                 .fix(ours),
         ]);
     }
     let mut findings = Vec::new();
-    for (name, addresses) in &hosts {
+    for Host { name, addresses, .. } in &hosts {
         let own = site.exchangers.get(name);
         let fix = || {
             Vec::from_iter(own.into_iter().flatten().map(|it| zone::address(name, *it))).join("\n")
@@ -58,6 +76,15 @@ pub(super) async fn mx(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
         } else if addresses.is_empty() {
             let fix = if own.is_some() { fix() } else { ours.clone() };
             findings.push(Finding::error(format!("The MX host {name} has no address.")).fix(fix));
+        } else if dns.is_alias(name).await? {
+            let text = format!(
+                "The MX host {name} is an alias (CNAME), which RFC 2181 forbids. Give it addresses, or name its target."
+            );
+            findings.push(Finding::error(text).fix(if own.is_some() {
+                fix()
+            } else {
+                ours.clone()
+            }));
         } else if own.is_some_and(|own| !addresses.iter().any(|address| own.contains(address))) {
             let text = format!(
                 "{name} has no address of a node. That is right only if a load balancer has it."
@@ -65,8 +92,9 @@ pub(super) async fn mx(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
             findings.push(Finding::warning(text).fix(fix()));
         }
     }
-    let names = Vec::from_iter(hosts.iter().map(|(name, _)| name.as_str())).join(", ");
-    let is_ours = hosts.iter().any(|(name, addresses)| site.exchanger(name, addresses).is_some());
+    findings.extend(detours(site, &hosts));
+    let names = Vec::from_iter(hosts.iter().map(|host| host.name.as_str())).join(", ");
+    let is_ours = hosts.iter().any(|host| site.exchanger(&host.name, &host.addresses).is_some());
     if !is_ours && !site.exchangers.is_empty() {
         let text = format!("Mail goes to {names}, and not to this cluster.");
         // A domain may only be signed here, and have its mailboxes elsewhere.
@@ -83,41 +111,106 @@ pub(super) async fn mx(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
     Ok(findings)
 }
 
-pub(super) async fn mta_sts(dns: &dyn Dns, sts: &StsPolicies, domain: &str) -> Checked {
+/// Finds the ways by which mail can miss the nodes although an MX host is ours. These are only warnings, because load
+/// balancers, NAT and filtering services look the same.
+fn detours(site: &Site, hosts: &[Host]) -> Vec<Finding> {
+    let is_ours = |host: &&Host| site.exchanger(&host.name, &host.addresses).is_some();
+    let Some(best) = hosts.iter().filter(is_ours).map(|host| host.preference).min() else {
+        return Vec::new();
+    };
+    let mut findings = Vec::new();
+    for Host { name, preference, addresses } in hosts {
+        let others = addresses.iter().filter(|address| !site.has_address(**address));
+        let others = Vec::from_iter(others.map(ToString::to_string));
+        if *preference < best && !addresses.is_empty() {
+            findings.push(Finding::warning(format!(
+                "Senders prefer {name} to this cluster. Remove its MX record, unless it passes the mail on."
+            )));
+        } else if site.silent.is_empty() && (1..addresses.len()).contains(&others.len()) {
+            findings.push(Finding::warning(format!(
+                "{name} also leads to {}, where no node is known. Remove that, unless a load balancer or NAT has it.",
+                others.join(", ")
+            )));
+        }
+    }
+    findings
+}
+
+pub(super) async fn mta_sts(
+    dns: &dyn Dns,
+    sts: &StsPolicies,
+    site: &Site,
+    domain: &str,
+) -> Checked {
     let records = or_none(dns.texts(&format!("_mta-sts.{domain}")).await)?;
     if !records.iter().any(|text| text.to_ascii_lowercase().contains("v=sts")) {
         return Ok(vec![Finding::ok("MTA-STS, which is optional, is not used.")]);
     }
-    if policy::id(&records).is_none() {
+    let Some(id) = policy::id(&records) else {
         let text = "Expected one MTA-STS record, with an id of letters and digits.";
         return Ok(vec![Finding::error(text).fix(zone::mta_sts(domain))]);
-    }
-    let published = match sts.look_up(domain).await {
-        Ok(Some(published)) => published,
-        Ok(None) => return Ok(vec![Finding::ok("The policy has the mode none.")]),
-        Err(Unavailable::Record(error)) => return Err(error),
-        Err(Unavailable::File(_)) => {
+    };
+    let (published, has_changed) = match sts.inspect(domain, &id).await {
+        Ok(inspected) => inspected,
+        Err(why) => {
+            tracing::info!(domain, why, "cannot fetch an MTA-STS policy");
             let url = format!("https://mta-sts.{domain}/.well-known/mta-sts.txt");
             return Ok(vec![Finding::error(format!(
                 "The record announces a policy, but {url} gives no valid one."
             ))]);
         }
     };
-    let hosts = or_none(dns.mx(domain).await)?;
-    let lacking = hosts.iter().filter(|mx| !published.allows(&mx.host)).map(|mx| {
-        Finding::error(format!(
-            "The policy lacks the line \"mx: {}\". Add it, and change the id.",
-            mx.host
-        ))
-    });
-    let findings = Vec::from_iter(lacking);
-    let fine = || {
-        vec![Finding::ok(format!(
-            "The policy has the mode {}, and lists all MX hosts.",
-            published.mode()
-        ))]
+    let mut findings = Vec::new();
+    if has_changed {
+        findings.push(Finding::warning(format!(
+            "The policy has changed, but its id is still {id}, so senders keep the old one. Change the id."
+        )));
+    }
+    let listed = if published.mode == Mode::None { Vec::new() } else { hosts(dns, domain).await? };
+    for Host { name: host, addresses, .. } in &listed {
+        if !published.allows(host) {
+            findings.push(Finding::error(format!(
+                "The policy lacks the line \"mx: {host}\". Add it, and change the id."
+            )));
+        }
+        if let Some(text) =
+            site.exchanger(host, addresses).and_then(|name| uncertified(site, host, name))
+        {
+            let is_enforced = published.mode == Mode::Enforce;
+            findings.push(if is_enforced { Finding::error(text) } else { Finding::warning(text) });
+        }
+    }
+    if findings.is_empty() {
+        findings.push(Finding::ok(match published.mode {
+            Mode::Enforce => "The policy has the mode enforce, and lists all MX hosts.",
+            Mode::Testing => "The policy has the mode testing, and lists all MX hosts.",
+            Mode::None => "The policy has the mode none.",
+        }));
+    }
+    Ok(findings)
+}
+
+/// Describes the problem if our exchanger `name` shows no certificate that is issued for the MX host `host`.
+fn uncertified(site: &Site, host: &str, name: &str) -> Option<String> {
+    let (name, server) = (site.certificate_name(host, name), ServerName::try_from(host).ok()?);
+    let is_for_host = |shown: &Shown| {
+        let own = shown.chain.first().and_then(|own| ParsedCertificate::try_from(own).ok());
+        own.is_some_and(|own| verify_server_name(&own, &server).is_ok())
     };
-    Ok(if findings.is_empty() { fine() } else { findings })
+    let shown = Vec::from_iter(site.certificates.iter().filter(|shown| shown.name == name));
+    let wrong = shown.iter().filter(|shown| !is_for_host(shown));
+    let wrong = Vec::from_iter(wrong.map(|shown| shown.node.to_string())).join(", ");
+    if shown.is_empty() {
+        Some(format!(
+            "The policy requires a certificate for {host}, but the nodes have none. Install one."
+        ))
+    } else if wrong.is_empty() {
+        None
+    } else {
+        Some(format!(
+            "The policy requires a certificate for {host}, but that of node {wrong} lacks this name. Add it."
+        ))
+    }
 }
 
 pub(super) async fn tlsrpt(dns: &dyn Dns, domain: &str) -> Checked {
@@ -142,7 +235,7 @@ pub(super) async fn tlsrpt(dns: &dyn Dns, domain: &str) -> Checked {
 pub(super) async fn tlsa(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
     let now = UnixTime::since_unix_epoch(Duration::from_millis(SystemClock.now().0));
     let mut findings = Vec::new();
-    for (host, addresses) in hosts(dns, domain).await? {
+    for Host { name: host, addresses, .. } in hosts(dns, domain).await? {
         if let Some(name) = site.exchanger(&host, &addresses) {
             let dane = Dane { domains: vec![domain.to_owned()], ..dns.tlsa(&host, 25).await? };
             findings.extend(compare(site, &dane, name, now));
@@ -160,12 +253,7 @@ pub(super) async fn tlsa(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
 fn compare(site: &Site, dane: &Dane, name: &str, now: UnixTime) -> Option<Finding> {
     dane.records.first()?;
     let host = &dane.base;
-    // A client that names the host gets the certificate for that name, if there is one.
-    let name = if site.certificates.iter().any(|shown| shown.name == *host) {
-        host.as_str()
-    } else {
-        name
-    };
+    let name = site.certificate_name(host, name);
     let shown = Vec::from_iter(site.certificates.iter().filter(|shown| shown.name == name));
     let refused = shown.iter().filter(|shown| !dane::accepts(dane, &shown.chain, now));
     let refused = Vec::from_iter(refused.map(|shown| shown.node.to_string())).join(", ");
@@ -198,7 +286,36 @@ fn compare(site: &Site, dane: &Dane, name: &str, now: UnixTime) -> Option<Findin
 mod tests {
     use ppsw_proto::control::dns_finding::State;
 
-    use super::{super::site::Shown, *};
+    use super::*;
+
+    #[test]
+    fn other_addresses_and_preferred_hosts_are_reported() {
+        let (name, own, other) =
+            ("mx.example.org", IpAddr::from([192, 0, 2, 1]), IpAddr::from([192, 0, 2, 9]));
+        let mut site = Site::default();
+        site.exchangers.entry(name.to_owned()).or_default().insert(own);
+        let host = |name: &str, preference: u16, addresses: &[IpAddr]| Host {
+            name: name.to_owned(),
+            preference,
+            addresses: addresses.to_vec(),
+        };
+        let count = |hosts: &[Host]| detours(&site, hosts).len();
+        assert_eq!(count(&[host(name, 10, &[own]), host("backup.example", 20, &[other])]), 0);
+        assert_eq!(count(&[host("old.example", 5, &[other]), host(name, 10, &[own])]), 1);
+        assert_eq!(count(&[host(name, 10, &[own, other])]), 1);
+        assert_eq!(count(&[host(name, 10, &[other])]), 0, "a load balancer");
+    }
+
+    #[test]
+    fn certificate_must_have_the_name_in_the_mx_record() {
+        let name = "mx.example.org";
+        assert!(uncertified(&Site::default(), name, name).is_some());
+        let made = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
+        let shown = Shown { node: 1, name: name.to_owned(), chain: vec![made.cert.der().clone()] };
+        let site = Site { certificates: vec![shown], ..Site::default() };
+        assert_eq!(uncertified(&site, name, name), None);
+        assert!(uncertified(&site, "mail.example.net", name).is_some());
+    }
 
     #[test]
     fn tlsa_records_must_match_every_node() {

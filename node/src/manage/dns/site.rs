@@ -98,6 +98,17 @@ impl Site {
         keys.find(|keys| !keys.is_empty()).unwrap_or_default()
     }
 
+    /// Returns the name whose certificate a client gets that asks our exchanger `name` for `host` (SNI).
+    pub(super) fn certificate_name<'a>(&self, host: &'a str, name: &'a str) -> &'a str {
+        if self.certificates.iter().any(|shown| shown.name == host) { host } else { name }
+    }
+
+    /// Whether the nodes are known to receive or send at an address.
+    pub(super) fn has_address(&self, address: IpAddr) -> bool {
+        self.exchangers.values().any(|own| own.contains(&address))
+            || self.sources.iter().any(|source| source.address == address)
+    }
+
     /// Returns our name for the host in an MX record, if it is ours.
     pub(super) fn exchanger(&self, host: &str, addresses: &[IpAddr]) -> Option<&str> {
         let has_address =
