@@ -35,15 +35,35 @@ pub fn names(certificate: &pb::ServerCertificate) -> impl Iterator<Item = &Strin
 #[must_use]
 pub fn order_ms(certificate: &pb::ServerCertificate) -> Option<u64> {
     let acme = certificate.acme.as_ref()?;
-    let newest = certificate.next.as_ref().or(certificate.active.as_ref());
-    let due = newest.filter(|_| acme.issued).map_or(0, |newest| {
-        let lifetime = newest.expires_ms.saturating_sub(newest.valid_from_ms);
-        let wanted = acme.settings.as_ref().map_or(0, |settings| settings.renew_before_ms);
-        // A CA may shorten its lifetimes, and each certificate would then be due when it is issued.
-        let before = if (1..lifetime).contains(&wanted) { wanted } else { lifetime / 3 };
-        newest.expires_ms - before
-    });
+    let active = certificate.active.as_ref().filter(|_| acme.issued);
+    let due = certificate.next.as_ref().or(active).map_or(0, |newest| renewal_ms(acme, newest));
+    let due = held_over(certificate).map_or(due, |active| due.min(renewal_ms(acme, active)));
     Some(due.max(acme.retry_ms))
+}
+
+/// Returns the active certificate if it is due for a renewal with its own key, because the new key cannot be used yet.
+#[must_use]
+pub fn due_with_old_key(
+    certificate: &pb::ServerCertificate,
+    now_ms: u64,
+) -> Option<&pb::IssuedCertificate> {
+    let acme = certificate.acme.as_ref()?;
+    held_over(certificate).filter(|active| renewal_ms(acme, active) <= now_ms)
+}
+
+/// Returns the active certificate if its successor has another key, and waits for TLSA records with no end in sight.
+fn held_over(certificate: &pb::ServerCertificate) -> Option<&pb::IssuedCertificate> {
+    let (active, next) = certificate.active.as_ref().zip(certificate.next.as_ref())?;
+    let is_blocked = !certificate.waits_for.is_empty() && certificate.use_from_ms == 0;
+    (is_blocked && active.key_sha256 != next.key_sha256).then_some(active)
+}
+
+fn renewal_ms(acme: &pb::AcmeRenewal, issued: &pb::IssuedCertificate) -> u64 {
+    let lifetime = issued.expires_ms.saturating_sub(issued.valid_from_ms);
+    let wanted = acme.settings.as_ref().map_or(0, |settings| settings.renew_before_ms);
+    // A CA may shorten its lifetimes, and each certificate would then be due when it is issued.
+    let before = if (1..lifetime).contains(&wanted) { wanted } else { lifetime / 3 };
+    issued.expires_ms - before
 }
 
 /// Says what the next certificate waits for, and how to end the wait if `--force` can.
@@ -175,6 +195,33 @@ mod tests {
         let serial = state.certificates["a"].serial;
         assert_eq!(put(&mut state, "a", serial, &[]), Reply::Done);
         assert_eq!(put(&mut state, "b", 0, &["b"]), Reply::Done);
+    }
+
+    #[test]
+    fn active_key_is_renewed_while_a_new_one_waits_for_its_record() {
+        let next = pb::IssuedCertificate {
+            valid_from_ms: 150,
+            expires_ms: 240,
+            key_sha256: vec![1_u8].into(),
+            ..<_>::default()
+        };
+        let mut certificate = pb::ServerCertificate {
+            acme: Some(pb::AcmeRenewal { issued: true, ..<_>::default() }),
+            next: Some(next),
+            waits_for: "the record".to_owned(),
+            ..issued(&["a"])
+        };
+        assert_eq!(order_ms(&certificate), Some(160));
+        assert_eq!(due_with_old_key(&certificate, 159), None);
+        assert_eq!(due_with_old_key(&certificate, 160), certificate.active.as_ref());
+        // The record is there, and only caches remain.
+        certificate.use_from_ms = 170;
+        assert_eq!(order_ms(&certificate), Some(210));
+        // The new key is not ordered again before the renewal with the old one is in use.
+        certificate.acme = Some(pb::AcmeRenewal::default());
+        assert_eq!(order_ms(&certificate), Some(210));
+        certificate.active = certificate.next.take();
+        assert_eq!(order_ms(&certificate), Some(0));
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::time::Duration;
 use ppsw_control::{
     Plane, PlaneError,
     secrets::certificates::{CertificateStore, Unfit, read},
-    state::certificates::order_ms,
+    state::certificates::{due_with_old_key, order_ms},
 };
 use ppsw_proto::control as pb;
 use ppsw_spool::env::{Clock as _, SystemClock};
@@ -95,7 +95,8 @@ async fn attempt(
         true
     });
     begun.await?;
-    let Err(failure) = order(store, web, name, sealed).await else {
+    let old = due_with_old_key(certificate, SystemClock.now().0);
+    let Err(failure) = order(store, web, name, sealed, old).await else {
         tracing::info!(name, "TLS certificate issued");
         return Ok(());
     };
@@ -113,27 +114,39 @@ async fn attempt(
 }
 
 /// Orders a certificate, and stores it as the next one.
+///
+/// With `old`, it is for the key of that active certificate, and takes the place of the one that waits. The new key then counts
+/// as not issued, so it is ordered again as soon as this certificate is in use.
 async fn order(
     store: &CertificateStore,
     web: &HttpsFetcher,
     name: &str,
     sealed: &pb::AcmeRenewal,
+    old: Option<&pb::IssuedCertificate>,
 ) -> Result<(), Failure> {
     let opened = store.open().await?.into_iter().find(|it| it.name == name);
-    let opened = opened.and_then(|it| it.acme).filter(|it| it.settings == sealed.settings);
-    let opened = opened.ok_or(Failure::Changed)?;
+    let pb::ServerCertificate { acme: opened, active, .. } = opened.ok_or(Failure::Changed)?;
+    let mut opened = opened.filter(|it| it.settings == sealed.settings).ok_or(Failure::Changed)?;
+    if let Some(old) = old {
+        opened.key = active.filter(|it| it.chain == old.chain).ok_or(Failure::Changed)?.key;
+    }
     let settings = opened.settings.as_ref().ok_or(Failure::Changed)?;
     let chain = timeout(ORDER_TIME_MAX, acme::order(web, settings, &opened)).await;
     let chain = chain.map_err(|_| Failure::Timeout)??;
     let now = SystemClock.now();
     let mut issued = read(&settings.names, &chain, &opened.key, now.0)?;
-    issued.key = sealed.key.clone();
+    issued.key = old.map_or(&sealed.key, |old| &old.key).clone();
     let stored = store.change(name, |it| {
         let Some(acme) = it.acme.as_mut().filter(|acme| is_same(acme, sealed)) else {
             return false;
         };
-        (acme.issued, acme.attempts, acme.retry_ms) = (true, 0, now.plus(BACKOFF_MIN).0);
+        (acme.attempts, acme.retry_ms) = (0, now.plus(BACKOFF_MIN).0);
         acme.error.clear();
+        if old.is_some() && it.next.is_none() {
+            // The new key has come into use during the order.
+            return true;
+        }
+        acme.issued = old.is_none();
         (it.next, it.use_from_ms) = (Some(issued.clone()), 0);
         it.waits_for.clear();
         true

@@ -100,6 +100,11 @@ async fn check(
         (it.waits_for, it.use_from_ms) = (waits_for.clone(), use_from_ms);
         if is_ready {
             (it.active, it.use_from_ms) = (it.next.take(), 0);
+            // A failure to renew the previous certificate no longer matters.
+            if let Some(acme) = &mut it.acme {
+                acme.attempts = 0;
+                acme.error.clear();
+            }
         }
         true
     });
