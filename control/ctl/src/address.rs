@@ -124,6 +124,22 @@ pub(crate) async fn connect(cluster: &Cluster) -> Result<Admin, Failure> {
     })
 }
 
+/// Reads a file of certificates or keys that the user names.
+#[allow(clippy::disallowed_methods, reason = "the program's own small files, read once")]
+pub(crate) fn read_pem(path: &Path) -> Result<String, Failure> {
+    let file = path.display();
+    match std::fs::read_to_string(path) {
+        Ok(text) => Ok(text.trim_start_matches('\u{feff}').to_owned()),
+        Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
+            Err(Failure::Usage(format!(
+                "{file}: expected PEM, found binary data: convert a certificate with `openssl x509 -inform DER -in {file}`, \
+             or a key with `openssl pkey -inform DER -in {file}`"
+            )))
+        }
+        Err(error) => Err(Failure::Usage(format!("cannot read {file}: {error}"))),
+    }
+}
+
 /// Reads a small file that the user names.
 #[allow(clippy::disallowed_methods, reason = "the program's own small files, read once")]
 pub(crate) fn read(path: &Path) -> Result<String, Failure> {

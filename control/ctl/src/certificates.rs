@@ -1,6 +1,9 @@
 //! `certificates set|order|list|remove`.
 
-use std::{path::PathBuf, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use ppsw_control::state::certificates::{names, order_ms, waiting};
 use ppsw_proto::control::{
@@ -13,7 +16,7 @@ use tokio::time::sleep;
 
 use crate::{
     Failure,
-    address::{Admin, read},
+    address::{Admin, read, read_pem},
     age::rfc3339,
     args::{CertificateOrder, CertificatesCommand},
 };
@@ -32,7 +35,7 @@ pub(crate) async fn run(
     let is_removal = matches!(command, CertificatesCommand::Remove { .. });
     let all = match command {
         CertificatesCommand::Set { names, cert_file, key_file, force } => {
-            let (chain, key) = (read(&cert_file)?, read(&key_file)?);
+            let (chain, key) = (read_pem(&cert_file)?, read_pem(&key_file)?);
             let set = admin.set_certificate(SetCertificateRequest { names, chain, key, force });
             let stored = set.await?.into_inner().certificates;
             checked(admin, stored).await?
@@ -82,9 +85,10 @@ fn request(order: CertificateOrder) -> Result<OrderCertificateRequest, Failure> 
     if !order.agree_tos {
         return Err(Failure::Usage("read the CA's terms, and add --agree-tos".to_owned()));
     }
-    let content = |file: Option<PathBuf>| -> Result<String, Failure> {
+    type Reader = fn(&Path) -> Result<String, Failure>;
+    let content = |file: Option<PathBuf>, reader: Reader| -> Result<String, Failure> {
         let Some(file) = file else { return Ok(String::new()) };
-        let text = read(&file)?;
+        let text = reader(&file)?;
         if text.is_empty() {
             return Err(Failure::Usage(format!("{} is empty", file.display())));
         }
@@ -95,14 +99,14 @@ fn request(order: CertificateOrder) -> Result<OrderCertificateRequest, Failure> 
         names: order.names,
         directory: order.directory,
         contact: order.contact.unwrap_or_default(),
-        ca_pem: content(order.ca_file)?,
+        ca_pem: content(order.ca_file, read_pem)?,
         binding_id: order.eab_id.unwrap_or_default(),
         renew_before_ms: u64::try_from(before.as_millis()).unwrap_or(u64::MAX),
     };
     Ok(OrderCertificateRequest {
         settings: Some(settings),
-        binding_key: content(order.eab_key_file)?,
-        key: content(order.key_file)?,
+        binding_key: content(order.eab_key_file, read)?,
+        key: content(order.key_file, read_pem)?,
         new_key: order.new_key,
     })
 }

@@ -34,6 +34,14 @@ pub enum Unfit {
     NoKey,
     #[error("the key does not belong to the first certificate, which must be that of the server")]
     OtherKey,
+    #[error(
+        "expected a key of RSA with 2048 to 4096 bits, ECDSA with P-256 or P-384, or Ed25519: use one of these"
+    )]
+    UnsupportedKey,
+    #[error(
+        "the certificate is not for servers: expected serverAuth among its extended key usages"
+    )]
+    NotForServers,
     #[error("the certificate or its key cannot be used: {0}")]
     Unusable(rustls::Error),
     #[error("the certificate is not valid for {0}: expected this name among its DNS names")]
@@ -52,8 +60,15 @@ pub fn certified(chain: &[Bytes], key: &[u8]) -> Result<CertifiedKey, Unfit> {
     let provider = rustls::crypto::ring::default_provider();
     CertifiedKey::from_der(chain, key, &provider).map_err(|error| match error {
         rustls::Error::InconsistentKeys(_) => Unfit::OtherKey,
+        rustls::Error::General(_) => Unfit::UnsupportedKey,
         error => Unfit::Unusable(error),
     })
+}
+
+/// Lets each section of a PEM text begin a line. After a byte order mark, or in files that were joined without a line break,
+/// the parser would skip it.
+pub(crate) fn separated(pem: &str) -> String {
+    pem.replace("-----BEGIN ", "\n-----BEGIN ")
 }
 
 /// Reads a chain, and checks it against its key and names. The caller adds the encrypted key to the result.
@@ -66,7 +81,8 @@ pub fn read(
     key: &[u8],
     now_ms: u64,
 ) -> Result<pb::IssuedCertificate, Unfit> {
-    let ders: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain).collect();
+    let pem = separated(&String::from_utf8_lossy(chain));
+    let ders: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
     let ders = ders.map_err(|_| Unfit::NoCertificate)?;
     let own = ders.first().ok_or(Unfit::NoCertificate)?;
     let (_, fields) = X509Certificate::from_der(own).map_err(|_| Unfit::NoCertificate)?;
@@ -78,6 +94,12 @@ pub fn read(
         if !server.is_ok_and(|server| verify_server_name(&parsed, &server).is_ok()) {
             return Err(Unfit::OtherName(name.clone()));
         }
+    }
+    if let Ok(Some(usages)) = fields.extended_key_usage()
+        && !usages.value.server_auth
+        && !usages.value.any
+    {
+        return Err(Unfit::NotForServers);
     }
     let ms = |seconds: i64| u64::try_from(seconds).unwrap_or(0).saturating_mul(1000);
     let valid_from_ms = ms(fields.validity().not_before.timestamp());
@@ -222,5 +244,13 @@ mod tests {
         assert!(matches!(check(name, &chain, &other, 0), Err(Unfit::OtherKey)));
         assert!(matches!(check("example.org", &chain, &key, 0), Err(Unfit::OtherName(_))));
         assert!(matches!(check(name, &chain, &key, u64::MAX), Err(Unfit::Expired)));
+        let joined = format!("\u{feff}{}{chain}", chain.trim_end());
+        assert_eq!(check(name, &joined, &key, 0).unwrap().chain.len(), 2);
+        let unknown = "-----BEGIN PRIVATE KEY-----\nMAAA\n-----END PRIVATE KEY-----\n";
+        assert!(matches!(check(name, &chain, unknown, 0), Err(Unfit::UnsupportedKey)));
+        let mut params = rcgen::CertificateParams::new([name.to_owned()]).unwrap();
+        params.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ClientAuth];
+        let client = params.self_signed(&made.signing_key).unwrap().pem();
+        assert!(matches!(check(name, &client, &key, 0), Err(Unfit::NotForServers)));
     }
 }

@@ -14,7 +14,7 @@ use crate::{
     https::Url,
     limits,
     secrets::{
-        certificates::{keys, read, update},
+        certificates::{Unfit, keys, read, separated, update},
         vault::{Purpose, Vault},
     },
     state::certificates::CERTIFICATE_LEVEL,
@@ -32,7 +32,7 @@ pub(super) async fn set(
     let pb::SetCertificateRequest { names, chain, key, force } = request;
     let vault = vault(context)?;
     let (name, names) = checked_names(&names)?;
-    let now_ms = context.now().0;
+    let (key, now_ms) = (separated(&key), context.now().0);
     let issued = read(&names, chain.as_bytes(), key.as_bytes(), now_ms);
     let mut issued = issued.map_err(|unfit| Status::invalid_argument(unfit.to_string()))?;
     if force && now_ms < issued.valid_from_ms {
@@ -69,7 +69,7 @@ pub(super) async fn order(
     check_dropped_names(context, &name, &settings.names, remedy).await?;
     let account = account(context, &vault, &settings, &binding_key)?;
     let purpose = Purpose::TlsKey(&name);
-    let wanted_key = if new_key { generate()?.serialize_pem() } else { key };
+    let wanted_key = if new_key { generate()?.serialize_pem() } else { separated(&key) };
     let stored = update(context, &name, |present| {
         let mut certificate = present.unwrap_or_default();
         let old = certificate.acme.take().unwrap_or_default();
@@ -80,12 +80,7 @@ pub(super) async fn order(
             Some(kept) => vault.decrypt_text(purpose, kept).map_err(Status::internal)?,
             None => generate()?.serialize_pem(),
         };
-        KeyPair::from_pem(&key).map_err(|_| {
-            Status::invalid_argument(
-                "expected a key in PKCS #8 form (BEGIN PRIVATE KEY): convert it with `openssl pkey` and give \
-                 it with --key-file, or use --new-key",
-            )
-        })?;
+        KeyPair::from_pem(&key).map_err(|_| unusable_key(&key))?;
         let is_same = |it: &pb::AcmeSettings| {
             it.names == settings.names && it.directory == settings.directory
         };
@@ -199,6 +194,17 @@ fn vault(context: &Context) -> Result<Vault, Status> {
 
 fn seal(vault: &Vault, purpose: Purpose<'_>, plain: &[u8]) -> Result<Bytes, Status> {
     vault.encrypt(purpose, plain).map(Bytes::from).map_err(Status::internal)
+}
+
+/// Explains why a key cannot sign the request for a certificate.
+fn unusable_key(pem: &str) -> Status {
+    if pem.trim_start().starts_with("-----BEGIN PRIVATE KEY") {
+        return Status::invalid_argument(Unfit::UnsupportedKey.to_string());
+    }
+    Status::invalid_argument(
+        "expected an unencrypted key in PKCS #8 form (BEGIN PRIVATE KEY): convert it with \
+         `openssl pkey -in old.key -out new.key` and give that file with --key-file, or use --new-key",
+    )
 }
 
 /// Makes a key of P-256.

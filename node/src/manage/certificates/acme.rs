@@ -27,6 +27,7 @@ const POLL_MAX: Duration = Duration::from_secs(60);
 const COMMON_NAME_BYTES_MAX: usize = 64;
 
 const BAD_NONCE: &str = "urn:ietf:params:acme:error:badNonce";
+const NO_BINDING: &str = "urn:ietf:params:acme:error:externalAccountRequired";
 const NO_ACCOUNT: &str = "urn:ietf:params:acme:error:accountDoesNotExist";
 
 /// Why an order gave no certificate.
@@ -36,6 +37,10 @@ pub(super) enum AcmeError {
     Fetch(#[from] FetchError),
     #[error("the CA answered: {0}")]
     Refused(Problem),
+    #[error(
+        "the CA requires an external account, so repeat the order with --eab-id and --eab-key-file: {0}"
+    )]
+    NoBinding(Problem),
     #[error("the CA could not validate {name}, whose port 80 must lead to a node: {problem}")]
     NotValidated { name: String, problem: Problem },
     #[error("expected {0} from the CA: check the URL of its ACME directory")]
@@ -267,6 +272,7 @@ fn successful(answer: Answer) -> Result<Answer, AcmeError> {
         return Ok(answer);
     }
     Err(match serde_json::from_slice::<Problem>(answer.body()) {
+        Ok(problem) if problem.kind == NO_BINDING => AcmeError::NoBinding(problem),
         Ok(problem) if !problem.kind.is_empty() => AcmeError::Refused(problem),
         _ => FetchError::Status(answer.status().to_string()).into(),
     })
