@@ -77,6 +77,14 @@ mod tests {
     }
 
     #[test]
+    fn faults_have_their_lines() {
+        let text = b"a.example none\nb.example enforcing mx.example\n*.c.example none\n";
+        let files = [(format!("tables/{TABLE}"), text.to_vec())].into();
+        let tables = Tables::from_files(&files).unwrap();
+        assert_eq!(Vec::from_iter(faults(&tables).map(|(line, _)| line)), [2, 3]);
+    }
+
+    #[test]
     fn errors_name_the_wrong_word() {
         for word in ["max_age=1w", "max-age=60", "max_age=31557601", ".a.example", "a/b", "86400"] {
             let error = policy_text(&format!("testing a.example {word}")).unwrap_err();

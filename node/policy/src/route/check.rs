@@ -449,11 +449,6 @@ transports { smtp "smtp" port=25; }
                 "a.example mx1.example,mx2.example:26\nb.example mail.example:smtp\nc.example http://c.example/\n",
                 &["tables/routes:2: \"mail.example:smtp\" in a route", "tables/routes:3: "],
             ),
-            (
-                "tables/mta_sts",
-                "a.example none\nb.example enforcing mx.example\n.c.example none\n",
-                &["mta_sts:2: expected the mode", "mta_sts:3: expected a domain"],
-            ),
             ("tables/ports", "a@b.example mail.example:1\n", &["tables/ports:1: "]),
             ("tables/long", "long.example short..example\n", &["tables/long:1: "]),
             (
