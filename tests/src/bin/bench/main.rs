@@ -13,15 +13,23 @@
     reason = "a measurement fails by panicking"
 )]
 
+mod cases;
+mod report;
+
 use std::{net::SocketAddr, os::unix::fs::PermissionsExt, path::PathBuf, time::Duration};
 
 use clap::{Parser, ValueEnum};
 use ppsw_tests::{
     bench::{
-        Bare, Beside, Content, DOMAIN, Exim, Latencies, Load, MEMORY_LOOK, Nodes, OpenSmtpd,
-        Postfix, Run, Sender, Server, Syncs, run, smtp_sink,
+        Bare, Beside, Content, DOMAIN, Exim, Load, Nodes, OpenSmtpd, Postfix, Run, Sender, Server,
+        Syncs, run, smtp_sink,
     },
     process::Guard,
+};
+
+use crate::{
+    cases::{CASES, Case, Client, KIB},
+    report::{middle, report},
 };
 
 /// Number of messages in the first run, which shows how many make a run of the wanted length.
@@ -74,93 +82,6 @@ enum Peer {
     /// No mail server: what the machine allows
     Bare,
 }
-
-#[derive(Clone, Copy)]
-struct Case {
-    name: &'static str,
-    nodes: usize,
-    /// Additional duration of each sync, for all servers.
-    slower_us: u64,
-    delivers: bool,
-    sessions: usize,
-    many: bool,
-    bytes: usize,
-    recipients: usize,
-    client: Client,
-    beside: Option<Beside>,
-    /// ppswitch signs what it sends, and verifies SPF, DKIM and DMARC of what it accepts.
-    protects: bool,
-    /// A file with the message, signed by its author.
-    signed: Option<&'static str>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Client {
-    Source,
-    Closed,
-    Tls,
-    /// Sends this many messages per second.
-    Open(u32),
-    /// Sends this many messages per second for each node. The number of sessions is also for each
-    /// node.
-    OpenEach(u32),
-}
-
-const fn accept(name: &'static str, sessions: usize, many: bool, bytes: usize) -> Case {
-    Case {
-        name,
-        nodes: 3,
-        slower_us: 0,
-        delivers: false,
-        sessions,
-        many,
-        bytes,
-        recipients: 1,
-        client: Client::Source,
-        beside: None,
-        protects: false,
-        signed: None,
-    }
-}
-
-const KIB: usize = 1 << 10;
-const MIB: usize = 1 << 20;
-
-const CASES: &[Case] = &[
-    accept("accept-4k-1-one", 1, false, 4 * KIB),
-    accept("accept-4k-10-one", 10, false, 4 * KIB),
-    accept("accept-4k-1-many", 1, true, 4 * KIB),
-    accept("accept-4k-10-many", 10, true, 4 * KIB),
-    accept("accept-4k-50-many", 50, true, 4 * KIB),
-    accept("accept-4k-100-many", 100, true, 4 * KIB),
-    accept("accept-64k-50-many", 50, true, 64 * KIB),
-    accept("accept-1m-10-many", 10, true, MIB),
-    Case { recipients: 50, ..accept("accept-4k-10-many-fifty", 10, true, 4 * KIB) },
-    Case { client: Client::Closed, ..accept("latency-4k-50", 50, true, 4 * KIB) },
-    Case { client: Client::Open(1_000), ..accept("latency-4k-50-at-1000", 50, true, 4 * KIB) },
-    Case { client: Client::Open(300), ..accept("latency-4k-20-at-300", 20, true, 4 * KIB) },
-    Case {
-        client: Client::Open(300),
-        beside: Some(Beside { sessions: 50, bytes: 95 * MIB }),
-        ..accept("beside-95m", 20, true, 4 * KIB)
-    },
-    Case { client: Client::Tls, ..accept("tls-4k-50-many", 50, true, 4 * KIB) },
-    Case { client: Client::Tls, ..accept("tls-4k-50-one", 50, false, 4 * KIB) },
-    Case { delivers: true, ..accept("relay-4k-10-one", 10, false, 4 * KIB) },
-    Case { delivers: true, ..accept("relay-4k-10-many", 10, true, 4 * KIB) },
-    Case { delivers: true, ..accept("relay-4k-50-many", 50, true, 4 * KIB) },
-    Case { delivers: true, ..accept("relay-64k-10-many", 10, true, 64 * KIB) },
-    Case {
-        delivers: true,
-        client: Client::Open(200),
-        ..accept("steady-4k-at-200", 20, true, 4 * KIB)
-    },
-    // The load grows with the number of nodes.
-    Case { delivers: true, client: Client::OpenEach(60), ..accept("scale-4k", 5, true, 4 * KIB) },
-    Case { delivers: true, protects: true, ..accept("protected-4k-50-many", 50, true, 4 * KIB) },
-    Case { nodes: 1, ..accept("alone-4k-50-many", 50, true, 4 * KIB) },
-    Case { slower_us: 2_000, ..accept("slow-4k-100-many", 100, true, 4 * KIB) },
-];
 
 fn main() {
     let arguments = Arguments::parse();
@@ -323,84 +244,4 @@ fn sender(case: &Case, seconds: f64) -> Sender {
 
 fn enough(case: &Case, messages: f64) -> usize {
     (messages as usize).clamp(case.sessions, MESSAGES_MAX.min(BYTES_MAX / case.bytes))
-}
-
-fn report(case: &Case, names: &[String], runs: &[Vec<Run>]) {
-    println!("\n## {}\n", case.name);
-    println!(
-        "| server | messages/s taken, min / **median** / max | end to end | p50 / p99 / p99.9 ms | CPU ms a message | written per byte of mail (of that, mail logs) | syncs a message | MiB |"
-    );
-    println!("|---|---|---|---|---|---|---|---|");
-    for (name, runs) in names.iter().zip(runs) {
-        let per = |of: &dyn Fn(&Run) -> f64| middle(runs.iter().map(of).collect());
-        let cpu = per(&|run| run.cost.cpu.as_secs_f64() * 1e3 / run.messages as f64);
-        let written = per(&|run| run.cost.written_bytes as f64 / run.bytes as f64);
-        let logs = per(&|run| run.log_bytes as f64 / run.bytes as f64);
-        let syncs = per(&|run| run.cost.syncs as f64 / run.messages as f64);
-        let memory = per(&|run| run.cost.memory_bytes as f64 / MIB as f64);
-        let relayed = if case.delivers { spread(runs, |run| run.relayed) } else { "-".to_owned() };
-        println!(
-            "| {name} | {} | {relayed} | {} | {cpu:.3} | {written:.2} ({logs:.2}) | {syncs:.3} | {memory:.0} |",
-            spread(runs, |run| run.taken),
-            latencies(runs),
-        );
-    }
-    for (name, runs) in names.iter().zip(runs) {
-        let seen: Vec<u64> =
-            runs.iter().flat_map(|run| &run.memory).map(|bytes| bytes >> 20).collect();
-        if !seen.is_empty() {
-            println!("memory of {name}, MiB each {MEMORY_LOOK:?}: {seen:?}");
-        }
-    }
-    println!();
-    for (name, peer) in names.iter().zip(runs).skip(1) {
-        let ratios = |of: fn(&Run) -> f64| {
-            let mut all: Vec<f64> =
-                runs[0].iter().zip(peer).map(|(ours, theirs)| of(ours) / of(theirs)).collect();
-            all.sort_by(f64::total_cmp);
-            format!(
-                "min {:.2}, median {:.2}, max {:.2}",
-                all[0],
-                middle(all.clone()),
-                all[all.len() - 1]
-            )
-        };
-        println!("ratio to {name}, taken: {}; n = {}", ratios(|run| run.taken), peer.len());
-        if case.delivers {
-            println!("ratio to {name}, end to end: {}", ratios(|run| run.relayed));
-        }
-        println!(
-            "ratio to {name}, CPU a message: {}",
-            ratios(|run| run.cost.cpu.as_secs_f64() / run.messages as f64)
-        );
-        if runs[0][0].latencies.is_some() {
-            println!("ratio to {name}, p99: {}", ratios(|run| per_mille(run, 990)));
-        }
-    }
-}
-
-/// Formats the medians of all runs, so that lucky and unlucky ones do not matter.
-fn latencies(runs: &[Run]) -> String {
-    if runs[0].latencies.is_none() {
-        return "-".to_owned();
-    }
-    let of = |rank| middle(runs.iter().map(|run| per_mille(run, rank)).collect());
-    format!("{:.2} / {:.2} / {:.2}", of(500), of(990), of(999))
-}
-
-/// Returns a latency in milliseconds.
-fn per_mille(run: &Run, rank: usize) -> f64 {
-    let of = |all: &Latencies| all.per_mille(rank).as_secs_f64() * 1e3;
-    run.latencies.as_ref().map_or(0.0, of)
-}
-
-fn spread(runs: &[Run], of: fn(&Run) -> f64) -> String {
-    let mut all: Vec<f64> = runs.iter().map(of).collect();
-    all.sort_by(f64::total_cmp);
-    format!("{:.0} / **{:.0}** / {:.0}", all[0], middle(all.clone()), all[all.len() - 1])
-}
-
-fn middle(mut all: Vec<f64>) -> f64 {
-    all.sort_by(f64::total_cmp);
-    all[all.len() / 2]
 }
