@@ -52,8 +52,8 @@ pub trait Server {
     /// Whether the queue is empty.
     fn is_empty(&self) -> bool;
 
-    /// Whether it delivers nothing, has no TLS, and holds whole messages in memory.
-    fn only_takes(&self) -> bool {
+    /// Whether it has no TLS, and holds whole messages in memory.
+    fn is_bare(&self) -> bool {
         false
     }
 

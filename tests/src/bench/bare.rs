@@ -1,5 +1,5 @@
-//! `bare` under load: nodes that only store mail on the disks of a majority. This shows what the
-//! machine allows.
+//! `bare` under load: nodes that only store mail on the disks of a majority, and pass it on. This
+//! shows what the machine allows.
 
 use std::{
     fs,
@@ -9,13 +9,17 @@ use std::{
 };
 
 use super::{Server, Syncs, listens};
-use crate::process::{Guard, program};
+use crate::{
+    client::Client,
+    process::{Guard, program},
+};
 
 /// As many `bare` nodes as ppswitch has. Each run has new logs.
 pub struct Bare {
     dir: PathBuf,
     /// Addresses of each node: for mail, and for the other nodes.
     addresses: Vec<(SocketAddr, SocketAddr)>,
+    sink: Option<SocketAddr>,
     syncs: Syncs,
     nodes: Vec<Guard>,
     runs: usize,
@@ -26,7 +30,12 @@ impl Bare {
     pub fn new(dir: &Path, addresses: Vec<(SocketAddr, SocketAddr)>, syncs: &Syncs) -> Self {
         let dir = dir.join("bare");
         fs::create_dir(&dir).unwrap();
-        Self { dir, addresses, syncs: syncs.clone(), nodes: Vec::new(), runs: 0 }
+        Self { dir, addresses, sink: None, syncs: syncs.clone(), nodes: Vec::new(), runs: 0 }
+    }
+
+    /// Lets the nodes deliver to `sink` in runs that do not hold the mail.
+    pub fn relaying_to(self, sink: SocketAddr) -> Self {
+        Self { sink: Some(sink), ..self }
     }
 }
 
@@ -38,7 +47,7 @@ impl Server for Bare {
         }
     }
 
-    fn begin(&mut self, _hold: bool) {
+    fn begin(&mut self, hold: bool) {
         self.runs += 1;
         let links: Vec<String> = self.addresses.iter().map(|(_, link)| link.to_string()).collect();
         for (number, (smtp, _)) in self.addresses.iter().enumerate() {
@@ -47,6 +56,9 @@ impl Server for Bare {
             let mut command = Command::new(program("bare"));
             command.arg("--number").arg(number.to_string()).arg("--dir").arg(&dir);
             command.arg("--smtp").arg(smtp.to_string()).arg("--links").arg(links.join(","));
+            if !hold {
+                command.arg("--relay").arg(self.sink.expect("a sink for bare nodes").to_string());
+            }
             command.envs(self.syncs.environment());
             self.nodes.push(Guard::spawn(&mut command, &self.dir.join("bare.log")));
         }
@@ -59,12 +71,15 @@ impl Server for Bare {
         self.addresses.iter().map(|(smtp, _)| *smtp).collect()
     }
 
-    /// Always true, because there is no queue.
     fn is_empty(&self) -> bool {
-        true
+        self.addresses.iter().all(|(smtp, _)| {
+            let reply = Client::connect(*smtp).and_then(|mut client| client.command("XQUEUE"));
+            let log = || fs::read_to_string(self.dir.join("bare.log")).unwrap_or_default();
+            reply.unwrap_or_else(|error| panic!("{smtp}: {error}\n{}", log())).text == "0"
+        })
     }
 
-    fn only_takes(&self) -> bool {
+    fn is_bare(&self) -> bool {
         true
     }
 

@@ -1,10 +1,13 @@
 //! A node that does nothing with mail except storing it on the disks of a majority before it
 //! replies. This shows what the machine allows a cluster of this shape. `bench --peers bare` runs
 //! it beside ppswitch. It is not a mail server, because it has no consensus, TLS, rules, routes or
-//! queue.
+//! retries.
 //!
 //! Each node accepts mail, and sends it to all others. It has one log for its own messages and
 //! those of the others, and writes all waiting messages in one flush.
+//!
+//! With `--relay`, a node also passes its messages on, and records each delivery in all logs, as a
+//! cluster must if another node is to take over. The command `XQUEUE` asks how many still wait.
 
 #![allow(clippy::disallowed_methods, reason = "a measurement uses the machine as it is")]
 #![allow(
@@ -13,6 +16,8 @@
     clippy::panic,
     reason = "a measurement fails by panicking"
 )]
+
+mod relay;
 
 use std::{
     collections::VecDeque,
@@ -38,6 +43,8 @@ use tokio::{
     },
 };
 
+use crate::relay::{Message, Relay};
+
 /// The same as in ppswitch.
 const SEGMENT_BYTES: u64 = 64 << 20;
 /// Maximum size of one flush.
@@ -49,6 +56,8 @@ const MESSAGE_BYTES_MAX: usize = 4 << 20;
 const LINE_BYTES_MAX: usize = 2_048;
 const READ_BYTES: usize = 32 * 1024;
 const RETRY: Duration = Duration::from_millis(20);
+/// The log entry for a delivery, which has room for the number of a message.
+const DELIVERED: [u8; 8] = [0; 8];
 
 #[derive(Parser)]
 #[command(about = "Has mail on the disks of a majority, and does nothing else with it")]
@@ -65,6 +74,9 @@ struct Arguments {
     /// Where each node hears the others, its own among them
     #[arg(long, value_delimiter = ',')]
     links: Vec<SocketAddr>,
+    /// The next hop for all mail; without it, mail is only stored
+    #[arg(long)]
+    relay: Option<SocketAddr>,
 }
 
 /// A message for the log, and whom to notify when it is synced.
@@ -97,21 +109,23 @@ struct State {
 
 impl Taken {
     /// Stores a message. Returns when a majority has synced it.
-    async fn take(&self, body: Vec<u8>) {
-        let body: Arc<[u8]> = body.into();
+    async fn take(&self, body: Arc<[u8]>) {
         let (tell, told) = oneshot::channel();
-        {
-            let mut state = self.state.lock().unwrap();
-            state.count += 1;
-            let number = state.count;
-            state.waiting.push_back((number, tell));
-            for link in &self.links {
-                // Ignore errors, because a node that has gone gets nothing more.
-                let _ = link.send(Arc::clone(&body));
-            }
-            self.log.send(Entry { body, of: Of::Own(number) }).unwrap();
-        }
+        self.append(body, Some(tell));
         told.await.unwrap();
+    }
+
+    /// Sends an entry to all logs. `tell` is notified when a majority has synced it.
+    fn append(&self, body: Arc<[u8]>, tell: Option<oneshot::Sender<()>>) {
+        let mut state = self.state.lock().unwrap();
+        state.count += 1;
+        let number = state.count;
+        state.waiting.extend(tell.map(|tell| (number, tell)));
+        for link in &self.links {
+            // Ignore errors, because a node that has gone gets nothing more.
+            let _ = link.send(Arc::clone(&body));
+        }
+        self.log.send(Entry { body, of: Of::Own(number) }).unwrap();
     }
 
     /// Records that a node has synced all messages up to `number`.
@@ -139,7 +153,7 @@ fn main() {
 }
 
 async fn run(arguments: Arguments) {
-    let Arguments { number, dir, smtp, links } = arguments;
+    let Arguments { number, dir, smtp, links, relay } = arguments;
     let (log, entries) = unbounded_channel();
     let state = State { count: 0, synced: vec![0; links.len()], waiting: VecDeque::new() };
     let (mut senders, mut receivers) = (Vec::new(), Vec::new());
@@ -160,13 +174,17 @@ async fn run(arguments: Arguments) {
             tokio::spawn(hear(others.accept().await.unwrap().0, log.clone()));
         }
     });
+    let relay = relay.map(|hop| {
+        let taken = Arc::clone(&taken);
+        Arc::new(Relay::start(hop, move || taken.append(DELIVERED.into(), None)))
+    });
     let clients = TcpListener::bind(smtp).await.unwrap();
     loop {
         let (stream, _) = clients.accept().await.unwrap();
-        let taken = Arc::clone(&taken);
+        let (taken, relay) = (Arc::clone(&taken), relay.clone());
         tokio::spawn(async move {
             // It does not matter how the session ends.
-            let _ = talk(stream, &taken).await;
+            let _ = talk(stream, &taken, relay.as_deref()).await;
         });
     }
 }
@@ -272,37 +290,59 @@ async fn hear(stream: TcpStream, log: UnboundedSender<Entry>) {
 }
 
 /// Runs an SMTP session that accepts everything.
-async fn talk(stream: TcpStream, taken: &Taken) -> std::io::Result<()> {
+async fn talk(stream: TcpStream, taken: &Taken, relay: Option<&Relay>) -> std::io::Result<()> {
     stream.set_nodelay(true)?;
     let (client, mut replies) = stream.into_split();
     let mut client = BufReader::with_capacity(READ_BYTES, client);
     replies.write_all(b"220 bare ESMTP\r\n").await?;
-    let mut line = Vec::new();
+    let (mut line, mut envelope) = (Vec::new(), Vec::new());
     loop {
         line.clear();
         (&mut client).take(LINE_BYTES_MAX as u64).read_until(b'\n', &mut line).await?;
-        line.make_ascii_uppercase();
-        match line.get(..4) {
-            None => return Ok(()),
-            Some(b"DATA") => {
-                let Some(body) = content(&mut client, &mut replies).await? else { return Ok(()) };
-                taken.take(body).await;
+        let Some(mut verb) = line.first_chunk::<4>().copied() else { return Ok(()) };
+        verb.make_ascii_uppercase();
+        match &verb {
+            b"MAIL" | b"RCPT" if relay.is_some() => {
+                if &verb == b"MAIL" {
+                    envelope.clear();
+                }
+                if envelope.len() > MESSAGE_BYTES_MAX {
+                    return Ok(());
+                }
+                envelope.extend_from_slice(&line);
+                replies.write_all(b"250 bare\r\n").await?;
+            }
+            b"DATA" => {
+                if relay.is_some() {
+                    envelope.extend_from_slice(b"DATA\r\n");
+                }
+                let envelope_bytes = envelope.len();
+                let message = content(&mut client, &mut replies, std::mem::take(&mut envelope));
+                let Some(bytes) = message.await? else { return Ok(()) };
+                taken.take(Arc::clone(&bytes)).await;
+                if let Some(relay) = relay {
+                    relay.add(Message { bytes, envelope_bytes });
+                }
                 replies.write_all(b"250 2.0.0 OK\r\n").await?;
             }
-            Some(b"QUIT") => return replies.write_all(b"221 2.0.0 bye\r\n").await,
-            Some(_) => replies.write_all(b"250 bare\r\n").await?,
+            b"XQUE" => {
+                let queued = relay.map_or(0, Relay::queued);
+                replies.write_all(format!("250 {queued}\r\n").as_bytes()).await?;
+            }
+            b"QUIT" => return replies.write_all(b"221 2.0.0 bye\r\n").await,
+            _ => replies.write_all(b"250 bare\r\n").await?,
         }
     }
 }
 
-/// Reads a message up to the final dot. Returns `None` if the dot does not arrive. Nothing follows
-/// it, because the client waits for the reply.
+/// Appends a message to `body`, up to the final dot. Returns `None` if the dot does not arrive.
+/// Nothing follows it, because the client waits for the reply.
 async fn content(
     client: &mut BufReader<OwnedReadHalf>,
     replies: &mut OwnedWriteHalf,
-) -> std::io::Result<Option<Vec<u8>>> {
+    mut body: Vec<u8>,
+) -> std::io::Result<Option<Arc<[u8]>>> {
     replies.write_all(b"354 go on\r\n").await?;
-    let mut body = Vec::new();
     while !body.ends_with(b"\r\n.\r\n") {
         let chunk = client.fill_buf().await?;
         let length = chunk.len();
@@ -312,5 +352,5 @@ async fn content(
         body.extend_from_slice(chunk);
         client.consume(length);
     }
-    Ok(Some(body))
+    Ok(Some(body.into()))
 }

@@ -171,15 +171,15 @@ fn group(cases: &[Case], arguments: &Arguments) {
                     |number| (address(number), SocketAddr::from(([127, 12, 1, number], 2_526)));
                 let count = u8::try_from(cases[0].nodes).unwrap();
                 let all = (BARE_FIRST..BARE_FIRST + count).map(of).collect();
-                Box::new(Bare::new(dir.path(), all, &syncs))
+                Box::new(Bare::new(dir.path(), all, &syncs).relaying_to(sink_address))
             }
         });
     }
     for case in cases {
         let case = &Case { signed, ..*case };
-        let simple = !case.delivers && case.client != Client::Tls && case.beside.is_none();
+        let simple = case.client != Client::Tls && case.beside.is_none();
         let mut all: Vec<&mut dyn Server> = Vec::new();
-        for server in servers.iter_mut().filter(|server| simple || !server.only_takes()) {
+        for server in servers.iter_mut().filter(|server| simple || !server.is_bare()) {
             all.push(&mut **server);
         }
         let names: Vec<String> = all.iter().map(|server| server.name()).collect();
