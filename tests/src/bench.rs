@@ -13,6 +13,7 @@ mod meter;
 mod opensmtpd;
 mod postfix;
 mod syncs;
+mod watchdog;
 
 use std::{
     path::{Path, PathBuf},
@@ -29,6 +30,7 @@ pub use self::{
     opensmtpd::OpenSmtpd,
     postfix::Postfix,
     syncs::Syncs,
+    watchdog::{STEP_MAX, time_for, within},
 };
 use crate::process::Guard;
 

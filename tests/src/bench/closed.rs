@@ -19,7 +19,7 @@ use super::load::{ERRORS_MAX, MANY};
 
 /// Maximum length of a reply with all its lines.
 const REPLY_BYTES_MAX: usize = 1_024;
-/// Timeout for a reply: longer than any server here needs.
+/// Timeout for a reply, or for sending a message: longer than any server here needs.
 const REPLY_MAX: Duration = Duration::from_secs(90);
 
 /// Content that all sessions send.
@@ -82,7 +82,7 @@ async fn connection(
             say(&mut stream, command.as_bytes(), 250).await?;
         }
         say(&mut stream, b"DATA\r\n", 354).await?;
-        stream.write_all(&message.content).await?;
+        timeout(REPLY_MAX, stream.write_all(&message.content)).await??;
         let dot = Instant::now();
         hear(&mut stream, 250).await?;
         latencies.push(dot.elapsed());

@@ -109,11 +109,17 @@ impl Nodes {
         let content = Content { bytes: 64 << 10, recipients: 1, domain: DOMAIN, file: None };
         let (sender, beside, messages) = (Sender::Source, None, AGED_AT_ONCE);
         let written = |nodes: &Self, id| nodes.cluster.figure(id, "ppsw_log_bytes_total", "");
-        while (1..=self.count as u64).any(|id| written(self, id).unwrap() < AGED_BYTES) {
+        let least = |nodes: &Self| {
+            let all = (1..=nodes.count as u64).map(|id| written(nodes, id).unwrap());
+            all.fold(f64::INFINITY, f64::min)
+        };
+        while least(self) < AGED_BYTES {
+            let before = least(self);
             let load = Load { sender, sessions: 50, messages, many: true, content, beside };
             load.run(&self.addresses());
             // Empty the queue, because live messages would make the log longer.
             self.end();
+            assert!(least(self) > before, "{}: the log of a node does not grow", self.name);
         }
     }
 

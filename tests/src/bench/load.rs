@@ -288,7 +288,7 @@ fn long(address: SocketAddr, recipients: &[String], bytes: usize, time: Range<In
         let mut client = Client::connect(address)?;
         client.ehlo()?;
         while Instant::now() < end {
-            client.envelope("from@example.org", &recipients[..1])?;
+            client.envelope("from@example.org", &recipients[..1])?.want(354)?;
             for _ in 0..bytes / PIECE {
                 if Instant::now() >= end {
                     return Ok(());

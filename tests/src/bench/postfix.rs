@@ -37,6 +37,9 @@ anvil unix - - n - 1 anvil
 scache unix - - n - 1 scache
 ";
 
+/// Messages above this size are deleted after each run.
+const KEPT_BYTES_MAX: u64 = 16 << 20;
+
 /// A Postfix that relays everything to one host. Each run has a new queue.
 pub struct Postfix {
     dir: PathBuf,
@@ -145,6 +148,13 @@ impl Server for Postfix {
         if let Some(mut master) = self.master.take() {
             // The master ends its children.
             master.stop();
+            // A few runs with long messages would fill the disk.
+            let queues = ["hold", "incoming"].map(|name| fs::read_dir(self.queue().join(name)));
+            for file in queues.into_iter().flatten().flatten().flatten() {
+                if file.metadata().is_ok_and(|file| file.len() > KEPT_BYTES_MAX) {
+                    let _ = fs::remove_file(file.path());
+                }
+            }
         }
     }
 }

@@ -22,7 +22,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ppsw_tests::{client::Client, cluster::Cluster, hops, process::Guard, wait_for};
+use ppsw_tests::{
+    bench::{time_for, within},
+    client::Client,
+    cluster::Cluster,
+    hops,
+    process::Guard,
+    wait_for,
+};
 
 const MESSAGES: usize = 100_000;
 const RUNS: usize = 3;
@@ -42,12 +49,13 @@ fn main() {
     let port = cluster.node(1).smart.port();
     let _sinks: Vec<Guard> = (1..=SINKS).map(|number| sink(&cluster, number, port)).collect();
 
+    let measured = |dead| within(time_for(messages), "a run", || measure(&cluster, messages, dead));
     // This run does not count, because a new cluster is faster than it will ever be again.
-    println!("to begin with: {:.0} messages/s", measure(&cluster, messages, false));
+    println!("to begin with: {:.0} messages/s", measured(false));
     let mut rates: [Vec<f64>; 2] = Default::default();
     for run in 0..2 * runs {
         let dead = run % 2 == 1;
-        let rate = measure(&cluster, messages, dead);
+        let rate = measured(dead);
         let which = if dead { "10 of 1,000 domains dead" } else { "all 1,000 domains healthy" };
         println!("{which}: {rate:.0} messages/s to healthy domains");
         rates[usize::from(dead)].push(rate);

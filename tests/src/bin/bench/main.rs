@@ -21,8 +21,8 @@ use std::{net::SocketAddr, os::unix::fs::PermissionsExt, path::PathBuf, time::Du
 use clap::{Parser, ValueEnum};
 use ppsw_tests::{
     bench::{
-        Bare, Beside, Content, DOMAIN, Exim, Load, Nodes, OpenSmtpd, Postfix, Run, Sender, Server,
-        Syncs, run, smtp_sink,
+        Bare, Content, DOMAIN, Exim, Load, Nodes, OpenSmtpd, Postfix, Run, STEP_MAX, Sender,
+        Server, Syncs, run, smtp_sink, time_for, within,
     },
     process::Guard,
 };
@@ -39,6 +39,8 @@ const FIRST_SECONDS_MAX: f64 = 10.0;
 /// Maximum number of messages in a run, which limits the disk space that they need.
 const MESSAGES_MAX: usize = 400_000;
 const BYTES_MAX: usize = 4 << 30;
+/// Factor by which runs may take longer than planned, with ten seconds between two of them.
+const SLACK: f64 = 10.0;
 /// Last octet of the first bare node's address.
 const BARE_FIRST: u8 = 11;
 
@@ -102,10 +104,16 @@ fn main() {
     // Cases with the same nodes, sync delay and protection share a cluster.
     let kind = |case: &Case| (case.nodes, case.slower_us, case.protects);
     for cases in cases.chunk_by(|one, other| kind(one) == kind(other)) {
-        match arguments.full {
+        // Each run has a limit of its own. This one is for starts, stops and preparations.
+        let servers = 1 + arguments.against.len() + arguments.peers.len();
+        let runs = cases.len() * servers * (arguments.runs + 1);
+        let limit = time_for(arguments.full.unwrap_or(0))
+            + STEP_MAX * servers as u32
+            + Duration::from_secs_f64(SLACK * runs as f64 * (arguments.seconds + 10.0));
+        within(limit, cases[0].name, || match arguments.full {
             Some(messages) => full(cases, messages, &arguments),
             None => group(cases, &arguments),
-        }
+        });
     }
 }
 
@@ -201,7 +209,9 @@ fn alternate(
     let mut loads: Vec<Load> = servers.iter().map(|_| first(case, arguments)).collect();
     for number in 0..=arguments.runs {
         for ((server, load), runs) in servers.iter_mut().zip(&mut loads).zip(&mut runs) {
-            let run = run(&mut **server, load, syncs, case.delivers.then_some(sinks));
+            let run = within(run_max(arguments), &format!("a run of {}", server.name()), || {
+                run(&mut **server, load, syncs, case.delivers.then_some(sinks))
+            });
             if number == 0 {
                 load.messages = enough(case, run.relayed * arguments.seconds);
                 load.sender = sender(case, arguments.seconds);
@@ -211,6 +221,11 @@ fn alternate(
         }
     }
     runs
+}
+
+/// Returns the time limit for a run.
+fn run_max(arguments: &Arguments) -> Duration {
+    STEP_MAX + Duration::from_secs_f64(2.0 * arguments.seconds)
 }
 
 /// Returns the load of the first run, which does not count.
