@@ -7,6 +7,7 @@
 mod bare;
 mod closed;
 mod cluster;
+mod day;
 mod exim;
 mod load;
 mod meter;
@@ -16,6 +17,7 @@ mod syncs;
 mod watchdog;
 
 use std::{
+    net::SocketAddr,
     path::{Path, PathBuf},
     sync::mpsc::RecvTimeoutError,
     time::{Duration, Instant},
@@ -24,6 +26,7 @@ use std::{
 pub use self::{
     bare::Bare,
     cluster::Nodes,
+    day::Day,
     exim::Exim,
     load::{Beside, Content, DOMAIN, Latencies, Load, Sender},
     meter::{Cost, Meter},
@@ -49,7 +52,7 @@ pub trait Server {
     fn begin(&mut self, hold: bool);
 
     /// Returns the addresses where it accepts mail. The load is spread over all of them.
-    fn addresses(&self) -> Vec<std::net::SocketAddr>;
+    fn addresses(&self) -> Vec<SocketAddr>;
 
     /// Whether the queue is empty.
     fn is_empty(&self) -> bool;
@@ -92,12 +95,37 @@ pub struct Run {
 /// Loads a server once. It delivers to one of `sinks`, whose CPU time does not count. With `None`, accepted
 /// messages stay in the queue.
 pub fn run(server: &mut dyn Server, load: &Load, syncs: &Syncs, sinks: Option<&[Guard]>) -> Run {
+    let send = |addresses: &[SocketAddr]| {
+        let latencies = load.run(addresses);
+        let messages = latencies.as_ref().map_or(load.messages, Latencies::count);
+        Sent { messages, bytes: (messages * load.message_bytes()) as u64, latencies }
+    };
+    measure(server, syncs, sinks, load.start(), send, || ())
+}
+
+/// What a load has sent.
+struct Sent {
+    messages: usize,
+    bytes: u64,
+    latencies: Option<Latencies>,
+}
+
+/// Measures one run. `send` sends its first message after `start`. If the sink knows when all mail
+/// has arrived, `arrive` waits for that, which disturbs the server less than watching its queue.
+fn measure(
+    server: &mut dyn Server,
+    syncs: &Syncs,
+    sinks: Option<&[Guard]>,
+    start: Duration,
+    send: impl FnOnce(&[SocketAddr]) -> Sent,
+    arrive: impl FnOnce(),
+) -> Run {
     server.begin(sinks.is_none());
     let logged = lengths(&server.logs());
     let meter = Meter::begin(sinks.unwrap_or_default(), syncs);
-    let begun = Instant::now() + load.start();
+    let begun = Instant::now() + start;
     let (addresses, processes) = (server.addresses(), server.processes());
-    let (latencies, memory) = std::thread::scope(|scope| {
+    let (Sent { messages, bytes, latencies }, memory) = std::thread::scope(|scope| {
         let (end, ended) = std::sync::mpsc::channel::<()>();
         let watch = scope.spawn(move || {
             let mut seen = Vec::new();
@@ -108,12 +136,13 @@ pub fn run(server: &mut dyn Server, load: &Load, syncs: &Syncs, sinks: Option<&[
             }
             seen
         });
-        let latencies = load.run(&addresses);
+        let sent = send(&addresses);
         drop(end);
-        (latencies, watch.join().unwrap())
+        (sent, watch.join().unwrap())
     });
     let taken = begun.elapsed();
     if sinks.is_some() {
+        arrive();
         let loaded = Instant::now();
         while !server.is_empty() {
             assert!(
@@ -125,12 +154,10 @@ pub fn run(server: &mut dyn Server, load: &Load, syncs: &Syncs, sinks: Option<&[
         }
     }
     let relayed = begun.elapsed();
-    let messages = latencies.as_ref().map_or(load.messages, Latencies::count);
     let cost = meter.end(&server.processes());
     let log_bytes = lengths(&server.logs()).saturating_sub(logged);
     server.end();
     let rate = |took: Duration| messages as f64 / took.as_secs_f64();
-    let bytes = (messages * load.message_bytes()) as u64;
     let (taken, relayed) = (rate(taken), rate(relayed));
     Run { taken, relayed, cost, log_bytes, messages, bytes, latencies, memory }
 }
@@ -141,7 +168,7 @@ fn lengths(files: &[PathBuf]) -> u64 {
 }
 
 /// Starts an `smtp-sink` of Postfix for up to a thousand connections.
-pub fn smtp_sink(address: std::net::SocketAddr, dir: &Path) -> Guard {
+pub fn smtp_sink(address: SocketAddr, dir: &Path) -> Guard {
     let mut command = crate::postfix::command("smtp-sink");
     command.args(["-u", "nobody", &address.to_string(), "1000"]);
     let sink = Guard::spawn(&mut command, &dir.join("smtp-sink.log"));
@@ -150,7 +177,7 @@ pub fn smtp_sink(address: std::net::SocketAddr, dir: &Path) -> Guard {
 }
 
 /// Waits until a server listens on `address`.
-fn listens(address: std::net::SocketAddr) {
+fn listens(address: SocketAddr) {
     crate::wait_for(&format!("a server at {address}"), PATIENCE, || {
         std::net::TcpStream::connect(address).ok()
     });

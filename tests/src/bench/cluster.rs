@@ -33,6 +33,7 @@ pub struct Nodes {
     cluster: Cluster,
     name: String,
     count: usize,
+    addresses: Vec<SocketAddr>,
     delivers: bool,
     /// Delivered recipients and accepted messages when the run began.
     before: (f64, f64),
@@ -63,7 +64,17 @@ impl Nodes {
         cluster.kill_sink();
         offer_tls(&cluster);
         let count = cluster.file.nodes.len();
-        Self { cluster, name, count, delivers: true, before: (0.0, 0.0) }
+        let addresses = cluster.file.nodes.iter().map(|node| node.smart).collect();
+        Self { cluster, name, count, addresses, delivers: true, before: (0.0, 0.0) }
+    }
+
+    pub(super) const fn cluster(&self) -> &Cluster {
+        &self.cluster
+    }
+
+    /// Sends all further load to listeners that expect the PROXY protocol.
+    pub(super) fn use_proxy_listeners(&mut self) {
+        self.addresses = self.cluster.file.nodes.iter().map(|node| node.proxy.mx).collect();
     }
 
     /// Puts `messages` of `bytes` each into the queue, for a suspended destination.
@@ -215,7 +226,7 @@ impl Server for Nodes {
     }
 
     fn addresses(&self) -> Vec<SocketAddr> {
-        self.cluster.file.nodes.iter().map(|node| node.smart).collect()
+        self.addresses.clone()
     }
 
     fn is_empty(&self) -> bool {

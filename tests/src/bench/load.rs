@@ -81,6 +81,11 @@ pub struct Load {
 pub struct Latencies(Vec<Duration>);
 
 impl Latencies {
+    pub(super) fn of(mut times: Vec<Duration>) -> Self {
+        times.sort();
+        Self(times)
+    }
+
     /// Returns the number of measured messages.
     pub fn count(&self) -> usize {
         self.0.len()
@@ -111,9 +116,7 @@ impl Load {
                 None
             }
             Sender::Closed { time, tls: false } => {
-                let mut all = closed(addresses, self.sessions, time, self.message());
-                all.sort();
-                Some(Latencies(all))
+                Some(Latencies::of(closed(addresses, self.sessions, time, self.message())))
             }
             Sender::Closed { time, tls: true } => Some(self.clients(addresses, time, true, None)),
             Sender::Open { time, per_second } => {
@@ -183,7 +186,7 @@ impl Load {
         let recipients: Vec<String> = (0..self.content.recipients).map(recipient).collect();
         let begin = Instant::now() + self.start();
         let schedule = Schedule { begin, time, distance, next: AtomicU64::new(0) };
-        let mut all = std::thread::scope(|scope| {
+        let all = std::thread::scope(|scope| {
             let client = |number: usize| {
                 let address = addresses[number % addresses.len()];
                 let (content, recipients, schedule) = (&content, &recipients, &schedule);
@@ -200,8 +203,7 @@ impl Load {
             }
             clients.into_iter().flat_map(|client| client.join().unwrap()).collect::<Vec<_>>()
         });
-        all.sort();
-        Latencies(all)
+        Latencies::of(all)
     }
 
     fn client(

@@ -22,6 +22,8 @@ pub struct Meter<'a> {
 pub struct Cost {
     /// CPU time of the machine, without that of the load and of the sink.
     pub cpu: Duration,
+    /// CPU time of the load and of the sink.
+    pub harness_cpu: Duration,
     /// Bytes that block devices wrote, including journals and logs.
     pub written_bytes: u64,
     pub syncs: u64,
@@ -51,9 +53,11 @@ impl<'a> Meter<'a> {
         let busy = Reading::take(self.sinks, self.syncs);
         rustix::fs::sync();
         let after = Reading::take(self.sinks, self.syncs);
-        let of = |reading: Reading| reading.busy.saturating_sub(reading.load + reading.sink);
+        let harness = |reading: Reading| reading.load + reading.sink;
+        let of = |reading: Reading| reading.busy.saturating_sub(harness(reading));
         Cost {
             cpu: of(busy).saturating_sub(of(self.before)),
+            harness_cpu: harness(busy).saturating_sub(harness(self.before)),
             written_bytes: after.written_bytes - self.before.written_bytes,
             syncs: busy.syncs - self.before.syncs,
             memory_bytes: memory_of(processes),

@@ -8,7 +8,7 @@ use std::{
     process::Command,
 };
 
-use super::{Server, Syncs, listens, meter::family, no_files};
+use super::{Server, Syncs, day::Milters, listens, meter::family, no_files};
 use crate::{hops::make_certificate, postfix, process::Guard};
 
 /// All services except smtpd, as in Debian's master.cf, without chroot.
@@ -18,6 +18,7 @@ pickup unix n - n 60 1 pickup
 cleanup unix n - n - 0 cleanup
 qmgr unix n - n 300 1 qmgr
 tlsmgr unix - - n 1000? 1 tlsmgr
+tlsproxy unix - - n - 0 tlsproxy
 rewrite unix - - n - - trivial-rewrite
 bounce unix - - n - 0 bounce
 defer unix - - n - 0 bounce
@@ -40,12 +41,13 @@ scache unix - - n - 1 scache
 /// Messages above this size are deleted after each run.
 const KEPT_BYTES_MAX: u64 = 16 << 20;
 
-/// A Postfix that relays everything to one host. Each run has a new queue.
+/// A Postfix that relays everything to one host, unless it has milters. Each run has a new queue.
 pub struct Postfix {
     dir: PathBuf,
     address: SocketAddr,
     sink: SocketAddr,
     syncs: Syncs,
+    milters: Option<Milters>,
     master: Option<Guard>,
     runs: usize,
 }
@@ -55,7 +57,28 @@ impl Postfix {
     pub fn new(dir: &Path, address: SocketAddr, sink: SocketAddr, syncs: &Syncs) -> Self {
         let dir = dir.join("postfix");
         fs::create_dir(&dir).unwrap();
-        Self { dir, address, sink, syncs: syncs.clone(), master: None, runs: 0 }
+        Self { dir, address, sink, syncs: syncs.clone(), milters: None, master: None, runs: 0 }
+    }
+
+    /// Lets it do the work of the case `day`.
+    pub(super) fn with_milters(mut self, milters: Milters) -> Self {
+        self.milters = Some(milters);
+        self
+    }
+
+    /// Returns the lines of `main.cf` that send all mail to the sink, or that hold it.
+    fn relay_settings(&self, hold: bool) -> String {
+        let hold = if hold { "check_client_access static:hold, " } else { "" };
+        format!(
+            "mynetworks = 127.0.0.0/8\n\
+             smtpd_relay_restrictions = permit_mynetworks, reject\n\
+             smtpd_recipient_restrictions = {hold}permit_mynetworks, reject\n\
+             smtp_tls_security_level = none\n\
+             disable_dns_lookups = yes\n\
+             relayhost = [{}]:{}\n",
+            self.sink.ip(),
+            self.sink.port(),
+        )
     }
 
     fn queue(&self) -> PathBuf {
@@ -72,35 +95,28 @@ impl Postfix {
             .iter()
             .map(|(name, value)| format!("{name}={value}"))
             .collect();
-        let hold = if hold { "check_client_access static:hold, " } else { "" };
+        let work = self.milters.as_ref();
+        let work = work.map_or_else(|| self.relay_settings(hold), Milters::postfix_settings);
         let common = postfix::prepare(&self.queue(), &data, &environment.join(" "));
         let here = self.dir.display();
         let configuration = format!(
-            "{common}\
+            "{common}{work}\
              maillog_file = {here}/mail.log\n\
              maillog_file_prefixes = {here}\n\
              myhostname = peer.example.org\n\
              mydestination = localhost\n\
              inet_protocols = ipv4\n\
-             mynetworks = 127.0.0.0/8\n\
-             smtpd_relay_restrictions = permit_mynetworks, reject\n\
-             smtpd_recipient_restrictions = {hold}permit_mynetworks, reject\n\
              smtpd_peername_lookup = no\n\
              smtpd_client_connection_count_limit = 0\n\
              smtpd_tls_security_level = may\n\
              smtpd_tls_cert_file = {here}/etc/certificate\n\
              smtpd_tls_key_file = {here}/etc/key\n\
-             smtp_tls_security_level = none\n\
-             disable_dns_lookups = yes\n\
-             relayhost = [{}]:{}\n\
              message_size_limit = 104857600\n\
              mailbox_size_limit = 0\n\
              alias_maps =\n\
              alias_database =\n\
              local_recipient_maps =\n\
-             in_flow_delay = 0\n",
-            self.sink.ip(),
-            self.sink.port(),
+             in_flow_delay = 0\n"
         );
         fs::write(etc.join("main.cf"), configuration).unwrap();
         let smtpd = format!("{} inet n - n - - smtpd\n", self.address);
@@ -111,7 +127,8 @@ impl Postfix {
 impl Server for Postfix {
     fn name(&self) -> String {
         let version = postfix::command("postconf").args(["-dh", "mail_version"]).output();
-        format!("Postfix {}", String::from_utf8_lossy(&version.unwrap().stdout).trim())
+        let milters = if self.milters.is_some() { " with OpenDKIM and OpenDMARC" } else { "" };
+        format!("Postfix {}{milters}", String::from_utf8_lossy(&version.unwrap().stdout).trim())
     }
 
     fn begin(&mut self, hold: bool) {
@@ -120,7 +137,10 @@ impl Server for Postfix {
         self.runs += 1;
         self.configure(hold);
         let etc = self.dir.join("etc");
-        let mut command = postfix::master(&etc, |program| Command::new(program));
+        let mut command = postfix::master(&etc, |program| match &self.milters {
+            Some(milters) => milters.command(program),
+            None => Command::new(program),
+        });
         command.envs(self.syncs.environment());
         self.master = Some(Guard::spawn(&mut command, &self.dir.join("master.log")));
         listens(self.address);
@@ -141,7 +161,8 @@ impl Server for Postfix {
     }
 
     fn processes(&self) -> Vec<u32> {
-        self.master.as_ref().map_or_else(Vec::new, |master| family(master.pid()))
+        let own = self.master.iter().flat_map(|master| family(master.pid()));
+        own.chain(self.milters.iter().flat_map(Milters::processes)).collect()
     }
 
     fn end(&mut self) {

@@ -31,6 +31,8 @@ pub(crate) enum Client {
     /// Sends this many messages per second for each node. The number of sessions is also for each
     /// node.
     OpenEach(u32),
+    /// Sends the mail of a day, which has its own sizes, recipients and connections.
+    Day,
 }
 
 const fn accept(name: &'static str, sessions: usize, many: bool, bytes: usize) -> Case {
@@ -54,6 +56,7 @@ pub(crate) const KIB: usize = 1 << 10;
 pub(crate) const MIB: usize = 1 << 20;
 
 pub(crate) const CASES: &[Case] = &[
+    Case { delivers: true, client: Client::Day, ..accept("day", 50, false, 100_000) },
     accept("accept-4k-1-one", 1, false, 4 * KIB),
     accept("accept-4k-10-one", 10, false, 4 * KIB),
     accept("accept-4k-1-many", 1, true, 4 * KIB),

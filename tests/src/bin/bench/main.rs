@@ -16,12 +16,17 @@
 mod cases;
 mod report;
 
-use std::{net::SocketAddr, os::unix::fs::PermissionsExt, path::PathBuf, time::Duration};
+use std::{
+    net::SocketAddr,
+    os::unix::fs::PermissionsExt,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use clap::{Parser, ValueEnum};
 use ppsw_tests::{
     bench::{
-        Bare, Content, DOMAIN, Exim, Load, Nodes, OpenSmtpd, Postfix, Run, STEP_MAX, Sender,
+        Bare, Content, DOMAIN, Day, Exim, Load, Nodes, OpenSmtpd, Postfix, Run, STEP_MAX, Sender,
         Server, Syncs, run, smtp_sink, time_for, within,
     },
     process::Guard,
@@ -44,8 +49,17 @@ const SLACK: f64 = 10.0;
 /// Last octet of the first bare node's address.
 const BARE_FIRST: u8 = 11;
 
+const DAY_HELP: &str = "\
+The case `day` is the work of a site's relay. A day has 1,000 messages, always the same: their
+median size is 20 KB, their mean 100 KB, and three have 10 MB. They have 1 to 50 recipients, mostly
+one, and most have a connection of their own. Two thirds come from the Internet and are checked with
+SPF, DKIM and DMARC; the others go out and are signed. All connections use TLS. Postfix does the
+same with OpenDKIM, OpenDMARC and Unbound; the other peers are left out. A run consists of whole
+days. It fails unless every recipient gets its message over TLS, with passed checks or a valid
+signature.";
+
 #[derive(Parser)]
-#[command(about = "Compares ppswitch with other mail servers in one run")]
+#[command(about = "Compares ppswitch with other mail servers in one run", after_help = DAY_HELP)]
 struct Arguments {
     /// Cases, by the beginning of their names; all of them if there is none
     cases: Vec<String>,
@@ -94,15 +108,27 @@ fn main() {
     let cases: Vec<Case> = CASES
         .iter()
         .filter(wanted)
+        // The day has a policy of its own, under which the queue cannot be filled.
+        .filter(|case| case.client != Client::Day || arguments.full.is_none())
         .map(|case| Case { nodes: arguments.nodes.unwrap_or(case.nodes), ..*case })
         .collect();
-    assert!(!cases.is_empty(), "no such case: --list says which there are");
+    assert!(
+        !cases.is_empty(),
+        "no such case: --list says which there are, and --full excludes day"
+    );
     if arguments.list {
         cases.iter().for_each(|case| println!("{}", case.name));
         return;
     }
-    // Cases with the same nodes, sync delay and protection share a cluster.
-    let kind = |case: &Case| (case.nodes, case.slower_us, case.protects);
+    let missing = Day::missing_packages(arguments.peers.contains(&Peer::Postfix)).join(" ");
+    if cases.iter().any(|case| case.client == Client::Day) && !missing.is_empty() {
+        eprintln!("The case `day` needs more packages. `tests/install all` installs them, or:");
+        eprintln!("    apt-get install --no-install-recommends {missing}");
+        std::process::exit(1);
+    }
+    // Cases with the same nodes, sync delay and policy share a cluster.
+    let kind =
+        |case: &Case| (case.nodes, case.slower_us, case.protects, case.client == Client::Day);
     for cases in cases.chunk_by(|one, other| kind(one) == kind(other)) {
         // Each run has a limit of its own. This one is for starts, stops and preparations.
         let servers = 1 + arguments.against.len() + arguments.peers.len();
@@ -159,11 +185,13 @@ fn group(cases: &[Case], arguments: &Arguments) {
     if arguments.aged {
         clusters.iter_mut().for_each(Nodes::age);
     }
+    if cases[0].client == Client::Day {
+        return day(&cases[0], clusters, arguments, dir.path(), &syncs);
+    }
     let signed = cases[0].protects.then(|| Nodes::protect(&clusters, dir.path(), cases[0].bytes));
     let sinks: Vec<Guard> =
         clusters.iter().map(|nodes| smtp_sink(nodes.sink(), dir.path())).collect();
     let sink_address = clusters[0].sink();
-    let address = |number: u8| SocketAddr::from(([127, 12, 0, number], 2_525));
     let mut servers: Vec<Box<dyn Server>> =
         clusters.into_iter().map(|nodes| Box::new(nodes) as _).collect();
     for peer in &arguments.peers {
@@ -196,8 +224,35 @@ fn group(cases: &[Case], arguments: &Arguments) {
     }
 }
 
-/// Runs a case on all servers in turn. Returns the runs of each that count. The first run only
-/// determines their length.
+/// Runs the case `day`.
+fn day(case: &Case, mut clusters: Vec<Nodes>, arguments: &Arguments, dir: &Path, syncs: &Syncs) {
+    let day = Day::new(dir, &mut clusters);
+    let mut postfix = arguments.peers.contains(&Peer::Postfix).then(|| {
+        day.equip(Postfix::new(dir, address(1), clusters[0].sink(), syncs), dir, &clusters[0])
+    });
+    if arguments.peers.iter().any(|peer| ![Peer::None, Peer::Postfix].contains(peer)) {
+        eprintln!("Among the peers, only Postfix is set up for the case `day`.");
+    }
+    let mut servers: Vec<&mut dyn Server> = clusters.iter_mut().map(|nodes| nodes as _).collect();
+    servers.extend(postfix.iter_mut().map(|postfix| postfix as &mut dyn Server));
+    servers.iter_mut().for_each(|server| day.try_forgery(*server));
+    let runs = take_turns(&mut servers, arguments, |server, rate| {
+        let days = rate.map_or(1.0, |rate| rate * arguments.seconds / Day::MESSAGES as f64);
+        let days = (days.round() as usize).clamp(1, BYTES_MAX / day.bytes());
+        day.run(server, case.sessions, days, syncs)
+    });
+    let names: Vec<String> = servers.iter().map(|server| server.name()).collect();
+    report(case, &names, &runs);
+    println!("{}", day.describe());
+    println!("Each server refused a forgery, and all its deliveries passed the checks.");
+}
+
+/// Returns the address of a peer.
+fn address(number: u8) -> SocketAddr {
+    SocketAddr::from(([127, 12, 0, number], 2_525))
+}
+
+/// Runs a case on all servers in turn. Returns the runs of each that count.
 fn alternate(
     servers: &mut [&mut dyn Server],
     case: &Case,
@@ -205,22 +260,32 @@ fn alternate(
     syncs: &Syncs,
     sinks: &[Guard],
 ) -> Vec<Vec<Run>> {
+    take_turns(servers, arguments, |server, rate| {
+        let mut load = first(case, arguments);
+        if let Some(rate) = rate {
+            load.messages = enough(case, rate * arguments.seconds);
+            load.sender = sender(case, arguments.seconds);
+        }
+        run(server, &load, syncs, case.delivers.then_some(sinks))
+    })
+}
+
+/// Lets the servers take turns, and returns the runs of each that count. The first run only
+/// determines their length: `run` gets the rate that the server had in it.
+fn take_turns(
+    servers: &mut [&mut dyn Server],
+    arguments: &Arguments,
+    run: impl Fn(&mut dyn Server, Option<f64>) -> Run,
+) -> Vec<Vec<Run>> {
     let mut runs: Vec<Vec<Run>> = vec![Vec::new(); servers.len()];
-    let mut loads: Vec<Load> = servers.iter().map(|_| first(case, arguments)).collect();
-    for number in 0..=arguments.runs {
-        for ((server, load), runs) in servers.iter_mut().zip(&mut loads).zip(&mut runs) {
-            let run = within(run_max(arguments), &format!("a run of {}", server.name()), || {
-                run(&mut **server, load, syncs, case.delivers.then_some(sinks))
-            });
-            if number == 0 {
-                load.messages = enough(case, run.relayed * arguments.seconds);
-                load.sender = sender(case, arguments.seconds);
-            } else {
-                runs.push(run);
-            }
+    for _ in 0..=arguments.runs {
+        for (server, runs) in servers.iter_mut().zip(&mut runs) {
+            let what = format!("a run of {}", server.name());
+            let rate = runs.first().map(|first| first.relayed);
+            runs.push(within(run_max(arguments), &what, || run(*server, rate)));
         }
     }
-    runs
+    runs.into_iter().map(|mut runs| runs.split_off(1)).collect()
 }
 
 /// Returns the time limit for a run.
@@ -250,6 +315,7 @@ fn sender(case: &Case, seconds: f64) -> Sender {
     let time = Duration::from_secs_f64(seconds);
     match case.client {
         Client::Source => Sender::Source,
+        Client::Day => unreachable!("the day has its own clients"),
         Client::Closed => Sender::Closed { time, tls: false },
         Client::Tls => Sender::Closed { time, tls: true },
         Client::Open(per_second) => Sender::Open { time, per_second },

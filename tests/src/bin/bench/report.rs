@@ -32,6 +32,11 @@ pub(crate) fn report(case: &Case, names: &[String], runs: &[Vec<Run>]) {
         }
     }
     println!();
+    for (name, runs) in names.iter().zip(runs) {
+        let each = |run: &Run| run.cost.harness_cpu.as_secs_f64() * 1e3 / run.messages as f64;
+        let cpu = middle(runs.iter().map(each).collect());
+        println!("load and sink beside {name}: {cpu:.3} CPU ms a message");
+    }
     for (name, peer) in names.iter().zip(runs).skip(1) {
         let ratios = |of: fn(&Run) -> f64| {
             let mut all: Vec<f64> =
