@@ -8,8 +8,14 @@ use std::{
     process::Command,
 };
 
+use rustix::process::Signal;
+
 use super::{Server, Syncs, day::Milters, listens, meter::family, no_files};
-use crate::{hops::make_certificate, postfix, process::Guard};
+use crate::{
+    hops::make_certificate,
+    postfix,
+    process::{Guard, signal},
+};
 
 /// All services except smtpd, as in Debian's master.cf, without chroot.
 const SERVICES: &str = "\
@@ -167,8 +173,11 @@ impl Server for Postfix {
 
     fn end(&mut self) {
         if let Some(mut master) = self.master.take() {
-            // The master ends its children.
+            // In the foreground, the master does not end its children. Those that are stuck would
+            // stay for ever.
+            let children = family(master.pid()).split_off(1);
             master.stop();
+            children.into_iter().for_each(|child| signal(child, Signal::KILL));
             // A few runs with long messages would fill the disk.
             let queues = ["hold", "incoming"].map(|name| fs::read_dir(self.queue().join(name)));
             for file in queues.into_iter().flatten().flatten().flatten() {
