@@ -79,6 +79,7 @@ impl Postfix {
             "mynetworks = 127.0.0.0/8\n\
              smtpd_relay_restrictions = permit_mynetworks, reject\n\
              smtpd_recipient_restrictions = {hold}permit_mynetworks, reject\n\
+             smtpd_peername_lookup = no\n\
              smtp_tls_security_level = none\n\
              disable_dns_lookups = yes\n\
              relayhost = [{}]:{}\n",
@@ -112,7 +113,6 @@ impl Postfix {
              myhostname = peer.example.org\n\
              mydestination = localhost\n\
              inet_protocols = ipv4\n\
-             smtpd_peername_lookup = no\n\
              smtpd_client_connection_count_limit = 0\n\
              smtpd_tls_security_level = may\n\
              smtpd_tls_cert_file = {here}/etc/certificate\n\

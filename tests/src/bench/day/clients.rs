@@ -37,15 +37,20 @@ pub(super) fn send(
             loop {
                 let number = next.fetch_add(1, Ordering::Relaxed);
                 if number >= days * all.len() {
-                    return latencies;
+                    return Ok(latencies);
                 }
                 let sent = talk(address, &tls, &all[number % all.len()], &mut latencies).await;
-                sent.unwrap_or_else(|error| panic!("{address}, connection {number}: {error}"));
+                sent.map_err(|error| format!("{address}, connection {number}: {error}"))?;
             }
         }
     };
     runtime().block_on(async {
-        (0..sessions).map(session).collect::<JoinSet<_>>().join_all().await.concat()
+        let mut sessions: JoinSet<Result<_, String>> = (0..sessions).map(session).collect();
+        let mut latencies = Vec::new();
+        while let Some(session) = sessions.join_next().await {
+            latencies.extend(session.unwrap().unwrap_or_else(|error| panic!("{error}")));
+        }
+        latencies
     })
 }
 
