@@ -85,18 +85,23 @@ impl Nodes {
             let arguments = ["suspend", domain, "--for", "1d", "--reason", "measured"];
             (self.cluster.ctl(&arguments).0 == 0).then_some(())
         });
+        // What idle nodes use depends on the build, the machine and their number.
+        let idle = self.cpu_time_at_rest();
         let content = Content { bytes, recipients: 1, domain, file: None };
         let (sender, beside) = (Sender::Source, None);
         Load { sender, sessions: 60, messages, many: true, content, beside }.run(&self.addresses());
         // Each message is tried once, and then waits.
-        let used = |nodes: &Self| -> Duration {
-            nodes.processes().into_iter().map(process::cpu_time).sum()
-        };
         wait_for("the messages to wait", FILLED, || {
-            let before = used(self);
-            std::thread::sleep(SETTLED);
-            (used(self).saturating_sub(before) < SETTLED / 5).then_some(())
+            (self.cpu_time_at_rest() < idle + SETTLED / 5).then_some(())
         });
+    }
+
+    /// Returns the CPU time that the nodes use during [`SETTLED`] without load.
+    fn cpu_time_at_rest(&self) -> Duration {
+        let used = || -> Duration { self.processes().into_iter().map(process::cpu_time).sum() };
+        let before = used();
+        std::thread::sleep(SETTLED);
+        used().saturating_sub(before)
     }
 
     /// Removes the messages of `fill` from the queue.
