@@ -107,9 +107,10 @@ impl Milters {
 
     /// Returns the lines of `main.cf` for the day.
     ///
-    /// Outgoing mail skips OpenDMARC. Connections to next hops are reused in spite of TLS. The mail
-    /// store gets as many of them as from three nodes, and deliveries need not begin slowly, because
-    /// Postfix is started anew for each run.
+    /// Outgoing mail skips OpenDMARC. Connections to next hops are reused in spite of TLS, and TLS
+    /// sessions are cached in memory, because Debian's file costs a sync for each. The mail store gets
+    /// as many connections as from three nodes. Deliveries do not begin slowly, because Postfix is
+    /// started anew for each run.
     pub(in crate::bench) fn postfix_settings(&self) -> String {
         let here = self.dir.display();
         format!(
@@ -124,7 +125,7 @@ impl Milters {
              smtpd_milter_maps = cidr:{{ {{{INSIDE} unix:{here}/opendkim.socket}} }}\n\
              smtp_tcp_port = {PORT}\n\
              smtp_tls_security_level = may\n\
-             smtp_tls_session_cache_database = btree:${{data_directory}}/smtp_scache\n\
+             smtp_tls_session_cache_database = internal:smtp_scache\n\
              smtp_tls_connection_reuse = yes\n\
              relay_destination_concurrency_limit = 60\n\
              initial_destination_concurrency = 20\n"
