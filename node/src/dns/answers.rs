@@ -13,12 +13,12 @@ use ppsw_policy::dns::{Dane, DnsError, Mx};
 
 use crate::sys::limits::DNS_TTL_MAX;
 
-/// Number of usual answers that the cache of each record type has room for.
-const DNS_CACHE_ANSWERS: u64 = 65_536;
+/// Memory for the cache of each record type: some 40,000 usual answers. An answer of 64 KiB, which
+/// any server may send, takes the room of many.
+const CACHE_BYTES: u64 = 16 << 20;
 
-/// Memory for a usual answer: a name, a few records, and the cache's own data. An answer of 64 KiB,
-/// which any server may send, takes the room of many.
-const ANSWER_BYTES: u64 = 256;
+/// Memory that the cache itself needs for each answer.
+const OVERHEAD_BYTES: usize = 300;
 
 /// Cached answers of one type, by name.
 pub(super) struct Answers<T> {
@@ -42,10 +42,11 @@ impl<T: Clone + Send + Sync + 'static> Answers<T> {
         let size = move |name: &String, (_, answer): &(Instant, Answer<T>)| {
             let records = answer.iter().flat_map(|records| records.iter());
             let records: usize = records.map(|record| size_of::<T>() + heap(record)).sum();
-            u32::try_from(size_of::<(String, Instant, Answer<T>)>() + name.len() + records)
-                .unwrap_or(u32::MAX)
+            u32::try_from(OVERHEAD_BYTES + name.len() + records).unwrap_or(u32::MAX)
         };
-        let known = Bounded::builder().max_capacity(DNS_CACHE_ANSWERS * ANSWER_BYTES).weigher(size);
+        // Most names are never asked for again, and their answers would otherwise stay until the cache is full.
+        let known =
+            Bounded::builder().time_to_live(DNS_TTL_MAX).max_capacity(CACHE_BYTES).weigher(size);
         Self { known: known.build(), kind, hits: OnceLock::new() }
     }
 
