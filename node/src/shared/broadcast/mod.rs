@@ -23,11 +23,9 @@ use ppsw_spool::{
     env::{Clock, UnixMs},
 };
 use rand::seq::SliceRandom as _;
-use tokio::{
-    task::spawn_blocking,
-    time::{sleep, timeout},
-};
+use tokio::time::{sleep, timeout};
 
+use super::worker::Worker;
 use peers::{Peers, SILENCE_MAX};
 
 /// The number of records that a topic should put into one page of a snapshot.
@@ -78,6 +76,7 @@ pub(crate) struct Broadcast {
     run: u64,
     clock: Arc<dyn Clock>,
     is_running: AtomicBool,
+    worker: Worker,
 }
 
 struct Channel {
@@ -98,7 +97,8 @@ impl Broadcast {
             served: Mutex::default(),
         };
         let channels = topics.into_iter().map(channel).collect();
-        Self { channels, node, run: rand::random(), clock, is_running: AtomicBool::new(false) }
+        let (is_running, worker) = (AtomicBool::new(false), Worker::new("snapshots"));
+        Self { channels, node, run: rand::random(), clock, is_running, worker }
     }
 
     /// Sends updates and catches up. The topics must have loaded what they knew before a restart,
@@ -140,7 +140,7 @@ impl Broadcast {
         // The stamp is taken first, so that the pages contain all updates up to its number.
         let first = self.stamped(channel, pb::ClientNews::default());
         let topic = Arc::clone(&channel.topic);
-        let pages = spawn_blocking(move || topic.snapshot()).await.ok()?;
+        let pages = self.worker.run(move || topic.snapshot()).await?;
         Some([first].into_iter().chain(pages).collect())
     }
 

@@ -9,14 +9,15 @@ mod store;
 
 use std::{
     path::PathBuf,
-    sync::{Arc, mpsc},
-    thread,
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
+use ppsw_control::sync::MutexExt as _;
 use ppsw_spool::env::Clock;
-use tokio::{sync::oneshot, time::sleep};
+use tokio::time::sleep;
 
+use super::worker::Worker;
 use store::Store;
 
 /// How often the copy is updated. A crash loses what was learned since.
@@ -37,12 +38,10 @@ pub(crate) trait Persistent: Send + Sync {
 }
 
 /// All persistent soft state of a node, and its copy on disk.
-///
-/// One thread does all the work. The allocator keeps what a thread has freed for that thread, so a
-/// pool of threads would in time keep room for one dump each.
 #[derive(Clone)]
 pub(crate) struct StateCache {
-    jobs: mpsc::Sender<(Job, oneshot::Sender<()>)>,
+    worker: Worker,
+    work: Arc<dyn Fn(Job) + Send + Sync>,
 }
 
 #[derive(Clone, Copy)]
@@ -57,25 +56,18 @@ impl StateCache {
         clock: Arc<dyn Clock>,
         parts: Vec<Arc<dyn Persistent>>,
     ) -> Self {
-        let (jobs, waiting) = mpsc::channel::<(Job, oneshot::Sender<()>)>();
-        let work = move || {
-            let (path, mut store) = (dir.display().to_string(), Store::new(dir));
-            // Dropping the sender tells the caller that the job has ended.
-            for (job, _ended) in waiting {
-                let (what, done) = match job {
-                    Job::Load => ("read", store.load(&parts, &*clock)),
-                    Job::Save => ("save", store.save(&parts, &*clock)),
-                };
-                match done {
-                    Ok(records) => tracing::debug!(records, "{what} the state cache"),
-                    Err(error) => tracing::warn!(path, %error, "cannot {what} the state cache"),
-                }
+        let (path, store) = (dir.display().to_string(), Mutex::new(Store::new(dir)));
+        let work = move |job| {
+            let (what, done) = match job {
+                Job::Load => ("read", store.locked().load(&parts, &*clock)),
+                Job::Save => ("save", store.locked().save(&parts, &*clock)),
+            };
+            match done {
+                Ok(records) => tracing::debug!(records, "{what} the state cache"),
+                Err(error) => tracing::warn!(path, %error, "cannot {what} the state cache"),
             }
         };
-        if let Err(error) = thread::Builder::new().name("cache".to_owned()).spawn(work) {
-            tracing::warn!(%error, "cannot start the thread of the state cache");
-        }
-        Self { jobs }
+        Self { worker: Worker::new("cache"), work: Arc::new(work) }
     }
 
     /// Reads the copy.
@@ -97,9 +89,7 @@ impl StateCache {
     }
 
     async fn run(&self, job: Job) {
-        let (ended, end) = oneshot::channel();
-        if self.jobs.send((job, ended)).is_ok() {
-            end.await.unwrap_or_default();
-        }
+        let work = Arc::clone(&self.work);
+        self.worker.run(move || work(job)).await;
     }
 }

@@ -1,0 +1,37 @@
+//! A thread for work that needs much memory for a moment.
+//!
+//! The allocator keeps what a thread has freed for that thread. In time, each thread of a pool would keep room for the
+//! largest job.
+
+use std::{sync::mpsc, thread};
+
+use tokio::task::spawn_blocking;
+
+type Job = Box<dyn FnOnce() + Send>;
+
+/// The thread ends with the last clone.
+#[derive(Clone)]
+pub(super) struct Worker(mpsc::Sender<Job>);
+
+impl Worker {
+    pub(super) fn new(name: &str) -> Self {
+        let (jobs, waiting) = mpsc::channel::<Job>();
+        let work = move || waiting.into_iter().for_each(|job| job());
+        if let Err(error) = thread::Builder::new().name(name.to_owned()).spawn(work) {
+            tracing::warn!(name, %error, "cannot start a thread");
+        }
+        Self(jobs)
+    }
+
+    /// Runs a job after those before it. Returns `None` if the thread is not running.
+    pub(super) async fn run<T: Send + 'static>(
+        &self,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
+        let (answer, answered) = mpsc::channel();
+        // The caller may have stopped waiting.
+        self.0.send(Box::new(move || drop(answer.send(job())))).ok()?;
+        // This way the runtime knows of the work, and waits for it when it shuts down.
+        spawn_blocking(move || answered.recv().ok()).await.ok()?
+    }
+}
