@@ -46,6 +46,10 @@ pub trait DrainHooks: Send + Sync + 'static {
 
 /// The facts that a node reports about itself.
 pub trait StatusHooks: Send + Sync + 'static {
+    /// Returns the mail of all nodes in the last day, as far as this one knows it.
+    fn traffic(&self) -> Vec<pb::TrafficSample> {
+        Vec::new()
+    }
     /// Returns what the node refuses because of its load, if anything.
     fn shedding(&self) -> Option<pb::Shedding>;
     /// Returns what the running configuration lacks for the listeners of the node.

@@ -1,5 +1,7 @@
 //! The public handle of a node's control plane. It starts and stops all other parts; none of them imports it.
 
+mod help_desk;
+
 use std::{
     io,
     net::SocketAddr,

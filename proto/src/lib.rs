@@ -77,6 +77,22 @@ pub mod control {
         }
     }
 
+    impl std::fmt::Debug for SetCertificateRequest {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.debug_struct("SetCertificateRequest")
+                .field("names", &self.names)
+                .finish_non_exhaustive()
+        }
+    }
+
+    impl std::fmt::Debug for OrderCertificateRequest {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.debug_struct("OrderCertificateRequest")
+                .field("settings", &self.settings)
+                .finish_non_exhaustive()
+        }
+    }
+
     impl std::fmt::Debug for OpenDkimKey {
         fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
             let (domain, selector) = (&self.domain, &self.selector);

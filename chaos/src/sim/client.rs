@@ -160,7 +160,7 @@ fn special(ledger: &Ledger, tag: Tag) -> Draft {
         let waits = matches!(tag.case.gate, Gate::Scanner { .. });
         let unchecked = if waits { vec!["virus".to_owned()] } else { Vec::new() };
         let reason = tag.case.name.to_owned();
-        envelope.quarantine = Some(Quarantine { reason, unchecked, score: None });
+        envelope.quarantine = Some(Quarantine { reason, unchecked, ..Quarantine::default() });
     }
     Draft { body, envelope, items, case: Some(tag.case) }
 }

@@ -1,4 +1,4 @@
-//! Held messages of a mailing list, for the node that shows them to a moderator or obeys one.
+//! Single messages in the queue, for the node that shows them on its web pages or obeys a moderator.
 
 use std::sync::Arc;
 
@@ -64,6 +64,18 @@ pub(crate) async fn decide(
         state: Some("held".to_owned()),
         ..pb::QueueFilter::default()
     };
+    apply(context, filter, wanted).await
+}
+
+/// Applies a verb to the one message that a filter selects. Returns whether there was one.
+///
+/// # Errors
+/// Why nothing has changed, or that this is not known.
+pub(crate) async fn apply(
+    context: &Arc<Context>,
+    filter: pb::QueueFilter,
+    wanted: &Wanted,
+) -> Result<bool, String> {
     let rejection = match &wanted.verb {
         Verb::Reject { explanation } => Some(explanation.clone()),
         _ => None,

@@ -19,7 +19,7 @@ pub(crate) mod queue;
 pub(crate) mod rates;
 mod reasons;
 mod scan;
-mod search;
+pub(crate) mod search;
 mod standing;
 pub(crate) mod starting;
 mod tables;

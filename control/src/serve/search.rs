@@ -39,7 +39,7 @@ struct Found {
 }
 
 /// Streams the lines of all logs about the matching messages. The first page says what is missing.
-pub(super) async fn everywhere(
+pub(crate) async fn everywhere(
     context: &Arc<Context>,
     query: pb::MailLogQuery,
 ) -> Result<BoxStream<'static, pb::MailLogPage>, Status> {
@@ -83,7 +83,10 @@ pub(super) async fn everywhere(
     let lines = if ids.is_empty() {
         stream::empty().boxed()
     } else {
+        let pb::MailLogQuery { quick, party, recipient, .. } = query;
         let read = pb::MailLogQuery { ids, log: true, history, read: true, ..Default::default() };
+        // A quick search leaves out lines of large messages, but not those about these addresses.
+        let read = if quick { pb::MailLogQuery { quick, party, recipient, ..read } } else { read };
         ask(context, &clients, &read)?.boxed()
     };
     Ok(stream::once(async move { first }).chain(stream::iter(found.rejected)).chain(lines).boxed())

@@ -55,7 +55,7 @@ pub(crate) async fn lock(
     Ok(pb::LockUserReply { lock: Some(lock), stranger })
 }
 
-pub(super) async fn unlock(
+pub(crate) async fn unlock(
     context: &Arc<Context>,
     by: &str,
     user: String,

@@ -46,6 +46,8 @@ pub struct ClusterView {
     pub queue: pb::QueueSummary,
     /// `None` if this is the first view of this process.
     pub rates: Option<MailRates>,
+    /// The mail of the last day.
+    pub traffic: Vec<pb::TrafficSample>,
     /// The standing rules, including suspended destinations and shed load.
     pub standing: Vec<pb::StandingRule>,
     /// The active version of policy and tables. 0: each node uses its own directory.
@@ -151,6 +153,7 @@ async fn collect(context: &Context) -> (ClusterView, Duration) {
         status,
         queue: queue::merge(summaries),
         rates: None,
+        traffic: context.hooks.traffic(),
         standing: standing::list(context),
         version: state.versions.active,
         generation: state.versions.generation,

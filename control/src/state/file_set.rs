@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{BANS_LEVEL, BlobHash, PAGES_LEVEL};
+use super::{ACCOUNTS_LEVEL, BANS_LEVEL, BlobHash, PAGES_LEVEL};
 use crate::limits;
 
 /// Feature level from which on all nodes can read pattern tables.
@@ -34,6 +34,7 @@ pub(crate) fn level_of(path: &str) -> Option<u32> {
         }
         ["lists", _, "bans"] => Some(BANS_LEVEL),
         ["tables" | "users", _] => Some(PAGES_LEVEL),
+        ["accounts", _, "records"] | ["domains", _, "origin"] => Some(ACCOUNTS_LEVEL),
         ["patterns", _] => Some(PATTERNS_LEVEL),
         _ => None,
     }
@@ -52,7 +53,8 @@ pub(crate) fn is_history(path: &str) -> bool {
 /// Whether only the cluster writes a table, so that a difference from the pushed version is no news to an operator.
 pub(crate) fn is_bookkeeping(path: &str) -> bool {
     let is_ours = |name: &&str| path.ends_with(*name);
-    owner_of(path).is_some() && ["/history", "/bounces", "/tokens"].iter().any(is_ours)
+    let names = ["/history", "/bounces", "/tokens", "/records", "/origin"];
+    owner_of(path).is_some() && names.iter().any(is_ours)
 }
 
 /// Whether a path is allowed in a version. Each part consists of `a-z 0-9 . _ -` and does not begin with a dot.
@@ -81,6 +83,7 @@ mod tests {
             ("domains/a/history", PAGES_LEVEL),
             ("lists/p/settings", PAGES_LEVEL),
             ("lists/p/bans", BANS_LEVEL),
+            ("accounts/7f/records", ACCOUNTS_LEVEL),
             ("tables/domainlist", PAGES_LEVEL),
             ("users/passwd", PAGES_LEVEL),
         ] {

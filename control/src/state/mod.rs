@@ -100,6 +100,9 @@ pub(crate) const SITE_LEVEL: u32 = 6;
 /// Level of soft bounce, of dry runs with a directory that was not pushed, and of the search for rejected mail.
 pub const REHEARSAL_LEVEL: u32 = 6;
 
+/// Feature level from which on all nodes know the records of users, and search the mail log for the web pages.
+pub const ACCOUNTS_LEVEL: u32 = 6;
+
 /// The state of the control group.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct State {

@@ -31,6 +31,8 @@ pub enum Verb {
     Hold,
     /// Releases a held message and makes it due now.
     Release,
+    /// Sends recipients a copy of a message that is held as spam. It stays held for the others.
+    ReleaseCopy,
     /// Gives up recipients and notifies the sender.
     Bounce,
     /// Gives up recipients without a notification.
@@ -54,6 +56,7 @@ impl Wanted {
             pb::QueueVerb::Retry => Verb::Retry,
             pb::QueueVerb::Hold => Verb::Hold,
             pb::QueueVerb::Release => Verb::Release,
+            pb::QueueVerb::ReleaseCopy => Verb::ReleaseCopy,
             pb::QueueVerb::Bounce => match &request.rejection {
                 Some(text) => {
                     Verb::Reject { explanation: text.chars().take(EXPLANATION_CHARS_MAX).collect() }
@@ -88,7 +91,7 @@ impl Verb {
         match self {
             Self::Retry => "retried",
             Self::Hold => "held",
-            Self::Release => "released",
+            Self::Release | Self::ReleaseCopy => "released",
             Self::Bounce | Self::Reject { .. } | Self::Expire => "bounced",
             Self::Drop => "dropped",
             Self::Redirect { .. } => "redirected",
@@ -102,6 +105,7 @@ impl Verb {
             Self::Retry => pb::QueueVerb::Retry,
             Self::Hold => pb::QueueVerb::Hold,
             Self::Release => pb::QueueVerb::Release,
+            Self::ReleaseCopy => pb::QueueVerb::ReleaseCopy,
             Self::Bounce | Self::Reject { .. } | Self::Expire => pb::QueueVerb::Bounce,
             Self::Drop => pb::QueueVerb::Drop,
             Self::Redirect { to } => return (pb::QueueVerb::Redirect, to.clone()),

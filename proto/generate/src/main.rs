@@ -28,6 +28,8 @@ fn main() -> Result<(), Box<dyn Error>> {
             "ppsw.control.v1.StoredSecrets",
             "ppsw.control.v1.OpenGrantReply",
             "ppsw.control.v1.CloseGrantRequest",
+            "ppsw.control.v1.SetCertificateRequest",
+            "ppsw.control.v1.OrderCertificateRequest",
         ])
         .out_dir(proto.join("src/generated"))
         .compile_fds(descriptors)?;

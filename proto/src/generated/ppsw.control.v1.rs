@@ -109,6 +109,7 @@ pub struct PutCertificateResult {
     pub outdated: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct SetCertificateRequest {
     #[prost(string, repeated, tag = "1")]
     pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -122,6 +123,7 @@ pub struct SetCertificateRequest {
     pub force: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct OrderCertificateRequest {
     #[prost(message, optional, tag = "1")]
     pub settings: ::core::option::Option<AcmeSettings>,
@@ -140,6 +142,9 @@ pub struct ListCertificatesRequest {}
 pub struct RemoveCertificateRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
+    /// Remove it whatever the TLSA records say.
+    #[prost(bool, tag = "2")]
+    pub force: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CertificatesReply {
@@ -705,6 +710,12 @@ pub struct MailLogQuery {
     /// Find no accepted messages.
     #[prost(bool, tag = "51")]
     pub not_accepted: bool,
+    /// For the web pages: use the index of the last week, and end soon even if something is missing then.
+    #[prost(bool, tag = "52")]
+    pub quick: bool,
+    /// With `quick`, instead of the patterns: the mail of one person.
+    #[prost(message, optional, tag = "53")]
+    pub party: ::core::option::Option<Party>,
     /// Between nodes: where to search.
     #[prost(bool, tag = "20")]
     pub log: bool,
@@ -713,6 +724,19 @@ pub struct MailLogQuery {
     /// Between nodes: send all lines about `ids`, and find nothing.
     #[prost(bool, tag = "22")]
     pub read: bool,
+}
+/// A person who sends and receives mail.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Party {
+    /// Their names for SMTP AUTH.
+    #[prost(string, repeated, tag = "1")]
+    pub users: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Each also stands for its forms with a `+` suffix.
+    #[prost(string, repeated, tag = "2")]
+    pub addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The personalities that serve only the site's own hosts, where a sender's address counts without a login.
+    #[prost(string, repeated, tag = "3")]
+    pub personalities: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A page without anything shows that the search goes on.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1962,6 +1986,41 @@ pub struct ClientNews {
     pub dmarc_reported_day: u64,
     #[prost(message, repeated, tag = "73")]
     pub reports: ::prost::alloc::vec::Vec<ReceivedReport>,
+    #[prost(message, repeated, tag = "74")]
+    pub password_uses: ::prost::alloc::vec::Vec<PasswordUse>,
+    #[prost(message, repeated, tag = "75")]
+    pub traffic: ::prost::alloc::vec::Vec<TrafficSample>,
+}
+/// The last login with an application password.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PasswordUse {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub at_ms: u64,
+}
+/// The mail of one node in one minute, for the charts of the status page.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TrafficSample {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    /// Since 1970.
+    #[prost(uint64, tag = "2")]
+    pub minute: u64,
+    /// Messages.
+    #[prost(uint64, tag = "3")]
+    pub accepted: u64,
+    /// Attempts, by address.
+    #[prost(uint64, tag = "4")]
+    pub delivered: u64,
+    #[prost(uint64, tag = "5")]
+    pub deferred: u64,
+    /// Refused commands and messages.
+    #[prost(uint64, tag = "6")]
+    pub rejected: u64,
+    /// The most messages that its partitions had.
+    #[prost(uint64, tag = "7")]
+    pub queued: u64,
 }
 /// A node's demand for a destination with limits (node/src/deliver/destinations/pace.rs).
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4404,6 +4463,8 @@ pub enum QueueVerb {
     Drop = 5,
     /// Recipients become another address.
     Redirect = 6,
+    /// Recipients of a message that is held as spam get a copy of it, and it stays held for the others. From feature level 6 on.
+    ReleaseCopy = 7,
 }
 impl QueueVerb {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -4419,6 +4480,7 @@ impl QueueVerb {
             Self::Bounce => "QUEUE_VERB_BOUNCE",
             Self::Drop => "QUEUE_VERB_DROP",
             Self::Redirect => "QUEUE_VERB_REDIRECT",
+            Self::ReleaseCopy => "QUEUE_VERB_RELEASE_COPY",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -4431,6 +4493,7 @@ impl QueueVerb {
             "QUEUE_VERB_BOUNCE" => Some(Self::Bounce),
             "QUEUE_VERB_DROP" => Some(Self::Drop),
             "QUEUE_VERB_REDIRECT" => Some(Self::Redirect),
+            "QUEUE_VERB_RELEASE_COPY" => Some(Self::ReleaseCopy),
             _ => None,
         }
     }

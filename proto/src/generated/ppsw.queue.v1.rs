@@ -379,6 +379,9 @@ pub struct Quarantine {
     /// Filters that check the message later. If they find nothing, it is released.
     #[prost(string, repeated, tag = "3")]
     pub unchecked: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// It is held for nothing but its spam score, so each recipient may release it. Older versions drop this.
+    #[prost(bool, tag = "4")]
+    pub is_spam: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Recipient {

@@ -121,6 +121,8 @@ pub struct Quarantine {
     pub score: Option<i32>,
     /// Filters that check the message later. If they find nothing, it is released.
     pub unchecked: Vec<String>,
+    /// It is held for nothing but its spam score, so each recipient may release it.
+    pub is_spam: bool,
 }
 
 /// One forward-path of an envelope.

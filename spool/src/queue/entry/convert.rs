@@ -284,11 +284,11 @@ pub(in crate::queue) fn read_record(record: pb::Record) -> Result<Record, String
 }
 
 pub(super) fn write_quarantine(quarantine: Quarantine) -> pb::Quarantine {
-    let Quarantine { reason, score, unchecked } = quarantine;
-    pb::Quarantine { reason, score, unchecked }
+    let Quarantine { reason, score, unchecked, is_spam } = quarantine;
+    pb::Quarantine { reason, score, unchecked, is_spam }
 }
 
 pub(super) fn read_quarantine(quarantine: pb::Quarantine) -> Quarantine {
-    let pb::Quarantine { reason, score, unchecked } = quarantine;
-    Quarantine { reason, score, unchecked }
+    let pb::Quarantine { reason, score, unchecked, is_spam } = quarantine;
+    Quarantine { reason, score, unchecked, is_spam }
 }
