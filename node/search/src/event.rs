@@ -2,6 +2,7 @@
 
 use std::{fmt, mem};
 
+use ppsw_spool::queue::MessageId;
 use serde::{Deserialize, Serialize};
 
 /// One event of a message: a line of `events.jsonl` or of the message history. It has only those
@@ -32,6 +33,9 @@ pub struct Event {
     pub client_name: String,
     #[serde(skip_serializing_if = "is_default")]
     pub authenticated: String,
+    /// Only in the mail log.
+    #[serde(skip_serializing_if = "is_default")]
+    pub personality: String,
     #[serde(skip_serializing_if = "is_default")]
     pub message_id: String,
     /// For a report, the message that it is about.
@@ -39,6 +43,9 @@ pub struct Event {
     pub about: String,
     #[serde(skip_serializing_if = "is_default")]
     pub discarded: bool,
+    /// Only in the mail log: the message is held, and its recipients may release it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub held_as_spam: bool,
 
     /// The final address of a delivery attempt.
     #[serde(skip_serializing_if = "is_default")]
@@ -107,6 +114,18 @@ pub struct Event {
 }
 
 impl Event {
+    /// Returns `None` if the line is damaged or incomplete.
+    #[must_use]
+    pub fn parse(line: &[u8]) -> Option<Self> {
+        serde_json::from_slice(line).ok()
+    }
+
+    /// Iterates over all recipients that the event names, with the addresses that they led to.
+    pub fn all_addresses(&self) -> impl Iterator<Item = &String> {
+        let lists = [&self.recipients, &self.parents, &self.addresses].into_iter().flatten();
+        lists.chain([&self.address, &self.to]).chain(&self.recipient).filter(|it| !it.is_empty())
+    }
+
     /// Returns the part of the event that describes the client.
     #[must_use]
     pub fn peer(&self) -> &Self {
@@ -177,6 +196,12 @@ impl Id {
     pub fn as_str(&self) -> &str {
         // Always valid, because an id is made from a text.
         str::from_utf8(&self.0).unwrap_or_default()
+    }
+
+    /// Returns the time of reception in milliseconds since 1970. `None`: the text is no id.
+    #[must_use]
+    pub fn received_ms(self) -> Option<u64> {
+        Some(self.as_str().parse::<MessageId>().ok()?.second.saturating_mul(1_000))
     }
 
     /// Finds the id in a line. It comes before any text from outside, in which a quotation mark would

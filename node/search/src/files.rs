@@ -46,7 +46,7 @@ pub struct Place {
 pub struct Since {
     date: SystemTime,
     /// As in the lines.
-    text: String,
+    pub(crate) text: String,
 }
 
 impl Since {
@@ -63,9 +63,10 @@ impl Since {
 /// An open file. A rotation does not disturb it.
 pub(crate) struct Lines {
     pub(crate) path: PathBuf,
-    file: File,
-    bytes: u64,
-    compressed: bool,
+    /// Unless it is compressed, it is positioned shortly before the period.
+    pub(crate) file: File,
+    pub(crate) bytes: u64,
+    pub(crate) compressed: bool,
 }
 
 /// Opens the files of a place that may have events of the period, and returns problems with others.
@@ -195,12 +196,16 @@ fn find_time(file: &File, bytes: u64, time: &str) -> io::Result<u64> {
 
 /// Returns the time of the first line that begins after a place. `None` if it cannot be read there.
 fn time_at(file: &File, place: u64) -> io::Result<Option<Vec<u8>>> {
-    const START: &[u8] = b"{\"time\":\"";
     let mut probe = vec![0; PROBE_BYTES];
     let read = file.read_at(&mut probe, place)?;
     let probe = &probe[..read];
-    let line = memchr(b'\n', probe).and_then(|end| probe.get(end + 1..)?.strip_prefix(START));
-    Ok(line.and_then(|rest| Some(rest[..memchr(b'"', rest)?].to_vec())))
+    Ok(memchr(b'\n', probe).and_then(|end| time_of(probe.get(end + 1..)?)).map(<[u8]>::to_vec))
+}
+
+/// Returns the time with which a line begins.
+pub(crate) fn time_of(line: &[u8]) -> Option<&[u8]> {
+    let rest = line.strip_prefix(b"{\"time\":\"")?;
+    Some(&rest[..memchr(b'"', rest)?])
 }
 
 #[cfg(test)]

@@ -1,16 +1,27 @@
 //! Finds messages in the files of one node: the mail log (`events.jsonl`), also after its rotation,
-//! and the message history, which this crate writes as well. Knows nothing of the cluster.
+//! and the message history, which this crate writes as well. Then puts the events together that
+//! several nodes have found. Knows nothing of the cluster.
 
 mod event;
 mod files;
 mod find;
 mod history;
+mod index;
 mod line;
 mod needle;
+mod party;
+mod progress;
+pub mod quick;
+pub mod story;
+mod token;
 
 pub use event::{Event, Id, Kind};
 pub use files::{Place, Since};
 pub use find::{Found, Newest, Query, Test, find, newest, read};
 pub use history::History;
+pub use index::Index;
 pub use line::Line;
 pub use needle::Needle;
+pub use party::Party;
+pub use progress::{Collected, End, MessageHistory, Recipient, State};
+pub use token::Token;

@@ -1,25 +1,20 @@
 //! `log`: what became of messages, according to the mail logs of all nodes.
 
-mod history;
 mod rejected;
 mod text;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
 
 use ppsw_control::{
     state::{REHEARSAL_LEVEL, require_level},
     unknown_partitions,
 };
 use ppsw_proto::control::MailLogQuery;
-use ppsw_search::Event;
+use ppsw_search::{Collected, End, Event, MessageHistory};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 use tonic::Code;
 
-use self::history::{End, MessageHistory};
 use crate::{
     Failure,
     address::Admin,
@@ -162,23 +157,15 @@ struct Answer {
 async fn search(admin: &mut Admin, query: MailLogQuery) -> Result<Answer, tonic::Status> {
     let mut pages = admin.search_mail_log(query).await?.into_inner();
     let mut answer = Answer::default();
-    // Ids sort by time.
-    let mut messages: BTreeMap<String, Vec<Event>> = BTreeMap::new();
+    let mut collected = Collected::default();
     while let Some(page) = pages.message().await? {
         answer.more |= page.more;
         answer.problems.extend(page.problems);
         answer.silent.extend(page.silent);
-        // A line may be damaged or incomplete.
-        let lines = page.lines.split(|byte| *byte == b'\n');
-        for event in lines.filter_map(|line| serde_json::from_slice::<Event>(line).ok()) {
-            if event.id.is_empty() {
-                answer.rejections.push(event);
-            } else {
-                messages.entry(event.id.clone()).or_default().extend(event.split());
-            }
-        }
+        collected.add(&page.lines);
     }
-    answer.histories = messages.into_values().filter_map(MessageHistory::new).collect();
+    answer.histories = collected.messages.into_values().filter_map(MessageHistory::new).collect();
+    answer.rejections = collected.rejections;
     Ok(answer)
 }
 

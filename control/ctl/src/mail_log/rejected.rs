@@ -2,10 +2,13 @@
 
 use ppsw_mail::message::clean;
 use ppsw_policy::POLICY;
-use ppsw_search::{Event, Kind};
+use ppsw_search::{
+    Event, Kind,
+    story::{addresses, origin},
+};
 use serde_json::{Value, json};
 
-use super::text::{addresses, origin, short};
+use super::text::short;
 
 pub(super) fn lines(event: &Event) -> Vec<String> {
     let sender = event.sender.as_ref().map(|sender| format!(" <{sender}>")).unwrap_or_default();

@@ -4,31 +4,24 @@ use std::collections::BTreeSet;
 
 use ppsw_mail::message::clean;
 use ppsw_policy::lists::TRANSPORT as LIST_TRANSPORT;
-use ppsw_search::{Event, Kind};
-
-use super::history::{MessageHistory, State};
+use ppsw_search::{
+    MessageHistory, State,
+    story::{answer, timeline},
+};
 
 /// Lines for one message. A list has thousands.
 const LINES_MAX: usize = 30;
 
-/// Addresses in one line.
-const ADDRESSES_MAX: usize = 5;
-
 pub(crate) fn print(history: &MessageHistory) {
     say!("{} <{}>", history.id, clean(&history.sender));
     let nodes: BTreeSet<u64> = history.events.iter().map(|event| event.node).collect();
-    // Nobody is told of a dropped recipient, so this is no bounce.
-    let operated = history.events.iter().filter(|event| event.verb == "dropped");
-    let dropped: BTreeSet<&String> = operated.flat_map(|event| &event.addresses).collect();
-    let is_shown =
-        |event: &&Event| event.kind != Kind::Failure || !dropped.contains(&event.address);
-    let mut lines = history.events.iter().filter(is_shown).filter_map(|event| {
+    let mut lines = timeline(history, LIST_TRANSPORT).into_iter().map(|(event, text)| {
         let node = match event.node {
             _ if nodes.len() == 1 => String::new(),
             0 => "replica ".to_owned(),
             node => format!("node-{node} "),
         };
-        Some(format!("  {} {node}{}", short(&event.time), clean(&describe(event)?)))
+        format!("  {} {node}{}", short(&event.time), clean(&text))
     });
     lines.by_ref().take(LINES_MAX).for_each(|line| say!("{line}"));
     let more = lines.count();
@@ -53,147 +46,4 @@ pub(crate) fn print_end(history: &MessageHistory) {
 /// `2026-11-23 20:00:00`
 pub(super) fn short(time: &str) -> String {
     time.chars().take(19).collect::<String>().replace('T', " ")
-}
-
-/// Returns `None` for events that add nothing to the others.
-fn describe(event: &Event) -> Option<String> {
-    let attempt = |what: &str| {
-        let via = match event.parents.first() {
-            Some(recipient) => format!(" for {recipient}"),
-            None => String::new(),
-        };
-        format!("{what} {}{via}{}", event.address, answer(&event.host, &event.text))
-    };
-    Some(match event.kind {
-        Kind::Arrival => arrival(event),
-        // The text says whether the list has distributed, held or discarded the message.
-        Kind::Delivery if event.transport == LIST_TRANSPORT && event.host.is_empty() => {
-            attempt("handled by the list")
-        }
-        Kind::Delivery => attempt("delivered to"),
-        Kind::Failure => attempt("bounced:"),
-        Kind::Deferral => attempt("deferred:"),
-        Kind::Operator => {
-            // Replicas do not know who it was. They also see that a message became due.
-            if event.by.is_empty() && event.verb == "released" {
-                return None;
-            }
-            let by = if event.by.is_empty() { "an operator" } else { &event.by };
-            let mut text = format!("{} by {by}{}", event.verb, addresses(&event.addresses));
-            if !event.to.is_empty() {
-                text += &format!(" to {}", event.to);
-            }
-            if !event.reason.is_empty() {
-                text += &format!(": {}", event.reason);
-            }
-            text
-        }
-        Kind::BounceDropped => "dropped, because this report cannot be delivered".to_owned(),
-        Kind::OutcomeLost => {
-            format!("may be delivered twice, because the result was not recorded: {}", event.text)
-        }
-        Kind::Completion | Kind::Expansion | Kind::Finish | Kind::Abort | Kind::Other => {
-            return None;
-        }
-        Kind::Rejection | Kind::ProtocolError | Kind::ConnectionRefused => return None,
-    })
-}
-
-fn arrival(event: &Event) -> String {
-    let mut text = if event.about.is_empty() {
-        "received".to_owned()
-    } else if event.sender.as_ref().is_some_and(|sender| !sender.is_empty()) {
-        // Reports and notices have no sender.
-        format!("copy of {}", event.about)
-    } else {
-        format!("report about {}", event.about)
-    };
-    text += &origin(event);
-    text += &addresses(&event.recipients);
-    if event.discarded {
-        text += ", and discarded";
-    }
-    text
-}
-
-/// Names the client and the user of an event.
-pub(super) fn origin(event: &Event) -> String {
-    let mut text = String::new();
-    if !event.client.is_empty() {
-        let name = if event.client_name.is_empty() { "" } else { " " };
-        text += &format!(" from {}{name}[{}]", event.client_name, event.client);
-    }
-    if !event.authenticated.is_empty() {
-        text += &format!(", user {},", event.authenticated);
-    }
-    text
-}
-
-fn answer(host: &str, reply: &str) -> String {
-    let by = if host.is_empty() { String::new() } else { format!(" by host {host}") };
-    let colon = if reply.is_empty() { "" } else { ": " };
-    format!("{by}{colon}{reply}")
-}
-
-pub(super) fn addresses(all: &[String]) -> String {
-    let shown = all.iter().take(ADDRESSES_MAX).map(String::as_str).collect::<Vec<_>>().join(", ");
-    match all.len() {
-        0 => String::new(),
-        count if count > ADDRESSES_MAX => {
-            format!(" for {shown} and {} more", count - ADDRESSES_MAX)
-        }
-        _ => format!(" for {shown}"),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn events_are_short_sentences() {
-        let text = |text: &str| text.to_owned();
-        let arrival = Event {
-            kind: Kind::Arrival,
-            client: text("192.0.2.1:99"),
-            client_name: text("mail.x"),
-            authenticated: text("anna"),
-            recipients: (1..8).map(|number| format!("r{number}@x")).collect(),
-            ..Event::default()
-        };
-        assert_eq!(
-            describe(&arrival).unwrap(),
-            "received from mail.x [192.0.2.1:99], user anna, for r1@x, r2@x, r3@x, r4@x, r5@x and 2 more"
-        );
-        let delivery = Event {
-            kind: Kind::Delivery,
-            address: text("a@y"),
-            parents: vec![text("list@x"), text("sub@x")],
-            host: text("mx.y"),
-            text: text("250 ok"),
-            ..Event::default()
-        };
-        assert_eq!(
-            describe(&delivery).unwrap(),
-            "delivered to a@y for list@x by host mx.y: 250 ok"
-        );
-        let (transport, host, parents) = (text("lists"), String::new(), Vec::new());
-        let held = Event { transport, host, parents, text: text("held"), ..delivery };
-        assert_eq!(describe(&held).unwrap(), "handled by the list a@y: held");
-        for (sender, expected) in [("a@x", "copy of 1"), ("", "report about 1")] {
-            let (about, sender) = (text("1"), Some(text(sender)));
-            let made = Event { kind: Kind::Arrival, about, sender, ..Event::default() };
-            assert_eq!(describe(&made).unwrap(), expected);
-        }
-        let dropped = Event {
-            kind: Kind::Operator,
-            verb: text("dropped"),
-            by: text("admin"),
-            reason: text("spam"),
-            addresses: vec![text("a@x")],
-            ..Event::default()
-        };
-        assert_eq!(describe(&dropped).unwrap(), "dropped by admin for a@x: spam");
-        assert_eq!(short("2026-11-23T20:00:00.123Z"), "2026-11-23 20:00:00");
-    }
 }

@@ -2,50 +2,70 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ppsw_mail::AddrSpec;
-use ppsw_search::{Event, Kind};
-use ppsw_spool::queue::MessageId;
+use ppsw_mail::{AddrSpec, message::date::rfc3339};
+use ppsw_spool::env::UnixMs;
 
-use crate::age::moment;
+use crate::event::{Event, Id, Kind};
+
+/// The events that the nodes have sent in answer to a search.
+#[derive(Debug, Default)]
+pub struct Collected {
+    /// By id, and so by the time of reception.
+    pub messages: BTreeMap<String, Vec<Event>>,
+    pub rejections: Vec<Event>,
+}
+
+impl Collected {
+    pub fn add(&mut self, lines: &[u8]) {
+        // A line may be damaged or incomplete.
+        for event in lines.split(|byte| *byte == b'\n').filter_map(Event::parse) {
+            if event.id.is_empty() {
+                self.rejections.push(event);
+            } else {
+                self.messages.entry(event.id.clone()).or_default().extend(event.split());
+            }
+        }
+    }
+}
 
 /// The known facts about a message. Unknown texts are empty.
 #[derive(Debug)]
-pub(crate) struct MessageHistory {
-    pub(crate) id: String,
-    pub(crate) sender: String,
-    pub(crate) user: String,
-    pub(crate) client: String,
-    pub(crate) message_id: String,
+pub struct MessageHistory {
+    pub id: String,
+    pub sender: String,
+    pub user: String,
+    pub client: String,
+    pub message_id: String,
     /// For a report, the message that it is about.
-    pub(crate) about: String,
-    pub(crate) received: String,
-    pub(crate) recipients: Vec<Recipient>,
+    pub about: String,
+    pub received: String,
+    pub recipients: Vec<Recipient>,
     /// In the order of time.
-    pub(crate) events: Vec<Event>,
+    pub events: Vec<Event>,
 }
 
 /// A recipient as the sender named it.
 #[derive(Debug)]
-pub(crate) struct Recipient {
-    pub(crate) address: String,
-    pub(crate) end: End,
+pub struct Recipient {
+    pub address: String,
+    pub end: End,
     /// The addresses that it led to, if there are others than itself.
-    pub(crate) led_to: BTreeMap<String, End>,
+    pub led_to: BTreeMap<String, End>,
 }
 
 /// How far the delivery to an address has come.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct End {
-    pub(crate) state: State,
-    pub(crate) time: String,
-    pub(crate) host: String,
+pub struct End {
+    pub state: State,
+    pub time: String,
+    pub host: String,
     /// Reply of the host, or the reason of a node or operator.
-    pub(crate) reply: String,
+    pub reply: String,
 }
 
 /// State of an address. If a recipient led to several, the first of their states is its own.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum State {
+pub enum State {
     #[default]
     New,
     Held,
@@ -56,7 +76,7 @@ pub(crate) enum State {
 }
 
 impl State {
-    pub(crate) const fn name(self) -> &'static str {
+    pub const fn name(self) -> &'static str {
         match self {
             Self::New => "new",
             Self::Held => "held",
@@ -73,7 +93,7 @@ impl State {
 
 impl MessageHistory {
     /// Returns `None` if the message was never accepted.
-    pub(crate) fn new(events: Vec<Event>) -> Option<Self> {
+    pub fn new(events: Vec<Event>) -> Option<Self> {
         let events = without_repetitions(events);
         let first = events.first()?;
         let arrival = Some(first).filter(|event| event.kind == Kind::Arrival);
@@ -103,16 +123,15 @@ impl MessageHistory {
     }
 
     /// Whether nothing is left to do for any recipient.
-    pub(crate) fn has_ended(&self) -> bool {
+    pub fn has_ended(&self) -> bool {
         !self.recipients.is_empty()
             && self.recipients.iter().all(|recipient| recipient.end.state.is_final())
     }
 }
 
 /// The time in an id.
-fn received(id: &str) -> String {
-    let second = id.parse::<MessageId>().map_or(0, |id| id.second);
-    moment(second.saturating_mul(1000)).as_str().unwrap_or_default().to_owned()
+pub(crate) fn received(id: &str) -> String {
+    rfc3339(UnixMs(Id::new(id).and_then(Id::received_ms).unwrap_or(0)))
 }
 
 /// Sorts events by time, and removes those that several files or nodes have.
@@ -266,7 +285,15 @@ impl Progress {
         }
         match event.verb.as_str() {
             "held" => self.held = Some(end(State::Held, &what)),
-            "released" => self.held = None,
+            "released" if event.addresses.is_empty() => self.held = None,
+            // These recipients have got a copy, which is a message of its own.
+            "released" => {
+                for index in concerned {
+                    if let Some((address, ends)) = self.recipients.get_mut(index) {
+                        ends.insert(address.clone(), end(State::Delivered, &what));
+                    }
+                }
+            }
             "bounced" | "dropped" => {
                 let given_up = end(State::Bounced, &what);
                 for index in concerned {
@@ -435,6 +462,8 @@ mod tests {
         assert_eq!(with(std::slice::from_ref(&held)), expected);
         let expected = [is("a@x", "deferred", "reply 1"), is("b@x", "new", "")];
         assert_eq!(with(&[held, operated(3, "released", &[], "")]), expected);
+        let for_one = with(&[operated(2, "held", &[], ""), operated(3, "released", &["b@x"], "")]);
+        assert_eq!((for_one[0].1, for_one[1].1), ("held", "delivered"));
         let redirected = operated(2, "redirected", &["a@x"], "z@y");
         assert_eq!(with(std::slice::from_ref(&redirected))[0], is("a@x", "new", ""));
         let delivered = attempt(3, Delivery, &[], "z@y");

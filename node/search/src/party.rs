@@ -1,0 +1,90 @@
+//! Decides which mail is that of one person.
+
+use ppsw_mail::AddrSpec;
+
+use crate::{
+    event::{Event, Kind},
+    token::Token,
+};
+
+/// A person who sends and receives mail.
+#[derive(Clone, Debug, Default)]
+pub struct Party {
+    /// Their names for SMTP AUTH, in the form of [`AddrSpec::key`].
+    pub users: Vec<String>,
+    /// In the same form. Each also stands for its forms with a `+` suffix.
+    pub addresses: Vec<String>,
+    /// The personalities that serve only the site's own hosts.
+    pub personalities: Vec<String>,
+}
+
+impl Party {
+    #[must_use]
+    pub fn owns(&self, address: &str) -> bool {
+        let key = AddrSpec::new(address).key();
+        let Some((local, domain)) = AddrSpec::new(&key).parts() else { return false };
+        let base = local.split_once('+').map(|(base, _)| format!("{base}@{domain}"));
+        self.addresses.iter().any(|own| *own == key || Some(own) == base.as_ref())
+    }
+
+    /// Whether an event names this person as a recipient.
+    #[must_use]
+    pub fn receives(&self, event: &Event) -> bool {
+        event.all_addresses().any(|address| self.owns(address))
+    }
+
+    /// Whether this person has submitted the message of an arrival or a refusal. Anybody can claim their address
+    /// as the sender, so that counts only from the site's own hosts, and only if nobody else has logged in.
+    #[must_use]
+    pub fn has_sent(&self, event: &Event) -> bool {
+        let is_original =
+            matches!(event.kind, Kind::Arrival | Kind::Rejection) && event.about.is_empty();
+        is_original
+            && match event.authenticated.as_str() {
+                "" => {
+                    self.personalities.contains(&event.personality)
+                        && event.sender.as_ref().is_some_and(|sender| self.owns(sender))
+                }
+                user => self.users.contains(&AddrSpec::new(user).key()),
+            }
+    }
+
+    /// Returns tokens of which each line of this person has one.
+    #[must_use]
+    pub fn tokens(&self) -> Vec<Token> {
+        let addresses = self.addresses.iter().filter_map(|address| Token::address(address));
+        addresses.chain(self.users.iter().map(|user| Token::user(user))).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn claimed_sender_does_not_make_mail_ones_own() {
+        let one = |text: &str| vec![text.to_owned()];
+        let anna = Party {
+            users: one("anna"),
+            addresses: one("anna@a.example"),
+            personalities: one("smart"),
+        };
+        for (user, personality, sender, is_hers) in [
+            ("Anna", "submit", "office@a.example", true),
+            ("", "smart", "Anna+x@a.example", true),
+            ("", "mx", "anna@a.example", false),
+            ("ben", "smart", "anna@a.example", false),
+            ("", "smart", "hanna@a.example", false),
+        ] {
+            let event = Event {
+                kind: Kind::Arrival,
+                authenticated: user.to_owned(),
+                personality: personality.to_owned(),
+                sender: Some(sender.to_owned()),
+                ..Event::default()
+            };
+            assert_eq!(anna.has_sent(&event), is_hers, "{user} {personality} {sender}");
+            assert!(!anna.receives(&event));
+        }
+    }
+}

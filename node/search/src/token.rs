@@ -1,0 +1,160 @@
+//! The words by which the index finds lines: hashes of addresses, domains, users and ids.
+//!
+//! Lines are not parsed for this, which would take ten times as long. So a line may have more tokens than it
+//! should, and a search must test each line that it gets.
+
+use memchr::{memchr, memchr_iter, memmem};
+
+use crate::event::Id;
+
+/// The hash of a word. It is never stored on disk, so it may change between versions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Token(u32);
+
+impl Token {
+    /// Returns the token of an address in all its spellings, and with any `+` suffix.
+    #[must_use]
+    pub fn address(address: &str) -> Option<Self> {
+        let address = address.as_bytes();
+        Some(around(address, memchr_iter(b'@', address).next_back()?)[0])
+    }
+
+    /// Returns the token that all addresses in a domain have.
+    #[must_use]
+    pub fn domain(domain: &str) -> Self {
+        around(format!("@{domain}").as_bytes(), 0)[1]
+    }
+
+    /// Returns the token of the lines about a user who has logged in.
+    #[must_use]
+    pub fn user(name: &str) -> Self {
+        Self::of(b'u', &[plain_start(name.as_bytes())])
+    }
+
+    #[must_use]
+    pub fn message_id(text: &str) -> Self {
+        Self::of_message_id(text.as_bytes())
+    }
+
+    fn of_message_id(text: &[u8]) -> Self {
+        let start = text.iter().position(|byte| !b"< ".contains(byte)).unwrap_or(0);
+        Self::of(b'm', &[plain_start(&text[start..])])
+    }
+
+    /// Returns the token of the arrival of a message. `None`: the text is no id.
+    #[must_use]
+    pub fn of_message(id: &str) -> Option<Self> {
+        Some(Self::message(Id::new(id)?, false))
+    }
+
+    /// Returns the token of the deliveries and deferrals of a message, or of its other lines. A post
+    /// to a list has thousands of the former.
+    pub(crate) fn message(id: Id, is_attempt: bool) -> Self {
+        Self::of(if is_attempt { b'a' } else { b'i' }, &[id.as_str().as_bytes()])
+    }
+
+    /// FNV-1a. Case matters only beyond ASCII, so these bytes are left out.
+    fn of(kind: u8, parts: &[&[u8]]) -> Self {
+        let mut hash = 0x811c_9dc5 ^ u32::from(kind);
+        for part in parts {
+            for byte in *part {
+                if byte.is_ascii() {
+                    hash = (hash ^ u32::from(byte.to_ascii_lowercase())).wrapping_mul(0x0100_0193);
+                }
+            }
+        }
+        Self(hash)
+    }
+}
+
+/// Finds the tokens in lines.
+pub(crate) struct Tokenizer {
+    user: memmem::Finder<'static>,
+    message_id: memmem::Finder<'static>,
+    attempt: memmem::Finder<'static>,
+}
+
+impl Tokenizer {
+    pub(crate) fn new() -> Self {
+        Self {
+            user: memmem::Finder::new(b"\"authenticated\":\""),
+            message_id: memmem::Finder::new(b"\"message_id\":\""),
+            attempt: memmem::Finder::new(b"\"event\":\"de"),
+        }
+    }
+
+    /// Whether a line is a delivery or a deferral.
+    pub(crate) fn is_attempt(&self, line: &[u8]) -> bool {
+        self.attempt.find(&line[..line.len().min(100)]).is_some()
+    }
+
+    /// Adds the tokens of a line.
+    pub(crate) fn add(&self, line: &[u8], tokens: &mut Vec<Token>) {
+        for at in memchr_iter(b'@', line) {
+            tokens.extend(around(line, at));
+        }
+        let is_attempt = self.is_attempt(line);
+        tokens.extend(Id::of_line(line).map(|id| Token::message(id, is_attempt)));
+        if is_attempt {
+            return;
+        }
+        let value =
+            |name: &memmem::Finder<'_>| Some(&line[name.find(line)? + name.needle().len()..]);
+        tokens.extend(value(&self.user).map(|name| Token::of(b'u', &[plain_start(name)])));
+        tokens.extend(value(&self.message_id).map(Token::of_message_id));
+    }
+}
+
+/// Whether a byte can neither end a word, nor be written differently in JSON.
+const fn is_plain(byte: u8) -> bool {
+    byte > b' ' && !matches!(byte, b'"' | b'\\' | b'<' | b'>')
+}
+
+fn plain_start(text: &[u8]) -> &[u8] {
+    &text[..text.iter().position(|byte| !is_plain(*byte)).unwrap_or(text.len())]
+}
+
+/// Returns the tokens of the address and of the domain whose `@` is at a position.
+fn around(text: &[u8], at: usize) -> [Token; 2] {
+    let start = text[..at].iter().rposition(|byte| !is_plain(*byte) || *byte == b'@');
+    let local = &text[start.map_or(0, |start| start + 1)..at];
+    let local = &local[..memchr(b'+', local).unwrap_or(local.len())];
+    let rest = &text[at + 1..];
+    let end = rest.iter().position(|byte| !is_plain(*byte) || *byte == b'@');
+    let domain = &rest[..end.unwrap_or(rest.len())];
+    let domain = domain.strip_suffix(b".").unwrap_or(domain);
+    // An international domain has two spellings, so all of them count as one.
+    let is_encoded =
+        |label: &[u8]| label.get(..4).is_some_and(|it| it.eq_ignore_ascii_case(b"xn--"));
+    let is_international = !domain.is_ascii() || domain.split(|byte| *byte == b'.').any(is_encoded);
+    let domain = if is_international { b"" } else { domain };
+    [Token::of(b'@', &[local, b"@", domain]), Token::of(b'd', &[domain])]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn has(member: &str, value: &str, token: Token) -> bool {
+        let line = format!("{{\"{member}\":{}}}", serde_json::to_string(value).unwrap());
+        let mut tokens = Vec::new();
+        Tokenizer::new().add(line.as_bytes(), &mut tokens);
+        tokens.contains(&token)
+    }
+
+    #[test]
+    fn lines_have_the_tokens_of_all_spellings() {
+        for (logged, asked) in [
+            ("Anna+shop@A.example.", "anna@a.example"),
+            ("anna@Bücher.example", "anna@xn--bcher-kva.example"),
+            ("SEÁN@a.example", "seán@a.example"),
+            ("\"a b@c\\\\\"@a.example", "\"a b@c\\\\\"@a.example"),
+        ] {
+            assert!(has("sender", logged, Token::address(asked).unwrap()), "{logged}");
+        }
+        assert!(!has("sender", "hanna@a.example", Token::address("anna@a.example").unwrap()));
+        assert!(has("sender", "anna@A.example", Token::domain("a.example")));
+        assert!(has("authenticated", "UNIT\\Anna", Token::user("unit\\anna")));
+        assert!(has("message_id", " <1.2@x>", Token::message_id("1.2@x")));
+    }
+}
