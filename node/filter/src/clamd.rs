@@ -71,7 +71,7 @@ fn read(answer: &[u8], filter: &Filter) -> Result<FilterResult, Failure> {
     }
     let why = format!("{name}: {virus}");
     if SUSPICIOUS.iter().any(|suspicious| virus.starts_with(suspicious)) {
-        let hold = Edit::Hold { reason: why.clone(), score: None, recheck: None };
+        let hold = Edit::Hold { reason: why.clone(), score: None, recheck: None, is_spam: false };
         return Ok(FilterResult { why, edits: vec![hold], ..FilterResult::default() });
     }
     Ok(FilterResult {

@@ -81,7 +81,12 @@ impl Failure {
                 // A milter wants to see a whole session, which is over by then.
                 let is_possible = self.is_of_server() && filter.protocol != Protocol::Milter;
                 let recheck = is_possible.then(|| filter.name.clone());
-                let hold = Edit::Hold { reason: unchecked.why.clone(), score: None, recheck };
+                let hold = Edit::Hold {
+                    reason: unchecked.why.clone(),
+                    score: None,
+                    recheck,
+                    is_spam: false,
+                };
                 FilterResult { edits: vec![hold], ..unchecked }
             }
         }

@@ -81,8 +81,15 @@ impl Answer {
         let word = if self.is_spam { "spam" } else { "no spam" };
         let why = format!("{name}: {word}{points} ({rules})").replace(" ()", "");
         let (spam, score) = (self.is_spam, self.score);
-        FilterResult { why, spam, score, edits, ..FilterResult::default() }
+        let hints_at_virus = names_virus(&self.rules);
+        FilterResult { why, spam, score, edits, hints_at_virus, ..FilterResult::default() }
     }
+}
+
+/// Whether the names of a spam filter's rules include one of a virus scanner, such as `CLAM_VIRUS`.
+pub(crate) fn names_virus(rules: &str) -> bool {
+    let rules = rules.to_ascii_uppercase();
+    ["VIRUS", "MALWARE", "CLAMAV"].iter().any(|word| rules.contains(word))
 }
 
 /// Marks a message as spam. Existing spam headers cannot be trusted.

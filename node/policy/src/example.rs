@@ -48,6 +48,7 @@ const KEPT: [(&str, &str); 14] = [
 ];
 const POLICY: &str = include_str!("../../../deploy/cambridge/policy.kdl");
 const BAD_NETS: &str = include_str!("../../../deploy/cambridge/tables/bad_nets");
+const HELP_DESK: &str = include_str!("../../../deploy/cambridge/users/helpdesk");
 const SETTINGS: &str = include_str!("../../../deploy/cambridge/users/settings");
 const SPECIAL_ROUTES: &str = include_str!("../../../deploy/cambridge/tables/special_routes");
 
@@ -97,6 +98,7 @@ pub fn content(
     files.push(("users/cyrus", users(&|_, _| lmtp.to_string())));
     files.push(("users/cam_aliases", users(&|user, _| format!("{user}@hermes.cam.ac.uk"))));
     files.push(("users/passwd", users(&|_, hash| hash.to_owned())));
+    files.push(("users/helpdesk", HELP_DESK.to_owned()));
     files.push(("users/cancelled", "# Users whose accounts are cancelled.\n".to_owned()));
     let comments = SETTINGS.split_inclusive('\n').filter(|line| line.starts_with('#'));
     files.push(("users/settings", comments.collect()));

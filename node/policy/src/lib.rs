@@ -3,10 +3,11 @@
 //! no sockets. It asks other hosts through traits: [`dns::Dns`] for the DNS, [`Callouts`] for
 //! callouts, and [`LoadMetrics`] for the load of the node.
 //!
-//! From the bottom up: `files`, [`tables`] and [`dns`]; the `language` of rules and routers;
+//! From the bottom up: `files`, [`tables`], [`accounts`] and [`dns`]; the `language` of rules and routers;
 //! `rewrite`, [`retry`], [`rate`] and [`clients`]; `acl` and [`route`], which do not know each other; and the
 //! [`Configuration`] on top.
 
+pub mod accounts;
 mod acl;
 pub mod aliases;
 pub mod clients;

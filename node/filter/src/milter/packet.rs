@@ -95,7 +95,7 @@ pub(super) fn edit(kind: u8, data: &[u8], has_leading_space: bool) -> Option<Edi
         b'e' => Edit::Sender(address()),
         b'q' => {
             let reason = String::from_utf8_lossy(pair(data).0).into_owned();
-            Edit::Hold { reason, score: None, recheck: None }
+            Edit::Hold { reason, score: None, recheck: None, is_spam: false }
         }
         b'h' => {
             let (name, value) = field(data)?;

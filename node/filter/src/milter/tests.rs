@@ -105,7 +105,7 @@ async fn milter_can_change_everything() {
         Edit::AddRecipient(EnvelopeAddress::new("c@example.org")),
         Edit::RemoveRecipient("a@example.org".to_owned()),
         Edit::InsertField { at: usize::MAX, name: "X-Seen".to_owned(), value: b" yes".to_vec() },
-        Edit::Hold { reason: "odd".to_owned(), score: None, recheck: None },
+        Edit::Hold { reason: "odd".to_owned(), score: None, recheck: None, is_spam: false },
         Edit::ReplaceBody("m".to_owned()),
     ];
     assert_eq!(opinion.result.edits, expected);

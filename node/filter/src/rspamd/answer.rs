@@ -13,7 +13,7 @@ use crate::{
     bare,
     failure::Failure,
     is_field_name,
-    spamd::{hundredths, mark},
+    spamd::{hundredths, mark, names_virus},
 };
 
 /// Other security status (RFC 3463 §3.8).
@@ -67,8 +67,10 @@ impl Answer<'_> {
             ("reject", Some(instead @ ("discard" | "quarantine"))) => instead,
             (action, _) => action,
         };
+        let mut symbols = self.json["symbols"].as_object().into_iter().flatten();
+        let hints_at_virus = symbols.any(|(name, _)| names_virus(name));
         let filter_result =
-            FilterResult { why: why.clone(), spam, score, ..FilterResult::default() };
+            FilterResult { why: why.clone(), spam, score, hints_at_virus, ..<_>::default() };
         let text = |default: &str| {
             let own = self.json["messages"]["smtp_message"].as_str();
             own.filter(|own| !own.is_empty()).unwrap_or(default).to_owned()
@@ -88,7 +90,10 @@ impl Answer<'_> {
         let mut edits = self.removals();
         edits.extend(self.changes());
         match (action, self.json["subject"].as_str()) {
-            ("quarantine", _) => edits.push(Edit::Hold { reason: why, score, recheck: None }),
+            ("quarantine", _) => {
+                let is_spam = !hints_at_virus;
+                edits.push(Edit::Hold { reason: why, score, recheck: None, is_spam });
+            }
             ("add header", _) => edits.extend(mark()),
             ("rewrite subject", Some(subject)) if !subject.is_empty() => {
                 edits.push(Edit::RemoveFields { name: "Subject".to_owned() });

@@ -40,6 +40,8 @@ pub struct FilterResult {
     pub checked: bool,
     pub malware: bool,
     pub spam: bool,
+    /// A part of the score may come from a virus scanner, so no user can overrule it.
+    pub hints_at_virus: bool,
     /// Spam score in hundredths of a point.
     pub score: Option<i32>,
     /// Changes that the filter wants. They apply only if it accepts the message.
@@ -55,6 +57,7 @@ impl Default for FilterResult {
             checked: true,
             malware: false,
             spam: false,
+            hints_at_virus: false,
             score: None,
             edits: Vec::new(),
         }

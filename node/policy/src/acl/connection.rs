@@ -11,7 +11,7 @@ use ppsw_spool::queue::MessageId;
 
 use super::{access::pending::Pending, check::Checks, guess::Guesses, settings::Settings};
 pub use crate::language::endpoints::Service;
-use crate::{language::endpoints::Endpoints, rewrite::Rewriting};
+use crate::{accounts::ApplicationPassword, language::endpoints::Endpoints, rewrite::Rewriting};
 
 /// Addresses that stand for unknown clients in simulations. Most are documentation addresses (RFC
 /// 5737, RFC 3849), but lists of bad networks contain those, so one is not.
@@ -55,6 +55,8 @@ pub struct Connection {
     /// The client has greeted with `EHLO`.
     pub is_esmtp: bool,
     pub authenticated: Option<String>,
+    /// The application password that the user has logged in with, whose limits apply.
+    pub application: Option<Arc<ApplicationPassword>>,
     /// The SASL mechanism with which the client has authenticated.
     pub mechanism: Option<&'static str>,
     /// TLS version and cipher.
@@ -90,6 +92,7 @@ impl Connection {
             helo: None,
             is_esmtp: false,
             authenticated: None,
+            application: None,
             mechanism: None,
             tls: None,
             certificate: None,

@@ -175,6 +175,8 @@ pub enum Edit {
         score: Option<i32>,
         /// The filter that checks the message later. If it finds nothing, the message is released.
         recheck: Option<String>,
+        /// The score is the only reason, so recipients may release the message.
+        is_spam: bool,
     },
     /// Accepts the message, but does not deliver it.
     Discard,

@@ -1,6 +1,7 @@
 //! Runs the rules of an ACL.
 
 mod access;
+mod accounts;
 mod actions;
 mod authors;
 mod calls;
@@ -113,6 +114,10 @@ struct Evaluation<'a> {
     filter_results: String,
     /// The highest spam score that a filter has given, in hundredths of a point.
     score: Option<i32>,
+    /// A filter has found a virus, or may have.
+    suspects_virus: bool,
+    /// The recipient always accepts this sender, so spam scores do not count.
+    is_accepted_sender: bool,
     depth: usize,
     checking: calls::Checking,
     /// Notes for an explanation, if one was requested.
@@ -159,17 +164,28 @@ async fn decide(
         // Loading the policy refuses such personalities. If one gets here, nothing is accepted.
         Some(Body::Rules(_)) | None => return (refused(), notes),
     };
-    if let Some(decision) = calls::without_rules(stage, rules.is_some(), &mut connection.pending) {
+    let is_personal = accounts::may_apply(acls, personality, stage, connection, transaction);
+    let has_work = rules.is_some() || is_personal;
+    if let Some(decision) = calls::without_rules(stage, has_work, &mut connection.pending) {
         return (decision, notes);
     }
-    let rules = rules.map_or(&[][..], Vec::as_slice);
     let mut evaluation = Evaluation {
         notes,
         ..Evaluation::new(acls, personality, stage, connection, transaction, context)
     };
     evaluation.resume();
-    let verdict = evaluation.rules(rules).await;
-    let verdict = evaluation.conclude(verdict);
+    // Boxed, so that other mail does not pay for the size of these futures.
+    if is_personal && stage == Stage::Data {
+        evaluation.is_accepted_sender = Box::pin(evaluation.accepts_sender()).await;
+    }
+    let verdict = match rules {
+        Some(rules) => evaluation.rules(rules).await,
+        None => (stage != Stage::Rcpt).then_some(Verdict::Accept),
+    };
+    let mut verdict = evaluation.conclude(verdict);
+    if is_personal && verdict == Verdict::Accept && !context.is_simulation {
+        verdict = Box::pin(evaluation.personal_verdict()).await;
+    }
     let mut decision = evaluation.decision;
     if !matches!(verdict, Verdict::Accept | Verdict::Discard) {
         decision.codes = evaluation.codes;
@@ -204,6 +220,8 @@ impl<'a> Evaluation<'a> {
             listed: None,
             filter_results: String::new(),
             score: None,
+            suspects_virus: false,
+            is_accepted_sender: false,
             depth: 0,
             checking: calls::Checking::default(),
             notes: None,
@@ -316,7 +334,8 @@ impl Evaluation<'_> {
             }
             Step::Hold(reason) => {
                 let (reason, score) = (reason.fill_reply(self), self.score);
-                self.edit(Edit::Hold { reason, score, recheck: None });
+                let is_spam = self.is_about_spam(rule);
+                self.edit(Edit::Hold { reason, score, recheck: None, is_spam });
             }
             Step::Redirect(address) => {
                 let address = address.fill_reply(self);

@@ -1,10 +1,16 @@
 //! Personal settings of a recipient, for rules about whole messages.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
-/// Settings by name.
+use crate::accounts::SpamChoices;
+
+/// The settings of a recipient.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Settings(BTreeMap<String, String>);
+pub struct Settings {
+    by_name: BTreeMap<String, String>,
+    /// The choices on the recipient's own web page, if there are any.
+    pub(crate) choices: Option<Arc<SpamChoices>>,
+}
 
 impl Settings {
     /// Reads a text such as `reject=15 junk=5`. The last value of a name counts, so defaults come
@@ -20,11 +26,19 @@ impl Settings {
                 settings.insert(name.to_ascii_lowercase(), value.unwrap_or_default().to_owned());
             }
         }
-        Self(settings)
+        Self { by_name: settings, choices: None }
+    }
+
+    /// Adds the user's own choices, which replace the values from the policy.
+    pub(crate) fn choose(&mut self, choices: SpamChoices) {
+        for (name, score) in choices.thresholds() {
+            self.by_name.extend(score.map(|score| (name.to_owned(), score.to_string())));
+        }
+        self.choices = Some(Arc::new(choices));
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
-        self.0.get(name).map(String::as_str)
+        self.by_name.get(name).map(String::as_str)
     }
 }
 

@@ -26,7 +26,7 @@ impl Configuration {
             routing: Arc::clone(&self.routing),
             rewrites: Arc::clone(&self.rewrites),
             retry: Arc::clone(&self.retry),
-            authenticating: self.authenticating.clone(),
+            needs: Arc::clone(&self.needs),
             doubts: Arc::clone(&self.doubts),
             table_uses: Arc::clone(&self.table_uses),
         };

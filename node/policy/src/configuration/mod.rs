@@ -1,6 +1,7 @@
 //! The configuration: the ACLs, routes and tables of one version, loaded from `policy.kdl` and the
 //! files next to it.
 
+mod accounts;
 mod actions;
 pub(crate) mod callouts;
 mod claims;
@@ -74,11 +75,18 @@ pub struct Configuration {
     routing: Arc<Routing>,
     rewrites: Arc<Rewrites>,
     retry: Arc<RetryRules>,
-    /// The ACLs whose rules need the results of SPF, DKIM or DMARC.
-    authenticating: Vec<String>,
+    /// In the order of `acls`. Each session and each message asks for them.
+    needs: Arc<[AclNeeds]>,
     /// Warnings, which do not prevent the policy from being used.
     doubts: Arc<[PolicyError]>,
     table_uses: Arc<Uses>,
+}
+
+/// The facts that the rules of an ACL need from a session.
+#[derive(Debug)]
+struct AclNeeds {
+    content: Option<ContentNeeds>,
+    knows_settings: bool,
 }
 
 /// The evaluation context: the services that rules may use.
@@ -184,10 +192,11 @@ impl Configuration {
         }
         .with_conventions();
         let all = Acls { list: &acls, definitions: &definitions };
-        let authenticates =
-            |name: &String| evaluate::inspects_content(all, name).is_some_and(|needs| needs.sender);
-        let authenticating =
-            acls.iter().map(|acl| acl.name.clone()).filter(authenticates).collect();
+        let needs = |acl: &Acl| AclNeeds {
+            content: evaluate::inspects_content(all, &acl.name),
+            knows_settings: evaluate::knows_settings(all, &acl.name),
+        };
+        let needs = acls.iter().map(needs).collect();
         let configuration = Self {
             definitions,
             acls: acls.into(),
@@ -195,7 +204,7 @@ impl Configuration {
             routing: routing.into(),
             rewrites: rewrites.into(),
             retry: retry.into(),
-            authenticating,
+            needs,
             doubts: doubts.into(),
             table_uses: table_uses.into(),
         };
@@ -274,7 +283,11 @@ impl Configuration {
     /// look at the content nor change it.
     #[must_use]
     pub fn inspects_content(&self, acl: &str) -> Option<ContentNeeds> {
-        evaluate::inspects_content(self.acls(), acl)
+        self.needs_of(acl)?.content.clone()
+    }
+
+    fn needs_of(&self, acl: &str) -> Option<&AclNeeds> {
+        self.needs.get(self.acls.iter().position(|known| known.name == acl)?)
     }
 
     /// Returns the milters that must accept every message of this client, in the order of the rules.
@@ -294,13 +307,13 @@ impl Configuration {
     /// Whether the rules of this ACL need the results of SPF, DKIM or DMARC.
     #[must_use]
     pub fn authenticates_senders(&self, acl: &str) -> bool {
-        self.authenticating.iter().any(|name| name == acl)
+        self.needs_of(acl).and_then(|needs| needs.content.as_ref()).is_some_and(|it| it.sender)
     }
 
     /// Whether the recipients of this ACL may have personal settings.
     #[must_use]
     pub fn knows_settings(&self, acl: &str) -> bool {
-        evaluate::knows_settings(self.acls(), acl)
+        self.needs_of(acl).is_some_and(|needs| needs.knows_settings)
     }
 
     /// Like [`Self::check`], but also explains the decision.

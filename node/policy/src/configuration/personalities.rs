@@ -34,8 +34,7 @@ impl Configuration {
     /// Returns the names of all ACLs that personalities use, in alphabetical order.
     #[must_use]
     pub fn personality_names(&self) -> Vec<String> {
-        let chosen = self.definitions.server.choices.iter().map(|choice| &choice.personality);
-        let all = self.definitions.personalities.all().chain(chosen);
+        let all = self.definitions.all_personalities();
         let names: BTreeSet<&str> = all.map(|it| it.acl.as_str()).chain([LOCAL]).collect();
         names.into_iter().map(str::to_owned).collect()
     }

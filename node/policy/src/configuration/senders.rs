@@ -3,6 +3,7 @@
 use ppsw_mail::AddrSpec;
 
 use crate::{
+    accounts::{Account, UserPage},
     acl::settings::Settings,
     language::{
         definitions::Definitions,
@@ -14,6 +15,13 @@ use crate::{
 
 /// Whether mail of a user gets tagged return paths.
 pub(super) fn tags(definitions: &Definitions, user: &str) -> bool {
+    let options = &definitions.options;
+    if options.user_pages.contains(&UserPage::Spam)
+        && let Some(account) = Account::of_user(user, options.user_domains())
+        && let Some(chosen) = account.record(&definitions.tables).and_then(|it| it.tags_sender)
+    {
+        return chosen;
+    }
     let settings = definitions.tables.get("users/settings", user).map(Settings::parse);
     settings.unwrap_or_default().get("tag-sender").is_some_and(found)
 }

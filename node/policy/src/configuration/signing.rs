@@ -313,6 +313,7 @@ impl Configuration {
                 Matcher::Glob(_)
                 | Matcher::Address(..)
                 | Matcher::Expression(_)
+                | Matcher::Created(_)
                 | Matcher::Placeholder(_) => {}
             }
         }

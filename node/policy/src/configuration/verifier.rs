@@ -59,7 +59,8 @@ impl Verifier for RouteVerifier<'_> {
     async fn leads_to(&self, request: &Request<'_>, mailbox: &str) -> bool {
         let context = MessageContext { personality: request.personality, ..<_>::default() };
         // Only the redirections matter, so no host is looked up.
-        let targets = route::route(self.routes, &Good, &context, request.address).await;
+        let targets =
+            route::route_to_mailboxes(self.routes, &Good, &context, request.address).await;
         targets.iter().filter(|target| target.copy.is_none()).any(|target| {
             let mut path = target.parents.iter().chain([&target.address]);
             path.any(|address| AddrSpec::new(address).is_spelled_like(mailbox))

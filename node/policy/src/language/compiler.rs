@@ -107,6 +107,14 @@ impl<'t> Compiler<'t> {
                         self.words(kind, entry, &mut items);
                     }
                 }
+                "helpdesk" if kind == Kind::Domains => {
+                    child.only(&[], &mut self.errors);
+                    let patterns = child.text("patterns like \"*.example.edu\"", &mut self.errors);
+                    items.extend(patterns.unwrap_or_default().split_whitespace().map(|pattern| {
+                        let text = format!("helpdesk {pattern}");
+                        Item::new(&text, Matcher::Created(Glob::new(pattern)))
+                    }));
+                }
                 other => {
                     let known = ["table", "list", "item"];
                     self.errors.unknown(child.span, "kind of list item", other, known);

@@ -10,11 +10,13 @@ use super::{
     extensions::Extensions,
     list::{List, NoFacts, Subject, World},
     options::{OptionLists, Options},
-    personality::{Personalities, Personality},
+    personality::{Personalities, Personality, Role},
     server::Server,
     template::Facts,
 };
-use crate::{configuration::decoy::Models, return_path::ReturnPaths, tables::Tables};
+use crate::{
+    accounts::UserPage, configuration::decoy::Models, return_path::ReturnPaths, tables::Tables,
+};
 
 /// Tables, personalities, options and named lists of one version.
 #[derive(Debug)]
@@ -65,6 +67,18 @@ impl Definitions {
             }
             listed => listed,
         }
+    }
+
+    /// Iterates over the personalities of the table `addrparams` and of statements.
+    pub(crate) fn all_personalities(&self) -> impl Iterator<Item = &Personality> {
+        let chosen = self.server.choices.iter().map(|choice| &choice.personality);
+        self.personalities.all().chain(chosen)
+    }
+
+    /// Whether the choices of users about spam apply to the mail of an ACL.
+    pub(crate) fn offers_spam_page(&self, acl: &str) -> bool {
+        self.options.user_pages.contains(&UserPage::Spam)
+            && self.all_personalities().any(|it| it.acl == acl && it.role == Role::Mx)
     }
 
     /// Returns the extensions that a client is not offered.

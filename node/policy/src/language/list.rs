@@ -10,8 +10,12 @@ use super::{
     personality::Personalities,
     template::{Facts, Placeholder, Template, tell},
 };
-use crate::tables::{
-    Expression, Search, Tables, canonical, canonical_address, line::folded, local_part::unquoted,
+use crate::{
+    accounts::ORIGIN,
+    tables::{
+        Expression, Search, Tables, canonical, canonical_address, line::folded,
+        local_part::unquoted,
+    },
 };
 
 /// The kind of items in a list.
@@ -62,6 +66,8 @@ pub(crate) enum Matcher {
     /// `@[]`: for domains, a literal of one of our addresses; for hosts, the machine itself.
     Own,
     Placeholder(Template),
+    /// The domains that match the pattern, and that the help desk has created.
+    Created(Glob),
 }
 
 /// A value that is searched for in a list.
@@ -139,7 +145,7 @@ impl Matcher {
             Self::Glob(glob) | Self::Address(glob, _) => glob.parts.len() == 1,
             Self::Table { name, .. } => tables.get(name, key).is_some(),
             // A search reports its entry itself.
-            Self::Search(_) | Self::Expression(_) => false,
+            Self::Search(_) | Self::Expression(_) | Self::Created(_) => false,
             Self::Net(_) | Self::Named(_) | Self::Own | Self::Placeholder(_) => false,
         }
     }
@@ -187,6 +193,9 @@ impl Matcher {
                 Subject::Address(text) => expression.is_match(&canonical_address(text)),
                 Subject::Host(_, name, _) => name.is_some_and(|name| expression.is_match(name)),
             },
+            Self::Created(glob) => matches!(subject, Subject::Domain(text)
+                if glob.matches_domain(text)
+                    && world.tables.has(&format!("domains/{}/{ORIGIN}", canonical(text)))),
             Self::Own => is_own(subject, world.personalities),
             Self::Placeholder(template) => {
                 let Some(filled) = template.fill(world.facts) else { return false };

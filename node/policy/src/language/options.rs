@@ -14,7 +14,7 @@ use super::{
     selector::words,
     source::{Setting, duration, flag, load, number, size, text},
 };
-use crate::{destinations::DestinationLimits, tables::canonical};
+use crate::{accounts::UserPage, destinations::DestinationLimits, tables::canonical};
 
 /// The options of `policy.kdl` outside of ACLs and routers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,6 +79,10 @@ pub struct Options {
     pub lists_domain: Option<String>,
     /// Whether mail for `user@[192.0.2.1]` is sent to that address.
     pub allow_domain_literals: bool,
+    /// The web pages that are offered to every user.
+    pub user_pages: Vec<UserPage>,
+    /// See [`Self::user_domains`].
+    pub own_user_domains: Vec<String>,
 }
 
 /// The lists that options define.
@@ -111,7 +115,7 @@ pub(crate) struct OptionLists {
 }
 
 /// The names of all options.
-pub(crate) const NAMES: [&str; 46] = [
+pub(crate) const NAMES: [&str; 48] = [
     "qualify_domain",
     "arc_trusted_sealers",
     "dkim_domains",
@@ -125,6 +129,8 @@ pub(crate) const NAMES: [&str; 46] = [
     "batv_exempt",
     "lists_domain",
     "lists_staff",
+    "user_domains",
+    "user_pages",
     "tls_report_sender",
     "dmarc_report_sender",
     "report_recipients",
@@ -206,11 +212,22 @@ impl Default for Options {
             dmarc_report_sender: None,
             report_recipients: ["postmaster", "dmarc*", "tls*"].map(str::to_owned).into(),
             allow_domain_literals: false,
+            user_pages: Vec::new(),
+            own_user_domains: Vec::new(),
         }
     }
 }
 
 impl Options {
+    /// Returns the domains in which the user `anna` has the address `anna@DOMAIN`.
+    #[must_use]
+    pub fn user_domains(&self) -> &[String] {
+        match self.own_user_domains.as_slice() {
+            [] => std::slice::from_ref(&self.qualify_domain),
+            domains => domains,
+        }
+    }
+
     /// Whether a personality is meant for the site's own hosts, so that it admits only those by name.
     pub(crate) fn is_for_own_hosts(&self, personality: &Personality) -> bool {
         match &self.dkim_personalities {
@@ -268,6 +285,20 @@ pub(crate) fn compile(
         "dovecot_auth" => {
             let (expected, errors) = ("HOST:PORT or the path of a socket", &mut compiler.errors);
             options.dovecot_auth = words(setting, expected, errors, |word| check_server(word).ok());
+            return;
+        }
+        "user_domains" => {
+            let domain = |word: &str| {
+                (!word.contains(['@', '*', '+', '!'])).then(|| canonical(word).into_owned())
+            };
+            options.own_user_domains = words(setting, "a domain", &mut compiler.errors, domain);
+            return;
+        }
+        "user_pages" => {
+            let expected =
+                "spam, mail, lists or passwords (the router `forwarding` offers its own page)";
+            let page = |word: &str| UserPage::WORDS.iter().find(|it| it.0 == word).map(|it| it.1);
+            options.user_pages = words(setting, expected, &mut compiler.errors, page);
             return;
         }
         "smtp_reserve_hosts" => {

@@ -6,7 +6,7 @@ mod settings;
 
 use ppsw_mail::AddrSpec;
 
-pub use names::is_routed_for;
+pub use names::{clash, is_routed_for};
 pub use settings::{InvalidSetting, Posting, SETTINGS, SettingError, Settings, Subscription};
 
 use crate::tables::canonical;

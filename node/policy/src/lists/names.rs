@@ -31,7 +31,7 @@ pub fn is_routed_for(list: &str, local_part: &str) -> bool {
 
 /// Describes how the addresses of a list clash with those of another, if they do. `exists` says
 /// whether there is a list with a name.
-pub(crate) fn clash(name: &str, exists: impl Fn(&str) -> bool) -> Option<String> {
+pub fn clash(name: &str, exists: impl Fn(&str) -> bool) -> Option<String> {
     if format!("{name}-").starts_with(OWNER_PREFIX) {
         return Some(format!(
             "the list {name} needs addresses that begin with {OWNER_PREFIX}, which lead to the \

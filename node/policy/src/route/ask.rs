@@ -183,6 +183,10 @@ impl AddressResolver<'_> {
                 Box::pin(self.next_hop((index, router), options, view, taken)).await
             }
             Action::Discard => self.discarded(router, view),
+            Action::Forwarding => match self.forwarding_of(view) {
+                Some(forwarding) => Box::pin(self.forward(forwarding, view, taken)).await,
+                None => declines("no user has chosen a forwarding for it"),
+            },
             // This router is only for verification, so it needs no destination.
             Action::Accept { transport: None } => {
                 self.found(router, None, view, taken, Found::Hosts(Vec::new()))
@@ -285,7 +289,7 @@ impl AddressResolver<'_> {
     }
 
     /// Applies the rewriting rules for recipients to a new address.
-    fn rewritten(&self, address: Address) -> Address {
+    pub(super) fn rewritten(&self, address: Address) -> Address {
         let rewriting = self.routes.rewrite(&address.text());
         let qualify = &self.routes.definitions.options.qualify_domain;
         rewriting.and_then(|rewriting| Address::new(&rewriting.new, qualify)).unwrap_or(address)

@@ -27,6 +27,9 @@ fn configuration() -> Arc<Configuration> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/cambridge");
     let mut files = crate::files::read_tree(&dir).unwrap();
     files.get_mut("domains/hills.cam.ac.uk/aliases").unwrap().extend(STORED.bytes());
+    files.get_mut("users/cam_aliases").unwrap().extend(b"mover spqr7@hermes.cam.ac.uk\n");
+    let mover = crate::accounts::Account::of_user("mover", &[]).unwrap();
+    files.insert(mover.table(), b"mover: forward=spqr8@hermes.cam.ac.uk,no\n".to_vec());
     let policy = files.get_mut("policy.kdl").unwrap();
     let block =
         |start: &str| LIST_PROGRAM.split_once(start).unwrap().1.split_once("\n}").unwrap().0;

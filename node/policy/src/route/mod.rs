@@ -8,6 +8,7 @@ pub(crate) mod check;
 mod check_values;
 pub(crate) mod compile;
 pub(crate) mod destination;
+pub(crate) mod forwarding;
 mod hosts;
 mod next_hop;
 mod notes;
@@ -42,6 +43,19 @@ pub async fn route(
 ) -> Vec<Target> {
     let asked = QueuedRecipient { address, ancestors: Vec::new() };
     resolver::AddressResolver::new(routes, dns, context).route(&asked).await
+}
+
+/// Like [`route`], but ignores the forwarding that users have chosen. That changes neither who owns an
+/// address nor where their mailbox is.
+pub async fn route_to_mailboxes(
+    routes: Routes<'_>,
+    dns: &dyn Dns,
+    context: &MessageContext<'_>,
+    address: &str,
+) -> Vec<Target> {
+    let mut resolver = resolver::AddressResolver::new(routes, dns, context);
+    resolver.forwards = resolver::Forwards::Never;
+    resolver.route(&QueuedRecipient { address, ancestors: Vec::new() }).await
 }
 
 /// Routes the recipients of a queued message. Stops at a mailing list that is expanded only once,

@@ -47,6 +47,7 @@ pub(super) struct AddressResolver<'a> {
     /// Set for deliveries: stop at an expansion that must be recorded, and begin each reason with
     /// its status code.
     pub(super) expands: bool,
+    pub(super) forwards: Forwards,
     listing: Option<&'a Listing>,
     /// Hosts that were found, by router and by domain or route.
     hosts: Shared<(usize, String), Found>,
@@ -54,6 +55,15 @@ pub(super) struct AddressResolver<'a> {
     errors: Shared<String, Result<(), String>>,
     /// Limits the parallel work for one message.
     permits: Semaphore,
+}
+
+/// Whether a resolver follows the forwarding that users have chosen.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Forwards {
+    Never,
+    UnlessLooping,
+    /// For the search for a loop.
+    Always,
 }
 
 /// A cache in which concurrent callers share one lookup.
@@ -82,6 +92,7 @@ impl<'a> AddressResolver<'a> {
             verify: false,
             calls_out: false,
             expands: false,
+            forwards: Forwards::UnlessLooping,
             listing: None,
             hosts: Shared::default(),
             errors: Shared::default(),

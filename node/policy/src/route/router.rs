@@ -211,6 +211,8 @@ pub(crate) enum Action {
     Aliases(Mapping),
     NextHop(Box<NextHop>),
     Discard,
+    /// Follows the forwarding that a user has chosen.
+    Forwarding,
     /// Uses the hosts or the program of the transport. Only a router with `verify-only` may have no
     /// transport.
     Accept {

@@ -27,9 +27,10 @@ pub(super) fn place(path: &str) -> Option<(&str, Kind)> {
         ["users", _] => Some((path, Kind::Map)),
         ["domains", _, "aliases"] => Some((path, Kind::Aliases)),
         ["domains" | "lists", _, "history"] => Some((path, Kind::History)),
-        ["domains" | "lists", _, "tokens"] | ["lists", _, "settings" | "bounces"] => {
-            Some((path, Kind::Map))
-        }
+        ["domains" | "lists", _, "tokens"]
+        | ["domains", _, "origin"]
+        | ["lists", _, "settings" | "bounces"]
+        | ["accounts", _, "records"] => Some((path, Kind::Map)),
         ["domains", _, "managers"]
         | ["lists", _, "members" | "moderators" | "managers" | "bans"] => Some((path, Kind::List)),
         _ => None,

@@ -65,7 +65,7 @@ pub(crate) fn add_edit(edits: &mut Vec<Edit>, edit: &Edit) {
         _ if edits.contains(edit) => return,
         _ if edits.len() >= EDITS_MAX => {
             let reason = format!("rules want more than {EDITS_MAX} changes");
-            let hold = Edit::Hold { reason, score: None, recheck: None };
+            let hold = Edit::Hold { reason, score: None, recheck: None, is_spam: false };
             if !edits.contains(&hold) {
                 edits.push(hold);
             }

@@ -87,7 +87,12 @@ impl Evaluation<'_> {
             Effect::Log(text) => self.log(&with(text)),
             Effect::Hold(text) => {
                 let reason = bounded(if text.is_empty() { cause } else { text });
-                self.order(&Edit::Hold { reason, score: self.score, recheck: None });
+                self.order(&Edit::Hold {
+                    reason,
+                    score: self.score,
+                    recheck: None,
+                    is_spam: false,
+                });
             }
             Effect::Redirect(address) => {
                 self.log(&format!("redirecting to {address} because of {cause}"));

@@ -13,7 +13,11 @@ use crate::{
         rule::{Body, Control, Rule, Step, Test},
     },
     clients::ClientEvent,
-    language::{filter::Filter, list::List, source::hundredths},
+    language::{
+        filter::{Filter, Protocol},
+        list::List,
+        source::hundredths,
+    },
 };
 
 /// Longest text of a message that a reply quotes.
@@ -121,7 +125,8 @@ impl Evaluation<'_> {
             self.reason = Some(format!("{} has no message to check in this stage", filter.name));
             return None;
         };
-        let filter_result = checks.filter_result(filter, &self.decision.edits).await;
+        let mut filter_result = checks.filter_result(filter, &self.decision.edits).await;
+        self.apply_choices(&mut filter_result);
         self.score = self.score.max(filter_result.score);
         self.decision.filtered |= filter_result.checked;
         if filter_result.malware {
@@ -169,6 +174,11 @@ pub(crate) fn inspects_content(acls: Acls<'_>, acl: &str) -> Option<ContentNeeds
             wanted.needs.parts |= reads_parts;
         }
     }
+    // An accepted sender counts only if the message is not forged.
+    let scores =
+        |filter: &Arc<Filter>| matches!(filter.protocol, Protocol::Rspamd | Protocol::Spamd);
+    wanted.needs.sender |=
+        acls.definitions.offers_spam_page(acl) && wanted.needs.filters.iter().any(scores);
     wanted.content.then_some(wanted.needs)
 }
 

@@ -67,6 +67,12 @@ impl Builder<'_, '_> {
         let mut members = self.expansion("_members", &[OUTGOING], MEMBERS, bounces)?;
         members.conditions.push((Precondition::ListApproved(true), "list-approved=#true".into()));
 
+        // Otherwise the author of a post would be told that the list does not exist.
+        let message = self.template("The list {local_part} has no members.")?;
+        let mut empty = self.router("_empty", Action::Fail { message });
+        empty.affix = Some(with_suffixes(&[OUTGOING]));
+        empty.conditions.push((Precondition::ListApproved(true), "list-approved=#true".into()));
+
         let mut moderators = self.expansion("_moderators", &["-moderators"], MODERATORS, OWNER)?;
         let has_moderators =
             Precondition::HasLines { negated: false, name: self.template(MODERATORS)? };
@@ -84,7 +90,7 @@ impl Builder<'_, '_> {
         // A list fails verification unless its managers can be reached: its bounces must go somewhere.
         let mut verify = Router { verify_only: true, ..self.owner("_verify")? };
         let mut posts = self.router("", self.program());
-        for router in [&mut commands, &mut verify, &mut posts] {
+        for router in [&mut empty, &mut commands, &mut verify, &mut posts] {
             let exists = Precondition::HasTable { negated: false, name: self.template(MEMBERS)? };
             router.conditions.push((exists, format!("has-table={MEMBERS:?}").into()));
         }
@@ -94,7 +100,7 @@ impl Builder<'_, '_> {
         let prefixes = vec![Prefix::parse(SHORT_NAME_PREFIX)];
         replies.affix = Some(Affix { prefixes, ..with_suffixes(&["-confirm+*", "-moderate+*"]) });
 
-        Some(vec![members, moderators, owner, managers, commands, verify, posts, replies])
+        Some(vec![members, empty, moderators, owner, managers, commands, verify, posts, replies])
     }
 
     /// Builds a router that replaces an address, once, by the lines of a table.

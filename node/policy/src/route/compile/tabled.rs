@@ -1,5 +1,5 @@
 //! Compiles the routers that stand for the tables of Postfix: `aliases`, `relocated`, `bcc`,
-//! `discard` and `nexthop`.
+//! `discard` and `nexthop`. The router `forwarding` is here too, because it has no options either.
 
 use miette::SourceSpan;
 
@@ -16,11 +16,12 @@ use crate::{
 };
 
 /// The kinds of routers, with their own options.
-pub(super) const KINDS: [(&str, &[&str]); 5] = [
+pub(super) const KINDS: [(&str, &[&str]); 6] = [
     ("aliases", &["tables", "keep-suffix", "verify-targets"]),
     ("relocated", &["tables"]),
     ("bcc", &["to"]),
     ("discard", &[]),
+    ("forwarding", &[]),
     (
         "nexthop",
         &[
@@ -104,6 +105,11 @@ impl Written<'_> {
                 redirect(self.needed(parts.to, "to", compiler)?, false)
             }
             "nexthop" => Action::NextHop(Box::new(self.next_hop(parts, compiler)?)),
+            "forwarding" => {
+                // Whether a user exists must not depend on the address that they have chosen.
+                router.no_verify = true;
+                Action::Forwarding
+            }
             _ => Action::Discard,
         };
         Some(())

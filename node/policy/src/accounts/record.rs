@@ -1,0 +1,158 @@
+//! The line of a user in its table: words of the form `NAME=VALUE,VALUE`.
+
+use super::{
+    password::ApplicationPassword,
+    spam::SpamChoices,
+    words::{escaped, unescaped},
+};
+
+/// Everything that a user has chosen.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Record {
+    pub forwarding: Option<Forwarding>,
+    pub pending: Option<Pending>,
+    pub spam: SpamChoices,
+    /// Whether the user's mail gets tagged return paths. `None`: `users/settings` decides.
+    pub tags_sender: Option<bool>,
+    pub passwords: Vec<ApplicationPassword>,
+    /// Words of a later version, which a change must not remove.
+    unknown: Vec<String>,
+}
+
+/// Where a user's mail goes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Forwarding {
+    pub address: String,
+    /// The mailbox gets the mail too.
+    pub keeps_copy: bool,
+}
+
+/// A forwarding whose address has not been confirmed yet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Pending {
+    pub forwarding: Forwarding,
+    /// The hash of the key in the link.
+    pub hash: String,
+    pub until_ms: u64,
+}
+
+impl Record {
+    /// Reads the value of an entry.
+    #[must_use]
+    pub fn read(value: &str) -> Self {
+        let mut record = Self::default();
+        for word in value.split_whitespace() {
+            if record.add(word).is_none() {
+                record.unknown.push(word.to_owned());
+            }
+        }
+        record
+    }
+
+    fn add(&mut self, word: &str) -> Option<()> {
+        let (name, values) = word.split_once('=')?;
+        let mut values = values.split(',').map(unescaped);
+        let mut next = || values.next();
+        match name {
+            "forward" => {
+                self.forwarding = Some(Forwarding { address: next()?, keeps_copy: next()? == YES });
+            }
+            "pending" => {
+                let forwarding = Forwarding { address: next()?, keeps_copy: next()? == YES };
+                let (hash, until_ms) = (next()?, next()?.parse().ok()?);
+                self.pending = Some(Pending { forwarding, hash, until_ms });
+            }
+            "junk" => self.spam.junk = Some(next()?.parse().ok()?),
+            "hold" => self.spam.hold = Some(next()?.parse().ok()?),
+            "reject" => self.spam.reject = Some(next()?.parse().ok()?),
+            "accept" => self.spam.accepted.extend(values),
+            "refuse" => self.spam.refused.extend(values),
+            "tag-sender" => self.tags_sender = Some(next()? == YES),
+            "password" => self.passwords.push(ApplicationPassword {
+                hash: next()?,
+                name: next()?,
+                created_ms: next()?.parse().ok()?,
+                recipients_per_hour: next()?.parse().ok()?,
+                needs_entry: next()? == YES,
+                senders: values.collect(),
+            }),
+            _ => return None,
+        }
+        Some(())
+    }
+
+    /// Returns the value for the table. It is empty if the user has chosen nothing.
+    #[must_use]
+    pub fn to_value(&self) -> String {
+        let mut words = Vec::new();
+        let mut add = |name: &str, values: &[String]| {
+            let values: Vec<String> = values.iter().map(|value| escaped(value)).collect();
+            words.extend((!values.is_empty()).then(|| format!("{name}={}", values.join(","))));
+        };
+        if let Some(Forwarding { address, keeps_copy }) = &self.forwarding {
+            add("forward", &[address.clone(), flag(*keeps_copy)]);
+        }
+        if let Some(Pending { forwarding, hash, until_ms }) = &self.pending {
+            let (address, keeps_copy) = (forwarding.address.clone(), flag(forwarding.keeps_copy));
+            add("pending", &[address, keeps_copy, hash.clone(), until_ms.to_string()]);
+        }
+        for (name, score) in self.spam.thresholds() {
+            add(name, score.map(|score| score.to_string()).as_slice());
+        }
+        add("accept", &self.spam.accepted);
+        add("refuse", &self.spam.refused);
+        add("tag-sender", self.tags_sender.map(flag).as_slice());
+        for password in &self.passwords {
+            let fixed = [
+                password.hash.clone(),
+                password.name.clone(),
+                password.created_ms.to_string(),
+                password.recipients_per_hour.to_string(),
+                flag(password.needs_entry),
+            ];
+            add("password", &[&fixed[..], &password.senders].concat());
+        }
+        words.extend(self.unknown.iter().cloned());
+        words.join(" ")
+    }
+}
+
+const YES: &str = "yes";
+
+fn flag(is_on: bool) -> String {
+    if is_on { YES } else { "no" }.to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::{accounts::Account, tables::Tables};
+
+    #[test]
+    fn stored_form_stays() {
+        let value = "forward=a@b.example,yes pending=c%3dd@e.example,no,ab12,7 junk=3 reject=15 \
+                     accept=x.example,y@z.example tag-sender=no \
+                     password=ff00,Printer%20%232,5,100,yes,anna@a.example later=1,2";
+        let record = Record::read(value);
+        assert_eq!(record.to_value(), value);
+        assert_eq!(record.pending.unwrap().forwarding.address, "c=d@e.example");
+        assert_eq!(record.passwords[0].name, "Printer #2");
+        assert_eq!((record.spam.hold, record.spam.reject), (None, Some(15)));
+        assert_eq!(record.unknown, ["later=1,2"]);
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn texts_of_users_survive_a_table(name in "[a-zé:#%.]{1,8}", text in ".{0,20}") {
+            let account = Account::of_user(&name, &[]).unwrap();
+            let password = ApplicationPassword { name: text, ..ApplicationPassword::default() };
+            let record = Record { passwords: vec![password], ..Record::default() };
+            let line = format!("{}: {}\n", account.key(), record.to_value());
+            let files = BTreeMap::from([(account.table(), line.into_bytes())]);
+            let tables = Tables::from_files(&files).unwrap();
+            proptest::prop_assert_eq!(account.record(&tables), Some(record));
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! A user's choices about spam.
+
+use ppsw_mail::AddrSpec;
+
+use crate::tables::canonical;
+
+/// The thresholds are scores in whole points. `None` leaves the decision to the policy.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SpamChoices {
+    /// Mail with a higher score is marked as spam.
+    pub junk: Option<i32>,
+    pub hold: Option<i32>,
+    pub reject: Option<i32>,
+    /// Addresses, and domains with their subdomains, in canonical form.
+    pub accepted: Vec<String>,
+    pub refused: Vec<String>,
+}
+
+impl SpamChoices {
+    /// The thresholds, with their names as personal settings.
+    pub(crate) const fn thresholds(&self) -> [(&'static str, Option<i32>); 3] {
+        [("junk", self.junk), ("hold", self.hold), ("reject", self.reject)]
+    }
+
+    /// Whether a sender is accepted. If both lists have an entry, the more specific one counts.
+    pub(crate) fn accepts(&self, sender: &str) -> bool {
+        best_match(&self.accepted, sender) > best_match(&self.refused, sender)
+    }
+
+    pub(crate) fn refuses(&self, sender: &str) -> bool {
+        best_match(&self.refused, sender).is_some() && !self.accepts(sender)
+    }
+}
+
+/// Returns the length of the longest entry that matches an address, with or without its `+` suffix.
+fn best_match(entries: &[String], address: &str) -> Option<usize> {
+    let address = AddrSpec::new(address);
+    let (key, domain) = (address.key(), canonical(address.parts()?.1));
+    let plain = key.split_once('+').map(|(base, _)| format!("{base}@{domain}"));
+    let matches = |entry: &&String| {
+        **entry == key
+            || Some(*entry) == plain.as_ref()
+            || domain
+                .strip_suffix(entry.as_str())
+                .is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+    };
+    entries.iter().filter(matches).map(String::len).max()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn most_specific_entry_counts() {
+        let all = |entries: &[&str]| entries.iter().map(|entry| (*entry).to_owned()).collect();
+        let choices = SpamChoices {
+            accepted: all(&["friend@shop.example", "club.example"]),
+            refused: all(&["shop.example", "bore@club.example"]),
+            ..SpamChoices::default()
+        };
+        for (sender, expected) in [
+            ("Friend@Shop.example", (true, false)),
+            ("ads@news.shop.example", (false, true)),
+            ("bore@club.example", (false, true)),
+            ("bore+2@club.example", (false, true)),
+            ("ads@workshop.example", (false, false)),
+            ("", (false, false)),
+        ] {
+            assert_eq!((choices.accepts(sender), choices.refuses(sender)), expected, "{sender}");
+        }
+    }
+}

@@ -1,0 +1,31 @@
+//! Escapes texts of users, so that they are single words in the line of a table.
+
+use std::fmt::Write as _;
+
+/// Replaces by `%xx` everything that has a meaning in a table or a record, or that a table might
+/// normalise.
+pub(super) fn escaped(text: &str) -> String {
+    let mut word = String::with_capacity(text.len());
+    for byte in text.bytes() {
+        if byte.is_ascii_alphanumeric() || b"@.+-_".contains(&byte) {
+            word.push(byte.into());
+        } else {
+            // Writing to a `String` cannot fail.
+            let _ = write!(word, "%{byte:02x}");
+        }
+    }
+    word
+}
+
+pub(super) fn unescaped(word: &str) -> String {
+    let mut parts = word.split('%');
+    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
+    for part in parts {
+        match part.split_at_checked(2).map(|(digits, rest)| (u8::from_str_radix(digits, 16), rest))
+        {
+            Some((Ok(byte), rest)) => bytes.extend([byte].into_iter().chain(rest.bytes())),
+            _ => bytes.extend(b"%".iter().copied().chain(part.bytes())),
+        }
+    }
+    String::from_utf8_lossy(&bytes).into_owned()
+}

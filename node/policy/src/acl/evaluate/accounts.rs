@@ -1,0 +1,231 @@
+//! Applies what users have chosen on their web pages: the limits of an application password, and
+//! the recipient's choices about spam.
+//!
+//! These checks follow the rules, and can only refuse or hold what the rules have accepted. The one
+//! thing that a user can loosen is the effect of a spam score, so no order of rules lets a user get
+//! around a virus scanner or DMARC.
+
+use ppsw_mail::{
+    message::FromForm,
+    smtp::codes::{Codes, Enhanced},
+};
+
+use super::{Acls, Evaluation};
+use crate::{
+    accounts::{Account, ApplicationPassword, SpamChoices, UserPage},
+    acl::{
+        check::{Check, FilterResult},
+        condition::Condition,
+        connection::{Connection, Transaction},
+        decision::{Edit, Stage, Verdict},
+        explanation::TriedRule,
+        rule::{Rule, Step},
+    },
+    clients::ClientEvent,
+    language::{
+        diagnostic::Place,
+        personality::{Personality, Role},
+    },
+};
+
+/// The field by which mail stores recognize spam.
+const MARK: &str = "X-Spam";
+
+const REFUSED: Enhanced = Enhanced::new("5.7.1");
+const REFUSED_LATER: Enhanced = Enhanced::new("4.7.1");
+
+/// The built-in rules in words, for explanations and the log.
+const BY_PASSWORD: &str = "apply the limits of the application password";
+const BY_RECIPIENT: &str = "apply the choices on the recipient's spam page";
+
+/// Whether a user's choices may concern this command.
+pub(super) fn may_apply(
+    acls: Acls<'_>,
+    personality: &Personality,
+    stage: Stage,
+    connection: &Connection,
+    transaction: &Transaction,
+) -> bool {
+    match stage {
+        Stage::Rcpt => connection.application.is_some() || has_spam_page(acls, personality),
+        Stage::Data => connection.application.is_some() || transaction.settings.choices.is_some(),
+        _ => false,
+    }
+}
+
+/// Other personalities serve mail programs, which cannot cope with recipients that need a
+/// transaction of their own.
+fn has_spam_page(acls: Acls<'_>, personality: &Personality) -> bool {
+    personality.role == Role::Mx && acls.definitions.options.user_pages.contains(&UserPage::Spam)
+}
+
+fn is_mark(edit: &Edit) -> bool {
+    matches!(edit, Edit::AddField { name, .. } if name.eq_ignore_ascii_case(MARK))
+}
+
+/// Compares a score in hundredths of a point with a threshold in points.
+fn exceeds(score: i32, threshold: i32) -> bool {
+    score > threshold.saturating_mul(100)
+}
+
+impl Evaluation<'_> {
+    /// Returns the verdict on a recipient or a message that the rules have accepted.
+    pub(super) async fn personal_verdict(&mut self) -> Verdict {
+        if let Some(password) = self.connection.application.clone()
+            && let Some(verdict) = self.limit_of(&password).await
+        {
+            return self.overrule(BY_PASSWORD, verdict);
+        }
+        let refusal = match self.stage {
+            Stage::Rcpt => self.load_choices(),
+            _ => self.judge_message(),
+        };
+        match refusal {
+            Some(text) => self.overrule(BY_RECIPIENT, Verdict::Deny(text.to_owned())),
+            None => Verdict::Accept,
+        }
+    }
+
+    async fn limit_of(&self, password: &ApplicationPassword) -> Option<Verdict> {
+        let Transaction { sender, authors, rewritten_authors, .. } = self.transaction;
+        let refusal = |address: &str| {
+            Some(Verdict::Deny(format!("This application password may not send as {address}")))
+        };
+        if self.stage == Stage::Data {
+            if authors.form() > FromForm::Valid {
+                let text = "The message needs exactly one From field with a valid address";
+                return Some(Verdict::Deny(text.to_owned()));
+            }
+            let is_allowed = |author: &&String| {
+                let change =
+                    rewritten_authors.iter().find(|it| it.new.eq_ignore_ascii_case(author));
+                password.allows(author) || change.is_some_and(|it| password.allows(&it.old))
+            };
+            return refusal(authors.addresses().iter().find(|author| !is_allowed(author))?);
+        }
+        if !sender.is_empty() && !password.allows(sender) {
+            return refusal(sender);
+        }
+        let is_over = match password.rate() {
+            Some(rate) => {
+                self.context.rates.is_over(rate, &format!("\0password {}", password.id())).await
+            }
+            None => true,
+        };
+        is_over.then(|| {
+            let max = password.recipients_per_hour;
+            Verdict::Defer(format!(
+                "This application password may send to {max} recipients an hour"
+            ))
+        })
+    }
+
+    /// Adds the recipient's choices to their settings. Returns a refusal of the envelope sender.
+    fn load_choices(&mut self) -> Option<&'static str> {
+        if !has_spam_page(self.acls, self.personality) {
+            return None;
+        }
+        let (definitions, (local, domain)) = (self.acls.definitions, self.recipient()?);
+        let account = Account::of_address(local, domain, definitions.options.user_domains())?;
+        let choices = account.record(&definitions.tables)?.spam;
+        if choices.refuses(&self.transaction.sender) {
+            return Some(NOT_FROM_SENDER);
+        }
+        if choices != SpamChoices::default() {
+            self.decision.settings.choose(choices);
+        }
+        None
+    }
+
+    /// Applies the recipient's thresholds. Returns a refusal of the message.
+    fn judge_message(&mut self) -> Option<&'static str> {
+        let transaction = self.transaction;
+        let choices = transaction.settings.choices.as_deref()?;
+        if transaction.authors.addresses().iter().any(|author| choices.refuses(author)) {
+            return Some(NOT_FROM_SENDER);
+        }
+        let score = self.score?;
+        let is_over = |threshold: Option<i32>| threshold.is_some_and(|max| exceeds(score, max));
+        if !choices.thresholds().into_iter().any(|(_, threshold)| is_over(threshold)) {
+            return None;
+        }
+        self.decision.bad_mail.get_or_insert(ClientEvent::Spam);
+        if is_over(choices.reject) {
+            return Some("The recipient does not accept mail that looks like spam");
+        }
+        if is_over(choices.hold) {
+            let reason = format!("it looks like spam ({} points)", f64::from(score) / 100.0);
+            let is_spam = !self.suspects_virus;
+            self.edit(Edit::Hold { reason, score: Some(score), recheck: None, is_spam });
+        } else if !self.decision.edits.iter().any(is_mark) {
+            self.edit(Edit::AddField { name: MARK.to_owned(), value: "Yes".to_owned() });
+        }
+        None
+    }
+
+    fn overrule(&mut self, rule: &'static str, verdict: Verdict) -> Verdict {
+        let place = Place { line: 0, text: rule.into() };
+        if let Some(notes) = &mut self.notes {
+            let (place, verdict) = (place.clone(), Some(verdict.name()));
+            notes.rules.push(TriedRule { place, conditions: vec![], effects: vec![], verdict });
+        }
+        self.decision.rule = Some(place);
+        let is_temporary = matches!(verdict, Verdict::Defer(_));
+        self.codes = Codes::of(if is_temporary { REFUSED_LATER } else { REFUSED });
+        verdict
+    }
+
+    /// Whether the recipient always accepts the sender, and nothing shows the message to be forged.
+    pub(super) async fn accepts_sender(&self) -> bool {
+        let Transaction { sender, authors, settings, checks, .. } = self.transaction;
+        let (Some(choices), Some(checks)) = (&settings.choices, checks) else { return false };
+        let by_author = authors.form() == FromForm::Valid
+            && authors.addresses().iter().all(|author| choices.accepts(author));
+        if !by_author && !choices.accepts(sender) {
+            return false;
+        }
+        let dmarc = checks.finding(Check::Dmarc).await.words;
+        if dmarc.contains(&"pass") && by_author {
+            return true;
+        }
+        let spf = checks.finding(Check::Spf).await.words;
+        (dmarc.contains(&"pass") || dmarc.contains(&"none"))
+            && (spf.contains(&"pass") || spf.contains(&"none") || spf.contains(&"neutral"))
+    }
+
+    /// Softens the opinion of a spam filter as far as the recipient wants that.
+    pub(super) fn apply_choices(&mut self, result: &mut FilterResult) {
+        self.suspects_virus |= result.malware || result.hints_at_virus;
+        let (Some(choices), Some(score)) = (&self.transaction.settings.choices, result.score)
+        else {
+            return;
+        };
+        if result.malware || result.hints_at_virus {
+            return;
+        }
+        if self.is_accepted_sender {
+            if result.spam {
+                (result.verdict, result.codes) = (Verdict::Accept, Codes::default());
+            }
+            result.edits.retain(|edit| !matches!(edit, Edit::Hold { is_spam: true, .. }));
+            result.score = None;
+        } else if choices.junk.is_none_or(|max| exceeds(score, max)) {
+            return;
+        }
+        result.spam &= result.verdict != Verdict::Accept;
+        result.edits.retain(|edit| !is_mark(edit));
+    }
+
+    /// Whether a rule looks at the spam score of a message, and at nothing else in it.
+    pub(super) fn is_about_spam(&self, rule: &Rule) -> bool {
+        let tests = rule.steps.iter().filter_map(|step| match step {
+            Step::Test(test) if !test.condition.is_plain() => Some(test),
+            _ => None,
+        });
+        let mut scores =
+            tests.map(|test| !test.negated && matches!(test.condition, Condition::ScoreOver(..)));
+        !self.suspects_virus && scores.next() == Some(true) && scores.all(|is_score| is_score)
+    }
+}
+
+const NOT_FROM_SENDER: &str = "The recipient does not accept mail from this sender";

@@ -1,0 +1,174 @@
+//! The users of a site and its help desk, as the web pages and SMTP AUTH see them.
+
+use ppsw_mail::AddrSpec;
+
+use super::{Configuration, simulated::Good};
+use crate::{
+    accounts::{Account, ApplicationPassword, UserPage, secret_hash},
+    language::{
+        list::{Matcher, Subject},
+        personality::LOCAL,
+    },
+    route::{self, MessageContext, Protocol, Verified, router::Action},
+};
+
+/// The table whose keys are the members of the help desk.
+const HELP_DESK: &str = "users/helpdesk";
+
+impl Configuration {
+    /// Whether users are offered a page.
+    #[must_use]
+    pub fn offers(&self, page: UserPage) -> bool {
+        match page {
+            UserPage::Forwarding => {
+                self.routing.routers.iter().any(|it| matches!(it.action, Action::Forwarding))
+            }
+            page => self.options().user_pages.contains(&page),
+        }
+    }
+
+    /// Returns the account of a login name, which need not have an address.
+    #[must_use]
+    pub fn account(&self, user: &str) -> Option<Account> {
+        Account::of_user(user, self.options().user_domains())
+    }
+
+    /// Returns the addresses of an account that exist. Somebody without any is no user of this site.
+    pub async fn addresses_of(&self, account: &Account) -> Vec<String> {
+        let mut addresses = Vec::new();
+        for domain in self.options().user_domains() {
+            let (address, context) =
+                (format!("{}@{domain}", account.name()), MessageContext::default());
+            let verified = route::verify(self.routes(), &Good, &context, &address).await;
+            addresses.extend((!matches!(verified, Verified::No(_))).then_some(address));
+        }
+        addresses
+    }
+
+    /// Whether mail for an address would come back to an account.
+    pub async fn leads_to(&self, address: &str, account: &Account) -> bool {
+        let context = MessageContext::default();
+        route::forwarding::leads_to(self.routes(), &Good, &context, address, account).await
+    }
+
+    /// Returns the account to which an address would belong.
+    #[must_use]
+    pub fn owner_of(&self, address: &str) -> Option<Account> {
+        let (local, domain) = AddrSpec::new(address).parts()?;
+        Account::of_address(local, domain, self.options().user_domains())
+    }
+
+    /// Returns the names under which an account can log in.
+    #[must_use]
+    pub fn login_names(&self, account: &Account) -> Vec<String> {
+        let (name, domains) = (account.name(), self.options().user_domains().iter());
+        [name.to_owned()].into_iter().chain(domains.map(|it| format!("{name}@{it}"))).collect()
+    }
+
+    /// Whether `users/passwd` lets an account log in.
+    #[must_use]
+    pub fn has_password(&self, account: &Account) -> bool {
+        self.password_entries(account).iter().any(|hash| !hash.starts_with(['*', '!']))
+    }
+
+    fn password_entries(&self, account: &Account) -> Vec<&str> {
+        self.login_names(account).iter().filter_map(|name| self.password_hash(name)).collect()
+    }
+
+    /// Returns the application passwords that are valid for a login name, if it has an address.
+    fn valid_passwords(&self, user: &str) -> Vec<ApplicationPassword> {
+        let account = self.account(user).filter(|_| self.offers(UserPage::Passwords));
+        let Some((record, account)) = account.and_then(|it| Some((it.record(self.tables())?, it)))
+        else {
+            return Vec::new();
+        };
+        let is_disabled = self.password_entries(&account).iter().any(|hash| hash.starts_with('!'));
+        let has_entry = self.has_password(&account);
+        let is_valid = |it: &ApplicationPassword| !is_disabled && (has_entry || !it.needs_entry);
+        record.passwords.into_iter().filter(is_valid).collect()
+    }
+
+    /// Returns the application password that a client has sent, if it is one.
+    pub async fn application_password(
+        &self,
+        user: &str,
+        secret: &[u8],
+    ) -> Option<ApplicationPassword> {
+        let hash = secret_hash(secret);
+        let found = self.valid_passwords(user).into_iter().find(|it| it.hash == hash)?;
+        let addresses = self.addresses_of(&self.account(user)?).await;
+        (!addresses.is_empty()).then_some(found)
+    }
+
+    /// Whether an application password has neither been revoked nor become invalid.
+    #[must_use]
+    pub fn is_valid_password(&self, user: &str, password: &ApplicationPassword) -> bool {
+        self.valid_passwords(user).iter().any(|it| it.hash == password.hash)
+    }
+
+    /// Whether the spam page can offer protection against forged bounces.
+    #[must_use]
+    pub fn can_tag(&self, address: &str) -> bool {
+        let domain = Subject::Domain(AddrSpec::new(address).domain());
+        self.definitions.holds(&self.definitions.option_lists.own_domains, domain)
+    }
+
+    /// Returns the ACLs that serve only the site's own hosts and users.
+    #[must_use]
+    pub fn inside_acls(&self) -> Vec<String> {
+        let all = self.definitions.all_personalities();
+        let inside = all.filter(|it| self.options().is_for_own_hosts(it)).map(|it| &*it.acl);
+        let local = self.definitions.is_for_programs(LOCAL).then_some(LOCAL);
+        let mut names: Vec<String> = inside.chain(local).map(str::to_owned).collect();
+        names.sort_unstable();
+        names.dedup();
+        names
+    }
+
+    #[must_use]
+    pub fn is_help_desk(&self, user: &str) -> bool {
+        let names = self.account(user).map(|account| self.login_names(&account));
+        let mut names = names.iter().flatten().map(String::as_str).chain([user]);
+        names.any(|name| self.tables().get(HELP_DESK, name).is_some())
+    }
+
+    /// Whether any web page searches the mail log.
+    #[must_use]
+    pub fn has_mail_search(&self) -> bool {
+        self.offers(UserPage::Mail) || self.tables().len(HELP_DESK) > 0
+    }
+
+    /// Whether the policy has a `lists` router.
+    #[must_use]
+    pub fn has_lists(&self) -> bool {
+        self.routing.transports.iter().any(|transport| transport.protocol == Protocol::List)
+    }
+
+    /// Returns the patterns of the domains that the help desk may create.
+    #[must_use]
+    pub fn creatable_patterns(&self) -> Vec<String> {
+        let items = self.definitions.lists.iter().flat_map(|list| &list.items);
+        let patterns = items.filter_map(|item| match &item.matcher {
+            Matcher::Created(glob) => Some(glob.example("*")),
+            _ => None,
+        });
+        patterns.collect()
+    }
+
+    /// Whether a list would take a domain once the help desk has created it, and does not have it yet.
+    #[must_use]
+    pub fn is_creatable(&self, domain: &str) -> bool {
+        let takes = |matcher: &Matcher| matches!(matcher, Matcher::Created(it) if it.matches_domain(domain));
+        let lists = self.definitions.lists.iter();
+        let mut lists =
+            lists.filter(|list| list.items.iter().any(|it| takes(&it.matcher))).peekable();
+        let mut personalities = self.definitions.all_personalities();
+        lists.peek().is_some()
+            && personalities.all(|personality| !personality.name.eq_ignore_ascii_case(domain))
+            && lists.all(|list| !self.definitions.holds(list, Subject::Domain(domain)))
+    }
+}
+
+#[cfg(test)]
+#[path = "account_tests.rs"]
+mod tests;
