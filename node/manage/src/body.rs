@@ -32,6 +32,10 @@ pub(crate) struct BodyLimits {
 /// For anybody: a password, or the button of a link.
 pub(crate) const SMALL: BodyLimits = BodyLimits { bytes: 16 << 10, time: Duration::from_secs(20) };
 
+/// For every user: their lists of senders.
+pub(crate) const MEDIUM: BodyLimits =
+    BodyLimits { bytes: 128 << 10, time: Duration::from_secs(30) };
+
 /// For managers and their programs: the addresses of a large domain, with every special character encoded, over a slow line.
 pub(crate) const LARGE: BodyLimits = BodyLimits { bytes: 32 << 20, time: Duration::from_secs(120) };
 

@@ -10,9 +10,11 @@ use ppsw_policy::Configuration;
 use ppsw_proto::control::{DnsFinding, ReportedSource};
 use zeroize::Zeroizing;
 
+use crate::services::Services;
+
 /// The cluster, as one of its nodes sees it.
 #[async_trait]
-pub trait Cluster: Send + Sync + 'static {
+pub trait Cluster: Services + 'static {
     /// Returns the policy and tables that this node uses now.
     fn configuration(&self) -> Arc<Configuration>;
     /// Returns the domains in which a user `anna` has the address `anna@…`. Managers are known by these addresses.

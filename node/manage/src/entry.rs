@@ -8,6 +8,7 @@ use ppsw_mail::AddrSpec;
 use ppsw_policy::{
     aliases,
     files::control,
+    lists::ban,
     tables::line::{self, Kind},
 };
 
@@ -16,6 +17,9 @@ const MISTAKES_MAX: usize = 20;
 
 /// Longest note: a line in the table of a page.
 const NOTE_CHARS_MAX: usize = 200;
+
+/// Longest address (RFC 5321 §4.5.3.1.3).
+const SENDER_BYTES_MAX: usize = 254;
 
 /// One address of a domain.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -139,6 +143,53 @@ pub(crate) fn addresses(text: &str) -> Result<Vec<String>, Vec<String>> {
     if faults.is_empty() { Ok(good) } else { Err(faults) }
 }
 
+/// Reads a field with a single address.
+///
+/// # Errors
+/// The first mistake.
+pub(crate) fn one_address(text: &str) -> Result<String, String> {
+    match addresses(text).map(<[String; 1]>::try_from) {
+        Ok(Ok([address])) => Ok(address),
+        Ok(Err(all)) => Err(format!("expected one address, found {}", all.len())),
+        Err(faults) => Err(faults.into_iter().next().unwrap_or_default()),
+    }
+}
+
+/// Reads a field with addresses and domains, each of them once and in canonical form.
+///
+/// # Errors
+/// The first mistake.
+pub(crate) fn senders(text: &str, most: usize) -> Result<Vec<String>, String> {
+    let mut found = Vec::new();
+    for part in text.split(['\n', ';']).flat_map(|line| line.split_inclusive('>')) {
+        // A name may have commas and spaces.
+        let bare = part.rsplit_once('<').map_or(part, |(_, address)| address.trim_end_matches('>'));
+        let named = part.rsplit_once('<').map_or("", |(before, _)| before);
+        let others =
+            named.split([',', ' ']).filter(|word| word.contains('@') && !word.contains('"'));
+        for word in others.chain(bare.split([',', ' ', '\t', '\r'])).filter(|word| !word.is_empty())
+        {
+            let entry = ban(word.trim_start_matches("mailto:")).filter(|entry| {
+                let domain =
+                    AddrSpec::new(entry).parts().map_or(entry.as_str(), |(_, domain)| domain);
+                domain.contains('.') && entry.len() <= SENDER_BYTES_MAX && control(entry).is_none()
+            });
+            let entry = entry.ok_or_else(|| {
+                format!("expected an address like anna@example.org or a domain like example.org, not {}", aliases::shown(word))
+            })?;
+            if !found.contains(&entry) {
+                found.push(entry);
+            }
+            if found.len() > most {
+                return Err(format!(
+                    "expected at most {most} entries; use a domain in place of its addresses"
+                ));
+            }
+        }
+    }
+    Ok(found)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -155,6 +206,15 @@ mod tests {
         let plain = Entry::read("a: b@x.example # until=soon");
         assert_eq!((plain.note.as_str(), plain.until), ("until=soon", None));
         assert_eq!(Entry::read("gone: :fail: moved").targets, ":fail: moved");
+    }
+
+    #[test]
+    fn senders_are_read_as_people_paste_them() {
+        let typed =
+            "x@a.example, Smith, Anna <Anna@B.example>; *@c.example\r\n@Bücher.example c.example";
+        let expected = ["x@a.example", "anna@b.example", "c.example", "xn--bcher-kva.example"];
+        assert_eq!(senders(typed, 4).unwrap(), expected);
+        assert!(senders(typed, 3).is_err() && senders("anna", 9).is_err());
     }
 
     #[test]

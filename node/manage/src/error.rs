@@ -6,7 +6,7 @@ use axum::{
 };
 use maud::html;
 
-use crate::pages;
+use crate::{cluster::WriteError, pages, services::Unavailable};
 
 /// Why there is no page.
 #[derive(Debug)]
@@ -15,12 +15,29 @@ pub(crate) enum PageError {
     NotFound,
     /// There is no page at this path for anybody.
     NoPage,
-    /// The settings of a list do not allow the request.
+    /// The settings of a list or of the site do not allow the request.
     Refused(String),
     /// A form cannot be used.
     Form(String),
     /// The cluster cannot do it now.
     Unavailable(String),
+    /// The user has done this too often.
+    TooOften(&'static str),
+}
+
+impl From<Unavailable> for PageError {
+    fn from(Unavailable(why): Unavailable) -> Self {
+        Self::Unavailable(why)
+    }
+}
+
+impl From<WriteError> for PageError {
+    fn from(error: WriteError) -> Self {
+        match error {
+            WriteError::Unable(why) => Self::Unavailable(why),
+            error => Self::Form(error.to_string()),
+        }
+    }
 }
 
 impl std::fmt::Display for PageError {
@@ -28,6 +45,7 @@ impl std::fmt::Display for PageError {
         match self {
             Self::NotFound => f.write_str("there is no such domain or list"),
             Self::NoPage => f.write_str("there is no such page"),
+            Self::TooOften(text) => f.write_str(text),
             Self::Refused(text) | Self::Form(text) | Self::Unavailable(text) => f.write_str(text),
         }
     }
@@ -49,6 +67,9 @@ impl IntoResponse for PageError {
             ),
             Self::Refused(text) => (StatusCode::FORBIDDEN, "Not possible", text),
             Self::Form(text) => (StatusCode::BAD_REQUEST, "Request failed", text),
+            Self::TooOften(text) => {
+                (StatusCode::TOO_MANY_REQUESTS, "Too many requests", text.to_owned())
+            }
             Self::Unavailable(text) => {
                 (StatusCode::SERVICE_UNAVAILABLE, "Temporarily unavailable", text)
             }
@@ -56,7 +77,7 @@ impl IntoResponse for PageError {
         let body = html! {
             h1 { (title) }
             @for line in text.lines() { p { (line) } }
-            p { a href="/manage" { "Your domains and lists" } }
+            p { a href="/manage" { "Start page" } }
         };
         (status, pages::page(title, None, body)).into_response()
     }

@@ -1,8 +1,8 @@
-//! Web pages on which managers look after their own mail domains and lists (`/manage`), and access to the same tables for
-//! their programs.
+//! Web pages (`/manage`) on which managers look after their own mail domains and lists, and access to the same tables for
+//! their programs. `me` has the pages of every user, and `help_desk` those of the help desk.
 //!
 //! From the bottom up: `document`, `entry`, `person`, `sheet`, `upload` and `history` read and write texts; `rights` says who manages what;
-//! [`Cluster`] is what the pages need from their node; `session` knows who sends a request, and `body` limits it; `draft` is a change that is not
+//! [`Cluster`] and [`Services`] are what the pages need from their node; `session` knows who sends a request, and `body` limits it; `draft` is a change that is not
 //! saved yet; `pages` has the HTML; the other modules answer requests.
 
 mod batch;
@@ -20,9 +20,11 @@ mod form;
 #[doc(hidden)]
 pub mod fuzzing;
 mod held;
+mod help_desk;
 mod history;
 mod import;
 mod list;
+mod me;
 mod members;
 mod oidc;
 mod oidc_claims;
@@ -30,9 +32,12 @@ mod pages;
 mod people;
 mod person;
 mod random;
+mod records;
 mod review;
 mod rights;
 mod scripts;
+mod search;
+mod services;
 mod session;
 mod sheet;
 mod sign_in;
@@ -54,6 +59,7 @@ pub use history::trim as trim_history;
 pub use members::{count_bounces, set_member};
 pub use oidc::{Provider, Web};
 pub use oidc_claims::UserClaim;
+pub use services::{Actor, Notice, Searched, Services, Unavailable};
 pub use site::{Client, ReverseProxy, Settings, Site, SiteDeps};
 
 /// Returns the pages.
@@ -83,8 +89,30 @@ pub fn router(site: Site) -> Router {
             "/manage/{kind}/{name}/{table}",
             get(files::get).post(people::change).put(files::put),
         );
+    let personal = Router::new()
+        .route("/manage/me", get(me::page))
+        .route("/manage/me/forwarding", post(me::forwarding::change))
+        .route(
+            "/manage/me/forwarding/confirm",
+            get(me::forwarding::ask).post(me::forwarding::confirm),
+        )
+        .route("/manage/me/spam", post(me::spam::change))
+        .route("/manage/me/mail", get(me::mail::page).post(me::mail::release))
+        .route("/manage/me/lists", get(me::lists::page).post(me::lists::leave))
+        .route("/manage/me/passwords", get(me::passwords::page).post(me::passwords::change))
+        .route("/manage/helpdesk", get(help_desk::messages::search))
+        .route(
+            "/manage/helpdesk/messages/{id}",
+            get(help_desk::messages::page).post(help_desk::messages::operate),
+        )
+        .route("/manage/helpdesk/users", get(help_desk::users::page).post(help_desk::users::change))
+        .route(
+            "/manage/helpdesk/create",
+            get(help_desk::create::page).post(help_desk::create::create),
+        );
     body::SMALL
         .limit(signing_in.merge(public))
+        .merge(body::MEDIUM.limit(personal))
         .merge(body::LARGE.limit(signed_in))
         .fallback(|| async { error::PageError::NoPage })
         .with_state(site)

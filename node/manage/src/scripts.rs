@@ -10,7 +10,6 @@ use ppsw_policy::files::control;
 use sha2::{Digest as _, Sha256};
 
 use crate::{
-    cluster::WriteError,
     document::key,
     draft::Draft,
     error::PageError,
@@ -82,11 +81,8 @@ pub(crate) async fn change(
         );
         new = Some(token);
     }
-    match draft.save(&site, &posted.user, None).await {
-        Ok(_) => show(&site, &posted.user, &subject, new.as_deref()).await,
-        Err(WriteError::Unable(why)) => Err(PageError::Unavailable(why)),
-        Err(error) => Err(PageError::Form(error.to_string())),
-    }
+    draft.save(&site, &posted.user, None).await?;
+    show(&site, &posted.user, &subject, new.as_deref()).await
 }
 
 async fn show(

@@ -33,7 +33,7 @@ impl User {
     fn new(site: &Site, name: &str, session: String) -> Option<Self> {
         let addresses = rights::addresses(name, &site.cluster.user_domains());
         let user = Self { name: name.to_owned(), addresses, session };
-        (!site.cluster.is_locked(name)).then_some(user)
+        (!is_locked(site, name)).then_some(user)
     }
 
     /// A program with a token. It has no session, and manages nothing by itself.
@@ -68,6 +68,13 @@ impl User {
     pub(crate) fn owns_form(&self, site: &Site, key: &str) -> bool {
         site.keys.verify(FORM, key).is_some_and(|session| session == self.session)
     }
+}
+
+/// Whether a user is locked, under this or any other name of their account.
+pub(crate) fn is_locked(site: &Site, name: &str) -> bool {
+    let configuration = site.cluster.configuration();
+    let others = configuration.account(name).map(|account| configuration.login_names(&account));
+    site.cluster.is_locked(name) || others.iter().flatten().any(|name| site.cluster.is_locked(name))
 }
 
 /// The content of a cookie: `UNTIL ID.REVISION.PASSWORD USER`. Version 0.2.0 writes only the id in the middle, and

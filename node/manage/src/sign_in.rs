@@ -149,7 +149,7 @@ fn return_url(site: &Site) -> String {
 
 /// Signs a user in, and opens a page.
 fn enter(site: &Site, user: &str, to: &str) -> Result<Response, PageError> {
-    if site.cluster.is_locked(user) {
+    if session::is_locked(site, user) {
         return Err(PageError::Form("The administrators have locked this account.".to_owned()));
     }
     let cookie = session::signed_in(site, user);

@@ -3,8 +3,12 @@
 use std::sync::Arc;
 
 use ppsw_control::secrets::TokenKeys;
+use tokio::sync::Semaphore;
 
 use crate::{batch::Batches, cluster::Cluster, history::Numbers, oidc::Provider};
+
+/// Searches of users that a node runs at the same time.
+const USER_SEARCHES_MAX: usize = 2;
 
 /// Settings of the pages.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -32,6 +36,7 @@ struct Shared {
     deps: SiteDeps,
     numbers: Numbers,
     batches: Batches,
+    user_searches: Semaphore,
 }
 
 /// The dependencies of a [`Site`].
@@ -47,7 +52,12 @@ impl Site {
     #[must_use]
     pub fn new(parts: SiteDeps) -> Self {
         let (numbers, batches) = Default::default();
-        Self(Arc::new(Shared { deps: parts, numbers, batches }))
+        Self(Arc::new(Shared {
+            deps: parts,
+            numbers,
+            batches,
+            user_searches: Semaphore::new(USER_SEARCHES_MAX),
+        }))
     }
 
     pub(crate) fn numbers(&self) -> &Numbers {
@@ -56,6 +66,10 @@ impl Site {
 
     pub(crate) fn batches(&self) -> &Batches {
         &self.0.batches
+    }
+
+    pub(crate) fn user_searches(&self) -> &Semaphore {
+        &self.0.user_searches
     }
 
     /// Whether browsers reach the pages by TLS only.

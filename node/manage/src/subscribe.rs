@@ -8,7 +8,7 @@ use axum::{
 use ppsw_lists::{Admission, Join, List, Settings, Subscription, admission, membership::MEMBERS};
 
 use crate::{
-    entry::{Problem, addresses},
+    entry::{Problem, one_address},
     error::PageError,
     form::Form,
     members::set_member,
@@ -48,17 +48,15 @@ pub(crate) async fn request(
     let settings = public_settings(&site, &list)?;
     let form = Form::parse(&body);
     let typed = form.get("address");
-    let faults = match addresses(typed) {
-        Ok(all) if all.len() == 1 => {
-            let address = all.concat();
+    match one_address(typed) {
+        Ok(address) => {
             site.cluster.ask_to_subscribe(&list, &address).await.map_err(PageError::Unavailable)?;
-            return Ok(pages::subscribe::asked(&list, &address));
+            Ok(pages::subscribe::asked(&list, &address))
         }
-        Ok(_) => vec!["expected one address, found several".to_owned()],
-        Err(faults) => faults,
-    };
-    let problems: Vec<_> = faults.into_iter().map(|text| Problem::new("address", text)).collect();
-    Ok(pages::subscribe::form(&list, &settings, typed, &problems))
+        Err(why) => {
+            Ok(pages::subscribe::form(&list, &settings, typed, &[Problem::new("address", why)]))
+        }
+    }
 }
 
 /// Reads a signed link, and checks that the list allows now what it asks for.

@@ -30,6 +30,8 @@ use super::*;
 
 mod access;
 mod daily;
+mod services;
+mod users;
 
 const ALIASES: &str = "domains/a.example/aliases";
 
@@ -40,6 +42,7 @@ struct Memory {
     reasons: Mutex<Vec<String>>,
     ended_logins: Mutex<Vec<String>>,
     waiting: Mutex<Waiting>,
+    services: Mutex<services::State>,
 }
 
 impl Memory {
@@ -106,7 +109,7 @@ impl Cluster for Memory {
     }
 
     fn is_locked(&self, user: &str) -> bool {
-        user == "locked"
+        user == "locked" || self.lock_of(user).is_some()
     }
 
     async fn fault(&self, address: &str) -> Option<String> {

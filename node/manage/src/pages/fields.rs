@@ -55,6 +55,14 @@ impl Field<'_> {
         })
     }
 
+    /// One address or name, which browsers must not correct.
+    pub(crate) fn address(&self, value: &str) -> Markup {
+        self.around(|control| html! {
+            input id=(self.name) name=(self.name) value=(value) inputmode="email" autocapitalize="none" spellcheck="false"
+                aria-describedby=(control.described_by) aria-invalid=[control.invalid] autofocus[control.has_focus];
+        })
+    }
+
     /// Several lines of prose.
     pub(crate) fn text(&self, rows: usize, value: &str) -> Markup {
         self.area(rows, value, false)
@@ -85,4 +93,8 @@ impl Field<'_> {
             }
         })
     }
+}
+
+pub(crate) fn checkbox(name: &str, value: &str, is_checked: bool, label: &str) -> Markup {
+    html! { div.check { label { input type="checkbox" name=(name) value=(value) checked[is_checked]; (label) } } }
 }

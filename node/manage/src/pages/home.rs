@@ -15,6 +15,12 @@ pub(crate) fn home(
     let of = |kind: Kind| subjects.iter().filter(move |(subject, _)| subject.kind == kind);
     let body = html! {
         h1 { "Your mail domains and lists" }
+        @if visitor.has_own_pages {
+            section {
+                h2 { "Your own mail" }
+                ul.plain { li { a href="/manage/me" { "Your account" span.soft { "The settings for your own address" } } } }
+            }
+        }
         @if subjects.is_empty() && moderated.is_empty() {
             p { "You are not a manager of any domain or list. Ask one of its managers, or an administrator, to add you." }
         }

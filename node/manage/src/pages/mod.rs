@@ -1,19 +1,26 @@
 //! The pages as HTML. maud escapes every text.
 
+pub(crate) mod create;
 pub(crate) mod dns;
 pub(crate) mod domain;
 mod fields;
 pub(crate) mod held;
+pub(crate) mod help_desk;
 pub(crate) mod history;
 pub(crate) mod home;
 pub(crate) mod import;
 pub(crate) mod list;
+pub(crate) mod me;
+pub(crate) mod outcome;
 pub(crate) mod paging;
+pub(crate) mod passwords;
 pub(crate) mod people;
 pub(crate) mod preview;
 pub(crate) mod scripts;
+pub(crate) mod settings;
 pub(crate) mod sign_in;
 pub(crate) mod subscribe;
+pub(crate) mod users;
 
 use std::sync::LazyLock;
 
@@ -24,6 +31,7 @@ use axum::{
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use jiff::Timestamp;
 use maud::{DOCTYPE, Markup, PreEscaped, html};
+use ppsw_policy::accounts::UserPage;
 use sha2::{Digest as _, Sha256};
 
 use crate::{
@@ -53,11 +61,20 @@ static POLICY: LazyLock<HeaderValue> = LazyLock::new(|| {
 pub(crate) struct Visitor {
     name: String,
     pub(crate) key: String,
+    has_own_pages: bool,
+    is_help_desk: bool,
 }
 
 impl Visitor {
     pub(crate) fn new(site: &Site, user: &User) -> Self {
-        Self { name: user.name.clone(), key: user.csrf_token(site) }
+        let configuration = site.cluster.configuration();
+        Self {
+            name: user.name.clone(),
+            key: user.csrf_token(site),
+            has_own_pages: configuration.account(&user.name).is_some()
+                && UserPage::ALL.into_iter().any(|page| configuration.offers(page)),
+            is_help_desk: configuration.is_help_desk(&user.name),
+        }
     }
 
     /// The hidden field with the CSRF token.
@@ -83,6 +100,8 @@ pub(crate) fn page(title: &str, visitor: Option<&Visitor>, content: Markup) -> R
                 header {
                     a.home href="/manage" { "Mail domains and lists" }
                     @if let Some(visitor) = visitor {
+                        @if visitor.has_own_pages { a href="/manage/me" { "My account" } }
+                        @if visitor.is_help_desk { a href="/manage/helpdesk" { "Help desk" } }
                         form method="post" action="/manage/sign-out" {
                             (visitor.key_field())
                             span.who { bdi { (visitor.name) } }
@@ -127,18 +146,26 @@ pub(crate) fn heading(subject: &ManagedObject, title: &str, here: &str) -> Marku
             ("API tokens", "/scripts"),
         ],
     };
+    tabs(title, &subject.page(), links, here)
+}
+
+/// A heading, with links to the pages below `base`. `links` has their names and the rest of their paths.
+fn tabs(title: &str, base: &str, links: &[(&str, &str)], here: &str) -> Markup {
     html! {
         h1 { bdi { (title) } }
         nav aria-label="Pages" {
             ul {
                 @for (name, path) in links {
-                    li {
-                        a href={ (subject.page()) (path) } aria-current=[(*name == here).then_some("page")] { (name) }
-                    }
+                    li { a href={ (base) (path) } aria-current=[(*name == here).then_some("page")] { (name) } }
                 }
             }
         }
     }
+}
+
+/// Tells the user that something has worked.
+fn success(text: Option<&str>) -> Markup {
+    html! { @if let Some(text) = text { div.notice.good role="status" { p { (text) } } } }
 }
 
 /// Formats the query of a URL, without the fields that are empty.

@@ -357,10 +357,7 @@ async fn only_open_lists_have_a_public_page() {
     }
     world.memory.set(SETTINGS, "subscription: open\ndescription: Punts & poles\n");
     has(&world.get("", path).await.text, &["Punts &amp; poles"]);
-    has(
-        &world.post("", path, &[("address", "a@x.example, b@x.example")]).await.text,
-        &["found several"],
-    );
+    has(&world.post("", path, &[("address", "a@x.example, b@x.example")]).await.text, &["found 2"]);
     has(&world.post("", path, &[("address", "jo@x.example")]).await.text, &["Check your mail"]);
     assert_eq!(*world.memory.reasons.lock().unwrap(), ["asked jo@x.example about punting"]);
     assert_eq!(

@@ -1,0 +1,44 @@
+//! Admits the members of the help desk, and logs what they do.
+
+use crate::{error::PageError, pages::Visitor, services::Actor, session::User, site::Site};
+
+/// A member of the help desk on one of its pages.
+pub(super) struct Member<'a> {
+    pub(super) site: &'a Site,
+    pub(super) user: &'a User,
+}
+
+impl<'a> Member<'a> {
+    pub(super) fn of(site: &'a Site, user: &'a User) -> Result<Self, PageError> {
+        match site.cluster.configuration().is_help_desk(&user.name) {
+            true => Ok(Self { site, user }),
+            false => Err(PageError::Refused("This page is only for the help desk.".to_owned())),
+        }
+    }
+
+    /// Returns the name under which operators see locks and changes of messages.
+    pub(super) fn title(&self) -> String {
+        format!("{} (help desk)", self.user.name)
+    }
+
+    pub(super) fn log(&self, text: &str) {
+        self.site.cluster.audit(Actor::HelpDesk(&self.user.name), text);
+    }
+
+    /// Logs an action with its result. After an error, it may still have taken effect.
+    pub(super) fn logged<T>(
+        &self,
+        action: &str,
+        result: Result<T, PageError>,
+    ) -> Result<T, PageError> {
+        match &result {
+            Ok(_) => self.log(&format!("asked to {action}: done")),
+            Err(error) => self.log(&format!("asked to {action}: {error}")),
+        }
+        result
+    }
+
+    pub(super) fn visitor(&self) -> Visitor {
+        Visitor::new(self.site, self.user)
+    }
+}

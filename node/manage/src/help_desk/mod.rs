@@ -1,0 +1,6 @@
+//! The pages of the help desk (`/manage/helpdesk`). None of them shows the content of a message.
+
+pub(crate) mod create;
+mod member;
+pub(crate) mod messages;
+pub(crate) mod users;

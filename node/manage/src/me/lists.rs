@@ -1,0 +1,91 @@
+//! The lists of which a user is a member.
+
+use axum::{
+    extract::{RawQuery, State},
+    response::{IntoResponse as _, Redirect, Response},
+};
+use ppsw_lists::{List, Settings};
+use ppsw_mail::AddrSpec;
+use ppsw_policy::{accounts::UserPage, tables::line::Kind};
+
+use super::visit::Me;
+use crate::{
+    document::key,
+    error::PageError,
+    form::{Form, Posted},
+    members::set_member,
+    pages::{self, me::Membership},
+    services::Actor,
+    session::SignedIn,
+    site::Site,
+    subjects::list_domain,
+};
+
+pub(crate) async fn page(
+    State(site): State<Site>,
+    SignedIn(user): SignedIn,
+    RawQuery(query): RawQuery,
+) -> Result<Response, PageError> {
+    let me = Me::of(&site, &user, &[UserPage::Lists]).await?;
+    let (tables, domain) = (me.configuration.tables(), list_domain(&site));
+    let names =
+        tables.names().filter_map(|table| table.strip_prefix("lists/")?.strip_suffix("/members"));
+    let mut all = Vec::new();
+    for name in names {
+        let list = List { name, domain: &domain };
+        for address in addresses_in(&me, name) {
+            all.push(Membership {
+                list,
+                address,
+                description: Settings::of(tables, &list).description,
+            });
+        }
+    }
+    all.sort_by_key(|membership| membership.list.name);
+    let has_left = Form::parse(query.unwrap_or_default().as_bytes()).has("left");
+    Ok(pages::me::lists(&me.frame(), &all, has_left))
+}
+
+/// Returns the addresses with which the user is a member of a list.
+fn addresses_in(me: &Me<'_>, list: &str) -> Vec<String> {
+    let lines =
+        me.configuration.tables().lines(&format!("lists/{list}/members")).unwrap_or_default();
+    let name = me.account.name();
+    // A site has millions of such lines, so most are ruled out without parsing them.
+    let may_be_mine = |line: &&String| {
+        let start = line.as_bytes().get(..name.len());
+        start.is_some_and(|start| start.eq_ignore_ascii_case(name.as_bytes()))
+            || line.ends_with('>')
+            || line.starts_with('"')
+            || !name.is_ascii()
+    };
+    let is_mine = |address: &String| {
+        let is_in = |own: &String| AddrSpec::new(own).domain() == AddrSpec::new(address).domain();
+        me.configuration.owner_of(address).as_ref() == Some(&me.account)
+            && me.addresses.iter().any(is_in)
+    };
+    lines
+        .iter()
+        .filter(may_be_mine)
+        .filter_map(|line| key(Kind::List, line))
+        .filter(is_mine)
+        .collect()
+}
+
+pub(crate) async fn leave(
+    State(site): State<Site>,
+    Posted { user, form }: Posted,
+) -> Result<Response, PageError> {
+    let me = Me::of(&site, &user, &[UserPage::Lists]).await?;
+    let (list, address) = (form.get("list"), form.get("address"));
+    if !addresses_in(&me, list).iter().any(|own| own == address) {
+        return Err(PageError::Form(
+            "You are not a member of this list with this address.".to_owned(),
+        ));
+    }
+    set_member(&site, &list.to_lowercase(), address, false)
+        .await
+        .map_err(PageError::Unavailable)?;
+    site.cluster.audit(Actor::User(&user.name), &format!("left the list {list} as {address}"));
+    Ok(Redirect::to("/manage/me/lists?left").into_response())
+}

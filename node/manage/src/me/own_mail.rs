@@ -1,0 +1,111 @@
+//! Reduces the events of a message to what one user may know. Pure.
+//!
+//! A recipient learns nothing about the other recipients, and a sender nothing about where an address leads.
+
+use ppsw_mail::AddrSpec;
+use ppsw_search::{End, Event, Kind, MessageHistory, Party, Recipient, State};
+
+use crate::{
+    pages::outcome::{Fate, Outcome, Row},
+    search::{Mail, time_ms},
+};
+
+/// Returns a row if the user has sent the mail, and one if it was meant for them.
+pub(super) fn rows(mail: Mail, party: &Party, forwarding: Option<&str>) -> Vec<Row> {
+    match mail {
+        Mail::Refused(event) => refused(&event, party),
+        Mail::Accepted(mut events) => {
+            // The names and notes of operators are for their colleagues.
+            for event in &mut events {
+                (event.by, event.reason) = Default::default();
+            }
+            let is_sent = events.iter().any(|event| party.has_sent(event));
+            let sent = is_sent.then(|| sent(events.clone())).flatten();
+            sent.into_iter().chain(received(events, party, forwarding)).collect()
+        }
+    }
+}
+
+fn refused(event: &Event, party: &Party) -> Vec<Row> {
+    let is_sent = party.has_sent(event);
+    let mut row = Row::of_refusal(event);
+    row.is_sent = is_sent;
+    row.outcomes.retain(|outcome| is_sent || party.owns(&outcome.address));
+    Vec::from_iter((!row.outcomes.is_empty()).then_some(row))
+}
+
+fn sent(events: Vec<Event>) -> Option<Row> {
+    let history = MessageHistory::new(events)?;
+    let outcome = |recipient: &Recipient| {
+        let detail = match recipient.end.state {
+            _ if recipient.led_to.is_empty() => &recipient.end.reply,
+            State::Bounced | State::Deferred => {
+                "This concerns at least one of the addresses to which it leads."
+            }
+            _ => "",
+        };
+        // What a recipient thinks of a sender is private.
+        let fate = match Fate::of(&history, &recipient.end) {
+            Fate::HeldAsSpam => Fate::Held,
+            fate => fate,
+        };
+        let detail = if fate == Fate::Held { String::new() } else { detail.to_owned() };
+        Outcome { address: recipient.address.clone(), fate, detail }
+    };
+    Some(Row {
+        is_sent: true,
+        outcomes: history.recipients.iter().map(outcome).collect(),
+        ..row(&history)
+    })
+}
+
+fn received(mut events: Vec<Event>, party: &Party, forwarding: Option<&str>) -> Option<Row> {
+    let own = |event: &Event| event.all_addresses().find(|address| party.owns(address)).cloned();
+    let address = events.iter().find_map(own)?;
+    let is_attempt =
+        |event: &Event| matches!(event.kind, Kind::Delivery | Kind::Deferral | Kind::Failure);
+    events.retain(|event| !is_attempt(event) || party.receives(event));
+    let history = MessageHistory::new(events)?;
+    // Only the user's own attempts are left, so any other recipient that has led somewhere has led to them.
+    let is_mine =
+        |recipient: &&Recipient| party.owns(&recipient.address) || !recipient.led_to.is_empty();
+    let is_known = |address: &str| {
+        party.owns(address) || forwarding.is_some_and(|to| AddrSpec::new(to).is_same(address))
+    };
+    let mut ends: Vec<(bool, &End)> = Vec::new();
+    for recipient in history.recipients.iter().filter(is_mine) {
+        ends.extend(recipient.led_to.iter().map(|(address, end)| (is_known(address), end)));
+        ends.extend(recipient.led_to.is_empty().then_some((true, &recipient.end)));
+    }
+    // Other addresses may be those of an archive, whose copies are none of the user's business.
+    let (is_known, end) = ends.into_iter().min_by_key(|(is_known, end)| (!is_known, end.state))?;
+    let is_forwarded = |event: &Event| {
+        event.kind == Kind::Delivery
+            && forwarding.is_some_and(|to| AddrSpec::new(to).is_same(&event.address))
+    };
+    let is_released = |event: &Event| event.verb == "released" && party.receives(event);
+    let fate = match end.state {
+        State::Delivered if history.events.iter().any(is_forwarded) => Fate::Forwarded,
+        State::Delivered if history.events.iter().any(is_released) => Fate::Released,
+        _ => Fate::of(&history, end),
+    };
+    let is_told = is_known && matches!(fate, Fate::Deferred | Fate::Bounced);
+    let detail = if is_told { end.reply.clone() } else { String::new() };
+    // Several of the user's addresses may wait.
+    let held = history
+        .recipients
+        .iter()
+        .filter(|it| fate == Fate::HeldAsSpam && it.end.state == State::Held);
+    let releasable =
+        held.map(|it| it.address.clone()).filter(|address| party.owns(address)).collect();
+    Some(Row { outcomes: vec![Outcome { address, fate, detail }], releasable, ..row(&history) })
+}
+
+fn row(history: &MessageHistory) -> Row {
+    Row {
+        time_ms: time_ms(&history.received),
+        id: history.id.clone(),
+        sender: history.sender.clone(),
+        ..Row::default()
+    }
+}

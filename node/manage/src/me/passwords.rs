@@ -1,0 +1,147 @@
+//! Creates and revokes application passwords.
+
+use axum::{
+    extract::{RawQuery, State},
+    response::{IntoResponse as _, Redirect, Response},
+};
+use ppsw_policy::{
+    accounts::{ApplicationPassword, Record, UserPage, secret_hash},
+    files::control,
+};
+
+use super::visit::Me;
+use crate::{
+    entry::{Problem, senders},
+    error::PageError,
+    form::{Form, Posted},
+    pages::{self, passwords::PasswordsPage},
+    random,
+    session::SignedIn,
+    site::Site,
+};
+
+const PASSWORDS_MAX: usize = 20;
+const NAME_CHARS_MAX: usize = 60;
+const SENDERS_MAX: usize = 20;
+
+/// The highest rate in recipients an hour. The limits of the policy apply as well.
+const RATE_MAX: u32 = 10_000;
+
+/// Enough for a printer or a person, and too little for a spammer.
+const USUAL_RATE: &str = "100";
+
+pub(crate) async fn page(
+    State(site): State<Site>,
+    SignedIn(user): SignedIn,
+    RawQuery(query): RawQuery,
+) -> Result<Response, PageError> {
+    let me = Me::of(&site, &user, &[UserPage::Passwords]).await?;
+    let has_revoked = Form::parse(query.unwrap_or_default().as_bytes()).has("revoked");
+    Ok(show(&me, PasswordsPage { has_revoked, ..PasswordsPage::default() }))
+}
+
+fn show(me: &Me<'_>, page: PasswordsPage<'_>) -> Response {
+    let with_use =
+        |password: ApplicationPassword| (me.site.cluster.last_use(password.id()), password);
+    let passwords: Vec<_> = me.record().passwords.into_iter().map(with_use).collect();
+    let mut fresh = Form::default();
+    fresh.set("senders", me.addresses.join("\n"));
+    fresh.set("rate", USUAL_RATE.to_owned());
+    pages::passwords::passwords(
+        &me.frame(),
+        me.account.name(),
+        &passwords,
+        page.typed.unwrap_or(&fresh),
+        &page,
+    )
+}
+
+pub(crate) async fn change(
+    State(site): State<Site>,
+    Posted { user, form }: Posted,
+) -> Result<Response, PageError> {
+    let me = Me::of(&site, &user, &[UserPage::Passwords]).await?;
+    if form.has("revoke") {
+        return revoke(&me, form.get("revoke")).await;
+    }
+    let secret = random::password();
+    let password = match read(&me, &form) {
+        Ok(password) => ApplicationPassword { hash: secret_hash(secret.as_bytes()), ..password },
+        Err(problems) => {
+            return Ok(show(
+                &me,
+                PasswordsPage { typed: Some(&form), problems: &problems, ..<_>::default() },
+            ));
+        }
+    };
+    me.count_change().await?;
+    let add = |record: &mut Record| {
+        if record.passwords.len() >= PASSWORDS_MAX {
+            let text =
+                format!("You can have {PASSWORDS_MAX} application passwords. Revoke one first.");
+            return Err(PageError::Form(text));
+        }
+        record.passwords.push(password.clone());
+        Ok(())
+    };
+    me.change(&format!("created the application password {:?}", password.name), add).await?;
+    Ok(show(&me, PasswordsPage { secret: Some(&secret), ..PasswordsPage::default() }))
+}
+
+/// No limit applies here, because a user must always be able to revoke a password.
+async fn revoke(me: &Me<'_>, id: &str) -> Result<Response, PageError> {
+    let Some(password) = me.record().passwords.into_iter().find(|password| password.id() == id)
+    else {
+        return Err(PageError::Form(
+            "You have no such application password. It may already be revoked.".to_owned(),
+        ));
+    };
+    let remove = |record: &mut Record| {
+        record.passwords.retain(|other| other.hash != password.hash);
+        Ok(())
+    };
+    me.change(&format!("revoked the application password {:?}", password.name), remove).await?;
+    Ok(Redirect::to("/manage/me/passwords?revoked").into_response())
+}
+
+fn read(me: &Me<'_>, form: &Form) -> Result<ApplicationPassword, Vec<Problem>> {
+    let (name, mut problems) = (form.get("name").trim().to_owned(), Vec::new());
+    if !(1..=NAME_CHARS_MAX).contains(&name.chars().count()) || control(&name).is_some() {
+        problems.push(Problem::new(
+            "name",
+            format!("expected a name of 1 to {NAME_CHARS_MAX} characters"),
+        ));
+    }
+    // This also keeps a reload of the page from making a second password.
+    if me.record().passwords.iter().any(|password| password.name == name) {
+        problems.push(Problem::new(
+            "name",
+            "you already have a password with this name; choose another name, or revoke it",
+        ));
+    }
+    let with_at = |entry: String| if entry.contains('@') { entry } else { format!("@{entry}") };
+    let senders = match senders(form.get("senders"), SENDERS_MAX) {
+        Ok(entries) if entries.is_empty() => me.addresses.clone(),
+        Ok(entries) => entries.into_iter().map(with_at).collect(),
+        Err(why) => {
+            problems.push(Problem::new("senders", why));
+            Vec::new()
+        }
+    };
+    let rate = Some(form.get("rate").trim()).filter(|rate| !rate.is_empty()).unwrap_or(USUAL_RATE);
+    let recipients_per_hour = rate.parse().unwrap_or_default();
+    if !(1..=RATE_MAX).contains(&recipients_per_hour) {
+        problems.push(Problem::new("rate", format!("expected a number from 1 to {RATE_MAX}")));
+    }
+    let (created_ms, needs_entry) =
+        (me.site.cluster.now_ms(), me.configuration.has_password(&me.account));
+    let password = ApplicationPassword {
+        hash: String::new(),
+        name,
+        created_ms,
+        recipients_per_hour,
+        needs_entry,
+        senders,
+    };
+    if problems.is_empty() { Ok(password) } else { Err(problems) }
+}

@@ -1,0 +1,90 @@
+//! A user's first page, with their forwarding and their choices about spam.
+
+use axum::{
+    extract::{RawQuery, State},
+    response::{IntoResponse as _, Redirect, Response},
+};
+use ppsw_policy::{Protocol, accounts::UserPage};
+
+use super::visit::Me;
+use crate::{
+    entry::Problem,
+    error::PageError,
+    form::Form,
+    pages::{self, settings::SettingsPage},
+    session::SignedIn,
+    site::Site,
+};
+
+/// A change after which the page is opened.
+#[derive(Clone, Copy)]
+pub(super) enum Done {
+    Forwarding,
+    Asked,
+    Spam,
+}
+
+impl Done {
+    const fn words(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Forwarding => ("forwarding", "Saved. New mail follows this choice."),
+            Self::Asked => (
+                "asked",
+                "We have sent a link to the new address. Open it to start the forwarding.",
+            ),
+            Self::Spam => ("spam", "Saved. Your spam settings apply to new mail."),
+        }
+    }
+
+    pub(super) fn redirect(self) -> Response {
+        Redirect::to(&format!("/manage/me?done={}", self.words().0)).into_response()
+    }
+}
+
+pub(crate) async fn page(
+    State(site): State<Site>,
+    SignedIn(user): SignedIn,
+    RawQuery(query): RawQuery,
+) -> Result<Response, PageError> {
+    let me = Me::of(&site, &user, &UserPage::ALL).await?;
+    let query = Form::parse(query.unwrap_or_default().as_bytes());
+    let all = [Done::Forwarding, Done::Asked, Done::Spam].map(Done::words);
+    let done = all.into_iter().find(|(word, _)| *word == query.get("done")).map(|(_, text)| text);
+    Ok(show(&me, &Form::default(), &[], done))
+}
+
+/// `typed` is a form that has `problems`, or an empty one.
+pub(super) fn show(
+    me: &Me<'_>,
+    typed: &Form,
+    problems: &[Problem],
+    done: Option<&str>,
+) -> Response {
+    let (configuration, mut record) = (&me.configuration, me.record());
+    record.pending.take_if(|pending| pending.until_ms < me.site.cluster.now_ms());
+    let needs = configuration
+        .personality_names()
+        .into_iter()
+        .filter_map(|acl| configuration.inspects_content(&acl));
+    let mut filters = needs.flat_map(|needs| needs.filters);
+    let page = SettingsPage {
+        record: &record,
+        typed,
+        problems,
+        done,
+        has_spam_filter: filters
+            .any(|it| matches!(it.protocol, Protocol::Rspamd | Protocol::Spamd)),
+        may_hold: may_hold(me),
+        tags: can_tag(me).then(|| configuration.tags(me.account.name())),
+    };
+    pages::settings::settings(&me.frame(), &page)
+}
+
+/// Users could fill the queue with held mail that never expires.
+pub(super) fn may_hold(me: &Me<'_>) -> bool {
+    me.configuration.options().hold_expiry.is_some()
+}
+
+pub(super) fn can_tag(me: &Me<'_>) -> bool {
+    me.addresses.iter().any(|address| me.configuration.can_tag(address))
+}

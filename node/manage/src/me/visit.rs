@@ -1,0 +1,104 @@
+//! Establishes which user a request is about, and whether a page is offered to them.
+
+use std::{sync::Arc, time::Duration};
+
+use ppsw_policy::{
+    Configuration,
+    accounts::{Account, Record, UserPage},
+    rate::Rate,
+};
+
+use crate::{
+    error::PageError,
+    pages::{Visitor, me::Frame},
+    records,
+    services::Actor,
+    session::User,
+    site::Site,
+};
+
+/// A limit for each user: so many requests in so many seconds, and what they are told beyond it.
+pub(super) struct Limit(pub(super) u32, pub(super) u64, pub(super) &'static str);
+
+/// Each change is work for every node.
+const CHANGES: Limit =
+    Limit(120, 3_600, "You have made many changes in the last hour. Try again in a few minutes.");
+
+/// A user of this site on one of their pages.
+pub(super) struct Me<'a> {
+    pub(super) site: &'a Site,
+    pub(super) user: &'a User,
+    pub(super) configuration: Arc<Configuration>,
+    pub(super) account: Account,
+    /// There is at least one.
+    pub(super) addresses: Vec<String>,
+}
+
+impl<'a> Me<'a> {
+    /// Admits a user if one of these pages is offered. Guests of a single sign-on have no address here.
+    pub(super) async fn of(
+        site: &'a Site,
+        user: &'a User,
+        pages: &[UserPage],
+    ) -> Result<Self, PageError> {
+        let configuration = site.cluster.configuration();
+        if !pages.iter().any(|page| configuration.offers(*page)) {
+            return Err(PageError::Refused(
+                "The administrators do not offer this page.".to_owned(),
+            ));
+        }
+        if let Some(account) = configuration.account(&user.name) {
+            let addresses = configuration.addresses_of(&account).await;
+            if !addresses.is_empty() {
+                return Ok(Self { site, user, configuration, account, addresses });
+            }
+        }
+        let domains = configuration.options().user_domains().join(" or ");
+        Err(PageError::Refused(format!(
+            "These pages are for people with a mail address at {domains}, but {} has none.",
+            user.name
+        )))
+    }
+
+    pub(super) fn record(&self) -> Record {
+        records::read(self.site, &self.account)
+    }
+
+    /// Counts a request.
+    pub(super) async fn count(
+        &self,
+        what: &str,
+        Limit(times, seconds, text): &Limit,
+    ) -> Result<(), PageError> {
+        let (rate, key) = (
+            Rate::new(*times, Duration::from_secs(*seconds)),
+            format!("{what} {}", self.account.name()),
+        );
+        match rate {
+            Some(rate) if !self.site.cluster.allows(rate, &key).await => {
+                Err(PageError::TooOften(text))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) async fn count_change(&self) -> Result<(), PageError> {
+        self.count("change", &CHANGES).await
+    }
+
+    /// Saves a change of the record, and logs it as `done`.
+    pub(super) async fn change(
+        &self,
+        done: &str,
+        change: impl Fn(&mut Record) -> Result<(), PageError> + Send,
+    ) -> Result<(), PageError> {
+        records::change(self.site, &self.account, &self.user.name, change).await?;
+        self.site.cluster.audit(Actor::User(&self.user.name), done);
+        Ok(())
+    }
+
+    pub(super) fn frame(&self) -> Frame<'_> {
+        let visitor = Visitor::new(self.site, self.user);
+        Frame { visitor, configuration: &self.configuration, addresses: &self.addresses }
+    }
+}

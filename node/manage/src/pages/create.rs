@@ -1,0 +1,73 @@
+//! The help desk's forms for a new list and a new domain.
+
+use axum::response::Response;
+use maud::html;
+
+use super::{
+    Visitor,
+    fields::{Field, checkbox},
+    help_desk::frame,
+    success,
+};
+use crate::{entry::Problem, form::Form};
+
+pub(crate) struct CreatePage<'a> {
+    pub(crate) typed: &'a Form,
+    /// One for the field `take_over` has the name of a domain whose mail goes elsewhere so far.
+    pub(crate) problems: &'a [Problem],
+    pub(crate) done: Option<String>,
+    /// `None`: the site has no lists.
+    pub(crate) list_domain: Option<String>,
+    /// The domains that may be created.
+    pub(crate) patterns: Vec<String>,
+}
+
+pub(crate) fn create(
+    visitor: &Visitor,
+    CreatePage { typed, problems, done, list_domain, patterns }: &CreatePage<'_>,
+) -> Response {
+    let field = |name: &str, label: &str, hint: &str| {
+        Field { name, label, hint, problems }.address(typed.get(name))
+    };
+    let manager = |name: &str| {
+        field(name, "First manager", "A user name or an address. They can add other managers.")
+    };
+    let body = html! {
+        (success(done.as_deref()))
+        section {
+            h2 { "New mailing list" }
+            @if let Some(domain) = list_domain {
+                p { "The list starts without members. Posts of people who are not members wait for approval." }
+                form method="post" action="/manage/helpdesk/create" {
+                    (visitor.key_field())
+                    (field("list", "Name of the list", &format!("Its address will be NAME@{domain}.")))
+                    (manager("list_manager"))
+                    button { "Create list" }
+                }
+            } @else {
+                p { "This site has no mailing lists." }
+            }
+        }
+        section {
+            h2 { "New managed domain" }
+            @if patterns.is_empty() {
+                p { "The administrators have not allowed the help desk to create domains." }
+            } @else {
+                p { "Mail from outside arrives once the domain's MX records lead here. Its manager finds them on the page DNS." }
+                form method="post" action="/manage/helpdesk/create" {
+                    (visitor.key_field())
+                    (field("domain", "Domain", &format!("It must match {}.", patterns.join(" or "))))
+                    (manager("domain_manager"))
+                    @if let Some(Problem { text: domain, .. }) = problems.iter().find(|problem| problem.field == "take_over") {
+                        div.notice.warn role="alert" {
+                            p { "Mail for " bdi { (domain) } " is passed to another server so far. Afterwards, only the addresses that its manager adds will work." }
+                        }
+                        (checkbox("take_over", domain, false, "The owners of the domain want this"))
+                    }
+                    button { "Create domain" }
+                }
+            }
+        }
+    };
+    frame(visitor, "New list or domain", body)
+}

@@ -1,0 +1,154 @@
+//! The frame of the help desk's pages, its search, and the path of a message.
+
+use axum::response::Response;
+use maud::{Markup, html};
+use ppsw_policy::lists::TRANSPORT;
+use ppsw_search::{MessageHistory, State, story::timeline};
+
+use super::{
+    Visitor, counted,
+    fields::Field,
+    outcome::{Fate, Row, gaps, sender},
+    page, success, tabs,
+};
+use crate::{entry::Problem, form::Form};
+
+/// Events and recipients on the page of a message. A post to a list has thousands.
+const LINES_MAX: usize = 300;
+
+/// `here` is the name of the page.
+pub(super) fn frame(visitor: &Visitor, here: &str, content: Markup) -> Response {
+    let links = [("Find mail", ""), ("Users", "/users"), ("New list or domain", "/create")];
+    page(
+        here,
+        Some(visitor),
+        html! { (tabs("Help desk", "/manage/helpdesk", &links, here)) (content) },
+    )
+}
+
+/// A rule that has held or refused a message may quote its subject in the reason.
+fn without_subject(text: &str) -> &str {
+    const NAME: &str = "subject:";
+    text.to_ascii_lowercase().find(NAME).map_or(text, |at| &text[..at + NAME.len() - 1])
+}
+
+pub(crate) struct Results<'a> {
+    pub(crate) rows: &'a [Row],
+    /// The query for the next page.
+    pub(crate) older: Option<String>,
+    pub(crate) is_complete: bool,
+}
+
+pub(crate) fn search(
+    visitor: &Visitor,
+    form: &Form,
+    problems: &[Problem],
+    results: Option<Results<'_>>,
+) -> Response {
+    let address = |name, label, hint| Field { name, label, hint, problems }.address(form.get(name));
+    let time = |name, label, hint| {
+        Field { name, label, hint, problems }.input("datetime-local", form.get(name))
+    };
+    let body = html! {
+        section {
+            h2 { "Find mail" }
+            form method="get" action="/manage/helpdesk" role="search" {
+                div.columns {
+                    (address("sender", "Sender", "An address, or @example.org"))
+                    (address("recipient", "Recipient", "Also behind aliases and lists"))
+                    (address("message_id", "Message-ID", "Or the id in our queue"))
+                    (time("since", "From (UTC)", "If empty: seven days ago"))
+                    (time("until", "Until (UTC)", "If empty: now"))
+                }
+                button { "Search" }
+            }
+            p.soft { "Every search and action is logged with your name." }
+        }
+        @if let Some(results) = results { (found(&results)) }
+    };
+    frame(visitor, "Find mail", body)
+}
+
+fn found(Results { rows, older, is_complete }: &Results<'_>) -> Markup {
+    html! {
+        (gaps(*is_complete))
+        section {
+            h2 { "Results" }
+            @if rows.is_empty() {
+                p { "No mail matches. The sender in the envelope often differs from the one that people see, so try the recipient alone." }
+            } @else {
+                table {
+                    thead { tr { @for name in ["Time", "Sender", "Recipients"] { th scope="col" { (name) } } } }
+                    tbody {
+                        @for row in *rows {
+                            tr {
+                                td.when {
+                                    @if row.id.is_empty() { (row.when()) }
+                                    @else { a href={ "/manage/helpdesk/messages/" (row.id) } { (row.when()) } }
+                                }
+                                td data-label="Sender" { (sender(&row.sender)) }
+                                td { (row.outcomes(without_subject)) }
+                            }
+                        }
+                    }
+                }
+            }
+            @if let Some(query) = older { p.pages { a href=(query) { "Older mail" } } }
+        }
+    }
+}
+
+pub(crate) fn message(
+    visitor: &Visitor,
+    history: &MessageHistory,
+    is_done: bool,
+    is_complete: bool,
+) -> Response {
+    let has =
+        |state: State| history.recipients.iter().any(|recipient| recipient.end.state == state);
+    let events = timeline(history, TRANSPORT);
+    let link = |id: &str| html! { a href={ "/manage/helpdesk/messages/" (id) } { (id) } };
+    let body = html! {
+        (success(is_done.then_some("The message is being delivered. Reload this page to see the result.")))
+        (gaps(is_complete))
+        section {
+            h2 { "Message " (history.id) }
+            dl {
+                dt { "Sender" } dd { (sender(&history.sender)) }
+                @if !history.user.is_empty() { dt { "User" } dd { bdi { (history.user) } } }
+                @if !history.message_id.is_empty() { dt { "Message-ID" } dd { bdi { (history.message_id) } } }
+                @if !history.about.is_empty() { dt { "Made from" } dd { (link(&history.about)) } }
+                dt { "Recipients" }
+                dd {
+                    ul.outcomes {
+                        @for recipient in history.recipients.iter().take(LINES_MAX) {
+                            li { (Fate::of(history, &recipient.end).markup()) " " bdi { (recipient.address) } }
+                        }
+                    }
+                }
+            }
+            @if !history.has_ended() {
+                form method="post" action={ "/manage/helpdesk/messages/" (history.id) } {
+                    (visitor.key_field())
+                    @if has(State::Held) { button name="action" value="release" { "Release to all recipients" } }
+                    @else { button name="action" value="retry" { "Retry now" } }
+                }
+            }
+        }
+        section {
+            h2 { "Its path" }
+            ol.timeline {
+                @for (event, text) in events.iter().take(LINES_MAX) {
+                    li {
+                        time.soft datetime=(event.time) { (event.time.get(..19).unwrap_or_default().replace('T', " ")) " UTC" }
+                        bdi { (without_subject(text)) }
+                    }
+                }
+            }
+            @if events.len() > LINES_MAX {
+                p { "And " (counted(events.len() - LINES_MAX, "more event", "more events")) ". Search for a recipient to see their result." }
+            }
+        }
+    };
+    frame(visitor, "Find mail", body)
+}

@@ -1,0 +1,149 @@
+//! A line in a table of mail: a message or a refusal, with the fate of its recipients.
+
+use maud::{Markup, html};
+use ppsw_policy::lists::TRANSPORT;
+use ppsw_search::{End, Event, MessageHistory, State};
+
+use super::{counted, time};
+use crate::search::time_ms;
+
+/// Recipients of one message that a table shows.
+const OUTCOMES_MAX: usize = 10;
+
+#[derive(Debug, Default)]
+pub(crate) struct Row {
+    pub(crate) time_ms: u64,
+    /// Empty for a refusal.
+    pub(crate) id: String,
+    /// The envelope sender.
+    pub(crate) sender: String,
+    /// The user has sent it.
+    pub(crate) is_sent: bool,
+    pub(crate) outcomes: Vec<Outcome>,
+    /// The user's addresses for which it is held as spam.
+    pub(crate) releasable: Vec<String>,
+    /// The author and the subject of such a message.
+    pub(crate) content: Option<(String, String)>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Outcome {
+    /// Empty if the client was refused before it named a recipient.
+    pub(crate) address: String,
+    pub(crate) fate: Fate,
+    /// The reply of a server, or a reason.
+    pub(crate) detail: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Fate {
+    Queued,
+    Held,
+    HeldAsSpam,
+    Released,
+    Deferred,
+    Bounced,
+    Delivered,
+    Forwarded,
+    /// The list may have sent it to its members, or may hold it.
+    AtList,
+    Rejected,
+    RejectedForNow,
+}
+
+impl Fate {
+    /// Describes how far a message has come on its way to one address.
+    pub(crate) fn of(history: &MessageHistory, end: &End) -> Self {
+        let has = |test: &dyn Fn(&Event) -> bool| history.events.iter().any(test);
+        match end.state {
+            State::New => Self::Queued,
+            State::Held if has(&|event| event.held_as_spam) => Self::HeldAsSpam,
+            State::Held => Self::Held,
+            State::Deferred => Self::Deferred,
+            State::Bounced => Self::Bounced,
+            State::Delivered
+                if has(&|it| {
+                    it.transport == TRANSPORT && it.time == end.time && it.text == end.reply
+                }) =>
+            {
+                Self::AtList
+            }
+            State::Delivered => Self::Delivered,
+        }
+    }
+
+    pub(super) fn markup(self) -> Markup {
+        let (class, text) = match self {
+            Self::Queued => ("warn", "On its way"),
+            Self::Held => ("warn", "Held for review"),
+            Self::HeldAsSpam => ("warn", "Held as spam"),
+            Self::Released => ("good", "Released"),
+            Self::Deferred => ("warn", "Delayed"),
+            Self::Bounced => ("bad", "Not delivered"),
+            Self::Delivered => ("good", "Delivered"),
+            Self::Forwarded => ("good", "Forwarded"),
+            Self::AtList => ("good", "Passed to the list"),
+            Self::Rejected => ("bad", "Rejected"),
+            Self::RejectedForNow => ("warn", "Rejected for now"),
+        };
+        html! { span class={ "fate " (class) } { (text) } }
+    }
+}
+
+impl Row {
+    pub(crate) fn of_refusal(event: &Event) -> Self {
+        let fate = if event.permanent { Fate::Rejected } else { Fate::RejectedForNow };
+        let mut addresses: Vec<String> = event.all_addresses().cloned().collect();
+        // A single recipient is logged in two fields.
+        addresses.dedup();
+        addresses.extend(addresses.is_empty().then(String::new));
+        let outcome = |address| Outcome { address, fate, detail: event.text.clone() };
+        Self {
+            time_ms: time_ms(&event.time),
+            // Before `MAIL`, only the client is known.
+            sender: event.sender.clone().unwrap_or_else(|| event.client.clone()),
+            outcomes: addresses.into_iter().map(outcome).collect(),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn when(&self) -> String {
+        time(self.time_ms)
+    }
+
+    /// `shown` may shorten the details.
+    pub(super) fn outcomes(&self, shown: fn(&str) -> &str) -> Markup {
+        let more = self.outcomes.len().saturating_sub(OUTCOMES_MAX);
+        // Failures must not be among those that are left out.
+        let mut outcomes: Vec<&Outcome> = self.outcomes.iter().collect();
+        if let Some(others) = outcomes.get_mut(1..).filter(|_| more > 0) {
+            others.sort_by_key(|outcome| outcome.fate == Fate::Delivered);
+        }
+        html! {
+            ul.outcomes {
+                @for Outcome { address, fate, detail } in outcomes.into_iter().take(OUTCOMES_MAX) {
+                    li {
+                        (fate.markup()) " " bdi { (address) }
+                        @if !matches!(fate, Fate::Delivered | Fate::AtList) && !detail.is_empty() { span.soft { bdi { (shown(detail)) } } }
+                    }
+                }
+                @if more > 0 { li.soft { "and " (counted(more, "more recipient", "more recipients")) } }
+            }
+        }
+    }
+}
+
+pub(super) fn sender(address: &str) -> Markup {
+    html! { @if address.is_empty() { "A mail system (bounce or notice)" } @else { bdi { (address) } } }
+}
+
+/// Warns that a search has missed a part of the logs.
+pub(super) fn gaps(is_complete: bool) -> Markup {
+    html! {
+        @if !is_complete {
+            div.notice.warn role="alert" {
+                p { "Some mail may be missing here, because a server is down, has just started, or has run out of time. Try again in a minute." }
+            }
+        }
+    }
+}

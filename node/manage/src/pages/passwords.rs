@@ -1,0 +1,88 @@
+//! The page with a user's application passwords.
+
+use axum::response::Response;
+use maud::html;
+use ppsw_policy::accounts::ApplicationPassword;
+
+use super::{fields::Field, me::Frame, success, time};
+use crate::{entry::Problem, form::Form};
+
+/// The result of the last request.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct PasswordsPage<'a> {
+    /// A password that was just made, which is shown only once.
+    pub(crate) secret: Option<&'a str>,
+    pub(crate) has_revoked: bool,
+    pub(crate) typed: Option<&'a Form>,
+    pub(crate) problems: &'a [Problem],
+}
+
+pub(super) fn last_use(time_ms: Option<u64>) -> String {
+    time_ms.map_or_else(|| "Never".to_owned(), time)
+}
+
+/// Each password comes with the time of its last use.
+pub(crate) fn passwords(
+    frame: &Frame<'_>,
+    user: &str,
+    all: &[(Option<u64>, ApplicationPassword)],
+    form: &Form,
+    PasswordsPage { secret, has_revoked, problems, .. }: &PasswordsPage<'_>,
+) -> Response {
+    let servers = Vec::from_iter(frame.configuration.submission_names());
+    let body = html! {
+        (success(has_revoked.then_some("The password has been revoked, and its connections have been closed.")))
+        @if let Some(secret) = secret {
+            div.notice.good role="status" {
+                p { "Copy your new password now. It will not be shown again." }
+                dl {
+                    dt { "Password" } dd { code #secret .secret { (secret) } }
+                    dt { "User name" } dd { code { (user) } }
+                    @if !servers.is_empty() { dt { "Server" } dd { code { (servers.join(", ")) } ", with TLS or STARTTLS" } }
+                }
+            }
+        }
+        section {
+            h2 { "Your application passwords" }
+            p { "Give each printer, script or mail program its own password. It can send mail as you, but cannot read your mail or open these pages." }
+            @if all.is_empty() {
+                p { "You have none yet." }
+            } @else {
+                table {
+                    thead { tr { @for name in ["Name", "May send as", "Last used", "Action"] { th scope="col" { (name) } } } }
+                    tbody {
+                        @for (used_ms, password) in all {
+                            tr {
+                                td { strong { bdi { (password.name) } } span.soft { "Created " (time(password.created_ms)) } }
+                                td data-label="May send as" {
+                                    bdi { (password.senders.join(", ")) }
+                                    span.soft { "To " (password.recipients_per_hour) " recipients an hour" }
+                                }
+                                td data-label="Last used" { (last_use(*used_ms)) }
+                                td {
+                                    form method="post" action="/manage/me/passwords" {
+                                        (frame.visitor.key_field())
+                                        button.quiet name="revoke" value=(password.id()) aria-label={ "Revoke " (password.name) } { "Revoke" }
+                                    }
+                                }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+        section {
+            h2 { "Create a password" }
+            form method="post" action="/manage/me/passwords" {
+                (frame.visitor.key_field())
+                (Field { name: "name", label: "Name", hint: "For example: Printer in room 12", problems }.input("text", form.get("name")))
+                (Field { name: "senders", label: "May send as", hint: "Addresses or domains. This gives no rights that you do not have yourself.", problems }
+                    .addresses(3, form.get("senders")))
+                (Field { name: "rate", label: "Recipients an hour", hint: "A low number limits the harm if the password is stolen.", problems }
+                    .input("number", form.get("rate")))
+                button { "Create" }
+            }
+        }
+    };
+    frame.page("Application passwords", body)
+}

@@ -1,0 +1,69 @@
+//! Searches the mail log for a page of results.
+
+use jiff::Timestamp;
+use ppsw_proto::control::MailLogQuery;
+use ppsw_search::{Event, Kind};
+
+use crate::{error::PageError, site::Site};
+
+/// The period that the index covers.
+pub(crate) const WEEK_MS: u64 = 7 * 24 * 3_600 * 1_000;
+
+/// Messages and refusals on a page.
+const SHOWN: usize = 50;
+
+/// A message with its events, or a refusal.
+pub(crate) enum Mail {
+    Accepted(Vec<Event>),
+    Refused(Box<Event>),
+}
+
+/// One page of results.
+pub(crate) struct Found {
+    /// The newest first.
+    pub(crate) mail: Vec<Mail>,
+    /// The end of the period for the next page, if there is one.
+    pub(crate) older_ms: Option<u64>,
+    pub(crate) is_complete: bool,
+}
+
+impl Mail {
+    /// Returns the time of reception in milliseconds since 1970.
+    fn time_ms(&self) -> u64 {
+        let event = match self {
+            Self::Accepted(events) => {
+                events.iter().min_by_key(|it| (it.kind != Kind::Arrival, &it.time))
+            }
+            Self::Refused(event) => Some(&**event),
+        };
+        event.map_or(0, |event| time_ms(&event.time))
+    }
+}
+
+/// Reads the time of an event.
+pub(crate) fn time_ms(text: &str) -> u64 {
+    text.parse::<Timestamp>().map_or(0, |time| u64::try_from(time.as_millisecond()).unwrap_or(0))
+}
+
+pub(crate) async fn find(site: &Site, query: MailLogQuery) -> Result<Found, PageError> {
+    let until_ms = query.until_ms;
+    let query = MailLogQuery { limit: SHOWN as u32, rejected: query.ids.is_empty(), ..query };
+    let searched = site.cluster.search(query).await?;
+    let mut refusals = searched.events.rejections;
+    // While a log is being compressed, it is there twice.
+    refusals.sort();
+    refusals.dedup();
+    let accepted = searched.events.messages.into_values().map(Mail::Accepted);
+    let mut mail: Vec<Mail> =
+        accepted.chain(refusals.into_iter().map(Box::new).map(Mail::Refused)).collect();
+    mail.sort_by_cached_key(Mail::time_ms);
+    mail.reverse();
+    let has_more = searched.more || mail.len() > SHOWN;
+    mail.truncate(SHOWN);
+    // Ids have only whole seconds. The next page repeats the last one, unless that would be the same page again.
+    let second = mail.last().filter(|_| has_more).map(|last| last.time_ms() / 1_000 * 1_000);
+    let older_ms = second.map(|ms| {
+        if until_ms == 0 || ms + 999 < until_ms { ms + 999 } else { until_ms.saturating_sub(1_000) }
+    });
+    Ok(Found { mail, older_ms, is_complete: searched.is_complete })
+}

@@ -1,0 +1,75 @@
+//! The mail log, the queue and the locks of the cluster in memory.
+
+use ppsw_control::Wanted;
+use ppsw_policy::rate::Rate;
+use ppsw_proto::control::{MailLogQuery, UserLock};
+
+use super::*;
+
+#[derive(Default)]
+pub(super) struct State {
+    /// Every search finds all of these lines, so the pages alone must hide what is not the user's.
+    pub(super) mail_log: String,
+    pub(super) locks: BTreeMap<String, UserLock>,
+    pub(super) notices: Vec<Notice>,
+    pub(super) operations: Vec<String>,
+    pub(super) audit: Vec<String>,
+    pub(super) cannot_send: bool,
+}
+
+#[async_trait]
+impl Services for Memory {
+    async fn search(&self, _: MailLogQuery) -> Result<Searched, Unavailable> {
+        let mut searched = Searched { is_complete: true, ..Searched::default() };
+        searched.events.add(self.services.lock().unwrap().mail_log.as_bytes());
+        Ok(searched)
+    }
+
+    async fn operate(
+        &self,
+        id: &str,
+        recipient: Option<&str>,
+        Wanted { verb, by, .. }: &Wanted,
+    ) -> Result<bool, Unavailable> {
+        let text = format!("{by}: {verb:?} {id} {}", recipient.unwrap_or("*"));
+        self.services.lock().unwrap().operations.push(text);
+        Ok(true)
+    }
+
+    fn lock_of(&self, user: &str) -> Option<UserLock> {
+        self.services.lock().unwrap().locks.get(user).cloned()
+    }
+
+    async fn lock(&self, user: &str, by: &str, reason: &str) -> Result<(), Unavailable> {
+        let lock = UserLock { by: by.to_owned(), reason: reason.to_owned(), ..UserLock::default() };
+        self.services.lock().unwrap().locks.insert(user.to_owned(), lock);
+        Ok(())
+    }
+
+    async fn unlock(&self, user: &str, _: &str) -> Result<(), Unavailable> {
+        self.services.lock().unwrap().locks.remove(user);
+        Ok(())
+    }
+
+    async fn notify(&self, notice: &Notice) -> Result<(), Unavailable> {
+        let mut state = self.services.lock().unwrap();
+        if state.cannot_send {
+            return Err(Unavailable("The queue is full.".to_owned()));
+        }
+        state.notices.push(notice.clone());
+        Ok(())
+    }
+
+    async fn allows(&self, _: Rate, _: &str) -> bool {
+        true
+    }
+
+    fn last_use(&self, _: &str) -> Option<u64> {
+        None
+    }
+
+    fn audit(&self, actor: Actor<'_>, text: &str) {
+        let (Actor::User(name) | Actor::HelpDesk(name)) = actor;
+        self.services.lock().unwrap().audit.push(format!("{name} {text}"));
+    }
+}
