@@ -21,8 +21,8 @@ pub struct ManageConfig {
     /// a certificate for its host name.
     pub url: Option<String>,
     /// Domains in which the user `anna` has the address `anna@DOMAIN`. Managers are identified
-    /// by these addresses. If empty: the `domain` of the personalities for submission, and
-    /// `qualify_domain`.
+    /// by these addresses. If empty: `user_domains` and `qualify_domain` of the policy, and the
+    /// `domain` of its personalities for submission.
     pub user_domains: Vec<String>,
     /// Issuer URL of an OpenID Connect provider for signing in. The redirect URI to register there
     /// is `url` followed by `/manage/oidc/return`.

@@ -184,7 +184,7 @@ impl Containment {
             before if before.starts_with(why) => before.to_owned(),
             before => format!("{why}; it was already held: {before}"),
         };
-        let quarantine = Quarantine { reason, score: before.score, unchecked: Vec::new() };
+        let quarantine = Quarantine { reason, score: before.score, ..Quarantine::default() };
         let held = match self.suspects.reasons() {
             Reasons::Stored => replica.judge(id, &quarantine, OPERATE_TIMEOUT).await,
             Reasons::Unsupported => replica.hold(id, OPERATE_TIMEOUT).await,

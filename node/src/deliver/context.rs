@@ -205,7 +205,9 @@ impl DeliveryContext {
     pub(super) fn log_created(&self, about: MessageId, created: &[Created]) {
         for created in created {
             let (id, envelope, size) = (created.id, &created.envelope, created.size());
-            if envelope.origin.protocol != ppsw_lists::PROTOCOL {
+            // A released copy keeps the client of its original.
+            if envelope.origin.protocol != ppsw_lists::PROTOCOL && envelope.origin.client.is_empty()
+            {
                 counter!("ppsw_bounces_total").increment(1);
             }
             self.parts.log.arrival(&ArrivalEvent {

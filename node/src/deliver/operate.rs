@@ -14,6 +14,7 @@ use ppsw_spool::{
 use tokio::time::sleep;
 
 use super::{
+    release::release_copy,
     schedule::{Deliverer, Token},
     verbs::{done, give_up, log_operator, redirect},
 };
@@ -49,11 +50,11 @@ impl Deliverer {
         if let Some((why, _)) = lock
             && matches!(wanted.verb, Verb::Release | Verb::Retry)
         {
-            return Err(format!("{why}; use `ppswctl user unlock`"));
+            return Err(format!("{why}; unlock the user first (`ppswctl user unlock`)"));
         }
         match &wanted.verb {
             Verb::Hold if held => return Err("it is already held".to_owned()),
-            Verb::Release | Verb::Reject { .. } | Verb::Expire if !held => {
+            Verb::Release | Verb::ReleaseCopy | Verb::Reject { .. } | Verb::Expire if !held => {
                 return Err("it is not held".to_owned());
             }
             Verb::Retry if held => return Err("it is held; use `release`".to_owned()),
@@ -62,6 +63,9 @@ impl Deliverer {
             Verb::Release => {
                 done(replica.release(id, Some(now), OPERATE_TIMEOUT).await)?;
                 self.shared.containment().forgive(id);
+            }
+            Verb::ReleaseCopy => {
+                return release_copy(context, replica, &message, recipients, wanted).await;
             }
             Verb::Redirect { to } => {
                 return redirect(context, replica, &message, recipients, to, wanted).await;

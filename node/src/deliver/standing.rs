@@ -61,7 +61,7 @@ pub(super) async fn obey(
             held
         }
         // Only a newer version can have created such a rule.
-        Verb::Retry | Verb::Release => return None,
+        Verb::Retry | Verb::Release | Verb::ReleaseCopy => return None,
     };
     match result {
         Ok(()) => Some(Ended::Done),

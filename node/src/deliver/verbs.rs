@@ -107,10 +107,7 @@ pub(super) async fn give_up(
     }
     let (completes, created) =
         (attempted.completes(&outcome, &Early::default()), outcome.creates.clone());
-    replica.record(outcome, OPERATE_TIMEOUT).await.map_err(|error| match error {
-        RecordError::Propose(error) => unsure(&error),
-        RecordError::Refused(_) => error.to_string(),
-    })?;
+    record(replica, outcome).await?;
     // Before `Completed`, because readers of the log expect nothing after it.
     log_operator(context, message, recipients, wanted);
     if tells {
@@ -122,6 +119,14 @@ pub(super) async fn give_up(
         context.parts.log.completed(message.id, now.since(message.envelope.received));
     }
     Ok(())
+}
+
+/// Records the outcome of an operator's verb.
+pub(super) async fn record(replica: &Arc<Replica>, outcome: Outcome) -> Result<(), String> {
+    replica.record(outcome, OPERATE_TIMEOUT).await.map(drop).map_err(|error| match error {
+        RecordError::Propose(error) => unsure(&error),
+        RecordError::Refused(_) => error.to_string(),
+    })
 }
 
 pub(super) fn log_operator(
@@ -151,7 +156,7 @@ pub(super) fn log_operator(
 }
 
 /// Returns those of the given recipients that are still open.
-fn chosen<'a>(
+pub(super) fn chosen<'a>(
     message: &'a QueuedMessage,
     recipients: &'a [u32],
 ) -> impl Iterator<Item = (u32, &'a ppsw_spool::queue::Attempt)> {

@@ -6,8 +6,8 @@ use ppsw_lists::{Automatic, Instruction, Notice};
 use ppsw_manage::Decision;
 use ppsw_spool::queue::BodyReader;
 
-use super::{Job, content::derive, discarded, done};
-use crate::client::envelope::RecipientResult;
+use super::{Job, discarded, done};
+use crate::{client::envelope::RecipientResult, deliver::derived::derive};
 
 pub(super) const AUTOMATIC: &str = "it is automatic mail";
 

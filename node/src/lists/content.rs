@@ -7,15 +7,12 @@ use bytes::{Buf as _, Bytes};
 use ppsw_lists::{Composed, Received};
 use ppsw_spool::{
     log::LogError,
-    queue::{BodyReader, Created, Envelope, MessageId, QueuedMessage, Replica},
+    queue::{BodyReader, QueuedMessage, Replica},
 };
 
 use crate::{
     client::traits::BodySource,
-    sys::{
-        blocking,
-        limits::{COMMIT_DEADLINE, HEADER_BYTES_MAX},
-    },
+    sys::{blocking, limits::HEADER_BYTES_MAX},
 };
 
 /// Bytes that are read of a message: the longest header, and as much again for the fields that were added to it and for
@@ -100,19 +97,4 @@ impl BodySource for Copy {
         }
         Ok(self.after.take())
     }
-}
-
-/// Writes a message that an outcome in the partition of `replica` will create.
-pub(super) async fn derive(
-    replica: &Arc<Replica>,
-    id: MessageId,
-    envelope: Envelope,
-    content: &mut dyn BodySource,
-) -> Result<Created, String> {
-    let unstored = |error| format!("cannot store a new message: {error}");
-    let mut draft = replica.derive(id);
-    while let Some(chunk) = content.next().await.map_err(|error| error.to_string())? {
-        draft.write(&chunk).await.map_err(unstored)?;
-    }
-    draft.finish(envelope, COMMIT_DEADLINE).await.map_err(unstored)
 }

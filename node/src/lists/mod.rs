@@ -45,12 +45,13 @@ use crate::{
     auth::{provenance::kind_of, sign},
     client::{envelope::RecipientResult, traits::Whole},
     deliver::{
+        derived::derive,
         own_mail::OwnMail,
         traits::{ListProgram, Processed},
     },
 };
 use bounces::Bounces;
-use content::{Head, derive};
+use content::Head;
 pub(crate) use held::{held_recipients, holder_in, is_held_by_list};
 pub(crate) use subscribe::Asked;
 

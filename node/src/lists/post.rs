@@ -10,19 +10,14 @@ use ppsw_mail::message::{Authors, header_and_body};
 use ppsw_policy::tables::canonical;
 use ppsw_spool::queue::{Envelope, MessageId, Provenance};
 
-use super::{
-    Job, author,
-    content::{Copy, derive},
-    discarded, done,
-    held::quarantine,
-    moderators::Held,
-};
+use super::{Job, author, content::Copy, discarded, done, held::quarantine, moderators::Held};
 use crate::{
     auth::{
         provenance::{inferred, signing_domain},
         sign::{Form, Signer, sign},
     },
     client::envelope::RecipientResult,
+    deliver::derived::derive,
 };
 
 /// Returns the answer for a post that reaches neither members nor moderators.

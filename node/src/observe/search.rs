@@ -1,5 +1,6 @@
-//! Searches the mail log and the message history of this node (`ppswctl log`).
+//! Searches the mail log and the message history of this node (`ppswctl log`, and the web pages).
 
+mod quick;
 mod rejected;
 
 use std::{
@@ -16,7 +17,7 @@ use ipnet::IpNet;
 use ppsw_control::{Pattern, sync::MutexExt as _};
 use ppsw_mail::message::date;
 use ppsw_proto::control as pb;
-use ppsw_search::{Event, History, Id, Kind, Needle, Place, Query, Since, Test};
+use ppsw_search::{Event, History, Id, Index, Kind, Needle, Place, Query, Since, Test};
 use ppsw_spool::{
     env::{Clock, SystemClock, UnixMs},
     queue::MessageId,
@@ -51,7 +52,10 @@ const LAST_NODE: u16 = 62 * 62 - 1;
 pub(crate) struct Searcher {
     log: Place,
     history: Option<Arc<History>>,
+    index: Arc<Index>,
     searches: Arc<Semaphore>,
+    /// The web pages neither wait for the long searches of operators, nor delay them.
+    quick_searches: Arc<Semaphore>,
 }
 
 /// Passes pages on to the caller of a search.
@@ -67,7 +71,8 @@ type Work = Box<dyn FnOnce(&Pages) + Send>;
 impl Searcher {
     pub(crate) fn new(log: &Path, history: Option<Arc<History>>) -> Self {
         let log = Place { dir: log.to_owned(), prefix: "events.jsonl" };
-        Self { log, history, searches: Arc::new(Semaphore::new(SEARCHES_MAX)) }
+        let [searches, quick_searches] = [(); 2].map(|()| Arc::new(Semaphore::new(SEARCHES_MAX)));
+        Self { index: Arc::new(Index::new(log.clone())), log, history, searches, quick_searches }
     }
 
     /// Starts a search, which ends early if the stream is dropped.
@@ -82,10 +87,16 @@ impl Searcher {
         let log = query.log.then(|| self.log.clone());
         let places: Vec<Place> =
             log.into_iter().chain(history.iter().map(|history| history.place())).collect();
-        let work =
-            if query.read { read(places, query) } else { rejected::and_accepted(places, query)? };
+        let work = if query.quick {
+            let index = query.log.then(|| Arc::clone(&self.index));
+            quick::work(index, history.as_ref().map(|history| history.place()), query)?
+        } else if query.read {
+            read(places, query)
+        } else {
+            rejected::and_accepted(places, query)?
+        };
         let (sender, pages) = mpsc::channel(PAGES_WAITING_MAX);
-        let searches = Arc::clone(&self.searches);
+        let searches = Arc::clone(if query.quick { &self.quick_searches } else { &self.searches });
         tokio::spawn(async move {
             let permit = loop {
                 let free = Arc::clone(&searches).acquire_owned();
@@ -136,8 +147,7 @@ impl Pages {
 /// The second pass: sends all lines about the ids of a query.
 fn read(places: Vec<Place>, query: &pb::MailLogQuery) -> Work {
     let ids: HashSet<Id> = query.ids.iter().filter_map(|id| Id::new(id)).collect();
-    let received = query.ids.iter().filter_map(|id| id.parse::<MessageId>().ok());
-    let since = since(received.map(|id| id.second.saturating_mul(1000)).min().unwrap_or(0));
+    let since = since_reception(&query.ids);
     Box::new(move |pages| {
         let problems = ppsw_search::read(&places, &since, &ids, &|lines| {
             if lines.is_empty() {
@@ -196,6 +206,11 @@ fn find(places: Vec<Place>, query: &pb::MailLogQuery) -> Result<Work, String> {
             ..pb::MailLogPage::default()
         });
     }))
+}
+
+fn since_reception(ids: &[String]) -> Since {
+    let received = ids.iter().filter_map(|id| id.parse::<MessageId>().ok());
+    since(received.map(|id| id.second.saturating_mul(1000)).min().unwrap_or(0))
 }
 
 fn since(unix_ms: u64) -> Since {
@@ -271,10 +286,7 @@ impl Conditions {
 
     fn match_addresses(&self, event: &Event) -> bool {
         let Some(pattern) = &self.recipient else { return self.match_sender(event) };
-        let lists = [&event.recipients, &event.parents, &event.addresses];
-        let mut all =
-            lists.into_iter().flatten().chain([&event.address, &event.to]).chain(&event.recipient);
-        self.match_sender(event) && all.any(|found| !found.is_empty() && pattern.matches(found))
+        self.match_sender(event) && event.all_addresses().any(|found| pattern.matches(found))
     }
 
     fn match_sender(&self, event: &Event) -> bool {

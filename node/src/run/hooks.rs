@@ -59,6 +59,7 @@ pub(super) struct Hooks {
     pub(super) tracer: Tracer,
     pub(super) programs: OnceLock<Programs>,
     pub(super) searcher: OnceLock<Searcher>,
+    pub(super) traffic: OnceLock<Arc<crate::shared::traffic::Traffic>>,
     /// Not set if the message history cannot be written.
     pub(super) history_writer: OnceLock<Arc<HistoryWriter>>,
 }
@@ -119,6 +120,10 @@ impl DrainHooks for Hooks {
 impl StatusHooks for Hooks {
     fn shedding(&self) -> Option<pb::Shedding> {
         self.parts.get().and_then(|(front, _)| front.shedding())
+    }
+
+    fn traffic(&self) -> Vec<pb::TrafficSample> {
+        self.traffic.get().map(|traffic| traffic.samples()).unwrap_or_default()
     }
 
     fn unconfigured(&self) -> Unconfigured {

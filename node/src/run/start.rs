@@ -6,6 +6,7 @@ use metrics_exporter_prometheus::PrometheusHandle;
 use ppsw_control::{Plane, limits::HISTORY_AGE_MAX, secrets::TokenKeys, state::State};
 use ppsw_filter::Filters;
 use ppsw_policy::{Configuration, EvaluationContext, clients::Clients};
+use ppsw_proto::control as pb;
 use ppsw_search::History;
 use ppsw_spool::env::{Clock as _, SystemClock};
 use tokio::{sync::watch, task::JoinSet};
@@ -51,6 +52,7 @@ use crate::{
         broadcast::{Broadcast, Topic},
         cache::{Persistent, StateCache},
         rates,
+        traffic::Traffic,
     },
     smtp::{Activity, Certificates, FrontEnd, Listener},
     sys::{contain, load::Load},
@@ -394,7 +396,10 @@ impl Node<'_> {
             node: plane.node(),
             is_alone: Box::new(move || plane.sharing().len() <= 1),
         };
+        let traffic = hooks.traffic.get_or_init(|| Arc::new(self.traffic()));
         let topics: Vec<Arc<dyn Topic>> = vec![
+            traffic.clone(),
+            Arc::new(front.activity.password_uses.clone()),
             Arc::new(pacing),
             Arc::new(clients.clone()),
             Arc::new(hooks.tagged.clone()),
@@ -406,6 +411,8 @@ impl Node<'_> {
         let broadcast = Broadcast::new(self.plane.node(), Arc::new(SystemClock), topics);
         let broadcast = Arc::clone(hooks.broadcast.get_or_init(|| Arc::new(broadcast)));
         let kept: Vec<Arc<dyn Persistent>> = vec![
+            traffic.clone(),
+            Arc::new(front.activity.password_uses.clone()),
             Arc::new(clients.clone()),
             Arc::new(deliverer.clone()),
             outgoing.callouts.clone(),
@@ -425,6 +432,22 @@ impl Node<'_> {
         });
         tasks.spawn(rates::share(front.eval_context.rates.clone(), self.plane.clone()));
         cache
+    }
+
+    fn traffic(&self) -> Traffic {
+        let (spool, log) = (self.plane.spool(), self.log.clone());
+        Traffic::new(self.plane.node(), Arc::new(SystemClock), move || {
+            let led = spool.partitions().into_iter().filter(|it| it.group().leads());
+            let pb::Totals { delivered, deferred, .. } = crate::deliver::totals();
+            pb::TrafficSample {
+                accepted: ppsw_spool::queue::accepted_total(),
+                delivered,
+                deferred,
+                rejected: log.rejections(),
+                queued: led.map(|partition| partition.len() as u64).sum(),
+                ..pb::TrafficSample::default()
+            }
+        })
     }
 
     /// Starts the TLS and DMARC reports, and the expiry and rechecks of held mail.
@@ -474,7 +497,7 @@ impl Node<'_> {
         Ok(())
     }
 
-    /// Starts the list program, and returns the pages for managers.
+    /// Starts the list program, and returns the web pages.
     fn lists_and_pages(
         &self,
         front: &Arc<FrontEnd>,
@@ -488,7 +511,12 @@ impl Node<'_> {
             configuration: self.configuration.clone(),
             keys: page_keys,
             lists: self.hooks.lists.clone(),
+            own_mail: self.own_mail(),
         };
+        if let Some(searcher) = self.hooks.searcher.get() {
+            let configuration = self.configuration.clone();
+            searcher.keep_index(move || configuration.borrow().has_mail_search())?;
+        }
         let pages = web::pages(self.config, pages)?;
         tasks.spawn(pages.upkeep(self.plane.clone()));
         self.hooks.lists.start(lists::ListDeps {

@@ -74,8 +74,14 @@ pub trait Events: Send + Sync + 'static {
     fn arrival(&self, peer: &Peer<'_>, arrival: &Arrival<'_>);
     /// A command or message was refused with 4xx or 5xx, by a rule, a limit or an error.
     fn rejected(&self, peer: &Peer<'_>, rejection: &Rejection<'_>);
-    /// Like [`Self::rejected`], with the recipients that were accepted before.
-    fn rejected_for(&self, peer: &Peer<'_>, rejection: &Rejection<'_>, _recipients: &[Recipient]) {
+    /// Like [`Self::rejected`], with the recipients that were accepted before, and the Message-ID if it is known.
+    fn rejected_for(
+        &self,
+        peer: &Peer<'_>,
+        rejection: &Rejection<'_>,
+        _recipients: &[Recipient],
+        _message_id: &str,
+    ) {
         self.rejected(peer, rejection);
     }
     fn authentication_failed(&self, peer: &Peer<'_>, mechanism: &str, user: &str);

@@ -32,7 +32,7 @@ use super::{
 use crate::{
     auth::sign::Keys,
     observe::trace::Tracer,
-    shared::{batv::BatvSenders, cache::Persistent},
+    shared::{batv::BatvSenders, cache::Persistent, password_uses::PasswordUses},
 };
 
 /// Passwords hashed at the same time on a node. Each takes a few ms of CPU, and cores must be left
@@ -111,6 +111,7 @@ pub struct Activity {
     pub(super) hashing: Semaphore,
     pub(super) guessing: Arc<Guessing>,
     pub(super) logins: Logins,
+    pub(crate) password_uses: PasswordUses,
     /// The number of recipients of each sender.
     pub(crate) senders: Senders,
     /// Limits the connections of balancers that have not sent their PROXY header yet.
@@ -129,6 +130,7 @@ impl Default for Activity {
             hashing: Semaphore::new(AUTH_CONCURRENT_MAX),
             guessing: Arc::default(),
             logins: Logins::default(),
+            password_uses: PasswordUses::default(),
             senders: Senders::default(),
             unnamed: Arc::new(Semaphore::new(PROXY_HEADERS_PENDING_MAX)),
             admission: Arc::default(),

@@ -40,16 +40,23 @@ impl Events for MailLog {
     }
 
     fn rejected(&self, peer: &Peer<'_>, rejection: &Rejection<'_>) {
-        self.rejected_for(peer, rejection, &[]);
+        self.rejected_for(peer, rejection, &[], "");
     }
 
-    fn rejected_for(&self, peer: &Peer<'_>, rejection: &Rejection<'_>, recipients: &[Recipient]) {
+    fn rejected_for(
+        &self,
+        peer: &Peer<'_>,
+        rejection: &Rejection<'_>,
+        recipients: &[Recipient],
+        message_id: &str,
+    ) {
         self.rejected(RejectionEvent {
             peer: client(peer),
             stage: rejection.stage,
             sender: rejection.sender,
             recipient: rejection.recipient,
             recipients: recipients.iter().map(|recipient| recipient.address.clone()).collect(),
+            message_id,
             reply: rejection.reply,
         });
     }

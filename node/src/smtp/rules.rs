@@ -6,6 +6,7 @@ use async_trait::async_trait;
 use ppsw_policy::{
     AddressPlace, Configuration, Connection, ContentNeeds, Decision, Endpoints, EvaluationContext,
     Filter, Options, Personality, Rewriting, Signing, Stage, Transaction,
+    accounts::ApplicationPassword,
 };
 use ppsw_spool::queue::SenderKind;
 
@@ -103,6 +104,18 @@ pub trait Policy: Send + Sync {
     }
     /// Returns the hash of a user's password.
     fn password_hash(&self, user: &str) -> Option<&str>;
+    /// [`Configuration::application_password`], with the name of the account.
+    async fn application_password(
+        &self,
+        _user: &str,
+        _secret: &[u8],
+    ) -> Option<(String, ApplicationPassword)> {
+        None
+    }
+    /// [`Configuration::is_valid_password`].
+    fn is_valid_password(&self, _user: &str, _password: &ApplicationPassword) -> bool {
+        false
+    }
     /// Returns the options outside rules.
     fn options(&self) -> &Options;
     /// Whether the client is trusted to name the user for whom it submits (`mua` in `addrparams`).
@@ -212,6 +225,19 @@ impl Policy for Configuration {
 
     fn password_hash(&self, user: &str) -> Option<&str> {
         Self::password_hash(self, user)
+    }
+
+    async fn application_password(
+        &self,
+        user: &str,
+        secret: &[u8],
+    ) -> Option<(String, ApplicationPassword)> {
+        let password = Self::application_password(self, user, secret).await?;
+        Some((self.account(user)?.name().to_owned(), password))
+    }
+
+    fn is_valid_password(&self, user: &str, password: &ApplicationPassword) -> bool {
+        Self::is_valid_password(self, user, password)
     }
 
     fn options(&self) -> &Options {

@@ -152,7 +152,9 @@ impl Checker<'_> {
         let starts = if enabled { vec![own.as_str()] } else { addresses_of(value).collect() };
         for start in starts {
             let context = MessageContext::default();
-            for target in route::route(self.configuration.routes(), self.dns, &context, start).await
+            for target in
+                route::route_to_mailboxes(self.configuration.routes(), self.dns, &context, start)
+                    .await
             {
                 self.judge(alias, &target, &mut finding);
             }

@@ -24,6 +24,7 @@ use tokio::{
 use zeroize::Zeroizing;
 
 use crate::{
+    deliver::own_mail::OwnMail,
     lists::{Asked, Lists, held_recipients, holder_in},
     smtp::{FrontEnd, Login, check_password},
 };
@@ -52,6 +53,7 @@ pub(super) struct Node {
     pub(super) configuration: watch::Receiver<Arc<Configuration>>,
     pub(super) dns: Arc<dyn Dns>,
     pub(super) lists: Lists,
+    pub(super) own_mail: OwnMail,
     /// See [`super::user_domains`].
     pub(super) user_domains: Vec<String>,
 }

@@ -1,8 +1,9 @@
-//! The web pages for managers (`/manage`, see [`ppsw_manage`]), and the endpoint that finds the mail store of a user
+//! The web pages (`/manage`, see [`ppsw_manage`]), and the endpoint that finds the mail store of a user
 //! (`/auth`), as parts of a node.
 
 mod cluster;
 mod provider;
+mod services;
 mod stores;
 
 use std::{io, path::Path, sync::Arc, time::Duration};
@@ -20,6 +21,7 @@ use zeroize::Zeroizing;
 
 use crate::{
     config::{ManageConfig, NodeConfig},
+    deliver::own_mail::OwnMail,
     lists::Lists,
     shared::leader::OnLeader,
     smtp::{FrontEnd, Login},
@@ -45,6 +47,7 @@ pub(crate) struct WebDeps {
     pub(crate) configuration: watch::Receiver<Arc<Configuration>>,
     pub(crate) keys: TokenKeys,
     pub(crate) lists: Lists,
+    pub(crate) own_mail: OwnMail,
 }
 
 /// The pages of a node.
@@ -76,7 +79,7 @@ impl Pages {
 /// A file with a secret cannot be read, or TLS cannot be set up.
 pub(crate) fn pages(config: &NodeConfig, parts: WebDeps) -> io::Result<Pages> {
     let manage = &config.manage;
-    let WebDeps { plane, front, configuration, keys, lists } = parts;
+    let WebDeps { plane, front, configuration, keys, lists, own_mail } = parts;
     let dns = Arc::clone(&front.eval_context.dns);
     let provider = provider(manage, Arc::clone(&dns))?;
     let reverse_proxy = match (&manage.front_field, &manage.front_key_file) {
@@ -96,8 +99,15 @@ pub(crate) fn pages(config: &NodeConfig, parts: WebDeps) -> io::Result<Pages> {
         ports: Ports { imap: manage.imap_port, pop: manage.pop_port },
     };
     let settings = Settings { url: manage.url.clone().unwrap_or_default(), reverse_proxy };
-    let node =
-        Node { plane, front, configuration, dns, lists, user_domains: manage.user_domains.clone() };
+    let node = Node {
+        plane,
+        front,
+        configuration,
+        dns,
+        lists,
+        own_mail,
+        user_domains: manage.user_domains.clone(),
+    };
     let site =
         Site::new(ppsw_manage::SiteDeps { cluster: Arc::new(node), keys, settings, provider });
     // Nearly every page reads or compares whole tables.
@@ -112,8 +122,12 @@ fn user_domains(settings: &[String], configuration: &Configuration) -> Vec<Strin
     if !settings.is_empty() {
         return settings.to_vec();
     }
-    let own = configuration.options().qualify_domain.clone();
-    configuration.submission_domains().into_iter().chain([own]).collect()
+    let options = configuration.options();
+    let named = options.own_user_domains.iter().cloned();
+    named
+        .chain(configuration.submission_domains())
+        .chain([options.qualify_domain.clone()])
+        .collect()
 }
 
 fn provider(manage: &ManageConfig, dns: Arc<dyn Dns>) -> io::Result<Option<Provider>> {

@@ -92,7 +92,8 @@ impl Stores {
             }
         };
         let context = MessageContext::default();
-        let targets = route::route(configuration.routes(), &*self.dns, &context, &address);
+        let targets =
+            route::route_to_mailboxes(configuration.routes(), &*self.dns, &context, &address);
         let Ok(targets) = timeout(ROUTE_TIME, targets).await else { return Err(NoStore::Later) };
         let mut why = NoStore::Never("This account has no mailbox".to_owned());
         for target in targets {

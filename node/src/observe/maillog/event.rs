@@ -55,6 +55,10 @@ pub(super) enum Event {
     ConnectionRefused { client: String, server: String, text: String },
     /// Text from a rule's `log` modifier.
     Note { peer: Client, text: String },
+    /// A member of the help desk has searched or changed something on the web pages.
+    Helpdesk { by: String, text: String },
+    /// A user has changed something on their own web pages.
+    Account { user: String, text: String },
     /// Number of events that were lost because the writer was too slow.
     Lost { count: u64 },
 }
@@ -109,6 +113,8 @@ pub(super) struct Arrival {
     pub(super) receive_seconds: f64,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) discarded: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) held_as_spam: bool,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -179,6 +185,8 @@ pub(super) struct Rejection {
     pub(super) recipient: Option<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) recipients: Vec<String>,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(super) message_id: String,
     /// Our reply.
     pub(super) text: String,
     pub(super) permanent: bool,

@@ -62,6 +62,8 @@ pub(super) fn main_line(line: &mut String, event: &Event) {
             format!("Connection from {client} I={server} refused: {}", clean(text))
         }
         Event::Note { peer, text } => format!("{} Warning: {}", host_of(peer), clean(text)),
+        Event::Helpdesk { by, text } => format!("help desk: {} {}", word(by), clean(text)),
+        Event::Account { user, text } => format!("account: {} {}", word(user), clean(text)),
         Event::Lost { count } => format!("{count} log lines lost: the log's disk is too slow"),
     };
     line.push_str(&text);
@@ -353,6 +355,7 @@ mod tests {
             former_id: None,
             receive_seconds: 0.0,
             discarded: false,
+            held_as_spam: false,
         };
         assert!(line(Event::Arrival(arrival)).ends_with(
             "1abcDE-000001-02 <= <> H=mail.example.org (friend) [192.0.2.7]:4321 \
@@ -399,6 +402,7 @@ mod tests {
                 former_id: None,
                 receive_seconds: 0.0,
                 discarded: false,
+                held_as_spam: false,
             };
             let line_of_arrival = line(Event::Arrival(arrival));
             let expected = format!(" A=PLAIN:{shown} S=99 for x@y");

@@ -130,6 +130,8 @@ pub struct RejectionEvent<'a> {
     pub recipient: Option<&'a str>,
     /// For a message, the recipients that were accepted before.
     pub recipients: Vec<String>,
+    /// Empty if the header has not arrived.
+    pub message_id: &'a str,
     pub reply: &'a ppsw_mail::smtp::reply::Reply,
 }
 
@@ -286,12 +288,14 @@ impl MailLog {
 
     /// Logs that a command, message or connection was refused.
     pub fn rejected(&self, event: RejectionEvent<'_>) {
+        self.signals.rejections.fetch_add(1, Ordering::Relaxed);
         self.put(Event::Rejection(Rejection {
             peer: event.peer,
             stage: event.stage,
             sender: event.sender.map(str::to_owned),
             recipient: event.recipient.map(str::to_owned),
             recipients: event.recipients,
+            message_id: event.message_id.to_owned(),
             text: event.reply.summary(),
             permanent: event.reply.code() >= 500,
             soft_bounce: event.reply.is_softened(),
@@ -325,6 +329,21 @@ impl MailLog {
     /// Logs the text of a rule's `log` modifier.
     pub fn note(&self, peer: Client, text: &str) {
         self.put(Event::Note { peer, text: text.to_owned() });
+    }
+
+    /// Logs a search or an action of the help desk.
+    pub fn help_desk(&self, by: &str, text: &str) {
+        self.put(Event::Helpdesk { by: by.to_owned(), text: text.to_owned() });
+    }
+
+    /// Logs a change that a user has made on their own pages.
+    pub fn account(&self, user: &str, text: &str) {
+        self.put(Event::Account { user: user.to_owned(), text: text.to_owned() });
+    }
+
+    /// Returns the number of refusals that were logged since the start.
+    pub fn rejections(&self) -> u64 {
+        self.signals.rejections.load(Ordering::Relaxed)
     }
 
     fn put(&self, event: Event) {
@@ -367,6 +386,7 @@ fn arrival_of(arrival: &ArrivalEvent<'_>) -> Arrival {
         former_id: None,
         receive_seconds: arrival.elapsed.as_secs_f64(),
         discarded: arrival.discarded,
+        held_as_spam: envelope.quarantine.as_ref().is_some_and(|quarantine| quarantine.is_spam),
     }
 }
 

@@ -40,6 +40,7 @@ pub(super) struct Signals {
     pub(super) reopen: AtomicBool,
     /// Number of events that were lost because the queue was full.
     pub(super) lost: AtomicU64,
+    pub(super) rejections: AtomicU64,
 }
 
 /// An entry in the writer's queue. Not boxed, because almost all entries are events.

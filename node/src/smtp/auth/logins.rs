@@ -1,4 +1,4 @@
-//! Sessions that have authenticated. They end when their user is locked, or gets another password.
+//! Sessions that have authenticated. They end when their user is locked, or when their password is changed or revoked.
 
 use std::{
     collections::HashMap,
@@ -6,6 +6,7 @@ use std::{
 };
 
 use ppsw_control::sync::MutexExt as _;
+use ppsw_policy::accounts::ApplicationPassword;
 use tokio_util::sync::CancellationToken;
 
 use crate::smtp::front_end::FrontEnd;
@@ -23,9 +24,23 @@ struct Open {
 
 struct Account {
     user: String,
-    /// Hash of the password that was used. `None`: another machine has checked the user.
-    hash: Option<String>,
+    proof: Proof,
     revoked: CancellationToken,
+}
+
+/// The means by which a user has logged in.
+pub(in crate::smtp) enum Proof {
+    /// Another machine has checked the user.
+    Elsewhere,
+    /// The password with this hash in `users/passwd`.
+    Password(String),
+    Application(Arc<ApplicationPassword>),
+}
+
+impl From<Option<String>> for Proof {
+    fn from(hash: Option<String>) -> Self {
+        hash.map_or(Self::Elsewhere, Self::Password)
+    }
 }
 
 /// The login of one session. Dropping it logs out.
@@ -39,10 +54,10 @@ impl Login {
     pub(in crate::smtp) fn new(
         front: &Arc<FrontEnd>,
         user: String,
-        hash: Option<String>,
+        proof: Proof,
     ) -> (Self, CancellationToken) {
         let revoked = CancellationToken::new();
-        let account = Account { user, hash, revoked: revoked.clone() };
+        let account = Account { user, proof, revoked: revoked.clone() };
         let mut open = front.activity.logins.0.locked();
         open.last += 1;
         let number = open.last;
@@ -74,8 +89,12 @@ impl FrontEnd {
 
     fn end_if_revoked(&self, account: &Account) {
         let policy = self.rules.current();
-        let changed = |hash: &String| policy.password_hash(&account.user) != Some(hash.as_str());
-        if account.hash.as_ref().is_some_and(changed) || (self.is_locked)(&account.user) {
+        let is_valid = match &account.proof {
+            Proof::Elsewhere => true,
+            Proof::Password(hash) => policy.password_hash(&account.user) == Some(hash.as_str()),
+            Proof::Application(password) => policy.is_valid_password(&account.user, password),
+        };
+        if !is_valid || (self.is_locked)(&account.user) {
             account.revoked.cancel();
         }
     }

@@ -15,7 +15,7 @@ use std::{net::IpAddr, sync::Arc};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use ppsw_filter::dovecot::{self, Answer};
 use ppsw_mail::smtp::reply::{self, Reply};
-use ppsw_policy::{passwords::BadHash, tables::line::folded};
+use ppsw_policy::{accounts::ApplicationPassword, passwords::BadHash, tables::line::folded};
 use zeroize::Zeroizing;
 
 use scram::{Challenged, First};
@@ -234,6 +234,16 @@ fn user_name(bytes: &[u8]) -> Result<String, Reply> {
 }
 
 impl Credentials {
+    /// Returns the account and the application password that these are, unless the user is locked.
+    pub(super) async fn as_application(
+        &self,
+        front: &FrontEnd,
+        policy: &dyn Policy,
+    ) -> Option<(String, ApplicationPassword)> {
+        let found = policy.application_password(&self.user, &self.password).await;
+        found.filter(|(account, _)| !(front.is_locked)(account) && !(front.is_locked)(&self.user))
+    }
+
     /// Checks the password with `users/passwd`, or with Dovecot if the user has no hash there. For a
     /// locked user, it is wrong.
     pub(super) async fn verify(

@@ -160,7 +160,7 @@ impl Session {
                     self.accept(receiving, inspection, accepted).await
                 }
                 Err(reply) => {
-                    self.reject("data", &receiving.mail, &reply);
+                    self.reject_content(receiving, &reply);
                     if !individual {
                         self.return_to_sender(receiving, inspection, &reply).await?;
                     }

@@ -17,7 +17,7 @@ use crate::smtp::{
     Rejection,
     auth::{
         Credentials, EXTERNAL, Exchange, Offers, Step,
-        logins::Login,
+        logins::{Login, Proof},
         scram::{self, Challenged},
     },
     client_certificate::Usage,
@@ -191,7 +191,7 @@ impl Session {
         if self.connection.helo.take().is_some() {
             self.end_greeting_of_milters().await;
         }
-        self.connection.authenticated = None;
+        (self.connection.authenticated, self.connection.application) = (None, None);
         self.mechanism = None;
         self.login = None;
         self.wire.hear_until(None);
@@ -250,7 +250,7 @@ impl Session {
             Step::Trusted(user) if (self.front.is_locked)(&user) => {
                 self.not_authenticated(EXTERNAL, &user).await
             }
-            Step::Trusted(user) => self.authenticated(EXTERNAL, user, None).await,
+            Step::Trusted(user) => self.authenticated(EXTERNAL, user, Proof::Elsewhere).await,
             Step::Scram(first) => {
                 let hash = self.policy().password_hash(&first.user).map(str::to_owned);
                 let decoy = self.policy().scram_decoy(&first.user);
@@ -265,7 +265,7 @@ impl Session {
                 let Challenged { user, hash, .. } = *challenged;
                 let is_same = self.policy().password_hash(&user) == hash.as_deref();
                 if right && is_same && !(self.front.is_locked)(&user) {
-                    return self.authenticated(scram::NAME, user, hash).await;
+                    return self.authenticated(scram::NAME, user, hash.into()).await;
                 }
                 self.not_authenticated(scram::NAME, &user).await
             }
@@ -276,9 +276,13 @@ impl Session {
         &mut self,
         mechanism: &'static str,
         user: String,
-        hash: Option<String>,
+        proof: Proof,
     ) -> Result<State, Lost> {
-        let (login, revoked) = Login::new(&self.front, user.clone(), hash);
+        if let Proof::Application(password) = &proof {
+            self.front.activity.password_uses.note(password.id(), self.front.clock.now());
+            self.connection.application = Some(Arc::clone(password));
+        }
+        let (login, revoked) = Login::new(&self.front, user.clone(), proof);
         self.login = Some(login);
         self.wire.hear_until(Some(revoked));
         self.connection.authenticated = Some(user);
@@ -292,11 +296,16 @@ impl Session {
     async fn authenticate(&mut self, credentials: Credentials) -> Result<State, Lost> {
         let (mechanism, user) = (credentials.mechanism, credentials.user.clone());
         let policy = self.policy();
+        if let Some((account, password)) = credentials.as_application(&self.front, &*policy).await {
+            return self
+                .authenticated(mechanism, account, Proof::Application(Arc::new(password)))
+                .await;
+        }
         let ends = (self.connection.client.ip(), Some(self.connection.server.ip()));
         match credentials.verify(&self.front, Arc::clone(&policy), "smtp", ends).await {
             Answer::Right(user) => {
                 let hash = policy.password_hash(&user).map(str::to_owned);
-                self.authenticated(mechanism, user, hash).await
+                self.authenticated(mechanism, user, hash.into()).await
             }
             Answer::Wrong => self.not_authenticated(mechanism, &user).await,
             // After 535, mail programs forget the password, and servers bounce their mail.

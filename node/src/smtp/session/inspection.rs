@@ -199,8 +199,10 @@ impl Inspection {
                 Edit::ReplaceBody(filter) => {
                     changes.new_body = Some(checks.filtering.new_bodies.take(&filter).await);
                 }
-                Edit::Hold { reason, score, recheck } => {
-                    changes.hold(reason, score, recheck);
+                Edit::Hold { reason, score, recheck, is_spam } => {
+                    let is_spam =
+                        is_spam && changes.quarantine.as_ref().is_none_or(|it| it.is_spam);
+                    changes.hold(reason, score, recheck).is_spam = is_spam;
                 }
                 Edit::ReplaceTrace(fields) => changes.trace = Some(fields),
                 Edit::Discard => changes.discard = true,
@@ -271,7 +273,12 @@ fn changes_author(edit: &Edit) -> bool {
 impl Changes {
     /// The first reason counts, and the highest score. `recheck` is the filter that can release the
     /// message later. Without it, people must decide.
-    fn hold(&mut self, reason: String, score: Option<i32>, recheck: Option<String>) {
+    fn hold(
+        &mut self,
+        reason: String,
+        score: Option<i32>,
+        recheck: Option<String>,
+    ) -> &mut Quarantine {
         let reason: String = clean(&reason).chars().take(REASON_CHARS_MAX).collect();
         self.for_people |= recheck.is_none();
         let quarantine =
@@ -282,6 +289,8 @@ impl Changes {
         if self.for_people {
             quarantine.unchecked.clear();
         }
+        quarantine.is_spam = false;
+        quarantine
     }
 
     /// Checks an address that a rule or a filter wants to use. If it is invalid, people must decide.

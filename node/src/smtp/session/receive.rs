@@ -261,12 +261,12 @@ impl Session {
         self.milter_refusal = None;
         let decision = self.check(Stage::Predata, &mail.transaction).await;
         if let Some(reply) = refusal(&decision, 550, 451) {
-            self.reject("predata", &mail, &reply);
+            self.reject("predata", &mail, &reply, "");
             return Err(reply);
         }
         // Not at RCPT, because others ask there whether a sender exists.
         if let Some(reply) = self.forged_bounce(&mail) {
-            self.reject("predata", &mail, &reply);
+            self.reject("predata", &mail, &reply, "");
             return Err(reply);
         }
         let writer = match timeout(COMMIT_DEADLINE, self.front.intake.begin()).await {
@@ -277,7 +277,7 @@ impl Session {
         let (id, mut mail) = (writer.id(), mail);
         if let Some(reply) = self.ask_milters_about_data(&mail, id).await {
             writer.abort().await;
-            self.reject("predata", &mail, &reply);
+            self.reject("predata", &mail, &reply, "");
             return Err(reply);
         }
         mail.discard |= decision.verdict == Verdict::Discard || mail.recipients.is_empty();
@@ -336,17 +336,25 @@ impl Session {
     fn spool_failed(&self, mail: &Mail, error: AcceptError) -> Reply {
         tracing::warn!(%error, "message rejected temporarily");
         let reply = Failure::from(error).reply();
-        self.reject("data", mail, &reply);
+        self.reject("data", mail, &reply, "");
         reply
     }
 
-    pub(super) fn reject(&self, stage: &'static str, mail: &Mail, reply: &Reply) {
+    pub(super) fn reject_content(&self, receiving: &Receiving, reply: &Reply) {
+        self.reject("data", &receiving.mail, reply, &receiving.content.facts.message_id);
+    }
+
+    fn reject(&self, stage: &'static str, mail: &Mail, reply: &Reply, message_id: &str) {
         let recipient = match mail.recipients.as_slice() {
             [only] => Some(only.address.as_str()),
             _ => None,
         };
         let sender = Some(mail.transaction.sender.as_str());
-        self.note_rejection_for(&Rejection { stage, sender, recipient, reply }, &mail.recipients);
+        self.note_rejection_for(
+            &Rejection { stage, sender, recipient, reply },
+            &mail.recipients,
+            message_id,
+        );
     }
 
     /// Ends the session of a client that is far beyond the limit, because reading on would be
@@ -356,7 +364,7 @@ impl Session {
         receiving.abort().await;
         let failure = receiving.content.failure().unwrap_or(&Failure::TooBig);
         let reply = failure.reply().closing();
-        self.reject("data", &receiving.mail, &reply);
+        self.reject_content(&receiving, &reply);
         self.say(reply, State::Closed).await
     }
 
@@ -381,7 +389,7 @@ impl Session {
             Ok(answer) => answer,
             Err(reply) => {
                 receiving.abort().await;
-                self.reject("data", &receiving.mail, &reply);
+                self.reject_content(&receiving, &reply);
                 Answer { each: Vec::new(), last: reply }
             }
         };

@@ -25,15 +25,20 @@ impl Session {
 
     /// Reports a refusal to log and metrics.
     pub(super) fn note_rejection(&self, rejection: &Rejection<'_>) {
-        self.note_rejection_for(rejection, &[]);
+        self.note_rejection_for(rejection, &[], "");
     }
 
     /// Like [`Self::note_rejection`], for a message whose recipients were accepted.
-    pub(super) fn note_rejection_for(&self, rejection: &Rejection<'_>, recipients: &[Recipient]) {
+    pub(super) fn note_rejection_for(
+        &self,
+        rejection: &Rejection<'_>,
+        recipients: &[Recipient],
+        message_id: &str,
+    ) {
         metrics::counter!("ppsw_smtp_rejects_total", "stage" => rejection.stage).increment(1);
         let reply = self.soften(rejection.reply.clone());
         let rejection = Rejection { reply: &reply, ..*rejection };
-        self.front.events.rejected_for(&self.peer(), &rejection, recipients);
+        self.front.events.rejected_for(&self.peer(), &rejection, recipients, message_id);
     }
 
     /// Reports the refusal of a command that concerns no message.

@@ -61,6 +61,8 @@ pub(in crate::smtp) fn options() -> Options {
         destinations: Default::default(),
         recipient_delimiter: String::new(),
         dovecot_auth: Vec::new(),
+        user_pages: Vec::new(),
+        own_user_domains: Vec::new(),
         received_hide_users: false,
         smtp_accept_max: 400,
         smtp_accept_reserve: 20,

@@ -83,6 +83,10 @@ Open the status page:
 Change a domain and a mailing list as their manager, spqr5:
     http://{http}/manage
 
+See a user's own page, and the help desk as spqr9:
+    http://{http}/manage/me
+    http://{http}/manage/helpdesk
+
 Addresses, process ids and passwords are in {cluster}.
 "#,
         count =

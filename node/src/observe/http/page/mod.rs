@@ -2,6 +2,7 @@
 //! `Content-Security-Policy` forbids them. It shows no mail addresses.
 
 mod certificates;
+mod charts;
 mod health;
 mod nodes;
 mod queue;
@@ -62,6 +63,7 @@ pub(super) fn render(reasons: &[String], view: &ClusterView, refreshes: bool) ->
                 main {
                     (health.markup())
                     h2 { "Queue" } (queue::tiles(view))
+                    section #traffic { h2 { "Traffic" } (charts::markup(&view.traffic, view.taken.0)) }
                     section #destinations { h2 { "Queue by destination" } (queue::destinations(view)) }
                     (queue::slowed(view))
                     section #nodes { h2 { "Nodes" } (nodes::table(view)) }

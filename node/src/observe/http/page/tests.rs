@@ -39,6 +39,7 @@ fn domain(name: &str, recipients: u64) -> DomainSummary {
 fn view() -> ClusterView {
     ClusterView {
         taken: UnixMs(NOW),
+        traffic: Vec::new(),
         status: StatusReply {
             cluster: "cam".to_owned(),
             asked: 2,

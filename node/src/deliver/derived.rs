@@ -1,0 +1,22 @@
+//! Messages that are made from a queued one, such as the copies of a list.
+
+use std::sync::Arc;
+
+use ppsw_spool::queue::{Created, Envelope, MessageId, Replica};
+
+use crate::{client::traits::BodySource, sys::limits::COMMIT_DEADLINE};
+
+/// Writes a message that an outcome in the partition of `replica` will create.
+pub(crate) async fn derive(
+    replica: &Arc<Replica>,
+    id: MessageId,
+    envelope: Envelope,
+    content: &mut dyn BodySource,
+) -> Result<Created, String> {
+    let unstored = |error| format!("cannot store a new message: {error}");
+    let mut draft = replica.derive(id);
+    while let Some(chunk) = content.next().await.map_err(|error| error.to_string())? {
+        draft.write(&chunk).await.map_err(unstored)?;
+    }
+    draft.finish(envelope, COMMIT_DEADLINE).await.map_err(unstored)
+}

@@ -1,0 +1,100 @@
+//! The services of a node for the pages of users and of the help desk.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures::StreamExt as _;
+use ppsw_control::{PlaneError, Wanted};
+use ppsw_mail::message::OwnMessage;
+use ppsw_manage::{Actor, Notice, Searched, Services, Unavailable};
+use ppsw_policy::{accounts::MAILBOX_NOTICE, rate::Rate};
+use ppsw_proto::control as pb;
+use tokio::time::timeout;
+
+use super::cluster::Node;
+
+/// Time for a search without the index, or for one that waits for a node which hangs.
+const SEARCH_TIME: Duration = Duration::from_secs(60);
+
+fn unavailable(error: PlaneError) -> Unavailable {
+    Unavailable(error.to_string())
+}
+
+#[async_trait]
+impl Services for Node {
+    async fn search(&self, query: pb::MailLogQuery) -> Result<Searched, Unavailable> {
+        let search = async {
+            let mut pages = self.plane.search_mail_log(query).await.map_err(unavailable)?;
+            let mut searched = Searched { is_complete: true, ..Searched::default() };
+            while let Some(page) = pages.next().await {
+                searched.events.add(&page.lines);
+                searched.more |= page.more;
+                searched.is_complete &= page.problems.is_empty() && page.silent.is_empty();
+            }
+            Ok(searched)
+        };
+        let too_long = || Unavailable("The search took too long. Try a shorter period.".to_owned());
+        timeout(SEARCH_TIME, search).await.unwrap_or_else(|_| Err(too_long()))
+    }
+
+    async fn operate(
+        &self,
+        id: &str,
+        recipient: Option<&str>,
+        wanted: &Wanted,
+    ) -> Result<bool, Unavailable> {
+        let operated = self.plane.operate(id.to_owned(), recipient.map(str::to_owned), wanted);
+        operated.await.map_err(unavailable)
+    }
+
+    fn lock_of(&self, user: &str) -> Option<pb::UserLock> {
+        self.plane.active_rules().locks.of(user, self.front.clock.now()).cloned()
+    }
+
+    async fn lock(&self, user: &str, by: &str, reason: &str) -> Result<(), Unavailable> {
+        self.plane.lock_user(user, by, reason).await.map_err(unavailable)
+    }
+
+    async fn unlock(&self, user: &str, by: &str) -> Result<(), Unavailable> {
+        self.plane.unlock_user(user, by).await.map_err(unavailable)
+    }
+
+    async fn notify(&self, notice: &Notice) -> Result<(), Unavailable> {
+        let from = format!("postmaster@{}", self.configuration.borrow().options().qualify_domain);
+        let sent = self.own_mail.send(|id, now| {
+            let message = OwnMessage {
+                id,
+                now,
+                host_name: &self.front.host_name,
+                from: ("Mail system", &from),
+                to: &notice.to,
+                reply_to: None,
+                subject: &notice.subject,
+            };
+            let (mut envelope, content) = message.with_text(&notice.text.replace('\n', "\r\n"));
+            if notice.is_for_mailbox {
+                MAILBOX_NOTICE.clone_into(&mut envelope.origin.personality);
+            }
+            (envelope, content.into())
+        });
+        let failed = |why| {
+            Unavailable(format!("Nothing has changed, because no mail can be sent now: {why}"))
+        };
+        sent.await.map(drop).map_err(failed)
+    }
+
+    async fn allows(&self, rate: Rate, key: &str) -> bool {
+        !self.front.eval_context.rates.is_over(rate, &format!("\0pages {key}")).await
+    }
+
+    fn last_use(&self, password: &str) -> Option<u64> {
+        self.front.activity.password_uses.last(password).map(|time| time.0)
+    }
+
+    fn audit(&self, actor: Actor<'_>, text: &str) {
+        match actor {
+            Actor::User(user) => self.own_mail.log.account(user, text),
+            Actor::HelpDesk(by) => self.own_mail.log.help_desk(by, text),
+        }
+    }
+}

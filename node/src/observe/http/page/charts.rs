@@ -1,0 +1,118 @@
+//! Small charts of the last hour and the last day.
+
+use std::fmt::Write as _;
+
+use maud::{Markup, html};
+use ppsw_proto::control::TrafficSample;
+
+use super::words;
+
+/// The height of a chart in the units of its drawing.
+const HEIGHT: u64 = 100;
+
+/// A period that ends now.
+struct Period {
+    name: &'static str,
+    bars: u64,
+    minutes_per_bar: u64,
+}
+
+const PERIODS: [Period; 2] = [
+    Period { name: "Last hour", bars: 60, minutes_per_bar: 1 },
+    Period { name: "Last day", bars: 48, minutes_per_bar: 30 },
+];
+
+struct Series {
+    name: &'static str,
+    value: fn(&TrafficSample) -> u64,
+    /// The values of several minutes add up. Otherwise, the highest counts.
+    adds_up: bool,
+}
+
+const SERIES: [Series; 5] = [
+    Series { name: "accepted", value: |sample| sample.accepted, adds_up: true },
+    Series { name: "delivered", value: |sample| sample.delivered, adds_up: true },
+    Series { name: "deferred", value: |sample| sample.deferred, adds_up: true },
+    Series { name: "rejected", value: |sample| sample.rejected, adds_up: true },
+    Series { name: "queue length", value: |sample| sample.queued, adds_up: false },
+];
+
+pub(super) fn markup(samples: &[TrafficSample], now_ms: u64) -> Markup {
+    html! {
+        @for period in &PERIODS {
+            h3 { (period.name) }
+            div.charts {
+                @for series in &SERIES { (chart(series, period, &bars(samples, series, period, now_ms))) }
+            }
+        }
+        p.note { "Each bar stands for a minute or half an hour, with the present on the right. Each chart has its own scale." }
+    }
+}
+
+/// Returns the values of the whole cluster, the oldest first.
+fn bars(samples: &[TrafficSample], series: &Series, period: &Period, now_ms: u64) -> Vec<u64> {
+    let mut minutes = vec![0_u64; (period.bars * period.minutes_per_bar) as usize];
+    for sample in samples {
+        let age = (now_ms / 60_000).checked_sub(sample.minute);
+        if let Some(sum) = age.and_then(|age| minutes.get_mut(usize::try_from(age).ok()?)) {
+            *sum = sum.saturating_add((series.value)(sample));
+        }
+    }
+    minutes.chunks(period.minutes_per_bar as usize).rev().map(|bar| series.combine(bar)).collect()
+}
+
+impl Series {
+    fn combine(&self, values: &[u64]) -> u64 {
+        values.iter().copied().fold(0, if self.adds_up { u64::saturating_add } else { u64::max })
+    }
+}
+
+fn chart(series: &Series, period: &Period, bars: &[u64]) -> Markup {
+    let highest = bars.iter().copied().max().unwrap_or_default();
+    let mut path = String::new();
+    for (place, value) in bars.iter().enumerate().filter(|(_, value)| **value > 0) {
+        // The smallest value must still be visible.
+        let height = (value.saturating_mul(HEIGHT) / highest).max(3);
+        // Writing to a `String` cannot fail.
+        let _ = write!(path, "M{place} {HEIGHT}v-{height}h.85v{height}z");
+    }
+    let (name, latest) = (period.name, bars.last().copied().unwrap_or_default());
+    let label = format!(
+        "{name}, {}: the highest bar is {highest}, and the latest is {latest}",
+        series.name
+    );
+    html! {
+        figure {
+            figcaption {
+                span.soft { (series.name) @if !series.adds_up { ", peak" } } " " (words::count(series.combine(bars)))
+            }
+            svg viewBox={ "0 0 " (period.bars) " " (HEIGHT) } preserveAspectRatio="none" role="img" aria-label=(label) {
+                path d=(path) {}
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_add_up_but_queue_lengths_of_minutes_do_not() {
+        let sample =
+            |node, minute| TrafficSample { node, minute, accepted: 2, queued: 7, ..<_>::default() };
+        let samples = [
+            sample(1, 2_000),
+            sample(2, 2_000),
+            sample(1, 1_999),
+            sample(1, 1_900),
+            sample(1, 2_001),
+        ];
+        let of = |series: usize, period: usize| {
+            bars(&samples, &SERIES[series], &PERIODS[period], 2_000 * 60_000)
+        };
+        assert_eq!(of(0, 0)[57..], [0, 2, 4]);
+        assert_eq!(of(0, 1)[44..], [2, 0, 0, 6]);
+        assert_eq!(of(4, 1)[44..], [7, 0, 0, 14]);
+    }
+}
