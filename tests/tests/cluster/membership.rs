@@ -236,8 +236,11 @@ fn replacement_takes_over_the_name_of_a_dead_machine() {
     assert_eq!(cluster.join(4), 4);
     rename(&mut cluster, 4, NAME);
     let list = ["queue", "list", "--node", "ppsw-3"];
-    let (code, text) = cluster.ctl(&list);
-    assert!(code == 0 && text.contains("ppsw-3 is node 4 here, not node 3"), "{code} {text}");
+    let text = wait_for("a leader for the new partition", PATIENCE, || {
+        let (code, text) = cluster.ctl(&list);
+        (code == 0).then_some(text)
+    });
+    assert!(text.contains("ppsw-3 is node 4 here, not node 3"), "{text}");
     let (code, text) = cluster.ctl(&["events", "--since", "1h", "--for", "0"]);
     assert!(code == 0 && text.contains("node-4 (ppsw-3.example.edu) "), "{code} {text}");
 

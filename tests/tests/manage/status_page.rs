@@ -110,7 +110,12 @@ fn status_page_fits_on_phone_and_desktop() {
         let drained = texts(browser, "#node-2 .chip");
         // All but a bounce.
         let counts = texts(browser, "#messages, #deferred") == ["124", "123"];
-        drained == ["drained"] && counts
+        // A busy machine may cause an election.
+        let is_shown = |(partition, leader)| {
+            let row = texts(browser, &format!("#group-{partition}")).concat();
+            row.contains(&format!("partition {partition} node {leader} "))
+        };
+        drained == ["drained"] && counts && cluster.leaders().into_iter().all(is_shown)
     });
 
     let nodes = texts(&browser, "#nodes tbody tr");
@@ -120,10 +125,6 @@ fn status_page_fits_on_phone_and_desktop() {
     assert_eq!(ready, ["ready", "ready"]);
     let groups = texts(&browser, "#groups tbody tr");
     assert_eq!(groups.len(), 4, "{groups:?}");
-    for (partition, leader) in cluster.leaders() {
-        let row = texts(&browser, &format!("#group-{partition}")).concat();
-        assert!(row.contains(&format!("partition {partition} node {leader} ")), "{row}");
-    }
     // Domain, recipients, deferred, oldest, next retry, last error.
     let destinations = texts(&browser, "#destinations tbody td");
     let rows = [

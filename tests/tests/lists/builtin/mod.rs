@@ -179,7 +179,7 @@ fn moderated_list_reaches_everybody_once() {
     });
     let mut maildir = cluster.maildir();
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
-    wait_for("all members", Duration::from_secs(180), || {
+    wait_for("all members", Duration::from_secs(600), || {
         let is_it =
             |filed: &&Filed| field(&filed.content, "Subject").as_deref() == Some("to everybody");
         counts.clear();

@@ -142,8 +142,12 @@ fn without_a_majority(stage: &mut Stage) {
     let stage = &*stage;
     std::thread::scope(|scope| {
         // Run them in parallel, because most wait for the same timeout of 10 s.
-        let running: Vec<_> =
-            TRIALS.iter().map(|trial| scope.spawn(move || alone(stage, trial))).collect();
+        let start = |trial| {
+            // All at once, they can starve the node for longer than a connection waits for its ping.
+            std::thread::sleep(Duration::from_millis(100));
+            scope.spawn(move || alone(stage, trial))
+        };
+        let running: Vec<_> = TRIALS.iter().map(start).collect();
         let wrong: Vec<String> =
             running.into_iter().filter_map(|one| one.join().unwrap().err()).collect();
         assert!(wrong.is_empty(), "{}", wrong.join("\n"));
