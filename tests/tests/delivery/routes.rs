@@ -79,6 +79,8 @@ fn cases() -> Vec<Case> {
         let (line, address, targets) = (number + 1, rest.to_owned(), Vec::new());
         cases.push(Case { line, address, sender, personality, targets });
     }
+    // No file can give a user a forwarding. `manage::user_pages` sets one on the web page.
+    cases.retain(|case| case.address != "mover@cam.ac.uk");
     cases
 }
 

@@ -3,12 +3,14 @@
 use super::{CRATES, Crate, fs, without_tests};
 
 /// Files that may search for `@`, with the number of searches.
-const ALLOWED: [(&str, usize); 3] = [
+const ALLOWED: [(&str, usize); 4] = [
     ("node/mail/src/address.rs", 1),
     // It looks for anything like a domain in a `From` field that cannot be parsed.
     ("node/mail/src/message/authors.rs", 1),
-    // It reads a search pattern, in a crate that uses none of the others.
+    // It reads a search pattern.
     ("node/search/src/needle.rs", 1),
+    // It finds the addresses in raw lines of the log, because parsing each line would be too slow.
+    ("node/search/src/token.rs", 2),
 ];
 
 /// Crates that check ppswitch, and therefore share no code with it.

@@ -19,5 +19,8 @@ mod replay;
 mod standing;
 mod status_page;
 mod top;
+mod user_pages;
+mod user_scale;
 mod verbs;
+mod visitor;
 mod watch;

@@ -1,112 +1,18 @@
-//! Managers change their own domains and lists in a real browser, at the sizes of a desk and of a phone. Saves
-//! screenshots in `target/manage-pages/`.
+//! Managers change their own domains and lists in a real browser, at the sizes of a desk and of a phone.
 
-use std::{
-    path::{Path, PathBuf},
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use ppsw_tests::{
-    browser::Browser,
-    client::send_message,
     cluster::Cluster,
-    ledger::ARRIVAL,
-    sink::field,
     wait_for,
     web::{ADDRESS, Authority, provider},
 };
-use serde_json::{Value, json};
+use serde_json::Value;
+
+use crate::visitor::{PATIENCE, Visitor, led_to};
 
 const PROVIDER: u16 = 8_460;
 const SECRET: &str = "secret-of-the-client";
-
-/// Time for a page to appear.
-const PATIENCE: Duration = Duration::from_secs(20);
-
-/// Sizes of screens in CSS pixels.
-const PHONE: (u32, u32) = (390, 844);
-const DESK: (u32, u32) = (1_100, 900);
-
-fn pictures() -> PathBuf {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/manage-pages");
-    std::fs::create_dir_all(&dir).unwrap();
-    dir
-}
-
-/// A manager at a browser.
-struct Manager {
-    browser: Browser,
-}
-
-impl Manager {
-    /// Waits for a page with this text.
-    fn sees(&self, text: &str) {
-        let script = "return document.readyState === 'complete' ? document.body.innerText : ''";
-        wait_for(&format!("a page with {text:?}"), PATIENCE, || {
-            let page = self.browser.eval(script);
-            page.as_str().filter(|page| page.contains(text)).map(|_| ())
-        });
-    }
-
-    /// Waits until a text is gone from the page.
-    fn vanishes(&self, text: &str) {
-        wait_for(&format!("a page without {text:?}"), PATIENCE, || {
-            let page = self.browser.eval("return document.body.innerText");
-            (!page.as_str()?.contains(text)).then_some(())
-        });
-    }
-
-    /// Types into the field with this name.
-    fn types(&self, name: &str, text: &str) {
-        let (name, text) = (json!(name), json!(text));
-        self.browser.eval(&format!(
-            "const f = document.querySelector(`main [name=\"${{{name}}}\"]:not([type=hidden]), body > form [name=\"${{{name}}}\"]`); \
-             f.value = {text}; f.dispatchEvent(new Event('input', {{ bubbles: true }}))"
-        ));
-    }
-
-    /// Presses the only button or link with this text.
-    fn presses(&self, text: &str) {
-        let script = format!(
-            "const all = [...document.querySelectorAll('button, a')].filter(e => e.innerText.trim() === {}); \
-             if (all.length === 1) setTimeout(() => all[0].click()); return all.length",
-            json!(text)
-        );
-        assert_eq!(self.browser.eval(&script), json!(1), "buttons and links {text:?}");
-    }
-
-    /// Saves a picture, and checks that the page fits on the screen and that every field has a name.
-    fn shows(&self, name: &str) {
-        for (size, phone, kind) in [(DESK, false, "desk"), (PHONE, true, "phone")] {
-            self.browser.resize(size, phone);
-            let wide =
-                self.browser.eval("return document.documentElement.scrollWidth - innerWidth");
-            assert!(wide.as_i64().unwrap() <= 0, "{name}, {kind}: {wide} pixels too wide");
-            std::fs::write(pictures().join(format!("{name}-{kind}.png")), self.browser.picture())
-                .unwrap();
-        }
-        self.browser.resize(DESK, false);
-        let unnamed = self.browser.eval(
-            "return [...document.querySelectorAll('input:not([type=hidden]), textarea:not([hidden]), select')]\
-             .filter(e => !e.labels.length && !e.ariaLabel).map(e => e.name)",
-        );
-        assert_eq!(unnamed, json!([]), "fields without a label in {name}");
-    }
-}
-
-/// Sends a message through a node, and returns the recipient that the sink sees.
-fn led_to(cluster: &Cluster, node: u64, address: &str, subject: &str) -> String {
-    let content = format!("Subject: {subject}\r\n\r\nx\r\n");
-    send_message(cluster.node(node).smart, "a@example.org", &[address], content.as_bytes())
-        .unwrap();
-    wait_for(&format!("{subject:?}"), ARRIVAL, || {
-        let mut maildir = cluster.maildir();
-        let mut all = maildir.messages();
-        let filed =
-            all.find(|filed| field(&filed.content, "Subject").as_deref() == Some(subject))?;
-        Some(filed.recipients.join(" "))
-    })
-}
 
 #[test]
 fn managers_change_addresses_in_a_browser() {
@@ -135,9 +41,8 @@ fn managers_change_addresses_in_a_browser() {
     }
 
     // Signing in leads back to the page that was asked for.
-    let manager = Manager { browser: Browser::start() };
+    let manager = Visitor::start();
     let site = format!("http://{}", cluster.node(1).http);
-    manager.browser.resize(DESK, false);
     manager.browser.open(&format!("{site}/manage"));
     manager.sees("With your organisation's account");
     manager.shows("sign-in");
