@@ -103,7 +103,7 @@ pub fn run(server: &mut dyn Server, load: &Load, syncs: &Syncs, sinks: Option<&[
     measure(server, syncs, sinks, load.start(), send, || ())
 }
 
-/// What a load has sent.
+/// The totals of the mail that a load has sent.
 struct Sent {
     messages: usize,
     bytes: u64,

@@ -16,7 +16,7 @@ const MAX_AGE_MAX: u32 = 31_557_600;
 /// Turns an entry such as `enforce mx.example.org max_age=86400` into a policy.
 ///
 /// # Errors
-/// What was expected, and the word that was found instead.
+/// The entry is no valid policy. The text names the word that is wrong.
 pub fn policy_text(entry: &str) -> Result<String, String> {
     let mut words = entry.split([' ', '\t', ',']).filter(|word| !word.is_empty());
     let mode = words.next().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! What Postfix needs for the day: OpenDKIM, OpenDMARC, a caching resolver, and its settings.
+//! Sets Postfix up for `bench day`, with OpenDKIM, OpenDMARC and a caching resolver.
 //!
 //! The milters of [`crate::filters`] are not made for speed. These use Unix sockets, which are cheaper
 //! than TCP, and they write no logs.
