@@ -105,6 +105,7 @@ async fn run(dir: &Path, step: Step) {
         partition.group().initialise(&[1]).await.unwrap();
     }
     while !partition.may_deliver() {
+        assert!(begun.elapsed() < PATIENCE, "the partition has no leader after {PATIENCE:?}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     let leads = begun.elapsed();

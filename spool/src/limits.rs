@@ -16,11 +16,21 @@ pub const CHUNKS_IN_FLIGHT_MAX: usize = 4;
 pub const CHUNKS_PER_PARTITION_KIB_MAX: usize = 8 * CHUNK_BYTES_MAX / 1024;
 
 /// Divides the limit above while small messages arrive, because they wait behind the chunks in
-/// every queue. It leaves room for one first chunk. With room for eight, small messages took four
-/// times as long, with room for two twice as long.
-pub const CHUNKS_BESIDE_SHORT_DIVISOR: usize = 8;
+/// every queue.
+pub const CHUNKS_BESIDE_SHORT_DIVISOR: usize = 2;
 
-/// Length of the later chunks of a message while small messages arrive. Such a chunk is in flight
+/// An upload is long once it has this many bytes. One real message in fifty is longer.
+pub const LONG_UPLOAD_BYTES: u64 = 1024 * 1024;
+
+/// With this many long uploads at once, a partition throttles all uploads for the sake of small
+/// messages. Ordinary mail has fewer, and throttling it would hold up most sessions.
+pub const LONG_UPLOADS_THROTTLED: usize = 8;
+
+/// Divides the limit of the partition while uploads are throttled. It leaves room for one first
+/// chunk. With room for eight, small messages took four times as long, with room for two twice as long.
+pub const CHUNKS_THROTTLED_DIVISOR: usize = 8;
+
+/// Length of the later chunks of a message while uploads are throttled. Such a chunk is in flight
 /// alone, so a small message waits for this much and not for four times as much. The first chunk is
 /// longer, so that a message slightly too long for its `Accept` needs only one.
 pub const CHUNK_BESIDE_SHORT_BYTES: usize = 64 * 1024;
@@ -29,15 +39,16 @@ pub const CHUNK_BESIDE_SHORT_BYTES: usize = 64 * 1024;
 /// `CHUNKS_PER_MESSAGE_MAX`.
 pub const CHUNKS_BESIDE_SHORT_MAX: u32 = 4 * 1024;
 
-/// The longest pause after a chunk while small messages arrive.
+/// The longest pause after a chunk while uploads are throttled.
 pub const CHUNK_PAUSE_MAX: Duration = Duration::from_millis(20);
 
 /// Small messages count as "arriving" for this long after the last one. This bridges gaps in the
 /// load, and is much longer than a small message takes next to large ones.
 pub const SHORT_ABOUT: Duration = Duration::from_secs(10);
 
-/// A message up to this size travels inside its `Accept` entry instead of as chunks.
-pub const INLINE_BODY_BYTES_MAX: usize = 64 * 1024;
+/// A message up to this size travels inside its `Accept` entry instead of as chunks, and so needs
+/// one commit instead of two. Six of seven real messages are that small.
+pub const INLINE_BODY_BYTES_MAX: usize = 128 * 1024;
 
 // The node's log. The longest record and the longest flush are part of the format
 // (docs/internals/log-format.md).

@@ -6,7 +6,7 @@ const KIB: usize = 1 << 10;
 
 /// The largest body inside an entry, and the size of a chunk. Members of a list share one
 /// transaction above the latter.
-const SMALL_LIMITS: [usize; 2] = [64 * KIB, 256 * KIB];
+const SMALL_LIMITS: [usize; 2] = [128 * KIB, 256 * KIB];
 
 /// The largest entry (3 MiB), its half and its third, which two or three copies fill together, and
 /// the largest copy that released versions put into an outcome (2 MiB).

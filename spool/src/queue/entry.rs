@@ -210,52 +210,50 @@ fn read_kind(kind: pb::spool_entry::Kind) -> Result<Change, String> {
 /// buffer.
 pub(super) fn body_of(payload: Bytes, id: MessageId, part: Part) -> Result<Bytes, String> {
     use pb::spool_entry::Kind;
-    let entry = pb::SpoolEntry::decode(payload).map_err(|error| error.to_string())?;
-    let ours = |message: Option<pb::MessageId>| read_id(message).is_ok_and(|found| found == id);
-    let found = match (part, entry.kind) {
-        (Part::Chunk(number), Some(Kind::Chunk(e)))
-            if e.number == number && !e.of_record && ours(e.message) =>
-        {
-            Some(e.data)
+    let found = match part {
+        Part::Whole => contents_of(payload, id)?.1,
+        Part::Chunk(number) => {
+            match pb::SpoolEntry::decode(payload).map_err(|e| e.to_string())?.kind {
+                Some(Kind::Chunk(e))
+                    if e.number == number && !e.of_record && read_id(e.message) == Ok(id) =>
+                {
+                    Some(e.data)
+                }
+                _ => None,
+            }
         }
-        (Part::Whole, Some(Kind::Accept(e))) if ours(e.message) => match e.body {
-            Some(pb::accept::Body::Inline(data)) => Some(data),
-            _ => None,
-        },
-        (Part::Whole, Some(Kind::Carry(e))) if ours(e.message) => match e.body {
-            Some(pb::carry::Body::Inline(data)) => Some(data),
-            _ => None,
-        },
-        (Part::Whole, Some(Kind::Import(e))) if ours(e.message) => match e.body {
-            Some(pb::import::Body::Inline(data)) => Some(data),
-            _ => None,
-        },
-        (Part::Whole, Some(Kind::Outcome(e))) => {
-            let made = e.creates.into_iter().find(|made| ours(made.message));
-            made.filter(|made| made.chunks == 0).map(|made| made.body)
-        }
-        _ => None,
     };
     found.ok_or_else(|| format!("expected {part:?} of message {id}, found another entry"))
 }
 
-/// Returns the header fields that were added to a message, from the entry with its envelope. Shares
-/// the entry's buffer.
-pub(super) fn prepend_of(payload: Bytes, id: MessageId) -> Result<Bytes, String> {
+/// Returns the header fields that were added to a message, and its body if that is inline, from the
+/// entry with its envelope. Both share the entry's buffer.
+pub(super) fn contents_of(payload: Bytes, id: MessageId) -> Result<(Bytes, Option<Bytes>), String> {
     use pb::spool_entry::Kind;
     let entry = pb::SpoolEntry::decode(payload).map_err(|error| error.to_string())?;
-    let ours = |message: Option<pb::MessageId>| read_id(message).is_ok_and(|found| found == id);
-    let found = match entry.kind {
-        Some(Kind::Accept(e)) if ours(e.message) => e.envelope,
-        Some(Kind::Carry(e)) if ours(e.message) => e.record.and_then(|record| record.envelope),
-        Some(Kind::Import(e)) if ours(e.message) => e.record.and_then(|record| record.envelope),
-        Some(Kind::Outcome(e)) => {
-            e.creates.into_iter().find(|made| ours(made.message)).and_then(|made| made.envelope)
-        }
-        _ => None,
+    let ours = |message: Option<pb::MessageId>| read_id(message) == Ok(id);
+    let of_record = |record: Option<pb::Record>| record.and_then(|record| record.envelope);
+    let (envelope, body) = match entry.kind {
+        Some(Kind::Accept(e)) if ours(e.message) => match e.body {
+            Some(pb::accept::Body::Inline(data)) => (e.envelope, Some(data)),
+            _ => (e.envelope, None),
+        },
+        Some(Kind::Carry(e)) if ours(e.message) => match e.body {
+            Some(pb::carry::Body::Inline(data)) => (of_record(e.record), Some(data)),
+            _ => (of_record(e.record), None),
+        },
+        Some(Kind::Import(e)) if ours(e.message) => match e.body {
+            Some(pb::import::Body::Inline(data)) => (of_record(e.record), Some(data)),
+            _ => (of_record(e.record), None),
+        },
+        Some(Kind::Outcome(e)) => match e.creates.into_iter().find(|made| ours(made.message)) {
+            Some(made) => (made.envelope, (made.chunks == 0).then_some(made.body)),
+            None => (None, None),
+        },
+        _ => (None, None),
     };
-    found
-        .map(|envelope| envelope.prepend)
+    envelope
+        .map(|envelope| (envelope.prepend, body))
         .ok_or_else(|| format!("expected the envelope of message {id}, found another entry"))
 }
 

@@ -273,8 +273,9 @@ impl Machine for QueueMachine {
                 if let Some((observer, description)) = observed {
                     observer.record(description);
                 }
-                self.tell(state);
+                // A follower's queue concerns nobody until it leads.
                 if leading {
+                    self.tell(state);
                     count(effects);
                 }
                 Reply::Done

@@ -90,8 +90,8 @@ pub enum AcceptError {
     Stopped(String),
 }
 
-/// Queue change, as sent by `Replica::watch`: a number that rises with every change of the queue,
-/// and whether this node leads.
+/// Queue change, as sent by `Replica::watch`: a number that rises with every change of leadership
+/// or of the leader's queue, and whether this node leads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct QueueChange {
     pub changes: u64,

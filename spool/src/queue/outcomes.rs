@@ -1,6 +1,7 @@
 //! Records the outcome of an attempt, in several entries if one is not enough.
 
 use std::{
+    borrow::{Borrow, Cow},
     collections::{BTreeMap, BTreeSet, HashMap},
     time::Duration,
 };
@@ -38,7 +39,12 @@ impl Replica {
     /// # Errors
     /// See [`RecordError`]. If the outcome needs several entries, those before the error remain, and
     /// none is proposed after it.
-    pub async fn record(&self, outcome: Outcome, deadline: Duration) -> Result<(), RecordError> {
+    pub async fn record(
+        &self,
+        outcome: impl Borrow<Outcome>,
+        deadline: Duration,
+    ) -> Result<(), RecordError> {
+        let outcome = outcome.borrow();
         // Only one in eight, because anyone would notice a relay that records no outcome at all.
         if faults::active(Fault::DropOutcome) && outcome.message.counter.is_multiple_of(8) {
             return Ok(());
@@ -49,8 +55,8 @@ impl Replica {
             let reply = self.propose_within(payload, OUTCOMES_MAX_DELAY, deadline).await?;
             return self.check(&whole, reply);
         }
-        for part in split(whole) {
-            let part = self.guarded(part);
+        for part in parts_of(whole.into_owned()) {
+            let part = self.guarded(&part);
             let reply = self.propose(entry::outcome(&part), deadline).await?;
             self.check(&part, reply)?;
         }
@@ -58,17 +64,18 @@ impl Replica {
     }
 
     /// Makes sure that a repetition of the outcome creates no messages, whatever their ids.
-    fn guarded(&self, mut outcome: Outcome) -> Outcome {
+    fn guarded<'a>(&self, outcome: &'a Outcome) -> Cow<'a, Outcome> {
         if outcome.creates.is_empty() {
-            return outcome;
+            return Cow::Borrowed(outcome);
         }
         // A repetition is recognised by what the outcome ends, so it has to end something.
         let ends = outcome.warned
             || !outcome.finished.is_empty()
             || outcome.results.iter().any(Delivered::is_final);
         let once = ends && self.may_write(DERIVE_VERSION);
+        let mut outcome = outcome.clone();
         outcome.creates.iter_mut().for_each(|created| created.once = once);
-        outcome
+        Cow::Owned(outcome)
     }
 
     /// A refusal is harmless only if the queue itself shows that the outcome is not needed.
@@ -93,7 +100,7 @@ impl Replica {
 /// Splits an outcome that is too long for one entry. Each new message is followed by the results
 /// that it reports, so a result is never recorded before its message, and normally in the same
 /// entry.
-fn split(outcome: Outcome) -> Vec<Outcome> {
+fn parts_of(outcome: Outcome) -> Vec<Outcome> {
     let Outcome { message, results, finished, creates, warned, partial } = outcome;
     let mut reporter = HashMap::new();
     for (number, created) in creates.iter().enumerate() {

@@ -1,6 +1,6 @@
 //! Permits for chunks of large messages that are not yet committed. In every queue, from the
 //! batches to the disks of all replicas, small messages wait behind these chunks. So there are
-//! fewer permits while small messages arrive.
+//! fewer permits while small messages arrive, and very few if many long uploads compete with them.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -16,7 +16,8 @@ use crate::{
     env::Clock,
     limits::{
         CHUNK_BESIDE_SHORT_BYTES, CHUNK_BYTES_MAX, CHUNK_PAUSE_MAX, CHUNKS_BESIDE_SHORT_DIVISOR,
-        CHUNKS_BESIDE_SHORT_MAX, CHUNKS_PER_PARTITION_KIB_MAX, SHORT_ABOUT,
+        CHUNKS_BESIDE_SHORT_MAX, CHUNKS_PER_PARTITION_KIB_MAX, CHUNKS_THROTTLED_DIVISOR,
+        LONG_UPLOADS_THROTTLED, SHORT_ABOUT,
     },
 };
 
@@ -27,6 +28,21 @@ pub(super) struct ChunkPermits {
     permits: Arc<Semaphore>,
     /// When the last short message was proposed.
     short_at: Mutex<Option<Instant>>,
+    /// Each long upload holds a clone.
+    long_uploads: LongUpload,
+}
+
+/// Counts an upload as long until it is dropped.
+#[derive(Clone, Default)]
+pub(super) struct LongUpload(Arc<()>);
+
+/// How much room uploads leave for small messages.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Pace {
+    /// No small messages arrive.
+    Free,
+    Shared,
+    Throttled,
 }
 
 /// The permit of one chunk.
@@ -39,7 +55,7 @@ pub(super) struct ChunkPermit {
 impl ChunkPermits {
     pub(super) fn new(clock: Arc<dyn Clock>) -> Self {
         let permits = Arc::new(Semaphore::new(CHUNKS_PER_PARTITION_KIB_MAX));
-        Self { clock, permits, short_at: Mutex::default() }
+        Self { clock, permits, short_at: Mutex::default(), long_uploads: LongUpload::default() }
     }
 
     /// Notes that a small message is proposed. It needs no permit.
@@ -47,9 +63,13 @@ impl ChunkPermits {
         *self.short_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(self.clock.instant());
     }
 
+    pub(super) fn long_upload(&self) -> LongUpload {
+        self.long_uploads.clone()
+    }
+
     /// Size of the chunk `number` (from 0) of a message.
     pub(super) fn chunk_bytes(&self, number: u32) -> usize {
-        if (1..CHUNKS_BESIDE_SHORT_MAX).contains(&number) && self.short_about() {
+        if (1..CHUNKS_BESIDE_SHORT_MAX).contains(&number) && self.pace() == Pace::Throttled {
             CHUNK_BESIDE_SHORT_BYTES
         } else {
             CHUNK_BYTES_MAX
@@ -60,10 +80,11 @@ impl ChunkPermits {
     /// their calls.
     pub(super) async fn take(&self, number: u32, bytes: usize) -> ChunkPermit {
         let kib = bytes.div_ceil(1024).max(1);
-        let count = match (self.short_about(), number) {
-            (false, _) => kib,
-            (true, 0) => kib * CHUNKS_BESIDE_SHORT_DIVISOR,
-            (true, _) => CHUNKS_PER_PARTITION_KIB_MAX,
+        let count = match (self.pace(), number) {
+            (Pace::Free, _) => kib,
+            (Pace::Shared, _) => kib * CHUNKS_BESIDE_SHORT_DIVISOR,
+            (Pace::Throttled, 0) => kib * CHUNKS_THROTTLED_DIVISOR,
+            (Pace::Throttled, _) => CHUNKS_PER_PARTITION_KIB_MAX,
         };
         // A chunk that needs more than all permits gets all of them.
         let count = u32::try_from(count.min(CHUNKS_PER_PARTITION_KIB_MAX)).unwrap_or(1);
@@ -71,19 +92,25 @@ impl ChunkPermits {
         ChunkPermit { permit, taken_at: self.clock.instant() }
     }
 
-    /// Releases the permit after the commit. While small messages arrive, first sleeps as long as
-    /// the commit took, so that they have processors and disks for themselves.
+    /// Releases the permit after the commit. While uploads are throttled, first sleeps as long as
+    /// the commit took, so that small messages have processors and disks for themselves.
     pub(super) async fn give_back(&self, permit: ChunkPermit) {
-        if self.short_about() {
+        if self.pace() == Pace::Throttled {
             let took = self.clock.instant().saturating_duration_since(permit.taken_at);
             sleep(took.min(CHUNK_PAUSE_MAX)).await;
         }
         drop(permit.permit);
     }
 
-    fn short_about(&self) -> bool {
+    fn pace(&self) -> Pace {
         let last = *self.short_at.lock().unwrap_or_else(PoisonError::into_inner);
-        last.is_some_and(|at| self.clock.instant().saturating_duration_since(at) < SHORT_ABOUT)
+        if last.is_none_or(|at| self.clock.instant().saturating_duration_since(at) >= SHORT_ABOUT) {
+            Pace::Free
+        } else if Arc::strong_count(&self.long_uploads.0) - 1 < LONG_UPLOADS_THROTTLED {
+            Pace::Shared
+        } else {
+            Pace::Throttled
+        }
     }
 }
 
@@ -121,9 +148,24 @@ mod tests {
         Paused.instant() - begun
     }
 
+    fn crowded() -> (ChunkPermits, Vec<LongUpload>) {
+        let permits = ChunkPermits::new(Arc::new(Paused));
+        let long = vec![permits.long_upload(); LONG_UPLOADS_THROTTLED];
+        (permits, long)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_few_long_uploads_are_not_throttled() {
+        let (permits, mut long) = crowded();
+        long.pop();
+        permits.note_short();
+        assert_eq!(permits.chunk_bytes(9), CHUNK_BYTES_MAX);
+        assert_eq!(ten(&permits, 9, CHUNK_BYTES_MAX).await, 3 * CHUNK, "four, four and two");
+    }
+
     #[tokio::test(start_paused = true)]
     async fn large_chunks_back_off_for_small_messages() {
-        let permits = ChunkPermits::new(Arc::new(Paused));
+        let (permits, _long) = crowded();
         assert_eq!(ten(&permits, 0, CHUNK_BYTES_MAX).await, 2 * CHUNK, "eight, and two");
         permits.note_short();
         assert_eq!(ten(&permits, 0, CHUNK_BYTES_MAX).await, 10 * 2 * CHUNK);
@@ -133,7 +175,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn later_chunks_are_short_while_small_messages_arrive() {
-        let permits = ChunkPermits::new(Arc::new(Paused));
+        let (permits, _long) = crowded();
         assert_eq!(permits.chunk_bytes(1), CHUNK_BYTES_MAX);
         assert_eq!(ten(&permits, 1, CHUNK_BESIDE_SHORT_BYTES).await, CHUNK, "all at once");
         permits.note_short();
@@ -145,7 +187,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn small_chunks_share_the_permits_of_a_large_one() {
-        let permits = ChunkPermits::new(Arc::new(Paused));
+        let (permits, _long) = crowded();
         assert_eq!(ten(&permits, 0, CHUNK_BYTES_MAX / 4).await, CHUNK, "all at once");
         permits.note_short();
         assert_eq!(

@@ -91,11 +91,9 @@ impl BodyReader {
             }
             Err(error) => return Err(error),
         };
-        let prepend =
-            entry::prepend_of(payload.clone(), self.id).map_err(|why| self.misuse(record, &why))?;
-        if matches!(self.body, Body::Inline { .. }) {
-            self.ahead = Some(self.extract(record, payload, Part::Whole)?);
-        }
+        let (prepend, inline) =
+            entry::contents_of(payload, self.id).map_err(|why| self.misuse(record, &why))?;
+        self.ahead = inline.filter(|_| matches!(self.body, Body::Inline { .. }));
         self.headed = true;
         Ok(prepend)
     }

@@ -81,7 +81,7 @@ impl Replica {
         self.machine.partition()
     }
 
-    /// Notifies of changes of the queue and of leadership.
+    /// Notifies of changes of leadership, and of the queue while this node leads.
     pub fn watch(&self) -> watch::Receiver<QueueChange> {
         self.machine.watch()
     }
@@ -140,6 +140,17 @@ impl Replica {
         limit: usize,
         skip: &dyn Fn(MessageId) -> bool,
     ) -> Vec<Arc<QueuedMessage>> {
+        self.due_ids(now, turn, limit, skip).into_iter().filter_map(|id| self.get(id)).collect()
+    }
+
+    /// Like [`Self::due`], without decoding the messages.
+    pub fn due_ids(
+        &self,
+        now: UnixMs,
+        turn: Turn,
+        limit: usize,
+        skip: &dyn Fn(MessageId) -> bool,
+    ) -> Vec<MessageId> {
         let (mut found, mut after) = (Vec::new(), None);
         while found.len() < limit {
             // Call `skip` without the lock, because it is the caller's code.
@@ -148,10 +159,8 @@ impl Replica {
             after = batch.last().copied();
             let ids = batch.into_iter().map(|(_, id)| id);
             // The client got `451`. Deliver the message only if the abort is refused.
-            let ids: Vec<_> = ids.filter(|id| !self.has_pending_abort(*id) && !skip(*id)).collect();
-            let state = self.machine.lock();
-            let room = limit - found.len();
-            found.extend(ids.into_iter().take(room).filter_map(|id| state.index.get(id)));
+            let ids = ids.filter(|id| !self.has_pending_abort(*id) && !skip(*id));
+            found.extend(ids.take(limit - found.len()));
             if !full {
                 break;
             }

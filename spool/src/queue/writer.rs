@@ -11,6 +11,7 @@ use super::{
     entry::{self, BodyBytes},
     import::Import,
     message::{Envelope, MessageId},
+    permits::LongUpload,
     replica::Replica,
     so_far::SoFar,
 };
@@ -19,7 +20,7 @@ use crate::{
     group::{ProposeError, Reply},
     limits::{
         CHUNK_BESIDE_SHORT_BYTES, CHUNK_BYTES_MAX, CHUNK_COMMIT_MAX, CHUNKS_IN_FLIGHT_MAX,
-        CHUNKS_PER_MESSAGE_MAX, ENTRY_BYTES_MAX, INLINE_BODY_BYTES_MAX,
+        CHUNKS_PER_MESSAGE_MAX, ENTRY_BYTES_MAX, INLINE_BODY_BYTES_MAX, LONG_UPLOAD_BYTES,
     },
 };
 
@@ -36,6 +37,7 @@ pub struct MessageWriter {
     /// Total size of the chunks so far.
     chunked: u64,
     chunks: u32,
+    long: Option<LongUpload>,
     in_flight: JoinSet<Result<Reply, ProposeError>>,
     /// Whether the log may contain parts of the message, so that a failure needs an abort.
     proposed: bool,
@@ -56,6 +58,7 @@ impl MessageWriter {
             buffer: BytesMut::new(),
             chunked: 0,
             chunks: 0,
+            long: None,
             in_flight: JoinSet::new(),
             proposed: false,
             imports: false,
@@ -234,8 +237,12 @@ impl MessageWriter {
             let limit = usize::try_from(self.chunked).unwrap_or(usize::MAX - 1);
             return Err(self.fail(AcceptError::TooLarge { bytes: limit + 1, limit }));
         }
-        let data = std::mem::take(&mut self.buffer).freeze();
+        let data = self.buffer.split().freeze();
         self.chunked += data.len() as u64;
+        if self.chunked >= LONG_UPLOAD_BYTES {
+            self.long.get_or_insert_with(|| self.replica.permits.long_upload());
+        }
+        // The entry is a copy, so the next chunk can use the same buffer.
         let payload = entry::chunk(self.id, self.chunks, data);
         self.chunks += 1;
         self.proposed = true;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::{Effects, Handover, Index, Partial, Refusal};
+use super::{Effects, Handover, Index, Key, Partial, Refusal};
 use crate::{
     env::UnixMs,
     group::Position,
@@ -188,6 +188,11 @@ impl Index {
 
     fn outcome(&mut self, index: u64, outcome: Outcome) -> Result<Effects, Refusal> {
         let id = outcome.message;
+        let slot = Key::of(id).and_then(|key| self.messages.get(&key));
+        if outcome.creates.is_empty() && slot.is_some_and(|slot| slot.is_finished_by(&outcome)) {
+            self.remove(id);
+            return Ok(Effects { completed: 1, ..Effects::default() });
+        }
         // Whatever becomes of the outcome, it ends the uploads of its messages.
         let mut upload_of = |created: &Created| match NewBody::from(created) {
             NewBody::Chunks { .. } => self.take_partial(created.id),

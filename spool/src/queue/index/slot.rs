@@ -25,7 +25,7 @@ use crate::{
             Tried, read_attempts, read_envelope, read_expansion, write_envelope, write_expansion,
             write_progress, write_recipient,
         },
-        message::{Attempt, Body, MessageId, MessageState, QueuedMessage, Turn},
+        message::{Attempt, Body, MessageId, MessageState, Outcome, QueuedMessage, Turn},
     },
 };
 
@@ -126,6 +126,10 @@ impl Head {
     }
 }
 
+fn is_open(attempt: &pb::Attempt) -> bool {
+    matches!(attempt.state(), pb::RecipientState::New | pb::RecipientState::Deferred)
+}
+
 impl Slot {
     /// Encodes a message without its added header fields.
     pub(super) fn new(head: &Head, mut message: QueuedMessage) -> Self {
@@ -200,40 +204,49 @@ impl Slot {
         for (number, address) in addresses {
             wanted.entry(*number).or_default().push(address);
         }
-        let mut rest = &*self.bytes;
-        if Head::read(&mut rest).is_none() {
-            return false;
-        }
-        let is_open = |bytes: &[u8], addresses: &[&str]| {
-            let attempt = pb::Attempt::decode(bytes).ok();
-            attempt.is_some_and(|attempt| {
-                let open = [pb::RecipientState::New, pb::RecipientState::Deferred];
-                open.contains(&attempt.state())
+        let mut attempts = (0..).zip(self.attempts());
+        wanted.into_iter().all(|(number, addresses)| {
+            let found = attempts.find(|(at, _)| *at == number);
+            found.and_then(|(_, bytes)| pb::Attempt::decode(bytes).ok()).is_some_and(|attempt| {
+                is_open(&attempt)
                     && addresses.iter().all(|a| !attempt.done.iter().any(|done| done == a))
             })
-        };
-        let mut number = 0;
-        while !wanted.is_empty() {
-            let Ok((tag, wire)) = decode_key(&mut rest) else { return false };
-            if (tag, wire) != (KEPT_RECIPIENTS, WireType::LengthDelimited) {
-                if skip_field(wire, tag, &mut rest, DecodeContext::default()).is_err() {
-                    return false;
-                }
-                continue;
-            }
-            let len = decode_varint(&mut rest).ok().and_then(|len| usize::try_from(len).ok());
-            let Some((bytes, behind)) = len.and_then(|len| rest.split_at_checked(len)) else {
-                return false;
-            };
-            rest = behind;
-            if let Some(addresses) = wanted.remove(&number)
-                && !is_open(bytes, &addresses)
-            {
+        })
+    }
+
+    /// Whether an outcome finishes exactly the open recipients, in their order, and names no unknown
+    /// one. Most outcomes do, and then the envelope need not be decoded.
+    pub(super) fn is_finished_by(&self, outcome: &Outcome) -> bool {
+        let (mut finished, mut count) = (outcome.finished.iter(), 0);
+        for bytes in self.attempts() {
+            let Ok(attempt) = pb::Attempt::decode(bytes) else { return false };
+            if is_open(&attempt) && finished.next() != Some(&count) {
                 return false;
             }
-            number += 1;
+            count += 1;
         }
-        true
+        !outcome.finished.is_empty()
+            && finished.next().is_none()
+            && outcome.results.iter().all(|result| result.recipient < count)
+    }
+
+    /// Returns the encoded attempts, and skips all other fields.
+    fn attempts(&self) -> impl Iterator<Item = &[u8]> {
+        let mut rest = &*self.bytes;
+        if Head::read(&mut rest).is_none() {
+            rest = &[];
+        }
+        std::iter::from_fn(move || {
+            while !rest.is_empty() {
+                let (tag, wire) = decode_key(&mut rest).ok()?;
+                if (tag, wire) == (KEPT_RECIPIENTS, WireType::LengthDelimited) {
+                    let length = usize::try_from(decode_varint(&mut rest).ok()?).ok()?;
+                    return rest.split_off(..length);
+                }
+                skip_field(wire, tag, &mut rest, DecodeContext::default()).ok()?;
+            }
+            None
+        })
     }
 
     /// Decodes the message. Never `None`, as for [`Self::head`].

@@ -171,7 +171,8 @@ impl Salvage {
         let queue = self.queues.get(&salvaged.partition);
         let record = queue.and_then(|queue| queue.index.record_of(id));
         let payload = self.payload(salvaged.partition, id, record.unwrap_or_default())?;
-        entry::prepend_of(payload, id).map_err(|what| Damage::Message { id, what })
+        let contents = entry::contents_of(payload, id);
+        contents.map(|(prepend, _)| prepend).map_err(|what| Damage::Message { id, what })
     }
 
     /// The content of a message as it was received, in pieces.

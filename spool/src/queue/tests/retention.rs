@@ -16,7 +16,7 @@ use crate::{
     NodeId, PartitionId,
     env::{Clock, Disk, SystemClock, SystemDisk},
     group::{Groups, Timing},
-    limits::{CHUNK_BYTES_MAX, INLINE_BODY_BYTES_MAX, LOG_FREE_SEGMENTS_MIN},
+    limits::{CHUNK_BYTES_MAX, LOG_FREE_SEGMENTS_MIN},
     log::{Log, Options},
 };
 
@@ -165,7 +165,7 @@ async fn until_queue(partition: &Partition, expected: &[(QueuedMessage, Vec<u8>)
 
 /// Accepts and delivers messages in a node's partition, `bytes` in total.
 async fn traffic(node: &Node, id: PartitionId, bytes: u64) {
-    let body = content(INLINE_BODY_BYTES_MAX);
+    let body = content(SEGMENT as usize / 4);
     let mut sessions = JoinSet::new();
     let each = bytes / 4 / body.len() as u64;
     for _ in 0..4 {

@@ -7,7 +7,10 @@ use super::{
     *,
 };
 use crate::{
-    limits::{CHUNK_BESIDE_SHORT_BYTES, CHUNK_BYTES_MAX, CHUNKS_PER_PARTITION_KIB_MAX},
+    limits::{
+        CHUNK_BESIDE_SHORT_BYTES, CHUNK_BYTES_MAX, CHUNKS_PER_PARTITION_KIB_MAX, LONG_UPLOAD_BYTES,
+        LONG_UPLOADS_THROTTLED,
+    },
     queue::upkeep,
 };
 
@@ -118,7 +121,16 @@ async fn large_messages_share_the_permits_of_their_partition() {
 #[tokio::test(start_paused = true)]
 async fn large_messages_go_chunk_by_chunk_while_small_ones_arrive() {
     let world = led();
+    let mut long = Vec::new();
+    for _ in 0..LONG_UPLOADS_THROTTLED {
+        let mut writer = world.writer();
+        writer.write(&content(LONG_UPLOAD_BYTES as usize)).await.unwrap();
+        writer.so_far().await.unwrap();
+        long.push(writer);
+    }
     world.writer().accept(envelope(1), SECOND).await.unwrap();
+    world.fake.waiting_most.store(0, Ordering::SeqCst);
+    let before = world.fake.log.lock().unwrap().len();
     let bytes = content(CHUNK_BYTES_MAX * 3);
     let write = |mut writer: MessageWriter| {
         let bytes = bytes.clone();
@@ -144,7 +156,7 @@ async fn large_messages_go_chunk_by_chunk_while_small_ones_arrive() {
     });
     assert!(all.iter().all(Result::is_ok), "{all:?}");
     let later = CHUNK_BYTES_MAX * 2 / CHUNK_BESIDE_SHORT_BYTES;
-    let chunks = world.fake.log.lock().unwrap().len() - 1 - all.len();
+    let chunks = world.fake.log.lock().unwrap().len() - before - all.len();
     assert_eq!(chunks, all.len() * (1 + later), "one of 256 KiB, the others of 64");
     for (id, _) in all.into_iter().zip(0..2) {
         assert_eq!(world.body(id.unwrap()).await[16..], bytes[..]);
