@@ -165,7 +165,13 @@ impl Session {
         };
         match receiving {
             Ok(receiving) => {
-                let chunk = timeout(DATA_TIME_MAX, self.chunk(receiving, size, last));
+                let elapsed = self.front.clock.instant().saturating_duration_since(receiving.since);
+                let left = DATA_TIME_MAX.checked_sub(elapsed).ok_or(Lost::TimedOut)?;
+                if size > 0 {
+                    // A message may have any number of chunks. Its size and its time are limited.
+                    self.tally.idle_commands = 0;
+                }
+                let chunk = timeout(left, self.chunk(receiving, size, last));
                 chunk.await.map_err(|_| Lost::TimedOut)?
             }
             Err((reply, next)) => self.skip_chunk(size, reply, next).await,

@@ -41,6 +41,21 @@ async fn commands_without_a_message_are_limited() {
 }
 
 #[tokio::test]
+async fn only_empty_chunks_count_as_commands_without_a_message() {
+    let bench = Bench::new("mx");
+    let mut client = bench.hello().await;
+    for (chunk, count, reply) in [("BDAT 6\r\na: b", 300, "250"), ("BDAT 0", 100, "421 4.7.0")] {
+        client.ask("MAIL FROM:<a@x.org>", "250").await;
+        client.ask("RCPT TO:<b@y.org>", "250").await;
+        for _ in 0..count {
+            client.ask(chunk, "250").await;
+        }
+        client.ask("BDAT 0 LAST", reply).await;
+    }
+    assert_eq!(bench.accepted()[0].1, "a: b\r\n".repeat(300));
+}
+
+#[tokio::test]
 async fn recipients_are_limited() {
     let bench = Bench::with("mx", |stage, _, transaction| {
         let bad = transaction.recipient.as_deref().is_some_and(|r| r.starts_with("bad"));
