@@ -115,6 +115,10 @@ pub trait QueueHooks: Send + Sync + 'static {
         let _ = message;
         None
     }
+    /// Returns a function that explains why a message has not been tried, if a destination is the reason.
+    fn why_waiting(&self) -> Box<dyn Fn(MessageId) -> Option<String> + Send + Sync> {
+        Box::new(|_| None)
+    }
     /// Applies an operator's verb to these recipients of a message. This node leads the partition.
     ///
     /// # Errors

@@ -105,7 +105,7 @@ pub(crate) async fn pages_here(
 ) -> Result<impl Stream<Item = pb::QueuePage> + Send + use<>, Status> {
     let filter = context.filter(request.filter)?;
     let (node, now, locks) = (context.node, context.now(), context.state().locks.clone());
-    let hooks = Arc::clone(&context.hooks);
+    let (hooks, why_waiting) = (Arc::clone(&context.hooks), context.hooks.why_waiting());
     let items = stream::iter(sources(context, &request.replicas).await)
         .flat_map(|Source { partition, unconfirmed, messages }| {
             scan(messages).map(move |message| (partition, unconfirmed, message))
@@ -114,7 +114,14 @@ pub(crate) async fn pages_here(
         .map(move |(partition, unconfirmed, message)| {
             let lock = locks.of(&message.envelope.origin.authenticated, now);
             let given_up_ms = hooks.expiry(&message).map_or(0, |expiry| expiry.0);
-            pb::QueueItem { given_up_ms, unconfirmed, ..item(&message, partition, node, lock) }
+            let mut item = item(&message, partition, node, lock);
+            if let Some(why) = why_waiting(message.id) {
+                let recipients = item.recipients.iter_mut().zip(&message.recipients);
+                let untried =
+                    recipients.filter(|(_, attempt)| attempt.state == RecipientState::New);
+                untried.for_each(|(shown, _)| shown.last_error.clone_from(&why));
+            }
+            pb::QueueItem { given_up_ms, unconfirmed, ..item }
         });
     Ok(stream::unfold(items.fuse().boxed(), |mut items| async move {
         let mut page = pb::QueuePage::default();

@@ -192,6 +192,11 @@ impl QueueHooks for Hooks {
         self.parts.get().and_then(|(_, deliverer)| deliverer.expiry(message))
     }
 
+    fn why_waiting(&self) -> Box<dyn Fn(MessageId) -> Option<String> + Send + Sync> {
+        let why = self.parts.get().map(|(_, deliverer)| deliverer.destinations().why_waiting());
+        Box::new(move |message| why.as_ref()?(message))
+    }
+
     async fn operate(
         &self,
         partition: Partition,

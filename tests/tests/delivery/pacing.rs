@@ -172,3 +172,23 @@ fn limits_hold_for_all_nodes_together() {
         assert_eq!(configured.1, 0);
     }
 }
+
+#[test]
+fn untried_messages_show_why_they_wait() {
+    const MESSAGES: usize = 15;
+    let cluster = Cluster::start_with(&["--nodes", "1"]);
+    let address = hops::address(1, 1, cluster.file.sink.smtp.port());
+    hops::lead(&cluster, &[("full".to_owned(), vec![address.ip()])]);
+    // The host has no room for any connection.
+    strict_host(address).lock().unwrap().open = CONNECTIONS;
+    for number in 0..MESSAGES {
+        let to = format!("r{number}@full.example.org");
+        send_message(cluster.node(1).smart, "spqr1@cam.ac.uk", &[&to], b"\r\n").unwrap();
+    }
+    wait_for("a reason for a message that has not been tried", PATIENCE, || {
+        let queue = cluster.ctl_json(&["queue", "list"]);
+        let mut reasons = queue.as_array()?.iter().map(|it| &it["recipients"][0]["last_error"]);
+        let explains = |why: &str| why.starts_with("not tried yet") && why.contains(THROTTLED);
+        reasons.any(|why| why.as_str().is_some_and(explains)).then_some(())
+    });
+}

@@ -66,6 +66,10 @@ impl<T> Line<T> {
         }
     }
 
+    pub(super) fn has(&self, id: MessageId) -> bool {
+        self.messages.iter().any(|waiting| waiting.id == id)
+    }
+
     pub(super) fn messages(&self) -> usize {
         self.messages.len()
     }

@@ -199,6 +199,15 @@ impl DestinationQueues {
         slowed
     }
 
+    /// Returns a function that explains why a message waits for a destination that throttles us now.
+    pub(crate) fn why_waiting(&self) -> impl Fn(MessageId) -> Option<String> + use<> {
+        let now = self.shared.clock.instant();
+        let queues = self.queues.locked();
+        let throttling: Vec<_> =
+            queues.values().filter(|queue| queue.slowdown(now).is_some()).cloned().collect();
+        move |message| throttling.iter().find_map(|queue| queue.why_waiting(message, now))
+    }
+
     fn collect<T>(&self, of: impl Fn(&str, &Queue) -> Option<T>) -> Vec<T> {
         self.queues.locked().iter().filter_map(|(name, queue)| of(name, queue)).collect()
     }

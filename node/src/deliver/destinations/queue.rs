@@ -218,6 +218,15 @@ impl Queue {
         self.state.locked().pace.slowdown(now).cloned()
     }
 
+    /// Explains why a message waits here, if the destination has throttled us.
+    pub(super) fn why_waiting(&self, message: MessageId, now: Instant) -> Option<String> {
+        let state = self.state.locked();
+        let reply = &state.pace.slowdown(now)?.reason;
+        (state.parked.contains(&message) || state.line.has(message)).then(|| {
+            format!("not tried yet: the message waits for its turn, because {} is slowed down; last: {reply}", self.name)
+        })
+    }
+
     /// Describes the destination if it has throttled us, or if mail is waiting for its limits.
     pub(super) fn report(&self, now: Instant) -> Option<pb::SlowedDestination> {
         let state = self.state.locked();
