@@ -4,7 +4,7 @@ use std::{
     io,
     net::SocketAddr,
     path::{Path, PathBuf},
-    sync::{Arc, RwLock},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -19,15 +19,12 @@ use hickory_server::{
     server::{Request, RequestHandler, ResponseHandler, ResponseInfo},
     zone_handler::MessageResponseBuilder,
 };
-use ppsw_control::sync::RwLockExt as _;
+use ppsw_control::sync::MutexExt as _;
 
 use super::{
     listen,
     zones::{Answer, Zones},
 };
-
-/// How often the server looks for changed zone files.
-const ZONE_POLL: Duration = Duration::from_secs(1);
 
 /// Timeout for a client to send a question over TCP.
 const ZONE_TCP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -38,30 +35,40 @@ const TCP_ANSWERS_MAX: usize = 64;
 /// A DNS server that runs until it is dropped.
 pub(super) struct NameServer {
     _server: Server<Answerer>,
-    reload: tokio::task::JoinHandle<()>,
 }
 
 impl NameServer {
     /// Starts a server on `address` that answers from the zone files in `dir`.
     pub(super) async fn start(address: SocketAddr, dir: &Path) -> io::Result<Self> {
-        let zones = Arc::new(RwLock::new(Arc::new(load(dir)?)));
-        let mut server = Server::new(Answerer { zones: Arc::clone(&zones) });
+        let zones = Mutex::new(Arc::new(load(dir)?));
+        let mut server = Server::new(Answerer { dir: dir.to_owned(), zones });
         let tcp = listen::tcp(address, "DNS").await?;
         server.register_socket(listen::udp(tcp.local_addr()?, "DNS").await?);
         server.register_listener(tcp, ZONE_TCP_TIMEOUT, TCP_ANSWERS_MAX);
-        let reload = tokio::spawn(reload(dir.to_owned(), zones));
-        Ok(Self { _server: server, reload })
-    }
-}
-
-impl Drop for NameServer {
-    fn drop(&mut self) {
-        self.reload.abort();
+        Ok(Self { _server: server })
     }
 }
 
 struct Answerer {
-    zones: Arc<RwLock<Arc<Zones>>>,
+    dir: PathBuf,
+    zones: Mutex<Arc<Zones>>,
+}
+
+impl Answerer {
+    /// Returns the zones as the files have them now. A node would cache an outdated answer, so the
+    /// files are checked for every question.
+    fn zones(&self) -> Arc<Zones> {
+        let mut zones = self.zones.locked();
+        if zones.stale(&self.dir) {
+            match load(&self.dir) {
+                Ok(fresh) => *zones = Arc::new(fresh),
+                Err(error) => {
+                    tracing::warn!(%error, dir = %self.dir.display(), "cannot read the zone files; keeping the old ones")
+                }
+            }
+        }
+        Arc::clone(&zones)
+    }
 }
 
 #[async_trait]
@@ -71,7 +78,7 @@ impl RequestHandler for Answerer {
         request: &Request,
         mut respond: R,
     ) -> ResponseInfo {
-        let zones = Arc::clone(&self.zones.read_locked());
+        let zones = self.zones();
         let (code, answers, soa) = outcome(&zones, request);
         let mut metadata = Metadata::response_from_request(&request.metadata);
         metadata.authoritative = true;
@@ -105,22 +112,6 @@ fn outcome(zones: &Zones, request: &Request) -> (ResponseCode, Vec<Record>, Vec<
         Answer::NoRecord(soa) => (ResponseCode::NoError, vec![], soa.into_iter().collect()),
         Answer::NoName(soa) => (ResponseCode::NXDomain, vec![], soa.into_iter().collect()),
         Answer::Failure => nothing(ResponseCode::ServFail),
-    }
-}
-
-async fn reload(dir: PathBuf, zones: Arc<RwLock<Arc<Zones>>>) {
-    loop {
-        tokio::time::sleep(ZONE_POLL).await;
-        let now = Arc::clone(&zones.read_locked());
-        if !now.stale(&dir) {
-            continue;
-        }
-        match load(&dir) {
-            Ok(fresh) => *zones.write_locked() = Arc::new(fresh),
-            Err(error) => {
-                tracing::warn!(%error, dir = %dir.display(), "cannot read the zone files; keeping the old ones")
-            }
-        }
     }
 }
 
@@ -180,7 +171,6 @@ mod tests {
 
         fs::write(dir.path().join("example.org.zone"), format!("{zone}later A 127.10.0.9\n"))
             .unwrap();
-        tokio::time::sleep(ZONE_POLL * 2).await;
         let later = resolver.ipv4_lookup("later.example.org.").await.unwrap();
         assert_eq!(later.answers()[0].data.to_string(), "127.10.0.9");
     }
