@@ -17,6 +17,7 @@ mod operate;
 mod pages;
 pub(crate) mod queue;
 pub(crate) mod rates;
+mod read_ahead;
 mod reasons;
 mod scan;
 pub(crate) mod search;
@@ -53,6 +54,7 @@ use tonic::{
     transport::server::{Server, TcpIncoming},
 };
 
+use self::read_ahead::ReadAhead;
 use crate::{
     access::{self, Guard},
     context::Context,
@@ -97,9 +99,10 @@ pub(crate) fn run(
 fn encrypt(
     connections: impl Stream<Item = io::Result<TcpStream>>,
     tls: Receiver<Arc<ServerConfig>>,
-) -> impl Stream<Item = io::Result<TlsStream<TcpStream>>> {
+) -> impl Stream<Item = io::Result<TlsStream<ReadAhead>>> {
     let handshakes = connections.filter_map(|accepted| ready(accepted.ok())).map(move |accepted| {
         let acceptor = TlsAcceptor::from(tls.borrow().clone());
+        let accepted = ReadAhead::new(accepted);
         async move { timeout(limits::CONNECT_TIMEOUT, acceptor.accept(accepted)).await.ok() }
     });
     let done = handshakes.buffer_unordered(usize::MAX);

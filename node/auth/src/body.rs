@@ -7,6 +7,9 @@ use crate::header::{self, ARC_SIGNATURE, DKIM_SIGNATURE, Form, forms};
 /// Input is canonicalized in blocks of this size, which bounds the memory.
 const BLOCK_BYTES: usize = 8 * 1024;
 
+/// [`is_relaxed`] checks this many bytes at once.
+const RUN_BYTES: usize = 32;
+
 /// The hashes of a body that is arriving.
 ///
 /// There is at most one for each canonical form, however many signatures a message has, because a
@@ -133,12 +136,8 @@ impl Hasher {
                     (self.holds_space, bytes) = (true, rest);
                 }
                 _ => {
-                    let end = match self.form {
-                        Form::Simple => memchr::memchr(b'\r', bytes),
-                        Form::Relaxed => memchr::memchr3(b'\r', b' ', b'\t', bytes),
-                    };
                     let text;
-                    (text, bytes) = bytes.split_at(end.unwrap_or(bytes.len()));
+                    (text, bytes) = bytes.split_at(unchanged_length(bytes, self.form));
                     text_end = self.write_text(text, canonical);
                 }
             }
@@ -170,6 +169,31 @@ impl Hasher {
         }
         Hash { form: self.form, digest: body.context.finish(), length: body.length }
     }
+}
+
+/// Returns the length of the text at the start of `bytes` that is canonical already. It may span many
+/// lines, but does not end in white space or a line end, whose fate depends on what follows.
+fn unchanged_length(bytes: &[u8], form: Form) -> usize {
+    let (word, lines) = match form {
+        Form::Simple => (memchr::memchr(b'\r', bytes), bytes.len()),
+        Form::Relaxed => {
+            let (runs, followers) = (bytes.as_chunks().0, bytes[1..].as_chunks().0);
+            let relaxed =
+                runs.iter().zip(followers).take_while(|(run, next)| is_relaxed(run, next));
+            (memchr::memchr3(b'\r', b' ', b'\t', bytes), RUN_BYTES * relaxed.count())
+        }
+    };
+    bytes[..lines].trim_ascii_end().len().max(word.unwrap_or(bytes.len()))
+}
+
+/// Whether the relaxed form keeps these bytes. `next` contains the byte after each of them. The loop
+/// has no branches, so that the compiler can vectorise it.
+fn is_relaxed(run: &[u8; RUN_BYTES], next: &[u8; RUN_BYTES]) -> bool {
+    let changed = run.iter().zip(next).fold(0, |changed, (byte, next)| {
+        let surplus_space = (*byte == b' ') & (*next <= b' ');
+        changed | u8::from(surplus_space | (*byte == b'\t'))
+    });
+    changed == 0
 }
 
 #[cfg(test)]
@@ -206,7 +230,7 @@ mod tests {
     proptest! {
         #[test]
         fn hash_does_not_depend_on_where_the_body_is_split(
-            parts in vec(select(&["\r\n", "\r\n", " ", "\t", "\r", "\n", "a", "é", "\x0c"][..]), 0..20)
+            parts in vec(select(&["\r\n", "\r\n", " ", "\t", "\r", "\n", "a", "é", "\x0c", "Words fill most of a run, or", "more\r\nthan one line"][..]), 0..20)
         ) {
             let body = parts.concat();
             for form in [Form::Simple, Form::Relaxed] {

@@ -4,6 +4,8 @@
 //! This is our own code because the client crates need the whole message in memory, and add a line
 //! to content that ends in CRLF.
 
+use ppsw_mail::smtp::plain_length;
+
 /// Turns chunks of a message into the data of an SMTP transaction.
 ///
 /// Every line end becomes CRLF, because a bare LF or CR could smuggle a second message past the
@@ -70,6 +72,13 @@ impl DotStuffer {
                     chunk = &chunk[1..];
                     continue;
                 }
+            }
+            if !self.strip_nul && self.nuls == Nuls::Harmless && !matches!(first, b'\n' | b'.' | 0)
+            {
+                let plain;
+                (plain, chunk) = chunk.split_at(plain_length(chunk));
+                out.extend_from_slice(plain);
+                self.line_start = plain.last().map_or(self.line_start, |last| *last == b'\n');
             }
             let length = memchr::memchr2(b'\r', b'\n', chunk).unwrap_or(chunk.len());
             let (text, rest) = chunk.split_at(length);
@@ -228,6 +237,20 @@ mod tests {
     }
 
     proptest! {
+        /// Single bytes never take the path for whole blocks.
+        #[test]
+        fn long_lines_are_encoded_like_single_bytes(
+            parts in prop::collection::vec((0_usize..90, prop::sample::select(&["\r\n", "\r\n", "\r\n", "\r", "\n", ".", "\0"][..])), 0..24),
+            cut in 0_usize..400,
+        ) {
+            // Half of the special bytes follow each other directly.
+            let text = |length: usize| "x".repeat(length.saturating_sub(40));
+            let body = String::from_iter(parts.into_iter().map(|(length, end)| text(length) + end));
+            let (head, tail) = body.as_bytes().split_at(cut.min(body.len()));
+            let single = Vec::from_iter(body.as_bytes().chunks(1));
+            prop_assert_eq!(encoded(&[head, tail], false), encoded(&single, false));
+        }
+
         /// The wire form has no line that becomes a lone dot when its NULs are removed.
         #[test]
         fn no_line_is_a_lone_dot_without_its_nuls(

@@ -3,6 +3,7 @@
 //! Lines and bytes of a reply are limited. The text stays as the server wrote it, for log and
 //! bounces.
 
+use bytes::BufMut as _;
 use ppsw_policy::retry::{Cause, Stage};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
@@ -11,6 +12,9 @@ use super::throttling::{self, Throttling};
 /// Longest reply line that is accepted. RFC 5321 §4.5.3.1.5 allows 512 bytes, but some servers send
 /// more.
 const REMOTE_REPLY_LINE_BYTES_MAX: usize = 4_096;
+
+/// Bytes that are read at once.
+const READ_BYTES: usize = 2_048;
 
 /// Lines of one reply (an EHLO reply has some 20).
 const REMOTE_REPLY_LINES_MAX: usize = 128;
@@ -98,8 +102,14 @@ impl ReplyBuffer {
     ) -> Result<Reply, ReplyError> {
         let mut lines = Vec::new();
         loop {
-            let line = self.line(stream).await?;
-            let (code, last, text) = parse_line(&line)?;
+            let end = self.end_of_line(stream).await?;
+            let mut line = &self.bytes[..end];
+            while let [rest @ .., b'\r'] = line {
+                line = rest;
+            }
+            let parsed = parse_line(line);
+            self.bytes.drain(..=end);
+            let (code, last, text) = parsed?;
             lines.push(text);
             if last {
                 return Ok(Reply { code, lines });
@@ -110,25 +120,23 @@ impl ReplyBuffer {
         }
     }
 
-    async fn line(
+    /// Reads until a line is complete, and returns the position of its LF.
+    async fn end_of_line(
         &mut self,
         stream: &mut (impl AsyncRead + Unpin + ?Sized),
-    ) -> Result<Vec<u8>, ReplyError> {
+    ) -> Result<usize, ReplyError> {
         loop {
-            if let Some(end) = self.bytes.iter().position(|b| *b == b'\n') {
-                let mut line: Vec<u8> = self.bytes.drain(..=end).collect();
-                while matches!(line.last(), Some(b'\n' | b'\r')) {
-                    line.pop();
-                }
-                return Ok(line);
+            if let Some(end) = memchr::memchr(b'\n', &self.bytes) {
+                return Ok(end);
             }
             if self.bytes.len() > REMOTE_REPLY_LINE_BYTES_MAX {
                 return Err(ReplyError::Malformed("line too long".to_owned()));
             }
-            let mut chunk = [0_u8; 2048];
-            match stream.read(&mut chunk).await {
+            // Reading into the vector keeps a buffer out of the future of every transaction.
+            self.bytes.reserve(READ_BYTES);
+            match (*stream).read_buf(&mut (&mut self.bytes).limit(READ_BYTES)).await {
                 Ok(0) => return Err(ReplyError::Closed),
-                Ok(n) => self.bytes.extend_from_slice(&chunk[..n]),
+                Ok(_) => {}
                 Err(error) => return Err(ReplyError::Io(error.to_string())),
             }
         }
@@ -156,6 +164,9 @@ fn parse_line(line: &[u8]) -> Result<(u16, bool, String), ReplyError> {
 
 /// Returns one line of at most 1 KiB without control characters, for queue, log and bounces.
 pub(crate) fn printable(text: &str) -> String {
+    if text.len() <= REASON_BYTES_MAX && text.bytes().all(|byte| matches!(byte, b' '..=b'~')) {
+        return text.to_owned();
+    }
     let mut out = String::new();
     for character in text.chars() {
         let character = if character.is_control() { ' ' } else { character };

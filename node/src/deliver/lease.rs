@@ -42,6 +42,16 @@ impl Lease<'_> {
         pending().await
     }
 
+    /// See [`Fence::begun`], whose future is boxed.
+    pub(super) async fn begun(&self) -> bool {
+        *self.begun.get_or_init(|| self.replica.begin(self.message)).await
+    }
+
+    /// See [`Fence::broken`], whose future is boxed.
+    pub(super) async fn broken(&self) {
+        self.ended.cancelled().await;
+    }
+
     /// Whether the addresses whose index is `wanted` are all still to be delivered.
     pub(super) fn are_open(&self, wanted: impl Fn(usize) -> bool) -> bool {
         let mut addresses: Vec<(u32, &str)> = Vec::new();
@@ -62,7 +72,7 @@ impl Fence for Lease<'_> {
     }
 
     async fn begun(&self) -> bool {
-        *self.begun.get_or_init(|| self.replica.begin(self.message)).await
+        Self::begun(self).await
     }
 
     fn is_open(&self) -> bool {
@@ -70,6 +80,6 @@ impl Fence for Lease<'_> {
     }
 
     async fn broken(&self) {
-        self.ended.cancelled().await;
+        Self::broken(self).await;
     }
 }

@@ -140,7 +140,7 @@ pub(crate) async fn plan(message: &QueuedMessage, routing: &dyn Routing, now: Un
                 }
                 RouteResult::Deliver(destination) => {
                     let tagged_sender = tagged_sender(message, number, routing, &address);
-                    deliveries.add(*destination, Address { tagged_sender, ..address });
+                    deliveries.add(destination, Address { tagged_sender, ..address });
                     continue;
                 }
                 RouteResult::Fail(text) => (text, Decision::Failed),
@@ -192,40 +192,35 @@ fn done(message: &QueuedMessage) -> HashSet<String> {
 /// Groups addresses by destination and sender, each address once.
 #[derive(Default)]
 struct Deliveries {
-    list: Vec<(Destination, Vec<Address>)>,
-    by_place: BTreeMap<(String, Destination), usize>,
+    list: Vec<Vec<Address>>,
+    /// By sender and destination: the index of the delivery.
+    by_place: BTreeMap<(String, Box<Destination>), usize>,
     /// By key: the index of the delivery, and the index of the address in it.
     known: HashMap<String, (usize, usize)>,
 }
 
 impl Deliveries {
     /// Adds an address. Two recipients that lead to the same address get one copy.
-    fn add(&mut self, destination: Destination, address: Address) {
-        if let Some((delivery, at)) = self.known.get(&address.key)
-            && let Some(known) =
-                self.list.get_mut(*delivery).and_then(|(_, delivery)| delivery.get_mut(*at))
-        {
-            known.recipients.extend(address.recipients);
+    fn add(&mut self, destination: Box<Destination>, address: Address) {
+        if let Some((delivery, at)) = self.known.get(&address.key) {
+            self.list[*delivery][*at].recipients.extend(address.recipients);
             return;
         }
         let place = (address.sender().to_owned(), destination);
-        let delivery = match self.by_place.get(&place) {
-            Some(delivery) => *delivery,
-            None => {
-                self.list.push((place.1.clone(), Vec::new()));
-                self.by_place.insert(place, self.list.len() - 1);
-                self.list.len() - 1
-            }
-        };
-        if let Some((_, addresses)) = self.list.get_mut(delivery) {
-            self.known.insert(address.key.clone(), (delivery, addresses.len()));
-            addresses.push(address);
+        let delivery = *self.by_place.entry(place).or_insert(self.list.len());
+        if delivery == self.list.len() {
+            self.list.push(Vec::new());
         }
+        self.known.insert(address.key.clone(), (delivery, self.list[delivery].len()));
+        self.list[delivery].push(address);
     }
 
+    /// Returns the deliveries in the order of their first addresses.
     fn divided(self) -> Vec<Delivery> {
-        let mut deliveries = Vec::new();
-        for (destination, addresses) in self.list {
+        let mut places = Vec::from_iter(self.by_place);
+        places.sort_unstable_by_key(|(_, delivery)| *delivery);
+        let mut deliveries = Vec::with_capacity(places.len());
+        for (((return_path, destination), _), addresses) in places.into_iter().zip(self.list) {
             // A program gets one address at a time, as in Exim, because its environment names the
             // address.
             let most = match destination.program {
@@ -233,13 +228,14 @@ impl Deliveries {
                 None if destination.protocol == Protocol::List => 1,
                 None => destination.client.max_recipients.max(1).into(),
             };
-            let mut rest = addresses.into_iter().peekable();
-            while let Some(first) = rest.peek() {
-                let return_path = first.sender().to_owned();
+            let mut rest = addresses.into_iter();
+            while rest.len() > most {
+                let (destination, return_path) = ((*destination).clone(), return_path.clone());
                 let addresses = rest.by_ref().take(most).collect();
-                let destination = destination.clone();
                 deliveries.push(Delivery { destination, return_path, addresses });
             }
+            let addresses = rest.collect();
+            deliveries.push(Delivery { destination: *destination, return_path, addresses });
         }
         deliveries
     }
@@ -458,7 +454,7 @@ mod tests {
                     tagged_sender: None,
                     is_blind: false,
                 };
-                deliveries.add(destination.clone(), address);
+                deliveries.add(Box::new(destination.clone()), address);
             }
             let divided = deliveries.divided();
             let sizes: Vec<usize> = divided.iter().map(|d| d.addresses.len()).collect();

@@ -68,7 +68,7 @@ pub(crate) async fn record(
 /// takes: the queue recognises a repetition, and nothing else may happen to the message meanwhile.
 pub(super) async fn record_here(replica: &Replica, outcome: &Outcome) -> Result<(), RecordError> {
     loop {
-        match replica.record(outcome.clone(), RECORD_DEADLINE).await {
+        match replica.record(outcome, RECORD_DEADLINE).await {
             Err(RecordError::Propose(ProposeError::Timeout(after))) => {
                 warn!(id = %outcome.message, "no majority has recorded a delivery result within {after:?}; still trying");
             }

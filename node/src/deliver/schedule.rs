@@ -265,7 +265,7 @@ impl Shared {
                             true
                         })
                 };
-                let due = replica.due(clock.now(), turn, room, &skip);
+                let due = replica.due_ids(clock.now(), turn, room, &skip);
                 if due.len() == room {
                     // There may be more.
                     self.changed.notify_one();
@@ -274,13 +274,11 @@ impl Shared {
                 suspects_wait |= !waiting.is_empty();
                 // They were tried before the crash, so they are no load while they wait.
                 waiting.iter().for_each(|id| replica.note_tried(*id));
-                ready.extend(due.iter().map(|message| message.id).chain(waiting).filter_map(
-                    |id| {
-                        let work = suspects.begin(id, now)?;
-                        let token = Token::take(self, replica.id(), turn, id)?;
-                        Some(Ready { replica: Arc::clone(replica), token, work })
-                    },
-                ));
+                ready.extend(due.into_iter().chain(waiting).filter_map(|id| {
+                    let work = suspects.begin(id, now)?;
+                    let token = Token::take(self, replica.id(), turn, id)?;
+                    Some(Ready { replica: Arc::clone(replica), token, work })
+                }));
             }
         }
         (ready, suspects_wait)

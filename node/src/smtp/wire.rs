@@ -47,6 +47,9 @@ const SESSION_READ_BYTES_MIN: usize = 2 * 1024;
 /// size is cheap to allocate and free.
 const SESSION_READ_BYTES_FIRST: usize = 8 * 1024;
 
+/// First size of the buffer for replies. The reply to EHLO fits.
+const SESSION_REPLY_BYTES_FIRST: usize = 512;
+
 /// Replies held back for pipelining before they are sent anyway.
 const SESSION_REPLY_BYTES_MAX: usize = 16 * 1024;
 
@@ -108,7 +111,7 @@ impl Wire {
         Self {
             stream,
             input: BytesMut::new(),
-            output: BytesMut::new(),
+            output: BytesMut::with_capacity(SESSION_REPLY_BYTES_FIRST),
             lines: LineReader::default(),
             block: SESSION_READ_BYTES_FIRST,
             revoked: None,

@@ -1,6 +1,8 @@
 //! Writes header fields and our own messages. It encodes (RFC 2047), quotes and folds, so no value can
 //! start a new field or end the header.
 
+use std::borrow::Cow;
+
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use ppsw_spool::{
     env::UnixMs,
@@ -42,14 +44,14 @@ impl HeaderBuilder {
     pub fn items(&mut self, name: &str, items: &[&str]) -> &mut Self {
         self.begin(name);
         for (number, item) in items.iter().enumerate() {
-            self.push(&[&plain(item)], (number > 0).then_some('\t'));
+            self.push(&[&one_line(item)], (number > 0).then_some('\t'));
         }
         self.end()
     }
 
     /// Adds a field with free text, such as `Subject`.
     pub fn text(&mut self, name: &str, text: &str) -> &mut Self {
-        self.begin(name).words(&plain(text)).end()
+        self.begin(name).words(&one_line(text)).end()
     }
 
     /// Adds a field with a display name, which may be empty, and an address in angle brackets.
@@ -64,7 +66,7 @@ impl HeaderBuilder {
         } else if !display.is_empty() {
             self.words(if display.split(' ').all(is_atom) { display } else { &quoted });
         }
-        self.push(&["<", &plain(address), ">"], (!display.is_empty()).then_some(' '));
+        self.push(&["<", &one_line(address), ">"], (!display.is_empty()).then_some(' '));
         self.end()
     }
 
@@ -155,7 +157,15 @@ fn needs_encoding(text: &str) -> bool {
 /// Replaces control characters by spaces, so that the text stays on one line.
 #[must_use]
 pub fn plain(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
+    one_line(text).into_owned()
+}
+
+fn one_line(text: &str) -> Cow<'_, str> {
+    if text.contains(char::is_control) {
+        text.replace(char::is_control, " ").into()
+    } else {
+        text.into()
+    }
 }
 
 /// Returns a field with the value of a received one. Its bytes and its folding stay, so readers can

@@ -5,7 +5,7 @@
 //! refused, after the message has been read to its proper end, or converted to a CRLF that cannot
 //! be part of that sequence.
 
-/// [`ContentReader::plain`] checks this many bytes at once.
+/// [`plain_length`] checks this many bytes at once.
 const BLOCK_BYTES: usize = 64;
 
 /// How to treat a bare CR or LF.
@@ -105,7 +105,7 @@ impl ContentReader {
     /// Copies whole blocks that need no change, in which every CR and LF belongs to a CRLF and no
     /// line begins with a dot. Almost all content consists of such blocks.
     fn plain(&mut self, input: &[u8], out: &mut Vec<u8>) -> usize {
-        let Some((first, behind)) = input.split_first() else { return 0 };
+        let Some(first) = input.first() else { return 0 };
         let begins = match self.at {
             At::LineStart => *first != b'\n' && (*first != b'.' || !self.dots),
             At::Inside => *first != b'\n',
@@ -114,14 +114,7 @@ impl ContentReader {
         if !begins {
             return 0;
         }
-        let (blocks, followers) = (input.as_chunks().0, behind.as_chunks().0);
-        let both = blocks.iter().zip(followers);
-        let mut length =
-            BLOCK_BYTES * both.take_while(|(block, next)| is_plain(block, next)).count();
-        // Leave a CR at the end for the next call, which sees its LF.
-        if length > 0 && input[length - 1] == b'\r' {
-            length -= 1;
-        }
+        let length = plain_length(input);
         let Some(last) = input[..length].last() else { return 0 };
         self.at = if *last == b'\n' { At::LineStart } else { At::Inside };
         self.emit(&input[..length], out);
@@ -186,12 +179,25 @@ impl ContentReader {
     }
 }
 
+/// Returns the length of the whole blocks at the start of `content` that look the same on the wire and
+/// in the queue: every CR and LF belongs to a CRLF, and no line begins with a dot or a NUL. The caller
+/// must check the first byte, whose meaning depends on what came before.
+#[must_use]
+pub fn plain_length(content: &[u8]) -> usize {
+    let (blocks, followers) =
+        (content.as_chunks().0, content.get(1..).unwrap_or_default().as_chunks().0);
+    let both = blocks.iter().zip(followers);
+    let length = BLOCK_BYTES * both.take_while(|(block, next)| is_plain(block, next)).count();
+    // A CR at the end is left for the next step, which sees its LF.
+    length - usize::from(content[..length].ends_with(b"\r"))
+}
+
 /// Whether a block can be copied without a change. `next` contains the byte after each byte of the
 /// block. The loop has no branches, so that the compiler can vectorise it.
 fn is_plain(block: &[u8; BLOCK_BYTES], next: &[u8; BLOCK_BYTES]) -> bool {
     let odd = block.iter().zip(next).fold(0, |odd, (byte, next)| {
         let bare = (*byte == b'\r') != (*next == b'\n');
-        let dot = (*byte == b'\n') & (*next == b'.');
+        let dot = (*byte == b'\n') & ((*next == b'.') | (*next == 0));
         odd | u8::from(bare | dot)
     });
     odd == 0

@@ -8,4 +8,4 @@ pub mod line;
 pub mod reply;
 
 pub use address::mailbox_fault;
-pub use data::{ContentReader, LineEnds};
+pub use data::{ContentReader, LineEnds, plain_length};

@@ -193,9 +193,10 @@ impl Reply {
         let room =
             REPLY_LINE_BYTES_MAX - "250-".len() - enhanced.len() - space.len() - "\r\n".len();
         // Always three digits (RFC 5321 §4.2).
-        let code = self.code.to_string();
+        let code = [100, 10, 1].map(|unit| b'0' + (self.code / unit % 10) as u8);
         let mut line = |mark: &str, text: &str| {
-            for part in [&*code, mark, enhanced, space, text, "\r\n"] {
+            out.put_slice(&code);
+            for part in [mark, enhanced, space, text, "\r\n"] {
                 out.put_slice(part.as_bytes());
             }
         };

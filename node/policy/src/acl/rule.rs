@@ -1,7 +1,7 @@
 //! Rules, which consist of a verb, conditions and modifiers. This module compiles them, `evaluate`
 //! runs them.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::OnceLock};
 
 use kdl::{KdlDocument, KdlNode};
 use miette::SourceSpan;
@@ -13,11 +13,14 @@ use super::{
     decision::{STAGES, Stage},
     field_change::FieldPattern,
 };
-use crate::language::{
-    compiler::{Compiler, NameSpan, negation},
-    diagnostic::Place,
-    source::{Setting, flag, parse_duration, place, text},
-    template::{Scope, Template, is_name},
+use crate::{
+    language::{
+        compiler::{Compiler, NameSpan, negation},
+        diagnostic::Place,
+        source::{Setting, flag, parse_duration, place, text},
+        template::{Scope, Template, is_name},
+    },
+    rate::Rate,
 };
 
 /// A compiled `acl` block.
@@ -26,6 +29,8 @@ pub(crate) struct Acl {
     pub(crate) name: String,
     pub(crate) body: Body,
     pub(super) span: SourceSpan,
+    /// The rates in this ACL and in those that it calls, with their keys. Found when first needed.
+    pub(super) rates: OnceLock<Vec<(Rate, Template)>>,
 }
 
 /// The content of an ACL.
@@ -219,7 +224,7 @@ pub(crate) fn compile_acl(node: &KdlNode, compiler: &mut Compiler<'_>) -> Acl {
     if children.is_empty() {
         compiler.errors.at(span, "an acl needs rules: { … }");
     }
-    Acl { name: name.unwrap_or_default().to_owned(), body, span }
+    Acl { name: name.unwrap_or_default().to_owned(), body, span, rates: OnceLock::new() }
 }
 
 fn stage(word: &str) -> Option<Stage> {

@@ -5,8 +5,36 @@ mod fixed;
 use std::{fmt, net::IpAddr};
 
 use async_trait::async_trait;
+use futures::{StreamExt as _, stream};
 
 pub use fixed::FixedDns;
+
+/// Does work that may wait for the DNS for each item, at most `limit` at a time. Returns the results
+/// in the order of the items.
+pub async fn concurrently<I, F>(
+    items: I,
+    limit: usize,
+    work: impl Fn(I::Item) -> F,
+) -> Vec<F::Output>
+where
+    I: IntoIterator<IntoIter: ExactSizeIterator>,
+    F: Future,
+{
+    let mut items = items.into_iter();
+    // Most messages have one recipient, and a stream would cost more than a cached answer.
+    if items.len() == 1
+        && let Some(only) = items.next()
+    {
+        return vec![work(only).await];
+    }
+    let numbered = stream::iter(items.enumerate()).map(|(number, item)| {
+        let work = work(item);
+        async move { (number, work.await) }
+    });
+    let mut results: Vec<_> = numbered.buffer_unordered(limit).collect().await;
+    results.sort_unstable_by_key(|(number, _)| *number);
+    results.into_iter().map(|(_, result)| result).collect()
+}
 
 /// The reason why a query has no answer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

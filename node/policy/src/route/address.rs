@@ -75,6 +75,9 @@ impl Address {
     /// Adds the history of an address that comes from recorded expansions. `ancestors`: the
     /// expanded addresses, oldest first.
     pub(super) fn expanded(mut self, ancestors: &[&str], routers: &[Router]) -> Self {
+        if ancestors.is_empty() {
+            return self;
+        }
         // The records do not name the router. A router that expands once would expand the same
         // address again, and a router with `repeat-use=#false` has seen the address already. So
         // assume that all of these took it.
@@ -146,6 +149,9 @@ impl Address {
     /// The addresses between the recipient and this one, recipient first. Empty if no router
     /// changed the address.
     pub(super) fn parents(&self) -> Vec<String> {
+        if self.from.is_none() {
+            return Vec::new();
+        }
         let mut next = self.text();
         let mut parents = Vec::new();
         for ancestor in self.ancestors() {

@@ -11,7 +11,7 @@ use super::{
     router::{DnsLookup, NotFound, Transport},
 };
 use crate::{
-    dns::{DnsError, Mx},
+    dns::{DnsError, Mx, concurrently},
     language::{
         definitions::Definitions,
         list::{List, Subject, domain_literal},
@@ -230,14 +230,14 @@ impl Search<'_> {
     /// is among the hosts, also omits all hosts of equal or worse preference, because they would
     /// send the mail back.
     async fn resolve(&self, wanted: Vec<Mx>, port: u16, by_mx: bool) -> Resolved {
-        let questions = wanted.into_iter().map(|mx| async move {
+        let answers = concurrently(wanted, limits::MX_HOSTS_MAX, |mx| async move {
             let found = match mx.host.parse::<IpAddr>() {
                 Ok(address) => Ok(vec![address]),
                 Err(_) => self.lookups.addresses(&mx.host).await,
             };
             (mx, found)
-        });
-        let answers = join_all(questions).await;
+        })
+        .await;
         let best = answers.iter().map(|(mx, _)| mx.preference).min().unwrap_or_default();
         let (mut hosts, mut later, mut own): (Vec<Host>, _, Option<u16>) = (Vec::new(), None, None);
         for (Mx { preference, host: name }, found) in answers {

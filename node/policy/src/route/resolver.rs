@@ -6,7 +6,6 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use futures::{StreamExt, stream};
 use ppsw_control::sync::MutexExt as _;
 use ppsw_mail::message::Status;
 use ppsw_spool::queue::MessageId;
@@ -26,7 +25,11 @@ use super::{
     },
     trace::RouteTrace,
 };
-use crate::{dns::Dns, language::listing::Listing, limits};
+use crate::{
+    dns::{Dns, concurrently},
+    language::listing::Listing,
+    limits,
+};
 
 /// Maximum number of addresses of one message that are routed in parallel. Each may wait for the
 /// DNS. With this limit, a list with 50,000 members in as many domains, each of which takes 100 ms,
@@ -128,11 +131,8 @@ impl<'a> AddressResolver<'a> {
     }
 
     pub(super) async fn route_all(&self, recipients: &[QueuedRecipient<'_>]) -> Vec<Vec<Target>> {
-        stream::iter(0..recipients.len())
-            .map(|index| async move { self.whole(&recipients[index], None).await })
-            .buffered(ROUTE_CONCURRENT)
-            .collect()
-            .await
+        let route = |index| self.whole(&recipients[index], None);
+        concurrently(0..recipients.len(), ROUTE_CONCURRENT, route).await
     }
 
     pub(super) async fn explain(&self, address: &str) -> (Vec<Target>, Vec<TraceStep>) {
@@ -224,17 +224,14 @@ impl<'a> AddressResolver<'a> {
                 let why = format!("redirected more than {max} times: probably a loop");
                 return whole(Status::LOOP, why);
             }
-            let routed: Vec<_> = stream::iter(level)
-                .map(|address| async move {
-                    // An error is impossible, because the semaphore is never closed.
-                    let _permit = self.permits.acquire().await;
-                    let mut tried = explains.then(Vec::new);
-                    let parts = self.step(&address, tried.as_mut()).await;
-                    (address, parts, tried)
-                })
-                .buffered(ROUTE_CONCURRENT)
-                .collect()
-                .await;
+            let routed = concurrently(level, ROUTE_CONCURRENT, |address| async move {
+                // An error is impossible, because the semaphore is never closed.
+                let _permit = self.permits.acquire().await;
+                let mut tried = explains.then(Vec::new);
+                let parts = self.step(&address, tried.as_mut()).await;
+                (address, parts, tried)
+            })
+            .await;
             level = Vec::new();
             for (address, parts, tried) in routed {
                 let mut step = None;
@@ -432,7 +429,12 @@ impl<'a> AddressResolver<'a> {
             Action::NextHop(options) => options.usual.same_domain_copy,
             _ => false,
         };
-        if copies { self.hosts.get((index, key.to_owned()), search).await } else { search.await }
+        // A verification follows one address, so it has nobody to share with.
+        if copies && !self.verify {
+            self.hosts.get((index, key.to_owned()), search).await
+        } else {
+            search.await
+        }
     }
 }
 

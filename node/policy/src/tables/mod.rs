@@ -223,8 +223,11 @@ impl Tables {
             return Some(value);
         }
         let mut rest: &str = &domain;
+        let mut pattern = String::with_capacity(domain.len() + 1);
         while let Some((_, parent)) = rest.split_once('.') {
-            if let Some(value) = map.get(&format!("*.{parent}")) {
+            pattern.clear();
+            pattern.extend(["*.", parent]);
+            if let Some(value) = map.get(&pattern) {
                 return Some(value);
             }
             rest = parent;

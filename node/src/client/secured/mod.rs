@@ -4,10 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures::{StreamExt as _, stream};
 use ppsw_mail::{AddrSpec, message::Status};
 use ppsw_policy::{
-    dns::{Dane, Dns, DnsError},
+    dns::{Dane, Dns, DnsError, concurrently},
     route::{Destination, Host, Protocol, RouteResult, Sts, Target, Tls},
 };
 
@@ -110,14 +109,11 @@ impl Publications<'_> {
 
     async fn records(self, routed: &[Vec<Target>]) -> Records {
         let hosts = public_hosts(routed).map(|(_, host)| (host.name.clone(), host.port));
-        stream::iter(hosts.collect::<BTreeSet<_>>())
-            .map(|host| async move {
-                let found = self.dns.tlsa(&host.0, host.1).await;
-                (host, found)
-            })
-            .buffer_unordered(AT_ONCE)
-            .collect()
-            .await
+        let found = concurrently(hosts.collect::<BTreeSet<_>>(), AT_ONCE, |host| async move {
+            let found = self.dns.tlsa(&host.0, host.1).await;
+            (host, found)
+        });
+        found.await.into_iter().collect()
     }
 
     async fn domains(
@@ -132,17 +128,13 @@ impl Publications<'_> {
             let has_names = matches!(dane, Some(Ok(dane)) if names_count(dane));
             *domains.entry(domain.to_owned()).or_insert(required) |= has_names;
         }
-        stream::iter(domains)
-            .map(|(domain, needs_signed)| async move {
-                let signed = async {
-                    if needs_signed { self.dns.signed_mx(&domain).await } else { Ok(None) }
-                };
-                let (policy, signed) = tokio::join!(self.sts.look_up(&domain), signed);
-                (domain, Known { policy, signed })
-            })
-            .buffer_unordered(AT_ONCE)
-            .collect()
-            .await
+        let known = concurrently(domains, AT_ONCE, |(domain, needs_signed)| async move {
+            let signed =
+                async { if needs_signed { self.dns.signed_mx(&domain).await } else { Ok(None) } };
+            let (policy, signed) = tokio::join!(self.sts.look_up(&domain), signed);
+            (domain, Known { policy, signed })
+        });
+        known.await.into_iter().collect()
     }
 }
 

@@ -1,5 +1,7 @@
 //! The SMTP extensions that a session offers.
 
+use std::fmt;
+
 use ppsw_control::TLS_DEMAND_LEVEL;
 use ppsw_policy::{Extension, Role};
 
@@ -10,28 +12,31 @@ use super::{
 use crate::smtp::auth::{EXTERNAL, scram};
 
 impl Session {
-    /// Returns the lines of the reply to EHLO that follow the first.
-    pub(super) fn extensions(&self) -> Vec<String> {
-        let line = |(word, extension): (&str, Extension)| match extension {
-            _ if self.hides(extension) => None,
-            Extension::Size => Some(format!("{word} {}", self.personality.size_limit)),
-            // RFC 9422.
-            Extension::Limits => {
-                Some(format!("{word} MAILMAX={SESSION_MESSAGES_MAX} RCPTMAX={RECIPIENTS_MAX}"))
+    /// Appends the lines of the reply to EHLO that follow the first.
+    pub(super) fn write_extensions(&self, text: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (word, extension) in Extension::WORDS {
+            match extension {
+                _ if self.hides(extension) => {}
+                Extension::Size => write!(text, "\n{word} {}", self.personality.size_limit)?,
+                // RFC 9422.
+                Extension::Limits => {
+                    write!(
+                        text,
+                        "\n{word} MAILMAX={SESSION_MESSAGES_MAX} RCPTMAX={RECIPIENTS_MAX}"
+                    )?;
+                }
+                Extension::Auth => match self.mechanisms().as_slice() {
+                    [] => {}
+                    mechanisms => write!(text, "\n{word} {}", mechanisms.join(" "))?,
+                },
+                Extension::Pipelining if !self.offers_pipelining() => {}
+                Extension::Prdr if !self.offers_prdr() => {}
+                Extension::StartTls if !self.may_start_tls() => {}
+                Extension::RequireTls if !self.offers_requiretls() => {}
+                _ => write!(text, "\n{word}")?,
             }
-            Extension::Auth => {
-                let mechanisms = self.mechanisms();
-                (!mechanisms.is_empty()).then(|| format!("{word} {}", mechanisms.join(" ")))
-            }
-            Extension::Pipelining if !self.offers_pipelining() => None,
-            Extension::Prdr if !self.offers_prdr() => None,
-            Extension::StartTls if !self.may_start_tls() => None,
-            Extension::RequireTls if !self.offers_requiretls() => None,
-            _ => Some(word.to_owned()),
-        };
-        let mut lines = Vec::with_capacity(Extension::WORDS.len());
-        lines.extend(Extension::WORDS.into_iter().filter_map(line));
-        lines
+        }
+        Ok(())
     }
 
     /// Whether the policy hides an extension from this client, which then must not use it.

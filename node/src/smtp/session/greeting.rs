@@ -127,15 +127,11 @@ impl Session {
         }
         self.hello = hello;
         self.expect_rates(&Transaction::default());
-        let text =
-            format!("{} Hello {name} [{}]", self.front.host_name, self.connection.client.ip());
-        let text = match hello {
-            Hello::Helo => text,
-            Hello::Ehlo => match self.extensions().as_slice() {
-                [] => text,
-                lines => format!("{text}\n{}", lines.join("\n")),
-            },
-        };
+        let text = std::fmt::from_fn(|out| {
+            write!(out, "{} Hello {name} [{}]", self.front.host_name, self.connection.client.ip())?;
+            if hello == Hello::Ehlo { self.write_extensions(out) } else { Ok(()) }
+        })
+        .to_string();
         self.say(Reply::plain(250, text), State::Ready).await
     }
 

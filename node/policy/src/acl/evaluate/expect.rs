@@ -22,10 +22,12 @@ pub(crate) fn expect_rates(
     context: Context<'_>,
 ) {
     let personality = acls.definitions.personality(connection.ends());
-    let mut found = Vec::new();
-    if let Some(acl) = acls.get(&personality.acl) {
+    let Some(acl) = acls.get(&personality.acl) else { return };
+    let found = acl.rates.get_or_init(|| {
+        let mut found = Vec::new();
         rates_of(acls, &acl.body, &mut vec![false; acls.list.len()], &mut found);
-    }
+        found
+    });
     if found.is_empty() {
         return;
     }
@@ -34,7 +36,7 @@ pub(crate) fn expect_rates(
         Evaluation::new(acls, personality, Stage::Rcpt, &mut connection, transaction, context);
     for (rate, key) in found {
         if let Some(key) = key.fill_known(&evaluation) {
-            context.rates.expect(rate, &key);
+            context.rates.expect(*rate, &key);
         }
     }
 }
@@ -44,7 +46,7 @@ fn rates_of<'a>(
     acls: Acls<'a>,
     body: &'a Body,
     seen: &mut [bool],
-    found: &mut Vec<(Rate, &'a Template)>,
+    found: &mut Vec<(Rate, Template)>,
 ) {
     let rules: Vec<&Rule> = match body {
         Body::Stages(stages) => stages.values().flatten().collect(),
@@ -61,10 +63,10 @@ fn rates_in<'a>(
     acls: Acls<'a>,
     test: &'a Test,
     seen: &mut [bool],
-    found: &mut Vec<(Rate, &'a Template)>,
+    found: &mut Vec<(Rate, Template)>,
 ) {
     match &test.condition {
-        Condition::RateOver(rate, key) => found.push((*rate, key)),
+        Condition::RateOver(rate, key) => found.push((*rate, key.clone())),
         Condition::Any(tests) | Condition::All(tests) => {
             tests.iter().for_each(|test| rates_in(acls, test, seen, found));
         }
