@@ -159,6 +159,11 @@ enum Command {
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
+/// Other optimised builds use mimalloc, which compiles in seconds. Builds for tests keep the C library's allocator, which valgrind knows.
+#[cfg(not(any(feature = "jemalloc", debug_assertions)))]
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
     contain::handle_panics();
     let mut words = std::env::args_os().map(|word| word.to_string_lossy().into_owned());

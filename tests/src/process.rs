@@ -18,7 +18,7 @@ pub fn program(name: &str) -> PathBuf {
     let path = dir.join(name);
     assert!(
         path.exists(),
-        "{} is missing: run tests/run, or `cargo build --workspace --bins` with the same profile before `cargo test`",
+        "{} is missing: run tests/run, or `cargo build --features tools` with the same profile before `cargo test`",
         path.display()
     );
     path

@@ -201,7 +201,7 @@ fn report(args: &SimArgs, outcomes: &[Outcome]) -> Report {
         };
         if !row.passed() {
             report.measured.push(format!(
-                "again: cargo run --release -p ppsw-chaos -- sim --seed {}{again}",
+                "again: cargo run --release --features tools --bin ppsw-chaos -- sim --seed {}{again}",
                 outcome.seed
             ));
         }

@@ -1,5 +1,5 @@
 //! Measures how much dead domains slow down the others. After `cargo build --release`:
-//! `cargo run --release -p ppsw-tests --bin dead_domains -- [MESSAGES] [RUNS]`. Its results are in
+//! `cargo run --release --features tools --bin dead_domains -- [MESSAGES] [RUNS]`. Its results are in
 //! docs/sizing.md.
 //!
 //! Fills the queue of three nodes with messages to 1,000 domains while nothing is delivered. Then

@@ -1,5 +1,5 @@
 //! Measures failover with real processes. After `cargo build --release`:
-//! `cargo run --release -p ppsw-tests --bin failover -- [KILLS]`. Its results are in docs/sizing.md.
+//! `cargo run --release --features tools --bin failover -- [KILLS]`. Its results are in docs/sizing.md.
 //!
 //! In each round, one node gets mail while the sink is suspended, so that some messages are being
 //! delivered and others wait. Then that node is killed with SIGKILL, the sink continues, and the

@@ -1,5 +1,5 @@
 //! Measures how long `ppswctl drain` takes with a long queue. After `cargo build --release`:
-//! `cargo run --release -p ppsw-tests --bin handover -- [MESSAGES] [DRAINS]`. Its results are in
+//! `cargo run --release --features tools --bin handover -- [MESSAGES] [DRAINS]`. Its results are in
 //! docs/sizing.md.
 //!
 //! Fills node 1 while nothing can be delivered, and then drains and undrains it repeatedly. A drain

@@ -1,5 +1,5 @@
 //! Measures what the control plane of a large cluster costs each node, and how long an operator waits. After
-//! `cargo build --release`: `cargo run --release -p ppsw-tests --bin large -- [NODES...]`. Its results are in
+//! `cargo build --release`: `cargo run --release --features tools --bin large -- [NODES...]`. Its results are in
 //! docs/internals/testing.md.
 //!
 //! Each node is a process of its own. All share one machine, so only few of them can be busy at once. With

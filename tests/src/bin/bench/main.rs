@@ -1,5 +1,5 @@
 //! Compares ppswitch with other mail servers in one run. After `cargo build --release`:
-//! `cargo run --release -p ppsw-tests --bin bench -- [CASE...]`. Its results are in docs/sizing.md.
+//! `cargo run --release --features tools --bin bench -- [CASE...]`. Its results are in docs/sizing.md.
 //!
 //! Each case loads ppswitch and its peers in turn, for the given number of runs, after one run of
 //! each that does not count. Ratios compare runs that are close in time, because the speed of
