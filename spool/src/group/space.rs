@@ -40,11 +40,10 @@ impl Neighbours {
 }
 
 /// The bytes that a majority of these voters can take.
-pub(super) fn of_majority(voters: impl Iterator<Item = u64> + Clone) -> u64 {
-    // There are few voters, so this is quicker than sorting them in a vector.
-    let half = voters.clone().count() / 2;
-    let suits_majority = |bytes: &u64| voters.clone().filter(|has| has >= bytes).count() > half;
-    voters.clone().filter(suits_majority).max().unwrap_or(u64::MAX)
+pub(super) fn of_majority(voters: impl Iterator<Item = u64>) -> u64 {
+    let mut voters: Vec<u64> = voters.collect();
+    voters.sort_unstable_by(|a, b| b.cmp(a));
+    voters.get(voters.len() / 2).copied().unwrap_or(u64::MAX)
 }
 
 const _: () = assert!(SPACE_KNOWN_MAX.as_millis() > Duration::from_secs(1).as_millis());
