@@ -19,7 +19,7 @@ pub const CHUNKS_PER_PARTITION_KIB_MAX: usize = 8 * CHUNK_BYTES_MAX / 1024;
 /// every queue.
 pub const CHUNKS_BESIDE_SHORT_DIVISOR: usize = 2;
 
-/// An upload is long once it has this many bytes. One real message in fifty is longer.
+/// An upload is long once it has this many bytes. Few real messages are longer.
 pub const LONG_UPLOAD_BYTES: u64 = 1024 * 1024;
 
 /// With this many long uploads at once, a partition throttles all uploads for the sake of small
@@ -47,7 +47,7 @@ pub const CHUNK_PAUSE_MAX: Duration = Duration::from_millis(20);
 pub const SHORT_ABOUT: Duration = Duration::from_secs(10);
 
 /// A message up to this size travels inside its `Accept` entry instead of as chunks, and so needs
-/// one commit instead of two. Six of seven real messages are that small.
+/// one commit instead of two. Most real messages are that small.
 pub const INLINE_BODY_BYTES_MAX: usize = 128 * 1024;
 
 // The node's log. The longest record and the longest flush are part of the format
