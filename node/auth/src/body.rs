@@ -175,6 +175,8 @@ impl Hasher {
 /// lines, but does not end in white space or a line end, whose fate depends on what follows.
 fn unchanged_length(bytes: &[u8], form: Form) -> usize {
     let (word, lines) = match form {
+        // A bare LF is text, but a search would skip it like a line end.
+        _ if bytes.starts_with(b"\n") => (Some(1), 0),
         Form::Simple => (memchr::memchr(b'\r', bytes), bytes.len()),
         Form::Relaxed => {
             let (runs, followers) = (bytes.as_chunks().0, bytes[1..].as_chunks().0);
@@ -183,7 +185,10 @@ fn unchanged_length(bytes: &[u8], form: Form) -> usize {
             (memchr::memchr3(b'\r', b' ', b'\t', bytes), RUN_BYTES * relaxed.count())
         }
     };
-    bytes[..lines].trim_ascii_end().len().max(word.unwrap_or(bytes.len()))
+    // Only these bytes are left over. Any other would begin another search of the same lines.
+    let is_text = |byte: &u8| !matches!(byte, b' ' | b'\t' | b'\r' | b'\n');
+    let text = bytes[..lines].iter().rposition(is_text).map_or(0, |last| last + 1);
+    text.max(word.unwrap_or(bytes.len()))
 }
 
 /// Whether the relaxed form keeps these bytes. `next` contains the byte after each of them. The loop
@@ -260,6 +265,15 @@ mod tests {
     fn empty_lines_may_span_many_blocks() {
         let gap = "\r\n".repeat(3 * BLOCK_BYTES);
         assert_hash([format!("a{gap}b{gap}").as_bytes()], Form::Relaxed, &format!("a{gap}b\r\n"));
+    }
+
+    /// If each call looked at all lines but took only one, the time would be quadratic.
+    #[test]
+    fn lines_of_form_feeds_are_taken_at_once() {
+        let body = b"\x0c\r\n".repeat(1_000);
+        for form in [Form::Simple, Form::Relaxed] {
+            assert!(unchanged_length(&body, form) > body.len() - 2 * RUN_BYTES, "{form:?}");
+        }
     }
 
     #[test]
