@@ -5,6 +5,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
 };
 
+use futures::future::BoxFuture;
 use ppsw_proto::raft::raft_server::RaftServer;
 use tokio::{sync::watch, task::JoinHandle};
 
@@ -104,7 +105,21 @@ impl Groups {
     ///
     /// # Errors
     /// Those of the log.
-    pub async fn open(&self, id: GroupId, machine: Arc<dyn Machine>) -> Result<Group, LogError> {
+    pub fn open(
+        &self,
+        id: GroupId,
+        machine: Arc<dyn Machine>,
+    ) -> BoxFuture<'_, Result<Group, LogError>> {
+        // A future is compiled in the crate that polls or boxes it, and this one brings all of openraft along. Without the box,
+        // each caller would get its own copy, with the caller's optimisation level.
+        Box::pin(self.start_replica(id, machine))
+    }
+
+    async fn start_replica(
+        &self,
+        id: GroupId,
+        machine: Arc<dyn Machine>,
+    ) -> Result<Group, LogError> {
         let _one = self.inner.changing.lock().await;
         if let Some(group) = self.get(id) {
             return Ok(group);
