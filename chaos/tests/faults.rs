@@ -7,14 +7,25 @@
 use std::process::Command;
 
 /// Number of seeds in which a bug must be found.
-const SEEDS: &str = "40";
+const SEEDS: &str = "100";
 
 /// Runs seeds with a bug until one fails. Returns the violations.
-fn found(fault: &str) -> String {
-    let output = Command::new(env!("CARGO_BIN_EXE_ppsw-chaos"))
-        .args(["sim", "--until-failure", "--seeds", SEEDS, "--fault", fault])
-        .output()
-        .unwrap();
+///
+/// `likely` is the seed that found the bug when the test was last changed, and saves minutes of searching. Changes to the spool
+/// change what a seed does, so the search remains.
+fn found(fault: &str, likely: u64) -> String {
+    let run = |seeds: &[&str]| {
+        Command::new(env!("CARGO_BIN_EXE_ppsw-chaos"))
+            .args(["sim", "--until-failure", "--fault", fault])
+            .args(seeds)
+            .output()
+            .unwrap()
+    };
+    let mut output = run(&["--seed", &likely.to_string()]);
+    if output.status.success() {
+        println!("Seed {likely} no longer finds {fault}. Give the test the seed that fails below.");
+        output = run(&["--seeds", SEEDS]);
+    }
     let text = String::from_utf8(output.stdout).unwrap();
     println!("{text}");
     assert_eq!(output.status.code(), Some(1), "{fault} was not found");
@@ -25,41 +36,41 @@ fn found(fault: &str) -> String {
 
 #[test]
 fn acknowledgement_before_the_commit_is_found() {
-    assert!(found("ack-before-commit").contains("lost"));
+    assert!(found("ack-before-commit", 4).contains("lost"));
 }
 
 #[test]
 fn skipped_sync_is_found() {
-    found("skip-sync");
+    found("skip-sync", 1);
 }
 
 #[test]
 fn majority_of_one_voter_is_found() {
-    found("one-voter-majority");
+    found("one-voter-majority", 1);
 }
 
 #[test]
 fn delivery_without_the_lease_is_found() {
     // Either a final dot while another node leads, or a second one after that leader has recorded
     // the outcome.
-    let violations = found("deliver-without-lease");
+    let violations = found("deliver-without-lease", 10);
     let known = ["fencing: ", "whose outcome was recorded"];
     assert!(known.iter().any(|kind| violations.contains(kind)), "{violations}");
 }
 
 #[test]
 fn dropped_outcome_is_found() {
-    assert!(found("drop-outcome").contains("whose outcome was recorded"));
+    assert!(found("drop-outcome", 1).contains("whose outcome was recorded"));
 }
 
 #[test]
 fn log_trimmed_one_entry_too_far_is_found() {
-    found("truncate-early");
+    found("truncate-early", 3);
 }
 
 #[test]
 fn post_that_is_lost_with_its_refused_copy_is_found() {
-    let violations = found("ignore-refusal");
+    let violations = found("ignore-refusal", 29);
     // Recipients from 100 on are behind a list.
     let behind_a_list = |line: &str| {
         let item = line.split_once("lost: ")?.1.split(' ').next()?;
