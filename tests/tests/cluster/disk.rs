@@ -61,6 +61,12 @@ fn send(address: SocketAddr, id: &str, bytes: usize) -> Option<Reply> {
     client.send("a@example.org", &["b@example.org"], content.as_bytes()).ok()
 }
 
+/// Sends a message that the node must accept.
+fn send_taken(address: SocketAddr, id: &str, bytes: usize) {
+    let reply = send(address, id, bytes);
+    assert!(reply.as_ref().is_some_and(|reply| reply.code == 250), "{id}: {reply:?}");
+}
+
 /// Returns the reply to MAIL.
 fn mail(address: SocketAddr, parameters: &str) -> Reply {
     let mut client = Client::connect(address).unwrap();
@@ -100,14 +106,14 @@ fn full_disk_of_one_node_does_not_stop_the_others() {
     let mut large = Vec::new();
     while !is_full(&mail(own, "")) {
         let id = format!("large-{}", large.len());
-        assert_eq!(send(others[0], &id, M as usize).map(|reply| reply.code), Some(250));
+        send_taken(others[0], &id, M as usize);
         large.push(id);
         assert!(large.len() < 150, "node 2 has taken more than there was");
     }
     println!("node 2 refused mail after {} MiB from others", large.len());
     for n in 0..20 {
         let id = format!("more-{n}");
-        assert_eq!(send(others[1], &id, M as usize).map(|reply| reply.code), Some(250));
+        send_taken(others[1], &id, M as usize);
         large.push(id);
     }
     wait_taken(&load, 200);
@@ -142,14 +148,14 @@ fn full_disks_refuse_mail_but_deliver_the_queue() {
     // Each node makes a callout to the sender once, so do it before the sink stops.
     for node in 1..=3 {
         let id = format!("first-{node}");
-        assert_eq!(send(cluster.node(node).smart, &id, 10).unwrap().code, 250);
+        send_taken(cluster.node(node).smart, &id, 10);
         tally.taken.insert(id, std::time::SystemTime::now());
     }
     process::signal(cluster.file.sink.pid, Signal::STOP);
     for n in 0..60 {
         let id = format!("waits-{n}");
         let address = cluster.node(n % 3 + 1).smart;
-        assert_eq!(send(address, &id, 2000).unwrap().code, 250);
+        send_taken(address, &id, 2000);
         tally.taken.insert(id, std::time::SystemTime::now());
     }
     disks.iter().for_each(|disk| disk.fill(0));
@@ -323,7 +329,7 @@ fn connections_leave_file_descriptors_for_the_log() {
     let mut tally = Tally::default();
     for n in 0..110 {
         let id = format!("much-{n}");
-        assert_eq!(send(others[n % 2], &id, M as usize).map(|reply| reply.code), Some(250));
+        send_taken(others[n % 2], &id, M as usize);
         tally.taken.insert(id, std::time::SystemTime::now());
     }
     wait_for("node 2 to have several new segments", PATIENCE, || {
@@ -337,6 +343,9 @@ fn connections_leave_file_descriptors_for_the_log() {
 
     drop(idle);
     cluster.wait_ready(2);
-    assert_eq!(send(own, "after", 10).map(|reply| reply.code), Some(250));
+    // The node may still be closing the idle connections.
+    wait_for("node 2 to take mail", PATIENCE, || {
+        send(own, "after", 10).filter(|reply| reply.code == 250)
+    });
     all_arrived(&cluster, &tally);
 }

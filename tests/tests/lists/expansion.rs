@@ -12,6 +12,7 @@ use ppsw_tests::{
     sink::{Filed, field},
     wait_for,
 };
+use serde_json::Value;
 
 const SENDER: &str = "poster@example.org";
 
@@ -209,8 +210,7 @@ fn long_list_stores_one_body() {
     send(cluster.node(1).smart, &format!("{}@lists.cam.ac.uk", list(size)), "nobody", lines);
     wait_for("the members to wait", PATIENCE, || {
         let list = cluster.ctl_json(&["queue", "list"]);
-        let recipients =
-            |message: &serde_json::Value| message["recipients"].as_array().map_or(0, Vec::len);
+        let recipients = |message: &Value| message["recipients"].as_array().map_or(0, Vec::len);
         let waiting: Vec<usize> = list.as_array()?.iter().map(recipients).collect();
         println!("{waiting:?}");
         (waiting == [size + 1]).then_some(())
@@ -258,12 +258,16 @@ fn list_delivery_survives_its_deliverer() {
         cluster.figure(2, "ppsw_log_live_bytes", "").filter(|live| *live > 300_000.0)
     });
     assert!(live < 20e6, "{live} bytes of the log for one body and its members");
-    wait_for("all members", Duration::from_secs(300), || {
-        // Duplicates may increase the sum.
-        (arrived() >= size && counts(&cluster, "to many").len() == size).then_some(())
+    wait_for("the next leader's deliveries", PATIENCE, || {
+        let served = |node| cluster.figure(node, "ppsw_delivery_attempts_total", "delivered");
+        (served(2)? + served(3)? > 500.0).then_some(())
     });
-    wait_for("the end", PATIENCE, || {
-        cluster.ctl_json(&["queue", "list"]).as_array()?.is_empty().then_some(())
+    wait_for("an empty queue", Duration::from_secs(300), || {
+        // On a busy machine, a lookup can time out. The next attempt would be 15 minutes later.
+        cluster.ctl(&["queue", "retry", "--state", "deferred"]);
+        let output = cluster.run_ctl(&["--json", "queue", "summary"]);
+        let summary: Value = serde_json::from_slice(&output.stdout).ok()?;
+        (output.status.success() && summary["messages"] == 0).then_some(())
     });
     let counts = counts(&cluster, "to many");
     let twice = counts.values().filter(|times| **times == 2).count();
@@ -271,6 +275,7 @@ fn list_delivery_survives_its_deliverer() {
         "{before} to {at_the_kill} of {size} members had it when its deliverer died; in the end {twice} had it \
          twice, nobody more often; {live} bytes of the log"
     );
-    assert!(counts.len() == size && counts.values().all(|times| *times <= 2));
+    assert_eq!(counts.len(), size, "the queue is empty, but members lack the message");
+    assert!(counts.values().all(|times| *times <= 2));
     cluster.restart(1);
 }

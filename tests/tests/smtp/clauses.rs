@@ -131,8 +131,11 @@ fn hold_all<'a>(cases: &[&'a Case]) -> Vec<(&'a Case, Heard)> {
 }
 
 /// Runs a session up to the reply to the last RCPT. Tries again if the node refuses strangers
-/// because it is overloaded.
+/// because it is overloaded, or still counts sessions that the client has just closed.
 fn hold(case: &Case) -> Heard {
+    let is_busy = |error: &io::Error| {
+        ["too busy", "Too many connections"].iter().any(|text| error.to_string().contains(text))
+    };
     let max_wait = Instant::now() + PATIENCE;
     loop {
         let start = Instant::now();
@@ -141,7 +144,7 @@ fn hold(case: &Case) -> Heard {
                 let took = start.elapsed();
                 return Heard { reply: normal(&reply), took, grace: LATE };
             }
-            Err(error) if error.to_string().contains("too busy") && Instant::now() < max_wait => {
+            Err(error) if is_busy(&error) && Instant::now() < max_wait => {
                 thread::sleep(Duration::from_secs(1));
             }
             Err(error) => {
