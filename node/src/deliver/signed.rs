@@ -21,7 +21,7 @@ use super::{
 use crate::{
     auth::{
         provenance::{kind_of, signing_domain},
-        sign::{Form, Signer, read_header, sign},
+        sign::{Form, SharedHash, Signer, read_header, sign},
     },
     client::traits::BodySource,
 };
@@ -29,9 +29,11 @@ use crate::{
 /// The signatures for each [`Form`] of a message. All deliveries of an attempt share them.
 #[derive(Debug, Default)]
 pub(super) struct Signatures {
-    by_author: [OnceCell<Bytes>; 4],
+    by_author: [OnceCell<Bytes>; Form::COUNT],
     /// The seals of `srs_domain`. Those that a transport asks for are made for each delivery.
-    by_forwarder: [OnceCell<Bytes>; 4],
+    by_forwarder: [OnceCell<Bytes>; Form::COUNT],
+    /// For the signatures that differ between deliveries, such as those for the members of a list.
+    hash: SharedHash,
 }
 
 impl Signatures {
@@ -50,7 +52,7 @@ impl Signatures {
             fold_long_lines: to.client.fold_long_lines && to.program.is_none(),
         };
         if kind_of(&message.envelope) == SenderKind::ListPost {
-            return for_member(context, replica, message, delivery, form).await;
+            return for_member(context, replica, message, delivery, form, &self.hash).await;
         }
         let ring = context.parts.keys.current().await;
         if ring.is_empty() {
@@ -59,9 +61,9 @@ impl Signatures {
         let provenance = provenance(replica, message, routing).await?;
         let make = async |signer: Signer<'_>| {
             let mut body = BodyReader::new(Arc::clone(replica), message);
-            sign(&ring, signer, &mut body, form, context.parts.clock.now()).await
+            sign(&ring, signer, &mut body, form, &self.hash, context.parts.clock.now()).await
         };
-        let slot = usize::from(form.strip_nul) * 2 + usize::from(form.fold_long_lines);
+        let slot = form.index();
         let is_ours = |domain: &&str| routing.signs_for(domain) && !ring.of(domain).is_empty();
         if let Some(domain) = signing_domain(&provenance).map(canonical).as_deref().filter(is_ours)
         {
@@ -109,6 +111,7 @@ async fn for_member(
     message: &QueuedMessage,
     delivery: &Delivery,
     form: Form,
+    hash: &SharedHash,
 ) -> Result<Bytes, LogError> {
     let Some(first) = delivery.addresses.first() else { return Ok(Bytes::new()) };
     let number = first.recipients.first().and_then(|number| usize::try_from(*number).ok());
@@ -121,7 +124,7 @@ async fn for_member(
     let domain = AddrSpec::new(list).canonical_domain();
     let (ring, now) = (context.parts.keys.current().await, context.parts.clock.now());
     let mut body = Signed::new(&fields, replica, message);
-    let signature = sign(&ring, Signer::Dkim(&domain), &mut body, form, now).await?;
+    let signature = sign(&ring, Signer::Dkim(&domain), &mut body, form, hash, now).await?;
     Ok(if signature.is_empty() { fields } else { [signature, fields].concat().into() })
 }
 

@@ -14,7 +14,7 @@ use super::{Job, author, content::Copy, discarded, done, held::quarantine, moder
 use crate::{
     auth::{
         provenance::{inferred, signing_domain},
-        sign::{Form, Signer, sign},
+        sign::{Form, SharedHash, Signer, sign},
     },
     client::envelope::RecipientResult,
     deliver::derived::derive,
@@ -178,7 +178,8 @@ impl Job<'_> {
         let Some(domain) = self.signing_domain(provenance) else { return Ok(()) };
         let (ring, now) = (self.parts().keys.current().await, self.parts().clock.now());
         let mut copy = Copy::new(self.replica, self.message, composed);
-        let signature = sign(&ring, Signer::Dkim(domain), &mut copy, Form::default(), now).await;
+        let (form, hash) = (Form::default(), SharedHash::default());
+        let signature = sign(&ring, Signer::Dkim(domain), &mut copy, form, &hash, now).await;
         composed.before.splice(..0, signature.map_err(|error| error.to_string())?);
         Ok(())
     }

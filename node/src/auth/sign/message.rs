@@ -15,6 +15,7 @@ use ppsw_spool::{
     log::LogError,
     queue::{AuthResult, Authentication},
 };
+use tokio::sync::OnceCell;
 
 use super::KeyRing;
 use crate::{
@@ -41,6 +42,19 @@ pub(crate) struct Form {
     pub(crate) fold_long_lines: bool,
 }
 
+impl Form {
+    pub(crate) const COUNT: usize = 4;
+
+    /// A number below [`Self::COUNT`] that no other form has.
+    pub(crate) fn index(self) -> usize {
+        usize::from(self.strip_nul) * 2 + usize::from(self.fold_long_lines)
+    }
+}
+
+/// The hash of one body in each [`Form`], once a signature has needed it. Copies that differ only in their headers share it.
+#[derive(Debug, Default)]
+pub(crate) struct SharedHash([OnceCell<Hashes>; Form::COUNT]);
+
 /// The content as it goes to the next hop.
 struct Wire {
     folder: Option<LineFolder>,
@@ -49,12 +63,13 @@ struct Wire {
 }
 
 /// Reads a message, and returns the fields that sign it. They come before all others. Empty if there
-/// is no key for the domain of the signer.
+/// is no key for the domain of the signer. Only the header is read if `shared` has the hash already.
 pub(crate) async fn sign(
     ring: &Arc<KeyRing>,
     signer: Signer<'_>,
     body: &mut dyn BodySource,
     form: Form,
+    shared: &SharedHash,
     now: UnixMs,
 ) -> Result<Bytes, LogError> {
     let (domain, sealed) = match signer {
@@ -69,15 +84,11 @@ pub(crate) async fn sign(
         tracing::warn!("message sent without a DKIM signature: its header is too long");
         return Ok(Bytes::new());
     };
-    let mut hashes = BodyHashes::for_signing();
-    hashes.add(&rest).await;
-    while let Some(bytes) = wire.next(body).await? {
-        hashes.add(&bytes).await;
-    }
+    let hashes = shared.0[form.index()].get_or_try_init(|| wire.hash(rest, body)).await?.clone();
     let (ring, domain, sealed) = (Arc::clone(ring), domain.to_owned(), sealed.cloned());
     // An RSA signature takes a millisecond or more.
     let made = blocking::run_at_once(move || {
-        let message = Message { header, hashes: hashes.finish(), seconds: now.0 / 1000 };
+        let message = Message { header, hashes, seconds: now.0 / 1000 };
         match sealed {
             Some(found) => message.seal(ring.of(&domain), &found),
             None => message.sign(ring.of(&domain)),
@@ -179,6 +190,20 @@ impl Wire {
         Ok(Some((header, Vec::new())))
     }
 
+    /// Hashes the body, whose beginning was read with the header.
+    async fn hash(
+        mut self,
+        beginning: Vec<u8>,
+        body: &mut dyn BodySource,
+    ) -> Result<Hashes, LogError> {
+        let mut hashes = BodyHashes::for_signing();
+        hashes.add(&beginning).await;
+        while let Some(bytes) = self.next(body).await? {
+            hashes.add(&bytes).await;
+        }
+        Ok(hashes.finish())
+    }
+
     async fn next(&mut self, body: &mut dyn BodySource) -> Result<Option<Vec<u8>>, LogError> {
         if self.has_ended {
             return Ok(None);
@@ -237,9 +262,12 @@ mod tests {
     }
 
     async fn signed(text: &'static [u8], size: usize, form: Form) -> String {
-        let mut body = Pieces(text, size);
+        signed_sharing(&mut Pieces(text, size), form, &SharedHash::default()).await
+    }
+
+    async fn signed_sharing(body: &mut Pieces, form: Form, shared: &SharedHash) -> String {
         let signer = Signer::Dkim("sub.x.example");
-        let fields = sign(&ring(), signer, &mut body, form, UnixMs(5_000)).await.unwrap();
+        let fields = sign(&ring(), signer, body, form, shared, UnixMs(5_000)).await.unwrap();
         String::from_utf8(fields.to_vec()).unwrap()
     }
 
@@ -263,10 +291,27 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn copies_with_other_headers_share_the_hash_of_each_form() {
+        let first = b"From: a@x.example\r\nTo: a@y.example\r\n\r\nbody with a \0 in it\r\n";
+        let second = b"From: a@x.example\r\nTo: b@y.example\r\n\r\nbody with a \0 in it\r\n";
+        let shared = SharedHash::default();
+        for form in [Form::default(), Form { strip_nul: true, fold_long_lines: false }] {
+            signed_sharing(&mut Pieces(first, 4), form, &shared).await;
+            let mut copy = Pieces(second, 4);
+            assert_eq!(
+                signed_sharing(&mut copy, form, &shared).await,
+                signed(second, 4, form).await
+            );
+            assert!(!copy.0.is_empty(), "the body was read again");
+        }
+    }
+
+    #[tokio::test]
     async fn only_domains_with_a_key_sign() {
         for domain in ["y.example", "example", "xx.example", ""] {
             let (mut body, form) = (Pieces(MESSAGE, 9), Form::default());
-            let fields = sign(&ring(), Signer::Dkim(domain), &mut body, form, UnixMs(0)).await;
+            let (signer, shared) = (Signer::Dkim(domain), SharedHash::default());
+            let fields = sign(&ring(), signer, &mut body, form, &shared, UnixMs(0)).await;
             assert_eq!(fields.unwrap(), "");
         }
         assert!(signed(b"From: a@x.example\r\n", 9, Form::default()).await.contains("d=x.example"));

@@ -6,5 +6,5 @@ mod records;
 
 pub(crate) use keys::KeyRing;
 pub use keys::Keys;
-pub(crate) use message::{Form, Signer, read_header, sign};
+pub(crate) use message::{Form, SharedHash, Signer, read_header, sign};
 pub(crate) use records::watch_records;
