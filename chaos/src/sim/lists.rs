@@ -42,7 +42,9 @@ pub(super) async fn process(
         return Some(());
     }
     let job = Job { process, partition, message, content };
-    let together = if rand::rng().random() { waiting.len() } else { 1 };
+    // ppswd records each list by itself. Several together test larger outcomes, but every attempt must group them alike, because the
+    // queue recognises only a complete repetition.
+    let together = if message.id.counter.is_multiple_of(2) { waiting.len() } else { 1 };
     for some in waiting.chunks(together) {
         job.queue(some).await?;
         // An attempt that does not know of the first outcome makes copies with other ids.
