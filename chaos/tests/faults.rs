@@ -36,7 +36,7 @@ fn found(fault: &str, likely: u64) -> String {
 
 #[test]
 fn acknowledgement_before_the_commit_is_found() {
-    assert!(found("ack-before-commit", 4).contains("lost"));
+    assert!(found("ack-before-commit", 8).contains("lost"));
 }
 
 #[test]
@@ -70,7 +70,7 @@ fn log_trimmed_one_entry_too_far_is_found() {
 
 #[test]
 fn post_that_is_lost_with_its_refused_copy_is_found() {
-    let violations = found("ignore-refusal", 29);
+    let violations = found("ignore-refusal", 22);
     // Recipients from 100 on are behind a list.
     let behind_a_list = |line: &str| {
         let item = line.split_once("lost: ")?.1.split(' ').next()?;
