@@ -10,14 +10,21 @@ use ppsw_spool::group::{ChangeError, Group};
 
 use crate::support::{Cluster, PATIENCE, until};
 
-/// Drives a change of voters up to its joint configuration, and drops it there, as a time-out does.
-async fn interrupt(group: &Group, change: impl Future<Output = Result<(), ChangeError>>) {
+/// Drives a change of voters up to its joint configuration, and drops it there, as a time-out does. `None`: the change before it is
+/// visible, but not committed yet.
+async fn interrupt(
+    group: &Group,
+    change: impl Future<Output = Result<(), ChangeError>>,
+) -> Option<()> {
     let mut change = pin!(change);
     poll_fn(|context| match group.status().joint.is_empty() {
-        false => Poll::Ready(()),
-        true => change.as_mut().poll(context).map(|done| panic!("not interrupted: {done:?}")),
+        false => Poll::Ready(Some(())),
+        true => change.as_mut().poll(context).map(|done| {
+            assert!(matches!(done, Err(ChangeError::NotNow(_))), "not interrupted: {done:?}");
+            None
+        }),
     })
-    .await;
+    .await
 }
 
 /// All three voters are the wanted ones, but two of them must agree: with one more dead node nothing could be committed.
@@ -25,7 +32,10 @@ async fn interrupt(group: &Group, change: impl Future<Output = Result<(), Change
 async fn interrupted_change_of_voters_is_completed() {
     let cluster = Cluster::start(3).await;
     let group = cluster.nodes[0].plane.spool().get(1).unwrap().group();
-    interrupt(&group, group.remove_voter(3, PATIENCE)).await;
+    until("a joint configuration", async || {
+        interrupt(&group, group.remove_voter(3, PATIENCE)).await
+    })
+    .await;
     until("one set of three voters", async || {
         let status = group.status();
         (status.joint.is_empty() && status.voters == [1, 2, 3]).then_some(())
