@@ -7,7 +7,7 @@
 use std::process::Command;
 
 /// Number of seeds in which a bug must be found.
-const SEEDS: &str = "100";
+const SEEDS: &str = "40";
 
 /// Runs seeds with a bug until one fails. Returns the violations.
 ///
