@@ -105,22 +105,17 @@ impl Nemesis {
         for (_, undo) in std::mem::take(&mut self.undo) {
             self.undo(at, undo, sim, world);
         }
-        for node in self.nodes.clone() {
-            // Cancel the disk faults that were scheduled and have not happened yet.
-            world.machine(node, |machine| {
+        for (node, ills) in &mut self.ills {
+            let is_ending = world.machine(*node, |machine| {
+                // A process may need a moment to end after its disk has failed.
+                let is_ending = machine.failed.is_some() || machine.disk.has_failed();
                 machine.disk.no_trouble();
                 machine.disk.fill(false);
+                is_ending
             });
-        }
-        // From now on, a failure of a running process is unexpected.
-        for node in self.nodes.clone() {
-            if let Some(ills) = self.ills.get_mut(&node)
-                && !ills.down
-            {
-                let failed = world.machine(node, |machine| machine.failed.is_some());
-                if failed != Some(true) {
-                    *ills = Ills::default();
-                }
+            // From now on, a failure of any other process is unexpected.
+            if !ills.down && is_ending != Some(true) {
+                *ills = Ills::default();
             }
         }
     }

@@ -187,6 +187,13 @@ impl SimDisk {
         self.world().fault = None;
     }
 
+    /// Whether the injected fault has happened. The process may not have noticed it yet.
+    #[must_use]
+    pub fn has_failed(&self) -> bool {
+        let world = self.world();
+        world.fault.is_some_and(|(at, _)| at <= world.operations)
+    }
+
     /// Stops the process, as if killed: it can change nothing any more.
     pub fn stop(&self) {
         self.world().stopped = true;
