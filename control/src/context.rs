@@ -47,6 +47,7 @@ pub(crate) mod clock;
 mod command;
 pub(crate) mod recall;
 mod role;
+mod survey;
 
 pub(crate) use command::CommandError;
 
@@ -64,6 +65,8 @@ pub struct PlaneOptions {
     pub data: PathBuf,
     /// Address of the gRPC server, which is also what other nodes connect to.
     pub listen: SocketAddr,
+    /// Addresses at which to look for members that are no longer at their recorded ones.
+    pub peers: Vec<SocketAddr>,
     /// Address of the node's HTTP server, shown by `ppswctl status`.
     pub http: Option<SocketAddr>,
     pub timing: Timing,
@@ -104,6 +107,10 @@ pub(crate) struct Context {
     pub(crate) store: VersionStore,
     /// The node ran a pushed version when it stopped.
     pub(crate) has_run_version: bool,
+    /// The copies of replicas that had diverged.
+    pub(crate) kept: Mutex<Vec<pb::KeptCopy>>,
+    /// Wakes the task that looks after these copies.
+    pub(crate) kept_changed: Notify,
     /// Why the node was removed from the cluster.
     pub(crate) removed: watch::Sender<Option<String>>,
     /// When the process started.
@@ -192,6 +199,7 @@ impl Context {
         reasons.extend(self.wrong_clock().map(NotReady::Other));
         if !self.state().known() {
             reasons.push(NotReady::Other("the control group has not answered yet".to_owned()));
+            reasons.extend(self.moved_without_peers().map(NotReady::Other));
         }
         reasons.extend(self.store.behind(&self.state()));
         reasons.extend(self.unknown_as_witness().map(NotReady::Other));
@@ -216,6 +224,15 @@ impl Context {
         }
         reasons.extend(self.disk_low().map(NotReady::DiskLow));
         reasons
+    }
+
+    /// Explains how a node with a new address finds the others, if theirs have changed too.
+    fn moved_without_peers(&self) -> Option<String> {
+        let recorded = &self.recalled.members.get(&self.node)?.control;
+        (*recorded != self.options.listen.to_string() && self.options.peers.is_empty()).then(|| {
+            "if the other nodes have new addresses too, list them as `peers` in ppswd.toml"
+                .to_owned()
+        })
     }
 
     /// Explains why the disk of the log is low, if it is.
@@ -270,6 +287,8 @@ impl Context {
             busy: Some(self.hooks.busy_senders()),
             tables: Some(self.tables_report()),
             disk: disk_space(&self.groups.log().space()),
+            kept: self.kept.locked().clone(),
+            confirmed_revision: self.control.has_lease().then(|| self.newest_state().revision),
         }
     }
 

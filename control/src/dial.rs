@@ -37,7 +37,15 @@ pub(crate) struct Dialer {
 struct Book {
     tls: ClientTlsConfig,
     addresses: BTreeMap<NodeId, String>,
+    /// Where nodes were found that are no longer at their recorded address.
+    found: BTreeMap<NodeId, String>,
     channels: HashMap<(NodeId, PeerChannel), Channel>,
+}
+
+impl Book {
+    fn address(&self, node: NodeId) -> Option<&String> {
+        self.found.get(&node).or_else(|| self.addresses.get(&node))
+    }
 }
 
 impl Dialer {
@@ -47,6 +55,7 @@ impl Dialer {
         let book = Book {
             tls: client_tls(identity),
             addresses: BTreeMap::new(),
+            found: BTreeMap::new(),
             channels: HashMap::new(),
         };
         Self { cluster: identity.cluster.clone(), book: Mutex::new(book) }
@@ -62,9 +71,19 @@ impl Dialer {
     /// Replaces the addresses of the members, and closes channels to old addresses.
     pub(crate) fn update(&self, addresses: BTreeMap<NodeId, String>) {
         let mut book = self.book.locked();
-        let Book { addresses: known, channels, .. } = &mut *book;
-        channels.retain(|(node, _), _| known.get(node) == addresses.get(node));
+        let Book { addresses: known, found, channels, .. } = &mut *book;
+        let used = |node: &NodeId| found.get(node).or_else(|| known.get(node));
+        let is_unchanged = |node: &NodeId| known.get(node) == addresses.get(node);
+        channels.retain(|(node, _), _| is_unchanged(node) || used(node) == addresses.get(node));
+        found.retain(|node, _| is_unchanged(node));
         *known = addresses;
+    }
+
+    /// Uses another address for a member, until the recorded one changes.
+    pub(crate) fn redirect(&self, node: NodeId, address: String) {
+        let mut book = self.book.locked();
+        book.found.insert(node, address);
+        book.channels.retain(|(to, _), _| *to != node);
     }
 
     /// Returns a client for the `Node` service of another node.
@@ -86,11 +105,15 @@ impl Dialer {
     /// Returns a client for large transfers, with a connection of its own.
     #[must_use]
     pub(crate) fn transfer(&self, node: NodeId) -> Option<NodeClient<Channel>> {
-        let (address, tls) = {
-            let book = self.book.locked();
-            (book.addresses.get(&node)?.clone(), book.tls.clone())
-        };
-        let channel = self.open(node, &address, tls);
+        let address = self.book.locked().address(node)?.clone();
+        self.node_at(node, &address)
+    }
+
+    /// Returns a client with a connection of its own, which fails unless this node is at the address.
+    #[must_use]
+    pub(crate) fn node_at(&self, node: NodeId, address: &str) -> Option<NodeClient<Channel>> {
+        let tls = self.book.locked().tls.clone();
+        let channel = self.open(node, address, tls);
         let channel = channel.inspect_err(
             |error| tracing::warn!(node, address, %error, "cannot connect to this address"),
         );
@@ -130,7 +153,7 @@ impl Dial for Dialer {
         if let Some(channel) = book.channels.get(&(node, which)) {
             return Some(channel.clone());
         }
-        let address = book.addresses.get(&node)?;
+        let address = book.address(node)?;
         match self.open(node, address, book.tls.clone()) {
             Ok(channel) => {
                 book.channels.insert((node, which), channel.clone());

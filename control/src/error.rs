@@ -2,7 +2,7 @@
 
 use std::{io, net::SocketAddr};
 
-use ppsw_spool::log::LogError;
+use ppsw_spool::{NodeId, log::LogError};
 
 use crate::pki::PkiError;
 
@@ -22,6 +22,9 @@ pub enum PlaneError {
     /// The log is missing, although this node had replicas in it.
     #[error("{0}")]
     LogLost(String),
+    /// This machine has a copy of the data of a node that is running.
+    #[error("{0}")]
+    Copy(String),
     /// The gRPC server cannot use its address.
     #[error("cannot serve the control plane at {address}: {why}")]
     Listen { address: SocketAddr, why: String },
@@ -39,6 +42,14 @@ impl PlaneError {
     pub const fn is_damage(&self) -> bool {
         matches!(self, Self::Log(LogError::Damaged { .. }) | Self::LogLost(_))
     }
+}
+
+/// Explains why a copy of a node must not take its place.
+pub(crate) fn copy_of_running(node: NodeId, address: &str) -> String {
+    format!(
+        "node {node} is running at {address}, and this machine has a copy of its data. To move the node here, stop it \
+         there first. To read the mail in the copy, use `ppswd salvage`"
+    )
 }
 
 /// A reason why a node is not ready for mail.

@@ -5,12 +5,12 @@
 //!
 //! * [`pki`], [`token`]: certificates and join tokens;
 //! * [`state`]: the state machine of the control group, and what follows from its state. It does no I/O;
-//! * [`identity`], `credential`, `dial`: the files of nodes and operators, and connections to other nodes;
+//! * [`identity`], `credential`, [`kept`], `dial`, `reach`: the files of nodes and operators, and connections to other nodes;
 //! * `context`: data that all parts of a running node share, with its version store and event log. It starts nothing;
 //! * `reconcile`, [`versions`], `events`, `serve`: the parts that run;
 //! * [`Plane`]: the public handle, which starts and stops the parts. They never use it.
 //!
-//! [`client`] is for operators.
+//! [`client`] is for operators. [`requeue`] serves both them and the nodes.
 
 mod access;
 pub mod client;
@@ -25,15 +25,18 @@ mod files;
 mod hooks;
 pub mod https;
 pub mod identity;
+pub mod kept;
 pub mod limits;
 pub mod listing;
 mod metrics;
 mod outcome;
 pub mod pki;
 mod plane;
+mod reach;
 mod reconcile;
 mod recover;
 mod rejoin;
+pub mod requeue;
 pub mod secrets;
 mod serve;
 pub mod slowed;

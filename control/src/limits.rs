@@ -10,7 +10,7 @@ pub const CONTROL_VOTERS_MAX: usize = 5;
 /// Default number of voters of a partition, which survives the loss of one node.
 pub const PARTITION_VOTERS: usize = 3;
 
-/// A node that is silent for this long loses its votes. This is longer than a reboot, which is not worth copying replicas, and
+/// Other nodes take the votes of one that is silent for this long. This is longer than a reboot, which is not worth copying replicas, and
 /// much shorter than the time in which a second node is likely to fail.
 pub const REPLACE_AFTER: Duration = Duration::from_secs(10 * 60);
 
@@ -49,6 +49,9 @@ pub const STATE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Time for a node to report its status. With a longer one, `ppswctl status` would seem to hang when a node is down.
 pub const REPORT_TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// Time for a voter to show that it stores entries and reaches the others. One that needs longer would make clients wait.
+pub const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Time for a node to send the next page of its queue.
 pub const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);

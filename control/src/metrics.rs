@@ -22,7 +22,15 @@ pub(crate) fn describe() {
     describe_gauge!("ppsw_led_partitions", "Partitions that this node leads.");
     describe_gauge!(
         "ppsw_away_nodes",
-        "Nodes that lost their votes because they do not answer, reported by the control group's leader."
+        "Nodes that have been silent for so long that others may take their votes, reported by the control group's leader."
+    );
+    describe_gauge!(
+        "ppsw_survivable_node_losses",
+        "How many nodes may stop, whichever they are, reported by the control group's leader. NaN on other nodes."
+    );
+    describe_gauge!(
+        "ppsw_kept_logs",
+        "Copies on this node of replicas that had committed entries which their leader lacked."
     );
     describe_gauge!(
         "ppsw_leaving_nodes",

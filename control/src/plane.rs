@@ -34,13 +34,13 @@ use crate::{
         recall::{member, recall},
     },
     dial::{self, Dialer},
-    error::PlaneError,
+    error::{PlaneError, copy_of_running},
     events::{EventKind, EventLog, observe},
     hooks::{HookError, NodeHooks},
     https::Password,
     identity::{AddressBook, Identity},
-    limits, metrics, outcome,
-    reconcile::{agent::Agent, certificates, clocks, drain, health, witness},
+    limits, metrics, outcome, reach,
+    reconcile::{agent::Agent, certificates, clocks, drain, health, rescue, search, witness},
     secrets::{self, Secrets, vault::Purpose},
     serve::{
         self, held,
@@ -93,13 +93,14 @@ impl Plane {
         let server_tls = dial::server_tls(&identity)?;
         let dialer = Arc::new(Dialer::new(&identity));
         dialer.update(book.members.iter().map(|m| (m.id, m.control.clone())).collect());
+        refuse_copy(identity.node, &options, &book, &dialer).await?;
         let disk_of_checkpoints = Arc::clone(&disk);
         let log = open_log(&options, disk).await?;
         let carried = log.groups();
         if book.started && carried.is_empty() {
             return Err(PlaneError::LogLost(format!(
                 "the log in {} is gone, but node {} had replicas in it. With an empty log it could vote twice and \
-                 lose mail: run `ppswd rejoin`, which makes this machine join again under a new number",
+                 lose mail. Mount the disk if it is only missing, or else run `ppswd rejoin`",
                 options.data.join("log").display(),
                 identity.node,
             )));
@@ -181,6 +182,8 @@ impl Plane {
             drain_progress: watch::Sender::default(),
             store,
             has_run_version: ran.is_some(),
+            kept: Mutex::default(),
+            kept_changed: Notify::new(),
             removed: watch::Sender::default(),
             stop: CancellationToken::new(),
             closed: CancellationToken::new(),
@@ -200,6 +203,8 @@ impl Plane {
         let gauges = tokio::spawn(metrics::gauges::run(Arc::clone(&context)));
         let certificates = tokio::spawn(certificates::run(Arc::clone(&context), strangers));
         let witness = tokio::spawn(witness::run(Arc::clone(&context)));
+        let rescue = tokio::spawn(rescue::run(Arc::clone(&context)));
+        let search = tokio::spawn(search::run(Arc::clone(&context)));
         let tasks = vec![
             agent,
             health,
@@ -210,6 +215,8 @@ impl Plane {
             gauges,
             certificates,
             witness,
+            rescue,
+            search,
             served,
         ];
         let context = Opaque::new(context);
@@ -645,6 +652,21 @@ impl Plane {
         });
         opened.map(Password::new).map_err(PlaneError::Refused)
     }
+}
+
+/// Refuses to start at a new address while the node still runs at its old one. This comes before any message of Raft,
+/// by which the copy could make the original look like an old copy.
+async fn refuse_copy(
+    node: NodeId,
+    options: &PlaneOptions,
+    book: &AddressBook,
+    dialer: &Dialer,
+) -> Result<(), PlaneError> {
+    let Some(own) = book.members.iter().find(|member| member.id == node) else { return Ok(()) };
+    if own.control != options.listen.to_string() && reach::is_running(dialer, node).await {
+        return Err(PlaneError::Copy(copy_of_running(node, &own.control)));
+    }
+    Ok(())
 }
 
 /// Opens the local checkpoints. Without them, the node only starts more slowly.

@@ -18,7 +18,7 @@ use ppsw_spool::{
     env::{Clock as _, SystemClock, SystemDisk},
     group::{
         GroupId,
-        dormant::{self, Dormant},
+        dormant::{self, Continuation, Dormant},
     },
     log::{Log, LogError, Options},
 };
@@ -115,9 +115,8 @@ pub async fn recover(
     // Without its home partition, a node accepts no mail.
     let home = PartitionId::try_from(node).unwrap_or(PartitionId::MAX);
     let partitions = carried.into_iter().chain([home]).map(|id| {
-        let mut terms = groups.get(&id).map(|group| group.terms.clone()).unwrap_or_default();
-        terms.push(dormant::next_position(&log, id)?);
-        Ok((id, terms))
+        let known = state.lineage(id).terms().last().map_or(0, |last| last.term);
+        Ok((id, dormant::continued(&log, id, known)?))
     });
     let rest = Rest {
         partitions: partitions.collect::<Result<_, LogError>>()?,
@@ -126,8 +125,11 @@ pub async fn recover(
         at_ms: SystemClock.now().0,
     };
     let control = state.alone(node, &rest).to_proto().encode_to_vec().into();
-    let all = rest.partitions.keys().map(|partition| (*partition, None));
-    let all = all.chain([(CONTROL_GROUP, Some(control))]).collect();
+    let lineage = dormant::continued(&log, CONTROL_GROUP, 0)?;
+    let control = (CONTROL_GROUP, Continuation { lineage, state: Some(control) });
+    let all = rest.partitions.into_iter();
+    let all = all.map(|(partition, lineage)| (partition, Continuation { lineage, state: None }));
+    let all = all.chain([control]).collect();
     dormant::go_on_alone(&log, node, all).await?;
     Ok(recovered)
 }
@@ -205,7 +207,7 @@ fn refuse_majority(
     };
     Err(PlaneError::Refused(format!(
         "{name} has a majority: of its voters {} these answer or are this node: {}. Start this node with `ppswd run`, and \
-         remove dead nodes with `ppswctl node remove`. If that does not help because too many are lost for good, stop \
+         remove dead nodes with `ppswctl node remove --force`. If that does not help because too many are lost for good, stop \
          ppswd on {} too, run this again, and then add the mail of those nodes with `ppswd salvage`",
         list(&sets.into_iter().flatten().collect()),
         list(&up),
@@ -227,7 +229,7 @@ mod tests {
         let state = cluster(5);
         let check = |voters: &[(GroupId, &[&[NodeId]])], up: &[NodeId]| {
             let sets = |sets: &[&[NodeId]]| sets.iter().map(|set| set.to_vec()).collect();
-            let group = |all| Dormant { voters: sets(all), ..Dormant::default() };
+            let group = |all| Dormant { voters: sets(all) };
             let groups = voters.iter().map(|(id, all)| (*id, group(*all))).collect();
             refuse_majority(1, &state, &groups, &up.iter().copied().collect())
                 .map_err(|error| error.to_string())

@@ -6,10 +6,12 @@
 //!
 //! 1. The new key is stored in `rejoining-key.pem`, so that a repeated request gets the same number.
 //! 2. The complete new identity is stored in `identity.next`. From here on, the node has its new number.
-//! 3. `log`, `sled` and `identity` get the suffix `.aside-N`, where N is the old number.
+//! 3. `log`, `sled` and `identity` get the suffix `.aside-N`, where N is the old number. One that is a mount point or a
+//!    symbolic link stays, and its files move into a subdirectory with that name.
 //! 4. `identity.next` is renamed to `identity`.
 
 use std::{
+    io,
     net::SocketAddr,
     path::{Path, PathBuf},
     time::Duration,
@@ -53,14 +55,18 @@ pub struct QuarantinedLogs(pub Vec<PathBuf>);
 /// # Errors
 /// If the directory cannot be read.
 pub fn set_aside(data: &Path) -> Result<QuarantinedLogs, PlaneError> {
-    let names = files::names(data, &format!("log{ASIDE}"))?;
-    Ok(QuarantinedLogs(names.into_iter().map(|name| data.join(name)).collect()))
+    let mut found = Vec::new();
+    for dir in [data.to_owned(), data.join("log")] {
+        let names = files::names(&dir, &format!("log{ASIDE}"))?;
+        found.extend(names.into_iter().map(|name| dir.join(name)));
+    }
+    Ok(QuarantinedLogs(found))
 }
 
 /// Requests a new number for the node in `data`, and replaces its identity.
 ///
 /// # Errors
-/// `Refused` if the cluster does not allow it, with the reason. `Peer` if no node answers. Nothing was renamed then.
+/// `Refused` or `Copy` if the cluster does not allow it, with the reason. `Peer` if no node answers. Nothing was renamed then.
 pub async fn rejoin(data: &Path, listen: SocketAddr) -> Result<NodeId, PlaneError> {
     if let Some(node) = finish_rejoin(data)? {
         return Ok(node);
@@ -74,7 +80,8 @@ pub async fn rejoin(data: &Path, listen: SocketAddr) -> Result<NodeId, PlaneErro
     let reply = asked.map_err(|_| match not_now {
         Some(why) => PlaneError::Refused(why),
         None => PlaneError::Peer(format!(
-            "no node has answered within {:?}: is the cluster without a majority? Then run rejoin again later",
+            "no node with a majority has answered within {:?}. Start the other nodes, and try again. If most nodes are lost, \
+             damaged or old copies, run `ppswd recover` on the one with the newest data instead",
             limits::JOIN_TIMEOUT
         )),
     })??;
@@ -116,13 +123,32 @@ pub fn finish_rejoin(data: &Path) -> Result<Option<NodeId>, PlaneError> {
         for name in MOVED {
             let path = data.join(name);
             if files::exists(&path) {
-                files::rename(&path, &data.join(format!("{name}{ASIDE}{old}")))?;
+                move_aside(&path, &format!("{name}{ASIDE}"), old)?;
             }
         }
     }
     files::rename(&next, &identity::dir(data))?;
     files::remove(&data.join(KEY))?;
     Ok(Some(Identity::load(data)?.node))
+}
+
+/// Renames a directory, or empties it into a subdirectory if it leads to another disk.
+fn move_aside(dir: &Path, prefix: &str, old: NodeId) -> io::Result<()> {
+    let aside = format!("{prefix}{old}");
+    if !dir.is_symlink() {
+        match files::rename(dir, &dir.with_file_name(&aside)) {
+            // It is a mount point.
+            Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {}
+            renamed => return renamed,
+        }
+    }
+    let aside = dir.join(aside);
+    files::make_private_dir(&aside)?;
+    let stays = |name: &String| name.starts_with(prefix) || name == "lost+found";
+    for name in files::names(dir, "")?.iter().filter(|name| !stays(name)) {
+        files::rename(&dir.join(name), &aside.join(name))?;
+    }
+    files::sync_dir(dir)
 }
 
 /// Asks the members in turn until one agrees. `not_now` is the last reason why it was too early: after
@@ -143,13 +169,16 @@ async fn ask(
                 Ok(Err(status)) => {
                     if let Some(why) = access::removed(&status) {
                         return Err(PlaneError::Refused(format!(
-                            "{why}. To make this machine a node again, give it an empty data directory and join with \
-                             a token"
+                            "{why}. Save its mail with `ppswd salvage`. To make this machine a node again, then give it an \
+                             empty data directory, and run `ppswd join`"
                         )));
                     }
                     match status.code() {
                         Code::Unavailable | Code::DeadlineExceeded => {}
                         Code::FailedPrecondition => *not_now = Some(status.message().to_owned()),
+                        Code::AlreadyExists => {
+                            return Err(PlaneError::Copy(status.message().to_owned()));
+                        }
                         _ => return Err(PlaneError::Refused(status.message().to_owned())),
                     }
                     tracing::info!(node, reason = status.message(), "rejoin: trying again");
@@ -175,6 +204,22 @@ mod tests {
             key: format!("key {node}"),
             ca_key: None,
         }
+    }
+
+    #[test]
+    #[allow(clippy::disallowed_methods, reason = "a test")]
+    fn log_on_another_disk_stays_there() {
+        let dir = tempfile::tempdir().unwrap();
+        let (data, disk) = (dir.path().join("data"), dir.path().join("disk"));
+        identity(1).store(&data, &AddressBook::new(Vec::new())).unwrap();
+        identity(4).store_as(&data.join(NEXT), &data, &AddressBook::new(Vec::new())).unwrap();
+        std::fs::create_dir_all(disk.join("lost+found")).unwrap();
+        std::fs::write(disk.join("old"), "x").unwrap();
+        std::os::unix::fs::symlink(&disk, data.join("log")).unwrap();
+        assert_eq!(finish_rejoin(&data).unwrap(), Some(4));
+        assert_eq!(files::names(&data.join("log"), "").unwrap(), ["log.aside-1", "lost+found"]);
+        assert!(disk.join("log.aside-1/old").exists());
+        assert_eq!(set_aside(&data).unwrap().0, [data.join("log/log.aside-1")]);
     }
 
     #[test]

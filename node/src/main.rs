@@ -26,8 +26,8 @@ const EXIT_USAGE: u8 = 2;
 #[command(
     name = "ppswd",
     version,
-    after_help = "Exit codes: 0 success; 1 failed, with the reason on standard error; 2 usage error; 65 log damaged, missing or an old copy: run \
-                  `ppswd rejoin` before starting this node again; 74 disk failed; 77 node removed from the cluster."
+    after_help = "Exit codes: 0 success; 1 failed, with the reason on standard error; 2 usage error; 65 log damaged, missing or a copy, and \
+                  the message says what to do; 74 disk failed; 77 node removed from the cluster."
 )]
 struct Args {
     #[command(subcommand)]

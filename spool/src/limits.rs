@@ -459,6 +459,10 @@ pub const CATCH_UP_QUIET: Duration = Duration::from_secs(1);
 /// for it.
 pub const LEARNER_LAG_MAX: u64 = 2_000;
 
+/// Terms that a replica remembers after their entries were purged, and that a leader sends to its
+/// followers. A replica whose last commit is older than all of them cannot be compared.
+pub const LINEAGE_TERMS_MAX: usize = 256;
+
 /// Age at which a peer's last report of its free space is no longer valid. Heartbeats are answered
 /// every 150 ms.
 pub const SPACE_KNOWN_MAX: Duration = Duration::from_secs(2);

@@ -441,7 +441,8 @@ pub(crate) enum NodeCommand {
         /// Reason; shown by `node list`.
         #[arg(long)]
         reason: String,
-        /// Remove a node that does not answer and will never return.
+        /// Remove a node that does not answer and will never return. A partition that has lost its majority is rebuilt from the best
+        /// remaining replica.
         #[arg(long)]
         force: bool,
         /// Stop waiting after this time; the removal continues.
@@ -459,7 +460,7 @@ pub(crate) enum PlacementCommand {
         /// Voters per partition: 3 or 5.
         #[arg(long)]
         voters: Option<u32>,
-        /// Move the votes of a node to others after it has not answered for this time. It gets them back when it returns.
+        /// Move the votes of a node to spare nodes after it has not answered for this time. It gets them back when it returns.
         #[arg(long, value_name = "TIME", value_parser = age::duration)]
         replace_after: Option<Duration>,
     },

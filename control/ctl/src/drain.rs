@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use ppsw_control::state::Survival;
+use ppsw_control::state::{Survival, UnsafeStop};
 use ppsw_proto::control::{
     DrainProgress, DrainRequest, NodeStatus, StatusReply, UndrainRequest, drain_progress::Phase,
 };
 use serde_json::json;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     Failure,
@@ -19,6 +19,10 @@ use crate::{
 
 /// Interval between two status requests.
 pub(crate) const POLL: Duration = Duration::from_millis(200);
+
+/// A drain fails if the stop has been unsafe for this long. That is longer than an election, and short enough for the shutdown of a
+/// whole cluster.
+const UNSAFE_MAX: Duration = Duration::from_secs(6);
 
 pub(crate) async fn drain(
     cluster: &Cluster,
@@ -36,51 +40,68 @@ pub(crate) async fn drain(
             say!("{name}: {text}");
         }
     };
-    drain_and_wait(cluster, node, time_limit, force, &mut report).await?;
+    let danger = drain_and_wait(cluster, node, time_limit, force, &mut report).await?;
     if as_json {
-        say!("{}", json!({ "node": node, "state": "drained", "safe_to_stop": true }));
+        say!("{}", json!({ "node": node, "state": "drained", "safe_to_stop": danger.is_none() }));
+    } else if let Some(why) = danger {
+        say!("{name}: drained, but stopping it halts mail: {why}");
     } else {
         say!("{name}: drained, safe to stop");
     }
     Ok(())
 }
 
-/// Drains a node, waits until it is safe to stop, and reports each step.
+/// Drains a node, waits until it is safe to stop, and reports each step. With `force`, it waits only until the node has handed
+/// over its work, and returns why the stop is unsafe if it is.
 pub(crate) async fn drain_and_wait(
     cluster: &Cluster,
     node: u64,
     time_limit: Duration,
     force: bool,
     report: &mut dyn FnMut(&str),
-) -> Result<(), Failure> {
+) -> Result<Option<UnsafeStop>, Failure> {
     let mut admin = address::connect(cluster).await?;
     admin.drain(DrainRequest { node, force }).await?;
     let mut shown = String::new();
-    let waited = timeout(time_limit, async {
+    let follow = async {
+        let mut last_safe = Instant::now();
         loop {
-            if let Some(status) = poll_status(cluster).await {
-                let (safe, text) = progress(&status, node);
-                if text != shown {
-                    report(&text);
-                }
-                shown = text;
-                if safe {
+            let Some(status) = poll_status(cluster).await else {
+                sleep(POLL).await;
+                continue;
+            };
+            let (is_idle, text) = progress(&status, node);
+            if text != shown {
+                report(&text);
+            }
+            shown = text;
+            let is_late = last_safe.elapsed() > UNSAFE_MAX;
+            match Survival::of(&status).may_stop(node) {
+                Ok(()) if is_idle => {
                     let survival = Survival::without_drained(&status);
                     if survival.any_site().is_some() {
                         report(&format!("while it is stopped, the cluster {survival}"));
                     }
-                    return;
+                    return Ok(None);
                 }
+                Ok(()) => last_safe = Instant::now(),
+                Err(UnsafeStop::Unsettled(_)) if !is_late => {}
+                Err(why) if force && is_idle => return Ok(Some(why)),
+                Err(why) if !force && is_late => return Err(why),
+                Err(_) => {}
             }
             sleep(POLL).await;
         }
-    });
-    if waited.await.is_err() {
-        return Err(Failure::TimedOut(format!(
+    };
+    match timeout(time_limit, follow).await {
+        Ok(Ok(danger)) => Ok(danger),
+        Ok(Err(why)) => Err(Failure::Refused(format!(
+            "node {node} must not be stopped: {why}. It stays out of service until you run `ppswctl undrain {node}`"
+        ))),
+        Err(_) => Err(Failure::TimedOut(format!(
             "node {node} is not drained after {time_limit:?} ({shown}). The drain continues: repeat this command to follow it"
-        )));
+        ))),
     }
-    Ok(())
 }
 
 pub(crate) async fn undrain(
@@ -139,8 +160,8 @@ pub(crate) async fn poll_status(cluster: &Cluster) -> Option<StatusReply> {
     status::ask(&mut admin).await.ok()
 }
 
-/// Returns whether a node is safe to stop, and describes the progress of its drain. If it does not answer, it is safe to stop when
-/// others lead all partitions.
+/// Returns whether a node has handed over its work, and describes the progress of its drain. If it does not answer, others must
+/// lead all partitions.
 fn progress(status: &StatusReply, node: u64) -> (bool, String) {
     let found = status.nodes.iter().find(|n| n.member.as_ref().is_some_and(|m| m.id == node));
     let leads = status.partitions.iter().any(|partition| partition.leader == node);

@@ -2,8 +2,11 @@
 
 use std::time::Duration;
 
-use ppsw_proto::control::{RemoveNodeRequest, SetPlacementRequest, Settings, StatusReply};
-use serde_json::json;
+use ppsw_control::{state::node_names, unknown_partitions};
+use ppsw_proto::control::{
+    RebuiltPartition, RemoveNodeRequest, SetPlacementRequest, Settings, StatusReply,
+};
+use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -34,7 +37,11 @@ pub(crate) async fn remove(
     let node = status::find_node(&status, &removal.node)?;
     let name = names::label_of(&status, node);
     let request = RemoveNodeRequest { node, reason: removal.reason.clone(), force: removal.force };
-    admin.remove_node(request).await?;
+    let rebuilt = admin.remove_node(request).await?.into_inner().rebuilt;
+    // On standard error with --json, because the command may still time out.
+    for text in rebuilt.iter().map(describe_rebuild) {
+        if as_json { eprintln!("ppswctl: {text}") } else { say!("{text}") }
+    }
     let mut shown = String::new();
     let waited = timeout(time_limit, async {
         loop {
@@ -56,7 +63,10 @@ pub(crate) async fn remove(
     let partition = status.partitions.iter().find(|partition| u64::from(partition.id) == node);
     let messages = partition.map_or(0, |partition| partition.messages);
     if as_json {
-        say!("{}", json!({ "node": node, "state": "removed", "messages": messages }));
+        let rebuilt = Value::from_iter(rebuilt.iter().map(rebuild_json));
+        let result =
+            json!({ "node": node, "state": "removed", "messages": messages, "rebuilt": rebuilt });
+        say!("{result}");
         return Ok(());
     }
     say!("{name}: removed from the cluster; its number will not be reused");
@@ -68,6 +78,29 @@ pub(crate) async fn remove(
         );
     }
     Ok(())
+}
+
+/// Says what a partition goes on with, and what may be missing.
+fn describe_rebuild(rebuilt: &RebuiltPartition) -> String {
+    let RebuiltPartition { partition, node, empty, silent } = rebuilt;
+    let silent = node_names(silent);
+    let result = if *empty {
+        format!("starts empty on node {node}. All its messages are missing")
+    } else {
+        format!(
+            "was rebuilt from the replica on node {node}. Messages that only {silent} had stored are missing, and recent \
+             deliveries may be repeated"
+        )
+    };
+    format!(
+        "partition {partition} had lost its majority, and {result}. If a disk of {silent} can still be read, add its mail \
+         with `ppswd salvage DATA --into`"
+    )
+}
+
+fn rebuild_json(rebuilt: &RebuiltPartition) -> Value {
+    let RebuiltPartition { partition, node, empty, silent } = rebuilt;
+    json!({ "partition": partition, "node": node, "empty": empty, "silent": silent })
 }
 
 pub(crate) async fn show_placement(admin: &mut Admin, as_json: bool) -> Result<(), Failure> {
@@ -111,6 +144,10 @@ fn remaining(status: &StatusReply, node: u64) -> Option<String> {
         && !progress.trouble.is_empty()
     {
         text.push_str(&format!("; problem: {}", progress.trouble));
+    }
+    // Only a leader knows for sure who has a replica.
+    if let Some(unknown) = unknown_partitions(status).first().filter(|_| found.groups.is_empty()) {
+        text.push_str(&format!("; waiting, because {unknown}"));
     }
     Some(text)
 }

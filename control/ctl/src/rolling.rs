@@ -4,7 +4,7 @@ mod health;
 
 use std::{collections::BTreeSet, process::Stdio, time::Duration};
 
-use ppsw_control::state::Layout;
+use ppsw_control::state::{Layout, Survival, UnsafeStop};
 use ppsw_proto::control::{NodeStatus, StatusReply};
 use serde_json::json;
 use tokio::{
@@ -123,8 +123,13 @@ async fn restart_node(
         let found = find(&status, node)?;
         (started(found), command(&options.exec, found))
     };
-    drain::drain_and_wait(cluster, node, options.step_timeout, false, &mut |text| report(text))
-        .await?;
+    // Waiting would not help a cluster of two nodes, which must be upgraded all the same.
+    let force = matches!(Survival::of(&status).may_stop(node), Err(UnsafeStop::TooFew(_)));
+    let mut show = |text: &str| report(text);
+    let drained = drain::drain_and_wait(cluster, node, options.step_timeout, force, &mut show);
+    if let Some(why) = drained.await? {
+        eprintln!("ppswctl: mail stops while {name} restarts: {why}");
+    }
     report(&command);
     let ended = Command::new("/bin/sh").args(["-c", &command]).stdin(Stdio::null()).status();
     let ended = timeout(options.step_timeout, ended).await.map_err(|_| {

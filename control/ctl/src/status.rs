@@ -1,10 +1,10 @@
 //! `status` and `node list`.
 
 use comfy_table::{Table, presets};
-use ppsw_control::{expiry, no_leader, state::Survival, unknown_partitions};
+use ppsw_control::{expiry, kept, no_leader, state::Survival, unknown_partitions};
 use ppsw_proto::control::{
-    BusySender, BusySenders, CertificateInfo, GroupStatus, NodeStatus, StandingRule, StatusReply,
-    StatusRequest,
+    BusySender, BusySenders, CertificateInfo, GroupStatus, KeptCopy, NodeStatus, StandingRule,
+    StatusReply, StatusRequest,
 };
 use ppsw_spool::env::{Clock as _, SystemClock};
 use serde_json::{Value, json};
@@ -22,7 +22,7 @@ pub(crate) async fn status(admin: &mut Admin, as_json: bool) -> Result<(), Failu
         return Failure::if_unknown(&unknown);
     }
     say!("cluster {}, as seen by node {}", status.cluster, status.asked);
-    say!("{}", node_table(&status.nodes));
+    say!("{}", node_table(&status));
     say!("{}", group_table(&status));
     say!("the cluster {}", Survival::of(&status));
     status.soft_bounce.iter().for_each(|rule| say!("{}", soft_bounce_text(rule)));
@@ -37,9 +37,9 @@ pub(crate) async fn status(admin: &mut Admin, as_json: bool) -> Result<(), Failu
 pub(crate) async fn nodes(admin: &mut Admin, as_json: bool) -> Result<(), Failure> {
     let status = ask(admin).await?;
     if as_json {
-        say!("{}", Value::from_iter(status.nodes.iter().map(node_json)));
+        say!("{}", nodes_json(&status));
     } else {
-        say!("{}", node_table(&status.nodes));
+        say!("{}", node_table(&status));
         for gone in &status.removed {
             let name = match gone.host_name.as_str() {
                 "" => String::new(),
@@ -123,7 +123,7 @@ fn to_json(status: &StatusReply) -> Value {
     json!({
         "cluster": status.cluster,
         "asked": status.asked,
-        "nodes": status.nodes.iter().map(node_json).collect::<Value>(),
+        "nodes": nodes_json(status),
         "partitions": status.partitions.iter().map(group_json).collect::<Value>(),
         "control": status.control.as_ref().map(group_json),
         "placement": {
@@ -175,9 +175,19 @@ fn warnings(all: &[CertificateInfo]) -> impl Iterator<Item = String> {
     all.iter().filter_map(move |info| expiry::warning(info, now))
 }
 
-fn node_json(node: &NodeStatus) -> Value {
+fn nodes_json(status: &StatusReply) -> Value {
+    let survival = Survival::of(status);
+    status.nodes.iter().map(|node| node_json(node, &survival)).collect()
+}
+
+fn kept_json(copy: &KeptCopy) -> Value {
+    json!({ "group": copy.group, "path": copy.path, "has_mail": copy.has_mail })
+}
+
+fn node_json(node: &NodeStatus, survival: &Survival) -> Value {
     let member = node.member.clone().unwrap_or_default();
     let report = node.report.as_ref();
+    let needed = survival.may_stop(member.id).err().map(|why| why.to_string());
     json!({
         "id": member.id,
         "name": member.name,
@@ -195,6 +205,10 @@ fn node_json(node: &NodeStatus) -> Value {
         })),
         "certificates": report.map(|r| certificates_json(&r.certificates)),
         "clock_offset_seconds": report.and_then(|r| r.clock_offset_ms).map(|ms| ms as f64 / 1000.0),
+        "may_stop": needed.is_none(),
+        "needed": needed,
+        "defects": survival.defects(member.id),
+        "kept": report.map(|r| r.kept.iter().map(kept_json).collect::<Value>()),
         "away_since": node.away.as_ref().map(|away| away.since_ms),
         "removing": node.removal.as_ref().map(|removal| json!({
             "since": removal.since_ms,
@@ -221,7 +235,9 @@ fn group_json(group: &GroupStatus) -> Value {
     })
 }
 
-fn node_table(nodes: &[NodeStatus]) -> Table {
+fn node_table(status: &StatusReply) -> Table {
+    let nodes = &status.nodes;
+    let survival = Survival::of(status);
     let mut table = Table::new();
     table.load_style(presets::UTF8_BORDERS_ONLY);
     let has_sites = nodes.iter().flat_map(|node| &node.member).any(|m| !m.site.is_empty());
@@ -237,14 +253,14 @@ fn node_table(nodes: &[NodeStatus]) -> Table {
         let member = node.member.clone().unwrap_or_default();
         let mut row = vec![format!("{} {}", member.id, member.known_as()), node.state.clone()];
         row.extend(has_sites.then_some(member.site));
-        row.extend([member.control, member.http, notes(node)]);
+        row.extend([member.control, member.http, notes(node, &survival)]);
         table.add_row(row);
     }
     table
 }
 
-/// Notes for operators: the progress of a removal, lost votes, and why a node is not ready.
-fn notes(node: &NodeStatus) -> String {
+/// Notes for operators: the progress of a removal, its work as a voter, and why a node is not ready.
+fn notes(node: &NodeStatus, survival: &Survival) -> String {
     let mut notes = Vec::new();
     if node.member.as_ref().is_some_and(|member| member.witness) {
         notes.push("witness".to_owned());
@@ -256,9 +272,8 @@ fn notes(node: &NodeStatus) -> String {
             remaining_replicas(&node.groups)
         ));
     }
-    if node.away.is_some() {
-        notes.push("unreachable; other nodes have taken over its votes".to_owned());
-    }
+    notes.extend(survival.notes(node));
+    notes.extend(node.report.iter().flat_map(|report| &report.kept).map(kept::describe));
     notes.extend(node.report.iter().flat_map(|report| report.not_ready.iter().cloned()));
     let offset = node.report.as_ref().and_then(|report| report.clock_offset_ms);
     if let Some(ms) = offset.filter(|ms| ms.unsigned_abs() > CLOCK_OFFSET_SHOWN_MS) {

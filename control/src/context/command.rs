@@ -139,7 +139,10 @@ impl Context {
             );
         }
         voters.retain(|node| !up.contains(node));
-        format!("the control group has no majority: {}. Start them", are_down(&voters))
+        format!(
+            "the control group has no majority: {}. Start them, or run `ppswd recover` if they are lost for good",
+            are_down(&voters)
+        )
     }
 
     /// Proposes a command if this node leads the control group.

@@ -17,6 +17,7 @@ use tokio::{
 use super::{
     drain,
     group::{is_settled, reconcile, reconcile_control_voters, remove_replica, retire_replica},
+    rescue,
 };
 use crate::{
     access,
@@ -105,9 +106,10 @@ impl Agent {
 
     async fn step(&mut self) {
         self.round = self.round.wrapping_add(1);
+        self.changing.retain(|_, task| !task.is_finished());
+        self.replace_diverged();
         self.follow_state().await;
         let state = self.context.state();
-        self.changing.retain(|_, task| !task.is_finished());
         self.reconcile_control(&state);
         if !state.known() {
             return;
@@ -120,6 +122,18 @@ impl Agent {
         self.open_partitions(&state).await;
         self.reconcile_partitions(&state);
         self.trim().await;
+    }
+
+    /// Starts to replace the replicas that have diverged. This does not need the state of the cluster.
+    fn replace_diverged(&mut self) {
+        let partitions = self.context.spool.partitions().into_iter().map(|it| it.group());
+        for group in partitions.chain(self.context.groups.get(CONTROL_GROUP)) {
+            if group.has_diverged() && !self.changing.contains_key(&group.id()) {
+                let id = group.id();
+                let task = tokio::spawn(rescue::start_afresh(Arc::clone(&self.context), group));
+                self.changing.insert(id, task);
+            }
+        }
     }
 
     /// Updates the state of this node: from its own replica if that has replayed its log and has a vote, or else from
@@ -141,6 +155,10 @@ impl Agent {
         } else {
             fetch_state(&self.context, self.round).await.map(Arc::new)
         };
+        let is_older = |fresh: &Arc<State>| fresh.known() && fresh.revision < self.book.revision;
+        if !self.context.state().known() && fresh.as_ref().is_some_and(is_older) {
+            self.follow_rollback().await;
+        }
         let known = self.context.state().revision.max(self.book.revision);
         let newer = |state: &Arc<State>| state.known() && state.revision >= known;
         let Some(fresh) = fresh.filter(newer) else { return };
@@ -149,6 +167,18 @@ impl Agent {
         }
         self.context.was_drained.store(false, Ordering::Relaxed);
         self.update_book(&fresh).await;
+    }
+
+    /// Forgets the revision that this node knew before it started, if the control group has gone back in time.
+    /// Otherwise the node would wait for changes that no longer exist.
+    async fn follow_rollback(&mut self) {
+        let reports = self.context.ask_all(&self.context.recalled).await;
+        let confirmed = reports.values().filter_map(|report| report.confirmed_revision).max();
+        if let Some(revision) = confirmed.filter(|revision| *revision < self.book.revision) {
+            let known = self.book.revision;
+            tracing::error!(revision, known, "the control group has lost its latest changes");
+            self.book.revision = revision;
+        }
     }
 
     /// Requests the state of another node from time to time, unless this node leads the control group.

@@ -66,7 +66,7 @@ async fn compare(context: &Context, before: ClockCheck) {
 async fn ahead_of(context: &Context, node: NodeId) -> Option<i64> {
     let mut client = context.dialer.node(node)?;
     let (now, begun) = (context.clock.now(), context.clock.instant());
-    match timeout(limits::REPORT_TIMEOUT, client.time(pb::TimeRequest {})).await.ok()? {
+    match timeout(limits::REPORT_TIMEOUT, client.time(pb::TimeRequest::default())).await.ok()? {
         Ok(reply) => {
             let halfway = now.plus(context.clock.instant().saturating_duration_since(begun) / 2);
             halfway.0.checked_signed_diff(reply.into_inner().now_ms)

@@ -11,7 +11,7 @@ use ppsw_spool::{
 };
 use tokio::{sync::watch, time::sleep};
 
-use super::drain;
+use super::{drain, rescue};
 use crate::{
     context::Context,
     limits,
@@ -44,7 +44,8 @@ async fn change_voters(context: &Context, group: &Group, wanted: &[NodeId], roun
         }
         return end.is_some();
     }
-    let Some(step) = placement::next_step(&voters, wanted, context.node, &up, round) else {
+    let state = context.state();
+    let Some(step) = placement::next_step(&state, &voters, wanted, context.node, &up, round) else {
         return false;
     };
     let mut view = context.state.subscribe();
@@ -78,7 +79,7 @@ pub(crate) async fn reconcile_control_voters(context: &Context, wanted: &[NodeId
 /// Waits until the voter that is being added is no longer wanted.
 async fn until_unwanted(view: &mut watch::Receiver<Arc<State>>, group: PartitionId, step: Step) {
     let wanted = |state: &Arc<State>| {
-        let Step::Add(node) = step else { return true };
+        let (Step::Add(node) | Step::AddAbsent(node)) = step else { return true };
         if group == CONTROL_GROUP {
             return state.layout().control_voters().contains(&node);
         }
@@ -110,6 +111,7 @@ async fn finish_change(group: &Group, joint: &[Vec<NodeId>], voters: &[NodeId]) 
 async fn apply(group: &Group, step: Step) {
     let changed = match step {
         Step::Add(node) => group.add_voter(node, CHANGE_TIMEOUT).await,
+        Step::AddAbsent(node) => group.add_absent_voter(node, CHANGE_TIMEOUT).await,
         Step::Remove(node) => group.remove_voter(node, CHANGE_TIMEOUT).await,
     };
     match changed {
@@ -205,6 +207,9 @@ pub(crate) async fn retire_replica(
 }
 
 pub(crate) async fn remove_replica(context: &Context, partition: PartitionId, why: &str) {
+    if !rescue::keep_if_lost(context, partition).await {
+        return;
+    }
     match context.spool.close(partition).await {
         Ok(()) => tracing::info!(partition, why, "replica removed"),
         Err(error) => tracing::error!(partition, %error, "cannot remove a replica"),

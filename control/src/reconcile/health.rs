@@ -16,14 +16,14 @@ use crate::{
     context::Context,
     events::EventKind,
     state::{
-        State,
+        State, Survival,
         busy::busy_senders,
         overview::{self, Reports},
     },
 };
 
-/// A silent node is replaced sooner if a leader has to keep more log than this for it, because the leader cannot
-/// truncate what a voter lacks. Twice the size at which a log is rewritten.
+/// A silent node is replaced sooner if it lacks more than this, because it will then need a fresh copy anyway. Twice the
+/// size at which a log is rewritten.
 const PINNED_BYTES_MAX: u64 = 2 << 30;
 
 /// How soon that may happen: a restart must not count as a loss.
@@ -34,6 +34,9 @@ const ANSWERS_TO_RETURN: u32 = 3;
 
 /// How often the leader of the control group asks all members for a report.
 const INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often the voters are probed for the metric. Each probe costs a sync on every node.
+const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Missed answers in a row after which a node is reported as unreachable: a single one may be lost.
 const UNREACHABLE_MISSES: u32 = 2;
@@ -51,6 +54,7 @@ pub(crate) async fn run(context: Arc<Context>) {
             monitor = HealthMonitor::default();
             // Only the leader reports these gauges.
             update_gauges(&State::default(), &Reports::default());
+            metrics::gauge!("ppsw_survivable_node_losses").set(f64::NAN);
             continue;
         }
         let state = context.state();
@@ -81,6 +85,12 @@ pub(crate) async fn run(context: Arc<Context>) {
             }
         }
         update_gauges(&state, &reports);
+        let now = context.clock.instant();
+        if monitor.probed.is_none_or(|at| now.saturating_duration_since(at) >= PROBE_INTERVAL) {
+            monitor.probed = Some(now);
+            let survival = Survival::of(&context.survey(&state).await);
+            metrics::gauge!("ppsw_survivable_node_losses").set(survival.nodes as f64);
+        }
     }
 }
 
@@ -100,6 +110,8 @@ fn update_gauges(state: &State, reports: &Reports) {
 #[derive(Debug, Default)]
 struct HealthMonitor {
     members: BTreeMap<NodeId, MemberHealth>,
+    /// When the voters were last probed.
+    probed: Option<Instant>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -147,7 +159,7 @@ impl HealthMonitor {
             health.misses = health.misses.saturating_add(1);
             let silent = now.saturating_duration_since(health.at);
             if member.started && !away && silent >= replace_after(*node, state, reports) {
-                tracing::warn!(node, ?silent, "node does not answer, moving its votes to others");
+                tracing::warn!(node, ?silent, "node does not answer, offering its votes to others");
                 changes.push(set(true));
             }
         }
@@ -171,7 +183,7 @@ impl HealthMonitor {
     }
 }
 
-/// Returns how long a node may be silent. This is shorter if other nodes have to keep much log for it.
+/// Returns how long a node may be silent. This is shorter if it has missed much.
 fn replace_after(node: NodeId, state: &State, reports: &Reports) -> Duration {
     let lags = reports.values().flat_map(|report| &report.groups).flat_map(|group| &group.lags);
     let pinned = lags.filter(|lag| lag.node == node).map(|lag| lag.bytes).max().unwrap_or(0);
@@ -207,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn silent_node_loses_its_votes_until_it_answers() {
+    fn silent_node_is_away_until_it_answers() {
         let mut state = cluster(3);
         let (mut monitor, start) = (HealthMonitor::default(), SystemClock.instant());
         let limit = state.replace_after();

@@ -6,4 +6,6 @@ pub(crate) mod clocks;
 pub(crate) mod drain;
 mod group;
 pub(crate) mod health;
+pub(crate) mod rescue;
+pub(crate) mod search;
 pub(crate) mod witness;

@@ -8,19 +8,16 @@ use ppsw_spool::NodeId;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
-    certificates, credentials, dkim, domains, explain, import, log, operate, pages, queue, search,
-    standing, tables, users, view, watch,
+    certificates, credentials, dkim, domains, explain, import, log,
+    membership::{self, unknown},
+    operate, pages, queue, search, standing, tables, users, view, watch,
 };
 use crate::{
     context::Context,
     limits,
     pki::{self, Peer},
     secrets,
-    state::{
-        operate::Wanted,
-        overview::{drain_is_safe, joins_drained_site, removal_is_safe},
-        understood,
-    },
+    state::{operate::Wanted, understood},
     token::{self, Token},
 };
 
@@ -276,21 +273,7 @@ impl Admin for Service {
         request: Request<pb::DrainRequest>,
     ) -> Result<Response<pb::DrainReply>, Status> {
         let by = caller(&request);
-        let pb::DrainRequest { node, force } = request.into_inner();
-        let context = &self.0;
-        let state = context.last_state();
-        if !state.members.contains_key(&node) {
-            return Err(unknown(node));
-        }
-        if !force && !state.drained(node) {
-            let reports = context.ask_all(&state).await;
-            drain_is_safe(node, &state, &reports).map_err(Status::failed_precondition)?;
-        }
-        tracing::info!(node, by, force, "drain requested");
-        let force = force || joins_drained_site(node, &state);
-        let drain = pb::StartDrain { node, by, at_ms: context.now().0, force };
-        context.command_and_wait(Change::StartDrain(drain)).await?;
-        Ok(Response::new(pb::DrainReply {}))
+        membership::drain(&self.0, by, request.into_inner()).await.map(Response::new)
     }
 
     async fn undrain(
@@ -312,23 +295,7 @@ impl Admin for Service {
         request: Request<pb::RemoveNodeRequest>,
     ) -> Result<Response<pb::RemoveNodeReply>, Status> {
         let by = caller(&request);
-        let pb::RemoveNodeRequest { node, reason, force } = request.into_inner();
-        let context = &self.0;
-        let state = context.last_state();
-        if !state.members.contains_key(&node) {
-            return Err(unknown(node));
-        }
-        if reason.trim().is_empty() {
-            return Err(Status::invalid_argument("expected a --reason, for the audit trail"));
-        }
-        if !state.removals.contains_key(&node) {
-            let reports = context.ask_all(&state).await;
-            removal_is_safe(node, force, &state, &reports).map_err(Status::failed_precondition)?;
-        }
-        tracing::warn!(node, by, force, reason, "node removal requested");
-        let removal = pb::StartRemoval { node, by, reason, at_ms: context.now().0, forced: force };
-        context.command_and_wait(Change::StartRemoval(removal)).await?;
-        Ok(Response::new(pb::RemoveNodeReply {}))
+        membership::remove(&self.0, by, request.into_inner()).await.map(Response::new)
     }
 
     async fn set_placement(
@@ -729,8 +696,4 @@ pub(super) fn queue_of(
 
 fn caller<T>(request: &Request<T>) -> String {
     request.extensions().get::<Peer>().map(|peer| peer.name.clone()).unwrap_or_default()
-}
-
-fn unknown(node: NodeId) -> Status {
-    Status::not_found(format!("there is no node {node}: `ppswctl node list` shows all"))
 }

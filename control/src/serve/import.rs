@@ -1,17 +1,17 @@
 //! Adds messages of another cluster to the queue (`ppswd salvage --into`).
 //!
 //! All go to one partition, which refuses a message that it has imported before. So that this holds when that partition
-//! changes, all others are asked first.
+//! changes, all others are asked first, as far as they have a leader.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use futures::{StreamExt, future::join_all, stream};
+use futures::{Stream, StreamExt, future::join_all, stream};
 use ppsw_proto::control as pb;
 use ppsw_spool::{
     NodeId, PartitionId,
     group::{PeerChannel, Position, Reply},
     limits::IMPORTS_MAX,
-    queue::{AcceptError, Former, Import, MessageId},
+    queue::{AcceptError, Former, Import, MessageId, Partition},
 };
 use tokio::time::timeout;
 use tonic::{Status, Streaming};
@@ -32,23 +32,17 @@ const MESSAGES_MAX: usize = 10_000;
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Finds the messages that any partition has imported, and the partition for the others.
-pub(super) async fn find(
-    context: &Arc<Context>,
+pub(crate) async fn find(
+    context: &Context,
     request: pb::FindImportedRequest,
 ) -> Result<pb::FindImportedReply, Status> {
     let state = context.state();
     state.require_level(LEVEL).map_err(Status::unavailable)?;
     formers(&request)?;
-    // A node of this cluster has only what the others had, too.
-    let own = request.messages.iter().filter(|_| request.cluster == context.identity().cluster);
-    let known = own.filter(|message| {
-        let pb::FormerMessage { partition, term, index, .. } = **message;
-        state.had(partition, Position { term, index })
-    });
-    let mut ids: BTreeSet<String> = known.map(|message| message.id.clone()).collect();
+    let mut ids = BTreeSet::new();
     let asked = state.members.keys().map(|node| async {
         if *node == context.node {
-            return find_here(context, &request).ok();
+            return find_here(context, &request).await.ok();
         }
         let mut client = context.dialer.node(*node)?;
         let answer = timeout(QUEUE_TIMEOUT, client.find_imported(request.clone())).await;
@@ -60,49 +54,76 @@ pub(super) async fn find(
         partitions.extend(reply.partitions);
     }
     let is_silent = |id: &&PartitionId| !partitions.iter().any(|found| found.partition == **id);
-    let silent: Vec<String> =
-        state.partitions.keys().filter(is_silent).map(u32::to_string).collect();
-    if !silent.is_empty() {
-        return Err(Status::unavailable(format!(
-            "partition {} has no leader that answers, so nobody knows what it has imported: see `ppswctl status`",
-            silent.join(", ")
-        )));
+    let silent: Vec<PartitionId> = state.partitions.keys().filter(is_silent).copied().collect();
+    // A node of this cluster has only what the others had, too. But a silent partition delivers nothing.
+    if request.cluster == context.identity().cluster && !request.diverged {
+        let known = request.messages.iter().filter(|message| {
+            let pb::FormerMessage { partition, term, index, .. } = **message;
+            !silent.contains(&partition) && state.had(partition, Position { term, index })
+        });
+        ids.extend(known.map(|message| message.id.clone()));
     }
-    let into = choose(&state, &partitions).ok_or_else(|| {
-        Status::resource_exhausted(format!(
-            "each partition has imported {IMPORTS_MAX} messages within 30 days, which is the limit: add nodes"
-        ))
-    })?;
-    Ok(pb::FindImportedReply { ids: ids.into_iter().collect(), partitions: Vec::new(), into })
+    let into = choose(&state, &partitions)?;
+    Ok(pb::FindImportedReply {
+        ids: ids.into_iter().collect(),
+        partitions: Vec::new(),
+        into,
+        silent,
+    })
 }
 
 /// Returns the first partition that stays and can remember more messages.
-fn choose(state: &State, partitions: &[pb::PartitionImports]) -> Option<PartitionId> {
+fn choose(state: &State, partitions: &[pb::PartitionImports]) -> Result<PartitionId, Status> {
+    let staying = || partitions.iter().filter(|found| !state.is_orphan(found.partition));
+    if staying().next().is_none() {
+        return Err(Status::unavailable(
+            "no partition has a leader that could take the mail: start more nodes, or run `ppswd recover` if they are lost",
+        ));
+    }
     let has_room = |found: &&pb::PartitionImports| {
         usize::try_from(found.remembered).is_ok_and(|remembered| remembered < IMPORTS_MAX)
     };
-    let ids = partitions.iter().filter(has_room).map(|found| found.partition);
-    ids.filter(|id| !state.is_orphan(*id)).min()
+    staying().filter(has_room).map(|found| found.partition).min().ok_or_else(|| {
+        Status::resource_exhausted(format!(
+            "each partition has imported {IMPORTS_MAX} messages within 30 days, which is the limit: add nodes"
+        ))
+    })
 }
 
 /// Answers for the partitions that this node leads.
-pub(super) fn find_here(
+pub(super) async fn find_here(
     context: &Context,
     request: &pb::FindImportedRequest,
 ) -> Result<pb::FindImportedReply, Status> {
     let formers = formers(request)?;
+    let is_own = request.cluster == context.identity().cluster;
     let mut reply = pb::FindImportedReply::default();
     // Without a lease, another node may have imported more.
     for partition in context.led().into_iter().filter(|partition| partition.group().has_lease()) {
-        let own = |former: &Former| former.cluster == context.identity().cluster;
-        let known = formers.iter().filter(|former| {
-            partition.has_imported(former) || own(former) && partition.get(former.id).is_some()
-        });
-        reply.ids.extend(known.map(|former| former.id.to_string()));
+        for (former, message) in formers.iter().zip(&request.messages) {
+            if partition.has_imported(former)
+                || (is_own && has(&partition, former.id, message).await)
+            {
+                reply.ids.push(message.id.clone());
+            }
+        }
         let remembered = partition.imports() as u64;
         reply.partitions.push(pb::PartitionImports { partition: partition.id(), remembered });
     }
     Ok(reply)
+}
+
+/// Whether a partition has a message of its own cluster, or has the entry that brought it.
+async fn has(partition: &Partition, id: MessageId, message: &pb::FormerMessage) -> bool {
+    // A process that went back in time may have used an id twice.
+    let is_same = |received: u64| message.received_ms.is_none_or(|theirs| theirs == received);
+    if partition.get(id).is_some_and(|queued| is_same(queued.envelope.received.0)) {
+        return true;
+    }
+    match message.checksum.filter(|_| message.partition == partition.id()) {
+        Some(checksum) => partition.has_applied(message.index, checksum).await,
+        None => false,
+    }
 }
 
 fn formers(request: &pb::FindImportedRequest) -> Result<Vec<Former>, Status> {
@@ -126,18 +147,27 @@ pub(super) async fn relay(
 ) -> Result<pb::ImportReply, Status> {
     let head = head(&mut chunks).await?;
     context.state().require_level(LEVEL).map_err(Status::unavailable)?;
-    let leader = leader(context, head.partition).await.ok_or_else(|| away(head.partition))?;
-    if leader == context.node {
+    let partition = head.partition;
+    if context.groups.get(partition).is_some_and(|group| group.leads()) {
         return here(context, head, chunks).await;
     }
-    let client = context.dialer.node_by(leader, PeerChannel::Bulk);
-    let mut client = client.ok_or_else(|| away(head.partition))?;
     let first = pb::ImportPiece { head: Some(head), content: Default::default() };
     // If the operator's stream breaks, this one ends too early, and the leader refuses the message.
     let rest = chunks.take_while(|chunk| futures::future::ready(chunk.is_ok()));
     let all =
         stream::iter([first]).chain(rest.filter_map(|chunk| futures::future::ready(chunk.ok())));
-    Ok(client.import(all).await?.into_inner())
+    send(context, partition, all).await
+}
+
+/// Sends the pieces of a message to the leader of a partition, which may be this node.
+pub(crate) async fn send(
+    context: &Context,
+    partition: PartitionId,
+    pieces: impl Stream<Item = pb::ImportPiece> + Send + 'static,
+) -> Result<pb::ImportReply, Status> {
+    let leader = leader(context, partition).await;
+    let client = leader.and_then(|leader| context.dialer.node_by(leader, PeerChannel::Bulk));
+    Ok(client.ok_or_else(|| away(partition))?.import(pieces).await?.into_inner())
 }
 
 /// Returns the node that leads a partition.

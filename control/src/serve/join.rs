@@ -13,9 +13,11 @@ use tonic::{Request, Response, Status};
 use crate::{
     access,
     context::Context,
+    error::copy_of_running,
     limits,
     pki::{self, issue},
-    state::{State, overview},
+    reach,
+    state::{State, overview, safety},
     token,
 };
 
@@ -63,8 +65,8 @@ impl Join for Service {
     }
 }
 
-/// Gives a new number to a member that has lost its log. Refused if a group would lose its majority: other voters
-/// have to come back first, because they may have the last copy of a message.
+/// Gives a new number to a member that has lost its log. Refused while the old number is in use, and if a group has no
+/// majority without it.
 pub(crate) async fn readmit(
     context: &Context,
     old: NodeId,
@@ -80,8 +82,14 @@ pub(crate) async fn readmit(
         if state.has_left(old) {
             return Err(access::has_left(old, &state));
         }
-        let reports = context.ask_all(&state).await;
-        overview::loss_is_safe(old, true, &state, &reports).map_err(Status::failed_precondition)?;
+        let running = reach::is_running(&context.dialer, old);
+        let (is_running, reports) = tokio::join!(running, context.ask_all(&state));
+        if is_running {
+            let address = state.members.get(&old).map_or("its address", |member| &member.control);
+            return Err(Status::already_exists(copy_of_running(old, address)));
+        }
+        let status = overview::status(&state, &reports, &overview::Probes::new());
+        safety::rejoin_is_safe(old, &status).map_err(Status::failed_precondition)?;
     }
     let readmit = pb::Readmit { old, now_ms: context.now().0, key_hash, control };
     let admitted = context.command(Change::Readmit(readmit)).await?;

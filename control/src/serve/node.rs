@@ -6,7 +6,7 @@ use futures::{StreamExt, stream::BoxStream};
 use ppsw_proto::control::{self as pb, node_server::Node};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{import, join, log, operate, queue, standing, watch};
+use super::{import, join, log, membership, operate, queue, standing, watch};
 use crate::{
     context::Context,
     limits, outcome,
@@ -49,6 +49,21 @@ impl Node for Service {
         _: Request<pb::ReportRequest>,
     ) -> Result<Response<pb::NodeReport>, Status> {
         Ok(Response::new(self.0.report()))
+    }
+
+    async fn probe(
+        &self,
+        request: Request<pb::ProbeRequest>,
+    ) -> Result<Response<pb::ProbeReply>, Status> {
+        Ok(Response::new(self.0.probe(request.get_ref()).await))
+    }
+
+    async fn rebuild(
+        &self,
+        request: Request<pb::RebuildRequest>,
+    ) -> Result<Response<pb::RebuildReply>, Status> {
+        membership::rebuild(Arc::clone(&self.0), request.get_ref().partition).await?;
+        Ok(Response::new(pb::RebuildReply {}))
     }
 
     async fn appearance(
@@ -272,7 +287,7 @@ impl Node for Service {
         &self,
         request: Request<pb::FindImportedRequest>,
     ) -> Result<Response<pb::FindImportedReply>, Status> {
-        import::find_here(&self.0, request.get_ref()).map(Response::new)
+        import::find_here(&self.0, request.get_ref()).await.map(Response::new)
     }
 
     async fn import(

@@ -18,11 +18,7 @@ use super::{
 use crate::{
     context::Context,
     limits,
-    state::{
-        CONTROL_GROUP,
-        busy::busy_senders,
-        overview::{group_status, node_status},
-    },
+    state::{busy::busy_senders, overview},
 };
 
 /// A view is shown to all callers for this long: about the time that a person needs to read it.
@@ -104,23 +100,21 @@ pub(crate) async fn status(context: &Context) -> pb::StatusReply {
 async fn look(context: &Context) -> (pb::StatusReply, Vec<pb::QueueSummary>) {
     let state = context.last_state();
     let reports = context.ask_all(&state).await;
-    let mut partitions: Vec<pb::GroupStatus> =
-        state.partitions.keys().map(|id| group_status(*id, &state, &reports)).collect();
     let request = pb::QueueRequest::default();
     let max_wait = limits::REPORT_TIMEOUT;
-    let summaries = queue::unconfirmed_summaries(context, &request, &reports, 0, max_wait).await;
+    let (summaries, probes) = join!(
+        queue::unconfirmed_summaries(context, &request, &reports, 0, max_wait),
+        context.probe_all(&state, &reports),
+    );
+    let mut known = overview::status(&state, &reports, &probes);
     for (id, summary) in &summaries {
         // The report counts only the messages in entries that the replica knows to be committed.
-        let group = partitions.iter_mut().find(|group| group.id == *id);
+        let group = known.partitions.iter_mut().find(|group| group.id == *id);
         group.into_iter().for_each(|group| group.messages = summary.messages);
     }
-    let nodes = state.members.values().map(|m| node_status(m, &state, &reports)).collect();
     let status = pb::StatusReply {
         cluster: context.identity().cluster.clone(),
         asked: context.node,
-        nodes,
-        partitions,
-        control: Some(group_status(CONTROL_GROUP, &state, &reports)),
         settings: Some(pb::Settings {
             voters: u32::try_from(state.voters()).unwrap_or(u32::MAX),
             replace_after_ms: u64::try_from(state.replace_after().as_millis()).unwrap_or(u64::MAX),
@@ -130,6 +124,7 @@ async fn look(context: &Context) -> (pb::StatusReply, Vec<pb::QueueSummary>) {
         soft_bounce: standing::soft_bounce(context),
         certificates: context.shared_certificates(),
         busy: Some(busy_senders(&reports)),
+        ..known
     };
     (status, summaries.into_iter().map(|(_, summary)| summary).collect())
 }

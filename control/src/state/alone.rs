@@ -1,11 +1,11 @@
 //! The state of a cluster that one node continues after the others were lost for good (`ppswd recover`).
 
-use std::{collections::BTreeMap, iter, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
 use ppsw_proto::control as pb;
-use ppsw_spool::{NodeId, PartitionId, group::Position};
+use ppsw_spool::{NodeId, PartitionId, group::Lineage};
 
-use super::State;
+use super::{State, lineage};
 use crate::limits;
 
 /// Node numbers that are skipped. The lost nodes may have given some that this replica does not know, and the machines
@@ -15,8 +15,8 @@ const NUMBERS_SKIPPED: NodeId = 100;
 /// The facts that a recovery needs besides the node's state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Rest {
-    /// Its partitions, with the first known entry of each term.
-    pub(crate) partitions: BTreeMap<PartitionId, Vec<Position>>,
+    /// Its partitions, with the lineage that each continues with.
+    pub(crate) partitions: BTreeMap<PartitionId, Lineage>,
     /// The revision of the newest state that it has seen.
     pub(crate) revision: u64,
     /// The highest number of a node that it has seen.
@@ -53,48 +53,20 @@ impl State {
         state.revision = state.revision.max(rest.revision) + 1;
         let partitions = rest.partitions.iter().map(|(partition, terms)| {
             // The log may have begun after an earlier recovery.
-            let begin = terms.first().map_or(0, |first| first.index);
-            let mut all = self.lineage(*partition);
-            all.retain(|first| first.index < begin);
-            all.extend(terms);
-            pb::Lineage {
-                partition: *partition,
-                indexes: all.iter().map(|first| first.index).collect(),
-                terms: all.iter().map(|first| first.term).collect(),
-            }
+            lineage::to_proto(*partition, &self.lineage(*partition).then(terms))
         });
         let recovery =
             pb::Recovery { next_node: state.next_node, partitions: partitions.collect() };
         state.recovery = Some(Arc::new(recovery));
+        state.rebuilt = Arc::default();
         state
-    }
-
-    /// Whether this cluster has, or had, everything that a log of its own name contains up to an entry. False only for what
-    /// the node lacked that went on alone.
-    pub(crate) fn had(&self, partition: PartitionId, entry: Position) -> bool {
-        match &self.recovery {
-            Some(recovery) if NodeId::from(partition) < recovery.next_node => {}
-            _ => return true,
-        }
-        let terms = self.lineage(partition);
-        match terms.partition_point(|first| first.index <= entry.index).checked_sub(1) {
-            Some(at) => terms.get(at).is_some_and(|first| first.term == entry.term),
-            // It was purged, so it was committed.
-            None => terms.first().is_some_and(|first| entry.term <= first.term),
-        }
-    }
-
-    /// The first known entries of the terms that a partition had when one node went on alone.
-    fn lineage(&self, partition: PartitionId) -> Vec<Position> {
-        let known = self.recovery.iter().flat_map(|recovery| &recovery.partitions);
-        let known = known.filter(|known| known.partition == partition);
-        let terms = known.flat_map(|known| iter::zip(&known.terms, &known.indexes));
-        terms.map(|(term, index)| Position { term: *term, index: *index }).collect()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use ppsw_spool::group::Position;
+
     use super::{super::tests::cluster, *};
     use crate::state::placement;
 
@@ -105,7 +77,7 @@ mod tests {
         let at = |term, index| Position { term, index };
         assert!(state.had(1, at(9, 999)), "it was never lost");
         let terms = vec![at(3, 50), at(4, 60), at(1004, 70)];
-        let partitions = BTreeMap::from([(1, terms), (2, vec![])]);
+        let partitions = BTreeMap::from([(1, Lineage::new(terms)), (2, Lineage::default())]);
         let rest = Rest { partitions, revision: 900, newest_node: 5, at_ms: 7 };
         let alone = state.alone(2, &rest);
         assert_eq!(alone.members.keys().copied().collect::<Vec<_>>(), [2]);
@@ -127,7 +99,8 @@ mod tests {
         }
         assert!(!alone.had(2, at(1, 1)) && !alone.had(3, at(1, 1)), "it had no copy");
         // Later, the log is trimmed, and another majority is lost.
-        let rest = Rest { partitions: BTreeMap::from([(1, vec![at(1004, 90)])]), ..rest };
+        let trimmed = Lineage::new(vec![at(1004, 90)]);
+        let rest = Rest { partitions: BTreeMap::from([(1, trimmed)]), ..rest };
         let again = alone.alone(2, &rest);
         assert!(again.had(1, at(4, 69)) && again.had(1, at(1004, 95)) && !again.had(1, at(4, 70)));
         assert!(

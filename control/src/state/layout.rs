@@ -19,6 +19,8 @@ pub struct Layout<'a> {
     sites: BTreeMap<&'a str, Vec<NodeId>>,
     /// The members that can have replicas.
     present: BTreeSet<NodeId>,
+    /// The members that are silent. They keep the votes that no present member can take.
+    away: BTreeSet<NodeId>,
 }
 
 impl<'a> Layout<'a> {
@@ -29,7 +31,13 @@ impl<'a> Layout<'a> {
         for member in members.values().copied() {
             sites.entry(&member.site).or_default().push(member.id);
         }
-        Self { members, sites, present }
+        Self { members, sites, present, away: BTreeSet::new() }
+    }
+
+    /// Adds the members that are silent, but not leaving.
+    #[must_use]
+    pub fn with_away(self, away: BTreeSet<NodeId>) -> Self {
+        Self { away, ..self }
     }
 
     /// Returns the layout in which all members of a status are present.
@@ -43,6 +51,7 @@ impl<'a> Layout<'a> {
     #[must_use]
     pub fn without(mut self, node: NodeId) -> Self {
         self.present.remove(&node);
+        self.away.remove(&node);
         self
     }
 
@@ -70,7 +79,7 @@ impl<'a> Layout<'a> {
 
     /// Whether a group works while only the nodes in `up` do: it needs a majority, and a voter that can lead.
     #[must_use]
-    pub fn works(&self, voters: &[NodeId], up: &BTreeSet<NodeId>) -> bool {
+    pub(super) fn works(&self, voters: &[NodeId], up: &BTreeSet<NodeId>) -> bool {
         let can_lead = |node: &NodeId| up.contains(node) && !self.is_witness(*node);
         has_majority(voters, up) && voters.iter().any(can_lead)
     }
@@ -95,26 +104,39 @@ impl<'a> Layout<'a> {
         candidates.sort_unstable();
         let others = candidates.into_iter().map(|(.., node)| node).filter(|node| *node != home);
         let first = self.present.get(&home).copied();
-        self.spread(first.into_iter().collect(), others.collect(), count)
+        let present = self.spread(first.into_iter().collect(), others.collect(), count);
+        self.fill(present, count)
     }
 
-    /// Returns the wanted voters of the control group: the oldest present nodes of each site. It has fewer than it
-    /// could if it then survives the loss of more sites.
+    /// Returns the wanted voters of the control group: the oldest present nodes of each site.
     #[must_use]
     pub fn control_voters(&self) -> Vec<NodeId> {
-        let oldest = self.present.iter().copied().collect();
-        let mut voters = self.spread(Vec::new(), oldest, limits::CONTROL_VOTERS_MAX);
+        let count = self.control_size();
+        let present = self.spread(Vec::new(), self.present.iter().copied().collect(), count);
+        self.fill(present, count)
+    }
+
+    /// Returns the number of voters of the control group, which does not depend on who is away. The group has fewer
+    /// than it could if it then survives the loss of more sites.
+    fn control_size(&self) -> usize {
+        let all = || self.present.union(&self.away).copied();
+        let voters = self.spread(Vec::new(), all().collect(), limits::CONTROL_VOTERS_MAX);
         let survived = |count: &usize| {
             let survives = |site: &&&str| {
-                let up = self.present.iter().copied().filter(|node| self.site(*node) != **site);
+                let up = all().filter(|node| self.site(*node) != **site);
                 self.works(&voters[..*count], &up.collect())
             };
             self.sites.keys().filter(survives).count()
         };
         // Of equal ones, this returns the last.
         let best = (CONTROL_VOTERS_MIN..=voters.len()).max_by_key(survived);
-        voters.truncate(best.unwrap_or(usize::MAX));
-        voters
+        best.unwrap_or(voters.len())
+    }
+
+    /// Leaves the votes that no present node can take with nodes that are away. If one of them returns after another
+    /// node has failed, the group has a majority again.
+    fn fill(&self, present: Vec<NodeId>, count: usize) -> Vec<NodeId> {
+        self.spread(present, self.away.iter().copied().collect(), count)
     }
 
     /// Adds candidates until there are `count` voters, each from a site that has the fewest so far. Earlier candidates

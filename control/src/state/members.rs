@@ -15,7 +15,7 @@ const VOTERS_ALLOWED: [u32; 2] = [3, 5];
 /// With a shorter time, every restart of a node would move replicas.
 const REPLACE_AFTER_MIN: Duration = Duration::from_secs(5);
 
-/// With a longer time, the logs of the other nodes would fill up first.
+/// With a longer time, a second node would be likely to fail first.
 const REPLACE_AFTER_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 
 impl State {
@@ -48,12 +48,25 @@ impl State {
     /// Returns the members with their sites, from which voters are chosen.
     #[must_use]
     pub fn layout(&self) -> Layout<'_> {
-        Layout::new(self.members.values(), self.present())
+        let away = self.staying().filter(|node| self.away.contains_key(node));
+        Layout::new(self.members.values(), self.present()).with_away(away.collect())
     }
 
     /// Returns the members that are not leaving.
     pub fn staying(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.members.keys().copied().filter(|node| !self.removals.contains_key(node))
+    }
+
+    /// Whether a node is being removed, or has been.
+    #[must_use]
+    pub fn is_leaving(&self, node: NodeId) -> bool {
+        self.removals.contains_key(&node) || self.has_left(node)
+    }
+
+    /// Whether an operator has declared a member lost for good.
+    #[must_use]
+    pub fn is_lost(&self, node: NodeId) -> bool {
+        self.removals.get(&node).is_some_and(|removal| removal.forced)
     }
 
     /// Whether the home node of a partition is leaving or gone. The partition then accepts no mail, and is retired
@@ -85,7 +98,7 @@ impl State {
         }
     }
 
-    /// Returns how long a node can be silent before it loses its votes.
+    /// Returns how long a node can be silent before other nodes take its votes.
     #[must_use]
     pub fn replace_after(&self) -> Duration {
         match self.settings.replace_after_ms {

@@ -16,6 +16,7 @@ pub(crate) mod grants;
 mod https;
 pub(crate) mod journal;
 mod layout;
+mod lineage;
 mod locks;
 mod logins;
 mod machine;
@@ -25,6 +26,7 @@ pub(crate) mod overview;
 mod path_secrets;
 pub mod placement;
 pub(crate) mod rules;
+pub(crate) mod safety;
 mod standing;
 mod survival;
 pub(crate) mod unknown;
@@ -47,14 +49,15 @@ pub use file_set::{FileSet, is_table_path};
 pub(crate) use file_set::{is_bookkeeping, is_history, is_path, level_of, owner_of};
 pub use filter::{Pattern, understood};
 pub use layout::Layout;
+pub(crate) use lineage::to_proto as lineage_to_proto;
 pub use locks::{Locks, lock_text};
 pub use logins::EndedLogins;
 pub use machine::ControlMachine;
 pub use operate::{Verb, Wanted};
 pub use ppsw_mail::{canonical, canonical_address};
 pub use rules::{ActiveRules, Order, Suspension};
-pub use survival::{SiteLoss, Survival};
-pub use unknown::{no_leader, unknown_partitions};
+pub use survival::{SiteLoss, Survival, UnsafeStop};
+pub use unknown::{no_leader, node_names, unknown_partitions};
 pub use versions::Versions;
 
 use crate::{limits, token};
@@ -70,7 +73,7 @@ const VERSION: u32 = 1;
 
 /// The highest feature level that this program supports. Older nodes do not know the commands, fields and requests of a
 /// level, so they are used only once every member supports it ([`State::require_level`]).
-pub(crate) const FEATURE_LEVEL: u32 = 6;
+pub(crate) const FEATURE_LEVEL: u32 = 7;
 
 /// Level of messages that the policy holds from their acceptance on.
 pub const HOLD_LEVEL: u32 = 2;
@@ -103,6 +106,9 @@ pub const REHEARSAL_LEVEL: u32 = 6;
 /// Feature level from which on all nodes know the records of users, and search the mail log for the web pages.
 pub const ACCOUNTS_LEVEL: u32 = 6;
 
+/// Level of the probes of voters, and of the rebuilding of partitions.
+pub(crate) const REBUILD_LEVEL: u32 = 7;
+
 /// The state of the control group.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct State {
@@ -121,7 +127,7 @@ pub struct State {
     pub removals: BTreeMap<NodeId, pb::Removal>,
     /// Former members.
     pub removed: BTreeMap<NodeId, pb::Removal>,
-    /// Members that lost their votes because they do not answer.
+    /// Members that have been silent for so long that other nodes take their votes, where there are any.
     pub away: BTreeMap<NodeId, pb::Away>,
     /// Managed domains whose aliases are fetched.
     pub https_domains: BTreeMap<String, Arc<pb::HttpsDomain>>,
@@ -134,6 +140,8 @@ pub struct State {
     last_standing: u64,
     /// The entries that this cluster had when one node went on alone. `None`: it never lost a majority for good.
     recovery: Option<Arc<pb::Recovery>>,
+    /// The entries that each partition had when it was rebuilt after the last recovery.
+    rebuilt: Arc<BTreeMap<PartitionId, pb::Lineage>>,
     /// Credentials of operators by name and time of creation. Shared between states.
     pub credentials: Arc<BTreeMap<(String, u64), pb::Credential>>,
     /// The trusted CAs; the last one signs. Empty until the first one is replaced. Shared between states.
@@ -277,6 +285,7 @@ impl State {
             Some(Change::StartRemoval(removal)) => self.start_removal(removal),
             Some(Change::FinishRemoval(finish)) => self.finish_removal(&finish),
             Some(Change::RetirePartition(retire)) => self.retire_partition(&retire),
+            Some(Change::RecordRebuild(lineage)) => self.record_rebuild(&lineage),
             Some(Change::SetAway(away)) => self.set_away(&away),
             Some(Change::Configure(settings)) => self.configure(&settings),
             Some(Change::Announce(announce)) => self.announce(announce),
@@ -340,6 +349,7 @@ impl State {
             standing: self.standing.values().cloned().collect(),
             last_standing: self.last_standing,
             recovery: self.recovery.as_deref().cloned(),
+            rebuilt: self.rebuilt.values().cloned().collect(),
             credentials: self.credentials.values().cloned().collect(),
             authorities: self.authorities.to_vec(),
             adopted: self.adopted.iter().copied().collect(),
@@ -383,6 +393,7 @@ impl State {
             standing: Arc::new(state.standing.into_iter().map(|r| (r.id, r)).collect()),
             last_standing: state.last_standing,
             recovery: state.recovery.map(Arc::new),
+            rebuilt: Arc::new(state.rebuilt.into_iter().map(|l| (l.partition, l)).collect()),
             credentials: Arc::new(
                 state.credentials.into_iter().map(|c| (credentials::key(&c), c)).collect(),
             ),

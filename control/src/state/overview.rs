@@ -1,5 +1,4 @@
-//! Conclusions from the reports of all nodes: who leads which group, which replicas a node has, and which nodes can
-//! be drained or removed safely.
+//! Conclusions from the reports of all nodes: who leads which group, and which replicas a node has.
 
 use std::{
     cmp::Reverse,
@@ -10,12 +9,10 @@ use std::{
 use ppsw_proto::control::{self as pb, drain_progress::Phase};
 use ppsw_spool::{NodeId, PartitionId, limits::LEADER_SILENT_MAX};
 
-use super::{
-    CONTROL_GROUP, FEATURE_LEVEL, State,
-    placement::has_majority,
-    survival::{names, voter_sets},
-    unknown::are_down,
-};
+use super::{CONTROL_GROUP, FEATURE_LEVEL, REBUILD_LEVEL, State};
+
+/// The results of the probes of all nodes that support them.
+pub(crate) type Probes = BTreeMap<NodeId, pb::ProbeReply>;
 
 /// The reports of all nodes that answered.
 pub(crate) type Reports = BTreeMap<NodeId, pb::NodeReport>;
@@ -30,16 +27,53 @@ fn leads(node: NodeId, group: &pb::GroupReport) -> bool {
 /// Returns the partitions that no node leads, each with the node that has the most advanced replica. Older nodes do not
 /// report how advanced theirs are, and cannot list their messages.
 pub(crate) fn leaderless(state: &State, reports: &Reports) -> Vec<(PartitionId, NodeId)> {
-    let best = |id: &PartitionId| {
-        if replicas(*id, reports).any(|(_, group)| group.leads) {
-            return None;
-        }
-        let known = replicas(*id, reports).filter(|(_, group)| group.last_term.is_some());
-        let best =
-            known.max_by_key(|(node, group)| (group.last_term, group.last_index, Reverse(*node)));
-        best.map(|(node, _)| (*id, node))
+    let is_led = |id: &PartitionId| replicas(*id, reports).any(|(_, group)| group.leads);
+    let unled = state.partitions.keys().filter(|id| !is_led(id));
+    unled.filter_map(|id| Some((*id, most_advanced(*id, reports)?.0))).collect()
+}
+
+/// Returns the replica of a group that Raft would elect.
+pub(super) fn most_advanced(id: u32, reports: &Reports) -> Option<(NodeId, &pb::GroupReport)> {
+    let known = replicas(id, reports).filter(|(_, group)| group.last_term.is_some());
+    known.max_by_key(|(node, group)| (group.last_term, group.last_index, Reverse(*node)))
+}
+
+/// Returns the nodes and groups of a cluster.
+pub(crate) fn status(state: &State, reports: &Reports, probes: &Probes) -> pb::StatusReply {
+    let node = |member: &pb::Member| pb::NodeStatus {
+        probe: probes.get(&member.id).cloned(),
+        ..node_status(member, state, reports)
     };
-    state.partitions.keys().filter_map(best).collect()
+    pb::StatusReply {
+        nodes: state.members.values().map(node).collect(),
+        partitions: state.partitions.keys().map(|id| group_status(*id, state, reports)).collect(),
+        control: Some(group_status(CONTROL_GROUP, state, reports)),
+        ..pb::StatusReply::default()
+    }
+}
+
+/// Returns what each node must show to count as a voter: that it reaches the other voters of its groups, and has the
+/// entries that their leaders have applied.
+pub(crate) fn probe_requests(
+    state: &State,
+    reports: &Reports,
+) -> BTreeMap<NodeId, pb::ProbeRequest> {
+    let able = reports.iter().filter(|(_, report)| report.feature_level >= REBUILD_LEVEL);
+    let mut requests: BTreeMap<NodeId, pb::ProbeRequest> =
+        able.map(|(node, _)| (*node, pb::ProbeRequest::default())).collect();
+    for id in groups(state) {
+        let group = group_status(id, state, reports);
+        let leader = replicas(id, reports).find(|(node, _)| *node == group.leader);
+        let applied = leader.and_then(|(_, replica)| replica.applied_index);
+        for voter in &group.voters {
+            let Some(request) = requests.get_mut(voter) else { continue };
+            let others = group.voters.iter().filter(|it| *it != voter && reports.contains_key(it));
+            let peers: BTreeSet<NodeId> = request.peers.iter().chain(others).copied().collect();
+            request.peers = peers.into_iter().collect();
+            request.applied.extend(applied.map(|index| (id, index)));
+        }
+    }
+    requests
 }
 
 /// Returns the status of a group as its newest leader reports it. Without a leader, the most advanced replica counts.
@@ -67,21 +101,13 @@ pub(crate) fn group_status(id: u32, state: &State, reports: &Reports) -> pb::Gro
     }
 }
 
-/// Whether a group has a majority that answers. During a change of voters, both the old and the new voters need one.
-fn can_commit(group: &pb::GroupStatus, up: &BTreeSet<NodeId>) -> bool {
-    match group.joint.as_slice() {
-        [] => has_majority(&group.voters, up),
-        sets => sets.iter().all(|set| has_majority(&set.nodes, up)),
-    }
-}
-
 /// Returns all groups, the control group first.
 pub(crate) fn groups(state: &State) -> impl Iterator<Item = u32> + '_ {
     std::iter::once(CONTROL_GROUP).chain(state.partitions.keys().copied())
 }
 
 /// Returns the status of a node and the groups that it belongs to.
-pub(crate) fn node_status(member: &pb::Member, state: &State, reports: &Reports) -> pb::NodeStatus {
+fn node_status(member: &pb::Member, state: &State, reports: &Reports) -> pb::NodeStatus {
     let report = reports.get(&member.id).cloned();
     let drain = state.drains.get(&member.id).cloned();
     let removal = state.removals.get(&member.id).cloned();
@@ -102,6 +128,7 @@ pub(crate) fn node_status(member: &pb::Member, state: &State, reports: &Reports)
         removal,
         away: state.away.get(&member.id).copied(),
         groups: groups_on(member.id, state, reports),
+        probe: None,
     }
 }
 
@@ -157,9 +184,10 @@ pub(crate) fn removable_partitions(state: &State, reports: &Reports) -> Vec<Part
 }
 
 /// Returns the highest feature level that all members support, if it is higher than the cluster's. A member that does not
-/// answer may run an older program, so then there is none.
+/// answer may run an older program, so then there is none, unless that member is lost for good.
 pub(crate) fn common_level(state: &State, reports: &Reports) -> Option<u32> {
-    let started = state.members.values().filter(|member| member.started);
+    let started =
+        state.members.values().filter(|member| member.started && !state.is_lost(member.id));
     let levels = started.map(|member| reports.get(&member.id).map(|report| report.feature_level));
     let lowest = levels.collect::<Option<Vec<_>>>()?.into_iter().min()?.min(FEATURE_LEVEL);
     (lowest > state.settings.feature_level).then_some(lowest)
@@ -181,179 +209,5 @@ fn replicas(id: u32, reports: &Reports) -> impl Iterator<Item = (NodeId, &pb::Gr
     })
 }
 
-/// Whether a node can be drained: each of its partitions needs another voter that answers, is not drained and is no
-/// witness.
-pub(crate) fn drain_is_safe(node: NodeId, state: &State, reports: &Reports) -> Result<(), String> {
-    if !reports.contains_key(&node) {
-        return Err(format!(
-            "node {node} does not answer, so it cannot hand anything over; other nodes take over what it led by \
-             themselves. To keep it from coming back into service, use --force"
-        ));
-    }
-    for partition in state.partitions.keys() {
-        let now = group_status(*partition, state, reports);
-        if !now.voters.contains(&node) || state.is_witness(node) {
-            continue;
-        }
-        let heirs = now
-            .voters
-            .iter()
-            .filter(|other| **other != node && reports.contains_key(*other))
-            .filter(|other| !state.drained(**other) && !state.is_witness(**other));
-        if heirs.count() == 0 {
-            let down: Vec<NodeId> =
-                now.voters.iter().copied().filter(|other| !reports.contains_key(other)).collect();
-            let advice = if down.is_empty() {
-                "undrain another one, or join one and wait until `ppswctl status` shows it as a voter"
-                    .to_owned()
-            } else {
-                format!("start one of {down:?}, which are down")
-            };
-            let has_witness = now.voters.iter().any(|voter| state.is_witness(*voter));
-            return Err(format!(
-                "no other node can take partition {partition}: of its voters {:?} only node {node} is up and not \
-                 drained{}. To go on, {advice}",
-                now.voters,
-                if has_witness { ", apart from a witness, which leads nothing" } else { "" },
-            ));
-        }
-    }
-    stop_is_safe(node, state, reports)
-}
-
-/// Whether a cluster with sites keeps all its majorities if a node stops, and the drained ones too. If all others are in
-/// service, waiting would not help, so the node may stop.
-fn stop_is_safe(node: NodeId, state: &State, reports: &Reports) -> Result<(), String> {
-    let layout = state.layout();
-    let others = || state.staying().filter(|other| *other != node && state.has_started(*other));
-    let down: Vec<NodeId> = others().filter(|other| !reports.contains_key(other)).collect();
-    let drained = state.drains.keys().find(|other| reports.contains_key(other));
-    let advice = match (drained, down.as_slice()) {
-        _ if !layout.has_sites() => return Ok(()),
-        (Some(other), _) => format!("node {other} is drained. Run `ppswctl undrain {other}` first"),
-        (None, []) => return Ok(()),
-        (None, down) => {
-            format!("{}. Wait until `ppswctl status` shows a spare voter", are_down(down))
-        }
-    };
-    let stays = |other: &NodeId| *other != node && !state.drains.contains_key(other);
-    let up: BTreeSet<NodeId> = reports.keys().copied().filter(stays).collect();
-    let stops = |id: &u32| {
-        let group = group_status(*id, state, reports);
-        let sets = voter_sets(&group);
-        sets.iter().any(|(_, voters)| voters.contains(&node) && !layout.works(voters, &up))
-    };
-    match groups(state).filter(stops).collect::<Vec<_>>().as_slice() {
-        [] => Ok(()),
-        stopped => Err(format!(
-            "{} would have no majority without node {node}, because {advice}, or use --force",
-            names(stopped)
-        )),
-    }
-}
-
-/// Whether a node is in a site with all drained nodes, of which there are some. A whole site can be drained for
-/// maintenance, as far as [`drain_is_safe`] allows.
-pub(crate) fn joins_drained_site(node: NodeId, state: &State) -> bool {
-    let layout = state.layout();
-    let site = layout.site(node);
-    !site.is_empty()
-        && !state.drains.is_empty()
-        && state.drains.keys().all(|other| layout.site(*other) == site)
-}
-
-/// Whether a node can be removed. `force` means that the node is lost for good.
-pub(crate) fn removal_is_safe(
-    node: NodeId,
-    force: bool,
-    state: &State,
-    reports: &Reports,
-) -> Result<(), String> {
-    let Some(member) = state.members.get(&node) else {
-        return Err(format!("there is no node {node}: `ppswctl node list` shows all"));
-    };
-    if state.staying().all(|other| other == node) {
-        return Err(format!(
-            "node {node} is the last one, and nobody could take its queue: to end the cluster, stop it"
-        ));
-    }
-    if !member.started {
-        return Ok(());
-    }
-    if state.staying().all(|other| other == node || state.is_witness(other)) {
-        return Err(format!(
-            "only witnesses would be left without node {node}, and they deliver no mail: join another node first"
-        ));
-    }
-    match (reports.contains_key(&node), force) {
-        (true, true) => {
-            return Err(format!(
-                "node {node} answers, and --force is for one that never comes back: without it, the node hands over \
-                 what it has"
-            ));
-        }
-        (false, false) => {
-            return Err(format!(
-                "node {node} does not answer, so it cannot hand anything over: start it, or use --force if it never \
-                 comes back"
-            ));
-        }
-        _ => {}
-    }
-    let signs = |other: &NodeId| {
-        *other != node && (state.members[other].signs || *other == state.authority)
-    };
-    if !force && !state.staying().any(|other| signs(&other)) {
-        return Err(format!(
-            "node {node} is the only one with the CA's key, and without it no machine can join: copy \
-             identity/ca-key.pem of its data directory into that of another node, and restart that one"
-        ));
-    }
-    loss_is_safe(node, !reports.contains_key(&node), state, reports)
-}
-
-/// Whether all groups of a node can commit the change that removes it, and keep a majority afterwards. If `lost` is
-/// set, the node itself counts as down.
-pub(crate) fn loss_is_safe(
-    node: NodeId,
-    lost: bool,
-    state: &State,
-    reports: &Reports,
-) -> Result<(), String> {
-    let up: BTreeSet<NodeId> = reports.keys().copied().filter(|n| !lost || *n != node).collect();
-    let layout = state.layout().without(node);
-    for id in groups(state) {
-        let now = group_status(id, state, reports);
-        if !now.voters.contains(&node) {
-            continue;
-        }
-        let (name, next) = if id == CONTROL_GROUP {
-            ("the control group".to_owned(), layout.control_voters())
-        } else {
-            let next = layout.partition_voters(id.into(), state.voters());
-            (format!("partition {id}"), next)
-        };
-        let alive = |voters: &[NodeId]| -> Vec<NodeId> {
-            voters.iter().copied().filter(|n| up.contains(n)).collect()
-        };
-        if !can_commit(&now, &up) {
-            return Err(format!(
-                "{name} would lose its majority: of its voters {:?} only {:?} are up without node {node}. Start another \
-                 of them first",
-                now.voters,
-                alive(&now.voters)
-            ));
-        }
-        if !has_majority(&next, &up) {
-            return Err(format!(
-                "{name} would have no majority without node {node}: it would move to {next:?}, of which only {:?} are \
-                 up. Start the others, or remove those that never come back first",
-                alive(&next)
-            ));
-        }
-    }
-    Ok(())
-}
-
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

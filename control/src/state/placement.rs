@@ -9,7 +9,10 @@ use super::State;
 /// One change of a group's voters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
+    /// Adds a node that answers, when it has caught up.
     Add(NodeId),
+    /// Adds a node that is down.
+    AddAbsent(NodeId),
     Remove(NodeId),
 }
 
@@ -34,14 +37,18 @@ pub fn misplaced(state: &State) -> Vec<(PartitionId, Vec<NodeId>)> {
 
 /// Returns the next change that brings a group closer to its wanted voters. `up` are the nodes that answer.
 ///
-/// 1. First, a dead voter that is not wanted is removed. This is always safe, and can make a majority easier.
+/// 1. First, a dead voter is removed if another node has taken its vote, or if it is leaving. This can only make a
+///    majority easier.
 /// 2. Then missing voters that answer are added, so that a group gets new replicas before it loses old ones.
 /// 3. Then other unwanted voters are removed, if the remaining ones still have a majority that answers.
+/// 4. Last, a group that is too small gets a voter that is down, if that does not make its majority larger. Two
+///    voters need each other, whereas any two of three are enough.
 ///
 /// The leader is never removed; it hands over first. `round` selects a different candidate each time, so that one
 /// that cannot catch up does not block the others.
 #[must_use]
 pub fn next_step(
+    state: &State,
     real: &[NodeId],
     wanted: &[NodeId],
     leader: NodeId,
@@ -49,21 +56,28 @@ pub fn next_step(
     round: usize,
 ) -> Option<Step> {
     let surplus = || real.iter().copied().filter(|n| !wanted.contains(n) && *n != leader);
-    if let Some(dead) = surplus().find(|node| !up.contains(node)) {
+    let is_replaced = |node: &NodeId| real.len() > wanted.len() || state.is_leaving(*node);
+    if let Some(dead) = surplus().find(|node| !up.contains(node) && is_replaced(node)) {
         return Some(Step::Remove(dead));
     }
-    let missing: Vec<NodeId> =
-        wanted.iter().copied().filter(|n| !real.contains(n) && up.contains(n)).collect();
-    if !missing.is_empty() {
-        return missing.get(round % missing.len()).copied().map(Step::Add);
+    let missing = wanted.iter().copied().filter(|node| !real.contains(node));
+    let (answering, absent): (Vec<NodeId>, Vec<NodeId>) = missing.partition(|n| up.contains(n));
+    if !answering.is_empty() {
+        return answering.get(round % answering.len()).copied().map(Step::Add);
     }
     let fits = |node: NodeId| {
         let left: Vec<NodeId> = real.iter().copied().filter(|n| *n != node).collect();
         has_majority(&left, up)
     };
-    // While a wanted voter is down, the old replica is kept in its place.
-    let complete = wanted.iter().all(|node| real.contains(node));
-    surplus().find(|node| complete && fits(*node)).map(Step::Remove)
+    // While a wanted voter is down, the old replica is kept in its place. But a removal does not wait for a node
+    // that is away.
+    let are_away = absent.iter().all(|node| state.away.contains_key(node));
+    let may_go = |node: NodeId| absent.is_empty() || (are_away && state.is_leaving(node));
+    if let Some(node) = surplus().find(|node| may_go(*node) && fits(*node)) {
+        return Some(Step::Remove(node));
+    }
+    let has_room = real.len() < wanted.len() && real.len().is_multiple_of(2);
+    absent.first().copied().filter(|_| has_room).map(Step::AddAbsent)
 }
 
 /// Returns the voters with which an interrupted change should end. These are the wanted ones if possible, or else the

@@ -46,13 +46,16 @@ pub fn no_leader(group: &pb::GroupStatus, status: &pb::StatusReply) -> Option<St
     })
 }
 
+/// `node 2`, `nodes 2, 3`
+#[must_use]
+pub fn node_names(nodes: &[NodeId]) -> String {
+    let list = nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
+    format!("{} {list}", if nodes.len() == 1 { "node" } else { "nodes" })
+}
+
 /// `node 2 is down`, `nodes 2, 3 are down`
 pub(crate) fn are_down(nodes: &[NodeId]) -> String {
-    let list = nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
-    match nodes {
-        [_] => format!("node {list} is down"),
-        _ => format!("nodes {list} are down"),
-    }
+    format!("{} {} down", node_names(nodes), if nodes.len() == 1 { "is" } else { "are" })
 }
 
 #[cfg(test)]

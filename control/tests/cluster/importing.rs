@@ -61,7 +61,11 @@ async fn message_of_another_cluster_is_imported_once() {
     let operator = Operator::connect(&address, &credentials).await.unwrap();
     let find = async |id: &str| {
         let former = pb::FormerMessage { id: id.to_owned(), ..Default::default() };
-        let request = pb::FindImportedRequest { cluster: "lost".into(), messages: vec![former] };
+        let request = pb::FindImportedRequest {
+            cluster: "lost".into(),
+            messages: vec![former],
+            diverged: false,
+        };
         operator.admin().find_imported(request).await.ok().map(tonic::Response::into_inner)
     };
     // The nodes report their versions, and leaders get their leases, soon after the start.

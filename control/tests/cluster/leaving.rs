@@ -81,14 +81,17 @@ async fn queue_outlives_a_removed_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn silent_node_loses_its_votes_until_it_returns() {
+async fn silent_node_keeps_its_votes_if_no_other_can_take_them() {
     let mut cluster = Cluster::start(3).await;
     let kept = cluster.enqueue(3).await;
     let request = pb::SetPlacementRequest { voters: 0, replace_after_ms: 5_000 };
     cluster.operator.admin().set_placement(request).await.unwrap();
     cluster.nodes[2].plane.shutdown().await;
+    until("node 3 is away", async || cluster.status().await.nodes[2].away).await;
+    // A change of voters would follow within a second.
+    tokio::time::sleep(Duration::from_secs(3)).await;
     for group in 0..4 {
-        until_voters(&cluster, group, &[1, 2]).await;
+        assert_eq!(voters(&cluster, group).await, [1, 2, 3]);
     }
     assert_eq!(cluster.status().await.nodes[2].state, "down");
     let while_away = cluster.enqueue(1).await;
@@ -126,7 +129,7 @@ async fn dead_node_can_be_removed() {
     cluster.nodes[1].plane.shutdown().await;
     cluster.until_state(2, "down").await;
     let refused = cluster.remove(2, true).await.unwrap_err();
-    assert!(refused.message().contains("would lose its majority"), "{refused}");
+    assert!(refused.message().contains("`ppswd recover`"), "{refused}");
     cluster.stop().await;
 }
 

@@ -247,6 +247,7 @@ pub(crate) async fn start(data: &Path, listen: SocketAddr) -> Node {
 pub(crate) async fn try_start(data: &Path, listen: SocketAddr) -> Result<Node, PlaneError> {
     let hooks = Arc::new(Hooks::default());
     let options = PlaneOptions {
+        peers: Vec::new(),
         name: "ppsw.example".to_owned(),
         location: pb::Location::default(),
         data: data.to_owned(),

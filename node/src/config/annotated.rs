@@ -21,6 +21,7 @@ log = "/var/log/ppswd"
 config = "/etc/ppswd/config"
 certificates = "/etc/ppswd/certs"
 control = "192.0.2.1:2590"
+peers = ["192.0.2.2:2590", "192.0.2.3:2590"]
 http = "192.0.2.1:2580"
 agent = "192.0.2.1:2570"
 acme_http = "192.0.2.1:80"

@@ -89,6 +89,10 @@ pub struct NodeConfig {
     /// Address and port for other nodes and ppswctl. Use an address of this machine, not one that moves
     /// between nodes. Only nodes and operators need access.
     pub control: SocketAddr,
+    /// Control addresses at which to look for nodes that are no longer at their known addresses. Only
+    /// needed when the addresses of all nodes change at once. The list may include this node.
+    #[serde(default)]
+    pub peers: Vec<SocketAddr>,
     /// Address and port of the HTTP server: `/livez`, `/readyz`, `/metrics`, and the status page at
     /// `/`. Load balancers and Prometheus need access.
     pub http: SocketAddr,

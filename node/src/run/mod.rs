@@ -106,8 +106,8 @@ pub async fn recover(config: &NodeConfig, cluster: Option<&str>) -> Result<Recov
     let recovered = ppsw_control::recover(&config.data, config.segment_bytes, cluster).await;
     recovered.map_err(|error| match error.is_damage() {
         true => format!(
-            "{error}\nWhat can be read of the log can still be saved: create a new cluster with `ppswd init` on another \
-             machine, and add the mail there with `ppswd salvage`"
+            "{error}\nRun `ppswd recover` on a node with an intact log and the newest data. If there is none, create a new \
+             cluster with `ppswd init`. In both cases, add the mail of this node with `ppswd salvage`"
         )
         .into(),
         false => error.into(),

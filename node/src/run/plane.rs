@@ -48,9 +48,10 @@ pub(super) async fn come_back(config: &NodeConfig, why: String) -> Result<NodeId
     }
     tracing::error!(why, "the log cannot be used; rejoining the cluster under a new node number");
     let back = ppsw_control::rejoin(&config.data, config.control).await;
-    Ok(back.map_err(|error| Stop::Damaged {
-        why: format!("{why}\nThe cluster refused the rejoin: {error}"),
-    })?)
+    back.map_err(|error| match error {
+        PlaneError::Copy(why) => Stop::Copy(why).into(),
+        error => Stop::NotReadmitted { why, refusal: error.to_string() }.into(),
+    })
 }
 
 async fn start_plane(config: &NodeConfig, hooks: Arc<Hooks>) -> Result<Plane, PlaneError> {
@@ -59,6 +60,7 @@ async fn start_plane(config: &NodeConfig, hooks: Arc<Hooks>) -> Result<Plane, Pl
         location: config.location(),
         data: config.data.clone(),
         listen: config.control,
+        peers: config.peers.clone(),
         http: Some(config.http),
         timing: Timing::default(),
         takeover_grace: config.takeover_grace,

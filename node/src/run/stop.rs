@@ -26,15 +26,28 @@ pub enum Stop {
         /// Where the damage is, and what is wrong.
         why: String,
     },
+    /// The log cannot be used, and the cluster has not given the node a new number.
+    #[error(
+        "{why}\nThis node cannot use its log, and could not rejoin: {refusal}. Exit code {EXIT_DAMAGED}"
+    )]
+    NotReadmitted {
+        /// What is wrong with the log.
+        why: String,
+        /// The answer of the cluster, which says what to do.
+        refusal: String,
+    },
     /// The log is an old copy, which has forgotten what it promised to the other nodes.
     #[error(
-        "{why}. This node must not go on with it: run `ppswd rejoin --config …`, or start it with its newest data. Exit \
-         code {EXIT_DAMAGED}"
+        "{why}. If most nodes were rolled back, run `ppswd recover` on the one that has not stopped with this message. \
+         Otherwise start this node with its newest data, or run `ppswd rejoin --config …`. Exit code {EXIT_DAMAGED}"
     )]
     OldCopy {
         /// Which node knows more.
         why: String,
     },
+    /// The data is a copy of that of a node which is running.
+    #[error("{0}. Exit code {EXIT_DAMAGED}")]
+    Copy(String),
     /// The disk failed. If the node were started again immediately, it would fail again.
     #[error(
         "{what}. This node has stopped; the other nodes continue. Check the disk and the kernel log. Start ppswd again \
@@ -65,7 +78,10 @@ impl Stop {
     pub const fn exit_code(&self) -> u8 {
         match self {
             Self::Removed(_) => EXIT_REMOVED,
-            Self::Damaged { .. } | Self::OldCopy { .. } => EXIT_DAMAGED,
+            Self::Damaged { .. }
+            | Self::NotReadmitted { .. }
+            | Self::OldCopy { .. }
+            | Self::Copy(_) => EXIT_DAMAGED,
             Self::Disk { .. } => EXIT_DISK,
         }
     }
@@ -90,6 +106,7 @@ impl Stop {
             PlaneError::Log(error @ LogError::OldCopy { .. }) => {
                 Self::OldCopy { why: error.to_string() }.into()
             }
+            PlaneError::Copy(why) => Self::Copy(why).into(),
             error => error.into(),
         }
     }

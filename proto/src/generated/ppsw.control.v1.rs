@@ -996,7 +996,7 @@ pub struct Command {
     pub version: u32,
     #[prost(
         oneof = "command::Change",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 20, 21, 22, 23, 24, 25, 40, 41, 42, 43, 60, 61, 62, 63, 80, 81, 100, 101, 102, 103, 104, 90, 91, 92, 110, 111, 112, 113, 114, 115, 120, 121, 200"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 20, 21, 22, 23, 24, 25, 26, 40, 41, 42, 43, 60, 61, 62, 63, 80, 81, 100, 101, 102, 103, 104, 90, 91, 92, 110, 111, 112, 113, 114, 115, 120, 121, 200"
     )]
     pub change: ::core::option::Option<command::Change>,
 }
@@ -1032,6 +1032,9 @@ pub mod command {
         Configure(super::Configure),
         #[prost(message, tag = "25")]
         Readmit(super::Readmit),
+        /// From feature level 7 on. The partition goes on with one replica, which has these entries.
+        #[prost(message, tag = "26")]
+        RecordRebuild(super::Lineage),
         #[prost(message, tag = "40")]
         Activate(super::Activate),
         #[prost(message, tag = "41")]
@@ -1401,6 +1404,9 @@ pub struct ControlState {
     /// When the last backup was written. 0: never.
     #[prost(uint64, tag = "121")]
     pub backup_ms: u64,
+    /// The partitions that were rebuilt since the last recovery.
+    #[prost(message, repeated, tag = "122")]
+    pub rebuilt: ::prost::alloc::vec::Vec<Lineage>,
 }
 /// The entries of the node that went on alone (`ppswd recover`). Other mail of the lost nodes may still be added.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2570,7 +2576,52 @@ pub struct NodeReport {
     /// A majority has not confirmed its clock, so it must not be handed a partition.
     #[prost(bool, tag = "94")]
     pub clock_in_doubt: bool,
+    #[prost(message, repeated, tag = "95")]
+    pub kept: ::prost::alloc::vec::Vec<KeptCopy>,
+    /// The revision of the state, if this node leads the control group with a lease.
+    #[prost(uint64, optional, tag = "96")]
+    pub confirmed_revision: ::core::option::Option<u64>,
 }
+/// A copy of a replica that had committed entries which its leader lacked.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeptCopy {
+    #[prost(uint32, tag = "1")]
+    pub group: u32,
+    /// The directory on the node.
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    /// Its waiting mail has not been added to the queue yet.
+    #[prost(bool, tag = "3")]
+    pub has_mail: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ProbeRequest {
+    /// The nodes to which the connection is tested.
+    #[prost(uint64, repeated, tag = "1")]
+    pub peers: ::prost::alloc::vec::Vec<u64>,
+    /// For each group, an entry that its leader has applied.
+    #[prost(map = "uint32, uint64", tag = "2")]
+    pub applied: ::std::collections::HashMap<u32, u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProbeReply {
+    /// It has written and synced a record in time.
+    #[prost(bool, tag = "1")]
+    pub stores: bool,
+    /// The peers that have not answered in time.
+    #[prost(uint64, repeated, tag = "2")]
+    pub unreached: ::prost::alloc::vec::Vec<u64>,
+    /// The groups whose entry it has not applied in time.
+    #[prost(uint32, repeated, tag = "3")]
+    pub behind: ::prost::alloc::vec::Vec<u32>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RebuildRequest {
+    #[prost(uint32, tag = "1")]
+    pub partition: u32,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RebuildReply {}
 /// The disk with the log.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DiskSpace {
@@ -3149,6 +3200,9 @@ pub struct FindImportedRequest {
     pub cluster: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "2")]
     pub messages: ::prost::alloc::vec::Vec<FormerMessage>,
+    /// Their log contradicts the history of the cluster, so the position of an entry does not identify it.
+    #[prost(bool, tag = "3")]
+    pub diverged: bool,
 }
 /// A message, and the entry with which it came into its partition.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3161,6 +3215,11 @@ pub struct FormerMessage {
     pub term: u64,
     #[prost(uint64, tag = "4")]
     pub index: u64,
+    /// If `diverged`: the CRC32C of the entry at `index`, and when the message was received.
+    #[prost(fixed32, optional, tag = "5")]
+    pub checksum: ::core::option::Option<u32>,
+    #[prost(uint64, optional, tag = "6")]
+    pub received_ms: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FindImportedReply {
@@ -3173,6 +3232,9 @@ pub struct FindImportedReply {
     /// For operators: the partition for the others.
     #[prost(uint32, tag = "3")]
     pub into: u32,
+    /// For operators: the partitions that could not be asked.
+    #[prost(uint32, repeated, tag = "4")]
+    pub silent: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PartitionImports {
@@ -3760,8 +3822,25 @@ pub struct RemoveNodeRequest {
     #[prost(bool, tag = "3")]
     pub force: bool,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RemoveNodeReply {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RemoveNodeReply {
+    #[prost(message, repeated, tag = "1")]
+    pub rebuilt: ::prost::alloc::vec::Vec<RebuiltPartition>,
+}
+/// A partition that had lost its quorum, and goes on with one replica.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RebuiltPartition {
+    #[prost(uint32, tag = "1")]
+    pub partition: u32,
+    #[prost(uint64, tag = "2")]
+    pub node: u64,
+    /// No node that answers had a replica, so the partition is empty now.
+    #[prost(bool, tag = "3")]
+    pub empty: bool,
+    /// The voters that did not answer. What only they have is missing.
+    #[prost(uint64, repeated, tag = "4")]
+    pub silent: ::prost::alloc::vec::Vec<u64>,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetPlacementRequest {
     /// 0 leaves it as it is.
@@ -3819,12 +3898,15 @@ pub struct NodeStatus {
     pub report: ::core::option::Option<NodeReport>,
     #[prost(message, optional, tag = "20")]
     pub removal: ::core::option::Option<Removal>,
-    /// It is silent, and has lost its votes for as long.
+    /// It has been silent for so long that other nodes take its votes, where there are any.
     #[prost(message, optional, tag = "21")]
     pub away: ::core::option::Option<Away>,
     /// Groups (0: the control group) that have a replica on it.
     #[prost(uint32, repeated, tag = "22")]
     pub groups: ::prost::alloc::vec::Vec<u32>,
+    /// Absent if the node did not answer, or runs an older version.
+    #[prost(message, optional, tag = "23")]
+    pub probe: ::core::option::Option<ProbeReply>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GroupStatus {
@@ -4179,8 +4261,12 @@ pub struct Event {
     #[prost(string, tag = "30")]
     pub host_name: ::prost::alloc::string::String,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct TimeRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TimeRequest {
+    /// Ignored. It makes the request long enough to show whether large packets get through.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub padding: ::prost::bytes::Bytes,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TimeReply {
     #[prost(uint64, tag = "1")]
@@ -4976,6 +5062,50 @@ pub mod node_client {
                 .insert(GrpcMethod::new("ppsw.control.v1.Node", "Report"));
             self.inner.unary(req, path, codec).await
         }
+        /// Tests whether this node can do the work of a voter. From feature level 7 on.
+        pub async fn probe(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ProbeRequest>,
+        ) -> std::result::Result<tonic::Response<super::ProbeReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ppsw.control.v1.Node/Probe",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ppsw.control.v1.Node", "Probe"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Makes this node the only voter of a partition that has lost its quorum. From feature level 7 on.
+        pub async fn rebuild(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RebuildRequest>,
+        ) -> std::result::Result<tonic::Response<super::RebuildReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ppsw.control.v1.Node/Rebuild",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ppsw.control.v1.Node", "Rebuild"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Returns what other mail servers see of this node. From feature level 6 on.
         pub async fn appearance(
             &mut self,
@@ -5630,6 +5760,16 @@ pub mod node_server {
             &self,
             request: tonic::Request<super::ReportRequest>,
         ) -> std::result::Result<tonic::Response<super::NodeReport>, tonic::Status>;
+        /// Tests whether this node can do the work of a voter. From feature level 7 on.
+        async fn probe(
+            &self,
+            request: tonic::Request<super::ProbeRequest>,
+        ) -> std::result::Result<tonic::Response<super::ProbeReply>, tonic::Status>;
+        /// Makes this node the only voter of a partition that has lost its quorum. From feature level 7 on.
+        async fn rebuild(
+            &self,
+            request: tonic::Request<super::RebuildRequest>,
+        ) -> std::result::Result<tonic::Response<super::RebuildReply>, tonic::Status>;
         /// Returns what other mail servers see of this node. From feature level 6 on.
         async fn appearance(
             &self,
@@ -6018,6 +6158,92 @@ pub mod node_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ReportSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ppsw.control.v1.Node/Probe" => {
+                    #[allow(non_camel_case_types)]
+                    struct ProbeSvc<T: Node>(pub Arc<T>);
+                    impl<T: Node> tonic::server::UnaryService<super::ProbeRequest>
+                    for ProbeSvc<T> {
+                        type Response = super::ProbeReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ProbeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Node>::probe(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ProbeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ppsw.control.v1.Node/Rebuild" => {
+                    #[allow(non_camel_case_types)]
+                    struct RebuildSvc<T: Node>(pub Arc<T>);
+                    impl<T: Node> tonic::server::UnaryService<super::RebuildRequest>
+                    for RebuildSvc<T> {
+                        type Response = super::RebuildReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RebuildRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Node>::rebuild(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RebuildSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

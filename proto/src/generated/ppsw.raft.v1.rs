@@ -86,6 +86,12 @@ pub struct AppendRequest {
     pub leader_commit: ::core::option::Option<LogId>,
     #[prost(message, optional, tag = "6")]
     pub ends: ::core::option::Option<LogEnds>,
+    /// The first known entry of each recent term in the leader's log. Sent if the request does not continue the one before it.
+    #[prost(message, repeated, tag = "7")]
+    pub terms: ::prost::alloc::vec::Vec<LogId>,
+    /// CRC32C of the entry `previous`, if that is a proposal. Sent together with `terms`.
+    #[prost(fixed32, optional, tag = "8")]
+    pub previous_checksum: ::core::option::Option<u32>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppendReply {
@@ -417,6 +423,9 @@ pub struct StoredCheckpoint {
     pub membership: ::core::option::Option<StoredMembership>,
     #[prost(bytes = "bytes", tag = "4")]
     pub state: ::prost::bytes::Bytes,
+    /// As in `AppendRequest`. On disk, these are the terms up to `last`.
+    #[prost(message, repeated, tag = "5")]
+    pub terms: ::prost::alloc::vec::Vec<LogId>,
 }
 /// The state of a group that belongs to a local checkpoint of its machine, as of one applied entry. On disk.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -7,10 +7,10 @@ use bytes::Bytes;
 use openraft::EntryPayload;
 use ppsw_proto::raft as wire;
 use prost::Message as _;
-use tokio::sync::oneshot;
 
 use super::{
-    Checkpoint, GroupId, Machine, Position,
+    Checkpoint, GroupId, Lineage, Machine, Position, divergence,
+    store::Store,
     types::{
         self, Membership, SnapshotMeta, StoredMembership, checkpoint_from_wire, decode_payload,
         encode_payload, log_id,
@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// More terms than groups ever need.
-const TERMS_SKIPPED: u64 = 1 << 32;
+pub(super) const TERMS_SKIPPED: u64 = 1 << 32;
 
 /// Reads a checkpoint as the log stores it.
 ///
@@ -56,8 +56,6 @@ pub struct Dormant {
     /// The last voters. During a change these are two sets, each of which needs a majority of its
     /// own. Empty if the log has nothing of the group.
     pub voters: Vec<Vec<NodeId>>,
-    /// The first known entry of each term.
-    pub terms: Vec<Position>,
 }
 
 /// Describes a group.
@@ -67,7 +65,7 @@ pub struct Dormant {
 pub fn describe(log: &Log, group: GroupId) -> Result<Dormant, LogError> {
     let misuse = |error: types::BadForm| LogError::Misuse(error.to_string());
     let state = log.state(group);
-    let (mut voters, mut terms) = (None, Vec::from_iter(state.purged));
+    let mut voters = None;
     if let Some(stored) = state.checkpoint {
         let stored = wire::StoredCheckpoint::decode(stored);
         let stored = stored.map_err(|error| LogError::Misuse(error.to_string()))?;
@@ -75,75 +73,71 @@ pub fn describe(log: &Log, group: GroupId) -> Result<Dormant, LogError> {
         voters = Some(meta.last_membership.membership().clone());
     }
     read(log, group, |entry| {
-        if terms.last().is_none_or(|last| last.term != entry.position.term) {
-            terms.push(entry.position);
-        }
         if let Ok(EntryPayload::Membership(membership)) = decode_payload(&entry.payload) {
             voters = Some(membership);
         }
     })?;
     let sets = voters.iter().flat_map(Membership::get_joint_config);
     let voters = sets.map(|voters| voters.iter().copied().collect()).collect();
-    Ok(Dormant { voters, terms })
+    Ok(Dormant { voters })
 }
 
-/// The entry with which [`go_on_alone`] continues a group. Its term is higher than any that the lost
-/// voters can have reached, so that no two entries have the same position.
+/// Returns the lineage with which [`go_on_alone`] continues a group. Its last term is higher than any
+/// that the lost voters can have reached, so that no two entries have the same position. `known` is
+/// the highest term that other replicas are known to have had.
 ///
 /// # Errors
 /// `Misuse` if the vote cannot be read.
-pub fn next_position(log: &Log, group: GroupId) -> Result<Position, LogError> {
-    let state = log.state(group);
-    let voted = state.vote.map(wire::Ballot::decode).transpose();
+pub fn continued(log: &Log, group: GroupId, known: u64) -> Result<Lineage, LogError> {
+    let voted = Store::new(log.clone(), group).ballot();
     let voted =
         voted.map_err(|error| LogError::Misuse(format!("vote of group {group}: {error}")))?;
-    let term = voted.map_or(0, |vote| vote.term).max(state.last.map_or(0, |last| last.term));
-    let index = state.last.map_or(0, |last| last.index + 1);
-    Ok(Position { term: term + TERMS_SKIPPED, index })
+    let last = log.state(group).last;
+    let term = voted.map_or(0, |vote| vote.term).max(last.map_or(0, |last| last.term)).max(known);
+    let index = last.map_or(0, |last| last.index + 1);
+    let next = Lineage::new(vec![Position { term: term + TERMS_SKIPPED, index }]);
+    Ok(divergence::lineage(log, group).then(&next))
 }
 
-/// Makes `node` the only voter of these groups, in a new term. A group with a state gets that in
-/// place of its entries. After a power cut, the log has either all of this or nothing.
+/// How a group goes on with one voter.
+#[derive(Clone, Debug)]
+pub struct Continuation {
+    /// The result of [`continued`].
+    pub lineage: Lineage,
+    /// A state that replaces the group's entries.
+    pub state: Option<Bytes>,
+}
+
+/// Makes `node` the only voter of these groups, in a new term. After a power cut, the log has either
+/// all of this or nothing.
 ///
 /// # Errors
 /// An error of the log.
 pub async fn go_on_alone(
     log: &Log,
     node: NodeId,
-    groups: BTreeMap<GroupId, Option<Bytes>>,
+    groups: BTreeMap<GroupId, Continuation>,
 ) -> Result<(), LogError> {
-    let changes = groups.into_iter().map(|(group, state)| alone(log, node, group, state));
+    let changes = groups.into_iter().map(|(group, how)| alone(node, group, how));
     let changes = changes.collect::<Result<Vec<_>, _>>()?;
-    let (tell, told) = oneshot::channel();
-    log.succeed(
-        changes,
-        Box::new(move |result| {
-            // Fails if nobody waits any longer.
-            let _ = tell.send(result);
-        }),
-    );
-    told.await.unwrap_or_else(|_| Err(LogError::Disk("the log has stopped".to_owned())))
+    Store::written(|done| log.succeed(changes, done)).await
 }
 
-fn alone(
-    log: &Log,
-    node: NodeId,
-    group: GroupId,
-    state: Option<Bytes>,
-) -> Result<Succession, LogError> {
-    let position = next_position(log, group)?;
+fn alone(node: NodeId, group: GroupId, how: Continuation) -> Result<Succession, LogError> {
+    let no_term = || LogError::Misuse(format!("group {group} has no term to go on with"));
+    let position = *how.lineage.terms().last().ok_or_else(no_term)?;
     let vote = wire::Ballot { term: position.term, node, committed: true }.encode_to_vec().into();
     let voters = Membership::new_with_defaults(vec![BTreeSet::from([node])], [node]);
-    let Some(state) = state else {
+    let change = Succession { group, forgets: false, vote, entries: vec![], checkpoint: None };
+    let Some(state) = how.state else {
         let payload = encode_payload(&EntryPayload::Membership(voters));
-        let entries = vec![Entry { position, payload }];
-        return Ok(Succession { group, vote, entries, checkpoint: None });
+        return Ok(Succession { entries: vec![Entry { position, payload }], ..change });
     };
     let last = Some(log_id(position));
     let meta =
         SnapshotMeta { last_log_id: last, last_membership: StoredMembership::new(last, voters) };
     let checkpoint = types::checkpoint_to_wire(&meta, state).encode_to_vec().into();
-    Ok(Succession { group, vote, entries: vec![], checkpoint: Some((position, checkpoint)) })
+    Ok(Succession { checkpoint: Some((position, checkpoint)), ..change })
 }
 
 /// Reads all entries of a group.

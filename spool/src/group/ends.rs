@@ -2,12 +2,14 @@
 //! (docs/internals/consensus.md, "Old copies").
 //!
 //! Each answer of a replica says how far its log is synced. So whoever relies on a vote or on an
-//! entry knows a place of the log that contains it. A node that has started hears this from the
-//! others before it tells them anything new. If somebody has seen its log further on than it was
-//! when it was opened, it has forgotten promises.
+//! entry knows a place of the log that contains it, and repeats that place in every message. A node
+//! remembers what it has told each peer. If the peer has seen more, the node has forgotten promises.
+//!
+//! A peer learns a new position only after it has been heard. Otherwise a log that went back in time
+//! could grow beyond the position that the peer knows, before the peer has had its say.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
@@ -29,8 +31,8 @@ pub(super) struct LogEnds {
 struct State {
     /// The last known end of each other node's log.
     peers: BTreeMap<NodeId, LogEnd>,
-    /// The nodes that have told this process what they know of its log.
-    compared: BTreeSet<NodeId>,
+    /// The furthest end of this log that this process may have told each node that it has heard.
+    told: BTreeMap<NodeId, LogEnd>,
     /// The ends that the file contains.
     stored: BTreeMap<NodeId, LogEnd>,
 }
@@ -43,13 +45,19 @@ impl LogEnds {
         Self { node, own, state: Mutex::new(state) }
     }
 
-    /// Returns the log positions to send to a node.
+    /// Returns the log positions to send with a request. This node's own is the one that it had when
+    /// it last heard the receiver.
     pub(super) fn tell(&self, to: NodeId) -> Option<wire::LogEnds> {
         let state = self.state();
-        // What this process tells must not come back as something that an earlier one has told.
-        let own = state.compared.contains(&to).then(|| to_wire(self.own.now()));
+        let own = state.told.get(&to).copied().map(to_wire);
         let yours = state.peers.get(&to).copied().map(to_wire);
         Some(wire::LogEnds { node: self.node, own, yours })
+    }
+
+    /// Returns the log positions to send with an answer. They include what the answer acknowledges.
+    pub(super) fn answer(&self, to: NodeId) -> Option<wire::LogEnds> {
+        self.state().told.entry(to).and_modify(|told| *told = self.own.now());
+        self.tell(to)
     }
 
     /// Notes what another node has told. `None`: its program is older and tells nothing.
@@ -59,17 +67,18 @@ impl LogEnds {
     pub(super) fn heard(&self, told: Option<&wire::LogEnds>) -> Result<(), LogError> {
         let Some(told) = told.filter(|told| told.node != self.node) else { return Ok(()) };
         let mut state = self.state();
-        let is_first = state.compared.insert(told.node);
+        let most = state.told.get(&told.node).copied().unwrap_or_else(|| self.own.opened());
+        if told.yours.is_some_and(|seen| seen.log == most.log && seen.at > most.at) {
+            drop(state);
+            return Err(self.own.disown(told.node));
+        }
+        state.told.insert(told.node, self.own.now());
         if let Some(own) = told.own.map(from_wire) {
             let known = state.peers.entry(told.node).or_default();
             // Answers may arrive in another order than they were sent.
             if known.log != own.log || known.at < own.at {
                 *known = own;
             }
-        }
-        drop(state);
-        if is_first && told.yours.map(from_wire).is_some_and(|seen| self.own.is_behind(seen)) {
-            return Err(self.own.disown(told.node));
         }
         Ok(())
     }

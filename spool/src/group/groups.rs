@@ -2,11 +2,13 @@
 
 use std::{
     collections::BTreeMap,
+    path::PathBuf,
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
 };
 
 use futures::future::BoxFuture;
 use ppsw_proto::raft::raft_server::RaftServer;
+use prost::Message as _;
 use tokio::{sync::watch, task::JoinHandle};
 
 use super::{
@@ -22,12 +24,13 @@ use super::{
     service::Service,
     space::Neighbours,
     store::Store,
+    types,
 };
 use crate::{
     NodeId,
     env::Clock,
     limits::{self, CATCH_UP_BYTES_PER_SECOND},
-    log::{Log, LogError},
+    log::{Log, LogError, Succession},
     rate::RateLimit,
 };
 
@@ -48,6 +51,8 @@ struct Inner {
     groups: Mutex<BTreeMap<GroupId, Group>>,
     /// Held while a group is opened or closed, so that this happens to one at a time.
     changing: tokio::sync::Mutex<()>,
+    /// Held until the disk has answered a probe, so that probes of a hanging disk do not pile up.
+    probing: Arc<tokio::sync::Mutex<()>>,
     failure: watch::Sender<Option<String>>,
     neighbours: Arc<Neighbours>,
     peers: Arc<Peers>,
@@ -92,6 +97,7 @@ impl Groups {
             catch_up: Arc::new(catch_up),
             groups,
             changing,
+            probing: Arc::default(),
             failure,
             neighbours,
             peers,
@@ -133,7 +139,7 @@ impl Groups {
         let config = Arc::new(config(id, inner.timing)?);
         let factory = Factory {
             dial: inner.dial.clone(),
-            group: id,
+            store: store.clone(),
             clock: inner.clock.clone(),
             neighbours: inner.neighbours.clone(),
             peers: inner.peers.clone(),
@@ -199,13 +205,75 @@ impl Groups {
     /// Those of the log.
     pub async fn close(&self, id: GroupId) -> Result<(), LogError> {
         let _one = self.inner.changing.lock().await;
+        self.stop_replica(id).await;
+        Store::written(|done| self.inner.log.forget(id, done)).await
+    }
+
+    /// Stops this node's replica of a group, and keeps its records.
+    pub async fn suspend(&self, id: GroupId) {
+        let _one = self.inner.changing.lock().await;
+        self.stop_replica(id).await;
+    }
+
+    async fn stop_replica(&self, id: GroupId) {
         // Not inside the `if let`: the lock must not be held while the group stops.
         let group = self.groups().remove(&id);
         if let Some(group) = group {
             group.stop().await;
         }
+    }
+
+    /// Copies the records of a group that does not run into a directory beside the log
+    /// ([`Log::copy_group`]).
+    ///
+    /// # Errors
+    /// Those of the log.
+    pub async fn keep_copy(&self, id: GroupId, extension: String) -> Result<PathBuf, LogError> {
         let store = Store::new(self.inner.log.clone(), id);
-        store.forget().await.map_err(|e| LogError::Disk(e.to_string()))
+        store.blocking(move |log| log.copy_group(id, &extension, &types::blank())).await
+    }
+
+    /// Stops a replica that has diverged, keeps a copy of it, and empties it. When it is opened
+    /// again, it gets the history of the leader. Returns the directory of the copy.
+    ///
+    /// # Errors
+    /// Those of the log. The replica has stopped, and nothing is lost.
+    pub async fn start_afresh(
+        &self,
+        group: &Group,
+        extension: String,
+    ) -> Result<PathBuf, LogError> {
+        let id = group.id();
+        let has_not = || LogError::Misuse(format!("group {id} has not diverged"));
+        let leader = group.diverged_from().ok_or_else(has_not)?;
+        let _one = self.inner.changing.lock().await;
+        self.stop_replica(id).await;
+        let kept = self.keep_copy(id, extension).await?;
+        // With a vote, the replica can neither vote twice in a term nor be initialised again.
+        let own = group.store().ballot().ok().flatten().filter(|own| own.term > leader.term);
+        let vote = own.unwrap_or(leader).encode_to_vec().into();
+        let empty =
+            Succession { group: id, forgets: true, vote, entries: Vec::new(), checkpoint: None };
+        Store::written(|done| self.inner.log.succeed(vec![empty], done)).await?;
+        Ok(kept)
+    }
+
+    /// Whether the log can store entries: writes and syncs a record. This never returns while the disk
+    /// hangs, so the caller sets a time limit.
+    pub async fn probe_disk(&self) -> bool {
+        let log = &self.inner.log;
+        if !log.takes_entries() {
+            return false;
+        }
+        let probing = Arc::clone(&self.inner.probing).lock_owned().await;
+        log.room().await;
+        let written = Store::written(|done| {
+            log.probe(Box::new(move |result| {
+                drop(probing);
+                done(result);
+            }));
+        });
+        written.await.is_ok()
     }
 
     /// The gRPC service that serves the other nodes. Mount it behind a check that the peer is a
@@ -224,6 +292,11 @@ impl Groups {
         let seen = failure.wait_for(Option::is_some).await;
         // The sender lives in `self`, so this cannot fail.
         seen.ok().and_then(|why| why.clone()).unwrap_or_default()
+    }
+
+    /// Makes [`Self::failed`] resolve.
+    pub fn fail(&self, why: String) {
+        fail(&self.inner.failure, why);
     }
 
     /// Whether the log has failed because it is damaged. Then it must not be used again, unlike
@@ -302,6 +375,7 @@ impl Groups {
         raft.run();
         let Some(left) = left else { return };
         let (node, spread) = (self.inner.node, self.inner.timing.election_min);
+        let group = group.clone();
         tokio::spawn(async move {
             let alone = raft.with_raft_state(move |state| {
                 let mut voters = state.membership_state.effective().voter_ids();
@@ -310,7 +384,7 @@ impl Groups {
             if !alone.await.unwrap_or(false) {
                 tokio::time::sleep(left + spread.mul_f64(rand::random())).await;
             }
-            raft.runtime_config().elect(true);
+            raft.runtime_config().elect(!group.has_diverged());
         });
     }
 
@@ -352,6 +426,8 @@ fn config(id: GroupId, timing: Timing) -> Result<openraft::Config, LogError> {
         replication_lag_threshold: u64::MAX,
         install_snapshot_timeout: 5_000,
         max_payload_entries: 300,
+        // A replica that has diverged is emptied, perhaps after it has matched some entries.
+        allow_log_reversion: Some(true),
         ..openraft::Config::default()
     }
     .validate()

@@ -2,7 +2,7 @@
 
 use std::{
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex, OnceLock, PoisonError,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::{Duration, Instant as StdInstant},
@@ -16,6 +16,7 @@ use openraft::{
     async_runtime::watch::WatchReceiver,
     errors::{ClientWriteError, RaftError},
 };
+use ppsw_proto::raft::Ballot;
 use tokio::{sync::watch, task::JoinHandle, time::timeout};
 
 use super::{
@@ -60,6 +61,8 @@ struct Inner {
     /// their promise to elect nobody else.
     handed_over: AtomicU64,
     stopping: AtomicBool,
+    /// The vote of a leader that lacks entries which this replica knows to be committed.
+    diverged_from: OnceLock<Ballot>,
     /// When this replica last heard from its leader.
     heard: Mutex<Option<StdInstant>>,
     commit_time: CommitTime,
@@ -89,6 +92,7 @@ impl Group {
             led_term: AtomicU64::new(0),
             handed_over: AtomicU64::new(0),
             stopping: AtomicBool::new(false),
+            diverged_from: OnceLock::new(),
             heard: Mutex::default(),
             transferring: tokio::sync::Mutex::default(),
             checkpointing: tokio::sync::Mutex::default(),
@@ -203,6 +207,7 @@ impl Group {
         };
         claim.led_term != 0
             && !self.is_stopping()
+            && !self.has_diverged()
             // Nothing can be recorded any longer, and this process is about to end.
             && !inner.parts.store.log().has_ended()
             && lease::holds(&inner.metrics.borrow_watched(), claim, promises, inner.parts.timing)
@@ -241,6 +246,35 @@ impl Group {
             heard.map(|at| self.inner.parts.clock.instant().saturating_duration_since(at))
         };
         silent.is_some_and(|silent| silent < limits::LEADER_SILENT_MAX)
+    }
+
+    /// Whether a leader lacks entries that this replica knows to be committed. The replica then
+    /// refuses all requests, until it is replaced ([`super::Groups::start_afresh`]).
+    #[must_use]
+    pub fn has_diverged(&self) -> bool {
+        self.diverged_from().is_some()
+    }
+
+    pub(super) fn diverged_from(&self) -> Option<Ballot> {
+        self.inner.diverged_from.get().copied()
+    }
+
+    pub(super) fn diverge(&self, leader: Ballot) {
+        if self.inner.diverged_from.set(leader).is_ok() {
+            self.raft().runtime_config().elect(false);
+            tracing::error!(
+                group = self.id(),
+                leader = leader.node,
+                committed = ?self.committed(),
+                "the leader lacks committed entries of this replica, which keeps them"
+            );
+        }
+    }
+
+    /// The last entry that this replica knows to be committed.
+    #[must_use]
+    pub fn committed(&self) -> Option<Position> {
+        self.inner.parts.store.log().committed(self.id())
     }
 
     /// Notes that this replica has heard from its leader.

@@ -19,7 +19,7 @@ use prost::Message;
 use tokio::sync::watch;
 
 use super::{
-    Checkpoint, Machine, Position, Reply,
+    Checkpoint, Machine, Position, Reply, divergence,
     local::Local,
     store::Store,
     types::{self, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig},
@@ -276,7 +276,15 @@ impl Adapter {
         if self.state().saved.as_ref().is_some_and(|old| old.index() >= new.index()) {
             return Ok(());
         }
-        let stored = types::checkpoint_to_wire(&new.meta, new.state.clone());
+        let mut stored = types::checkpoint_to_wire(&new.meta, new.state.clone());
+        let (log, group) = (self.store.log(), self.store.group());
+        // The terms of this log do not lead up to a checkpoint that the leader has sent.
+        if let Some(last) = new.meta.last_log_id.as_ref().map(types::position)
+            && log.position(group, last.index) == Some(last)
+        {
+            let lineage = divergence::lineage(log, group);
+            stored.terms = divergence::to_wire(&lineage.up_to(last.index, usize::MAX));
+        }
         self.store.save_checkpoint(&stored).await?;
         let mut state = self.state();
         if let Some(id) = &new.meta.last_log_id {

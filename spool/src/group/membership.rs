@@ -34,6 +34,26 @@ impl Group {
     /// Adds a voter: first as a learner until it has caught up, then as a voter. Returns when this
     /// is committed. A second call after an error continues where the first one stopped.
     pub async fn add_voter(&self, node: NodeId, deadline: Duration) -> Result<(), ChangeError> {
+        self.add(node, self.caught_up(node), deadline).await
+    }
+
+    /// Adds a voter that is down, and so does not wait until it has caught up. The other voters must
+    /// be a majority without it.
+    pub async fn add_absent_voter(
+        &self,
+        node: NodeId,
+        deadline: Duration,
+    ) -> Result<(), ChangeError> {
+        self.add(node, std::future::ready(Ok(())), deadline).await
+    }
+
+    /// Adds a learner, and makes it a voter when it is `ready`.
+    async fn add(
+        &self,
+        node: NodeId,
+        ready: impl Future<Output = Result<(), ChangeError>>,
+        deadline: Duration,
+    ) -> Result<(), ChangeError> {
         let status = self.status();
         let is_voter = status.voters.contains(&node);
         if is_voter && status.joint.is_empty() {
@@ -47,7 +67,7 @@ impl Group {
                     let added = self.raft().add_learner(node, openraft::EmptyNode {}, false).await;
                     added.map_err(|e| change_error(e, deadline))?;
                 }
-                self.caught_up(node).await?;
+                ready.await?;
             }
             let voters = ChangeMembers::AddVoterIds(BTreeSet::from([node]));
             let changed = self.raft().change_membership(voters, false).await;

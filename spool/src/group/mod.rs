@@ -4,6 +4,7 @@ mod background;
 mod batches;
 mod catch_up;
 mod commit_time;
+mod divergence;
 pub mod dormant;
 mod ends;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -37,7 +38,7 @@ use bytes::Bytes;
 pub(crate) use self::types::proposal_of;
 pub use self::{groups::Groups, handle::Group, peers::is_about_a_silent_peer};
 use crate::NodeId;
-pub use crate::log::{GroupId, Position};
+pub use crate::log::{GroupId, Lineage, Position};
 
 /// The deterministic state machine of one group. Volatile: rebuilt at start from the checkpoint and
 /// the log.

@@ -29,11 +29,13 @@ use tonic::transport::Channel;
 use super::{
     Dial, GroupId, PeerChannel, ProposeError, Reply,
     catch_up::{self, Piece},
+    divergence,
     ends::LogEnds,
     notifications,
     peers::Peers,
     promises::{Promises, Sent},
     space::Neighbours,
+    store::Store,
     types::{
         self, Snapshot, TypeConfig, Vote, append_to_wire, log_id_from_wire, log_id_to_wire,
         vote_from_wire, vote_to_wire,
@@ -54,7 +56,7 @@ pub(super) const PROTOCOL_VERSION: u32 = 1;
 #[derive(Clone)]
 pub(crate) struct Factory {
     pub(super) dial: Arc<dyn Dial>,
-    pub(super) group: GroupId,
+    pub(super) store: Store,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) neighbours: Arc<Neighbours>,
     pub(super) peers: Arc<Peers>,
@@ -81,7 +83,7 @@ impl Factory {
 
     /// Notes whether a node has answered, and logs it if that has changed.
     fn ended<T>(&self, node: NodeId, which: PeerChannel, answer: Answer<T>) -> Answer<T> {
-        let (what, now) = ((self.group, which), self.clock.instant());
+        let (what, now) = ((self.store.group(), which), self.clock.instant());
         let (event, why) = match &answer {
             Ok(_) => (self.peers.answered(node, what, now), None),
             Err(error) => (self.peers.failed(node, what, now), Some(error)),
@@ -145,7 +147,8 @@ impl Peer {
     }
 
     fn target(&self) -> Option<wire::Target> {
-        Some(wire::Target { version: PROTOCOL_VERSION, node: self.node, group: self.of.group })
+        let group = self.of.store.group();
+        Some(wire::Target { version: PROTOCOL_VERSION, node: self.node, group })
     }
 
     /// Waits a limited time for an answer, and notes the result.
@@ -240,7 +243,12 @@ impl Peer {
         let (limit, follower) = (self.of.catch_up.clone(), Arc::new(Mutex::default()));
         let (ends, node) = (self.of.ends.clone(), self.node);
         let input = notifications::delayed(input, self.of.delays_notifications);
+        let store = self.of.store.clone();
+        let mut last_sent = None;
         let requests = stream::iter([first]).chain(input).then(move |request| {
+            let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
+            let continues = last_sent.replace(last) == Some(request.prev_log_id);
+            let store = (!continues).then(|| store.clone());
             let (limit, follower, sending) =
                 (limit.clone(), Arc::clone(&follower), sending.clone());
             let ends = ends.clone();
@@ -248,7 +256,11 @@ impl Peer {
                 catch_up::admit(&limit, &follower, piece(&request)).await;
                 // Fails if nobody reads the replies any longer.
                 let _ = sending.send(Sent::now(&request));
-                append_to_wire(target, request, ends.tell(node))
+                let mut request = append_to_wire(target, request, ends.tell(node));
+                if let Some(store) = store {
+                    divergence::add_history(&store, &mut request).await;
+                }
+                request
             }
         });
         let mut client = self.client(PeerChannel::Bulk)?;
@@ -386,10 +398,13 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         _: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        let store = &self.of.store;
+        let mut checkpoint = types::checkpoint_to_wire(&snapshot.meta, snapshot.snapshot);
+        checkpoint.terms = divergence::to_wire(&divergence::lineage(store.log(), store.group()));
         let request = wire::CheckpointRequest {
             target: self.target(),
             vote: Some(vote_to_wire(&vote)),
-            checkpoint: Some(types::checkpoint_to_wire(&snapshot.meta, snapshot.snapshot)),
+            checkpoint: Some(checkpoint),
         };
         let sent = async {
             let mut client = self.client(PeerChannel::Bulk)?;

@@ -226,7 +226,7 @@ impl Store {
     /// Writes an entry again. Returns false if it is not the one that stood there.
     async fn restore(&self, entry: Entry) -> Result<bool, LogError> {
         let group = self.group();
-        match self.written(|done| self.log().restore(group, &entry, done)).await {
+        match Self::written(|done| self.log().restore(group, &entry, done)).await {
             Ok(()) | Err(LogError::Missing { .. }) => Ok(true),
             Err(LogError::Misuse(_)) => Ok(false),
             Err(error) => Err(error),

@@ -18,7 +18,7 @@ use ppsw_proto::raft::{self as wire, raft_server};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
-    Group, GroupId, Groups, Position, ProposeError, Reply,
+    Group, GroupId, Groups, Position, ProposeError, Reply, divergence,
     network::PROTOCOL_VERSION,
     store::Store,
     types::{
@@ -63,7 +63,21 @@ impl Service {
     fn replica(&self, target: Option<wire::Target>) -> Result<Group, Status> {
         let id = self.group(target)?;
         let absent = || Status::unavailable(format!("group {id} does not run here"));
-        self.groups.get(id).ok_or_else(absent)
+        let group = self.groups.get(id).ok_or_else(absent)?;
+        divergence::require_agreement(&group)?;
+        Ok(group)
+    }
+
+    /// Checks a request of a leader, and decodes it for openraft.
+    async fn admit(
+        &self,
+        group: &Group,
+        request: &wire::AppendRequest,
+    ) -> Result<AppendEntriesRequest<TypeConfig>, Status> {
+        self.hear(request.ends.as_ref())?;
+        divergence::check(group, request).await?;
+        append_from_wire(request)
+            .inspect_err(|error| tracing::warn!(%error, "cannot decode replicated entries"))
     }
 
     /// Notes what a caller tells of logs. Call this before anything is promised to it.
@@ -74,7 +88,7 @@ impl Service {
     /// Adds the state of this node's disk and log to a reply.
     fn complete(&self, to: NodeId, mut reply: wire::AppendReply) -> wire::AppendReply {
         reply.headroom = Some(self.groups.log().space().headroom());
-        reply.ends = self.groups.ends().tell(to);
+        reply.ends = self.groups.ends().answer(to);
         reply
     }
 }
@@ -106,6 +120,7 @@ impl raft_server::Raft for Service {
             };
             let full = Arc::new(AtomicBool::new(false));
             let (turned_away, log) = (full.clone(), this.groups.log().clone());
+            let receiver = Arc::new((this.clone(), group.clone()));
             let entries = futures::stream::iter([Ok(first)])
                 .chain(requests)
                 .take_while(move |request: &Result<wire::AppendRequest, Status>| {
@@ -114,14 +129,14 @@ impl raft_server::Raft for Service {
                     turned_away.store(refused, Ordering::Relaxed);
                     futures::future::ready(!refused)
                 })
-                // A request that cannot be decoded ends the stream; the peer begins a new one.
-                .map(move |request: Result<wire::AppendRequest, Status>| {
-                    let request = request.ok().filter(|request| request.target == target)?;
-                    append_from_wire(&request)
-                        .inspect_err(
-                            |error| tracing::warn!(%error, "cannot decode replicated entries"),
-                        )
-                        .ok()
+                // A request that is refused ends the stream; the peer begins a new one.
+                .then(move |request: Result<wire::AppendRequest, Status>| {
+                    let receiver = Arc::clone(&receiver);
+                    async move {
+                        let (service, group) = &*receiver;
+                        let request = request.ok().filter(|request| request.target == target)?;
+                        service.admit(group, &request).await.ok()
+                    }
                 })
                 .take_while(|request| futures::future::ready(request.is_some()))
                 .filter_map(futures::future::ready);
@@ -136,7 +151,9 @@ impl raft_server::Raft for Service {
                     return;
                 }
             }
-            if full.load(Ordering::Relaxed) {
+            if let Err(status) = divergence::require_agreement(&group) {
+                let _ = replies.send(Err(status)).await;
+            } else if full.load(Ordering::Relaxed) {
                 // The leader waits before it tries again.
                 let why = "the disk is full: the remaining space is reserved for votes and purges";
                 let _ = replies.send(Err(Status::resource_exhausted(why))).await;
@@ -150,15 +167,18 @@ impl raft_server::Raft for Service {
         request: Request<wire::AppendRequest>,
     ) -> Result<Response<wire::AppendReply>, Status> {
         let request = request.into_inner();
-        self.hear(request.ends.as_ref())?;
         let group = self.replica(request.target)?;
         let raft = group.raft();
-        let rpc = append_from_wire(&request)?;
+        let rpc = self.admit(&group, &request).await?;
+        let vote = vote_to_wire(&rpc.vote);
         let previous = rpc.prev_log_id;
         let last = rpc.entries.last().map(|e| e.log_id).or(previous);
         let answer = raft.append_entries(rpc).await.map_err(unavailable)?;
-        if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
-            group.hear_leader();
+        match &answer {
+            AppendEntriesResponse::HigherVote(own) => {
+                divergence::check_rival(&group, vote, vote_to_wire(own));
+            }
+            _ => group.hear_leader(),
         }
         let leader = caller(request.ends.as_ref());
         Ok(Response::new(self.complete(
@@ -199,7 +219,7 @@ impl raft_server::Raft for Service {
             vote: Some(vote_to_wire(&answer.vote)),
             granted: answer.vote_granted,
             last: answer.last_log_id.as_ref().map(log_id_to_wire),
-            ends: self.groups.ends().tell(caller(request.ends.as_ref())),
+            ends: self.groups.ends().answer(caller(request.ends.as_ref())),
         }))
     }
 
@@ -276,6 +296,13 @@ impl raft_server::Raft for Service {
         let group = self.replica(request.target)?;
         let vote = request.vote.as_ref().map(vote_from_wire).ok_or_else(incomplete)?;
         let stored = request.checkpoint.ok_or_else(incomplete)?;
+        let history = wire::AppendRequest {
+            vote: request.vote,
+            previous: stored.last,
+            terms: stored.terms.clone(),
+            ..wire::AppendRequest::default()
+        };
+        divergence::check(&group, &history).await?;
         let (meta, snapshot) = types::checkpoint_from_wire(stored)
             .map_err(|e| Status::failed_precondition(e.to_string()))?;
         let vote = take_checkpoint(&group, vote, Snapshot { meta, snapshot }).await?;

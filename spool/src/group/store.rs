@@ -145,19 +145,19 @@ impl Store {
             .collect()
     }
 
-    fn vote(&self) -> io::Result<Option<Vote>> {
-        let Some(bytes) = self.log.state(self.group).vote else { return Ok(None) };
-        let vote = wire::Ballot::decode(bytes).map_err(io::Error::other)?;
-        Ok(Some(vote_from_wire(&vote)))
+    /// The last saved vote.
+    pub(super) fn ballot(&self) -> io::Result<Option<wire::Ballot>> {
+        let vote = self.log.state(self.group).vote;
+        vote.map(wire::Ballot::decode).transpose().map_err(io::Error::other)
     }
 
     /// Runs a write and waits until it is durable.
-    async fn durable(&self, write: impl FnOnce(Done)) -> io::Result<()> {
-        self.written(write).await.map_err(io::Error::other)
+    async fn durable(write: impl FnOnce(Done)) -> io::Result<()> {
+        Self::written(write).await.map_err(io::Error::other)
     }
 
     /// Like [`Self::durable`], with the log's own error.
-    pub(crate) async fn written(&self, write: impl FnOnce(Done)) -> Result<(), LogError> {
+    pub(crate) async fn written(write: impl FnOnce(Done)) -> Result<(), LogError> {
         let (tell, told) = oneshot::channel();
         write(Box::new(move |result| {
             // Fails if nobody waits any longer, because the group was stopped.
@@ -187,7 +187,7 @@ impl Store {
         checkpoint: &wire::StoredCheckpoint,
     ) -> io::Result<()> {
         let bytes = checkpoint.encode_to_vec().into();
-        self.durable(|done| self.log.save_checkpoint(self.group, bytes, done)).await
+        Self::durable(|done| self.log.save_checkpoint(self.group, bytes, done)).await
     }
 
     /// Whether this replica has ever voted or followed.
@@ -221,11 +221,6 @@ impl Store {
             Ok(_) | Err(LogError::Missing { .. }) => None,
             Err(error) => Some(io::Error::other(error)),
         }
-    }
-
-    /// Deletes all records of the group.
-    pub(crate) async fn forget(&self) -> io::Result<()> {
-        self.durable(|done| self.log.forget(self.group, done)).await
     }
 }
 
@@ -263,7 +258,7 @@ impl RaftLogReader<TypeConfig> for Store {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        self.vote()
+        Ok(self.ballot()?.as_ref().map(vote_from_wire))
     }
 
     /// Reads in pieces: after a start the whole log is applied, and it may be larger than the
@@ -328,7 +323,16 @@ impl RaftLogStorage<TypeConfig> for Store {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let bytes = vote_to_wire(vote).encode_to_vec().into();
-        self.durable(|done| self.log.save_vote(self.group, bytes, done)).await
+        Self::durable(|done| self.log.save_vote(self.group, bytes, done)).await
+    }
+
+    /// There is no `read_committed`, because openraft would then apply entries while it starts, and
+    /// could not wait for the repair of a damaged one.
+    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
+        if let Some(committed) = committed {
+            self.log.commit(self.group, types::position(&committed));
+        }
+        Ok(())
     }
 
     async fn append<I>(

@@ -142,13 +142,20 @@ pub(crate) fn entry(position: Position, payload: &Bytes) -> Result<Entry, BadFor
     Ok(Entry { log_id: log_id(position), payload: decode_payload(payload)? })
 }
 
-pub(crate) fn log_id_to_wire(id: &LogId) -> wire::LogId {
-    let Position { term, index } = position(id);
+pub(crate) const fn position_to_wire(Position { term, index }: Position) -> wire::LogId {
     wire::LogId { term, index }
 }
 
+pub(crate) const fn position_from_wire(wire::LogId { term, index }: wire::LogId) -> Position {
+    Position { term, index }
+}
+
+pub(crate) fn log_id_to_wire(id: &LogId) -> wire::LogId {
+    position_to_wire(position(id))
+}
+
 pub(crate) fn log_id_from_wire(id: &wire::LogId) -> LogId {
-    log_id(Position { term: id.term, index: id.index })
+    log_id(position_from_wire(*id))
 }
 
 pub(crate) fn vote_to_wire(vote: &Vote) -> wire::Ballot {
@@ -185,6 +192,8 @@ pub(crate) fn append_to_wire(
             .as_ref()
             .map(log_id_to_wire),
         ends,
+        terms: Vec::new(),
+        previous_checksum: None,
     }
 }
 
@@ -226,6 +235,7 @@ pub(crate) fn checkpoint_to_wire(meta: &SnapshotMeta, state: Bytes) -> wire::Sto
         last: meta.last_log_id.as_ref().map(log_id_to_wire),
         membership: Some(stored_membership_to_wire(&meta.last_membership)),
         state,
+        terms: Vec::new(),
     }
 }
 

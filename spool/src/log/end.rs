@@ -38,9 +38,8 @@ impl LogReach {
         LogEnd { log: self.log, at: self.shared.end.load(Ordering::Acquire) }
     }
 
-    /// Whether another node has seen this log further on than it was when it was opened.
-    pub(crate) fn is_behind(&self, seen: LogEnd) -> bool {
-        seen.log == self.log && seen.at > self.shared.opened
+    pub(crate) fn opened(&self) -> LogEnd {
+        LogEnd { log: self.log, at: self.shared.opened }
     }
 
     /// Ends the log because node `node` has seen it further on. Marks it, so that no later start uses
@@ -50,7 +49,7 @@ impl LogReach {
         let damage = LogError::Damaged {
             file: self.shared.dir.display().to_string(),
             offset: 0,
-            what: format!("this is an old copy of the log: node {node} has seen later parts of it"),
+            what: format!("{}: node {node} has seen later parts of it", mark::OLD_COPY),
         };
         if let Err(error) = mark::set(&*self.shared.disk, &self.shared.dir, &damage) {
             tracing::error!(%error, "cannot write the marker file for a stale log");

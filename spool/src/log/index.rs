@@ -37,6 +37,7 @@ pub(super) enum Place {
 #[derive(Default)]
 struct Durable {
     vote: Option<Bytes>,
+    committed: Option<Position>,
     checkpoint: Option<Bytes>,
     purged: Option<Position>,
     slots: Slots,
@@ -49,6 +50,10 @@ struct Durable {
 #[derive(Default)]
 struct View {
     vote: Option<Bytes>,
+    /// The last entry that is known to be committed.
+    committed: Option<Position>,
+    /// Whether `committed` is newer than the last record that contains it.
+    is_commit_unsaved: bool,
     checkpoint: Option<Bytes>,
     purged: Option<Position>,
     /// Entries have the indexes `first..next`.
@@ -105,8 +110,35 @@ impl Index {
     }
 
     pub(super) fn save_vote(&mut self, group: GroupId, vote: Bytes) -> Record {
-        self.groups.entry(group).or_default().view.vote = Some(vote.clone());
-        Record { group, payload: vote, ..Record::plain(Kind::Vote, 0, 0) }
+        let view = &mut self.groups.entry(group).or_default().view;
+        view.vote = Some(vote.clone());
+        view.is_commit_unsaved = false;
+        vote_record(group, vote, view.committed)
+    }
+
+    /// Notes that an entry is committed. After a start, older entries are committed once more.
+    pub(super) fn commit(&mut self, group: GroupId, entry: Position) {
+        let Some(Group { view, .. }) = self.groups.get_mut(&group) else { return };
+        if view.committed < Some(entry) {
+            view.committed = Some(entry);
+            view.is_commit_unsaved = true;
+        }
+    }
+
+    /// Returns a record for each group whose commit position has not been saved yet.
+    pub(super) fn save_commits(&mut self) -> impl Iterator<Item = Record> {
+        self.groups.iter_mut().filter_map(|(group, Group { view, .. })| {
+            let is_unsaved = std::mem::take(&mut view.is_commit_unsaved);
+            let vote = view.vote.as_ref().filter(|_| is_unsaved)?;
+            Some(vote_record(*group, vote.clone(), view.committed))
+        })
+    }
+
+    /// Returns a record that changes nothing. `None` if no group has a vote.
+    pub(super) fn repeat_vote(&mut self) -> Option<Record> {
+        let vote_of = |(id, group): (&GroupId, &Group)| Some((*id, group.view.vote.clone()?));
+        let (group, vote) = self.groups.iter().find_map(vote_of)?;
+        Some(self.save_vote(group, vote))
     }
 
     pub(super) fn save_checkpoint(&mut self, group: GroupId, checkpoint: Bytes) -> Record {
@@ -129,6 +161,8 @@ impl Index {
             return Ok(None);
         }
         view.recent.drop_from(keep);
+        // A checkpoint from the leader replaces the entries that it covers.
+        view.committed = view.committed.min(last);
         view.next = keep.max(view.first);
         let Position { term, index } = last.unwrap_or_default();
         let flag = last.is_none();
@@ -162,6 +196,36 @@ impl Index {
             last: g.last(),
             checkpoint: g.view.checkpoint.clone(),
         })
+    }
+
+    /// The last entry that is known to be committed. Purged entries are.
+    pub(super) fn committed(&self, group: GroupId) -> Option<Position> {
+        let view = &self.groups.get(&group)?.view;
+        view.committed.max(view.purged)
+    }
+
+    /// The first known entry of each of the last `most` terms, oldest first.
+    pub(super) fn terms(&self, group: GroupId, most: usize) -> Vec<Position> {
+        let Some(known) = self.groups.get(&group) else { return Vec::new() };
+        let oldest = known.view.purged.map_or(known.view.first, |purged| purged.index);
+        let mut terms = Vec::new();
+        let mut end = known.last();
+        while let Some(Position { term, index }) = end.filter(|_| terms.len() < most) {
+            // Terms never decrease, so a binary search finds the first entry of this one.
+            let mut range = oldest..index;
+            while !range.is_empty() {
+                let middle = range.start.midpoint(range.end);
+                if self.position(group, middle).is_some_and(|entry| entry.term == term) {
+                    range.end = middle;
+                } else {
+                    range.start = middle + 1;
+                }
+            }
+            terms.push(Position { term, index: range.end });
+            end = range.end.checked_sub(1).and_then(|before| self.position(group, before));
+        }
+        terms.reverse();
+        terms
     }
 
     pub(super) fn groups(&self) -> Vec<GroupId> {
@@ -252,7 +316,9 @@ impl Index {
                 Dropped::new()
             }
             Kind::Vote => {
+                let committed = Position { term: record.term, index: record.index };
                 durable.vote = Some(record.payload.clone());
+                durable.committed = (committed != Position::default()).then_some(committed);
                 Dropped::new()
             }
             Kind::Checkpoint => {
@@ -301,12 +367,11 @@ impl Index {
     pub(super) fn head_records(&self) -> Vec<Record> {
         let mut records = Vec::new();
         for (&group, Group { durable, .. }) in &self.groups {
-            let saved = [(Kind::Vote, &durable.vote), (Kind::Checkpoint, &durable.checkpoint)];
-            for (kind, payload) in saved {
-                if let Some(payload) = payload {
-                    let payload = payload.clone();
-                    records.push(Record { group, payload, ..Record::plain(kind, 0, 0) });
-                }
+            if let Some(vote) = durable.vote.clone() {
+                records.push(vote_record(group, vote, durable.committed));
+            }
+            if let Some(payload) = durable.checkpoint.clone() {
+                records.push(Record { group, payload, ..Record::plain(Kind::Checkpoint, 0, 0) });
             }
             if let Some(Position { term, index }) = durable.purged {
                 records.push(Record { group, ..Record::plain(Kind::Purge, term, index) });
@@ -399,6 +464,10 @@ impl Index {
                     ),
                 });
             }
+            let is_present = |entry: &Position| {
+                durable.slots.get(entry.index).is_some_and(|slot| slot.term == entry.term)
+            };
+            view.committed = durable.committed.filter(is_present);
             view.vote.clone_from(&durable.vote);
             view.checkpoint.clone_from(&durable.checkpoint);
             view.purged = durable.purged;
@@ -416,6 +485,12 @@ impl Index {
             }
         }
     }
+}
+
+/// The commit position uses fields of the record that older versions ignore.
+fn vote_record(group: GroupId, vote: Bytes, committed: Option<Position>) -> Record {
+    let Position { term, index } = committed.unwrap_or_default();
+    Record { group, payload: vote, ..Record::plain(Kind::Vote, term, index) }
 }
 
 impl Group {

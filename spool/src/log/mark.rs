@@ -12,6 +12,16 @@ pub(super) const NAME: &str = "DAMAGED";
 /// its content.
 const TITLE: &str = "ppswlog-damaged 1";
 
+/// Beginning of the reason if the log is intact, but an old copy. Released versions write it too.
+pub(super) const OLD_COPY: &str = "this is an old copy of the log";
+
+/// Whether the log in this directory is marked as an old copy. It may then contain entries that
+/// contradict those of other logs.
+#[must_use]
+pub fn is_old_copy(disk: &dyn Disk, dir: &Path) -> bool {
+    matches!(find(disk, dir), Ok(Some(LogError::Damaged { what, .. })) if what.starts_with(OLD_COPY))
+}
+
 /// Marks the log as damaged. The mark is synced when this returns. An existing mark is kept.
 ///
 /// # Errors
@@ -22,7 +32,7 @@ pub(super) fn set(disk: &dyn Disk, dir: &Path, damage: &LogError) -> io::Result<
     let line = |text: &str| text.replace(['\n', '\r'], " ");
     let text = format!(
         "{TITLE}\nfile: {}\noffset: {offset}\nwhat: {}\n\
-         This copy of the queue is not used again. Run `ppswd rejoin`.\n",
+         This copy of the queue is not used again. See PpswLogDamaged in the runbook.\n",
         line(file),
         line(what)
     );
@@ -44,7 +54,7 @@ pub(super) fn set(disk: &dyn Disk, dir: &Path, damage: &LogError) -> io::Result<
 pub(super) fn find(disk: &dyn Disk, dir: &Path) -> Result<Option<LogError>, LogError> {
     let path = dir.join(NAME);
     let failed = |e: io::Error| LogError::Disk(format!("reading {}: {e}", path.display()));
-    let mark = match disk.open(&path) {
+    let mark = match disk.open_to_read(&path) {
         Ok(mark) => mark,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(failed(error)),

@@ -6,6 +6,7 @@
 
 mod active;
 mod cache;
+mod copy;
 #[cfg(any(test, feature = "simulation"))]
 mod driver;
 mod end;
@@ -15,6 +16,7 @@ mod flipped;
 pub(crate) mod fuzzing;
 mod identity;
 mod index;
+mod lineage;
 mod mark;
 mod patch;
 mod peers;
@@ -48,7 +50,6 @@ use bytes::Bytes;
 #[cfg(any(test, feature = "simulation"))]
 pub use self::driver::Driver;
 pub(crate) use self::end::{LogEnd, LogReach};
-pub use self::scrub::ScrubStatus;
 use self::{
     active::Frame,
     index::Place,
@@ -57,9 +58,10 @@ use self::{
     recovery::{Recovered, recover},
     writer::{Shared, State, Writer},
 };
+pub use self::{lineage::Lineage, mark::is_old_copy, scrub::ScrubStatus};
 use crate::{
     env::Disk,
-    limits::{LOG_RECORD_BYTES_MAX, LOG_SEGMENT_BYTES_MAX},
+    limits::{LINEAGE_TERMS_MAX, LOG_RECORD_BYTES_MAX, LOG_SEGMENT_BYTES_MAX},
 };
 
 /// Number of a Raft group. 0 is the control group; the group of a partition has the partition's
@@ -102,6 +104,8 @@ pub struct GroupState {
 #[derive(Clone, Debug)]
 pub struct Succession {
     pub group: GroupId,
+    /// Whether all earlier records of the group become void.
+    pub forgets: bool,
     pub vote: Bytes,
     /// Appended behind the last entry.
     pub entries: Vec<Entry>,
@@ -141,10 +145,7 @@ pub enum LogError {
     #[error("the log's disk is full: {0}")]
     NoSpace(String),
     /// A record before the last commit marker is damaged, or the log was marked as damaged earlier.
-    #[error(
-        "damaged log: {file} at byte {offset}: {what}. This node's copy of the queue must be re-seeded from its \
-         peers: run `ppswd rejoin`"
-    )]
+    #[error("damaged log: {file} at byte {offset}: {what}")]
     Damaged { file: String, offset: u64, what: String },
     /// An entry on this node's disk is damaged. The log goes on: other replicas may have the entry
     /// ([`Log::restore`]).
@@ -294,6 +295,32 @@ impl Log {
         self.submit(done, vote.len(), |state| Ok(vec![(state.index.save_vote(group, vote), None)]));
     }
 
+    /// Notes that a group's entries are committed up to `entry`. This is saved with the next flush,
+    /// or with the confirmation of the last one, and causes no sync.
+    pub fn commit(&self, group: GroupId, entry: Position) {
+        self.inner.shared.lock().index.commit(group, entry);
+    }
+
+    /// The last entry of a group that this log knows to be committed, also from before a restart.
+    #[must_use]
+    pub fn committed(&self, group: GroupId) -> Option<Position> {
+        self.inner.shared.lock().index.committed(group)
+    }
+
+    /// The terms of a group's entries, from the last purged one on.
+    #[must_use]
+    pub fn lineage(&self, group: GroupId) -> Lineage {
+        Lineage::new(self.inner.shared.lock().index.terms(group, LINEAGE_TERMS_MAX))
+    }
+
+    /// Writes a record that changes nothing, to find out whether the disk works. When `done` is
+    /// called, all earlier writes are durable too.
+    pub fn probe(&self, done: Done) {
+        self.submit(done, 0, |state| {
+            Ok(state.index.repeat_vote().map(|record| (record, None)).into_iter().collect())
+        });
+    }
+
     /// Saves the group's checkpoint, which replaces the previous one. It survives the reuse of
     /// segments.
     pub fn save_checkpoint(&self, group: GroupId, checkpoint: Bytes, done: Done) {
@@ -333,8 +360,8 @@ impl Log {
         let payloads = changes.iter().flat_map(|change| {
             let saved = change.checkpoint.iter().map(|(_, checkpoint)| checkpoint.len());
             let entries = change.entries.iter().map(|entry| entry.payload.len());
-            // The last one is the purge.
-            entries.chain(saved).chain([change.vote.len(), 0])
+            // The last two are the records that forget and purge.
+            entries.chain(saved).chain([change.vote.len(), 0, 0])
         });
         let (longest, bytes) = payloads.fold((0, 0), |(longest, bytes), payload| {
             (payload.max(longest), bytes + padded(payload))
@@ -349,7 +376,10 @@ impl Log {
                 state.index.check_append(change.group, &change.entries)?;
             }
             let mut records = Vec::new();
-            for Succession { group, vote, entries, checkpoint } in changes {
+            for Succession { group, forgets, vote, entries, checkpoint } in changes {
+                if forgets {
+                    records.extend(state.index.forget(group).map(|record| (record, None)));
+                }
                 records.push((state.index.save_vote(group, vote), None));
                 for entry in &entries {
                     let (record, ticket) = state.index.append(group, entry);

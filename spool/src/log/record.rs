@@ -27,7 +27,7 @@ pub(super) const FLAG: u8 = 1;
 pub(super) enum Kind {
     /// One entry of a group. Flagged if it is the first one and nothing was purged.
     Entry = 1,
-    /// The group's vote.
+    /// The group's vote. (term, index): the last entry that is known to be committed, or zeros.
     Vote = 2,
     /// The group's checkpoint.
     Checkpoint = 3,

@@ -98,6 +98,14 @@ impl State {
         self.free.is_empty() && self.left_bytes < segment_bytes / LOG_LAST_RESERVE
     }
 
+    /// Queues the commit positions that have changed.
+    fn queue_commits(&mut self) {
+        for record in self.index.save_commits() {
+            let record = Some(record);
+            self.queue.push(Item { record, ticket: None, patch: None, done: None, joined: false });
+        }
+    }
+
     /// Size of the free files that wait for reuse.
     pub(super) fn free_bytes(&self) -> u64 {
         self.free.iter().map(|(_, bytes)| bytes).sum()
@@ -254,7 +262,16 @@ impl Writer {
             Work::Rotate(first) => self.rotate(first)?,
             Work::Release if self.active.space().is_none() => self.rotate(0)?,
             Work::Release => self.flush(needed)?,
-            Work::Confirm => self.confirm()?,
+            Work::Confirm => {
+                let mut state = self.shared.lock();
+                state.queue_commits();
+                let is_flush_due = !state.queue.is_empty();
+                drop(state);
+                // Any flush confirms the one before it.
+                if !is_flush_due {
+                    self.confirm()?;
+                }
+            }
             Work::Stop => return self.confirm().map(|()| false),
             Work::Ended => return Ok(false),
         }
@@ -296,6 +313,10 @@ impl Writer {
     pub(super) fn take(&self, state: &mut State, release: bool) -> Option<Work> {
         if state.failed.is_some() {
             return Some(Work::Ended);
+        }
+        // Commit positions join a flush that is due anyway, so that they cost no sync.
+        if !state.queue.is_empty() || state.closed {
+            state.queue_commits();
         }
         let work = match state.queue.take(self.active.space()) {
             Taken::Batch(batch) => Work::Flush(batch),

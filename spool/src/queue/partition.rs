@@ -126,6 +126,13 @@ impl Partition {
         self.replica.machine.lock().index.imports().contain(former, now)
     }
 
+    /// Whether this replica has applied an entry of another log ([`super::Salvage::fingerprint`]). False
+    /// also if the entry was purged or cannot be read.
+    pub async fn has_applied(&self, index: u64, checksum: u32) -> bool {
+        self.group.status().applied_index >= Some(index)
+            && self.group.read(index).await.is_ok_and(|read| crc32c::crc32c(&read) == checksum)
+    }
+
     /// How many imported messages this partition remembers. With [`IMPORTS_MAX`], it should get no
     /// more.
     pub fn imports(&self) -> usize {

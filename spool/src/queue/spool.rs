@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    path::PathBuf,
     sync::{
         Arc, Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{AtomicU64, Ordering},
@@ -136,6 +137,10 @@ impl Spool {
     /// # Errors
     /// An error of the log.
     pub async fn open(&self, id: PartitionId) -> Result<Partition, LogError> {
+        // Another partition may be changed for a long time.
+        if let Some(partition) = self.get(id) {
+            return Ok(partition);
+        }
         let inner = &self.inner;
         let _changing = inner.changing.lock().await;
         if let Some(partition) = self.get(id) {
@@ -173,15 +178,40 @@ impl Spool {
     /// An error of the log.
     pub async fn close(&self, id: PartitionId) -> Result<(), LogError> {
         let _changing = self.inner.changing.lock().await;
-        let closed = self.partitions_mut().remove(&id);
+        self.stop(id).await;
+        self.inner.groups.close(id).await
+    }
+
+    /// Stops this node's replica of a partition, and runs `change` on its records before anybody can
+    /// open it again.
+    pub async fn while_stopped<T>(&self, id: PartitionId, change: impl Future<Output = T>) -> T {
+        let _changing = self.inner.changing.lock().await;
+        self.stop(id).await;
+        change.await
+    }
+
+    /// Empties a replica that has diverged, after making a copy ([`Groups::start_afresh`]).
+    ///
+    /// # Errors
+    /// An error of the log.
+    pub async fn start_afresh(
+        &self,
+        group: &Group,
+        extension: String,
+    ) -> Result<PathBuf, LogError> {
+        self.while_stopped(group.id(), self.inner.groups.start_afresh(group, extension)).await
+    }
+
+    /// Stops a replica, and deletes its local checkpoint.
+    async fn stop(&self, id: PartitionId) {
+        let stopped = self.partitions_mut().remove(&id);
         if let Some(checkpoints) = &self.inner.checkpoints {
             checkpoints.forget(id);
         }
-        self.inner.groups.close(id).await?;
-        if let Some(partition) = closed {
+        self.inner.groups.suspend(id).await;
+        if let Some(partition) = stopped {
             partition.retire();
         }
-        Ok(())
     }
 
     /// Returns a partition that has a replica here.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use ppsw_control::state::Layout;
+use ppsw_control::state::{Layout, Survival};
 use ppsw_proto::control::{GroupReport, GroupStatus, NodeStatus, StatusReply};
 use ppsw_spool::limits::LEARNER_LAG_MAX;
 
@@ -15,6 +15,13 @@ pub(super) fn first_problem(status: &StatusReply, excused: &BTreeSet<u64>) -> Op
         .iter()
         .find_map(|node| problem_of_node(node, excused))
         .or_else(|| groups.into_iter().find_map(|group| problem_of_group(group, status)))
+        .or_else(|| first_defect(status))
+}
+
+fn first_defect(status: &StatusReply) -> Option<String> {
+    let survival = Survival::of(status);
+    let mut members = status.nodes.iter().filter_map(|node| node.member.as_ref());
+    members.find_map(|it| Some(format!("node {} {}", it.id, survival.defects(it.id).first()?)))
 }
 
 /// Returns the nodes that lack a policy or a personality. No restart and no waiting cures that.
@@ -72,7 +79,7 @@ fn problem_of_group(group: &GroupStatus, status: &StatusReply) -> Option<String>
 
 #[cfg(test)]
 mod tests {
-    use ppsw_proto::control::{Away, Member, NodeReport, VoterSet};
+    use ppsw_proto::control::{Away, Member, NodeReport, ProbeReply, VoterSet};
 
     use super::*;
 
@@ -109,7 +116,10 @@ mod tests {
     #[test]
     fn problems_of_nodes_and_groups_are_found() {
         assert_eq!(first_problem(&healthy(), &BTreeSet::new()), None);
-        let cases: [Case; 10] = [
+        let cases: [Case; 11] = [
+            ("node 2 does not get entries onto its disk", |s| {
+                s.nodes[1].probe = Some(ProbeReply::default());
+            }),
             ("node 2 does not answer", |s| s.nodes[1].report = None),
             ("node 1 is not ready: disk low", |s| {
                 s.nodes[0].report.as_mut().unwrap().not_ready = vec!["disk low".to_owned()];

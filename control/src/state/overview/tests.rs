@@ -15,7 +15,7 @@ fn report(node: NodeId, leads: &[u32], term: u64) -> (NodeId, pb::NodeReport) {
     (node, pb::NodeReport { node, groups, ..pb::NodeReport::default() })
 }
 
-fn placed() -> State {
+pub(crate) fn placed() -> State {
     let mut state = cluster(3);
     state.partitions = (1..=3).map(|id| (id, vec![1, 2, 3])).collect();
     state
@@ -68,24 +68,13 @@ fn features_are_enabled_when_every_member_supports_them() {
     let mut silent = with([1, 1, 1]);
     silent.remove(&3);
     assert_eq!(common_level(&state, &silent), None, "node 3 may be older");
+    let mut without_3 = state.clone();
+    without_3.removals.insert(3, pb::Removal { forced: true, ..pb::Removal::default() });
+    assert_eq!(common_level(&without_3, &silent), Some(1), "node 3 is lost for good");
     assert!(state.require_level(1).is_err());
     state.settings.feature_level = 1;
     assert_eq!(common_level(&state, &with([1, 1, 1])), None);
     assert_eq!(state.require_level(1), Ok(()));
-}
-
-#[test]
-fn drain_needs_another_voter() {
-    let mut state = placed();
-    let all = [report(1, &[1], 1), report(2, &[2], 1), report(3, &[3], 1)].into();
-    assert_eq!(drain_is_safe(1, &state, &all), Ok(()));
-    let alone: BTreeMap<_, _> = [report(1, &[1], 1)].into();
-    assert!(drain_is_safe(1, &state, &alone).is_err());
-    assert!(drain_is_safe(2, &state, &alone).unwrap_err().contains("does not answer"));
-    for other in [2, 3] {
-        state.drains.insert(other, pb::Drain::default());
-    }
-    assert!(drain_is_safe(1, &state, &all).is_err());
 }
 
 #[test]
@@ -105,7 +94,7 @@ fn status_shows_the_state_of_a_node() {
 }
 
 /// Creates reports about groups 0 to 3. The first node that votes in a group leads it.
-fn cluster_of(voters: &[(u32, &[NodeId])], up: &[NodeId]) -> Reports {
+pub(crate) fn cluster_of(voters: &[(u32, &[NodeId])], up: &[NodeId]) -> Reports {
     let of = |node: &NodeId| {
         let groups = voters.iter().filter(|(_, all)| all.contains(node)).map(|(id, all)| {
             let leader = up.iter().find(|n| all.contains(n));
@@ -125,59 +114,28 @@ fn cluster_of(voters: &[(u32, &[NodeId])], up: &[NodeId]) -> Reports {
     up.iter().map(of).collect()
 }
 
-const ALL: &[NodeId] = &[1, 2, 3];
-const EVERYWHERE: &[(u32, &[NodeId])] = &[(0, ALL), (1, ALL), (2, ALL), (3, ALL)];
-
-fn refusal(node: NodeId, force: bool, state: &State, reports: &Reports) -> String {
-    removal_is_safe(node, force, state, reports).err().unwrap_or_default()
-}
+pub(crate) const ALL: &[NodeId] = &[1, 2, 3];
+pub(crate) const EVERYWHERE: &[(u32, &[NodeId])] = &[(0, ALL), (1, ALL), (2, ALL), (3, ALL)];
 
 #[test]
-fn removal_keeps_all_majorities() {
-    let mut state = placed();
-    let all = cluster_of(EVERYWHERE, ALL);
-    assert_eq!(removal_is_safe(3, false, &state, &all), Ok(()));
-    assert!(refusal(1, false, &state, &all).contains("CA's key"));
-    state.members.get_mut(&2).unwrap().signs = true;
-    assert_eq!(removal_is_safe(1, false, &state, &all), Ok(()));
-    assert!(refusal(9, false, &state, &all).contains("no node 9"));
-    assert!(refusal(3, true, &state, &all).contains("answers"));
-
-    let two = cluster_of(EVERYWHERE, &[1, 2]);
-    assert!(refusal(3, false, &state, &two).contains("use --force"));
-    assert_eq!(removal_is_safe(3, true, &state, &two), Ok(()));
-    let text = refusal(2, false, &state, &two);
-    assert!(text.contains("the control group would have no majority without node 2"), "{text}");
-    let one = cluster_of(EVERYWHERE, &[1]);
-    let text = refusal(3, true, &state, &one);
-    assert!(text.contains("would lose its majority") && text.contains("[1]"), "{text}");
-    // Only one partition is in danger, and the error names it.
-    let uneven: &[(u32, &[NodeId])] = &[(0, ALL), (1, ALL), (2, &[2, 3]), (3, ALL)];
-    let text = refusal(3, true, &state, &cluster_of(uneven, &[1, 2]));
-    assert!(text.contains("partition 2 would lose its majority"), "{text}");
-
-    for gone in [2, 3] {
-        state.removals.insert(gone, pb::Removal::default());
-    }
-    assert!(refusal(1, false, &state, &all).contains("the last one"));
-}
-
-#[test]
-fn unfinished_change_needs_a_majority_of_both_sets() {
-    let up = |nodes: &[NodeId]| nodes.iter().copied().collect::<BTreeSet<_>>();
+fn status_repeats_an_unfinished_change() {
     let set = |nodes: &[NodeId]| pb::VoterSet { nodes: nodes.to_vec() };
-    let mut group = pb::GroupStatus { voters: ALL.to_vec(), ..pb::GroupStatus::default() };
-    assert!(can_commit(&group, &up(&[1, 3])));
-    group.joint = vec![set(&[1, 2]), set(ALL)];
-    assert!(!can_commit(&group, &up(&[1, 3])));
-    assert!(can_commit(&group, &up(&[1, 2])));
-
-    // The status repeats the report of the leader.
     let mut reports = cluster_of(EVERYWHERE, ALL);
     for group in reports.values_mut().flat_map(|report| &mut report.groups) {
         group.joint = vec![set(&[1, 2]), set(ALL)];
     }
     assert_eq!(group_status(1, &placed(), &reports).joint.len(), 2);
+}
+
+#[test]
+fn voters_are_probed_for_the_entries_of_their_leaders() {
+    let mut reports = cluster_of(&[(0, ALL), (1, &[1, 2])], ALL);
+    reports.values_mut().for_each(|report| report.feature_level = REBUILD_LEVEL);
+    reports.get_mut(&1).unwrap().groups[1].applied_index = Some(70);
+    reports.get_mut(&3).unwrap().feature_level = REBUILD_LEVEL - 1;
+    let requests = probe_requests(&placed(), &reports);
+    assert_eq!(requests.keys().copied().collect::<Vec<_>>(), [1, 2], "node 3 is too old");
+    assert_eq!(requests[&2], pb::ProbeRequest { peers: vec![1, 3], applied: [(1, 70)].into() });
 }
 
 #[test]
@@ -224,32 +182,4 @@ fn only_empty_and_closed_partitions_are_retired() {
     let mut silent = with(true, [false, false]);
     silent.remove(&2);
     assert!(removable_partitions(&state, &silent).is_empty(), "who knows what node 2 takes");
-}
-
-#[test]
-fn drain_keeps_the_majorities_of_a_cluster_with_sites() {
-    let mut state = placed();
-    for (member, site) in state.members.values_mut().zip(["a", "b", "c"]) {
-        (member.site, member.witness) = (site.to_owned(), site == "c");
-    }
-    let up = |nodes: &[NodeId]| -> Reports { nodes.iter().map(|n| report(*n, &[], 4)).collect() };
-    for node in 1..=3 {
-        assert_eq!(drain_is_safe(node, &state, &up(&[1, 2, 3])), Ok(()));
-    }
-    let refusal = |node, nodes: &[NodeId]| drain_is_safe(node, &state, &up(nodes)).unwrap_err();
-    assert!(refusal(1, &[1, 3]).contains("apart from a witness"));
-    assert!(refusal(1, &[1, 2]).contains("no majority without node 1, because node 3 is down"));
-    assert!(refusal(3, &[1, 3]).contains("node 2 is down"));
-
-    assert!(!joins_drained_site(2, &state), "nothing is drained");
-    state.drains.insert(1, pb::Drain::default());
-    assert!(!joins_drained_site(2, &state));
-    state.members.get_mut(&2).unwrap().site = "a".to_owned();
-    assert!(joins_drained_site(2, &state));
-    let why = drain_is_safe(3, &state, &up(&[1, 2, 3])).unwrap_err();
-    assert!(why.contains("`ppswctl undrain 1`"), "{why}");
-
-    state.removals.insert(1, pb::Removal::default());
-    let why = removal_is_safe(2, false, &state, &up(&[1, 2, 3])).unwrap_err();
-    assert!(why.contains("only witnesses"), "{why}");
 }

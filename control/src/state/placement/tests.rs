@@ -9,6 +9,17 @@ fn set(nodes: &[NodeId]) -> BTreeSet<NodeId> {
     nodes.iter().copied().collect()
 }
 
+/// The next step in a cluster whose members all stay.
+fn step(
+    real: &[NodeId],
+    wanted: &[NodeId],
+    leader: NodeId,
+    up: &BTreeSet<NodeId>,
+    round: usize,
+) -> Option<Step> {
+    next_step(&cluster(8), real, wanted, leader, up, round)
+}
+
 #[test]
 fn witness_gets_no_partition_but_keeps_one_that_it_had() {
     let mut state = cluster(3);
@@ -49,20 +60,22 @@ fn partition_moves_when_its_home_is_gone() {
 #[test]
 fn dead_candidate_does_not_block_others() {
     let up = set(&[1, 3]);
-    assert_eq!(next_step(&[1], &[1, 2, 3], 1, &up, 0), Some(Step::Add(3)));
+    assert_eq!(step(&[1], &[1, 2, 3], 1, &up, 0), Some(Step::Add(3)));
     let up = set(&[1, 2, 3]);
-    assert_eq!(next_step(&[1], &[1, 2, 3], 1, &up, 0), Some(Step::Add(2)));
-    assert_eq!(next_step(&[1], &[1, 2, 3], 1, &up, 1), Some(Step::Add(3)));
-    assert_eq!(next_step(&[2, 1], &[2], 1, &up, 0), None, "the leader hands over first");
+    assert_eq!(step(&[1], &[1, 2, 3], 1, &up, 0), Some(Step::Add(2)));
+    assert_eq!(step(&[1], &[1, 2, 3], 1, &up, 1), Some(Step::Add(3)));
+    assert_eq!(step(&[2, 1], &[2], 1, &up, 0), None, "the leader hands over first");
 }
 
 #[test]
-fn live_voters_stay_until_they_are_replaced() {
-    assert_eq!(next_step(&[1, 2, 3], &[1, 2, 4], 1, &set(&[1, 2, 4]), 0), Some(Step::Remove(3)));
-    assert_eq!(next_step(&[1, 2, 3], &[1, 2, 4], 1, &set(&[1, 2, 3, 4]), 0), Some(Step::Add(4)));
-    assert_eq!(next_step(&[1, 2, 3], &[1, 2, 4], 1, &set(&[1, 2, 3]), 0), None);
+fn voters_stay_until_they_are_replaced() {
+    assert_eq!(step(&[1, 2, 3], &[1, 2, 4], 1, &set(&[1, 2, 4]), 0), Some(Step::Add(4)));
+    assert_eq!(step(&[1, 2, 3, 4], &[1, 2, 4], 1, &set(&[1, 2, 4]), 0), Some(Step::Remove(3)));
+    assert_eq!(step(&[1, 2, 3], &[1, 2, 4], 1, &set(&[1, 2]), 0), None);
+    assert_eq!(step(&[1, 2, 3], &[1, 2, 4], 1, &set(&[1, 2, 3, 4]), 0), Some(Step::Add(4)));
+    assert_eq!(step(&[1, 2, 3], &[1, 2, 4], 1, &set(&[1, 2, 3]), 0), None);
     assert_eq!(
-        next_step(&[1, 2, 3], &[1, 2], 1, &set(&[1, 3]), 0),
+        step(&[1, 2, 3], &[1, 2], 1, &set(&[1, 3]), 0),
         None,
         "1 and 2 would be left, and 2 is down at this moment"
     );
@@ -102,11 +115,15 @@ fn walk(
         let led = |n: &&NodeId| up.contains(n);
         let heir = wanted.iter().filter(|n| now.contains(n)).find(led);
         let Some(leader) = heir.or_else(|| now.iter().find(led)).copied() else { break };
-        let Some(step) = next_step(&now, wanted, leader, up, round) else { break };
+        let Some(step) = step(&now, wanted, leader, up, round) else { break };
         let before = now.clone();
         match step {
             Step::Add(node) => {
                 prop_assert!(up.contains(&node) && !now.contains(&node));
+                now.push(node);
+            }
+            Step::AddAbsent(node) => {
+                prop_assert!(now.len().is_multiple_of(2) && !now.contains(&node));
                 now.push(node);
             }
             Step::Remove(node) => {
@@ -137,8 +154,8 @@ proptest! {
         }
     }
 
-    /// While nodes join, leave and fall silent, all placements are on present nodes, with as many voters as possible,
-    /// and no partition with mail is lost.
+    /// While nodes join, leave and fall silent, all placements have as many voters as possible, of which as many as
+    /// possible are present, and no partition with mail is lost.
     #[test]
     fn placements_follow_membership(
         away in proptest::collection::btree_set(1_u64..8, 0..4),
@@ -158,8 +175,10 @@ proptest! {
         state.partitions.extend(placed);
         prop_assert_eq!(state.partitions.len(), 7);
         for (id, voters) in &state.partitions {
-            prop_assert!(voters.iter().all(|node| present.contains(node)));
-            prop_assert_eq!(voters.len(), state.voters().min(present.len()));
+            let answering = voters.iter().filter(|node| present.contains(node)).count();
+            prop_assert_eq!(answering, state.voters().min(present.len()));
+            prop_assert_eq!(voters.len(), state.voters().min(7 - leaving.len()));
+            prop_assert!(voters.iter().all(|node| !leaving.contains(node)));
             let home = NodeId::from(*id);
             prop_assert!(!present.contains(&home) || voters[0] == home);
         }

@@ -1,10 +1,10 @@
 //! `ppswd salvage`: saves the waiting mail of dead nodes, or of a lost cluster, from their data
 //! directories. It changes nothing there.
 
-mod into;
 mod maildir;
 
 use std::{
+    collections::HashSet,
     fmt::Display,
     fs::File,
     io::{self, Write as _},
@@ -13,11 +13,17 @@ use std::{
 };
 
 use clap::{ArgGroup, Args};
-use ppsw_control::{identity, listing, state::ControlMachine};
+use ppsw_control::{
+    client::{Credentials, Operator},
+    identity, kept, listing,
+    requeue::{History, Tally},
+    state::ControlMachine,
+};
 use ppsw_spool::{
     NodeId,
     env::{Clock as _, SystemClock, SystemDisk},
-    queue::Salvage,
+    log::is_old_copy,
+    queue::{Salvage, Salvaged},
 };
 
 use self::maildir::Maildir;
@@ -42,7 +48,7 @@ pub struct SalvageArgs {
     /// Write the waiting messages into this Maildir.
     #[arg(long, value_name = "DIR", group = "destination")]
     maildir: Option<PathBuf>,
-    /// Add the waiting messages to the queue of another cluster. Any of its nodes will do.
+    /// Add the waiting messages to the queue of a cluster. Any of its nodes will do.
     #[arg(long, value_name = "HOST:PORT", group = "destination", requires = "credentials")]
     into: Option<String>,
     /// Directory with the administrator's credentials of that cluster.
@@ -50,18 +56,19 @@ pub struct SalvageArgs {
     credentials: Option<PathBuf>,
 }
 
-/// A data directory.
+/// A log in a data directory.
 struct Source {
     log: PathBuf,
     /// Cluster and number of the node, if they are known.
     owner: Option<(String, NodeId)>,
+    /// Whether its entries may contradict those of the other logs.
+    diverged: bool,
     _lock: Option<File>,
 }
 
-/// The data that was read.
+/// Logs that were read together.
 struct Found {
-    salvage: Arc<Salvage>,
-    cluster: String,
+    history: History,
     /// Number of the node of each log; 0 if it is not known.
     nodes: Vec<NodeId>,
 }
@@ -71,23 +78,17 @@ struct Found {
 /// # Errors
 /// A directory cannot be read, or the messages cannot be written.
 pub async fn salvage(args: SalvageArgs) -> Result<(), Failure> {
-    let sources: Vec<Source> =
-        args.data.iter().map(|data| source(data)).collect::<Result<_, _>>()?;
-    let logs: Vec<PathBuf> = sources.iter().map(|source| source.log.clone()).collect();
     // Reads the whole logs, which blocks.
-    let read = tokio::task::spawn_blocking(move || Salvage::read(&SystemDisk, &logs)).await?;
-    let salvage = Arc::new(read?);
-    salvage.damage().iter().for_each(|damage| report(damage));
-    let found = Found {
-        cluster: cluster(&sources, &salvage)?,
-        nodes: sources.iter().map(|s| s.owner.as_ref().map_or(0, |(_, node)| *node)).collect(),
-        salvage,
-    };
+    let (_locks, found) = tokio::task::spawn_blocking(move || {
+        let sources = args.data.iter().map(|data| sources(data));
+        let sources = sources.collect::<Result<Vec<_>, _>>()?;
+        let sources: Vec<Source> = sources.into_iter().flatten().collect();
+        read(&sources).map(|found| (sources, found))
+    })
+    .await??;
     match (args.maildir, args.into.zip(args.credentials)) {
         (Some(dir), _) => export(&found, &dir),
-        (None, Some((address, credentials))) => {
-            into::add(&found.salvage, &found.cluster, &address, &credentials).await
-        }
+        (None, Some((address, credentials))) => add(&found, &address, &credentials).await,
         (None, None) => {
             // Fails if standard output is closed early.
             let _ = list(&found, args.json);
@@ -96,16 +97,79 @@ pub async fn salvage(args: SalvageArgs) -> Result<(), Failure> {
     }
 }
 
-fn source(data: &Path) -> Result<Source, Failure> {
-    let expected = |error| format!("{}: expected a node's data directory: {error}", data.display());
-    data.metadata().map_err(expected)?;
-    let (mut data, mut log) = (data, data.join("log"));
-    if !log.is_dir() {
-        // A log can be given itself, also one that was moved aside.
-        data.clone_into(&mut log);
-        data = data.parent().filter(|_| data.ends_with("log")).unwrap_or(data);
+/// Reads the logs. Those that share a history are merged, so that they fill each other's gaps. One
+/// that has diverged is read alone, because merging would keep only one of two histories.
+fn read(sources: &[Source]) -> Result<Vec<Found>, Failure> {
+    let (diverged, shared): (Vec<&Source>, Vec<&Source>) =
+        sources.iter().partition(|source| source.diverged);
+    let sets = std::iter::once(shared).chain(diverged.into_iter().map(|source| vec![source]));
+    let mut all = Vec::new();
+    for set in sets.filter(|set| !set.is_empty()) {
+        let logs: Vec<PathBuf> = set.iter().map(|source| source.log.clone()).collect();
+        let salvage = Arc::new(Salvage::read(&SystemDisk, &logs)?);
+        salvage.damage().iter().for_each(|damage| report(damage));
+        let history = History {
+            cluster: cluster(sources, &salvage)?,
+            diverged: set.iter().any(|source| source.diverged),
+            salvage,
+        };
+        let nodes = set.iter().map(|it| it.owner.as_ref().map_or(0, |(_, node)| *node)).collect();
+        all.push(Found { history, nodes });
     }
-    Ok(Source { log, owner: identity::of_data(data), _lock: files::lock_to_read(data)? })
+    Ok(all)
+}
+
+/// Returns each waiting message once, with the logs that contain it.
+fn messages(all: &[Found]) -> impl Iterator<Item = (&Found, Salvaged)> {
+    let mut seen = HashSet::new();
+    all.iter()
+        .flat_map(|found| found.history.salvage.messages().map(move |salvaged| (found, salvaged)))
+        .filter(move |(_, salvaged)| seen.insert(salvaged.message.id))
+}
+
+async fn add(all: &[Found], address: &str, credentials: &Path) -> Result<(), Failure> {
+    let admin = Operator::connect(address, &Credentials::load(credentials)?).await?.admin();
+    let mut tally = Tally::default();
+    for found in all {
+        let added = tally.add(&found.history, &admin, report).await;
+        added.map_err(|status| status.message().to_owned())?;
+    }
+    let Tally { added, known, refused, silent } = tally;
+    say(&format!("{added} messages added, {known} were there already"));
+    for partition in silent.iter().filter(|_| added > 0) {
+        report(&format!(
+            "partition {partition} has no leader. If it has some of these messages too, they will be delivered twice"
+        ));
+    }
+    if refused > 0 {
+        return Err(format!(
+            "{refused} messages were not added, see above: run the same command again, which adds none twice"
+        )
+        .into());
+    }
+    Ok(())
+}
+
+/// Returns the log of a data directory, and the kept copies in it that still have mail.
+fn sources(given: &Path) -> Result<Vec<Source>, Failure> {
+    let expected =
+        |error| format!("{}: expected a node's data directory: {error}", given.display());
+    given.metadata().map_err(expected)?;
+    let is_data = given.join("log").is_dir();
+    let log = if is_data { given.join("log") } else { given.to_owned() };
+    // A log can be given itself, also one that was moved aside or kept.
+    let is_in_data = given.ends_with("log") || kept::is_copy(given);
+    let data = given.parent().filter(|_| !is_data && is_in_data).unwrap_or(given);
+    let owner = identity::of_data(data);
+    let diverged = kept::is_copy(&log) || is_old_copy(&SystemDisk, &log);
+    // A node does not change a kept copy.
+    let lock = if kept::is_copy(&log) { None } else { files::lock_to_read(data)? };
+    let mut sources = vec![Source { log, owner: owner.clone(), diverged, _lock: lock }];
+    for copy in kept::list(given)?.into_iter().filter(|copy| copy.has_mail) {
+        let log = PathBuf::from(copy.path);
+        sources.push(Source { log, owner: owner.clone(), diverged: true, _lock: None });
+    }
+    Ok(sources)
 }
 
 /// Returns the name of the cluster to which all directories belong.
@@ -138,11 +202,11 @@ fn say(line: &str) {
     let _ = writeln!(io::stdout(), "{line}");
 }
 
-fn list(found: &Found, json: bool) -> io::Result<()> {
+fn list(all: &[Found], json: bool) -> io::Result<()> {
     let mut out = io::BufWriter::new(io::stdout().lock());
     let now_ms = SystemClock.now().0;
     let mut separator = "[";
-    for salvaged in found.salvage.messages() {
+    for (found, salvaged) in messages(all) {
         let node = found.nodes.get(salvaged.log).copied().unwrap_or_default();
         let item = listing::item(&salvaged.message, salvaged.partition, node, None);
         if json {
@@ -158,11 +222,11 @@ fn list(found: &Found, json: bool) -> io::Result<()> {
     out.flush()
 }
 
-fn export(found: &Found, dir: &Path) -> Result<(), Failure> {
-    let Found { salvage, cluster, .. } = found;
+fn export(all: &[Found], dir: &Path) -> Result<(), Failure> {
     let maildir = Maildir::open(dir)?;
     let (mut written, mut known) = (0, 0);
-    for salvaged in salvage.messages() {
+    for (found, salvaged) in messages(all) {
+        let History { salvage, cluster, .. } = &found.history;
         let message = &salvaged.message;
         let name = format!("{}.{}.{cluster}", message.id.second, message.id);
         if maildir.has(&name) {

@@ -4,6 +4,7 @@ mod batches;
 mod cluster;
 mod damage;
 mod disk;
+mod divergence;
 mod faults;
 mod membership;
 mod old_copy;

@@ -7,7 +7,7 @@ use std::fs;
 use super::*;
 use crate::log::LogError;
 
-fn copy(from: &Path, to: &Path) {
+pub(super) fn copy(from: &Path, to: &Path) {
     let _ = fs::remove_dir_all(to);
     fs::create_dir_all(to).unwrap();
     for file in fs::read_dir(from).unwrap().map(Result::unwrap) {
@@ -81,4 +81,28 @@ async fn old_copy_is_detected_after_a_restart_of_all_nodes() {
     let error = refused(&cluster).await;
     assert!(matches!(error, LogError::OldCopy { node: 1, .. }), "{error}");
     cluster.stop_all().await;
+}
+
+/// A snapshot that includes memory brings back a process that has already compared positions with its peers.
+#[tokio::test]
+async fn process_that_goes_back_in_time_is_detected() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = open_log(dir.path());
+    let ends = ends::LogEnds::new(2, &log);
+    let write = async || {
+        store::Store::written(|done| log.save_vote(GROUP, "vote".into(), done)).await.unwrap();
+    };
+    let from_node_1 = |yours| ppsw_proto::raft::LogEnds { node: 1, own: None, yours };
+    ends.heard(Some(&from_node_1(None))).unwrap();
+    write().await;
+    let told = ends.answer(1).unwrap().own;
+    ends.heard(Some(&from_node_1(told))).unwrap();
+
+    // Node 1 has seen one more byte, in a future that this process has forgotten. The log has grown beyond that since.
+    let seen = told.map(|told| ppsw_proto::raft::LogEnd { at: told.at + 1, ..told });
+    write().await;
+    assert_eq!(ends.tell(1).unwrap().own, told, "node 1 has not been heard since");
+    let error = ends.heard(Some(&from_node_1(seen))).unwrap_err();
+    assert!(matches!(error, LogError::OldCopy { node: 1, .. }), "{error}");
+    assert!(crate::log::is_old_copy(&SystemDisk, dir.path()));
 }

@@ -85,6 +85,7 @@ impl Leader {
             last: Some(last),
             membership: Some(membership),
             state: state.into(),
+            terms: Vec::new(),
         });
         let request =
             wire::CheckpointRequest { target: TARGET, vote: Some(ballot(term)), checkpoint };

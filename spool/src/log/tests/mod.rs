@@ -3,6 +3,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "a test waits for threads of its own")]
 
+mod commits;
 mod damage;
 mod full;
 mod golden;

@@ -16,6 +16,7 @@ fn position(index: u64) -> Position {
 
 fn succeed(log: &Log, done: Done) {
     let change = |group| Succession {
+        forgets: false,
         group,
         vote: Bytes::from_static(b"new"),
         entries: vec![entry(2, 3, vec![1; 300])],

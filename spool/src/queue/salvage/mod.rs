@@ -162,6 +162,16 @@ impl Salvage {
         before.or_else(|| position(record)).unwrap_or_default()
     }
 
+    /// The index and the checksum of the entry that contains a message. Unlike a position, they identify
+    /// it even in a log that went back in time.
+    #[must_use]
+    pub fn fingerprint(&self, salvaged: &Salvaged) -> Option<(u64, u32)> {
+        let id = salvaged.message.id;
+        let index = self.queues.get(&salvaged.partition)?.index.record_of(id)?;
+        let payload = self.payload(salvaged.partition, id, index).ok()?;
+        Some((index, crc32c::crc32c(&payload)))
+    }
+
     /// The header fields that were added to a message.
     ///
     /// # Errors

@@ -1,7 +1,7 @@
 //! The health of the cluster, shown first: a word, a colour, and the problems. Pure.
 
 use maud::{Markup, html};
-use ppsw_control::{ClusterView, no_leader, unknown_partitions};
+use ppsw_control::{ClusterView, no_leader, state::Survival, unknown_partitions};
 use ppsw_proto::control::NodeStatus;
 
 use super::{certificates, queue, words};
@@ -42,11 +42,19 @@ impl Health {
         problems.extend(
             unknown.map(|text| (Severity::Critical, format!("{text}. Its contents are unknown"))),
         );
+        let survival = Survival::of(&view.status);
         for node in &view.status.nodes {
             let id = node.member.as_ref().map_or(0, |member| member.id);
             let severity = severity(node);
             if severity != Severity::Ok {
                 problems.push((severity, format!("node {id} is {}", node_label(node))));
+            }
+            for defect in survival.defects(id) {
+                problems.push((Severity::Warning, format!("node {id} {defect}")));
+            }
+            if node.report.as_ref().is_some_and(|report| !report.kept.is_empty()) {
+                let text = format!("node {id} has kept committed entries that its leader lacked");
+                problems.push((Severity::Warning, text));
             }
         }
         let answered = |node: &&u64| {

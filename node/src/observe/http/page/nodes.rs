@@ -1,7 +1,7 @@
 //! Nodes and groups on the status page.
 
 use maud::{Markup, html};
-use ppsw_control::{ClusterView, state::Survival};
+use ppsw_control::{ClusterView, kept, state::Survival};
 use ppsw_proto::control::{GroupStatus, NodeStatus, drain_progress::Phase};
 
 use super::{
@@ -24,17 +24,17 @@ pub(super) fn table(view: &ClusterView) -> Markup {
                 th { "node" } th { "state" } th { "leads" } th { "free disk" } th { "version" } th { "uptime" }
                 th { "policy and tables" }
             } }
-            tbody { @for node in nodes.iter().take(PAGE_NODES_MAX) { (row(node, view)) } }
+            tbody { @for node in nodes.iter().take(PAGE_NODES_MAX) { (row(node, view, &survival)) } }
         }
         (words::more(nodes.len(), PAGE_NODES_MAX))
-        @if survival.any_site().is_some() { p.note { "The cluster " (survival.to_string()) "." } }
+        p.note { "The cluster " (survival.to_string()) "." }
     }
 }
 
-fn row(node: &NodeStatus, view: &ClusterView) -> Markup {
+fn row(node: &NodeStatus, view: &ClusterView, survival: &Survival) -> Markup {
     let member = node.member.clone().unwrap_or_default();
     let report = node.report.as_ref();
-    let notes = notes(node, view);
+    let notes = notes(node, view, survival);
     let more = notes.len().saturating_sub(PAGE_REASONS_MAX);
     let up = report.map(|report| words::span(view.taken.0.saturating_sub(report.started_ms)));
     html! {
@@ -98,28 +98,24 @@ fn tables(node: &NodeStatus, view: &ClusterView) -> String {
 }
 
 /// Notes about a node: drains, removals, and why it is not ready.
-fn notes(node: &NodeStatus, view: &ClusterView) -> Vec<String> {
+fn notes(node: &NodeStatus, view: &ClusterView, survival: &Survival) -> Vec<String> {
     let mut notes = Vec::new();
     let since = |ms: u64| words::span(view.taken.0.saturating_sub(ms));
     if let Some(drain) = &node.drain {
         notes.push(format!("drain requested {} ago", since(drain.since_ms)));
     }
-    let Some(report) = &node.report else {
-        if node.away.is_some() {
-            notes.push("unreachable; other nodes have taken over its votes".to_owned());
-        }
-        return notes;
-    };
+    notes.extend(survival.notes(node));
+    let Some(report) = &node.report else { return notes };
+    notes.extend(report.kept.iter().map(kept::describe));
     if let Some(progress) = report.drain.as_ref().filter(|_| node.drain.is_some()) {
         match progress.phase() {
-            Phase::None => {}
+            Phase::None | Phase::Safe => {}
             Phase::Sessions => {
                 notes.push(format!("waiting for {} SMTP transactions", progress.open_transactions));
             }
             Phase::Partitions => {
                 notes.push(format!("{} groups to hand over", progress.partitions.len()));
             }
-            Phase::Safe => notes.push("safe to stop".to_owned()),
         }
         if !progress.trouble.is_empty() {
             notes.push(words::name(&progress.trouble));

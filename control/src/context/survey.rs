@@ -1,0 +1,71 @@
+//! Probes, by which voters show that they do their work. A node whose disk hangs, or whose link drops large packets,
+//! still answers a request for its report.
+
+use std::time::Duration;
+
+use futures::future::{join, join_all};
+use ppsw_proto::control as pb;
+use tokio::time::{sleep, timeout};
+
+use super::Context;
+use crate::{
+    limits, reach,
+    state::{
+        State,
+        overview::{self, Probes, Reports},
+    },
+};
+
+/// How often a probe checks whether a replica has caught up.
+const POLL: Duration = Duration::from_millis(10);
+
+impl Context {
+    /// Asks and probes all members, and returns the nodes and groups of the cluster.
+    pub(crate) async fn survey(&self, state: &State) -> pb::StatusReply {
+        let reports = self.ask_all(state).await;
+        let probes = self.probe_all(state, &reports).await;
+        overview::status(state, &reports, &probes)
+    }
+
+    /// Probes the nodes that have sent a report. One that sends no result has failed.
+    pub(crate) async fn probe_all(&self, state: &State, reports: &Reports) -> Probes {
+        let requests = overview::probe_requests(state, reports);
+        let probes = requests.into_iter().map(|(node, request)| async move {
+            if node == self.node {
+                return (node, self.probe(&request).await);
+            }
+            (node, reach::probe(&self.dialer, node, request).await.unwrap_or_default())
+        });
+        join_all(probes).await.into_iter().collect()
+    }
+
+    /// Probes this node.
+    pub(crate) async fn probe(&self, request: &pb::ProbeRequest) -> pb::ProbeReply {
+        let behind = || {
+            let lacking = request.applied.iter().filter(|(id, index)| {
+                let group = self.groups.get(**id).filter(|group| !group.has_diverged());
+                group.and_then(|group| group.status().applied_index) < Some(**index)
+            });
+            lacking.map(|(id, _)| *id).collect::<Vec<u32>>()
+        };
+        let catch_up = async {
+            while !behind().is_empty() {
+                sleep(POLL).await;
+            }
+        };
+        let stored = timeout(limits::PROBE_TIMEOUT, self.groups.probe_disk());
+        let own = join(stored, timeout(limits::PROBE_TIMEOUT, catch_up));
+        let links = request
+            .peers
+            .iter()
+            .map(|peer| async { (!reach::reaches(&self.dialer, *peer).await).then_some(*peer) });
+        let ((stored, _), unreached) = join(own, join_all(links)).await;
+        let mut behind = behind();
+        behind.sort_unstable();
+        pb::ProbeReply {
+            stores: stored.unwrap_or(false),
+            unreached: unreached.into_iter().flatten().collect(),
+            behind,
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! Finds out whether a node can be reached, from here or from any other node.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::{join, join_all};
+use ppsw_proto::control::{self as pb, node_client::NodeClient};
+use ppsw_spool::{NodeId, group::PeerChannel};
+use tokio::time::timeout;
+use tonic::{Code, transport::Channel};
+
+use crate::{dial::Dialer, limits};
+
+/// Longer than a jumbo frame, so that a link which drops large packets fails the test, as it fails for entries.
+static PADDING: [u8; 12 * 1024] = [0; 12 * 1024];
+
+/// Time for the result of a probe to get back to the node that asked.
+const REPLY_TIME: Duration = Duration::from_secs(1);
+
+/// Whether a long request gets an answer in time.
+pub(crate) async fn answers(client: Option<NodeClient<Channel>>) -> bool {
+    let Some(mut client) = client else { return false };
+    let request = pb::TimeRequest { padding: Bytes::from_static(&PADDING) };
+    match timeout(limits::PROBE_TIMEOUT, client.time(request)).await {
+        Ok(Ok(_)) => true,
+        // An older version does not know the call.
+        Ok(Err(status)) => status.code() == Code::Unimplemented,
+        Err(_) => false,
+    }
+}
+
+/// Whether the connection that carries entries to a node works.
+pub(crate) async fn reaches(dialer: &Dialer, node: NodeId) -> bool {
+    answers(dialer.node_by(node, PeerChannel::Bulk)).await
+}
+
+/// Has another node probed. `None` if it sends no result.
+pub(crate) async fn probe(
+    dialer: &Dialer,
+    node: NodeId,
+    request: pb::ProbeRequest,
+) -> Option<pb::ProbeReply> {
+    let mut client = dialer.node(node)?;
+    let reply = timeout(limits::PROBE_TIMEOUT + REPLY_TIME, client.probe(request)).await;
+    Some(reply.ok()?.ok()?.into_inner())
+}
+
+/// Whether a node answers this one or any other member.
+pub(crate) async fn is_running(dialer: &Dialer, node: NodeId) -> bool {
+    let others = dialer.known().into_iter().filter(|other| *other != node);
+    let request = || pb::ProbeRequest { peers: vec![node], ..pb::ProbeRequest::default() };
+    let asked = join_all(others.map(|other| probe(dialer, other, request())));
+    let (directly, replies) = join(reaches(dialer, node), asked).await;
+    directly || replies.into_iter().flatten().any(|reply| reply.unreached.is_empty())
+}

@@ -1,0 +1,229 @@
+//! Adds the waiting messages of logs that no node uses to the queue of a cluster. This serves `ppswd salvage --into`,
+//! and nodes that have kept a copy of a replica.
+
+use std::{
+    collections::{BTreeSet, HashSet},
+    fmt::Display,
+    sync::Arc,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures::{StreamExt as _, stream};
+use ppsw_proto::control::{self as pb, admin_client::AdminClient};
+use ppsw_spool::{
+    PartitionId,
+    env::{Clock as _, SystemClock},
+    group::Position,
+    queue::{Damage, Salvage, Salvaged},
+};
+use tokio::{sync::mpsc, task::spawn_blocking, time::sleep};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Code, Status, transport::Channel};
+
+/// Messages that are sent at a time.
+const CONCURRENT_MAX: usize = 16;
+
+/// Messages that the cluster is asked about at once.
+const ASKED_MAX: usize = 1_000;
+
+/// How long to wait for a partition without a leader, or a cluster that has just started.
+const TIMEOUT: Duration = Duration::from_secs(60);
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// The way into the queue of a cluster.
+#[tonic::async_trait]
+pub trait Destination: Sync {
+    /// Finds the messages that the cluster has already.
+    async fn find(&self, request: pb::FindImportedRequest)
+    -> Result<pb::FindImportedReply, Status>;
+
+    /// Adds one message to a partition.
+    async fn import(
+        &self,
+        partition: PartitionId,
+        pieces: ReceiverStream<pb::ImportPiece>,
+    ) -> Result<pb::ImportReply, Status>;
+}
+
+#[tonic::async_trait]
+impl Destination for AdminClient<Channel> {
+    async fn find(
+        &self,
+        request: pb::FindImportedRequest,
+    ) -> Result<pb::FindImportedReply, Status> {
+        Ok(self.clone().find_imported(request).await?.into_inner())
+    }
+
+    async fn import(
+        &self,
+        _: PartitionId,
+        pieces: ReceiverStream<pb::ImportPiece>,
+    ) -> Result<pb::ImportReply, Status> {
+        Ok(Self::import(&mut self.clone(), pieces).await?.into_inner())
+    }
+}
+
+/// Logs that share one history.
+#[derive(Clone)]
+pub struct History {
+    pub salvage: Arc<Salvage>,
+    /// The cluster that wrote the logs.
+    pub cluster: String,
+    /// Whether that cluster may have gone on with other entries at the same positions.
+    pub diverged: bool,
+}
+
+/// What has become of the messages.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Tally {
+    pub added: usize,
+    /// The cluster had these already.
+    pub known: usize,
+    /// Another try may add these.
+    pub refused: usize,
+    /// The partitions that could not be asked what they have, so that messages may be delivered twice.
+    pub silent: BTreeSet<PartitionId>,
+}
+
+/// The result of importing a message.
+enum Fate {
+    Added,
+    /// It was imported before.
+    Known,
+    Damaged(Damage),
+}
+
+impl Tally {
+    /// Adds all messages that the cluster does not have yet, and counts them. `report` gets each one that is damaged or
+    /// refused.
+    ///
+    /// # Errors
+    /// The cluster cannot be asked what it has.
+    pub async fn add(
+        &mut self,
+        history: &History,
+        to: &dyn Destination,
+        report: fn(&dyn Display),
+    ) -> Result<(), Status> {
+        let mut messages = history.salvage.messages();
+        loop {
+            let batch: Vec<Salvaged> = messages.by_ref().take(ASKED_MAX).collect();
+            if batch.is_empty() {
+                return Ok(());
+            }
+            let (asking, asked) = (history.clone(), batch.clone());
+            let request =
+                spawn_blocking(move || asking.request(&asked)).await.map_err(cancelled)?;
+            let found = patiently(|| to.find(request.clone())).await?;
+            self.silent.extend(found.silent);
+            let ids: HashSet<String> = found.ids.into_iter().collect();
+            let (known, new): (Vec<Salvaged>, Vec<Salvaged>) =
+                batch.into_iter().partition(|it| ids.contains(&it.message.id.to_string()));
+            self.known += known.len();
+            let sent = stream::iter(new).map(|salvaged| async move {
+                let fate = patiently(|| history.send(to, found.into, salvaged.clone())).await;
+                (salvaged.message.id, fate)
+            });
+            let mut sent = sent.buffer_unordered(CONCURRENT_MAX);
+            while let Some((id, fate)) = sent.next().await {
+                match fate {
+                    Ok(Fate::Added) => self.added += 1,
+                    Ok(Fate::Known) => self.known += 1,
+                    Ok(Fate::Damaged(damage)) => report(&damage),
+                    Err(status) => {
+                        self.refused += 1;
+                        report(&format!("{id}: not added: {}", status.message()));
+                    }
+                }
+            }
+        }
+    }
+}
+
+impl History {
+    /// Describes messages so that the cluster can recognise them. Blocks on the disk.
+    fn request(&self, batch: &[Salvaged]) -> pb::FindImportedRequest {
+        let describe = |salvaged: &Salvaged| {
+            let Position { term, index } = self.salvage.origin(salvaged);
+            let fingerprint = self.diverged.then(|| self.salvage.fingerprint(salvaged)).flatten();
+            pb::FormerMessage {
+                id: salvaged.message.id.to_string(),
+                partition: salvaged.partition,
+                term,
+                index: fingerprint.map_or(index, |(index, _)| index),
+                checksum: fingerprint.map(|(_, checksum)| checksum),
+                received_ms: self.diverged.then_some(salvaged.message.envelope.received.0),
+            }
+        };
+        pb::FindImportedRequest {
+            cluster: self.cluster.clone(),
+            messages: batch.iter().map(describe).collect(),
+            diverged: self.diverged,
+        }
+    }
+
+    async fn send(
+        &self,
+        to: &dyn Destination,
+        partition: PartitionId,
+        salvaged: Salvaged,
+    ) -> Result<Fate, Status> {
+        let (pieces, received) = mpsc::channel(1);
+        let history = self.clone();
+        let read = spawn_blocking(move || history.read(partition, &salvaged, &pieces));
+        let answer = to.import(partition, ReceiverStream::new(received)).await;
+        // After damage the stream ends too early, and the cluster refuses the message.
+        if let Ok(Ok(Err(damage))) = tokio::time::timeout(PAUSE, read).await {
+            return Ok(Fate::Damaged(damage));
+        }
+        Ok(if answer?.id.is_empty() { Fate::Known } else { Fate::Added })
+    }
+
+    /// Reads a message piece by piece, until nobody takes the pieces any longer. Blocks on the disk.
+    fn read(
+        &self,
+        partition: PartitionId,
+        salvaged: &Salvaged,
+        pieces: &mpsc::Sender<pb::ImportPiece>,
+    ) -> Result<(), Damage> {
+        let head = pb::ImportHead {
+            partition,
+            cluster: self.cluster.clone(),
+            id: salvaged.message.id.to_string(),
+            record: self.salvage.record(salvaged)?,
+        };
+        let first = Ok(pb::ImportPiece { head: Some(head), content: Bytes::new() });
+        let body = self.salvage.body(salvaged);
+        let rest = body.map(|chunk| chunk.map(|content| pb::ImportPiece { head: None, content }));
+        for piece in std::iter::once(first).chain(rest) {
+            if pieces.blocking_send(piece?).is_err() {
+                break;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Repeats a request while the cluster cannot answer it. An import that is repeated adds nothing twice.
+async fn patiently<T, F>(mut ask: impl FnMut() -> F) -> Result<T, Status>
+where
+    F: Future<Output = Result<T, Status>>,
+{
+    let begun = SystemClock.instant();
+    loop {
+        let status = match ask().await {
+            Ok(reply) => return Ok(reply),
+            Err(status) => status,
+        };
+        let waited = SystemClock.instant().saturating_duration_since(begun);
+        if status.code() != Code::Unavailable || waited > TIMEOUT {
+            return Err(status);
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+fn cancelled(error: tokio::task::JoinError) -> Status {
+    Status::cancelled(format!("reading was cancelled: {error}"))
+}

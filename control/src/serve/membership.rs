@@ -1,0 +1,177 @@
+//! Drains and removals, with the checks before them, and the rebuilding of partitions that a removal leaves without a
+//! majority (docs/internals/consensus.md, "Members").
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use ppsw_proto::control::{self as pb, command::Change};
+use ppsw_spool::{
+    NodeId, PartitionId,
+    group::dormant::{self, Continuation},
+};
+use tokio::time::{sleep, timeout};
+use tonic::Status;
+
+use crate::{
+    context::Context,
+    limits, reach,
+    state::{
+        REBUILD_LEVEL, State, UnsafeStop, lineage_to_proto,
+        overview::common_level,
+        safety::{self, drain_is_safe, joins_drained_site, removal_is_safe},
+    },
+};
+
+/// How long a check is repeated while its obstacle may pass: long enough for an election.
+const SETTLE_TIME: Duration = Duration::from_secs(4);
+const SETTLE_PAUSE: Duration = Duration::from_millis(200);
+
+/// Time for a node to rebuild a partition, which includes a command of the control group.
+const REBUILD_TIMEOUT: Duration = limits::COMMAND_TIMEOUT.saturating_mul(3);
+
+pub(super) async fn drain(
+    context: &Context,
+    by: String,
+    request: pb::DrainRequest,
+) -> Result<pb::DrainReply, Status> {
+    let pb::DrainRequest { node, force } = request;
+    let state = context.last_state();
+    if !state.members.contains_key(&node) {
+        return Err(unknown(node));
+    }
+    if !force && !state.drained(node) {
+        let checked = check(context, |_, status| drain_is_safe(node, status)).await;
+        checked.map_err(|why| Status::failed_precondition(format!("{why}, or use --force")))?;
+    }
+    tracing::info!(node, by, force, "drain requested");
+    let force = force || joins_drained_site(node, &state);
+    let drain = pb::StartDrain { node, by, at_ms: context.now().0, force };
+    context.command_and_wait(Change::StartDrain(drain)).await?;
+    Ok(pb::DrainReply {})
+}
+
+pub(super) async fn remove(
+    context: &Context,
+    by: String,
+    request: pb::RemoveNodeRequest,
+) -> Result<pb::RemoveNodeReply, Status> {
+    let pb::RemoveNodeRequest { node, reason, force } = request;
+    let state = context.last_state();
+    if !state.members.contains_key(&node) {
+        return Err(unknown(node));
+    }
+    if reason.trim().is_empty() {
+        return Err(Status::invalid_argument("expected a --reason, for the audit trail"));
+    }
+    if !state.removals.contains_key(&node) {
+        let checked = check(context, |state, status| removal_is_safe(node, force, state, status));
+        checked.await.map_err(|why| Status::failed_precondition(why.to_string()))?;
+        if force && state.has_started(node) && reach::is_running(&context.dialer, node).await {
+            return Err(Status::failed_precondition(format!(
+                "node {node} answers other nodes, and --force is for one that never comes back: repair its connection to \
+                 node {}, or stop it",
+                context.node
+            )));
+        }
+    }
+    tracing::warn!(node, by, force, reason, "node removal requested");
+    let removal = pb::StartRemoval { node, by, reason, at_ms: context.now().0, forced: force };
+    context.command_and_wait(Change::StartRemoval(removal)).await?;
+    let rebuilt = if force { rebuild_all(context, node).await? } else { Vec::new() };
+    Ok(pb::RemoveNodeReply { rebuilt })
+}
+
+/// Runs a check on a fresh survey of the cluster, and repeats that for a moment if the obstacle may pass.
+async fn check(
+    context: &Context,
+    verdict: impl Fn(&State, &pb::StatusReply) -> Result<(), UnsafeStop>,
+) -> Result<(), UnsafeStop> {
+    let end = context.clock.instant() + SETTLE_TIME;
+    loop {
+        let state = context.last_state();
+        match verdict(&state, &context.survey(&state).await) {
+            Err(UnsafeStop::Unsettled(_)) if context.clock.instant() < end => {}
+            verdict => return verdict,
+        }
+        sleep(SETTLE_PAUSE).await;
+    }
+}
+
+/// Rebuilds the partitions that have no majority without `lost` and the other nodes that are lost for good.
+async fn rebuild_all(context: &Context, lost: NodeId) -> Result<Vec<pb::RebuiltPartition>, Status> {
+    let state = context.state();
+    let reports = context.ask_all(&state).await;
+    let rebuilds = safety::rebuilds(&state, &reports, |node| node == lost || state.is_lost(node));
+    if rebuilds.is_empty() {
+        return Ok(rebuilds);
+    }
+    // The level may have waited for the lost nodes.
+    if let Some(feature_level) = common_level(&state, &reports) {
+        let configure = pb::Configure { feature_level, ..pb::Configure::default() };
+        context.command_and_wait(Change::Configure(configure)).await?;
+    }
+    context.state().require_level(REBUILD_LEVEL).map_err(|why| {
+        Status::failed_precondition(format!(
+            "node {lost} is being removed, but its partitions cannot be rebuilt yet: {why}"
+        ))
+    })?;
+    // The new replicas must go to nodes that answer, so that mail does not stay on a single disk.
+    for node in state.present().into_iter().filter(|node| !reports.contains_key(node)) {
+        let away = pb::SetAway { node, away: true, at_ms: context.now().0 };
+        context.command_and_wait(Change::SetAway(away)).await?;
+    }
+    for pb::RebuiltPartition { partition, node, .. } in &rebuilds {
+        ask_to_rebuild(context, *node, *partition).await.map_err(|why| {
+            Status::failed_precondition(format!(
+                "node {node} could not rebuild partition {partition}: {why}. Repeat this command"
+            ))
+        })?;
+    }
+    Ok(rebuilds)
+}
+
+async fn ask_to_rebuild(
+    context: &Context,
+    node: NodeId,
+    partition: PartitionId,
+) -> Result<(), String> {
+    let mut client = context.dialer.node(node).ok_or("its address is not known")?;
+    match timeout(REBUILD_TIMEOUT, client.rebuild(pb::RebuildRequest { partition })).await {
+        Ok(answer) => answer.map(drop).map_err(|status| status.message().to_owned()),
+        Err(_) => Err(format!("it has not answered within {REBUILD_TIMEOUT:?}")),
+    }
+}
+
+/// Makes this node the only voter of a partition. The leader then adds the wanted voters as usual.
+pub(super) async fn rebuild(context: Arc<Context>, id: PartitionId) -> Result<(), Status> {
+    // A task, so that the replica starts again even if the caller gives up.
+    let rebuilt = tokio::spawn(async move {
+        if context.groups.get(id).is_some_and(|group| group.is_led()) {
+            return Err(Status::failed_precondition("the partition has a leader"));
+        }
+        let continued = context.spool.while_stopped(id, go_on_alone(&context, id)).await;
+        let partition = context.spool.open(id).await.map_err(internal)?;
+        partition.set_open(!context.state().is_orphan(id));
+        continued
+    });
+    rebuilt.await.map_err(internal)?
+}
+
+async fn go_on_alone(context: &Context, id: PartitionId) -> Result<(), Status> {
+    let log = context.groups.log();
+    let known = context.state().lineage(id).terms().last().map_or(0, |last| last.term);
+    let lineage = dormant::continued(log, id, known).map_err(internal)?;
+    // This comes first, or `ppswd salvage` could skip messages that the partition has lost.
+    context.command(Change::RecordRebuild(lineage_to_proto(id, &lineage))).await?;
+    let groups = BTreeMap::from([(id, Continuation { lineage, state: None })]);
+    dormant::go_on_alone(log, context.node, groups).await.map_err(internal)?;
+    tracing::warn!(partition = id, "rebuilt a partition from the replica on this node");
+    Ok(())
+}
+
+fn internal(error: impl std::fmt::Display) -> Status {
+    Status::internal(error.to_string())
+}
+
+pub(super) fn unknown(node: NodeId) -> Status {
+    Status::not_found(format!("there is no node {node}: `ppswctl node list` shows all"))
+}

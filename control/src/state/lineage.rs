@@ -1,0 +1,82 @@
+//! The entries that a partition had when it went on with one replica, after a recovery or a rebuild. Other disks may
+//! have mail that this replica lacked.
+
+use std::{iter, sync::Arc};
+
+use ppsw_proto::control as pb;
+use ppsw_spool::{
+    NodeId, PartitionId,
+    group::{Lineage, Position},
+};
+
+use super::State;
+
+impl State {
+    /// Whether this cluster has, or had, everything that a log of its own name contains up to an entry. False only for
+    /// what the replica lacked with which a partition went on.
+    pub(crate) fn had(&self, partition: PartitionId, entry: Position) -> bool {
+        let is_older = |recovery: &Arc<pb::Recovery>| NodeId::from(partition) < recovery.next_node;
+        if !self.rebuilt.contains_key(&partition) && !self.recovery.as_ref().is_some_and(is_older) {
+            return true;
+        }
+        let lineage = self.lineage(partition);
+        let came_later = lineage.terms().last().is_some_and(|last| last.term <= entry.term);
+        came_later || lineage.admits(entry)
+    }
+
+    /// Returns the recorded lineage of a partition. Empty if there is none.
+    pub(crate) fn lineage(&self, partition: PartitionId) -> Lineage {
+        let mut recovered = self.recovery.iter().flat_map(|recovery| &recovery.partitions);
+        let known = self.rebuilt.get(&partition);
+        let known = known.or_else(|| recovered.find(|known| known.partition == partition));
+        known.map(from_proto).unwrap_or_default()
+    }
+
+    pub(super) fn record_rebuild(&mut self, rebuilt: &pb::Lineage) -> Result<(), String> {
+        let partition = rebuilt.partition;
+        if !self.partitions.contains_key(&partition) {
+            return Err(format!("partition {partition} has been retired"));
+        }
+        // The replica may have forgotten an earlier rebuild.
+        let all = self.lineage(partition).then(&from_proto(rebuilt));
+        Arc::make_mut(&mut self.rebuilt).insert(partition, to_proto(partition, &all));
+        Ok(())
+    }
+}
+
+pub(crate) fn to_proto(partition: PartitionId, lineage: &Lineage) -> pb::Lineage {
+    pb::Lineage {
+        partition,
+        indexes: lineage.terms().iter().map(|first| first.index).collect(),
+        terms: lineage.terms().iter().map(|first| first.term).collect(),
+    }
+}
+
+fn from_proto(lineage: &pb::Lineage) -> Lineage {
+    let terms = iter::zip(&lineage.terms, &lineage.indexes);
+    Lineage::new(terms.map(|(term, index)| Position { term: *term, index: *index }).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::tests::cluster;
+
+    #[test]
+    fn rebuilt_partition_had_only_the_entries_of_its_replica() {
+        let at = |term, index| Position { term, index };
+        let mut state = cluster(3);
+        state.partitions = [(1, vec![1, 2, 3]), (2, vec![2, 3, 1])].into();
+        let lineage = Lineage::new(vec![at(3, 50), at(1003, 60)]);
+        assert!(state.record_rebuild(&to_proto(9, &lineage)).is_err());
+        state.record_rebuild(&to_proto(1, &lineage)).unwrap();
+        let state = State::from_proto(state.to_proto()).unwrap();
+        for known in [at(2, 10), at(3, 59), at(1003, 70), at(1005, 90)] {
+            assert!(state.had(1, known), "{known:?}");
+        }
+        for lost in [at(3, 60), at(4, 55)] {
+            assert!(!state.had(1, lost), "{lost:?}");
+            assert!(state.had(2, lost), "partition 2 was not rebuilt");
+        }
+    }
+}

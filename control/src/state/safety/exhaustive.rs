@@ -1,0 +1,343 @@
+//! Tries all short sequences of events on small clusters, with the real state, placement and checks. Only Raft is a model:
+//! a group works while a majority of its voters runs.
+
+use std::collections::{BTreeMap, HashSet};
+
+use ppsw_proto::control::command::Change;
+use ppsw_spool::group::Reply;
+
+use super::*;
+use crate::state::{
+    encode_command,
+    layout::tests::members,
+    overview::{self, Probes},
+    placement::{self, Step},
+    tests::cluster,
+};
+
+/// A cluster settles in fewer rounds than this.
+const ROUNDS_MAX: usize = 20;
+
+#[derive(Clone, Copy, Debug)]
+enum Event {
+    Stop(NodeId),
+    /// A node has been down for `replace_after`.
+    StayAway(NodeId),
+    Return(NodeId),
+    /// A node joins, in the site of this one.
+    Join(NodeId),
+    Drain(NodeId),
+    /// With `--force` if the node is down.
+    Remove(NodeId),
+}
+
+#[derive(Clone)]
+struct World {
+    state: State,
+    up: BTreeSet<NodeId>,
+    /// The voters that each group really has.
+    voters: BTreeMap<u32, Vec<NodeId>>,
+    /// For the message of a failure.
+    history: String,
+}
+
+impl World {
+    /// Creates a cluster whose groups have their wanted voters. For `sites`, see [`members`].
+    fn new(sites: &str, voters: u32) -> Self {
+        let mut state = cluster(sites.len() as u64);
+        state.settings.voters = voters;
+        for (member, placed) in state.members.values_mut().zip(members(sites)) {
+            (member.site, member.witness, member.signs) = (placed.site, placed.witness, true);
+        }
+        state.partitions = placement::misplaced(&state).into_iter().collect();
+        let mut voters = state.partitions.clone();
+        voters.insert(CONTROL_GROUP, state.layout().control_voters());
+        Self { up: state.present(), state, voters, history: sites.to_owned() }
+    }
+
+    fn has_majority(&self, group: u32, up: &BTreeSet<NodeId>) -> bool {
+        let voters = &self.voters[&group];
+        voters.iter().filter(|node| up.contains(node)).count() > voters.len() / 2
+    }
+
+    /// Whether a group stores and delivers mail while only the nodes in `up` run.
+    fn works(&self, group: u32, up: &BTreeSet<NodeId>) -> bool {
+        let can_lead = |node: &NodeId| up.contains(node) && !self.state.is_witness(*node);
+        self.has_majority(group, up) && self.voters[&group].iter().any(can_lead)
+    }
+
+    fn wanted(&self, group: u32) -> Vec<NodeId> {
+        match group {
+            CONTROL_GROUP => self.state.layout().control_voters(),
+            partition => self.state.partitions[&partition].clone(),
+        }
+    }
+
+    fn leader(&self, group: u32) -> Option<NodeId> {
+        let wanted = self.wanted(group);
+        let running = self.voters[&group].iter().copied().filter(|node| self.up.contains(node));
+        let unfit = |node: &NodeId| (self.state.is_witness(*node), !wanted.contains(node));
+        running.min_by_key(unfit).filter(|_| self.has_majority(group, &self.up))
+    }
+
+    fn reports(&self) -> Reports {
+        let mut reports: Reports = self.up.iter().map(|node| (*node, <_>::default())).collect();
+        for (id, voters) in &self.voters {
+            let leader = self.leader(*id);
+            for (node, report) in reports.iter_mut().filter(|(node, _)| voters.contains(node)) {
+                report.groups.push(pb::GroupReport {
+                    id: *id,
+                    leads: leader == Some(*node),
+                    quorum_age_ms: Some(0),
+                    voters: voters.clone(),
+                    last_term: Some(1),
+                    ..pb::GroupReport::default()
+                });
+            }
+        }
+        reports
+    }
+
+    fn status(&self) -> pb::StatusReply {
+        overview::status(&self.state, &self.reports(), &Probes::new())
+    }
+
+    /// Submits a command. `None` if the control group cannot commit it, or refuses it.
+    fn command(&mut self, change: Change) -> Option<()> {
+        self.has_majority(CONTROL_GROUP, &self.up).then_some(())?;
+        (!matches!(self.state.apply(&encode_command(change)), Reply::Refused(_))).then_some(())
+    }
+
+    fn set_away(&mut self, node: NodeId, away: bool) -> Option<()> {
+        self.command(Change::SetAway(pb::SetAway { node, away, at_ms: 1 }))
+    }
+
+    /// Returns the world after an event. `None` if the event is impossible or refused.
+    fn after(&self, event: Event, status: &pb::StatusReply) -> Option<Self> {
+        let mut next = self.clone();
+        match event {
+            Event::Stop(node) => next.up.remove(&node).then_some(())?,
+            Event::Return(node) => next.up.insert(node).then_some(())?,
+            Event::StayAway(node) if self.up.contains(&node) => return None,
+            Event::StayAway(node) => next.set_away(node, true)?,
+            Event::Join(beside) => next.join(beside)?,
+            Event::Drain(node) => {
+                drain_is_safe(node, status).ok()?;
+                let force = joins_drained_site(node, &self.state);
+                next.command(Change::StartDrain(pb::StartDrain { node, force, ..<_>::default() }))?;
+            }
+            Event::Remove(node) => next.remove(node, status)?,
+        }
+        next.history += &format!(", {event:?}");
+        Some(next)
+    }
+
+    fn join(&mut self, beside: NodeId) -> Option<()> {
+        self.has_majority(CONTROL_GROUP, &self.up).then_some(())?;
+        let site = self.state.members[&beside].site.clone();
+        let member = pb::Member { site, started: true, signs: true, ..pb::Member::default() };
+        self.up.insert(self.state.new_member(member).ok()?);
+        Some(())
+    }
+
+    fn remove(&mut self, node: NodeId, status: &pb::StatusReply) -> Option<()> {
+        let forced = !self.up.contains(&node);
+        let is_last = self.state.staying().all(|it| it == node || self.state.is_witness(it));
+        let verdict = removal_is_safe(node, forced, &self.state, status);
+        if forced && !is_last && self.has_majority(CONTROL_GROUP, &self.up) {
+            assert_eq!(verdict, Ok(()), "{}: a dead node cannot be removed", self.history);
+        }
+        verdict.ok()?;
+        self.command(Change::StartRemoval(pb::StartRemoval { node, forced, ..<_>::default() }))?;
+        if !forced {
+            return Some(());
+        }
+        for rebuilt in rebuilds(&self.state, &self.reports(), |lost| lost == node) {
+            self.voters.insert(rebuilt.partition, vec![rebuilt.node]);
+            rebuilt.silent.into_iter().try_for_each(|silent| self.set_away(silent, true))?;
+        }
+        for (id, _) in self.voters.iter().filter(|(_, voters)| voters.contains(&node)) {
+            assert!(self.has_majority(*id, &self.up), "{}: {id} is not rebuilt", self.history);
+        }
+        Some(())
+    }
+
+    /// Lets the health monitor and each leader take one step.
+    fn reconcile(&mut self) {
+        let returned = self.state.away.keys().copied().filter(|node| self.up.contains(node));
+        for node in returned.collect::<Vec<_>>() {
+            self.set_away(node, false);
+        }
+        for (partition, voters) in placement::misplaced(&self.state) {
+            if self.command(Change::Place(pb::Place { partition, voters })).is_some() {
+                self.voters.entry(partition).or_insert_with(|| vec![partition.into()]);
+            }
+        }
+        for id in self.voters.keys().copied().collect::<Vec<_>>() {
+            self.change_voters(id);
+        }
+        if self.state.removals.is_empty() {
+            return;
+        }
+        for node in overview::removable_nodes(&self.state, &self.reports()) {
+            if self.command(Change::FinishRemoval(pb::FinishRemoval { node, at_ms: 1 })).is_some() {
+                self.up.remove(&node);
+            }
+        }
+    }
+
+    fn change_voters(&mut self, id: u32) {
+        let Some(leader) = self.leader(id) else { return };
+        let mut voters = self.voters[&id].clone();
+        match placement::next_step(&self.state, &voters, &self.wanted(id), leader, &self.up, 0) {
+            None => return,
+            Some(Step::Add(node) | Step::AddAbsent(node)) => voters.push(node),
+            Some(Step::Remove(node)) => {
+                voters.retain(|voter| *voter != node);
+                assert!(
+                    self.state.is_leaving(node) || voters.len() >= self.fewest_voters(id),
+                    "{}: node {node} loses its vote in group {id}, and no other node has taken it",
+                    self.history
+                );
+            }
+        }
+        voters.sort_unstable();
+        self.voters.insert(id, voters);
+        assert!(self.has_majority(id, &self.up), "{}: a step has stopped {id}", self.history);
+    }
+
+    /// The size below which a group shrinks only if an operator removes a voter.
+    fn fewest_voters(&self, id: u32) -> usize {
+        let wanted = match id {
+            CONTROL_GROUP if self.state.layout().has_sites() => 3,
+            CONTROL_GROUP => 5,
+            _ => self.state.voters(),
+        };
+        wanted.min(self.state.staying().count())
+    }
+
+    /// Puts each claim of the cluster to the test.
+    fn check(&self, status: &pb::StatusReply) {
+        let survives = |lost: &dyn Fn(NodeId) -> bool, groups: &dyn Fn(&[NodeId]) -> bool| {
+            let up = self.up.iter().copied().filter(|node| !lost(*node)).collect();
+            self.voters.iter().all(|(id, voters)| !groups(voters) || self.works(*id, &up))
+        };
+        let history = &self.history;
+        let survival = Survival::of(status);
+        for lost in (1_u32..1 << 8).filter(|lost| lost.count_ones() as usize <= survival.nodes) {
+            let is_true = survives(&|node| lost >> (node - 1) & 1 == 1, &|_| true);
+            assert!(is_true, "{history}: it is false that the cluster {survival}");
+        }
+        for loss in survival.sites.iter().filter(|loss| loss.stops.is_empty()) {
+            let is_true = survives(&|node| self.state.members[&node].site == loss.site, &|_| true);
+            assert!(is_true, "{history}: it is false that the cluster {survival}");
+        }
+        for node in self.up.iter().filter(|node| drain_is_safe(**node, status).is_ok()) {
+            let is_lost = |other| other == *node || self.state.drained(other);
+            let is_true = survives(&is_lost, &|voters| voters.contains(node));
+            assert!(is_true, "{history}: node {node} is called safe to stop, and is not");
+        }
+        let has_three = self.state.next_node == 4 && self.state.staying().count() == 3;
+        if has_three && self.up.len() >= 2 {
+            assert!(survives(&|_| false, &|_| true), "{history}: two of three nodes do not work");
+        }
+    }
+
+    fn events(&self) -> Vec<Event> {
+        let mut events = Vec::new();
+        let mut sites = HashSet::new();
+        for (node, member) in &self.state.members {
+            events.extend([Event::Stop, Event::StayAway, Event::Return].map(|event| event(*node)));
+            if !self.state.drained(*node) {
+                events.push(Event::Drain(*node));
+            }
+            if !self.state.is_leaving(*node) {
+                events.push(Event::Remove(*node));
+            }
+            if self.state.next_node <= 6 && sites.insert(&member.site) {
+                events.push(Event::Join(*node));
+            }
+        }
+        events
+    }
+
+    /// Everything that decides what can happen next.
+    fn key(&self) -> Vec<u8> {
+        let State { members, partitions, away, drains, removals, next_node, .. } = &self.state;
+        let mut key = vec![*next_node as u8];
+        for (node, member) in members {
+            let flags =
+                [self.up.contains(node), away.contains_key(node), drains.contains_key(node)];
+            key.extend([*node as u8, member.site.bytes().next().unwrap_or(0)]);
+            key.extend(flags.map(u8::from));
+            key.push(removals.get(node).map_or(0, |removal| 1 + u8::from(removal.forced)));
+        }
+        for voters in partitions.values().chain(self.voters.values()) {
+            key.extend(voters.iter().map(|node| *node as u8).chain([u8::MAX]));
+        }
+        key
+    }
+}
+
+/// Checks every state that `depth` events can lead to. The next event may come after any round of the reconciliation.
+fn explore(start: World, depth: usize) {
+    let more = std::env::var("PPSW_MORE_EVENTS").map_or(0, |more| more.parse().unwrap());
+    let name = start.history.clone();
+    let mut seen = HashSet::from([start.key()]);
+    let mut worlds = vec![start];
+    for left in (0..=depth + more).rev() {
+        let mut next = Vec::new();
+        for world in worlds {
+            let status = world.status();
+            world.check(&status);
+            let events = if left == 0 { Vec::new() } else { world.events() };
+            for mut world in events.into_iter().filter_map(|event| world.after(event, &status)) {
+                let mut rounds = 0;
+                while seen.insert(world.key()) {
+                    next.push(world.clone());
+                    world.reconcile();
+                    world.history.push('.');
+                    rounds += 1;
+                    assert!(rounds < ROUNDS_MAX, "{}: the cluster does not settle", world.history);
+                }
+            }
+        }
+        worlds = next;
+    }
+    println!("{name}: {} states after up to {} events", seen.len(), depth + more);
+}
+
+#[test]
+fn three_nodes() {
+    for sites in ["---", "abW"] {
+        explore(World::new(sites, 3), 4);
+    }
+    explore(World::new("aab", 3), 3);
+}
+
+#[test]
+fn four_nodes() {
+    for sites in ["----", "aabb", "aabW"] {
+        explore(World::new(sites, 3), 3);
+    }
+}
+
+#[test]
+fn five_nodes() {
+    for (sites, voters) in [("-----", 3), ("-----", 5), ("aabbc", 3), ("aabbW", 3)] {
+        explore(World::new(sites, voters), 3);
+    }
+}
+
+#[test]
+fn cluster_that_an_earlier_release_has_shrunk_recovers() {
+    let mut world = World::new("---", 3);
+    world.up.remove(&3);
+    world.set_away(3, true);
+    for voters in world.voters.values_mut().chain(world.state.partitions.values_mut()) {
+        voters.retain(|node| *node != 3);
+    }
+    world.reconcile();
+    assert!(world.voters.values().all(|voters| voters.len() == 3), "{:?}", world.voters);
+    explore(world, 3);
+}

@@ -1,0 +1,86 @@
+//! What each member can do as a voter, according to its report and its probe.
+
+use std::collections::BTreeMap;
+
+use ppsw_proto::control as pb;
+use ppsw_spool::NodeId;
+
+use super::names;
+use crate::state::unknown::node_names;
+
+#[derive(Clone, Debug)]
+pub(super) struct Members(BTreeMap<NodeId, Member>);
+
+#[derive(Clone, Debug)]
+pub(super) struct Member {
+    pub(super) answers: bool,
+    pub(super) is_witness: bool,
+    /// It may be stopped at any moment.
+    pub(super) is_drained: bool,
+    pub(super) is_leaving: bool,
+    is_disk_low: bool,
+    /// An older version cannot be probed, and is trusted.
+    probe: Option<pb::ProbeReply>,
+}
+
+impl Members {
+    pub(super) fn of(status: &pb::StatusReply) -> Self {
+        let member = |node: &pb::NodeStatus| {
+            let known = node.member.as_ref()?;
+            let disk = node.report.as_ref().and_then(|report| report.disk);
+            let member = Member {
+                answers: node.report.is_some(),
+                is_witness: known.witness,
+                is_drained: node.drain.is_some(),
+                is_leaving: node.removal.is_some(),
+                is_disk_low: disk.is_some_and(|disk| disk.low),
+                probe: node.probe.clone(),
+            };
+            Some((known.id, member))
+        };
+        Self(status.nodes.iter().filter_map(member).collect())
+    }
+
+    /// Whether a node is a member that fulfils a condition.
+    pub(super) fn is(&self, node: NodeId, condition: impl FnOnce(&Member) -> bool) -> bool {
+        self.0.get(&node).is_some_and(condition)
+    }
+
+    /// Whether a node has all committed entries of a group, and stores new ones.
+    pub(super) fn stores(&self, node: NodeId, group: u32) -> bool {
+        let passes = |probe: &pb::ProbeReply| probe.stores && !probe.behind.contains(&group);
+        self.is(node, |it| it.answers && !it.is_disk_low && it.probe.as_ref().is_none_or(passes))
+    }
+
+    /// Whether a node is about to stop, or may be stopped.
+    pub(super) fn may_vanish(&self, node: NodeId) -> bool {
+        self.is(node, |it| it.is_drained || it.is_leaving)
+    }
+
+    /// Whether a node accepts and delivers mail when it is elected.
+    pub(super) fn can_lead(&self, node: NodeId) -> bool {
+        self.is(node, |it| !it.is_witness) && !self.may_vanish(node)
+    }
+
+    pub(super) fn reaches(&self, from: NodeId, to: NodeId) -> bool {
+        self.is(from, |it| it.probe.as_ref().is_none_or(|probe| !probe.unreached.contains(&to)))
+    }
+
+    /// Says what keeps a node that answers from being a full voter. Each text continues "node 3 …".
+    pub(super) fn defects(&self, node: NodeId) -> Vec<String> {
+        let Some(member) = self.0.get(&node) else { return Vec::new() };
+        let mut defects = Vec::new();
+        let probe = member.probe.as_ref();
+        if member.is_disk_low {
+            defects.push("is low on disk space".to_owned());
+        } else if probe.is_some_and(|probe| !probe.stores) {
+            defects.push("does not get entries onto its disk".to_owned());
+        } else if let Some(probe) = probe.filter(|probe| !probe.behind.is_empty()) {
+            defects.push(format!("lacks entries of {}", names(&probe.behind)));
+        }
+        if let Some(probe) = probe.filter(|probe| !probe.unreached.is_empty()) {
+            defects.push(format!("cannot reach {}", node_names(&probe.unreached)));
+        }
+        defects
+    }
+}

@@ -1,0 +1,334 @@
+//! The one answer to "what may be stopped?", for `status`, `drain`, `rolling-restart`, `node remove`, the status page
+//! and the metric.
+//!
+//! A group works if a majority of its voters store its entries, reach each other, and include one that can lead.
+
+mod members;
+mod quorums;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
+
+use ppsw_proto::control as pb;
+use ppsw_spool::NodeId;
+
+pub(super) use self::quorums::voter_sets;
+use self::{members::Members, quorums::Quorums};
+use super::{CONTROL_GROUP, layout::Layout, unknown::are_down};
+
+/// A line names at most this many partitions in one list.
+const PARTITIONS_NAMED_MAX: usize = 8;
+
+/// The losses after which all groups go on working. It is displayed as one line.
+#[derive(Clone, Debug)]
+pub struct Survival {
+    /// How many nodes may be lost, whichever they are.
+    pub nodes: usize,
+    /// The sites with a node that answers. Empty if no node names a site.
+    pub sites: Vec<SiteLoss>,
+    /// Groups that cannot work even now.
+    stopped: Vec<u32>,
+    /// Groups that have no leader, so that it is not known whether they work.
+    leaderless: Vec<u32>,
+    /// Groups that the loss of one node can stop.
+    tight: Vec<u32>,
+    members: Members,
+    groups: Vec<Quorums>,
+}
+
+/// The result of losing all nodes of a site.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SiteLoss {
+    /// Empty for the nodes without a site.
+    pub site: String,
+    /// The groups that would stop, the control group as 0.
+    pub stops: Vec<u32>,
+    why: String,
+}
+
+/// Why a node must not be stopped, and what to do.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum UnsafeStop {
+    /// Other nodes are down, drained or leaving, or none could lead in its place.
+    #[error("{0}")]
+    Needed(String),
+    /// A voter has failed its probe, or an election is under way. This may be over in a moment.
+    #[error("{0}")]
+    Unsettled(String),
+    /// The cluster has too few nodes to do without this one, however healthy they are.
+    #[error("{0}")]
+    TooFew(String),
+}
+
+impl Survival {
+    /// Judges a cluster as it is.
+    #[must_use]
+    pub fn of(status: &pb::StatusReply) -> Self {
+        let members = Members::of(status);
+        let groups = status.control.iter().chain(&status.partitions);
+        let groups: Vec<Quorums> = groups.map(|group| Quorums::of(group, &members)).collect();
+        let leaderless = ids(groups.iter().filter(|group| !group.is_led));
+        let spare = |group: &Quorums| if group.is_led { group.spare() } else { 0 };
+        let mut survival = Self {
+            nodes: groups.iter().map(spare).min().unwrap_or(0),
+            sites: Vec::new(),
+            stopped: ids(groups.iter().filter(|group| !group.works())),
+            leaderless,
+            tight: ids(groups.iter().filter(|group| spare(group) == 0)),
+            members,
+            groups,
+        };
+        let layout = Layout::of_status(status);
+        let answers = |node: &NodeId| survival.members.is(*node, |it| it.answers);
+        let sites =
+            layout.sites().filter(|(_, nodes)| layout.has_sites() && nodes.iter().any(answers));
+        survival.sites = sites.map(|(site, nodes)| SiteLoss::of(site, nodes, &survival)).collect();
+        survival
+    }
+
+    /// Judges a cluster as it will be when its drained nodes are stopped.
+    #[must_use]
+    pub fn without_drained(status: &pb::StatusReply) -> Self {
+        let mut status = status.clone();
+        for node in status.nodes.iter_mut().filter(|node| node.drain.is_some()) {
+            node.report = None;
+        }
+        Self::of(&status)
+    }
+
+    /// Whether any one site may be lost. `None` if no node names a site.
+    #[must_use]
+    pub fn any_site(&self) -> Option<bool> {
+        (!self.sites.is_empty()).then(|| self.sites.iter().all(|loss| loss.stops.is_empty()))
+    }
+
+    /// Says what keeps a node that answers from being a full voter. Each text continues "node 3 …".
+    #[must_use]
+    pub fn defects(&self, node: NodeId) -> Vec<String> {
+        self.members.defects(node)
+    }
+
+    /// Returns what operators should know about a node as a voter.
+    #[must_use]
+    pub fn notes(&self, node: &pb::NodeStatus) -> Vec<String> {
+        let id = node.member.as_ref().map_or(0, |member| member.id);
+        let mut notes = self.defects(id);
+        if node.report.is_none() && node.away.is_some() {
+            notes.push(match ids(self.groups.iter().filter(|it| it.has_voter(id))).as_slice() {
+                [] => "unreachable; other nodes have taken over its votes".to_owned(),
+                groups => format!("unreachable; it keeps its votes in {}", names(groups)),
+            });
+        }
+        if node.state == "drained" {
+            let verdict = self.may_stop(id).map_err(|why| format!("do not stop it: {why}"));
+            notes.push(verdict.map_or_else(|warning| warning, |()| "safe to stop".to_owned()));
+        }
+        notes
+    }
+
+    /// Checks that the groups in which a node votes go on working if it stops, and the nodes that are drained or
+    /// leaving stop too.
+    ///
+    /// # Errors
+    /// The groups that would stop, and why.
+    pub fn may_stop(&self, node: NodeId) -> Result<(), UnsafeStop> {
+        let own = || self.groups.iter().filter(|group| group.has_voter(node));
+        let is_heir =
+            |other: &NodeId| *other != node && self.members.is(*other, |it| !it.is_witness);
+        let has_no_heir = |group: &&Quorums| !group.sets.iter().flatten().any(is_heir);
+        if let Some(group) = own().find(|group| group.id != CONTROL_GROUP && has_no_heir(group)) {
+            return Err(UnsafeStop::Needed(format!(
+                "no other node can take partition {}: node {node} is its only voter that can lead. Join another node",
+                group.id
+            )));
+        }
+        self.do_without(node, own())?;
+        match ids(own().filter(|group| !group.is_led)).as_slice() {
+            [] => Ok(()),
+            groups => Err(UnsafeStop::Unsettled(format!(
+                "no leader has been elected in {}. Try again when `ppswctl status` shows one",
+                names(groups)
+            ))),
+        }
+    }
+
+    /// Checks that groups would work with the voters that they get when a node has left.
+    pub(super) fn may_leave(
+        &self,
+        node: NodeId,
+        next: &[pb::GroupStatus],
+    ) -> Result<(), UnsafeStop> {
+        let next: Vec<Quorums> = next.iter().map(|it| Quorums::of(it, &self.members)).collect();
+        self.do_without(node, next.iter())
+    }
+
+    fn do_without<'a>(
+        &self,
+        node: NodeId,
+        groups: impl Iterator<Item = &'a Quorums>,
+    ) -> Result<(), UnsafeStop> {
+        let is_lost = |other: NodeId| other == node || self.members.may_vanish(other);
+        let stopped: Vec<&Quorums> = groups.filter(|group| !group.works_without(is_lost)).collect();
+        if stopped.is_empty() {
+            return Ok(());
+        }
+        let voters = stopped.iter().flat_map(|group| group.sets.iter().flatten().copied());
+        let others: BTreeSet<NodeId> = voters.filter(|other| *other != node).collect();
+        let groups = names(&ids(stopped.into_iter()));
+        Err(self.explain(&format!("{groups} would have no majority without node {node}"), &others))
+    }
+
+    /// Finds out why the `others` cannot do without a node.
+    fn explain(&self, effect: &str, others: &BTreeSet<NodeId>) -> UnsafeStop {
+        let find = |condition: fn(&members::Member) -> bool| {
+            let found = others.iter().copied().filter(|other| self.members.is(*other, condition));
+            found.collect::<Vec<NodeId>>()
+        };
+        let wait = "Wait until `ppswctl status` shows a spare voter";
+        let down = find(|it| !it.answers);
+        if !down.is_empty() {
+            return UnsafeStop::Needed(format!("{effect}, because {}. {wait}", are_down(&down)));
+        }
+        if let Some(other) = find(|it| it.is_leaving).first() {
+            return UnsafeStop::Needed(format!(
+                "{effect}, because node {other} is being removed. Wait until it has left"
+            ));
+        }
+        if let Some(other) = find(|it| it.is_drained).first() {
+            return UnsafeStop::Needed(format!(
+                "{effect}, because node {other} is already drained. Run `ppswctl undrain {other}` first"
+            ));
+        }
+        let defect = |other: &NodeId| Some((*other, self.defects(*other).into_iter().next()?));
+        if let Some((other, defect)) = others.iter().find_map(defect) {
+            return UnsafeStop::Unsettled(format!(
+                "{effect}, because node {other} {defect}. {wait}"
+            ));
+        }
+        UnsafeStop::TooFew(format!(
+            "{effect}, because there are too few other voters. Join another node"
+        ))
+    }
+
+    /// Describes the voters that count.
+    fn working(&self) -> &'static str {
+        let voters = self.groups.iter().flat_map(|group| group.sets.iter().flatten());
+        let is_impaired = |node: &NodeId| {
+            !self.defects(*node).is_empty()
+                || self.members.is(*node, |it| it.answers && it.is_drained)
+        };
+        if voters.into_iter().any(is_impaired) { "in working order" } else { "up" }
+    }
+}
+
+impl fmt::Display for Survival {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if !self.stopped.is_empty() {
+            let groups = names(&self.stopped);
+            return write!(
+                f,
+                "survives no further loss: too few voters of {groups} are {}",
+                self.working()
+            );
+        }
+        if !self.leaderless.is_empty() {
+            let groups = names(&self.leaderless);
+            return write!(f, "survives no further loss: no leader has been elected in {groups}");
+        }
+        let (survived, fatal): (Vec<_>, Vec<_>) =
+            self.sites.iter().partition(|loss| loss.stops.is_empty());
+        let mut losses = Vec::new();
+        let any_site = self.any_site() == Some(true);
+        match self.nodes {
+            0 => {}
+            1 if any_site => {}
+            1 => losses.push("any one node".to_owned()),
+            nodes => losses.push(format!("any {} nodes", number(nodes))),
+        }
+        match any_site {
+            true => losses.insert(0, "any one site".to_owned()),
+            false => losses.extend(survived.iter().map(|loss| loss.name())),
+        }
+        let fatal: Vec<String> =
+            fatal.iter().map(|loss| format!("{}: {}", loss.name(), loss.why)).collect();
+        let losses = losses.join(" or ");
+        match (losses.is_empty(), fatal.is_empty()) {
+            (false, true) => write!(f, "survives the loss of {losses}"),
+            (false, false) => {
+                write!(f, "survives the loss of {losses}, but not {}", fatal.join("; not "))
+            }
+            (true, false) => write!(f, "does not survive the loss of {}", fatal.join("; nor of ")),
+            (true, true) => write!(
+                f,
+                "does not survive the loss of a node: there is no spare voter in {}",
+                names(&self.tight)
+            ),
+        }
+    }
+}
+
+impl SiteLoss {
+    fn of(site: &str, nodes: &[NodeId], survival: &Survival) -> Self {
+        let is_there = |node: NodeId| nodes.contains(&node);
+        let is_stopped = |group: &&Quorums| !(group.is_led && group.works_without(is_there));
+        let stops = || survival.groups.iter().filter(is_stopped);
+        // Groups by the site's share of their voters. `None`: it is a minority, so the placement is not the cause.
+        let mut causes: BTreeMap<Option<(usize, usize)>, Vec<&Quorums>> = BTreeMap::new();
+        for group in stops() {
+            let share =
+                |set: &Vec<NodeId>| (set.iter().filter(|n| is_there(**n)).count(), set.len());
+            let share = group.sets.iter().map(share).find(|(there, total)| 2 * there >= *total);
+            causes.entry(share).or_default().push(group);
+        }
+        let has = if site.is_empty() { "they have" } else { "it has" };
+        let why = causes.into_iter().rev().map(|(share, groups)| {
+            let groups = names(&ids(groups.into_iter()));
+            match share {
+                None => format!("too few other voters of {groups} are {}", survival.working()),
+                Some((there, total)) if there == total => format!("{has} all voters of {groups}"),
+                Some((there, total)) => {
+                    format!("{has} {} of {} voters of {groups}", number(there), number(total))
+                }
+            }
+        });
+        let why = why.collect::<Vec<_>>().join(", and ");
+        Self { site: site.to_owned(), stops: ids(stops()), why }
+    }
+
+    fn name(&self) -> String {
+        match self.site.as_str() {
+            "" => "the nodes without a site".to_owned(),
+            site => format!("site {site}"),
+        }
+    }
+}
+
+fn ids<'a>(groups: impl Iterator<Item = &'a Quorums>) -> Vec<u32> {
+    groups.map(|group| group.id).collect()
+}
+
+/// `partition 1`, `the control group and partitions 1, 2 and 3`
+pub(super) fn names(groups: &[u32]) -> String {
+    let mut partitions: Vec<String> =
+        groups.iter().filter(|id| **id != CONTROL_GROUP).map(u32::to_string).collect();
+    if partitions.len() > PARTITIONS_NAMED_MAX {
+        let more = partitions.split_off(PARTITIONS_NAMED_MAX - 1).len();
+        partitions.push(format!("{more} more"));
+    }
+    let partitions = partitions.split_last().map(|(last, others)| match others {
+        [] => format!("partition {last}"),
+        others => format!("partitions {} and {last}", others.join(", ")),
+    });
+    let control = groups.contains(&CONTROL_GROUP).then(|| "the control group".to_owned());
+    control.into_iter().chain(partitions).collect::<Vec<_>>().join(" and ")
+}
+
+fn number(count: usize) -> String {
+    let words = ["no", "one", "two", "three", "four", "five", "six"];
+    words.get(count).map_or_else(|| count.to_string(), |word| (*word).to_owned())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,103 @@
+//! Copies one group into a log of its own, which `ppswd salvage` can read.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::{Arc, mpsc},
+};
+
+use bytes::Bytes;
+
+use super::{Done, Entry, GroupId, Log, LogError, Options};
+use crate::{env::Disk, limits::APPEND_BYTES_MAX};
+
+/// Small, because most copies are.
+const SEGMENT_BYTES: u64 = 4 * 1024 * 1024;
+
+/// Extension of the directory until the copy is complete.
+const UNFINISHED: &str = "copying";
+
+impl Log {
+    /// Copies the checkpoint and the entries of a group into a new directory beside this log, and
+    /// returns its path. The directory has the name of the log with `extension`, and exists only
+    /// when it is complete and durable. An entry that is damaged here gets the payload `blank`.
+    ///
+    /// The group must not change meanwhile. Blocks on the disk, and waits while that is full.
+    ///
+    /// # Errors
+    /// An error of either log.
+    pub fn copy_group(
+        &self,
+        group: GroupId,
+        extension: &str,
+        blank: &Bytes,
+    ) -> Result<PathBuf, LogError> {
+        let disk = &self.inner.shared.disk;
+        let dir = &self.inner.shared.dir;
+        let unfinished = dir.with_extension(format!("{UNFINISHED}-{group}"));
+        let finished = dir.with_extension(extension);
+        let failed = |e| LogError::Disk(format!("copying to {}: {e}", finished.display()));
+        clear(&**disk, &unfinished).map_err(failed)?;
+        let options =
+            Options { dir: unfinished.clone(), segment_bytes: SEGMENT_BYTES, cache_bytes: 0 };
+        self.copy_to(&Self::open(Arc::clone(disk), options)?, group, blank)?;
+        disk.rename(&unfinished, &finished).map_err(failed)?;
+        let parent = dir.parent().filter(|parent| *parent != Path::new(""));
+        disk.sync_dir(parent.unwrap_or_else(|| Path::new("."))).map_err(failed)?;
+        Ok(finished)
+    }
+
+    fn copy_to(&self, copy: &Self, group: GroupId, blank: &Bytes) -> Result<(), LogError> {
+        let state = self.state(group);
+        if let Some(checkpoint) = state.checkpoint {
+            wait(|done| copy.save_checkpoint(group, checkpoint, done))?;
+        }
+        if let Some(purged) = state.purged {
+            wait(|done| copy.purge(group, purged, done))?;
+        }
+        let Some((mut next, last)) = state.first.zip(state.last) else { return Ok(()) };
+        while next <= last.index {
+            let entries = self.read_despite_damage(group, next, last.index + 1, blank)?;
+            next += entries.len() as u64;
+            wait(|done| copy.append(group, entries, done))?;
+        }
+        Ok(())
+    }
+
+    /// Reads the first entries of a range, at least one.
+    fn read_despite_damage(
+        &self,
+        group: GroupId,
+        start: u64,
+        end: u64,
+        blank: &Bytes,
+    ) -> Result<Vec<Entry>, LogError> {
+        match self.read(group, start..end, APPEND_BYTES_MAX) {
+            Err(LogError::DamagedEntry { index, .. }) if index > start => {
+                self.read_despite_damage(group, start, index, blank)
+            }
+            Err(error @ LogError::DamagedEntry { .. }) => {
+                tracing::error!(%error, "a damaged entry is left out of a copy");
+                let position = self.position(group, start).ok_or(error)?;
+                Ok(vec![Entry { position, payload: blank.clone() }])
+            }
+            read => read,
+        }
+    }
+}
+
+/// Creates a directory, or empties one that an interrupted copy has left.
+fn clear(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    disk.create_dir(dir)?;
+    disk.list(dir)?.iter().try_for_each(|name| disk.remove(&dir.join(name)))
+}
+
+/// Runs a write and blocks until it is durable.
+fn wait(write: impl FnOnce(Done)) -> Result<(), LogError> {
+    let (tell, told) = mpsc::channel();
+    write(Box::new(move |result| {
+        // The receiver waits below.
+        let _ = tell.send(result);
+    }));
+    told.recv().unwrap_or_else(|_| Err(LogError::Disk("the log has stopped".to_owned())))
+}
