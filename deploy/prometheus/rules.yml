@@ -76,9 +76,19 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value }} nodes have lost their votes because they are silent"
-          description: "Their replicas were moved to others. They get them back when they answer."
+          summary: "{{ $value }} nodes have been silent for a long time"
+          description: "Spare nodes take their votes until they answer again."
           runbook_url: https://ppswitch.example/docs/runbook.md#ppswnodeaway
+      - alert: PpswNoSpareNode
+        # A smaller cluster never has a node to spare. The label of the leader is dropped, so that an election does not restart the wait.
+        expr: min(ppsw_survivable_node_losses == 0) and on () count(up{job="ppswd"}) >= 3
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "the cluster does not survive the loss of a node"
+          description: "A voter is down, stores no entries, or cannot reach another one. Do not stop any node."
+          runbook_url: https://ppswitch.example/docs/runbook.md#ppswnosparenode
       - alert: PpswRemovalStuck
         expr: ppsw_leaving_nodes > 0 and on (instance) ppsw_raft_leading{group="0"} == 1
         for: 6h
@@ -214,6 +224,14 @@ groups:
           summary: "the log of {{ $labels.instance }} is damaged ({{ $labels.how }})"
           description: "The node ends with code 65, and comes back under a new number, once."
           runbook_url: https://ppswitch.example/docs/runbook.md#ppswlogdamaged
+      - alert: PpswLogsDiverged
+        expr: ppsw_kept_logs > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} had committed entries that their leader lacks"
+          description: "Other disks have gone back in time. The node has kept the entries, and queues their mail again."
+          runbook_url: https://ppswitch.example/docs/runbook.md#ppswlogsdiverged
       - alert: PpswLogReadRetries
         expr: increase(ppsw_log_read_retries_total[1h]) > 0 or (ppsw_log_read_retries_total unless max_over_time(ppsw_log_read_retries_total[10m] offset 1h))
         labels:

@@ -144,6 +144,44 @@ tests:
         eval_time: 10m
         exp_samples:
           - { labels: 'ALERTS{alertname="PpswNodeAway",alertstate="firing",instance="a",severity="warning"}', value: 1 }
+  - name: "PpswNoSpareNode: a short restart is no reason, and b takes over from a as the leader"
+    interval: 1m
+    input_series:
+      - { series: 'ppsw_survivable_node_losses{instance="a"}', values: 1x4 0x4 1x9 0x7 stale }
+      - { series: 'ppsw_survivable_node_losses{instance="b"}', values: _x28 0x20 }
+      - { series: 'up{job="ppswd",instance="a"}', values: 1x50 }
+      - { series: 'up{job="ppswd",instance="b"}', values: 1x50 }
+      - { series: 'up{job="ppswd",instance="c"}', values: 1x50 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertname="PpswNoSpareNode",alertstate="firing"}', eval_time: 25m, exp_samples: [] }
+      - expr: 'ALERTS{alertname="PpswNoSpareNode",alertstate="firing"}'
+        eval_time: 37m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="PpswNoSpareNode",alertstate="firing",severity="warning"}', value: 1 }
+  - name: "PpswNoSpareNode: the cluster has two nodes, until a third one is installed"
+    interval: 1m
+    input_series:
+      - { series: 'ppsw_survivable_node_losses{instance="a"}', values: 0x50 }
+      - { series: 'up{job="ppswd",instance="a"}', values: 1x50 }
+      - { series: 'up{job="ppswd",instance="b"}', values: 1x50 }
+      - { series: 'up{job="ppswd",instance="c"}', values: _x30 0x20 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertname="PpswNoSpareNode",alertstate="firing"}', eval_time: 29m, exp_samples: [] }
+      - expr: 'ALERTS{alertname="PpswNoSpareNode",alertstate="firing"}'
+        eval_time: 47m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="PpswNoSpareNode",alertstate="firing",severity="warning"}', value: 1 }
+  - name: "PpswLogsDiverged: the operator deletes the kept log"
+    interval: 1m
+    input_series:
+      - { series: 'ppsw_kept_logs{instance="a"}', values: 0x4 2x9 0x10 }
+      - { series: 'ppsw_kept_logs{instance="b"}', values: 0x25 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertname="PpswLogsDiverged",alertstate="firing"}', eval_time: 20m, exp_samples: [] }
+      - expr: 'ALERTS{alertname="PpswLogsDiverged",alertstate="firing"}'
+        eval_time: 6m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="PpswLogsDiverged",alertstate="firing",instance="a",severity="critical"}', value: 1 }
   - name: "PpswRemovalStuck: six hours are time enough"
     interval: 1m
     input_series:
