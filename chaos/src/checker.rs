@@ -123,6 +123,8 @@ pub(crate) struct History {
     /// no node could tell.
     left: Option<u64>,
     kinds: BTreeMap<String, u64>,
+    /// Disks went back in time, so any message may arrive twice.
+    allows_repeats: bool,
 }
 
 /// The number of items of each kind, and the violations.
@@ -229,6 +231,11 @@ impl History {
         self.faults.push((fault, nodes));
     }
 
+    /// Notes that disks go back in time. Duplicates are acceptable then, but losses are not.
+    pub(crate) fn allow_repeats(&mut self) {
+        self.allows_repeats = true;
+    }
+
     /// Notes how many messages are in the queue at the end.
     pub(crate) fn left(&mut self, messages: Option<u64>) {
         self.left = messages;
@@ -257,7 +264,7 @@ impl History {
             Some(left) => found.add("queue", format!("{left} messages are left in it")),
             None => found.add("queue", "nobody could tell what is left in it".to_owned()),
         }
-        if verdict.duplicated > verdict.in_flight {
+        if verdict.duplicated > verdict.in_flight && !self.allows_repeats {
             let (surplus, excused) = (verdict.duplicated, verdict.in_flight);
             let mut text = format!("{surplus}, but only {excused} were in flight at the faults:");
             for (fault, _) in &self.faults {
@@ -317,7 +324,7 @@ impl History {
         }
         // A client that saw no answer may send the message again, so each attempt allows one copy.
         let copies = (acknowledged + unknown + count(Answer::Refused)).max(1);
-        if record.carriers.len() > copies {
+        if record.carriers.len() > copies && !self.allows_repeats {
             verdict.copied += 1;
             let ids = &record.carriers;
             found
@@ -325,6 +332,9 @@ impl History {
         }
         let surplus = taken.len().saturating_sub(copies);
         verdict.duplicated += surplus as u64;
+        if self.allows_repeats {
+            return;
+        }
         // Every delivery but the last needs an excuse.
         let mut inexcusable: Vec<_> = taken.split_last().map_or(vec![], |(_, earlier)| {
             earlier.iter().filter(|(taken, node)| self.excuse(taken, *node).is_none()).collect()

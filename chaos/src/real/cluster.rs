@@ -234,7 +234,7 @@ impl Cluster {
         Ok(ended)
     }
 
-    fn start(&mut self, number: u16) -> Result<(), HarnessError> {
+    pub(super) fn start(&mut self, number: u16) -> Result<(), HarnessError> {
         let shims = self.shims.clone();
         let environment = self.node(number).disk.environment(&shims);
         let mut command = self.network.in_node(number);
@@ -245,6 +245,47 @@ impl Cluster {
         node.restart = None;
         node.ending = false;
         Ok(())
+    }
+
+    /// Copies the data of a node, and writes a configuration with other addresses for the copy.
+    /// Returns the path of that file.
+    pub(super) fn copy_machine(&mut self, number: u16) -> Result<PathBuf, HarnessError> {
+        let own = configuration(number, &self.dir);
+        let node = self.node(number);
+        let dir = node.dir.join("clone");
+        // An earlier round may have left one.
+        let _ = fs::remove_dir_all(&dir);
+        let path = dir.join("log");
+        fs::create_dir_all(&path).map_err(|error| HarnessError::File { path, error })?;
+        process::run(Command::new("cp").arg("-a").arg(&node.disk.data).arg(&dir))?;
+        let moved = [SMTP, CONTROL, HTTP].iter().fold(own, |text, port| {
+            text.replace(&format!(":{port}\""), &format!(":{}\"", port + 1))
+        });
+        let config = dir.join("ppswd.toml");
+        write(&config, moved.as_bytes())?;
+        Ok(config)
+    }
+
+    /// Starts the result of [`Self::copy_machine`].
+    pub(super) fn start_copy(&self, number: u16, config: &Path) -> Result<Process, HarnessError> {
+        let mut command = self.network.in_node(number);
+        command.arg(&self.programs.ppswd).args(["run", "--die-with-parent", "--config"]);
+        Process::start(command.arg(config), &config.with_file_name("log/process.log"))
+    }
+
+    /// Returns `ppswctl --json status` as one node sees it. `None` if that node does not answer.
+    pub(super) fn status_at(&self, number: u16) -> Option<Value> {
+        let mut command = Command::new(&self.programs.ppswctl);
+        command.args(["--json", "--address", &network::node(number, CONTROL).to_string()]);
+        let output =
+            command.arg("--credentials").arg(self.dir.join("admin")).arg("status").output();
+        let status: Value = serde_json::from_slice(&output.ok()?.stdout).ok()?;
+        status["nodes"].is_array().then_some(status)
+    }
+
+    /// The machine of a node in a status. A node that has rejoined has another number.
+    pub(super) fn machine_of(&self, node: &Value) -> Option<u16> {
+        (1..=self.size()).find(|it| node["control"] == network::node(*it, CONTROL).to_string())
     }
 
     /// Waits until every node is ready, and restarts those that end.

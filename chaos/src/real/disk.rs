@@ -191,6 +191,11 @@ impl Disk {
         copy_files(&self.copy(), &self.log())
     }
 
+    /// Deletes what the node remembers of the logs of other nodes. The node must be down.
+    pub(super) fn forget_peers(&self) -> Result<(), HarnessError> {
+        write(&self.log().join("peers"), b"")
+    }
+
     fn log(&self) -> PathBuf {
         self.data.join("log")
     }

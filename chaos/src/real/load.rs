@@ -93,8 +93,15 @@ struct Fault {
 }
 
 impl Load {
-    /// Starts the clients of all nodes.
-    pub(super) fn start(sink: &Arc<Shared>, round: u64, seed: u64, nodes: u16) -> Self {
+    /// Starts the clients of all nodes. Without `has_cases`, they send only ordinary mail.
+    pub(super) fn start(
+        sink: &Arc<Shared>,
+        round: u64,
+        seed: u64,
+        nodes: u16,
+        has_cases: bool,
+    ) -> Self {
+        let last = if has_cases { CHECKED } else { CLIENTS - 1 };
         let shared = Arc::new(LoadShared {
             sink: Arc::clone(sink),
             round,
@@ -105,7 +112,7 @@ impl Load {
             taken: Mutex::default(),
         });
         let clients: Vec<_> =
-            (1..=nodes).flat_map(|node| (0..=CHECKED).map(move |client| (node, client))).collect();
+            (1..=nodes).flat_map(|node| (0..=last).map(move |client| (node, client))).collect();
         let threads = clients.iter().map(|&(node, client)| {
             let shared = Arc::clone(&shared);
             std::thread::spawn(move || Sender::new(&shared, node, client).run())

@@ -7,6 +7,7 @@
 mod carriers;
 mod cluster;
 mod disk;
+mod incidents;
 mod load;
 mod measure;
 mod names;
@@ -248,7 +249,7 @@ impl Run<'_> {
         self.shared.set_calm(false);
         // Witnesses have the highest numbers.
         let serving = (1..=plan.nodes).rfind(|node| !self.network.is_witness(*node)).unwrap_or(0);
-        let load = Load::start(&self.shared, round, self.seed, serving);
+        let load = Load::start(&self.shared, round, self.seed, serving, !plan.reverts());
         let staff = Staff::start(&self.shared, cluster.remote(), serving);
         let nemesis = Nemesis::new(
             &mut cluster,

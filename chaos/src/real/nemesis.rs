@@ -14,6 +14,7 @@ use super::{
     HarnessError,
     cluster::{Cluster, Ended},
     disk,
+    incidents::Incidents,
     measure::Measure,
     network::Network,
     schedule::{Kind, Plan, Planned},
@@ -121,6 +122,8 @@ impl<'a> Nemesis<'a> {
         while !(waiting.is_empty() && self.active.is_empty() && self.rolling.is_none()) {
             while let Some(fault) = waiting.pop_if(|fault| begin.elapsed() >= fault.begin) {
                 self.begin(fault)?;
+                // An incident takes its time, which is no stall.
+                last = Instant::now();
             }
             self.tick(plan)?;
             let late = last.elapsed().saturating_sub(TICK);
@@ -218,9 +221,27 @@ impl<'a> Nemesis<'a> {
                 self.cluster.kill(*node, Duration::ZERO);
                 self.cluster.node(*node).disk.copy_log()?;
             }
+            Kind::Trial => {
+                let faulty: Vec<u16> =
+                    self.active.iter().flat_map(|it| it.fault.kind.nodes()).collect();
+                let turn = self.rng.random_range(0..usize::from(self.cluster.size()));
+                self.incidents().trial(&faulty, turn);
+            }
+            Kind::Away { first, second } => self.incidents().away(*first, *second)?,
+            Kind::Revert { newest } => self.incidents().revert(*newest)?,
+            Kind::Clone { node } => self.incidents().start_clone(*node)?,
         }
         self.active.push(Active { began, ends: Instant::now() + fault.length, flips, fault });
         Ok(())
+    }
+
+    fn incidents(&mut self) -> Incidents<'_> {
+        Incidents {
+            cluster: self.cluster,
+            shared: self.shared,
+            round: self.round,
+            outcome: &mut self.outcome,
+        }
     }
 
     fn end(&mut self, active: Active) -> Result<(), HarnessError> {
@@ -248,7 +269,14 @@ impl<'a> Nemesis<'a> {
                 self.cluster.node(*node).disk.restore_log()?;
                 self.outcome.spoilt = true;
             }
-            Kind::Kill { .. } | Kind::KillAll | Kind::Rolling | Kind::BitFlips { .. } => {}
+            Kind::Kill { .. }
+            | Kind::KillAll
+            | Kind::Rolling
+            | Kind::BitFlips { .. }
+            | Kind::Trial
+            | Kind::Away { .. }
+            | Kind::Revert { .. }
+            | Kind::Clone { .. } => {}
         }
         let instant =
             matches!(active.fault.kind, Kind::Kill { .. } | Kind::KillAll | Kind::BitFlips { .. });
@@ -411,7 +439,7 @@ impl<'a> Nemesis<'a> {
             vec![ended.node],
         );
         let mut kinds = plan.faults.iter().map(|fault| &fault.kind);
-        if !kinds.any(|kind| kind.may_end_process() && kind.nodes().contains(&ended.node)) {
+        if !kinds.any(|kind| kind.may_end(ended.node)) {
             let text = format!(
                 "node {} ended by itself: {}\n    {}",
                 ended.node, ended.status, ended.tail

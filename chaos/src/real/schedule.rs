@@ -11,6 +11,8 @@ use super::network::Site;
 pub(super) const LEAD_IN: Duration = Duration::from_secs(2);
 /// Faults begin within this time, so that they overlap.
 const SPREAD: Duration = Duration::from_secs(3);
+/// When a trial begins: a second after the last fault.
+const TRIAL: Duration = Duration::from_secs(6);
 /// Rounds come in blocks of this many. Every second block has five nodes instead of three.
 const BLOCK: u64 = 5;
 
@@ -51,6 +53,15 @@ pub(super) enum Kind {
     /// The node goes on with the log that it had at the beginning of the fault, as after a rollback
     /// of a virtual machine.
     OldCopy { node: u16 },
+    /// A node that the cluster calls safe to stop is killed, while the other faults last.
+    Trial,
+    /// A node stays down until it counts as away. Then another one fails, and the first returns.
+    Away { first: u16, second: u16 },
+    /// All disks go back to snapshots that were taken one after the other. That of this node is the
+    /// newest, and it starts last.
+    Revert { newest: u16 },
+    /// A copy of the running node is started at another address.
+    Clone { node: u16 },
     /// The nodes of a site reach no other node. Their clients and the sinks still reach them.
     CutSite { site: Site },
     /// The site is cut off and its nodes are killed, so that not even their connections are reset.
@@ -74,8 +85,8 @@ pub(super) struct Plan {
     pub(super) faults: Vec<Planned>,
 }
 
-/// Plans a round: one of the sixteen kinds, in a shuffled order so that each has its turn, and up
-/// to two more faults.
+/// Plans a round: one of the kinds, in a shuffled order so that each has its turn. Unless that is
+/// an incident, up to two more faults follow, and often a trial of what the cluster claims.
 pub(super) fn plan(seed: u64, round: u64, long: bool) -> Plan {
     let mut order: Vec<u32> = (0..KINDS).collect();
     let cycle = (round - 1) / u64::from(KINDS);
@@ -83,20 +94,34 @@ pub(super) fn plan(seed: u64, round: u64, long: bool) -> Plan {
     let turn = usize::try_from((round - 1) % u64::from(KINDS)).unwrap_or_default();
 
     let mut rng = StdRng::seed_from_u64(seed.wrapping_mul(1_000_003).wrapping_add(round));
-    let nodes = if (round - 1) / BLOCK % 2 == 1 { 5 } else { 3 };
+    // Only in a cluster of three does the newest disk have all mail.
+    let nodes = if (round - 1) / BLOCK % 2 == 1 && order[turn] != REVERT { 5 } else { 3 };
     let mut faults = vec![planned(order[turn], nodes, long, &mut rng)];
+    if order[turn] >= COMBINED_KINDS {
+        return Plan { nodes, faults };
+    }
     for _ in 0..rng.random_range(0..=2) {
-        let kind = rng.random_range(0..KINDS);
+        let kind = rng.random_range(0..COMBINED_KINDS);
         let more = planned(kind, nodes, long, &mut rng);
         if faults.iter().all(|other| compatible(&other.kind, &more.kind)) {
             faults.push(more);
         }
     }
     faults.sort_by_key(|fault| fault.begin);
+    // A rolling restart stops nodes without asking, after the cluster has made its claim.
+    if rng.random_bool(0.7) && faults.iter().all(|fault| fault.kind != Kind::Rolling) {
+        for fault in &mut faults {
+            fault.length = fault.length.max(TRIAL + LEAD_IN / 2 - fault.begin);
+        }
+        faults.push(Planned { kind: Kind::Trial, begin: TRIAL, length: Duration::ZERO });
+    }
     Plan { nodes, faults }
 }
 
-const KINDS: u32 = 16;
+/// The kinds from `COMBINED_KINDS` on are incidents, which have a round to themselves.
+const KINDS: u32 = 19;
+const COMBINED_KINDS: u32 = 16;
+const REVERT: u32 = 17;
 
 fn planned(kind: u32, nodes: u16, long: bool, rng: &mut StdRng) -> Planned {
     let node = rng.random_range(1..=nodes);
@@ -125,7 +150,10 @@ fn planned(kind: u32, nodes: u16, long: bool, rng: &mut StdRng) -> Planned {
         12 => Kind::Rolling,
         13 => Kind::Drain { node },
         14 => Kind::BitFlips { lost: node },
-        _ => Kind::OldCopy { node },
+        15 => Kind::OldCopy { node },
+        16 => Kind::Away { first: node, second: other },
+        REVERT => Kind::Revert { newest: node },
+        _ => Kind::Clone { node },
     };
     let longest = if long && matches!(kind, Kind::Stop { .. }) { 60_000 } else { 7_000 };
     Planned {
@@ -150,7 +178,12 @@ impl Kind {
     /// The nodes that have the fault. An empty list means all.
     pub(super) fn nodes(&self) -> Vec<u16> {
         match self {
-            Self::KillAll | Self::Rolling | Self::BitFlips { .. } => vec![],
+            Self::KillAll
+            | Self::Rolling
+            | Self::BitFlips { .. }
+            | Self::Trial
+            | Self::Revert { .. } => vec![],
+            Self::Away { first, second } => vec![*first, *second],
             Self::Pair { nodes: (a, b) } => vec![*a, *b],
             Self::CutSite { site }
             | Self::KillSite { site }
@@ -166,6 +199,7 @@ impl Kind {
             | Self::DiskError { node, .. }
             | Self::Clock { node, .. }
             | Self::Drain { node }
+            | Self::Clone { node }
             | Self::OldCopy { node } => vec![*node],
         }
     }
@@ -176,15 +210,24 @@ impl Kind {
         !matches!(self, Self::Rolling | Self::Drain { .. })
     }
 
-    /// Whether the fault may end the process.
-    pub(super) fn may_end_process(&self) -> bool {
-        matches!(
-            self,
-            Self::FullDisk { .. }
-                | Self::SlowDisk { .. }
-                | Self::DiskError { .. }
-                | Self::OldCopy { .. }
-        )
+    /// Whether the fault may end the process of a node.
+    pub(super) fn may_end(&self, ended: u16) -> bool {
+        match self {
+            Self::FullDisk { node }
+            | Self::SlowDisk { node, .. }
+            | Self::DiskError { node, .. }
+            | Self::OldCopy { node } => *node == ended,
+            // A node ends if its replica of the control group has diverged.
+            Self::Revert { .. } => true,
+            _ => false,
+        }
+    }
+}
+
+impl Plan {
+    /// Whether disks go back in time.
+    pub(super) fn reverts(&self) -> bool {
+        self.faults.iter().any(|fault| matches!(fault.kind, Kind::Revert { .. }))
     }
 }
 
@@ -210,6 +253,10 @@ impl fmt::Display for Kind {
             Self::Drain { node } => write!(f, "drain {node}"),
             Self::BitFlips { lost } => write!(f, "bit flips, and log {lost} lost"),
             Self::OldCopy { node } => write!(f, "old copy {node}"),
+            Self::Trial => write!(f, "trial"),
+            Self::Away { first, second } => write!(f, "away {first}, then kill {second}"),
+            Self::Revert { newest } => write!(f, "revert all, {newest} newest"),
+            Self::Clone { node } => write!(f, "clone {node}"),
             Self::CutSite { site } => write!(f, "cut off site {}", site.name),
             Self::KillSite { site } => write!(f, "kill site {}", site.name),
             Self::CutLink { sites: (a, b) } => write!(f, "cut sites {}-{}", a.name, b.name),
@@ -235,7 +282,7 @@ mod tests {
         for round in 1..=u64::from(KINDS) {
             let made = plan(7, round, false);
             assert_eq!(made, plan(7, round, false));
-            assert!((1..=3).contains(&made.faults.len()), "{made:?}");
+            assert!((1..=4).contains(&made.faults.len()), "{made:?}");
             for fault in &made.faults {
                 assert!(fault.kind.nodes().iter().all(|node| (1..=made.nodes).contains(node)));
                 kinds.insert(std::mem::discriminant(&fault.kind));
@@ -244,7 +291,7 @@ mod tests {
                 }
             }
         }
-        assert_eq!(kinds.len(), KINDS as usize);
+        assert_eq!(kinds.len(), KINDS as usize + 1, "all kinds, and the trial");
         assert_ne!(plan(7, 1, false), plan(8, 1, false));
     }
 }

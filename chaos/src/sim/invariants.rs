@@ -3,7 +3,7 @@
 //! their logs.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     hash::{DefaultHasher, Hash as _, Hasher as _},
     time::Duration,
 };
@@ -25,6 +25,8 @@ const COMPLETE_BACK: u64 = 2_000;
 pub(crate) struct Invariants {
     groups: BTreeMap<GroupId, Known>,
     seen: BTreeMap<(NodeId, GroupId), Seen>,
+    /// The replicas whose divergence was reported.
+    diverged: BTreeSet<(NodeId, GroupId)>,
 }
 
 /// Everything that is known of one group.
@@ -64,6 +66,11 @@ impl Invariants {
     pub(crate) fn look(&mut self, at: Duration, node: NodeId, life: &Life, ledger: &Ledger) {
         for partition in life.spool.partitions() {
             let group = partition.group();
+            // No disk goes back in time here, so this is a bug or a false alarm.
+            if group.has_diverged() && self.diverged.insert((node, group.id())) {
+                let id = group.id();
+                ledger.violation(at, &format!("divergence: node {node} has left group {id}"));
+            }
             if group.leader() != Some(node) {
                 continue;
             }

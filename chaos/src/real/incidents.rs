@@ -1,0 +1,175 @@
+//! Faults that consist of several steps, and trials of what the cluster claims. Each runs to its end
+//! before the injector does anything else.
+
+use std::{
+    thread::sleep,
+    time::{Duration, Instant},
+};
+
+use rustix::process::Signal;
+use serde_json::Value;
+
+use super::{HarnessError, cluster::Cluster, nemesis::Outcome, sink::Shared};
+
+/// The time in which mail must flow again. It allows for elections, and for clients that wait.
+const FLOW_MAX: Duration = Duration::from_secs(30);
+/// The time in which a silent node must count as away.
+const AWAY_MAX: Duration = Duration::from_secs(60);
+/// Time with load between two steps.
+const STEP: Duration = Duration::from_secs(3);
+const POLL: Duration = Duration::from_millis(250);
+/// A node that is killed for this long stays down until the incident starts it.
+const UNTIL_STARTED: Duration = Duration::from_secs(3600);
+/// Exit code of a `ppswd` whose data must not be used.
+const COPY_REFUSED: i32 = 65;
+
+pub(super) struct Incidents<'a> {
+    pub(super) cluster: &'a mut Cluster,
+    pub(super) shared: &'a Shared,
+    pub(super) round: u64,
+    pub(super) outcome: &'a mut Outcome,
+}
+
+impl Incidents<'_> {
+    /// Kills a node that some node calls safe to stop, if there is one. A node that is not `faulty`
+    /// is preferred, because that is the bolder claim. `turn` chooses among equal ones.
+    pub(super) fn trial(&mut self, faulty: &[u16], turn: usize) {
+        let mut claims = Vec::new();
+        for (asked, status) in self.views() {
+            let nodes = status["nodes"].as_array().into_iter().flatten();
+            for node in nodes.filter(|node| node["may_stop"] == true && node["state"] == "up") {
+                let machine = self.cluster.machine_of(node);
+                claims.extend(machine.map(|it| (it, asked, voted_in(&status, &node["id"]))));
+            }
+        }
+        if claims.iter().any(|(node, ..)| !faulty.contains(node)) {
+            claims.retain(|(node, ..)| !faulty.contains(node));
+        }
+        let Some((node, asked, groups)) = claims.get(turn % claims.len().max(1)) else {
+            return self.outcome.notes.push("no node was called safe to stop".to_owned());
+        };
+        self.cluster.kill(*node, UNTIL_STARTED);
+        self.outcome.notes.push(format!("{node} stopped on the word of {asked}"));
+        self.expect_flow(groups, &format!("node {asked} called node {node} safe to stop"));
+        self.cluster.kill(*node, Duration::ZERO);
+    }
+
+    pub(super) fn away(&mut self, first: u16, second: u16) -> Result<(), HarnessError> {
+        self.outcome.spoilt = true;
+        let status = self.cluster.ctl(&["status"])?;
+        self.cluster.ctl(&["placement", "set", "--replace-after", "5s"])?;
+        self.cluster.kill(first, UNTIL_STARTED);
+        let is_away = |node: &Value| !node["away_since"].is_null();
+        let sees_it = |(_, status): (u16, Value)| {
+            status["nodes"].as_array().is_some_and(|nodes| nodes.iter().any(is_away))
+        };
+        if !until(AWAY_MAX, || self.views().any(sees_it)) {
+            self.outcome.violations.push(format!("node {first} does not count as away"));
+        }
+        // Time for the changes of voters.
+        sleep(2 * STEP);
+        self.cluster.kill(second, UNTIL_STARTED);
+        self.cluster.start(first)?;
+        let all: Vec<Value> = groups(&status).map(|group| group["id"].clone()).collect();
+        self.expect_flow(&all, &format!("only node {second} is down"));
+        self.cluster.start(second)
+    }
+
+    /// The second node stops at its snapshot, so that the newest one stores all later mail, and none
+    /// may be lost.
+    pub(super) fn revert(&mut self, newest: u16) -> Result<(), HarnessError> {
+        self.outcome.spoilt = true;
+        self.shared.with(self.round, |history| history.allow_repeats());
+        let oldest = newest % 3 + 1;
+        let second = oldest % 3 + 1;
+        self.frozen(oldest, |cluster| cluster.node(oldest).disk.copy_log())?;
+        sleep(STEP / 3);
+        self.cluster.kill(second, UNTIL_STARTED);
+        sleep(2 * STEP);
+        self.cluster.kill_all(UNTIL_STARTED);
+        self.cluster.node(oldest).disk.restore_log()?;
+        // Otherwise the older nodes would stop as old copies, and wait for an operator.
+        for node in 1..=3 {
+            self.cluster.node(node).disk.forget_peers()?;
+        }
+        self.cluster.start(oldest)?;
+        self.cluster.start(second)?;
+        self.expect_flow(&[], "two nodes have started from snapshots");
+        sleep(STEP);
+        self.cluster.start(newest)
+    }
+
+    pub(super) fn start_clone(&mut self, node: u16) -> Result<(), HarnessError> {
+        let config = self.frozen(node, |cluster| cluster.copy_machine(node))?;
+        // At a second start, an old copy would try to rejoin.
+        for _ in 0..2 {
+            let mut clone = self.cluster.start_copy(node, &config)?;
+            until(FLOW_MAX, || clone.ended().is_some());
+            let code = clone.ended().and_then(|status| status.code());
+            if code != Some(COPY_REFUSED) {
+                self.outcome.spoilt = true;
+                self.outcome
+                    .violations
+                    .push(format!("the clone of node {node} ended with {code:?}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Does something while a node stands still, as it does for a snapshot.
+    fn frozen<T>(&mut self, node: u16, work: impl FnOnce(&mut Cluster) -> T) -> T {
+        self.cluster.node(node).signal(Signal::STOP);
+        // The signal does not take effect at once.
+        sleep(POLL);
+        let done = work(self.cluster);
+        self.cluster.node(node).signal(Signal::CONT);
+        done
+    }
+
+    /// Expects these groups to get leaders, and mail to be accepted and delivered after that.
+    fn expect_flow(&mut self, ids: &[Value], claim: &str) {
+        let are_led = |(_, status): (u16, Value)| {
+            groups(&status).all(|group| !ids.contains(&group["id"]) || group["unknown"] == false)
+        };
+        let counts = || {
+            let verdict = self.shared.with(self.round, |history| history.check());
+            (verdict.acknowledged, verdict.delivered)
+        };
+        // A leader that has lost its majority still counts as one for a moment.
+        sleep(STEP);
+        let flows = until(FLOW_MAX, || self.views().any(are_led)) && {
+            let before = counts();
+            until(FLOW_MAX, || counts().0 > before.0 && counts().1 > before.1)
+        };
+        if !flows {
+            self.outcome.violations.push(format!("false claim: {claim}, but mail does not flow"));
+        }
+    }
+
+    /// The status as each node sees it that answers.
+    fn views(&self) -> impl Iterator<Item = (u16, Value)> + '_ {
+        (1..=self.cluster.size()).filter_map(|node| Some((node, self.cluster.status_at(node)?)))
+    }
+}
+
+fn groups(status: &Value) -> impl Iterator<Item = &Value> {
+    status["partitions"].as_array().into_iter().flatten().chain([&status["control"]])
+}
+
+/// The groups in which a node votes.
+fn voted_in(status: &Value, node: &Value) -> Vec<Value> {
+    let votes = |group: &&Value| group["voters"].as_array().is_some_and(|all| all.contains(node));
+    groups(status).filter(votes).map(|group| group["id"].clone()).collect()
+}
+
+/// Waits for a condition, and returns whether it became true in time.
+fn until(limit: Duration, mut condition: impl FnMut() -> bool) -> bool {
+    let end = Instant::now() + limit;
+    while !condition() {
+        if Instant::now() > end {
+            return false;
+        }
+        sleep(POLL);
+    }
+    true
+}
