@@ -54,7 +54,7 @@ pub fn describe(kept: &pb::KeptCopy) -> String {
     let pb::KeptCopy { group, path, has_mail } = kept;
     match (*group, has_mail) {
         (CONTROL_GROUP, _) => format!(
-            "it had committed entries that the control group lacks: repeat recent changes, and delete {path}"
+            "it had committed entries that the control group lacks: when the cluster works again, repeat recent changes, and delete {path}"
         ),
         (_, true) => format!(
             "it had committed entries that partition {group} lacks: their mail is being queued again from {path}"

@@ -25,6 +25,7 @@ mod files;
 mod hooks;
 pub mod https;
 pub mod identity;
+mod import;
 pub mod kept;
 pub mod limits;
 pub mod listing;

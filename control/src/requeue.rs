@@ -2,7 +2,7 @@
 //! and nodes that have kept a copy of a replica.
 
 use std::{
-    collections::{BTreeSet, HashSet},
+    collections::{BTreeSet, HashMap, HashSet},
     fmt::Display,
     sync::Arc,
     time::Duration,
@@ -15,7 +15,7 @@ use ppsw_spool::{
     PartitionId,
     env::{Clock as _, SystemClock},
     group::Position,
-    queue::{Damage, Salvage, Salvaged},
+    queue::{Damage, MessageId, Salvage, Salvaged},
 };
 use tokio::{sync::mpsc, task::spawn_blocking, time::sleep};
 use tokio_stream::wrappers::ReceiverStream;
@@ -77,9 +77,8 @@ pub struct History {
 /// What has become of the messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
-    pub added: usize,
-    /// The cluster had these already.
-    pub known: usize,
+    /// Whether each message was added, or the cluster had it already. Several logs may contain the same one.
+    was_added: HashMap<MessageId, bool>,
     /// Another try may add these.
     pub refused: usize,
     /// The partitions that could not be asked what they have, so that messages may be delivered twice.
@@ -95,6 +94,21 @@ enum Fate {
 }
 
 impl Tally {
+    #[must_use]
+    pub fn added(&self) -> usize {
+        self.was_added.values().filter(|was_added| **was_added).count()
+    }
+
+    /// The number of messages that the cluster had already.
+    #[must_use]
+    pub fn known(&self) -> usize {
+        self.was_added.len() - self.added()
+    }
+
+    fn count(&mut self, id: MessageId, was_added: bool) {
+        *self.was_added.entry(id).or_default() |= was_added;
+    }
+
     /// Adds all messages that the cluster does not have yet, and counts them. `report` gets each one that is damaged or
     /// refused.
     ///
@@ -120,7 +134,7 @@ impl Tally {
             let ids: HashSet<String> = found.ids.into_iter().collect();
             let (known, new): (Vec<Salvaged>, Vec<Salvaged>) =
                 batch.into_iter().partition(|it| ids.contains(&it.message.id.to_string()));
-            self.known += known.len();
+            known.iter().for_each(|it| self.count(it.message.id, false));
             let sent = stream::iter(new).map(|salvaged| async move {
                 let fate = patiently(|| history.send(to, found.into, salvaged.clone())).await;
                 (salvaged.message.id, fate)
@@ -128,8 +142,8 @@ impl Tally {
             let mut sent = sent.buffer_unordered(CONCURRENT_MAX);
             while let Some((id, fate)) = sent.next().await {
                 match fate {
-                    Ok(Fate::Added) => self.added += 1,
-                    Ok(Fate::Known) => self.known += 1,
+                    Ok(Fate::Added) => self.count(id, true),
+                    Ok(Fate::Known) => self.count(id, false),
                     Ok(Fate::Damaged(damage)) => report(&damage),
                     Err(status) => {
                         self.refused += 1;

@@ -49,12 +49,14 @@ fn lines(proto: &str) -> BTreeSet<String> {
 #[test]
 fn formats_of_released_versions_stay() {
     let now: BTreeSet<String> = PROTOS.iter().flat_map(|proto| lines(proto)).collect();
-    let released = include_str!("released/14aef74.txt");
+    // Each file has what its version has added.
+    let released =
+        concat!(include_str!("released/14aef74.txt"), include_str!("released/1d28998.txt"));
     assert!(released.lines().count() > 500);
     let gone: Vec<&str> = released.lines().filter(|line| !now.contains(*line)).collect();
     assert!(
         gone.is_empty(),
-        "version 14aef74 has these, but this one has not:\n{}",
+        "released versions have these, but this one has not:\n{}",
         gone.join("\n")
     );
 }

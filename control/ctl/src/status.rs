@@ -3,8 +3,8 @@
 use comfy_table::{Table, presets};
 use ppsw_control::{expiry, kept, no_leader, state::Survival, unknown_partitions};
 use ppsw_proto::control::{
-    BusySender, BusySenders, CertificateInfo, GroupStatus, KeptCopy, NodeStatus, StandingRule,
-    StatusReply, StatusRequest,
+    BusySender, BusySenders, CertificateInfo, GroupStatus, NodeStatus, StandingRule, StatusReply,
+    StatusRequest,
 };
 use ppsw_spool::env::{Clock as _, SystemClock};
 use serde_json::{Value, json};
@@ -180,10 +180,6 @@ fn nodes_json(status: &StatusReply) -> Value {
     status.nodes.iter().map(|node| node_json(node, &survival)).collect()
 }
 
-fn kept_json(copy: &KeptCopy) -> Value {
-    json!({ "group": copy.group, "path": copy.path, "has_mail": copy.has_mail })
-}
-
 fn node_json(node: &NodeStatus, survival: &Survival) -> Value {
     let member = node.member.clone().unwrap_or_default();
     let report = node.report.as_ref();
@@ -208,7 +204,7 @@ fn node_json(node: &NodeStatus, survival: &Survival) -> Value {
         "may_stop": needed.is_none(),
         "needed": needed,
         "defects": survival.defects(member.id),
-        "kept": report.map(|r| r.kept.iter().map(kept_json).collect::<Value>()),
+        "kept": report.map(|r| r.kept.iter().map(|it| it.path.clone()).collect::<Value>()),
         "away_since": node.away.as_ref().map(|away| away.since_ms),
         "removing": node.removal.as_ref().map(|removal| json!({
             "since": removal.since_ms,

@@ -11,9 +11,8 @@ use tonic::Status;
 
 use crate::{
     context::Context,
-    kept,
+    import, kept,
     requeue::{Destination, History, Tally},
-    serve::import,
     state::CONTROL_GROUP,
     sync::MutexExt as _,
 };
@@ -103,7 +102,7 @@ async fn requeue(context: &Context, copy: PathBuf) -> Result<(), String> {
     let history = History { salvage: Arc::new(salvage), cluster, diverged: true };
     let mut tally = Tally::default();
     tally.add(&history, context, report).await.map_err(|status| status.message().to_owned())?;
-    let Tally { added, known, refused, .. } = tally;
+    let (added, known, refused) = (tally.added(), tally.known(), tally.refused);
     if refused > 0 {
         return Err(format!("the cluster has refused {refused} messages"));
     }

@@ -8,13 +8,13 @@ use ppsw_spool::NodeId;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
-    certificates, credentials, dkim, domains, explain, import, log,
+    certificates, credentials, dkim, domains, explain, log,
     membership::{self, unknown},
     operate, pages, queue, search, standing, tables, users, view, watch,
 };
 use crate::{
     context::Context,
-    limits,
+    import, limits,
     pki::{self, Peer},
     secrets,
     state::{operate::Wanted, understood},

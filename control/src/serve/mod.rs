@@ -9,7 +9,6 @@ pub(crate) mod dns;
 mod domains;
 mod explain;
 pub(crate) mod held;
-pub(crate) mod import;
 mod join;
 mod log;
 mod membership;

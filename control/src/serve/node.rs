@@ -6,10 +6,10 @@ use futures::{StreamExt, stream::BoxStream};
 use ppsw_proto::control::{self as pb, node_server::Node};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{import, join, log, membership, operate, queue, standing, watch};
+use super::{join, log, membership, operate, queue, standing, watch};
 use crate::{
     context::Context,
-    limits, outcome,
+    import, limits, outcome,
     pki::{
         self, Peer,
         issue::{self, Caller},

@@ -153,7 +153,12 @@ pub(crate) fn rebuilds(
 ) -> Vec<pb::RebuiltPartition> {
     let up: BTreeSet<NodeId> = reports.keys().copied().collect();
     let rebuild = |partition: &u32| {
-        let group = group_status(*partition, state, reports);
+        let mut group = group_status(*partition, state, reports);
+        // A partition begins on its home node alone, which may have been lost before any other got a replica.
+        let home = NodeId::from(*partition);
+        if group.voters.is_empty() && is_lost(home) && can_commit(&group, &up) {
+            group.voters = vec![home];
+        }
         let silent = silent_voters(&group, &up);
         if group.leader != 0 || can_commit(&group, &up) || !silent.iter().any(|it| is_lost(*it)) {
             return None;

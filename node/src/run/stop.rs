@@ -39,7 +39,7 @@ pub enum Stop {
     /// The log is an old copy, which has forgotten what it promised to the other nodes.
     #[error(
         "{why}. If most nodes were rolled back, run `ppswd recover` on the one that has not stopped with this message. \
-         Otherwise start this node with its newest data, or run `ppswd rejoin --config …`. Exit code {EXIT_DAMAGED}"
+         Otherwise start this node again, so that it rejoins, or run `ppswd rejoin --config …`. Exit code {EXIT_DAMAGED}"
     )]
     OldCopy {
         /// Which node knows more.

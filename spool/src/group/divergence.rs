@@ -5,66 +5,26 @@
 //! then erase the entries, so each request is compared with the log before openraft sees it.
 
 use ppsw_proto::raft as wire;
-use prost::Message as _;
 use tonic::Status;
 
 use super::{
-    Group, GroupId, Position,
+    Group, Position,
     dormant::TERMS_SKIPPED,
+    ends::LogEnds,
+    history::from_wire,
     store::Store,
-    types::{self, position_from_wire, position_to_wire},
+    types::{self, position_from_wire},
 };
-use crate::{
-    limits::LINEAGE_TERMS_MAX,
-    log::{Lineage, Log},
-};
-
-/// Returns the recent terms of a group, including those of entries that were purged.
-pub(super) fn lineage(log: &Log, group: GroupId) -> Lineage {
-    let present = log.lineage(group);
-    let Some(begin) = present.terms().first() else { return present };
-    let stored = log.state(group).checkpoint;
-    let stored = stored.and_then(|stored| wire::StoredCheckpoint::decode(stored).ok());
-    // There is a gap while a checkpoint from the leader is being installed.
-    let adjoining =
-        stored.filter(|stored| stored.last.is_some_and(|last| last.index >= begin.index));
-    let earlier = adjoining.map(|stored| from_wire(&stored.terms)).unwrap_or_default();
-    earlier.then(&present).up_to(u64::MAX, LINEAGE_TERMS_MAX)
-}
-
-pub(super) fn to_wire(lineage: &Lineage) -> Vec<wire::LogId> {
-    lineage.terms().iter().copied().map(position_to_wire).collect()
-}
-
-fn from_wire(terms: &[wire::LogId]) -> Lineage {
-    Lineage::new(terms.iter().copied().map(position_from_wire).collect())
-}
-
-/// Adds to a leader's request what a follower needs to compare their histories.
-pub(super) async fn add_history(store: &Store, request: &mut wire::AppendRequest) {
-    request.terms = to_wire(&lineage(store.log(), store.group()));
-    if let Some(previous) = request.previous {
-        request.previous_checksum = checksum(store, previous).await;
-    }
-}
-
-/// The checksum of an entry, if the log has it intact and it is a proposal. Other entries are not
-/// compared, because a blank one may stand in for a damaged one.
-async fn checksum(store: &Store, id: wire::LogId) -> Option<u32> {
-    let position = position_from_wire(id);
-    if store.log().position(store.group(), id.index) != Some(position) {
-        return None;
-    }
-    let entry = store.read(id.index, id.index.saturating_add(1), 0).await.ok()?.pop()?;
-    let is_comparable = entry.position == position && types::is_proposal(&entry.payload);
-    is_comparable.then(|| crc32c::crc32c(&entry.payload))
-}
 
 /// Checks a leader's request before openraft sees it.
 ///
 /// # Errors
-/// If the replica has diverged, now or before.
-pub(super) async fn check(group: &Group, request: &wire::AppendRequest) -> Result<(), Status> {
+/// If the replica has diverged, now or before, or contradicts a leader that may be an old copy.
+pub(super) async fn check(
+    group: &Group,
+    ends: &LogEnds,
+    request: &wire::AppendRequest,
+) -> Result<(), Status> {
     let store = group.store();
     if lacks_committed(store, request)
         || was_rebuilt_without_last(store, request)
@@ -74,6 +34,10 @@ pub(super) async fn check(group: &Group, request: &wire::AppendRequest) -> Resul
         // last, because it is at least as new as the commits.
         let own = store.ballot().ok().flatten().unwrap_or_default();
         if let Some(leader) = request.vote.filter(|leader| leader.term >= own.term) {
+            // An old copy stops when it hears from this node, whose replica is then the best one.
+            if ends.is_suspect(request.ends.as_ref()) {
+                return Err(Status::unavailable("the leader may be an old copy"));
+            }
             group.diverge(leader);
         }
     }
@@ -129,7 +93,7 @@ fn was_rebuilt_without_last(store: &Store, request: &wire::AppendRequest) -> boo
 /// in time uses the same terms and indexes again.
 async fn has_other_content(store: &Store, request: &wire::AppendRequest) -> bool {
     if let Some((previous, theirs)) = request.previous.zip(request.previous_checksum)
-        && checksum(store, previous).await.is_some_and(|ours| ours != theirs)
+        && store.checksum(previous).await.is_some_and(|ours| ours != theirs)
     {
         return true;
     }
@@ -139,7 +103,7 @@ async fn has_other_content(store: &Store, request: &wire::AppendRequest) -> bool
         if store.log().position(store.group(), id.index).is_none() {
             break;
         }
-        if checksum(store, id).await.is_some_and(|ours| ours != crc32c::crc32c(&entry.payload)) {
+        if store.checksum(id).await.is_some_and(|ours| ours != crc32c::crc32c(&entry.payload)) {
             return true;
         }
     }

@@ -9,7 +9,7 @@ use ppsw_proto::raft as wire;
 use prost::Message as _;
 
 use super::{
-    Checkpoint, GroupId, Lineage, Machine, Position, divergence,
+    Checkpoint, GroupId, Lineage, Machine, Position, history,
     store::Store,
     types::{
         self, Membership, SnapshotMeta, StoredMembership, checkpoint_from_wire, decode_payload,
@@ -96,7 +96,7 @@ pub fn continued(log: &Log, group: GroupId, known: u64) -> Result<Lineage, LogEr
     let term = voted.map_or(0, |vote| vote.term).max(last.map_or(0, |last| last.term)).max(known);
     let index = last.map_or(0, |last| last.index + 1);
     let next = Lineage::new(vec![Position { term: term + TERMS_SKIPPED, index }]);
-    Ok(divergence::lineage(log, group).then(&next))
+    Ok(history::lineage(log, group).then(&next))
 }
 
 /// How a group goes on with one voter.

@@ -35,6 +35,8 @@ struct State {
     told: BTreeMap<NodeId, LogEnd>,
     /// The ends that the file contains.
     stored: BTreeMap<NodeId, LogEnd>,
+    /// The groups have shut down, and the log may have been opened again.
+    is_closed: bool,
 }
 
 impl LogEnds {
@@ -67,6 +69,9 @@ impl LogEnds {
     pub(super) fn heard(&self, told: Option<&wire::LogEnds>) -> Result<(), LogError> {
         let Some(told) = told.filter(|told| told.node != self.node) else { return Ok(()) };
         let mut state = self.state();
+        if state.is_closed {
+            return Ok(());
+        }
         let most = state.told.get(&told.node).copied().unwrap_or_else(|| self.own.opened());
         if told.yours.is_some_and(|seen| seen.log == most.log && seen.at > most.at) {
             drop(state);
@@ -81,6 +86,19 @@ impl LogEnds {
             }
         }
         Ok(())
+    }
+
+    /// Whether the sender of a message may be an old copy that does not know it yet: it has not told
+    /// the furthest end that this node has seen of its log.
+    pub(super) fn is_suspect(&self, told: Option<&wire::LogEnds>) -> bool {
+        let Some(told) = told else { return false };
+        let known = self.state().peers.get(&told.node).copied();
+        known.is_some_and(|known| told.own.map(from_wire) != Some(known))
+    }
+
+    /// Ignores what arrives later on connections that are still open.
+    pub(super) fn close(&self) {
+        self.state().is_closed = true;
     }
 
     /// Stores what has changed for the next start. Blocks on the disk.

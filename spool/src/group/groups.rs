@@ -326,6 +326,7 @@ impl Groups {
         for group in groups.into_values() {
             group.stop().await;
         }
+        self.ends().close();
         self.store_ends().await;
     }
 

@@ -19,7 +19,7 @@ use prost::Message;
 use tokio::sync::watch;
 
 use super::{
-    Checkpoint, Machine, Position, Reply, divergence,
+    Checkpoint, Machine, Position, Reply, history,
     local::Local,
     store::Store,
     types::{self, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig},
@@ -282,8 +282,8 @@ impl Adapter {
         if let Some(last) = new.meta.last_log_id.as_ref().map(types::position)
             && log.position(group, last.index) == Some(last)
         {
-            let lineage = divergence::lineage(log, group);
-            stored.terms = divergence::to_wire(&lineage.up_to(last.index, usize::MAX));
+            let lineage = history::lineage(log, group);
+            stored.terms = history::to_wire(&lineage.up_to(last.index, usize::MAX));
         }
         self.store.save_checkpoint(&stored).await?;
         let mut state = self.state();

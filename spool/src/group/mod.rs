@@ -11,6 +11,7 @@ mod ends;
 pub(crate) mod fuzzing;
 mod groups;
 mod handle;
+mod history;
 mod leadership;
 mod lease;
 mod local;

@@ -29,9 +29,8 @@ use tonic::transport::Channel;
 use super::{
     Dial, GroupId, PeerChannel, ProposeError, Reply,
     catch_up::{self, Piece},
-    divergence,
     ends::LogEnds,
-    notifications,
+    history, notifications,
     peers::Peers,
     promises::{Promises, Sent},
     space::Neighbours,
@@ -258,7 +257,7 @@ impl Peer {
                 let _ = sending.send(Sent::now(&request));
                 let mut request = append_to_wire(target, request, ends.tell(node));
                 if let Some(store) = store {
-                    divergence::add_history(&store, &mut request).await;
+                    add_history(&store, &mut request).await;
                 }
                 request
             }
@@ -400,7 +399,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let store = &self.of.store;
         let mut checkpoint = types::checkpoint_to_wire(&snapshot.meta, snapshot.snapshot);
-        checkpoint.terms = divergence::to_wire(&divergence::lineage(store.log(), store.group()));
+        checkpoint.terms = history::to_wire(&history::lineage(store.log(), store.group()));
         let request = wire::CheckpointRequest {
             target: self.target(),
             vote: Some(vote_to_wire(&vote)),
@@ -501,4 +500,12 @@ fn unreachable(why: String) -> RPCError<TypeConfig> {
 /// Treats every refusal like a silent peer, so that openraft waits before it tries again.
 fn refused(status: &tonic::Status) -> RPCError<TypeConfig> {
     unreachable(format!("{}: {}", status.code(), status.message()))
+}
+
+/// Adds to a leader's request what a follower needs to compare their histories.
+async fn add_history(store: &Store, request: &mut wire::AppendRequest) {
+    request.terms = history::to_wire(&history::lineage(store.log(), store.group()));
+    if let Some(previous) = request.previous {
+        request.previous_checksum = store.checksum(previous).await;
+    }
 }

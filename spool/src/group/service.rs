@@ -75,7 +75,7 @@ impl Service {
         request: &wire::AppendRequest,
     ) -> Result<AppendEntriesRequest<TypeConfig>, Status> {
         self.hear(request.ends.as_ref())?;
-        divergence::check(group, request).await?;
+        divergence::check(group, self.groups.ends(), request).await?;
         append_from_wire(request)
             .inspect_err(|error| tracing::warn!(%error, "cannot decode replicated entries"))
     }
@@ -176,7 +176,9 @@ impl raft_server::Raft for Service {
         let answer = raft.append_entries(rpc).await.map_err(unavailable)?;
         match &answer {
             AppendEntriesResponse::HigherVote(own) => {
-                divergence::check_rival(&group, vote, vote_to_wire(own));
+                if !self.groups.ends().is_suspect(request.ends.as_ref()) {
+                    divergence::check_rival(&group, vote, vote_to_wire(own));
+                }
             }
             _ => group.hear_leader(),
         }
@@ -302,7 +304,7 @@ impl raft_server::Raft for Service {
             terms: stored.terms.clone(),
             ..wire::AppendRequest::default()
         };
-        divergence::check(&group, &history).await?;
+        divergence::check(&group, self.groups.ends(), &history).await?;
         let (meta, snapshot) = types::checkpoint_from_wire(stored)
             .map_err(|e| Status::failed_precondition(e.to_string()))?;
         let vote = take_checkpoint(&group, vote, Snapshot { meta, snapshot }).await?;

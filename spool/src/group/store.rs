@@ -222,6 +222,18 @@ impl Store {
             Err(error) => Some(io::Error::other(error)),
         }
     }
+
+    /// The checksum of an entry, if the log has it intact and it is a proposal. Other entries are not
+    /// compared, because a blank one may stand in for a damaged one.
+    pub(super) async fn checksum(&self, id: wire::LogId) -> Option<u32> {
+        let position = types::position_from_wire(id);
+        if self.log().position(self.group(), id.index) != Some(position) {
+            return None;
+        }
+        let entry = self.read(id.index, id.index.saturating_add(1), 0).await.ok()?.pop()?;
+        let is_comparable = entry.position == position && types::is_proposal(&entry.payload);
+        is_comparable.then(|| crc32c::crc32c(&entry.payload))
+    }
 }
 
 /// The first requested index after the entries that are present.

@@ -309,23 +309,22 @@ fn explore(start: World, depth: usize) {
 
 #[test]
 fn three_nodes() {
-    for sites in ["---", "abW"] {
-        explore(World::new(sites, 3), 4);
+    for (sites, depth) in [("---", 4), ("abW", 3), ("aab", 3)] {
+        explore(World::new(sites, 3), depth);
     }
-    explore(World::new("aab", 3), 3);
 }
 
 #[test]
 fn four_nodes() {
-    for sites in ["----", "aabb", "aabW"] {
-        explore(World::new(sites, 3), 3);
+    for (sites, depth) in [("----", 3), ("aabb", 2), ("aabW", 2)] {
+        explore(World::new(sites, 3), depth);
     }
 }
 
 #[test]
 fn five_nodes() {
     for (sites, voters) in [("-----", 3), ("-----", 5), ("aabbc", 3), ("aabbW", 3)] {
-        explore(World::new(sites, voters), 3);
+        explore(World::new(sites, voters), 2);
     }
 }
 

@@ -186,10 +186,12 @@ impl Survival {
             let found = others.iter().copied().filter(|other| self.members.is(*other, condition));
             found.collect::<Vec<NodeId>>()
         };
-        let wait = "Wait until `ppswctl status` shows a spare voter";
         let down = find(|it| !it.answers);
         if !down.is_empty() {
-            return UnsafeStop::Needed(format!("{effect}, because {}. {wait}", are_down(&down)));
+            return UnsafeStop::Needed(format!(
+                "{effect}, because {}. Start or replace what is down first",
+                are_down(&down)
+            ));
         }
         if let Some(other) = find(|it| it.is_leaving).first() {
             return UnsafeStop::Needed(format!(
@@ -204,7 +206,7 @@ impl Survival {
         let defect = |other: &NodeId| Some((*other, self.defects(*other).into_iter().next()?));
         if let Some((other, defect)) = others.iter().find_map(defect) {
             return UnsafeStop::Unsettled(format!(
-                "{effect}, because node {other} {defect}. {wait}"
+                "{effect}, because node {other} {defect}. Wait until `ppswctl status` shows a spare voter"
             ));
         }
         UnsafeStop::TooFew(format!(
@@ -215,11 +217,15 @@ impl Survival {
     /// Describes the voters that count.
     fn working(&self) -> &'static str {
         let voters = self.groups.iter().flat_map(|group| group.sets.iter().flatten());
-        let is_impaired = |node: &NodeId| {
-            !self.defects(*node).is_empty()
-                || self.members.is(*node, |it| it.answers && it.is_drained)
-        };
-        if voters.into_iter().any(is_impaired) { "in working order" } else { "up" }
+        let voters: Vec<NodeId> = voters.copied().collect();
+        let is_drained = |node: &NodeId| self.members.is(*node, |it| it.answers && it.is_drained);
+        if voters.iter().any(|node| !self.defects(*node).is_empty()) {
+            "in working order"
+        } else if voters.iter().any(is_drained) {
+            "up and not drained"
+        } else {
+            "up"
+        }
     }
 }
 

@@ -134,9 +134,9 @@ async fn add(all: &[Found], address: &str, credentials: &Path) -> Result<(), Fai
         let added = tally.add(&found.history, &admin, report).await;
         added.map_err(|status| status.message().to_owned())?;
     }
-    let Tally { added, known, refused, silent } = tally;
+    let (added, known, refused) = (tally.added(), tally.known(), tally.refused);
     say(&format!("{added} messages added, {known} were there already"));
-    for partition in silent.iter().filter(|_| added > 0) {
+    for partition in tally.silent.iter().filter(|_| added > 0) {
         report(&format!(
             "partition {partition} has no leader. If it has some of these messages too, they will be delivered twice"
         ));

@@ -152,6 +152,22 @@ async fn only_a_contradiction_counts_as_divergence() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn replica_does_not_give_way_to_an_old_copy() {
+    let follower = Follower::new().await;
+    let from = |at: Option<u64>, request| {
+        let own = at.map(|at| wire::LogEnd { log: 7, at });
+        wire::AppendRequest { ends: Some(wire::LogEnds { node: 1, own, yours: None }), ..request }
+    };
+    let contradiction = || request(2, Some((1, 1)), &[(2, 2, "x")]);
+    assert!(!follower.diverges(from(Some(900), request(1, None, &[]))).await);
+    for at in [None, Some(800)] {
+        assert!(!follower.diverges(from(at, contradiction())).await, "{at:?}");
+        assert_eq!(follower.node.group.last(), Some(Position { term: 1, index: 3 }));
+    }
+    assert!(follower.diverges(from(Some(900), contradiction())).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn replica_without_a_leader_gives_way_to_a_rival_of_the_same_term() {
     let follower = Follower::new().await;
     let vote = Some(wire::Ballot { term: 1, node: 2, committed: true });

@@ -70,7 +70,7 @@ fn damage_ends_the_log_and_every_later_start() {
     let told = Arc::new(AtomicUsize::new(0));
     let tell = Arc::clone(&told);
     log.on_failure(Box::new(move |why| {
-        assert!(why.contains("rejoin"), "{why}");
+        assert!(why.contains("damaged log"), "{why}");
         tell.fetch_add(1, Ordering::SeqCst);
     }));
     let content = disk.content(&segment_path());

@@ -119,7 +119,8 @@ fn problems_are_sorted_by_severity() {
     assert!(!page.contains("node 3 did not report"), "it is down");
     at(r#"health bad"><strong>critical"#);
     at("drain requested 1\u{a0}min ago");
-    at("safe to stop");
+    at("do not stop it: ");
+    assert!(!page.contains("safe to stop"), "node 3 is down: {page}");
     at("sheds 40 % of the sessions of mx (queue)");
     at("behind: version 4, generation 7 is active");
     at("50 % of the sessions of <bdi>mx</bdi>");

@@ -91,7 +91,7 @@ fn choose(state: &State, partitions: &[pb::PartitionImports]) -> Result<Partitio
 }
 
 /// Answers for the partitions that this node leads.
-pub(super) async fn find_here(
+pub(crate) async fn find_here(
     context: &Context,
     request: &pb::FindImportedRequest,
 ) -> Result<pb::FindImportedReply, Status> {
@@ -141,7 +141,7 @@ fn read_id(text: &str) -> Result<MessageId, Status> {
 }
 
 /// Passes a message to the leader of its partition.
-pub(super) async fn relay(
+pub(crate) async fn relay(
     context: &Arc<Context>,
     mut chunks: Streaming<pb::ImportPiece>,
 ) -> Result<pb::ImportReply, Status> {
@@ -186,7 +186,7 @@ async fn leader(context: &Context, partition: PartitionId) -> Option<NodeId> {
 }
 
 /// Reads the first piece.
-pub(super) async fn head(
+pub(crate) async fn head(
     chunks: &mut Streaming<pb::ImportPiece>,
 ) -> Result<pb::ImportHead, Status> {
     let first = next(chunks).await?;
@@ -200,7 +200,7 @@ async fn next(chunks: &mut Streaming<pb::ImportPiece>) -> Result<Option<pb::Impo
 }
 
 /// Adds a message to a partition that this node leads.
-pub(super) async fn here(
+pub(crate) async fn here(
     context: &Context,
     head: pb::ImportHead,
     mut chunks: Streaming<pb::ImportPiece>,

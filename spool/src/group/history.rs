@@ -1,0 +1,31 @@
+//! The terms of a group's history, by which replicas compare their logs.
+
+use ppsw_proto::raft as wire;
+use prost::Message as _;
+
+use super::types::{position_from_wire, position_to_wire};
+use crate::{
+    limits::LINEAGE_TERMS_MAX,
+    log::{GroupId, Lineage, Log},
+};
+
+/// Returns the recent terms of a group, including those of entries that were purged.
+pub(super) fn lineage(log: &Log, group: GroupId) -> Lineage {
+    let present = log.lineage(group);
+    let Some(begin) = present.terms().first() else { return present };
+    let stored = log.state(group).checkpoint;
+    let stored = stored.and_then(|stored| wire::StoredCheckpoint::decode(stored).ok());
+    // There is a gap while a checkpoint from the leader is being installed.
+    let adjoining =
+        stored.filter(|stored| stored.last.is_some_and(|last| last.index >= begin.index));
+    let earlier = adjoining.map(|stored| from_wire(&stored.terms)).unwrap_or_default();
+    earlier.then(&present).up_to(u64::MAX, LINEAGE_TERMS_MAX)
+}
+
+pub(super) fn to_wire(lineage: &Lineage) -> Vec<wire::LogId> {
+    lineage.terms().iter().copied().map(position_to_wire).collect()
+}
+
+pub(super) fn from_wire(terms: &[wire::LogId]) -> Lineage {
+    Lineage::new(terms.iter().copied().map(position_from_wire).collect())
+}
