@@ -346,6 +346,14 @@ impl Cluster {
         status.code()
     }
 
+    /// Whether the process of a node is running.
+    pub fn is_running(&mut self, id: u64) -> bool {
+        let pid = self.node(id).pid;
+        // A child of this process exists until it has been waited for.
+        self.again.retain_mut(|guard| guard.pid() != pid || guard.alive());
+        process::exists(pid)
+    }
+
     /// Waits until `/readyz` of a node answers 200.
     pub fn wait_ready(&self, id: u64) {
         let address = self.node(id).http;

@@ -24,6 +24,7 @@ pub mod hops;
 pub mod imap;
 pub mod ledger;
 pub mod load;
+pub mod manual;
 pub mod milter;
 pub mod postfix;
 pub mod preload;

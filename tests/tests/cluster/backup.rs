@@ -10,6 +10,7 @@ use ppsw_tests::{
     client::send_message,
     cluster::{Cluster, PATIENCE, http_status},
     dkim,
+    manual::Procedure,
     sink::{Filed, field},
     wait_for,
 };
@@ -88,15 +89,13 @@ fn new_cluster_continues_with_keys_links_and_members() {
     age(&format!("--decrypt --output {} {file}", at("plain")));
     age(&format!("--passphrase --output {} {}", at("again"), at("plain")));
 
-    let new = Cluster::start_with(&["--nodes", "1"]);
+    let mut new = Cluster::start_with(&["--nodes", "1"]);
     fs::write(new.dir().join("dns/foreign.example.zone"), zone).unwrap();
     let (code, text) = new.ctl(&["restore", &file, "--passphrase-file", &key]);
     assert!(code == 2 && text.contains("passphrase is wrong"), "{text}");
-    wait_for("a restore", PATIENCE, || {
-        let (code, text) = new.ctl(&["restore", &at("again"), "--passphrase-file", &passphrase]);
-        println!("{text}");
-        (code == 0).then_some(())
-    });
+    let restore = Procedure::of("guides/backup.md", "Restore");
+    let restore = restore.with("PASSPHRASE_FILE", &passphrase).with("FILE", at("again"));
+    wait_for("a restore", PATIENCE, || restore.try_run(&mut new, 1).ok());
     assert_eq!(new.ctl(&["tables", "export", "lists/tea/members"]).1, members);
     let path = &link[link.find("/lists/").unwrap()..];
     wait_for("the old link", PATIENCE, || {

@@ -8,6 +8,7 @@
     reason = "a test fails by panicking"
 )]
 
+mod backlog;
 mod backup;
 mod certificates;
 mod clocks;
@@ -20,6 +21,8 @@ mod drain;
 mod failures;
 mod fencing;
 mod membership;
+mod quorum;
+mod recovery;
 mod reload;
 mod rolling;
 mod salvage;

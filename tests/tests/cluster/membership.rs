@@ -147,14 +147,10 @@ fn dead_machines_are_replaced_under_load() {
     let load = Load::start(&addresses, 2, Duration::from_millis(30), RECIPIENTS);
     more(&load, 100);
 
-    // A node that is away for a while loses its votes. When it returns, it gets back the votes and
-    // its partition.
+    // A node that is away for a while gets its partition back when it returns.
     cluster.kill(2);
-    wait_for("node 2 to lose its votes", PATIENCE, || {
-        let status = status(&cluster)?;
-        let groups = status["partitions"].as_array().unwrap();
-        let without = |group: &Value| numbers(&group["voters"]) == [1, 3];
-        (groups.iter().all(without) && without(&status["control"])).then_some(())
+    wait_for("node 2 to be away", PATIENCE, || {
+        status(&cluster)?["nodes"][1]["away_since"].is_number().then_some(())
     });
     more(&load, 100);
     cluster.restart(2);

@@ -11,7 +11,7 @@ pub(crate) fn files(stage: &Stage, host: &str) -> [String; 2] {
 }
 
 pub(crate) fn set(stage: &mut Stage) {
-    if stage.is_mixed() {
+    if stage.predates_0_3() {
         return;
     }
     let [chain, key] = files(stage, "a.example.org");
@@ -24,7 +24,7 @@ pub(crate) fn set(stage: &mut Stage) {
 }
 
 pub(crate) fn order(stage: &mut Stage) {
-    if stage.is_mixed() {
+    if stage.predates_0_3() {
         return;
     }
     let order = |name, url| ["certificates", "order", name, "--directory", url, "--agree-tos"];
@@ -37,7 +37,7 @@ pub(crate) fn order(stage: &mut Stage) {
 }
 
 pub(crate) fn list(stage: &mut Stage) {
-    if stage.is_mixed() {
+    if stage.predates_0_3() {
         return;
     }
     let list = ["certificates", "list"];
@@ -48,7 +48,7 @@ pub(crate) fn list(stage: &mut Stage) {
 }
 
 pub(crate) fn remove(stage: &mut Stage) {
-    if stage.is_mixed() {
+    if stage.predates_0_3() {
         return;
     }
     let remove = |name| ["certificates", "remove", name];

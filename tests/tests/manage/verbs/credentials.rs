@@ -79,7 +79,7 @@ pub(crate) fn dkim_list(stage: &mut Stage) {
 }
 
 pub(crate) fn dns_records(stage: &mut Stage) {
-    if stage.is_mixed() {
+    if stage.predates_0_3() {
         return;
     }
     stage.human(0, &["dns", "records", "a.example"], &["a.example. IN MX 10 mx.cam.ac.uk."]);
@@ -88,7 +88,7 @@ pub(crate) fn dns_records(stage: &mut Stage) {
 }
 
 pub(crate) fn dns_reports(stage: &mut Stage) {
-    if stage.is_mixed() {
+    if stage.predates_0_3() {
         return;
     }
     stage.human(0, &["dns", "reports", "a.example"], &["no reports have arrived"]);
@@ -96,7 +96,7 @@ pub(crate) fn dns_reports(stage: &mut Stage) {
 }
 
 pub(crate) fn dns_check(stage: &mut Stage) {
-    if stage.is_mixed() {
+    if stage.predates_0_3() {
         return;
     }
     stage.human(1, &["dns", "check", "cam.ac.uk"], &["There is no SPF record", "v=spf1"]);
@@ -123,7 +123,7 @@ pub(crate) fn dkim_remove(stage: &mut Stage) {
 
 pub(crate) fn backup(stage: &mut Stage) {
     // The node that is asked may be too old to know the call.
-    if stage.is_mixed() {
+    if stage.predates_0_3() {
         return;
     }
     let (file, passphrase) = (stage.path("backup"), stage.file("passphrase", "open sesame\n"));
@@ -133,7 +133,7 @@ pub(crate) fn backup(stage: &mut Stage) {
 }
 
 pub(crate) fn restore(stage: &mut Stage) {
-    if stage.is_mixed() {
+    if stage.predates_0_3() {
         return;
     }
     let (file, passphrase) = (stage.path("backup"), stage.file("passphrase", "open sesame\n"));

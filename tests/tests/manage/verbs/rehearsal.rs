@@ -31,7 +31,7 @@ pub(crate) fn policy_replay(stage: &mut Stage) {
 }
 
 pub(crate) fn soft_bounce(stage: &mut Stage) {
-    if stage.is_mixed() {
+    if stage.predates_0_3() {
         stage.failure(1, &["soft-bounce", "--for", "1h"], "expected a newer ppswd");
         return;
     }

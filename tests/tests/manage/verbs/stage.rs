@@ -37,6 +37,7 @@ pub(crate) struct Stage {
     /// Whether nodes of a released version belong to the cluster. Their texts may differ.
     mixed: bool,
     lacks_features: bool,
+    predates_0_3: bool,
 }
 
 impl Stage {
@@ -44,20 +45,33 @@ impl Stage {
         let dir = tempfile::tempdir().unwrap();
         let (called, fields) = (Mutex::default(), Mutex::default());
         let (verbs, names) = (verbs(), BTreeMap::new());
-        Self { cluster, verbs, names, dir, called, fields, mixed: false, lacks_features: false }
+        Self {
+            cluster,
+            verbs,
+            names,
+            dir,
+            called,
+            fields,
+            mixed: false,
+            lacks_features: false,
+            predates_0_3: false,
+        }
     }
 
     /// Creates a stage with a cluster in which nodes of two versions work together.
     pub(crate) fn mixed(cluster: Cluster, released: &Path) -> Self {
-        // One command stands for all that version 0.2.0 added.
-        let mut help = Command::new(released.join("ppswctl"));
-        let help = help.args(["user", "lock", "--help"]).output().unwrap();
-        Self { mixed: true, lacks_features: !help.status.success(), ..Self::new(cluster) }
+        let lacks = |verb: &[&str]| {
+            let help = Command::new(released.join("ppswctl")).args(verb).arg("--help").output();
+            !help.unwrap().status.success()
+        };
+        // One command stands for all that a version added.
+        let (lacks_features, predates_0_3) = (lacks(&["user", "lock"]), lacks(&["soft-bounce"]));
+        Self { mixed: true, lacks_features, predates_0_3, ..Self::new(cluster) }
     }
 
-    /// Whether nodes of a released version belong to the cluster.
-    pub(crate) const fn is_mixed(&self) -> bool {
-        self.mixed
+    /// Whether nodes of a version before 0.3.0 belong to the cluster.
+    pub(crate) const fn predates_0_3(&self) -> bool {
+        self.predates_0_3
     }
 
     /// Whether nodes of version 0.1.0 belong to the cluster, so that later features are refused.

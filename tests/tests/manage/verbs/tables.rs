@@ -65,7 +65,7 @@ pub(crate) fn diff(stage: &mut Stage) {
 
 pub(crate) fn export(stage: &mut Stage) {
     // The node that is asked may be too old to know the call.
-    if stage.is_mixed() {
+    if stage.predates_0_3() {
         return;
     }
     stage.human(0, &["tables", "export", "nocallout"], &["third.example.org"]);
@@ -82,7 +82,7 @@ pub(crate) fn get(stage: &mut Stage) {
     stage.human(1, &["tables", "get", "nocallout", "no.example"], &["\"no.example\" not found"]);
     stage.human(1, &["tables", "get", "nosuch", "x"], &["nosuch"]);
     // Released nodes search one table at a time.
-    if stage.is_mixed() {
+    if stage.predates_0_3() {
         return;
     }
     let search =

@@ -64,7 +64,7 @@ pub(crate) const TRIALS: &[Trial] = {
         trial("node remove", "3 --reason x", Administrator, Fails(1, "node 3 does not answer")),
         trial("placement show", "", Viewer, Shows("voters per partition: 3")),
         trial("placement set", "--voters 5", Administrator, NO_MAJORITY),
-        trial("drain", "1", Operator, Fails(1, "no other node can take partition 1")),
+        trial("drain", "1", Operator, Fails(1, "would have no majority without node 1")),
         trial("undrain", "1", Operator, NO_MAJORITY),
         trial(
             "rolling-restart",

@@ -94,17 +94,45 @@ fn released_version_shares_rare_entries() {
 
     cluster.ctl_json(&["placement", "set", "--replace-after", "10s"]);
     cluster.kill(third);
-    wait_for_voters(&cluster, 2);
+    wait_for("a node that is away", PATIENCE, || {
+        cluster.ctl_json(&["status"])["nodes"][2]["away_since"].is_number().then_some(())
+    });
     cluster.restart(third);
     wait_for_voters(&cluster, 3);
     cluster.wait_ready(third);
 }
 
+/// Versions before 0.4.0 took the vote of an absent node away, although no other node could take it.
+#[test]
+#[ignore = "needs the programs of a released version: tests/run upgrade"]
+fn cluster_that_has_shrunk_gets_its_third_voter_back() {
+    let mut cluster = Cluster::start_released(&released());
+    cluster.ctl_json(&["placement", "set", "--replace-after", "10s"]);
+    cluster.kill(3);
+    wait_for_voters(&cluster, 2);
+    for id in [1, 2] {
+        cluster.kill(id);
+        cluster.restart(id);
+        cluster.wait_ready(id);
+    }
+    wait_for_voters(&cluster, 3);
+    cluster.kill(2);
+    cluster.restart(3);
+    for id in [1, 3] {
+        let (smart, to) = (cluster.node(id).smart, ["b@example.org"]);
+        wait_for(&format!("node {id} to accept mail"), PATIENCE, || {
+            send_message(smart, "a@example.org", &to, b"Subject: two\r\n\r\nx\r\n").ok()
+        });
+    }
+    wait_for_empty_queue(&cluster);
+}
+
 fn wait_for_voters(cluster: &Cluster, count: usize) {
-    wait_for(&format!("{count} voters in each partition"), PATIENCE, || {
+    wait_for(&format!("{count} voters in each group"), PATIENCE, || {
         let status: Value = serde_json::from_str(&cluster.ctl(&["--json", "status"]).1).ok()?;
         let has_count = |group: &Value| group["voters"].as_array().map(Vec::len) == Some(count);
-        status["partitions"].as_array()?.iter().all(has_count).then_some(())
+        let mut groups = status["partitions"].as_array()?.iter().chain([&status["control"]]);
+        groups.all(has_count).then_some(())
     });
 }
 
