@@ -108,7 +108,8 @@ impl Failure {
             return Ok(());
         }
         Err(Self::Incomplete(format!(
-            "{}\nTheir contents are unknown: start nodes that are down, try again, and delete no data",
+            "{}\nTheir contents are unknown: start nodes that are down, try again, and delete no data. If they are \
+             lost for good, use `ppswctl node remove --force`, or `ppswd recover` if the control group has no leader",
             reasons.join("\n")
         )))
     }
