@@ -15,6 +15,8 @@ use super::{HarnessError, cluster::Cluster, nemesis::Outcome, sink::Shared};
 const FLOW_MAX: Duration = Duration::from_secs(30);
 /// The time in which a silent node must count as away.
 const AWAY_MAX: Duration = Duration::from_secs(60);
+/// How long a trial waits for a cluster that is recovering.
+const CLAIM_MAX: Duration = Duration::from_secs(10);
 /// Time with load between two steps.
 const STEP: Duration = Duration::from_secs(3);
 const POLL: Duration = Duration::from_millis(250);
@@ -32,16 +34,14 @@ pub(super) struct Incidents<'a> {
 
 impl Incidents<'_> {
     /// Kills a node that some node calls safe to stop, if there is one. A node that is not `faulty`
-    /// is preferred, because that is the bolder claim. `turn` chooses among equal ones.
+    /// is preferred, because that is the bolder claim. Without faults, this waits for the first
+    /// claim. `turn` chooses among equal ones.
     pub(super) fn trial(&mut self, faulty: &[u16], turn: usize) {
         let mut claims = Vec::new();
-        for (asked, status) in self.views() {
-            let nodes = status["nodes"].as_array().into_iter().flatten();
-            for node in nodes.filter(|node| node["may_stop"] == true && node["state"] == "up") {
-                let machine = self.cluster.machine_of(node);
-                claims.extend(machine.map(|it| (it, asked, voted_in(&status, &node["id"]))));
-            }
-        }
+        until(if faulty.is_empty() { CLAIM_MAX } else { Duration::ZERO }, || {
+            claims = self.claims();
+            !claims.is_empty()
+        });
         if claims.iter().any(|(node, ..)| !faulty.contains(node)) {
             claims.retain(|(node, ..)| !faulty.contains(node));
         }
@@ -114,6 +114,19 @@ impl Incidents<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Returns each node that is called safe to stop, who says so, and the groups that need not stop.
+    fn claims(&self) -> Vec<(u16, u16, Vec<Value>)> {
+        let mut claims = Vec::new();
+        for (asked, status) in self.views() {
+            let nodes = status["nodes"].as_array().into_iter().flatten();
+            for node in nodes.filter(|node| node["may_stop"] == true && node["state"] == "up") {
+                let machine = self.cluster.machine_of(node);
+                claims.extend(machine.map(|it| (it, asked, voted_in(&status, &node["id"]))));
+            }
+        }
+        claims
     }
 
     /// Does something while a node stands still, as it does for a snapshot.

@@ -113,7 +113,11 @@ pub(super) fn plan(seed: u64, round: u64, long: bool) -> Plan {
         for fault in &mut faults {
             fault.length = fault.length.max(TRIAL + LEAD_IN / 2 - fault.begin);
         }
-        faults.push(Planned { kind: Kind::Trial, begin: TRIAL, length: Duration::ZERO });
+        // During most faults, no node may be stopped. The first claim after them is the boldest.
+        let calm = faults.iter().map(|fault| fault.begin + fault.length).max().unwrap_or(TRIAL);
+        for begin in [TRIAL, calm + LEAD_IN / 2] {
+            faults.push(Planned { kind: Kind::Trial, begin, length: Duration::ZERO });
+        }
     }
     Plan { nodes, faults }
 }
