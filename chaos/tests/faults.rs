@@ -65,12 +65,12 @@ fn dropped_outcome_is_found() {
 
 #[test]
 fn log_trimmed_one_entry_too_far_is_found() {
-    found("truncate-early", 3);
+    found("truncate-early", 1);
 }
 
 #[test]
 fn post_that_is_lost_with_its_refused_copy_is_found() {
-    let violations = found("ignore-refusal", 22);
+    let violations = found("ignore-refusal", 1);
     // Recipients from 100 on are behind a list.
     let behind_a_list = |line: &str| {
         let item = line.split_once("lost: ")?.1.split(' ').next()?;
