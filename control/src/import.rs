@@ -37,6 +37,11 @@ pub(crate) async fn find(
     request: pb::FindImportedRequest,
 ) -> Result<pb::FindImportedReply, Status> {
     let state = context.state();
+    if !state.known() {
+        return Err(Status::unavailable(
+            "this node has not heard from the control group yet: start the other nodes, or ask one of them",
+        ));
+    }
     state.require_level(LEVEL).map_err(Status::unavailable)?;
     formers(&request)?;
     let mut ids = BTreeSet::new();

@@ -73,6 +73,12 @@ pub async fn rejoin(data: &Path, listen: SocketAddr) -> Result<NodeId, PlaneErro
     }
     let old = Identity::load(data)?;
     let book = AddressBook::load(data)?;
+    if book.members.iter().all(|member| member.id == old.node) {
+        return Err(PlaneError::Refused(
+            "its cluster has no other node. Save the mail with `ppswd salvage`, as PpswLogDamaged in the runbook describes"
+                .to_owned(),
+        ));
+    }
     let key = identity::pending_key(&data.join(KEY))?;
     let request = RejoinRequest { csr: pki::request(&key)?, control: listen.to_string() };
     let mut not_now = None;

@@ -219,9 +219,6 @@ impl State {
     /// # Errors
     /// The step that the operator must take first.
     pub(crate) fn require_level(&self, level: u32) -> Result<(), String> {
-        if !self.known() {
-            return Err("this node has not heard from the control group yet: start the other nodes, or ask one of them".to_owned());
-        }
         require_level(&self.settings, level)
     }
 
