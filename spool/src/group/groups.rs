@@ -327,6 +327,11 @@ impl Groups {
             group.stop().await;
         }
         self.ends().close();
+        // The commit positions would otherwise be written a second later, if the process lived that long.
+        let flushed = Store::written(|done| self.log().probe(done));
+        if !matches!(tokio::time::timeout(limits::LOG_CONFIRM_AFTER, flushed).await, Ok(Ok(()))) {
+            tracing::warn!("cannot store the commit positions");
+        }
         self.store_ends().await;
     }
 
