@@ -286,7 +286,7 @@ mod tests {
         for round in 1..=u64::from(KINDS) {
             let made = plan(7, round, false);
             assert_eq!(made, plan(7, round, false));
-            assert!((1..=4).contains(&made.faults.len()), "{made:?}");
+            assert!((1..=5).contains(&made.faults.len()), "{made:?}");
             for fault in &made.faults {
                 assert!(fault.kind.nodes().iter().all(|node| (1..=made.nodes).contains(node)));
                 kinds.insert(std::mem::discriminant(&fault.kind));

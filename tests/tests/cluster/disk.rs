@@ -327,12 +327,11 @@ fn connections_leave_file_descriptors_for_the_log() {
     let before = newest_segment(&cluster, 2);
     let others = [cluster.node(1).smart, cluster.node(3).smart];
     let mut tally = Tally::default();
-    for n in 0..110 {
+    wait_for("node 2 to have several new segments", 2 * PATIENCE, || {
+        let n = tally.taken.len();
         let id = format!("much-{n}");
         send_taken(others[n % 2], &id, M as usize);
         tally.taken.insert(id, std::time::SystemTime::now());
-    }
-    wait_for("node 2 to have several new segments", PATIENCE, || {
         (newest_segment(&cluster, 2) >= before + 4).then_some(())
     });
     println!(

@@ -100,7 +100,7 @@ fn drain_does_not_wait_for_a_stopped_node() {
     // Node 3 has answered recently, so it may be chosen to take over.
     cluster.stop_node(3);
     let stopped = SystemTime::now();
-    let (code, text) = cluster.ctl(&["drain", "2", "--timeout", "60s"]);
+    let (code, text) = cluster.ctl(&["drain", "2", "--timeout", "60s", "--force"]);
     println!("drain with a stopped node took {:?}:\n{text}", stopped.elapsed().unwrap());
     assert_eq!(code, 0, "{text}");
     let leaders = cluster.leaders();

@@ -240,6 +240,27 @@ fn node_whose_log_is_a_mount_point_rejoins() {
 }
 
 #[test]
+fn only_node_delivers_what_it_can_still_read() {
+    let mut cluster = Cluster::start_with(&["--nodes", "1"]);
+    let mut backlog = Backlog::begin(&cluster);
+    backlog.add(&cluster, &[1]);
+    cluster.terminate(1);
+    let marker = data(&cluster, 1).join("log/DAMAGED");
+    fs::write(&marker, "ppswlog-damaged 1\nfile: x\noffset: 0\nwhat: wrong bytes\n").unwrap();
+    cluster.restart(1);
+    assert_eq!(cluster.wait_end(1), DAMAGED);
+    let said = last_words(&cluster, 1);
+    assert!(said.contains("ppswd salvage") && !said.contains("ppswd recover"), "{said}");
+    let list = Procedure::of(OPERATIONS, "Save mail from disks").only("--list");
+    let said = list.with("DATA…", data(&cluster, 1).display()).run(&mut cluster, 1);
+    assert!(said.contains("b@example.org"), "{said}");
+
+    fs::remove_file(marker).unwrap();
+    cluster.restart(1);
+    assert_eq!(backlog.arrives(&cluster), 0);
+}
+
+#[test]
 fn bad_push_is_undone() {
     let mut cluster = Cluster::start_with(&["--nodes", "1"]);
     let export = |cluster: &Cluster| cluster.ctl(&["tables", "export", "tables/addrparams"]).1;

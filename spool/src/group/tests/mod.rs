@@ -323,6 +323,8 @@ struct Cluster {
     dir: tempfile::TempDir,
     net: Arc<Net>,
     nodes: [Option<Node>; NODES as usize + 1],
+    /// The disks of the logs that are open. Connections keep a log open for a moment after a stop.
+    disks: BTreeMap<NodeId, std::sync::Weak<SystemDisk>>,
 }
 
 impl Cluster {
@@ -330,7 +332,8 @@ impl Cluster {
     async fn new() -> Self {
         let net = Net::new().await;
         let nodes = [const { None }; NODES as usize + 1];
-        let mut this = Self { dir: tempfile::tempdir().unwrap(), net, nodes };
+        let mut this =
+            Self { dir: tempfile::tempdir().unwrap(), net, nodes, disks: BTreeMap::new() };
         for id in 1..=3 {
             this.start(id).await;
         }
@@ -346,7 +349,11 @@ impl Cluster {
     }
 
     async fn start(&mut self, id: NodeId) {
-        self.nodes[id as usize] = Some(Node::start(id, self.dir.path(), &self.net).await);
+        let disk = Arc::new(SystemDisk);
+        if let Some(old) = self.disks.insert(id, Arc::downgrade(&disk)) {
+            until("the log is closed", || old.strong_count() == 0).await;
+        }
+        self.nodes[id as usize] = Some(Node::start_on(disk, id, self.dir.path(), &self.net).await);
     }
 
     async fn stop(&mut self, id: NodeId) {

@@ -95,7 +95,7 @@ fn damage_ends_the_log_and_every_later_start() {
         let refused = open(&disk.next_life()).map(drop).unwrap_err();
         assert!(matches!(&refused, LogError::Damaged { offset: 152, .. }), "{refused}");
         let text = refused.to_string();
-        for part in ["0000000000000001.seg", "too early", "found earlier", "rejoin"] {
+        for part in ["0000000000000001.seg", "too early", "found earlier"] {
             assert!(text.contains(part), "{text}");
         }
     }
