@@ -29,7 +29,7 @@ const REMOVED: &str = "ppsw-removed";
 
 /// Methods that a viewer may call. They change nothing, and show no contents of tables, which include password
 /// hashes.
-const VIEWERS: [&str; 20] = [
+const VIEWERS: [&str; 21] = [
     "Status",
     "Queue",
     "Summarise",
@@ -37,6 +37,7 @@ const VIEWERS: [&str; 20] = [
     "ListStanding",
     "ListLocks",
     "ListClients",
+    "ShowDestination",
     "ListDkim",
     "ListCertificates",
     "CheckDns",
@@ -54,7 +55,7 @@ const VIEWERS: [&str; 20] = [
 
 /// Methods that an operator may call, besides those of a viewer: what is needed to keep mail flowing, and can be undone or
 /// concerns single messages.
-const OPERATORS: [&str; 8] = [
+const OPERATORS: [&str; 9] = [
     "Operate",
     "AddStanding",
     "CancelStanding",
@@ -63,6 +64,7 @@ const OPERATORS: [&str; 8] = [
     "LockUser",
     "UnlockUser",
     "ForgetClients",
+    "ForgetDestination",
 ];
 
 /// The facts about the cluster that the check needs.

@@ -107,6 +107,13 @@ pub trait SharedStateHooks: Send + Sync + 'static {
     }
 }
 
+/// What to do with the things that a node has learned about a destination.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Recall {
+    Show,
+    Forget,
+}
+
 /// The operations on queued messages that need the deliverer or the mail log.
 #[async_trait]
 pub trait QueueHooks: Send + Sync + 'static {
@@ -134,6 +141,10 @@ pub trait QueueHooks: Send + Sync + 'static {
     fn imported(&self, message: MessageId, import: &Import);
     /// Forgets which hosts were unreachable, because an operator wants to retry.
     fn forget_hosts(&self);
+    /// Returns what this node has learned about a destination, or about all if `name` is empty.
+    fn destination(&self, _name: &str, _recall: Recall) -> Vec<pb::Remembered> {
+        Vec::new()
+    }
     /// Runs a program on this machine for another node.
     ///
     /// # Errors

@@ -630,6 +630,12 @@ impl Plane {
         secrets::current(&self.context).await.map_err(PlaneError::Peer)
     }
 
+    /// Returns the random id of the cluster.
+    #[must_use]
+    pub fn cluster_id(&self) -> String {
+        self.context.identity().cluster.clone()
+    }
+
     /// Returns the TLS certificates of the cluster.
     #[must_use]
     pub fn certificates(&self) -> secrets::certificates::CertificateStore {

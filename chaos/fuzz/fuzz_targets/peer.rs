@@ -6,8 +6,6 @@
 mod proxy;
 #[path = "../../../node/src/client/reply.rs"]
 mod reply;
-#[path = "../../../node/src/client/throttling.rs"]
-mod throttling;
 
 use futures::FutureExt;
 

@@ -11,6 +11,7 @@ mod backup;
 mod certificates;
 mod clients;
 mod credentials;
+mod destination;
 mod dkim;
 mod dns;
 mod log;
@@ -22,6 +23,7 @@ pub(crate) use backup::{BackupFile, Restore};
 pub(crate) use certificates::{CertificateOrder, CertificatesCommand};
 pub(crate) use clients::{ClientFilter, ClientsCommand, Period};
 pub(crate) use credentials::{CaCommand, CredentialsCommand};
+pub(crate) use destination::DestinationCommand;
 pub(crate) use dkim::{DkimCommand, NewKey};
 pub(crate) use dns::DnsCommand;
 pub(crate) use log::LogFilter;
@@ -185,6 +187,11 @@ pub(crate) enum Command {
     Clients {
         #[command(subcommand)]
         command: Option<ClientsCommand>,
+    },
+    /// Show what the cluster has learned about a destination, or forget it.
+    Destination {
+        #[command(subcommand)]
+        command: DestinationCommand,
     },
     /// Print or check the DNS records of your domains.
     Dns {

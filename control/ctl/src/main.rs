@@ -14,6 +14,7 @@ mod backup;
 mod certificates;
 mod clients;
 mod credentials;
+mod destination;
 mod dkim;
 mod dns;
 mod domains;
@@ -339,6 +340,7 @@ async fn operate(args: Args) -> Result<(), Failure> {
             UserCommand::Unlock { user } => user::unlock(&mut admin, user, json).await,
             UserCommand::List => user::list(&mut admin, json).await,
         },
+        Command::Destination { command } => destination::run(&mut admin, command, json).await,
         Command::Clients { command } => match command.unwrap_or_default() {
             ClientsCommand::List(filter) => clients::list(&mut admin, filter, json).await,
             ClientsCommand::Forget { client } => clients::forget(&mut admin, client, json).await,

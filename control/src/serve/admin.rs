@@ -8,12 +8,13 @@ use ppsw_spool::NodeId;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
-    certificates, credentials, dkim, domains, explain, log,
+    certificates, credentials, destination, dkim, domains, explain, log,
     membership::{self, unknown},
     operate, pages, queue, search, standing, tables, users, view, watch,
 };
 use crate::{
     context::Context,
+    hooks::Recall,
     import, limits,
     pki::{self, Peer},
     secrets,
@@ -201,6 +202,25 @@ impl Admin for Service {
         let forgotten = self.0.hooks.forget_clients(&request.get_ref().network)?;
         tracing::info!(network = forgotten.network, by = caller(&request), "reputation reset");
         Ok(Response::new(forgotten))
+    }
+
+    async fn show_destination(
+        &self,
+        request: Request<pb::DestinationRequest>,
+    ) -> Result<Response<pb::DestinationReply>, Status> {
+        Ok(Response::new(destination::everywhere(&self.0, request.get_ref(), Recall::Show).await))
+    }
+
+    async fn forget_destination(
+        &self,
+        request: Request<pb::DestinationRequest>,
+    ) -> Result<Response<pb::DestinationReply>, Status> {
+        tracing::info!(
+            name = request.get_ref().name,
+            by = caller(&request),
+            "destination forgotten"
+        );
+        Ok(Response::new(destination::everywhere(&self.0, request.get_ref(), Recall::Forget).await))
     }
 
     async fn add_dkim(

@@ -3,6 +3,7 @@
 mod admin;
 mod certificates;
 mod credentials;
+mod destination;
 mod directory;
 mod dkim;
 pub(crate) mod dns;

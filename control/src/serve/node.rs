@@ -6,9 +6,10 @@ use futures::{StreamExt, stream::BoxStream};
 use ppsw_proto::control::{self as pb, node_server::Node};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{join, log, membership, operate, queue, standing, watch};
+use super::{destination, join, log, membership, operate, queue, standing, watch};
 use crate::{
     context::Context,
+    hooks::Recall,
     import, limits, outcome,
     pki::{
         self, Peer,
@@ -64,6 +65,20 @@ impl Node for Service {
     ) -> Result<Response<pb::RebuildReply>, Status> {
         membership::rebuild(Arc::clone(&self.0), request.get_ref().partition).await?;
         Ok(Response::new(pb::RebuildReply {}))
+    }
+
+    async fn show_destination(
+        &self,
+        request: Request<pb::DestinationRequest>,
+    ) -> Result<Response<pb::DestinationReply>, Status> {
+        Ok(Response::new(destination::here(&self.0, &request.get_ref().name, Recall::Show)))
+    }
+
+    async fn forget_destination(
+        &self,
+        request: Request<pb::DestinationRequest>,
+    ) -> Result<Response<pb::DestinationReply>, Status> {
+        Ok(Response::new(destination::here(&self.0, &request.get_ref().name, Recall::Forget)))
     }
 
     async fn appearance(

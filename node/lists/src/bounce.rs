@@ -3,7 +3,8 @@
 
 use ppsw_mail::{
     AddrSpec,
-    message::{Authors, delivery_status, field_texts, first_text, header_and_body},
+    message::{Authors, Status, delivery_status, field_texts, first_text, header_and_body},
+    smtp::scope::{Step, classify},
 };
 
 use crate::automatic::has_responder_prefix;
@@ -93,6 +94,7 @@ fn reported(header: &[u8], body: &[u8]) -> Vec<(String, bool)> {
     let text = delivery_status(header, body).unwrap_or_default().replace("\r\n", "\n");
     let mut found = Vec::new();
     for group in text.split("\n\n") {
+        let group = group.replace("\n ", " ").replace("\n\t", " ");
         let field = |name: &str| {
             let mut lines = group.lines().filter_map(|line| line.split_once(':'));
             lines
@@ -104,24 +106,31 @@ fn reported(header: &[u8], body: &[u8]) -> Vec<(String, bool)> {
             |value: &str| normal(value.rsplit_once(';').map_or(value, |(_, address)| address));
         let recipient = field("Original-Recipient").or_else(|| field("Final-Recipient"));
         // A server that gives up after temporary failures reports `failed` with a status of class 4.
+        let reply = field("Diagnostic-Code").unwrap_or_default();
+        // Many reports have a general status, and the precise one in the reply.
+        let status = Status::find(reply).or_else(|| word("Status").and_then(Status::parse));
         let counts = word("Action").is_some_and(|action| action.eq_ignore_ascii_case("failed"))
-            && !word("Status").is_some_and(blames_the_post);
+            && blames_the_address(status, reply);
         found.extend(recipient.map(|recipient| (address(recipient), counts)));
     }
     found
 }
 
-/// Checks if a status is about the size, content or authentication of one post (RFC 3463, RFC 7372).
-/// Otherwise an author could have members suspended whose addresses work.
-fn blames_the_post(status: &str) -> bool {
-    let mut numbers = status.split('.').skip(1).map(|number| number.parse::<u16>().ok());
-    let code = numbers.next().flatten().zip(numbers.next().flatten());
-    matches!(code, Some((2, 3) | (3, 4) | (6, _) | (7, 20..=26)))
+/// Checks if a failure is about the address, and not about the post, its author or our servers. Otherwise an author or a
+/// blocklist could have members suspended whose addresses work.
+fn blames_the_address(status: Option<Status>, reply: &str) -> bool {
+    classify(Step::Rcpt, 550, status, reply).scope.is_about_address()
 }
 
 /// Reads a report in free text. Returns the addresses that it clearly names, or `None` if it reports
 /// no failure.
 fn described(header: &[u8], body: &[u8]) -> Option<Vec<String>> {
+    let text = first_text(header, body).to_lowercase();
+    let is_own = |line: &&str| !line.starts_with("received:") && !line.starts_with("return-path:");
+    let lines: Vec<&str> = text.lines().take(LINES_MAX).map(str::trim).take_while(is_own).collect();
+    if quoted_reply(&lines).is_some_and(|reply| !blames_the_address(Status::find(&reply), &reply)) {
+        return None;
+    }
     let listed = field_texts(header, "X-Failed-Recipients");
     if !listed.is_empty() {
         return Some(listed.iter().flat_map(|value| value.split(',')).map(normal).collect());
@@ -133,9 +142,6 @@ fn described(header: &[u8], body: &[u8]) -> Option<Vec<String>> {
     if is_person || has_responder_prefix(&subject) {
         return None;
     }
-    let text = first_text(header, body).to_lowercase();
-    let is_own = |line: &&str| !line.starts_with("received:") && !line.starts_with("return-path:");
-    let lines: Vec<&str> = text.lines().take(LINES_MAX).map(str::trim).take_while(is_own).collect();
     let text = lines.join(" ");
     let says = |text: &str, phrases: &[&str]| phrases.iter().any(|phrase| text.contains(phrase));
     let is_warning = says(title, &DELAY_TITLES) || says(&text, &DELAY_PHRASES);
@@ -143,6 +149,19 @@ fn described(header: &[u8], body: &[u8]) -> Option<Vec<String>> {
     // qmail and Postfix begin a line with each address.
     let named = lines.iter().filter_map(|line| line.strip_prefix('<')?.split_once(">:"));
     (has_failed && !is_warning).then(|| named.map(|(address, _)| normal(address)).collect())
+}
+
+/// Finds the first SMTP reply in a text: from a code such as `550` to the end of its paragraph.
+fn quoted_reply(lines: &[&str]) -> Option<String> {
+    let is_code = |word: &str| {
+        let digits = word.split('-').next().unwrap_or_default();
+        digits.parse().is_ok_and(|code: u16| matches!(code, 421 | 450..=455 | 550..=557))
+    };
+    lines.split(|line| line.is_empty()).find_map(|paragraph| {
+        let words = paragraph.iter().flat_map(|line| line.split(' '));
+        let reply: Vec<&str> = words.skip_while(|word| !is_code(word)).collect();
+        (!reply.is_empty()).then(|| reply.join(" ").replacen('-', " ", 1))
+    })
 }
 
 fn normal(address: &str) -> String {
@@ -162,6 +181,8 @@ mod tests {
             ("From: <>", "Your mail", "It could not be\r\ndelivered.", true),
             ("From: a@x.example\r\nX-Failed-Recipients: anna@x.example", "", "", true),
             (daemon, "Returned mail", "Sorry.\r\nReceived: by x\r\n\r\nIt has been delayed.", true),
+            (daemon, "failure notice", "It said: 554 Blocked using a list.", false),
+            (daemon, "failure notice", "It said: 550-5.1.1 Who?\r\n\r\nIs it spam?", true),
             (daemon, "Warning: could not send message", "It could not be delivered.", false),
             (daemon, "Your mail", "It could not be delivered. We will keep trying.", false),
             (daemon, "Delivered: undeliverable parcels", "It has arrived.", false),
@@ -197,7 +218,7 @@ mod tests {
         assert_eq!(failed("", "delayed", "4.4.1"), ["ben@y.example"]);
         assert_eq!(failed("anna=x.example", "failed", "5.1.1"), ["anna@x.example"]);
         assert_eq!(failed("", "failed", "4.4.7"), ["anna@x.example", "ben@y.example"]);
-        for status in ["5.7.26", "5.3.4 (too large)", "5.6.0"] {
+        for status in ["5.7.26", "5.7.509", "5.7.606", "5.7.1", "5.3.4 (too large)", "5.6.0"] {
             assert_eq!(failed("", "failed", status), ["ben@y.example"], "{status}");
         }
         let late = report("delayed", "4.4.1").replace("Action: failed", "Action: delayed");

@@ -47,29 +47,45 @@ pub struct DestinationRule {
 
 impl DestinationLimits {
     /// Returns the name of the queue in which a delivery waits, which is the same on all nodes, and
-    /// the rule for it. The best host decides, whatever order the DNS gave.
+    /// the rule for it. Mail for our own domains (`is_own`) has its own queue, unless a statement
+    /// of the policy applies.
     #[must_use]
-    pub fn of<'a>(&'a self, to: &'a Destination) -> (Cow<'a, str>, Option<&'a DestinationRule>) {
-        let best = to.hosts.iter().min_by_key(|host| (host.preference, &host.name, host.port));
-        let Some(host) = best.filter(|_| matches!(to.protocol, Protocol::Smtp | Protocol::Lmtp))
-        else {
+    pub fn of<'a>(
+        &'a self,
+        to: &'a Destination,
+        is_own: bool,
+    ) -> (Cow<'a, str>, Option<&'a DestinationRule>) {
+        let Some(host) = to.best_host() else {
             return (format!("transport {}", to.transport).into(), None);
         };
-        let own_name = || match host.port {
+        let host_name = || match host.port {
             25 => Cow::Borrowed(&*host.name),
             port => format!("{}:{port}", host.name).into(),
         };
+        let applies = |rule: &&DestinationRule| rule.applies(&host.name, &to.transport);
+        if let Some(rule) = self.0.iter().find(applies) {
+            let name = match rule.hosts.is_empty() {
+                true => format!("{} ({})", host_name(), rule.name).into(),
+                false => Cow::Borrowed(&*rule.name),
+            };
+            return (name, Some(rule));
+        }
         let is_replaced =
             |default: &&DestinationRule| self.0.iter().any(|it| it.name == default.name);
-        let mut defaults = DEFAULTS.iter().filter(|rule| !is_replaced(rule));
-        let applies = |rule: &&DestinationRule| rule.applies(&host.name, &to.transport);
-        match self.0.iter().find(applies).or_else(|| defaults.find(applies)) {
-            Some(rule) if rule.hosts.is_empty() => {
-                (format!("{} ({})", own_name(), rule.name).into(), Some(rule))
-            }
-            Some(rule) => (Cow::Borrowed(&rule.name), Some(rule)),
-            None => (own_name(), None),
-        }
+        let rule = DEFAULTS.iter().filter(|rule| !is_replaced(rule)).find(applies);
+        let name = rule.map_or_else(host_name, |rule| Cow::Borrowed(&*rule.name));
+        // LMTP carries no outgoing mail.
+        let is_apart = is_own && to.protocol == Protocol::Smtp;
+        (if is_apart { [&name, " (own domains)"].concat().into() } else { name }, rule)
+    }
+
+    /// Whether what a host of a destination replies says something about its whole queue. Anybody
+    /// can list a provider's host first, and their own behind it.
+    #[must_use]
+    pub fn speaks_for_queue(&self, to: &Destination, host: &str) -> bool {
+        let rule = self.of(to, false).1.filter(|rule| !rule.hosts.is_empty());
+        to.best_host().is_some_and(|best| best.name == host)
+            || rule.is_some_and(|rule| rule.applies(host, &to.transport))
     }
 }
 

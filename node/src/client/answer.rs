@@ -17,9 +17,9 @@ pub(super) fn answer(stage: &str, reply: &Reply) -> RecipientResult {
     } else if reply.is_permanent() {
         RecipientResult::Failed(printable(&error()))
     } else {
-        let elsewhere = stage != "end of data";
+        // Even after the content, a refusal means that the host has not taken the message (RFC 5321 §4.2.5).
         let cause = reply.cause(stage);
-        RecipientResult::Deferred { text: printable(&error()), elsewhere, cause }
+        RecipientResult::Deferred { text: printable(&error()), elsewhere: true, cause }
     }
 }
 

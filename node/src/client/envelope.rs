@@ -46,8 +46,7 @@ pub(crate) struct Rcpt {
 pub(crate) enum RecipientResult {
     Delivered(String),
     Failed(String),
-    /// `elsewhere`: another host may be asked now, because this one does not have the whole
-    /// message.
+    /// `elsewhere`: another host may be asked now, because this one has not taken the message.
     Deferred {
         text: String,
         elsewhere: bool,
@@ -90,6 +89,8 @@ pub(crate) struct Sent {
     pub(crate) encryption: Encryption,
     /// Output of a program that goes into the bounce.
     pub(crate) output: String,
+    /// What the other hosts that were asked have answered.
+    pub(crate) others: Vec<(Candidate, String)>,
 }
 
 impl Sent {
@@ -99,11 +100,45 @@ impl Sent {
             && !self.answer.is_rate_limited()
     }
 
-    /// Whether no host has judged the message: none could be asked, or those that were asked do not
-    /// support it.
-    pub(crate) fn is_unheard(&self) -> bool {
-        self.host.is_none()
-            || matches!(&self.answer, RecipientResult::Deferred { cause, .. } if cause.is_lasting())
+    /// Whether no host has opened a session, or none could be asked.
+    pub(crate) fn is_unanswered(&self) -> bool {
+        matches!(self.answer, RecipientResult::Deferred { elsewhere: true, .. })
+            && matches!(self.weight(), 0 | 1 | 3 | 4)
+    }
+
+    pub(crate) const fn is_throttled(&self) -> bool {
+        matches!(self.answer, RecipientResult::Deferred { cause: Cause::Throttled { .. }, .. })
+    }
+
+    /// Ranks answers by how much they tell the sender.
+    fn weight(&self) -> u8 {
+        let RecipientResult::Deferred { cause, elsewhere: true, .. } = self.answer else {
+            return 7;
+        };
+        match cause {
+            _ if self.mx.is_none() => 0,
+            Cause::NoRoute => 1,
+            // This is a reason to give up, so a host that may answer later counts for more.
+            _ if cause.is_lasting() => 2,
+            Cause::Throttled { is_of_rate: true, .. } => 6,
+            Cause::Reply { .. } | Cause::Throttled { to: Some(_), .. } => 5,
+            Cause::Throttled { .. } | Cause::Tls => 4,
+            _ => 3,
+        }
+    }
+
+    /// Adds the answer of a further host or transaction, and keeps the one that tells more.
+    pub(crate) fn hear(&mut self, mut new: Self) {
+        let is_same_host = new.host.is_some() && new.host == self.host;
+        if is_same_host || new.weight() > self.weight() {
+            new.others = std::mem::take(&mut self.others);
+            std::mem::swap(self, &mut new);
+        }
+        if let (Some(host), RecipientResult::Deferred { text, .. }, false) =
+            (new.host, new.answer, is_same_host)
+        {
+            self.others.push((host, text));
+        }
     }
 
     /// Draws the conclusion after all hosts were asked: if none supports the message, waiting does

@@ -50,6 +50,11 @@ impl Pool {
         }
     }
 
+    /// Whether there is an idle session with an address.
+    pub(crate) fn has(&self, address: SocketAddr) -> bool {
+        self.idle.locked().iter().any(|(_, session)| session.line.to == address)
+    }
+
     /// Takes an idle session with a destination that has too many. The caller ends it.
     pub(crate) fn surplus(&self, of: &Connections) -> Option<Session> {
         if !of.are_too_many() {

@@ -4,10 +4,12 @@
 //! bounces.
 
 use bytes::BufMut as _;
+use ppsw_mail::{
+    message::{Status, reply_in},
+    smtp::scope::{Limit, Meaning, Step, classify},
+};
 use ppsw_policy::retry::{Cause, Stage};
 use tokio::io::{AsyncRead, AsyncReadExt};
-
-use super::throttling::{self, Throttling};
 
 /// Longest reply line that is accepted. RFC 5321 §4.5.3.1.5 allows 512 bytes, but some servers send
 /// more.
@@ -55,9 +57,14 @@ impl Reply {
             Some("DATA" | "end") => Some(Stage::Data),
             _ => None,
         };
-        if let Some(throttling) = throttling::of(self.code, &self.lines) {
-            let is_of_rate = throttling == Throttling::Rate;
-            return Cause::Throttled { to, code: self.code, is_of_rate };
+        let limit = self.meaning(step_of(to)).limit;
+        let is_busy = self.code == 421 || to.is_none() && self.code / 100 == 4;
+        if is_busy || matches!(limit, Some(Limit::Rate | Limit::Connections)) {
+            return Cause::Throttled {
+                to,
+                code: self.code,
+                is_of_rate: limit == Some(Limit::Rate),
+            };
         }
         let Some(to) = to else { return Cause::Other };
         // RFC 3463 §3.3: "Mailbox full".
@@ -65,9 +72,34 @@ impl Reply {
         Cause::Reply { to, code: self.code, full }
     }
 
+    pub(crate) fn meaning(&self, step: Step) -> Meaning {
+        let text = self.lines.join(" ");
+        classify(step, self.code, Status::find(&text), &text)
+    }
+
     /// Code and text in one line, at most 1 KiB.
     pub(crate) fn text(&self) -> String {
         printable(&format!("{} {}", self.code, self.lines.join(" ")))
+    }
+}
+
+/// Classifies the temporary reply that the text of a deferral quotes. `None` if there is none.
+pub(crate) fn meaning_of(cause: Cause, text: &str) -> Option<(Step, Meaning)> {
+    let step = match cause {
+        Cause::Reply { to, .. } => step_of(Some(to)),
+        Cause::Throttled { to, .. } => step_of(to),
+        _ => return None,
+    };
+    let reply = reply_in(text)?;
+    Some((step, classify(step, reply.get(..3)?.parse().ok()?, Status::find(reply), reply)))
+}
+
+const fn step_of(stage: Option<Stage>) -> Step {
+    match stage {
+        None => Step::Connect,
+        Some(Stage::Mail) => Step::Mail,
+        Some(Stage::Rcpt) => Step::Rcpt,
+        Some(Stage::Data) => Step::Data,
     }
 }
 

@@ -156,6 +156,8 @@ pub(crate) struct Session {
     pub(crate) extensions: Extensions,
     /// Mechanisms of AUTH that the server offers.
     mechanisms: Vec<String>,
+    /// The first line of the greeting.
+    pub(crate) greeting: String,
     /// Number of transactions begun.
     pub(crate) transactions: u32,
     /// Counts the session against the limit of its destination.
@@ -233,6 +235,7 @@ impl Session {
             tls_fault: None,
             extensions: Extensions::default(),
             mechanisms: Vec::new(),
+            greeting: String::new(),
             transactions: 0,
             counted: None,
         };
@@ -245,6 +248,7 @@ impl Session {
         if !greeting.is_positive() {
             return Err(SessionError::Refused { stage, reply: greeting });
         }
+        session.greeting = greeting.lines.into_iter().next().unwrap_or_default();
         session.greet(name).await?;
         let mut session = match (line.tls, session.extensions.starttls) {
             _ if line.implicit_tls => session,

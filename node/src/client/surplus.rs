@@ -3,7 +3,10 @@
 
 use std::collections::HashSet;
 
-use ppsw_mail::AddrSpec;
+use ppsw_mail::{
+    AddrSpec,
+    smtp::scope::{Limit, Step},
+};
 
 use super::{
     envelope::{Rcpt, RecipientResult},
@@ -17,8 +20,7 @@ pub(super) struct Counted {
     taken: Vec<usize>,
     /// Refused after the last accepted recipient, perhaps because there were too many.
     surplus: Vec<usize>,
-    /// Refused with `452 4.5.3`. Exchange Online says so for recipients in another region than the
-    /// first one, and goes on to accept others.
+    /// Refused because of the first recipient: Exchange Online takes one region in a transaction, and Google one domain.
     apart: Vec<usize>,
     /// A recipient has failed for good.
     has_failure: bool,
@@ -69,7 +71,7 @@ impl Counted {
         } else {
             self.has_failure |= reply.is_permanent();
         }
-        if reply.code == 452 && detail(reply) == "5.3" {
+        if !reply.is_positive() && reply.meaning(Step::Rcpt).limit == Some(Limit::Transaction) {
             self.apart.push(number);
         }
     }

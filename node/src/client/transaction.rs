@@ -385,11 +385,11 @@ impl Run<'_> {
         }
         if let Err(error) = self.final_replies(stage).await {
             let text = error.to_string();
-            // No other host may be asked, because this one may have the message (RFC 5321
+            // Without a reply, no other host may be asked, because this one may have the message (RFC 5321
             // §4.5.3.2.6, RFC 1047).
             self.settle(&RecipientResult::Deferred {
                 text,
-                elsewhere: false,
+                elsewhere: matches!(error, SessionError::Refused { .. }),
                 cause: error.cause(),
             });
             return self.outcome(After::Over);

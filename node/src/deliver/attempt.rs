@@ -25,11 +25,13 @@ use super::{
 };
 use crate::{client::traits::Fence, sys::limits::RECORD_DEADLINE};
 
-/// Makes one attempt. The caller ensures that a message has only one at a time.
+/// Makes one attempt. The caller ensures that a message has only one at a time. Once `ended` is cancelled, no further
+/// final dot is sent.
 pub(super) async fn attempt(
     context: &DeliveryContext,
     replica: &Arc<Replica>,
     message: &Arc<QueuedMessage>,
+    ended: &CancellationToken,
 ) -> Ended {
     replica.note_tried(message.id);
     if let Some(ended) = obey(context, replica, message).await {
@@ -43,14 +45,14 @@ pub(super) async fn attempt(
         // Boxed, so that the future of every attempt does not grow.
         Box::pin(read_reports::read(context, replica, message, &*routing)).await;
     }
-    let (begun, ended) = (OnceCell::new(), CancellationToken::new());
+    let begun = OnceCell::new();
     let fence = Lease {
         replica,
         context,
         message: message.id,
         user: &message.envelope.origin.authenticated,
         begun: &begun,
-        ended: &ended,
+        ended,
         addresses: &[],
     };
     tokio::select! {
@@ -79,13 +81,19 @@ async fn work(
     if !fence.holds() {
         return Ended::Done;
     }
-    let known = transmit(context, replica, message, routing, &planned, fence).await;
-    if known.nothing_was_tried() {
-        return Ended::Postponed;
-    }
+    let mut known = transmit(context, replica, message, routing, &planned, fence).await;
+    let review = known.age(context, &context.attempted(message, routing), &planned);
     let ended = conclude(context, replica, message, routing, &planned, known).await;
     context.told.forget(message.id);
-    ended
+    let Some(review) = review.filter(|_| ended == Ended::Done) else { return ended };
+    let Some(left) = replica.get(message.id) else { return ended };
+    // The other recipients keep their retry times.
+    let now = context.parts.clock.now();
+    let later = left.recipients.iter().zip(0..).filter(|(it, number)| {
+        it.is_open() && (it.next_due > now || !planned.targets.contains_key(number))
+    });
+    let later = later.map(|(attempt, _)| attempt.next_due.since(now)).min();
+    Ended::Waiting(later.map_or(review, |later| later.min(review)))
 }
 
 /// Plans the attempt, after recording all expansions that it needs. Also returns the message as it
@@ -102,6 +110,7 @@ async fn planned(
     for _ in 0..=ROUTE_DEPTH_MAX {
         let mut planned = plan(&message, routing, context.parts.clock.now()).await;
         if planned.expansions.is_empty() {
+            context.parts.loops.end(replica, &message, &mut planned).await;
             suspend(context, &mut planned);
             return Ok((message, planned));
         }
@@ -140,7 +149,7 @@ async fn conclude(
     plan: &Plan,
     known: Known,
 ) -> Ended {
-    let (results, early) = known.end(plan, context.parts.clock.now());
+    let (results, early) = known.end();
     let attempted = context.attempted(message, routing);
     context.log(&attempted, &results);
     let mut outcome = attempted.outcome(plan, &results, &early);

@@ -14,6 +14,7 @@ use ppsw_spool::queue::{
     Delivered, MessageId, MessageState, Outcome, Quarantine, QueuedMessage, Replica, Verdict,
 };
 use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 use tracing::{error, warn};
 
 use super::{
@@ -73,6 +74,7 @@ impl Containment {
         replica: &Arc<Replica>,
         message: &Arc<QueuedMessage>,
         work: Work,
+        ended: &CancellationToken,
     ) -> Ended {
         let attempt = pin!(async {
             let sender = message.envelope.sender.as_bytes();
@@ -80,13 +82,16 @@ impl Containment {
             if let Some(bug) = faults::bug("computation", sender) {
                 blocking::run(bug).await;
             }
-            attempt(context, replica, message).await
+            attempt(context, replica, message, ended).await
         });
         match work.scope(Task::Delivery).catch(attempt).await {
             Ok(Ended::Done) => {
                 // An attempt that was given up early proves nothing.
-                let was_whole =
-                    || replica.may_deliver() && !context.stopped.load(Ordering::Acquire);
+                let was_whole = || {
+                    !ended.is_cancelled()
+                        && replica.may_deliver()
+                        && !context.stopped.load(Ordering::Acquire)
+                };
                 if work.is_trial() && was_whole() {
                     self.suspects.settle(message.id);
                 }

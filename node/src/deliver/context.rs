@@ -2,7 +2,10 @@
 
 use std::{
     collections::{BTreeSet, HashSet},
-    sync::{Arc, Mutex, MutexGuard, atomic::AtomicBool},
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicBool, AtomicU64},
+    },
     time::Duration,
 };
 
@@ -23,6 +26,7 @@ use tracing::warn;
 
 use super::{
     destinations::DestinationQueues,
+    loops::LoopGuard,
     plan::Address,
     result::{Attempted, NoId, Result},
     traits::{self, Routing},
@@ -64,6 +68,7 @@ pub struct DeliveryDeps {
     pub load: Arc<Load>,
     pub active_rules: ActiveRulesSource,
     pub confirmed_clock: ConfirmedClock,
+    pub(crate) loops: LoopGuard,
     /// Keys that sign mail.
     pub keys: Keys,
     /// Counts sessions with other mail servers.
@@ -105,6 +110,8 @@ pub(super) struct DeliveryContext {
     /// This node is stopping: it sends no final dot any more.
     pub(super) stopped: AtomicBool,
     pub(super) told: Told,
+    /// Counts the changes of routes and suspensions, after which waiting mail is routed again.
+    pub(super) generation: AtomicU64,
 }
 
 impl DeliveryContext {
@@ -128,6 +135,7 @@ impl DeliveryContext {
     /// Logs one line for each address.
     pub(super) fn log(&self, attempted: &Attempted<'_>, results: &[Result]) {
         let (message, log) = (attempted.message, &self.parts.log);
+        let mut logged = HashSet::new();
         for result in results {
             if self.told.take(message.id, &result.address) {
                 continue;
@@ -146,6 +154,18 @@ impl DeliveryContext {
                 verified: result.encryption.verified,
                 text: &result.text,
             };
+            for (host, text) in
+                result.others.iter().filter(|(host, text)| logged.insert((host.address, text)))
+            {
+                let address = host.address.to_string();
+                log.host_answer(&AddressEvent {
+                    host: Some((&host.name, &address)),
+                    text,
+                    cipher: "",
+                    verified: "",
+                    ..event
+                });
+            }
             match result.verdict {
                 Verdict::Delivered => log.delivered(
                     &event,
@@ -295,8 +315,10 @@ impl DeliveryContext {
 pub(super) enum Ended {
     /// Recorded, or nothing to record.
     Done,
-    /// Nothing was tried, because all destinations have a full wait list.
+    /// Something went wrong that an immediate repetition would not cure.
     Postponed,
+    /// The message waits for its turn. If that has not come within this time, it is looked at again.
+    Waiting(Duration),
 }
 
 /// Addresses (by message and key) whose delivery was logged before their attempt ended.

@@ -6,15 +6,13 @@ use std::{
 };
 
 use bytes::Bytes;
-use ppsw_policy::{
-    retry::Cause,
-    route::{Destination, Program, Protocol},
-};
-use ppsw_spool::queue::{QueuedMessage, Replica, TlsDemand, Turn};
+use ppsw_mail::AddrSpec;
+use ppsw_policy::route::Protocol;
+use ppsw_spool::queue::{QueuedMessage, Replica, TlsDemand};
 
 use super::{
     context::DeliveryContext,
-    destinations::{DestinationPermit, NodePermit, Permits, TurnedAway},
+    destinations::{Permit, Position, Request},
     lease::Lease,
     list::list,
     partial::PartialOutcomes,
@@ -22,7 +20,8 @@ use super::{
     plan::Delivery,
     signed::{Signatures, Signed},
     traits::Routing,
-    transmit::{Hosts, Transmission, teach},
+    transmit::Transmission,
+    waiting::Patience,
 };
 use crate::client::{
     envelope::{Mail, RecipientResult, RequireTls, Sent},
@@ -31,53 +30,35 @@ use crate::client::{
 
 /// Result of one transaction.
 pub(super) enum DeliveryResult {
-    Full,
+    /// It has not begun, and waits for its turn without the attempt.
+    Waiting,
     Sent(Vec<Sent>),
 }
 
-/// How a transaction reaches its destination.
-enum Way<'a> {
-    Program(&'a Program, NodePermit),
-    List(NodePermit),
-    Hosts(Hosts),
-}
-
-/// Runs one transaction, as soon as its destination has a permit for it. `behind` counts the
-/// transactions of the message that will follow it there.
+/// Runs one transaction, if its turn comes while the attempt has patience.
 pub(super) async fn run(
     context: &DeliveryContext,
     replica: &Arc<Replica>,
     message: &QueuedMessage,
     routing: &dyn Routing,
-    (delivery, behind): (&Delivery, usize),
+    (delivery, position): (&Delivery, Position),
     fence: Lease<'_>,
-    signatures: &Signatures,
+    (signatures, patience): (&Signatures, &Patience<'_>),
 ) -> DeliveryResult {
     if delivery.destination.protocol == Protocol::Discard {
         return unsent(delivery, &RecipientResult::Delivered("discarded".to_owned()));
     }
     let fence = Lease { addresses: &delivery.addresses, ..fence };
-    let tried = message.recipients.iter().any(|attempt| attempt.attempts > 0);
-    let permits = context.destinations.permits(if tried { Turn::Again } else { Turn::First });
-    let (destination, limits) = (&delivery.destination, &routing.options().destinations);
-    let enter = async {
-        let permit = context.destinations.enter(destination, limits, message.id, behind).await?;
-        Ok((permit, way(context, destination, permits).await?))
-    };
-    let entered: Result<(DestinationPermit, Way<'_>), TurnedAway> = tokio::select! {
-        entered = enter => entered,
+    let destination = &delivery.destination;
+    let is_own = destination.protocol != Protocol::Smtp || is_for_own_domains(routing, delivery);
+    let limits = &routing.options().destinations;
+    let request = Request { partition: replica.id(), message, delivery, limits, is_own, position };
+    let entered = tokio::select! {
+        entered = context.destinations.enter(request, |is_short| patience.lasts(is_short)) => entered,
         () = fence.broken() => return fenced(delivery),
     };
-    let (permit, way) = match entered {
-        Ok(entered) => entered,
-        Err(TurnedAway::Full) => return DeliveryResult::Full,
-        Err(TurnedAway::Stalled(reply)) => {
-            let text =
-                format!("not tried, because the destination keeps refusing mail; last: {reply}");
-            let answer = RecipientResult::Deferred { text, elsewhere: false, cause: Cause::Other };
-            return unsent(delivery, &answer);
-        }
-    };
+    let Some(permit) = entered else { return DeliveryResult::Waiting };
+    let _running = patience.running();
     let fields = tokio::select! {
         fields = signatures.of(context, replica, message, routing, delivery) => fields,
         () = fence.broken() => return fenced(delivery),
@@ -86,37 +67,34 @@ pub(super) async fn run(
         return fenced(delivery);
     }
     let fields = match fields {
-        Ok(fields) => fields,
+        Ok(fields) => context.parts.loops.marked(message, delivery, fields),
         Err(error) => return unsent(delivery, &RecipientResult::Unread(error.to_string())),
     };
-    let sent = match way {
-        Way::Program(program, _permit) => {
+    let mut sent = match &destination.program {
+        Some(program) => {
             let body = Signed::new(&fields, replica, message);
             pipe(context, body, message, delivery, program, &fence).await
         }
-        Way::List(_permit) => list(context, replica, message, routing, delivery, &fence).await,
-        Way::Hosts(hosts) => {
+        None if destination.protocol == Protocol::List => {
+            list(context, replica, message, routing, delivery, &fence).await
+        }
+        None => {
             let recorded = Mutex::default();
             let lease = fence;
             let fence =
                 PartialOutcomes { lease, context, replica, message, routing, delivery, recorded };
-            transmission(context, &fence, (hosts, permits.under(&permit)), &fields).await
+            transmission(context, &fence, (&permit, is_own), &fields).await
         }
     };
-    teach(&permit, message, &sent);
+    permit.teach(&mut sent);
     DeliveryResult::Sent(sent)
 }
 
-/// Waits for the other permits that are needed to begin.
-async fn way<'a>(
-    context: &DeliveryContext,
-    destination: &'a Destination,
-    permits: Permits<'_>,
-) -> Result<Way<'a>, TurnedAway> {
-    Ok(match &destination.program {
-        Some(program) => Way::Program(program, permits.node().await?),
-        None if destination.protocol == Protocol::List => Way::List(permits.node().await?),
-        None => Way::Hosts(context.transmitter.hosts(destination, permits).await),
+fn is_for_own_domains(routing: &dyn Routing, delivery: &Delivery) -> bool {
+    let mut known = "";
+    delivery.addresses.iter().all(|address| {
+        let domain = AddrSpec::new(&address.rcpt.address).domain();
+        std::mem::replace(&mut known, domain) == domain || routing.hosts(domain)
     })
 }
 
@@ -124,7 +102,7 @@ async fn way<'a>(
 async fn transmission(
     context: &DeliveryContext,
     fence: &PartialOutcomes<'_>,
-    (hosts, permits): (Hosts, Permits<'_>),
+    (permit, is_own): (&Permit<'_>, bool),
     fields: &Bytes,
 ) -> Vec<Sent> {
     let PartialOutcomes { replica, message, routing, delivery, .. } = *fence;
@@ -152,7 +130,9 @@ async fn transmission(
     let retry = |error| routing.retry(first, &error);
     let transmission = Transmission {
         destination: &delivery.destination,
-        permits,
+        is_own,
+        message: Some((replica.id(), message.id)),
+        connections: &|| permit.connections(),
         personality: &envelope.origin.personality,
         retry: &retry,
         mail: &mail,
@@ -160,7 +140,7 @@ async fn transmission(
         body: &|| Box::new(Signed::new(fields, replica, message)),
         fence,
     };
-    let mut transmit = pin!(context.transmitter.transmit(&transmission, hosts));
+    let mut transmit = pin!(context.transmitter.transmit(&transmission));
     // The attempt mark is written during the dialogue, which waits for it before the final dot.
     tokio::select! {
         sent = &mut transmit => sent,

@@ -24,7 +24,7 @@ pub(super) struct Lease<'a> {
     pub(super) user: &'a str,
     /// Whether the attempt mark is in the log. All transactions of the attempt share it.
     pub(super) begun: &'a OnceCell<bool>,
-    /// Cancelled when the lease no longer holds. All transactions of the attempt share it.
+    /// Cancelled when the lease no longer holds, or an operator stops the message. All transactions of the attempt share it.
     pub(super) ended: &'a CancellationToken,
     /// Addresses of one transaction.
     pub(super) addresses: &'a [Address],
@@ -67,6 +67,7 @@ impl Lease<'_> {
 impl Fence for Lease<'_> {
     fn holds(&self) -> bool {
         !self.context.stopped.load(Ordering::Acquire)
+            && !self.ended.is_cancelled()
             && self.replica.may_deliver()
             && self.context.lock_of(self.user).is_none()
     }

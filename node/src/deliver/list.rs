@@ -109,6 +109,7 @@ impl Sent {
             notifies: false,
             encryption: Encryption::default(),
             output: String::new(),
+            others: Vec::new(),
         }
     }
 }

@@ -7,7 +7,8 @@
 //! the SMTP client in `client`). `progress` runs the deliveries, `result` makes one outcome of their
 //! answers, and `record` records it. If a delivery needs several transactions, `partial` records
 //! what one of them has delivered before the next begins. `operate` applies the commands of
-//! operators. The traits in [`traits`] describe everything that delivery needs of the rest of the
+//! operators. A message whose turn has not come is left `waiting` without an attempt, until `calls` takes it up again.
+//! The traits in [`traits`] describe everything that delivery needs of the rest of the
 //! node.
 //!
 //! Promises:
@@ -18,6 +19,7 @@
 
 mod attachment;
 mod attempt;
+mod calls;
 mod contained;
 mod context;
 mod delivery;
@@ -27,6 +29,7 @@ pub(crate) mod dmarc_reports;
 mod learned;
 mod lease;
 mod list;
+pub(crate) mod loops;
 mod operate;
 pub(crate) mod own_mail;
 mod partial;
@@ -50,6 +53,7 @@ pub(crate) mod transmit;
 mod turns;
 mod user;
 mod verbs;
+mod waiting;
 
 pub use context::{ActiveRulesSource, ConfirmedClock, DeliveryDeps, Programs};
 pub(crate) use destinations::Pacing;

@@ -6,22 +6,26 @@
 
 use std::{sync::Arc, time::Duration};
 
-use ppsw_control::{Verb, Wanted};
+use ppsw_control::{Recall, Verb, Wanted};
+use ppsw_proto::control as pb;
 use ppsw_spool::{
     env::UnixMs,
     queue::{MessageId, MessageState, QueuedMessage, Replica, Turn},
 };
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::{
     release::release_copy,
     schedule::{Deliverer, Token},
     verbs::{done, give_up, log_operator, redirect},
 };
-use crate::sys::limits::{FENCE_POLL, OPERATE_TIMEOUT};
+use crate::sys::limits::OPERATE_TIMEOUT;
 
 /// An attempt hangs if it computes, or waits for a program, for this time without a pause.
 const HANG: Duration = Duration::from_secs(1);
+
+/// How often a command looks whether an attempt has ended.
+const ALONE_POLL: Duration = Duration::from_millis(20);
 
 impl Deliverer {
     /// Applies an operator's verb to one message, or to these of its recipients.
@@ -35,12 +39,14 @@ impl Deliverer {
         recipients: &[u32],
         wanted: &Wanted,
     ) -> Result<(), String> {
-        // No attempt begins while this token is held, so the mail log names the operator before it
-        // shows an attempt. Verbs that only change a date do not wait for an attempt that is
-        // running.
-        let _alone = match wanted.verb.is_about_recipients() {
-            true => self.alone(replica, id, &wanted.verb).await?,
-            false => Token::take(&self.shared, replica.id(), Turn::First, id),
+        // No attempt begins meanwhile, so the mail log names the operator before it shows an attempt.
+        let stops = wanted.verb == Verb::Hold || wanted.verb.is_about_recipients();
+        let _operated = self.shared.operate_on(replica.id(), id, stops);
+        let _alone = match wanted.verb {
+            _ if wanted.verb.is_about_recipients() => self.alone(replica, id, &wanted.verb).await?,
+            Verb::Hold => self.soon_alone(replica, id).await,
+            // Verbs that only change a date do not wait for an attempt that is running.
+            _ => Token::take(&self.shared, replica.id(), Turn::First, id),
         };
         let message = replica.get(id).ok_or("it is no longer in the queue")?;
         let context = self.shared.context();
@@ -89,10 +95,24 @@ impl Deliverer {
         context.attempted(message, &*routing).expiry()
     }
 
-    /// Forgets which hosts could not be reached, so that a new attempt really asks them.
-    pub fn forget_hosts(&self) {
-        self.shared.context().transmitter.forget_hosts();
-        self.destinations().lift_slowdowns();
+    /// Returns the hosts that are down and the slowdowns that concern a name, or all if it is empty.
+    pub(crate) fn recall(&self, name: &str, recall: Recall) -> Vec<pb::Remembered> {
+        let mut found = self.shared.context().transmitter.down_hosts().recall(name, recall);
+        found.extend(self.destinations().recall(name, recall));
+        found
+    }
+
+    /// Gives an attempt that has sent its final dot a moment to end, so that delivered mail is not reported as held.
+    async fn soon_alone(&self, replica: &Replica, id: MessageId) -> Option<Token> {
+        let take = async {
+            loop {
+                match Token::take(&self.shared, replica.id(), Turn::First, id) {
+                    Some(token) => return token,
+                    None => sleep(ALONE_POLL).await,
+                }
+            }
+        };
+        timeout(HANG, take).await.ok()
     }
 
     /// Waits until no attempt for the message runs, and prevents new ones while the token is held.
@@ -124,7 +144,7 @@ impl Deliverer {
                 return Err("a delivery attempt is running; hold the message, and try again later"
                     .to_owned());
             }
-            sleep(FENCE_POLL).await;
+            sleep(ALONE_POLL).await;
         }
     }
 }

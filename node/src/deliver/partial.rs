@@ -58,6 +58,7 @@ impl PartialOutcomes<'_> {
                 status,
                 success: (!sent.notifies).then(|| success_of(self.delivery.destination.protocol)),
                 encryption: sent.encryption.clone(),
+                others: sent.others.clone(),
                 ..Result::without_host(address.clone(), verdict, text)
             };
             if attempted.reports(std::slice::from_ref(&result)).is_empty() {

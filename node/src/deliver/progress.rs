@@ -17,16 +17,14 @@ use metrics::{counter, histogram};
 use ppsw_mail::message::Status;
 use ppsw_policy::{retry::Cause, route::Protocol};
 use ppsw_proto::control as pb;
-use ppsw_spool::{
-    env::UnixMs,
-    queue::{Outcome, QueuedMessage, Replica, Verdict},
-};
+use ppsw_spool::queue::{Outcome, QueuedMessage, Replica, Verdict};
 use tokio::time::{Sleep, sleep};
 use tracing::warn;
 
 use super::{
     context::DeliveryContext,
     delivery::{self, DeliveryResult},
+    destinations::Position,
     lease::Lease,
     plan::{Decision, Delivery, Plan},
     record::record,
@@ -34,6 +32,7 @@ use super::{
     signed::Signatures,
     traits::Routing,
     turns::Turns,
+    waiting::{self, Patience},
 };
 use crate::client::envelope::{RecipientResult, Sent};
 
@@ -49,22 +48,16 @@ const OUTCOME_PAUSE_FACTOR: u32 = 9;
 /// Longest wait before a partial outcome: a crash repeats at most what a list sends in this time.
 const OUTCOME_GATHER_MAX: Duration = Duration::from_secs(2);
 
-/// When to try recipients again whose destination was full while others of their message were
-/// tried.
-const DESTINATION_FULL_RETRY: Duration = Duration::from_secs(5);
-
 /// Progress of an attempt.
 #[derive(Default)]
 pub(super) struct Known {
     /// Results that are not recorded yet.
     results: Vec<Result>,
-    /// Indexes of deliveries whose destination was full.
-    full: Vec<usize>,
+    /// Indexes of deliveries that wait for their turn.
+    waiting: Vec<usize>,
     /// Number of deliveries in progress.
     running: usize,
     early: Early,
-    /// Whether routing decided about an address, or a transaction took place.
-    tried: bool,
 }
 
 /// Event that an attempt waits for.
@@ -77,18 +70,22 @@ enum Step {
 }
 
 impl Known {
-    /// Whether every destination was full.
-    pub(super) fn nothing_was_tried(&self) -> bool {
-        !self.tried && !self.full.is_empty()
+    /// Adds the results of deliveries that wait for their turn. If there are such deliveries, returns when the message
+    /// must be looked at again.
+    pub(super) fn age(
+        &mut self,
+        context: &DeliveryContext,
+        attempted: &Attempted<'_>,
+        plan: &Plan,
+    ) -> Option<Duration> {
+        self.waiting.first()?;
+        let wait = context.destinations.wait_of(attempted.message.id)?;
+        let waiting = self.waiting.iter().filter_map(|number| plan.deliveries.get(*number));
+        Some(waiting::age(attempted, waiting, &wait, &mut self.results))
     }
 
     /// Returns the results that are still to be recorded, and what was recorded before.
-    pub(super) fn end(mut self, plan: &Plan, now: UnixMs) -> (Vec<Result>, Early) {
-        for number in self.full {
-            if let Some(delivery) = plan.deliveries.get(number) {
-                full_results(now, delivery, &mut self.results);
-            }
-        }
+    pub(super) fn end(self) -> (Vec<Result>, Early) {
         (self.results, self.early)
     }
 
@@ -96,10 +93,9 @@ impl Known {
         self.running -= 1;
         match (is, plan.deliveries.get(number)) {
             (DeliveryResult::Sent(sent), Some(delivery)) => {
-                self.tried = true;
                 sent_results(attempted, delivery, sent, &mut self.results);
             }
-            _ => self.full.push(number),
+            _ => self.waiting.push(number),
         }
     }
 
@@ -141,18 +137,25 @@ pub(super) async fn transmit(
     fence: Lease<'_>,
 ) -> Known {
     let decided = decided_results(&context.attempted(message, routing), plan);
-    let (tried, running) = (!decided.is_empty(), plan.deliveries.len());
-    let mut known = Known { results: decided, running, tried, ..Known::default() };
-    let signatures = Signatures::default();
-    let start = |(number, behind): (usize, usize)| {
-        let delivery = (&plan.deliveries[number], behind);
-        let delivery =
-            delivery::run(context, replica, message, routing, delivery, fence, &signatures);
+    let running = plan.deliveries.len();
+    let mut known = Known { results: decided, running, ..Known::default() };
+    let (signatures, patience) = (Signatures::default(), Patience::new(context, running));
+    let start = |(number, position): (usize, Position)| {
+        let delivery = (&plan.deliveries[number], position);
+        let delivery = delivery::run(
+            context,
+            replica,
+            message,
+            routing,
+            delivery,
+            fence,
+            (&signatures, &patience),
+        );
         delivery.map(move |result| Step::Ended(number, result)).boxed()
     };
     let mut turns = Turns::new(&plan.deliveries);
     let mut steps: FuturesUnordered<BoxFuture<'_, Step>> =
-        std::iter::from_fn(|| turns.next_with_rest()).map(start).collect();
+        std::iter::from_fn(|| turns.next_with_position()).map(start).collect();
     let mut gather: Option<Pin<Box<Sleep>>> = None;
     // Recording progress costs time in proportion to the message's recipients: a long list must not
     // spend all its time on that.
@@ -181,8 +184,11 @@ pub(super) async fn transmit(
         match step {
             None => return known,
             Some(Step::Ended(number, result)) => {
+                if matches!(result, DeliveryResult::Waiting) {
+                    turns.waits(number);
+                }
                 turns.ended(number);
-                steps.extend(std::iter::from_fn(|| turns.next_with_rest()).map(start));
+                steps.extend(std::iter::from_fn(|| turns.next_with_position()).map(start));
                 let attempted = context.attempted(message, routing);
                 let before = known.results.len();
                 known.ended(&attempted, plan, number, result);
@@ -292,23 +298,9 @@ fn sent_results(
             success: (!sent.notifies).then(|| success_of(delivery.destination.protocol)),
             encryption: sent.encryption,
             output: sent.output,
+            others: sent.others,
         });
         further |= delivered;
-    }
-}
-
-/// Defers the addresses of a full destination, because others of the message were tried. They are
-/// due again soon, whatever the retry rules say.
-fn full_results(now: UnixMs, delivery: &Delivery, out: &mut Vec<Result>) {
-    for address in &delivery.addresses {
-        let verdict = Verdict::Deferred { next_due: now.plus(DESTINATION_FULL_RETRY) };
-        let text = "too many messages are waiting for this destination".to_owned();
-        out.push(Result {
-            status: Status::NOT_ACCEPTING,
-            router: delivery.destination.router.clone(),
-            transport: delivery.destination.transport.clone(),
-            ..Result::without_host(address.clone(), verdict, text)
-        });
     }
 }
 

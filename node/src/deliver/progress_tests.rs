@@ -1,5 +1,6 @@
 //! Reports about the results of an attempt.
 
+use ppsw_spool::env::UnixMs;
 use std::{collections::BTreeSet, time::Duration};
 
 use async_trait::async_trait;

@@ -61,6 +61,8 @@ pub(crate) struct Result {
     pub(crate) encryption: Encryption,
     /// Output of a program that goes into the bounce.
     pub(crate) output: String,
+    /// What the other hosts that were asked have answered.
+    pub(crate) others: Vec<(Candidate, String)>,
 }
 
 impl Result {
@@ -80,6 +82,7 @@ impl Result {
             success: None,
             encryption: Encryption::default(),
             output: String::new(),
+            others: Vec::new(),
         }
     }
 }

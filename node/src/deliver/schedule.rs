@@ -2,11 +2,11 @@
 
 use std::{
     cell::RefCell,
-    collections::{BTreeMap, HashMap, HashSet},
+    collections::{BTreeMap, HashMap, hash_map::Entry},
     pin::Pin,
     sync::{
         Arc, Mutex,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::{Duration, Instant},
 };
@@ -18,9 +18,10 @@ use ppsw_spool::{
     queue::{MessageId, MessageState, QueueChange, Replica, Turn},
 };
 use tokio::sync::{Notify, watch};
-use tokio_util::task::TaskTracker;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
+    calls,
     contained::Containment,
     context::{DeliveryContext, DeliveryDeps, Ended, Told},
     destinations::DestinationQueues,
@@ -28,7 +29,7 @@ use super::{
     transmit::Transmitter,
 };
 use crate::{
-    client::session::quit_all,
+    client::{down::Waiter, session::quit_all},
     sys::{
         contain::{Suspects, Work},
         limits::MESSAGES_TAKEN_MAX,
@@ -39,8 +40,11 @@ use crate::{
 /// destination answers.
 pub(crate) const RETRIES_TAKEN_MAX: usize = MESSAGES_TAKEN_MAX / 2;
 
-/// How long a message whose destinations are full is left alone, unless one gets room before.
-const DESTINATION_FULL_DELAY: Duration = Duration::from_secs(60);
+/// How long a message is left alone after an attempt that has gone wrong.
+const POSTPONED_DELAY: Duration = Duration::from_secs(60);
+
+/// Postponed messages that are taken again in a second, so that fresh mail is not delayed when all must be routed again.
+const REVIEWS_MAX: usize = 1_000;
 
 /// Postponed messages to remember, 50 bytes each. At this number no message is taken until some of
 /// the delays are over.
@@ -91,7 +95,10 @@ struct Ready {
 /// Messages that must not be taken now.
 #[derive(Default)]
 struct Taken {
-    in_flight: BTreeMap<PartitionId, HashSet<MessageId>>,
+    /// Each with what stops its attempt.
+    in_flight: BTreeMap<PartitionId, HashMap<MessageId, CancellationToken>>,
+    /// Messages that operators are changing, with the number of commands.
+    operated: HashMap<MessageId, usize>,
     count: usize,
     /// How many of these messages were tried before.
     retries: usize,
@@ -114,6 +121,7 @@ impl Deliverer {
     pub(super) async fn run_all(&self) {
         tokio::select! {
             () = self.run() => {}
+            () = calls::follow(&self.shared) => {}
             () = standing::follow_suspensions(&self.shared.context) => {}
         }
     }
@@ -129,6 +137,7 @@ impl Deliverer {
         )
         .counted(parts.tls_sessions.clone())
         .with_tokens(parts.tokens.clone())
+        .avoiding(parts.loops.greeting_tag())
         .watched(parts.tracer.clone());
         let stopped = AtomicBool::new(false);
         describe_metrics();
@@ -143,6 +152,7 @@ impl Deliverer {
             locked,
             stopped,
             told,
+            generation: AtomicU64::new(0),
         };
         let shared = Shared {
             context,
@@ -221,7 +231,7 @@ impl Deliverer {
     /// until there are none.
     #[must_use]
     pub fn attempts_in_flight(&self, partition: PartitionId) -> usize {
-        self.shared.taken.locked().in_flight.get(&partition).map_or(0, HashSet::len)
+        self.shared.taken.locked().in_flight.get(&partition).map_or(0, HashMap::len)
     }
 }
 
@@ -276,7 +286,7 @@ impl Shared {
                 waiting.iter().for_each(|id| replica.note_tried(*id));
                 ready.extend(due.into_iter().chain(waiting).filter_map(|id| {
                     let work = suspects.begin(id, now)?;
-                    let token = Token::take(self, replica.id(), turn, id)?;
+                    let token = Token::take_unless_operated(self, replica.id(), turn, id)?;
                     Some(Ready { replica: Arc::clone(replica), token, work })
                 }));
             }
@@ -327,23 +337,78 @@ impl Shared {
         self.attempts.spawn(async move {
             // The token is released when the outcome is recorded, not before.
             let Self { containment, context, .. } = &*token.shared;
-            token.ended = containment.attempt(context, &replica, &message, work).await;
+            token.ended = containment.attempt(context, &replica, &message, work, &token.stop).await;
             drop(token);
         });
     }
 
-    /// Allows postponed messages to be taken again if their destination has room or their delay is
-    /// over.
-    fn forget_postponed(&self, now: Instant) {
-        let released = self.context.destinations.released();
-        let mut taken = self.taken.locked();
-        for id in released {
-            taken.postponed.remove(&id);
+    /// Starts the messages whose turn has come, without a scan of the queue.
+    pub(super) async fn start_called(self: &Arc<Self>, led: &[Arc<Replica>], called: Vec<Waiter>) {
+        if called.is_empty() || self.context.stopped.load(Ordering::Acquire) {
+            return;
         }
+        let ready = self.take_called(led, called);
+        self.containment.suspects.write_journal().await;
+        for ready in ready {
+            self.start(ready);
+        }
+    }
+
+    fn take_called(self: &Arc<Self>, led: &[Arc<Replica>], called: Vec<Waiter>) -> Vec<Ready> {
+        let (turns, now) = (self.turns(), self.context.parts.clock.instant());
+        let ready = called.into_iter().filter_map(|(partition, id)| {
+            // If it cannot start now, a scan finds it.
+            self.taken.locked().postponed.remove(&id);
+            let replica = led.iter().find(|replica| replica.id() == partition);
+            let Some((replica, message)) =
+                replica.and_then(|replica| Some((replica, replica.get(id)?)))
+            else {
+                self.context.destinations.end_attempt(id, false);
+                return None;
+            };
+            let was_tried = message.recipients.iter().any(|attempt| attempt.attempts > 0);
+            let turn = Some(if was_tried { Turn::Again } else { Turn::First })
+                .filter(|it| turns.contains(it))?;
+            let token = Token::take_unless_operated(self, partition, turn, id)?;
+            let work = self.containment.suspects.begin(id, now)?;
+            Some(Ready { replica: Arc::clone(replica), token, work })
+        });
+        ready.collect()
+    }
+
+    /// Has all mail that waits for its turn routed again. It keeps its place if it still goes the same way.
+    pub(super) fn review_waiting(&self) {
+        let (mut taken, now) = (self.taken.locked(), self.context.parts.clock.instant());
+        self.context.generation.fetch_add(1, Ordering::Relaxed);
+        taken.postponed.values_mut().for_each(|until| *until = now);
+        taken.swept = None;
+        self.changed.notify_one();
+    }
+
+    /// Keeps attempts away from a message until the result is dropped. With `stops`, a running one sends no further final dot.
+    pub(super) fn operate_on(
+        &self,
+        partition: PartitionId,
+        message: MessageId,
+        stops: bool,
+    ) -> Operated<'_> {
+        let mut taken = self.taken.locked();
+        *taken.operated.entry(message).or_default() += 1;
+        if let Some(stop) =
+            taken.in_flight.get(&partition).and_then(|ids| ids.get(&message)).filter(|_| stops)
+        {
+            stop.cancel();
+        }
+        Operated { shared: self, message }
+    }
+
+    /// Allows postponed messages to be taken again if their delay is over.
+    fn forget_postponed(&self, now: Instant) {
+        let mut taken = self.taken.locked();
         let swept = taken.swept.is_some_and(|at| now < at + SCAN_INTERVAL);
         if !swept {
             taken.swept = Some(now);
-            taken.postponed.retain(|_, until| *until > now);
+            taken.postponed.extract_if(|_, until| *until <= now).take(REVIEWS_MAX).for_each(drop);
         }
     }
 
@@ -445,7 +510,25 @@ impl Taken {
 
     fn holds(&self, partition: PartitionId, message: MessageId) -> bool {
         self.postponed.contains_key(&message)
-            || self.in_flight.get(&partition).is_some_and(|ids| ids.contains(&message))
+            || self.operated.contains_key(&message)
+            || self.in_flight.get(&partition).is_some_and(|ids| ids.contains_key(&message))
+    }
+}
+
+/// See [`Shared::operate_on`].
+pub(super) struct Operated<'a> {
+    shared: &'a Shared,
+    message: MessageId,
+}
+
+impl Drop for Operated<'_> {
+    fn drop(&mut self) {
+        let operated = &mut self.shared.taken.locked().operated;
+        match operated.get_mut(&self.message) {
+            Some(commands) if *commands > 1 => *commands -= 1,
+            _ => _ = operated.remove(&self.message),
+        }
+        self.shared.changed.notify_one();
     }
 }
 
@@ -456,6 +539,9 @@ pub(super) struct Token {
     message: MessageId,
     turn: Turn,
     ended: Ended,
+    stop: CancellationToken,
+    /// See [`DeliveryContext::generation`].
+    generation: u64,
 }
 
 impl Token {
@@ -465,18 +551,52 @@ impl Token {
         turn: Turn,
         message: MessageId,
     ) -> Option<Self> {
+        Self::take_from(shared, &mut shared.taken.locked(), (partition, message), turn)
+    }
+
+    /// Like [`Self::take`], but gives way to operators.
+    pub(super) fn take_unless_operated(
+        shared: &Arc<Shared>,
+        partition: PartitionId,
+        turn: Turn,
+        message: MessageId,
+    ) -> Option<Self> {
         let mut taken = shared.taken.locked();
-        if !taken.in_flight.entry(partition).or_default().insert(message) {
+        if taken.operated.contains_key(&message) {
             return None;
         }
+        Self::take_from(shared, &mut taken, (partition, message), turn)
+    }
+
+    fn take_from(
+        shared: &Arc<Shared>,
+        taken: &mut Taken,
+        (partition, message): Waiter,
+        turn: Turn,
+    ) -> Option<Self> {
+        let Entry::Vacant(entry) = taken.in_flight.entry(partition).or_default().entry(message)
+        else {
+            return None;
+        };
+        let stop = entry.insert(CancellationToken::new()).clone();
         taken.count += 1;
         taken.retries += usize::from(turn == Turn::Again);
-        Some(Self { shared: Arc::clone(shared), partition, message, turn, ended: Ended::Done })
+        let generation = shared.context.generation.load(Ordering::Relaxed);
+        Some(Self {
+            shared: Arc::clone(shared),
+            partition,
+            message,
+            turn,
+            ended: Ended::Done,
+            stop,
+            generation,
+        })
     }
 }
 
 impl Drop for Token {
     fn drop(&mut self) {
+        let context = &self.shared.context;
         let mut taken = self.shared.taken.locked();
         let empty = taken.in_flight.get_mut(&self.partition).is_some_and(|ids| {
             ids.remove(&self.message);
@@ -487,10 +607,21 @@ impl Drop for Token {
         }
         taken.count -= 1;
         taken.retries -= usize::from(self.turn == Turn::Again);
-        if self.ended == Ended::Postponed {
-            let until = self.shared.context.parts.clock.instant() + DESTINATION_FULL_DELAY;
-            taken.postponed.insert(self.message, until);
-        }
+        // Under the lock, so that a call cannot come between this and the postponement.
+        let waits =
+            context.destinations.end_attempt(self.message, matches!(self.ended, Ended::Waiting(_)));
+        let is_current = self.generation == context.generation.load(Ordering::Relaxed);
+        let delay = match self.ended {
+            Ended::Postponed => Some(POSTPONED_DELAY),
+            Ended::Waiting(review) if waits && is_current => Some(review),
+            Ended::Waiting(_) | Ended::Done => None,
+        };
+        match delay {
+            Some(delay) => {
+                taken.postponed.insert(self.message, context.parts.clock.instant() + delay)
+            }
+            None => taken.postponed.remove(&self.message),
+        };
         drop(taken);
         self.shared.changed.notify_one();
     }

@@ -31,7 +31,7 @@ const RESUMPTION_POLLS: u32 = 60;
 
 /// Messages that are made due in parallel after a suspension. A hundred thousand take seconds, and
 /// other proposals still have room.
-const RESUMED_AT_ONCE: usize = 100;
+pub(super) const RESUMED_AT_ONCE: usize = 100;
 
 /// Applies the standing rule for a message, to which the caller has the exclusive right. Returns
 /// `None` if there is no rule.
@@ -243,15 +243,22 @@ async fn resume(replica: &Arc<Replica>, now: UnixMs, cause: Cause) -> usize {
     let kept: Vec<MessageId> = kept.await.unwrap_or_default();
     let count = kept.len();
     // Each message needs its own log entry. In parallel, the entries share syncs.
-    let release = async |id| {
-        // A release would also end a hold that has begun since the search.
-        if replica.get(id).is_none_or(|message| message.state != MessageState::Queued) {
-            return;
-        }
-        if let Err(why) = done(replica.release(id, Some(now), OPERATE_TIMEOUT).await) {
-            info!(%id, "cannot schedule an immediate retry: {why}");
-        }
-    };
+    let release = async |id| make_due(replica, id, now).await;
     stream::iter(kept).for_each_concurrent(RESUMED_AT_ONCE, release).await;
     count
+}
+
+/// Makes all recipients of a queued message due.
+pub(super) async fn make_due(replica: &Replica, id: MessageId, now: UnixMs) {
+    // A release would also end a hold.
+    let Some(message) = replica.get(id).filter(|message| message.state == MessageState::Queued)
+    else {
+        return;
+    };
+    if !message.recipients.iter().any(|attempt| attempt.is_open() && attempt.next_due > now) {
+        return;
+    }
+    if let Err(why) = done(replica.release(id, Some(now), OPERATE_TIMEOUT).await) {
+        info!(%id, "cannot schedule an immediate retry: {why}");
+    }
 }

@@ -125,6 +125,8 @@ impl From<RecipientResult> for Processed {
 /// Provides the routing that is active now.
 pub trait Router: Send + Sync + 'static {
     fn current(&self) -> Arc<dyn Routing>;
+    /// Returns a number that changes with the routing.
+    fn version(&self) -> usize;
 }
 
 /// Forwards an outcome to the node that leads the partition now.
@@ -263,6 +265,11 @@ impl std::fmt::Debug for ConfiguredRouter {
 }
 
 impl Router for ConfiguredRouter {
+    fn version(&self) -> usize {
+        // The old configuration still exists when the new one is made, so their addresses differ.
+        Arc::as_ptr(&self.configuration.borrow()).addr()
+    }
+
     fn current(&self) -> Arc<dyn Routing> {
         Arc::new(Configured {
             configuration: Arc::clone(&self.configuration.borrow()),

@@ -4,19 +4,22 @@ use std::{sync::Arc, time::Duration};
 
 use ppsw_mail::AddrSpec;
 use ppsw_policy::{
-    retry::{Cause, DeliveryError, RetryRule, Stage},
+    retry::{Cause, DeliveryError, RetryRule},
     route::{Destination, Protocol, Tls},
 };
-use ppsw_spool::{env::Clock, queue::QueuedMessage};
+use ppsw_spool::env::Clock;
+use tokio::sync::OwnedSemaphorePermit;
 
-use super::destinations::{DestinationPermit, HostPermit, Permits};
 use crate::{
     client::{
         connect::Connector,
+        connections::Connections,
+        down::{DownHosts, Waiter, Way},
         envelope::{Mail, Rcpt, RecipientResult, Sent},
-        hosts::{Candidate, DownHosts, Tries, candidates},
+        hosts::{Candidate, HostPermits, Tries, candidates},
         open::open,
         pool::Pool,
+        race::{Raced, race},
         session::{ConnectionKey, Remote, Session, SessionError},
         surplus::Further,
         tls::{Encryption, Trust},
@@ -31,6 +34,11 @@ use crate::{
     sys::limits::CONNECT_TIMEOUT,
 };
 
+const SMTP_PORT: u16 = 25;
+
+/// The longest pause between two probes of a host.
+const PROBE_PAUSE_MAX: Duration = Duration::from_secs(3_600);
+
 /// Answers of one host in one transaction.
 struct Heard {
     /// One for each recipient.
@@ -41,6 +49,8 @@ struct Heard {
     notifies: bool,
     /// How the connection was encrypted.
     encryption: Encryption,
+    /// The host is this cluster.
+    is_us: bool,
 }
 
 impl Heard {
@@ -55,7 +65,13 @@ impl Heard {
             },
         };
         let answers = vec![answer; recipients];
-        Self { answers, further: None, notifies: false, encryption: Encryption::default() }
+        Self {
+            answers,
+            further: None,
+            notifies: false,
+            encryption: Encryption::default(),
+            is_us: false,
+        }
     }
 }
 
@@ -66,26 +82,27 @@ pub(crate) struct Transmitter {
     name: String,
     pool: Pool,
     down: DownHosts,
+    hosts: HostPermits,
+    /// The word by which the greeting of this cluster is recognised.
+    own_tag: Option<String>,
     sources: Sources,
     tokens: Option<Tokens>,
     sessions: TlsSessions,
     tracer: Tracer,
 }
 
-/// The hosts to try, in order, with a permit for the first of them that may be asked now, if there
-/// is one.
-pub(crate) struct Hosts {
-    candidates: Vec<Candidate>,
-    permit: Option<HostPermit>,
-}
-
 /// One message for one destination, and everything that is needed to send it.
 pub(crate) struct Transmission<'a> {
     pub(crate) destination: &'a Destination,
-    pub(crate) permits: Permits<'a>,
+    /// The mail is for our own domains.
+    pub(crate) is_own: bool,
+    /// The message, which follows when a host that is down returns.
+    pub(crate) message: Option<Waiter>,
+    /// Returns what counts a new connection against the limit of its destination.
+    pub(crate) connections: &'a (dyn Fn() -> Option<Connections> + Send + Sync),
     /// Personality through which the message arrived.
     pub(crate) personality: &'a str,
-    /// Returns the rule for when to ask a host again that could not be reached.
+    /// Returns the retry rule. A host that could not be reached is asked at least so often.
     pub(crate) retry: &'a (dyn Fn(DeliveryError) -> RetryRule + Send + Sync),
     pub(crate) mail: &'a Mail,
     pub(crate) recipients: &'a [Rcpt],
@@ -108,6 +125,8 @@ impl Transmitter {
             name,
             pool,
             down,
+            hosts: HostPermits::default(),
+            own_tag: None,
             sources,
             tokens: None,
             sessions: TlsSessions::default(),
@@ -130,21 +149,9 @@ impl Transmitter {
         Self { tokens: Some(tokens), ..self }
     }
 
-    /// Orders the hosts of a destination for one message, and waits for a permit for the first that
-    /// is not down.
-    pub(crate) async fn hosts(&self, destination: &Destination, permits: Permits<'_>) -> Hosts {
-        let candidates = candidates(&destination.hosts, destination.client.ip_family);
-        let first = candidates.iter().find(|host| self.down.is_down(host.address).is_none());
-        let permit = match first {
-            Some(host) => permits.enter(host.address).await,
-            None => None,
-        };
-        Hosts { candidates, permit }
-    }
-
-    /// Allows hosts to be asked again that could not be reached recently.
-    pub(crate) fn forget_hosts(&self) {
-        self.down.forget();
+    /// Does not deliver to a host whose greeting contains this word.
+    pub(crate) fn avoiding(self, own_tag: String) -> Self {
+        Self { own_tag: Some(own_tag), ..self }
     }
 
     pub(crate) fn down_hosts(&self) -> &DownHosts {
@@ -162,7 +169,7 @@ impl Transmitter {
     }
 
     /// Tries the hosts. Returns one answer for each recipient, in their order.
-    pub(crate) async fn transmit(&self, what: &Transmission<'_>, hosts: Hosts) -> Vec<Sent> {
+    pub(crate) async fn transmit(&self, what: &Transmission<'_>) -> Vec<Sent> {
         let begin = self.clock.instant();
         let nobody = "no host to deliver to".to_owned();
         let untried = Sent::new(RecipientResult::Deferred {
@@ -171,42 +178,52 @@ impl Transmitter {
             cause: Cause::Other,
         });
         let mut sent = vec![untried; what.recipients.len()];
-        let mut tries = Tries::new(hosts.candidates.clone());
-        let mut permit = hosts.permit;
+        let hosts = candidates(&what.destination.hosts, what.destination.client.ip_family);
+        let mut tries = Tries::new(hosts.clone());
+        // The hosts that this message could not have used anyway begin here.
+        let mut own_preference = None;
         loop {
             let mut asked: Vec<usize> = (0..sent.len()).filter(|i| sent[*i].is_open()).collect();
             if asked.is_empty() {
                 break;
             }
-            let Some(candidate) = tries.next(|host| self.down.is_down(host.address).is_none())
-            else {
-                break;
+            let next = tokio::select! {
+                biased;
+                next = self.next_host(what, &mut tries) => next,
+                () = what.fence.broken() => {
+                    asked.iter().for_each(|index| sent[*index].answer = RecipientResult::Fenced);
+                    break;
+                }
             };
-            if permit.as_ref().is_none_or(|permit| permit.address != candidate.address) {
-                // Release the permits for the previous host before waiting for anything.
-                drop(permit.take());
-                permit = tokio::select! {
-                    entered = what.permits.enter(candidate.address) => entered,
-                    () = what.fence.broken() => None,
-                };
-            }
+            let Some((candidate, raced, _permit)) = next else { break };
+            let connector =
+                raced.as_ref().map_or(&*self.connector, |raced| raced as &dyn Connector);
             // A host that accepts fewer recipients at once gets the message again for the others.
             let mut room = asked.len();
             while !asked.is_empty() {
                 let later = asked.split_off(asked.len().min(room));
                 what.fence.settled(&sent).await;
-                let Heard { answers, further, notifies, encryption } =
-                    self.transact(what, &candidate, &asked).await;
+                let Heard { answers, further, notifies, encryption, is_us } =
+                    self.transact(what, &candidate, connector, &asked).await;
+                if is_us {
+                    tries.end_at(&candidate);
+                    own_preference = Some(candidate.preference);
+                }
                 if answers.iter().any(is_without_route) {
                     tries.give_back(&candidate);
                 }
                 let time = self.clock.instant().saturating_duration_since(begin);
                 for (index, answer) in asked.iter().zip(answers) {
-                    let host = Some(candidate.clone());
+                    let (host, mx) = (Some(candidate.clone()), Some(candidate.mx));
                     let encryption = encryption.clone();
-                    let mx = Some(candidate.mx);
-                    sent[*index] =
-                        Sent { host, mx, time, notifies, encryption, ..Sent::new(answer) };
+                    sent[*index].hear(Sent {
+                        host,
+                        mx,
+                        time,
+                        notifies,
+                        encryption,
+                        ..Sent::new(answer)
+                    });
                 }
                 let Some(further) = further else { break };
                 room = further.room.unwrap_or(room);
@@ -214,13 +231,85 @@ impl Transmitter {
                 asked = surplus.chain(later).collect();
             }
         }
-        for candidate in &hosts.candidates {
-            if let Some((cause, left)) = self.down.is_down(candidate.address) {
-                note_down(&mut sent, candidate, cause, left);
-            }
-        }
+        let usable =
+            hosts.iter().filter(|host| own_preference.is_none_or(|own| host.preference < own));
+        usable.for_each(|host| self.note_down(what, host, &mut sent));
         sent.iter_mut().for_each(Sent::decide);
         sent
+    }
+
+    /// Chooses the next address, and waits for its permit. If it has won a race, it comes with its connection.
+    async fn next_host(
+        &self,
+        what: &Transmission<'_>,
+        tries: &mut Tries,
+    ) -> Option<(Candidate, Option<Raced>, Option<OwnedSemaphorePermit>)> {
+        let is_up = |host: &Candidate| self.down.is_down(host.address).is_none();
+        let first = tries.next(is_up)?;
+        let permit = self.hosts.enter(first.address, what.is_own).await;
+        let client = &what.destination.client;
+        let ends = |host: &Candidate| {
+            let source =
+                self.sources.choose(client.source.as_deref(), what.personality, host.address.ip());
+            Some((source.ok()?.map(|source| source.address), host.address))
+        };
+        let rival = tries
+            .rival(&first, is_up)
+            .filter(|_| client.via.is_none() && !self.pool.has(first.address));
+        let Some((rival, (from, rival_from))) =
+            rival.and_then(|it| ends(&first).zip(ends(&it)).map(|ends| (it, ends)))
+        else {
+            return Some((first, None, permit));
+        };
+        let raced = match self.pool.has(rival.address) {
+            true => None,
+            false => Some(Box::pin(race(&self.connector, from, rival_from, CONNECT_TIMEOUT)).await),
+        };
+        if raced.as_ref().is_some_and(|raced| !raced.has_rival_won) {
+            return Some((first, raced, permit));
+        }
+        drop(permit);
+        tries.exchange(first, &rival);
+        let permit = self.hosts.enter(rival.address, what.is_own).await;
+        Some((rival, raced, permit))
+    }
+
+    /// Has deferred mail follow when a host is back, and explains why the host was left out, if nothing tells more.
+    fn note_down(&self, what: &Transmission<'_>, host: &Candidate, sent: &mut [Sent]) {
+        let is_deferred =
+            |sent: &Sent| matches!(sent.answer, RecipientResult::Deferred { elsewhere: true, .. });
+        if !sent.iter().any(is_deferred) {
+            return;
+        }
+        if let Some(message) = what.message {
+            self.down.wait_for(host.address, message);
+        }
+        let Some((cause, left)) = self.down.is_down(host.address) else { return };
+        let text = format!(
+            "retry time not reached for host {} [{}]: {cause}, asked again in {}",
+            host.name,
+            host.address.ip(),
+            humantime::format_duration(Duration::from_secs(left.as_secs() + 1)),
+        );
+        for slot in sent.iter_mut().filter(|slot| slot.is_open()) {
+            let answer = RecipientResult::Deferred { text: text.clone(), elsewhere: true, cause };
+            slot.hear(Sent { mx: Some(host.mx), ..Sent::new(answer) });
+        }
+    }
+
+    /// Finds out whether a host that is down is back.
+    pub(crate) async fn probe(&self, way: Way) {
+        let (address, tokens) = (way.line.to, self.tokens.as_ref());
+        let remote = Remote { line: &way.line, name: &way.name, token: None, tracer: &self.tracer };
+        match open(&*self.connector, tokens, remote, &self.name, CONNECT_TIMEOUT).await {
+            Ok(session) => {
+                session.quit().await;
+                self.down.mark_up(address);
+            }
+            Err(error) if has_answered(&error) => self.down.mark_up(address),
+            Err(error) => self.down.mark_down(way, error.cause(), PROBE_PAUSE_MAX),
+        }
+        self.down.probed(address);
     }
 
     /// Runs one transaction with one host, for the recipients at the indexes `asked`.
@@ -228,6 +317,7 @@ impl Transmitter {
         &self,
         what: &Transmission<'_>,
         candidate: &Candidate,
+        connector: &dyn Connector,
         asked: &[usize],
     ) -> Heard {
         let recipients: Vec<Rcpt> = asked.iter().map(|i| what.recipients[*i].clone()).collect();
@@ -268,15 +358,25 @@ impl Transmitter {
                 After::Reusable | After::Over => return self.end(what, session, outcome).await,
             }
         }
-        let counted = what.permits.connections.cloned();
+        let counted = (what.connections)();
         while let Some(session) = counted.as_ref().and_then(|counted| self.pool.surplus(counted)) {
             session.quit().await;
         }
         let opened = tokio::select! {
-            opened = self.open(what, candidate, &line) => opened,
+            opened = self.open(what, candidate, connector, &line) => opened,
             () = what.fence.broken() => Err(SessionError::Fenced),
         };
         match opened {
+            Ok(session) if self.is_us(candidate, &session) => {
+                session.quit().await;
+                let text = format!(
+                    "5.4.6 remote host address is the local host: {} greets as this cluster",
+                    candidate.name
+                );
+                // It ranks below the failure of any better host.
+                let error = SessionError::Connect { text, cause: Cause::NoRoute };
+                Heard { is_us: true, ..Heard::unopened(&error, recipients.len()) }
+            }
             Ok(mut session) => {
                 session.counted = counted;
                 let outcome = self.run(what, &mut session, &recipients).await;
@@ -289,6 +389,13 @@ impl Transmitter {
             }
             Err(error) => Heard::unopened(&error, recipients.len()),
         }
+    }
+
+    /// On other ports, a route may lead back here on purpose, or to a filter that passes our greeting on.
+    fn is_us(&self, host: &Candidate, session: &Session) -> bool {
+        let is_tagged = |tag: &String| session.greeting.split(' ').any(|word| word == tag);
+        (host.mx || host.address.port() == SMTP_PORT)
+            && self.own_tag.as_ref().is_some_and(is_tagged)
     }
 
     async fn end(
@@ -308,7 +415,13 @@ impl Transmitter {
         if let Some(session) = ended {
             session.quit().await;
         }
-        Heard { answers: outcome.answers, further: outcome.further, notifies, encryption }
+        Heard {
+            answers: outcome.answers,
+            further: outcome.further,
+            notifies,
+            encryption,
+            is_us: false,
+        }
     }
 
     async fn run(
@@ -355,28 +468,30 @@ impl Transmitter {
         &self,
         what: &Transmission<'_>,
         candidate: &Candidate,
+        connector: &dyn Connector,
         line: &ConnectionKey,
     ) -> Result<Session, SessionError> {
         let remote = Remote { line, name: &candidate.name, token: None, tracer: &self.tracer };
         let tokens = self.tokens.as_ref();
-        let opened = open(&*self.connector, tokens, remote, &self.name, CONNECT_TIMEOUT).await;
+        let opened = open(connector, tokens, remote, &self.name, CONNECT_TIMEOUT).await;
         self.count(what, candidate, line, &opened);
         match &opened {
             Ok(_) => self.down.mark_up(candidate.address),
-            // A host that answers is not down, even if it is busy or has no TLS, which others may
-            // not need. Neither is a host to which only this machine has no route.
+            Err(error) if has_answered(error) => self.down.mark_up(candidate.address),
+            // These are faults of this machine.
             Err(
-                SessionError::Refused { .. }
-                | SessionError::Tls(_)
-                | SessionError::Auth(_)
-                | SessionError::File(_)
+                SessionError::File(_)
                 | SessionError::Fenced
                 | SessionError::Connect { cause: Cause::NoRoute, .. },
             ) => {}
             Err(error) => {
                 let cause = error.cause();
                 let rule = (what.retry)(DeliveryError { cause, mx: Some(candidate.mx) });
-                self.down.mark_down(candidate.address, cause, &rule);
+                let to =
+                    what.recipients.first().map_or("", |to| AddrSpec::new(&to.address).domain());
+                let (name, line, domain) = (candidate.name.clone(), line.clone(), to.to_owned());
+                let most = rule.next(Duration::ZERO).unwrap_or(PROBE_PAUSE_MAX);
+                self.down.mark_down(Way { name, line, domain, is_own: what.is_own }, cause, most);
             }
         }
         opened
@@ -387,52 +502,7 @@ fn is_without_route(answer: &RecipientResult) -> bool {
     matches!(answer, RecipientResult::Deferred { cause: Cause::NoRoute, .. })
 }
 
-/// Tells the queue of the destination how its hosts have answered.
-pub(super) fn teach(permit: &DestinationPermit, message: &QueuedMessage, sent: &[Sent]) {
-    let throttling = sent.iter().find_map(|sent| match &sent.answer {
-        RecipientResult::Deferred { text, cause: Cause::Throttled { to, .. }, .. } => {
-            Some((text, to))
-        }
-        _ => None,
-    });
-    let is_delivered = |sent: &Sent| matches!(sent.answer, RecipientResult::Delivered(_));
-    match throttling {
-        // The host objects to this recipient or this message, which is no reason to slow down others again.
-        Some((reply, Some(Stage::Rcpt | Stage::Data)))
-            if message.recipients.iter().any(|attempt| attempt.last_error == *reply) => {}
-        Some((reply, to)) => {
-            if sent.iter().any(is_delivered) {
-                permit.answered();
-            }
-            permit.throttled(reply, to.is_none());
-        }
-        None if is_unanswered(sent) => permit.unanswered(),
-        None => permit.answered(),
-    }
-}
-
-/// Whether nobody answered for the destination, because it is down or wants to be left alone. A
-/// `4xx` to a recipient is an answer.
-pub(crate) fn is_unanswered(sent: &[Sent]) -> bool {
-    let unanswered = |sent: &Sent| match &sent.answer {
-        RecipientResult::Deferred { cause, elsewhere: true, .. } => {
-            !matches!(cause, Cause::Reply { .. })
-        }
-        _ => false,
-    };
-    sent.iter().all(unanswered)
-}
-
-/// Explains to recipients without a better answer why a host was left out, and for how long.
-fn note_down(sent: &mut [Sent], candidate: &Candidate, cause: Cause, left: Duration) {
-    for slot in sent.iter_mut().filter(|slot| slot.is_open() && slot.is_unheard()) {
-        let text = format!(
-            "retry time not reached for host {} [{}]: {cause}, asked again in {}",
-            candidate.name,
-            candidate.address.ip(),
-            humantime::format_duration(Duration::from_secs(left.as_secs() + 1)),
-        );
-        slot.answer = RecipientResult::Deferred { text, elsewhere: true, cause };
-        slot.mx = Some(candidate.mx);
-    }
+/// A host that answers is not down, even if it is busy or has no TLS, which others may not need.
+const fn has_answered(error: &SessionError) -> bool {
+    matches!(error, SessionError::Refused { .. } | SessionError::Tls(_) | SessionError::Auth(_))
 }

@@ -3,7 +3,7 @@
 
 use std::collections::{HashMap, VecDeque};
 
-use super::plan::Delivery;
+use super::{destinations::Position, plan::Delivery};
 
 /// Transactions of a message that run or wait at the same time.
 const RUNNING_MAX: usize = 1_000;
@@ -27,6 +27,8 @@ struct Group {
     waiting: VecDeque<usize>,
     running: usize,
     is_ready: bool,
+    /// One of its transactions has been left to wait for its turn.
+    has_waiting: bool,
 }
 
 impl Turns {
@@ -58,10 +60,16 @@ impl Turns {
         }
     }
 
-    /// Like [`Self::next`], with the number of transactions that remain for the same destination.
-    pub(super) fn next_with_rest(&mut self) -> Option<(usize, usize)> {
+    /// Like [`Self::next`], with the position of the transaction.
+    pub(super) fn next_with_position(&mut self) -> Option<(usize, Position)> {
         let number = self.next()?;
-        Some((number, self.groups[self.group_of[number]].waiting.len()))
+        let group = &self.groups[self.group_of[number]];
+        Some((number, Position { behind: group.waiting.len(), follows_waiting: group.has_waiting }))
+    }
+
+    /// Notes that a transaction has been left to wait for its turn.
+    pub(super) fn waits(&mut self, number: usize) {
+        self.groups[self.group_of[number]].has_waiting = true;
     }
 
     /// Returns the next transaction to begin. `None`: wait until one ends.

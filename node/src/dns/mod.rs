@@ -1,6 +1,7 @@
 //! The DNS: a resolver that asks recursive servers.
 
 mod answers;
+mod hosts_file;
 pub(crate) mod name;
 mod resolver;
 mod servers;

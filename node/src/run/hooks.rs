@@ -11,7 +11,7 @@ use futures::stream::BoxStream;
 use ppsw_control::{
     Appearances, CompileError, Compiled, ConfigurationHooks, DiagnosticHooks, DrainHooks, DryRun,
     HookError::{self, Invalid, Refused, Starting},
-    QueueHooks, SharedStateHooks, StatusHooks, Unconfigured, Wanted,
+    QueueHooks, Recall, SharedStateHooks, StatusHooks, Unconfigured, Wanted,
     versions::Files,
 };
 use ppsw_policy::Configuration;
@@ -25,7 +25,7 @@ use tokio::sync::watch;
 
 use super::live::{self, Live};
 use crate::{
-    client::sts::StsPolicies,
+    client::{callout::Caller, sts::StsPolicies},
     deliver::{Deliverer, Programs, tls_reports::TlsSessions},
     lists::Lists,
     manage::{dns::DnsChecker, domains::Domains},
@@ -48,6 +48,7 @@ pub(super) struct Hooks {
     explainer: OnceLock<Explainer>,
     domains: OnceLock<Domains>,
     pub(super) sts: OnceLock<StsPolicies>,
+    pub(super) callouts: OnceLock<Arc<Caller>>,
     pub(super) dns_checker: OnceLock<DnsChecker>,
     pub(super) broadcast: OnceLock<Arc<Broadcast>>,
     pub(super) suspects: Suspects,
@@ -193,8 +194,8 @@ impl QueueHooks for Hooks {
     }
 
     fn why_waiting(&self) -> Box<dyn Fn(MessageId) -> Option<String> + Send + Sync> {
-        let why = self.parts.get().map(|(_, deliverer)| deliverer.destinations().why_waiting());
-        Box::new(move |message| why.as_ref()?(message))
+        let queues = self.parts.get().map(|(_, deliverer)| Arc::clone(deliverer.destinations()));
+        Box::new(move |message| queues.as_ref()?.why_waiting(message))
     }
 
     async fn operate(
@@ -216,8 +217,21 @@ impl QueueHooks for Hooks {
 
     fn forget_hosts(&self) {
         if let Some((_, deliverer)) = self.parts.get() {
-            deliverer.forget_hosts();
+            deliverer.recall("", Recall::Forget);
         }
+    }
+
+    fn destination(&self, name: &str, recall: Recall) -> Vec<pb::Remembered> {
+        let name = &*ppsw_mail::canonical_address(name.trim_end_matches('.'));
+        let mut found = self
+            .parts
+            .get()
+            .map(|(_, deliverer)| deliverer.recall(name, recall))
+            .unwrap_or_default();
+        found.extend(
+            self.callouts.get().map(|callouts| callouts.recall(name, recall)).unwrap_or_default(),
+        );
+        found
     }
 
     async fn run_program(

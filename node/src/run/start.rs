@@ -29,7 +29,7 @@ use crate::{
     },
     config::NodeConfig,
     deliver::{
-        Deliverer, DeliveryDeps, Programs, own_mail::OwnMail, recheck::Rechecker,
+        Deliverer, DeliveryDeps, Programs, loops::LoopGuard, own_mail::OwnMail, recheck::Rechecker,
         tls_reports::Reporter, traits::ConfiguredRouter,
     },
     dns::{self, Resolver},
@@ -190,6 +190,7 @@ impl Node<'_> {
             .watched(self.hooks.tracer.clone());
         callouts.take_file(&self.config.data.join(CALLOUTS_FILE));
         let callouts = Arc::new(callouts);
+        let _ = self.hooks.callouts.set(Arc::clone(&callouts));
         let cached = Arc::clone(&callouts);
         tasks.spawn(async move { cached.upkeep().await });
         Ok(Outgoing { connector, tokens, sts, callouts })
@@ -232,6 +233,7 @@ impl Node<'_> {
                 let plane = plane.clone();
                 Arc::new(move || plane.confirmed_clock())
             },
+            loops: LoopGuard::new(&plane.cluster_id()),
             keys: keys.clone(),
             tls_sessions: hooks.tls_sessions.clone(),
             received_reports: hooks.received_reports.clone(),
@@ -251,6 +253,7 @@ impl Node<'_> {
         let plane = self.plane;
         let certificates = Certificates::load(&self.config.certificates)?;
         Ok(Arc::new(FrontEnd {
+            cluster_tag: LoopGuard::new(&self.plane.cluster_id()).greeting_tag(),
             host_name: self.name(),
             rules: Arc::new(CurrentRules(self.configuration.clone())),
             eval_context: EvaluationContext {

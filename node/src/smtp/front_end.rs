@@ -55,6 +55,8 @@ pub type Supports = Arc<dyn Fn(u32) -> bool + Send + Sync>;
 pub struct FrontEnd {
     /// Host name of this node: first word of the banner (RFC 5321 §4.2).
     pub host_name: String,
+    /// Last word of the banner, by which a delivery notices that it has reached its own cluster.
+    pub cluster_tag: String,
     pub rules: Arc<dyn Rules>,
     /// Evaluation context: everything outside the configuration that rules may ask.
     pub eval_context: EvaluationContext,

@@ -2067,8 +2067,12 @@ pub struct Slowdown {
     pub reason: ::prost::alloc::string::String,
     #[prost(uint64, tag = "6")]
     pub ends_in_us: u64,
+    /// Only release 0.3.0 reads this.
     #[prost(uint64, tag = "7")]
     pub stalls_in_us: u64,
+    /// Nothing has shown yet that the refusals are about the rate.
+    #[prost(bool, tag = "8")]
+    pub tentative: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LearnedLimit {
@@ -2095,6 +2099,39 @@ pub struct SlowedDestination {
     /// Transactions that wait on the reporting node.
     #[prost(uint64, tag = "6")]
     pub waiting: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DestinationRequest {
+    /// A domain, an address, a host, an IP address, or the name of a `destination`. Empty: all.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+}
+/// Something that a node has learned about a destination.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Remembered {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    /// `down`, `slowed` or `callout`.
+    #[prost(string, tag = "2")]
+    pub kind: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub subject: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub reason: ::prost::alloc::string::String,
+    /// Until the next probe, or until it is forgotten.
+    #[prost(uint64, tag = "5")]
+    pub seconds_left: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DestinationReply {
+    #[prost(message, repeated, tag = "1")]
+    pub remembered: ::prost::alloc::vec::Vec<Remembered>,
+    /// Nodes that did not answer.
+    #[prost(uint64, repeated, tag = "2")]
+    pub silent: ::prost::alloc::vec::Vec<u64>,
+    /// Entries that did not fit into the reply.
+    #[prost(uint64, tag = "3")]
+    pub omitted: u64,
 }
 /// The position in a node's sequence of news about one topic. A gap shows that news was lost.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5128,6 +5165,54 @@ pub mod node_client {
                 .insert(GrpcMethod::new("ppsw.control.v1.Node", "Appearance"));
             self.inner.unary(req, path, codec).await
         }
+        pub async fn show_destination(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DestinationRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DestinationReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ppsw.control.v1.Node/ShowDestination",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ppsw.control.v1.Node", "ShowDestination"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn forget_destination(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DestinationRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DestinationReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ppsw.control.v1.Node/ForgetDestination",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ppsw.control.v1.Node", "ForgetDestination"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Messages of the partitions that this node leads.
         pub async fn queue(
             &mut self,
@@ -5775,6 +5860,20 @@ pub mod node_server {
             &self,
             request: tonic::Request<super::ReportRequest>,
         ) -> std::result::Result<tonic::Response<super::NodeAppearance>, tonic::Status>;
+        async fn show_destination(
+            &self,
+            request: tonic::Request<super::DestinationRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DestinationReply>,
+            tonic::Status,
+        >;
+        async fn forget_destination(
+            &self,
+            request: tonic::Request<super::DestinationRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DestinationReply>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the Queue method.
         type QueueStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::QueuePage, tonic::Status>,
@@ -6287,6 +6386,92 @@ pub mod node_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AppearanceSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ppsw.control.v1.Node/ShowDestination" => {
+                    #[allow(non_camel_case_types)]
+                    struct ShowDestinationSvc<T: Node>(pub Arc<T>);
+                    impl<T: Node> tonic::server::UnaryService<super::DestinationRequest>
+                    for ShowDestinationSvc<T> {
+                        type Response = super::DestinationReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DestinationRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Node>::show_destination(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ShowDestinationSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ppsw.control.v1.Node/ForgetDestination" => {
+                    #[allow(non_camel_case_types)]
+                    struct ForgetDestinationSvc<T: Node>(pub Arc<T>);
+                    impl<T: Node> tonic::server::UnaryService<super::DestinationRequest>
+                    for ForgetDestinationSvc<T> {
+                        type Response = super::DestinationReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DestinationRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Node>::forget_destination(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ForgetDestinationSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -7859,6 +8044,55 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("ppsw.control.v1.Admin", "ForgetClients"));
             self.inner.unary(req, path, codec).await
         }
+        pub async fn show_destination(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DestinationRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DestinationReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ppsw.control.v1.Admin/ShowDestination",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ppsw.control.v1.Admin", "ShowDestination"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns what was forgotten.
+        pub async fn forget_destination(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DestinationRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DestinationReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ppsw.control.v1.Admin/ForgetDestination",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ppsw.control.v1.Admin", "ForgetDestination"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Keys that sign mail (DKIM).
         pub async fn add_dkim(
             &mut self,
@@ -9100,6 +9334,21 @@ pub mod admin_server {
             tonic::Response<super::ForgetClientsReply>,
             tonic::Status,
         >;
+        async fn show_destination(
+            &self,
+            request: tonic::Request<super::DestinationRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DestinationReply>,
+            tonic::Status,
+        >;
+        /// Returns what was forgotten.
+        async fn forget_destination(
+            &self,
+            request: tonic::Request<super::DestinationRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DestinationReply>,
+            tonic::Status,
+        >;
         /// Keys that sign mail (DKIM).
         async fn add_dkim(
             &self,
@@ -10012,6 +10261,92 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ForgetClientsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ppsw.control.v1.Admin/ShowDestination" => {
+                    #[allow(non_camel_case_types)]
+                    struct ShowDestinationSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::DestinationRequest>
+                    for ShowDestinationSvc<T> {
+                        type Response = super::DestinationReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DestinationRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::show_destination(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ShowDestinationSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ppsw.control.v1.Admin/ForgetDestination" => {
+                    #[allow(non_camel_case_types)]
+                    struct ForgetDestinationSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::DestinationRequest>
+                    for ForgetDestinationSvc<T> {
+                        type Response = super::DestinationReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DestinationRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::forget_destination(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ForgetDestinationSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -35,6 +35,6 @@ pub use reader::{
     HeaderEnd, HeaderScan, RawField, field_values, fields, header_and_body, name_and_value,
 };
 pub use received::{Trace, rfc5322_date};
-pub use status::Status;
+pub use status::{Status, reply_in};
 pub use text::{delivery_status, files, first_text};
 pub use values::{Mailbox, MediaType, field_texts, mailboxes, without_open_words};

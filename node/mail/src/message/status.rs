@@ -63,6 +63,12 @@ impl Status {
         self.class == 5
     }
 
+    /// Returns the second and the third number.
+    #[must_use]
+    pub const fn subject_and_detail(self) -> (u16, u16) {
+        (self.subject, self.detail)
+    }
+
     /// The same subject and detail in another class.
     #[must_use]
     pub fn in_class(self, class: u8) -> Self {
@@ -142,7 +148,8 @@ impl fmt::Display for Status {
 
 /// Finds the server's reply in one of our texts, which describes the failure before it quotes the
 /// reply.
-pub(crate) fn reply_in(text: &str) -> Option<&str> {
+#[must_use]
+pub fn reply_in(text: &str) -> Option<&str> {
     let is_reply = |rest: &str| {
         let mut bytes = rest.bytes();
         matches!(bytes.next(), Some(b'2'..=b'5'))

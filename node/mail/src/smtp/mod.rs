@@ -6,6 +6,7 @@ pub mod command;
 pub mod data;
 pub mod line;
 pub mod reply;
+pub mod scope;
 
 pub use address::mailbox_fault;
 pub use data::{ContentReader, LineEnds, plain_length};

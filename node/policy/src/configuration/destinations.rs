@@ -163,7 +163,7 @@ mod tests {
             ("smtp-in.orange.fr", "smtp", "orange", None),
         ] {
             let to = to(hosts, transport);
-            let (found, rule) = limits.of(&to);
+            let (found, rule) = limits.of(&to, false);
             assert_eq!((&*found, rule.and_then(|rule| rule.connections)), (name, connections));
         }
     }

@@ -100,6 +100,11 @@ pub trait Dns: Send + Sync + 'static {
         if addresses.is_empty() { Err(DnsError::NoRecord) } else { Ok(addresses) }
     }
 
+    /// The addresses that `/etc/hosts` has for a name.
+    fn in_hosts_file(&self, _host: &str) -> Vec<IpAddr> {
+        Vec::new()
+    }
+
     /// PTR names.
     async fn names(&self, address: IpAddr) -> Result<Vec<String>, DnsError>;
     /// TXT records. The strings of each record are joined.

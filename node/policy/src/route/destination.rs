@@ -232,3 +232,12 @@ pub struct Destination {
     /// The program for `Protocol::Pipe`.
     pub program: Option<Program>,
 }
+
+impl Destination {
+    /// Returns the most preferred host, whatever order the DNS gave. `None` for a program.
+    #[must_use]
+    pub fn best_host(&self) -> Option<&Host> {
+        let best = self.hosts.iter().min_by_key(|host| (host.preference, &host.name, host.port));
+        best.filter(|_| matches!(self.protocol, Protocol::Smtp | Protocol::Lmtp))
+    }
+}

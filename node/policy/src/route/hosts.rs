@@ -6,7 +6,7 @@ use futures::future::join_all;
 
 use super::{
     destination::{Demands, Host},
-    notes::Lookups,
+    notes::{Lookups, Source},
     own,
     router::{DnsLookup, NotFound, Transport},
 };
@@ -58,12 +58,14 @@ pub(super) struct Manner {
 
 /// The hosts for one word of a manual route.
 enum Piece {
-    /// Hosts with addresses, sorted by preference.
-    Hosts(Vec<Host>),
+    /// Hosts with addresses, sorted by preference, and whether this machine is a backup MX behind them.
+    Hosts(Vec<Host>, bool),
     /// The best host is this machine.
     Own,
     NotThere(String),
+    /// The DNS did not answer. The other words may still have hosts.
     Later(String),
+    Invalid(String),
 }
 
 const OWN_ADDRESS: &str = "5.4.6 remote host address is the local host";
@@ -74,15 +76,20 @@ impl Search<'_> {
     /// separated by blanks or commas.
     pub(super) async fn manual(&self, route: &str, manner: Manner) -> Found {
         let words = route.split([' ', '\t', ',']).filter(|word| !word.is_empty());
-        // In Exim, `bydns` and `byname` select the kind of lookup. Here, all lookups use the DNS.
-        let words = words.filter(|word| !matches!(*word, "bydns" | "byname"));
-        let words: Vec<&str> = words.take(limits::MX_HOSTS_MAX).collect();
-        let questions = words.into_iter().map(|word| self.word(word));
-        let pieces = join_all(questions).await;
+        let (sources, words): (Vec<&str>, Vec<&str>) =
+            words.partition(|word| matches!(*word, "bydns" | "byname"));
+        let source = match sources.last() {
+            Some(&"bydns") => Source::Dns,
+            Some(_) => Source::FileFirst,
+            None => Source::DnsFirst,
+        };
+        let words = words.into_iter().take(limits::MX_HOSTS_MAX);
+        let pieces = join_all(words.map(|word| self.word(word, source))).await;
+        let mut later = None;
         let mut hosts: Vec<Host> = Vec::new();
         for piece in pieces {
             match piece {
-                Piece::Hosts(more) => {
+                Piece::Hosts(more, is_backup) => {
                     // Hosts of a later word come after the existing ones. Among themselves, they
                     // keep their groups of equal preference.
                     let behind = hosts.last().map_or(0, |host| host.preference.saturating_add(1));
@@ -92,8 +99,14 @@ impl Search<'_> {
                     let mut more: Vec<Host> = more.into_iter().filter(|h| !known(h)).collect();
                     rank(&mut more, behind);
                     hosts.extend(more);
+                    // A fallback relay would send the mail back to the backup MX.
+                    if is_backup {
+                        break;
+                    }
                 }
-                Piece::Own if hosts.is_empty() => return Found::Own(OWN_ADDRESS.to_owned()),
+                Piece::Own if hosts.is_empty() && later.is_none() => {
+                    return Found::Own(OWN_ADDRESS.to_owned());
+                }
                 // As with MX records, drop the hosts after this machine: they would send the mail
                 // back.
                 Piece::Own => break,
@@ -107,8 +120,12 @@ impl Search<'_> {
                         NotFound::Pass => return Found::Pass(why),
                     }
                 }
-                Piece::Later(why) => return Found::Later(why),
+                Piece::Later(why) => later = later.or(Some(why)),
+                Piece::Invalid(why) => return Found::Later(why),
             }
+        }
+        if let Some(why) = later.filter(|_| hosts.is_empty()) {
+            return Found::Later(why);
         }
         if hosts.is_empty() {
             return Found::Defer(format!("5.4.4 no host of the route {route:?} has an address"));
@@ -119,7 +136,7 @@ impl Search<'_> {
         Found::Hosts(hosts)
     }
 
-    async fn word(&self, word: &str) -> Piece {
+    async fn word(&self, word: &str, source: Source) -> Piece {
         let domain = word.strip_suffix("/mx").or_else(|| word.strip_suffix("/MX"));
         let (mut wanted, port, name) = match domain {
             Some(domain) => match self.lookups.mx(domain).await {
@@ -129,7 +146,7 @@ impl Search<'_> {
             },
             None => {
                 let Some((host, port)) = host_port(word) else {
-                    return Piece::Later(format!("5.3.5 {word:?} in a route is not a host"));
+                    return Piece::Invalid(format!("5.3.5 {word:?} in a route is not a host"));
                 };
                 let wanted = vec![Mx { preference: 0, host }];
                 (wanted, port.unwrap_or(self.transport.port), word)
@@ -138,14 +155,16 @@ impl Search<'_> {
         wanted.retain(|mx| !mx.host.is_empty());
         wanted.sort_by_key(|mx| mx.preference);
         wanted.truncate(limits::MX_HOSTS_MAX);
-        let mut resolved = self.resolve(wanted, port, domain.is_some()).await;
+        // Whoever writes MX records must not reach the hosts that only this machine knows.
+        let source = if domain.is_some() { Source::Dns } else { source };
+        let mut resolved = self.resolve(wanted, port, domain.is_some(), source).await;
         let gateway = domain.map(|domain| domain.trim_end_matches('.').to_ascii_lowercase());
         resolved.hosts.iter_mut().for_each(|host| host.demands.gateway.clone_from(&gateway));
         match (resolved.hosts.is_empty(), resolved.own, resolved.later) {
             (true, Some(_), _) => Piece::Own,
             (true, None, Some(why)) => Piece::Later(why),
             (true, None, None) => Piece::NotThere(name.to_owned()),
-            (false, ..) => Piece::Hosts(resolved.hosts),
+            (false, own, _) => Piece::Hosts(resolved.hosts, own.is_some()),
         }
     }
 
@@ -176,10 +195,11 @@ impl Search<'_> {
         let Some(address) = domain_literal(domain).filter(|_| allowed) else {
             return Found::None("domain literals are not supported".to_owned());
         };
-        if self.is_own(address, self.transport.port) {
+        let is_ignored = self.is_in_ignore_hosts(&address);
+        if !is_ignored && self.is_own(address, self.transport.port) {
             return Found::Own(OWN_ADDRESS.to_owned());
         }
-        if self.is_ignored(&address) {
+        if is_ignored || !self.transport.client.ip_family.allows(address) {
             return Found::None(format!("no mail is sent to {domain}"));
         }
         Found::Hosts(vec![Host {
@@ -210,7 +230,7 @@ impl Search<'_> {
         }
         mx.sort_by_key(|mx| mx.preference);
         mx.truncate(limits::MX_HOSTS_MAX);
-        let resolved = self.resolve(mx, port, has_mx).await;
+        let resolved = self.resolve(mx, port, has_mx, Source::Dns).await;
         match (resolved.hosts.is_empty(), resolved.own, resolved.later) {
             (false, ..) => Found::Hosts(resolved.hosts),
             // This machine is the best host.
@@ -229,11 +249,11 @@ impl Search<'_> {
     /// Looks up the addresses of hosts in parallel. Omits hosts without addresses. If this machine
     /// is among the hosts, also omits all hosts of equal or worse preference, because they would
     /// send the mail back.
-    async fn resolve(&self, wanted: Vec<Mx>, port: u16, by_mx: bool) -> Resolved {
+    async fn resolve(&self, wanted: Vec<Mx>, port: u16, by_mx: bool, source: Source) -> Resolved {
         let answers = concurrently(wanted, limits::MX_HOSTS_MAX, |mx| async move {
             let found = match mx.host.parse::<IpAddr>() {
                 Ok(address) => Ok(vec![address]),
-                Err(_) => self.lookups.addresses(&mx.host).await,
+                Err(_) => self.lookups.host(&mx.host, source).await,
             };
             (mx, found)
         })
@@ -247,11 +267,12 @@ impl Search<'_> {
             }
             match found {
                 Ok(mut addresses) => {
+                    addresses.retain(|address| !self.is_in_ignore_hosts(address));
                     if addresses.iter().any(|address| self.is_own(*address, port)) {
                         own = Some(own.map_or(preference, |own| own.min(preference)));
                         continue;
                     }
-                    addresses.retain(|address| !self.is_ignored(address));
+                    addresses.retain(|address| self.transport.client.ip_family.allows(*address));
                     shorten(&mut addresses, limits::HOST_ADDRESSES_MAX);
                     let known = hosts.iter().any(|host| host.name == name);
                     if !known && !addresses.is_empty() {
@@ -277,9 +298,8 @@ impl Search<'_> {
             || own::is_own(SocketAddr::new(address, port))
     }
 
-    fn is_ignored(&self, address: &IpAddr) -> bool {
-        !self.transport.client.ip_family.allows(*address)
-            || self.definitions.holds(self.ignore_hosts, Subject::Host(*address, None, None))
+    fn is_in_ignore_hosts(&self, address: &IpAddr) -> bool {
+        self.definitions.holds(self.ignore_hosts, Subject::Host(*address, None, None))
     }
 
     fn is_local_name(&self, name: &str) -> bool {
@@ -376,6 +396,7 @@ mod tests {
             "qualify_domain \"d.example\"\nrouters {{\n\
              dnslookup \"here\" domains=\"*.here.example\" transport=\"smtp\"\n\
              manualroute \"store\" domains=\"store.example\" route=\"127.0.0.1:24\" transport=\"smtp\"\n\
+             manualroute \"relay\" domains=\"partner.example\" route=\"{{domain}}/mx 203.0.113.1\" transport=\"smtp\"\n\
              manualroute \"self\" domains=\"self.example\" route=\"127.0.0.1\" transport=\"smtp\"\n}}\n\
              transports {{ smtp \"smtp\" port={PORT} }}"
         );
@@ -386,11 +407,14 @@ mod tests {
             .with_mx("six.here.example", 10, "loop.example")
             .with_mx("backup.here.example", 10, "far.example")
             .with_mx("backup.here.example", 20, "loop.example")
+            .with_mx("partner.example", 10, "far.example")
+            .with_mx("partner.example", 20, "loop.example")
             .with_address("loop.example", address("::1"))
             .with_address("far.example", address("203.0.113.77"));
         for (to, expected) in [
             ("a@six.here.example", "== lowest numbered MX record points to local host"),
             ("a@backup.here.example", "here far.example:9"),
+            ("a@partner.example", "relay far.example:9"),
             ("a@self.example", "== remote host address is the local host"),
             ("a@store.example", "store 127.0.0.1:24"),
         ] {

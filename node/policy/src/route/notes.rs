@@ -26,6 +26,14 @@ impl Notes {
     }
 }
 
+/// Where the addresses of a host come from: the DNS, or also `/etc/hosts`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Source {
+    Dns,
+    DnsFirst,
+    FileFirst,
+}
+
 /// Makes DNS queries and records them.
 #[derive(Clone, Copy)]
 pub(super) struct Lookups<'a> {
@@ -40,6 +48,28 @@ impl Lookups<'_> {
             format!("{} {}", mx.preference, if mx.host.is_empty() { "." } else { &mx.host })
         });
         found
+    }
+
+    pub(super) async fn host(&self, host: &str, source: Source) -> Result<Vec<IpAddr>, DnsError> {
+        match source {
+            Source::Dns => self.addresses(host).await,
+            Source::DnsFirst => {
+                self.addresses(host).await.or_else(|error| self.listed(host).ok_or(error))
+            }
+            Source::FileFirst => match self.listed(host) {
+                Some(addresses) => Ok(addresses),
+                None => self.addresses(host).await,
+            },
+        }
+    }
+
+    fn listed(&self, host: &str) -> Option<Vec<IpAddr>> {
+        let addresses = Some(self.dns.in_hosts_file(host)).filter(|found| !found.is_empty())?;
+        if let Some(notes) = self.notes {
+            let shown: Vec<String> = addresses.iter().map(IpAddr::to_string).collect();
+            notes.add(format!("/etc/hosts: {host}: {}", shown.join(", ")));
+        }
+        Some(addresses)
     }
 
     pub(super) async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>, DnsError> {

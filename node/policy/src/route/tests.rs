@@ -216,7 +216,7 @@ async fn manualroute_accepts_hosts_and_ports() {
         ("mx@d.example", "mx@d.example m a.example:24 b.example:24"),
         ("dead@d.example", r#"dead@d.example == lookup of host "gone.example" failed"#),
         ("later@d.example", "later@d.example == broken.example.org: SERVFAIL"),
-        ("both@d.example", "both@d.example == broken.example.org: SERVFAIL"),
+        ("both@d.example", "both@d.example m a.example:24"),
         ("bad@d.example", r#"bad@d.example == "a/b" in a route is not a host"#),
         ("None@d.example", "None@d.example ** no route for None@d.example"),
     ] {

@@ -3,7 +3,9 @@
 use std::{io, path::Path, time::Duration};
 
 use moka::sync::Cache as Bounded;
+use ppsw_control::Recall;
 use ppsw_mail::AddrSpec;
+use ppsw_proto::control as pb;
 use ppsw_spool::env::UnixMs;
 use serde::{Deserialize, Serialize};
 
@@ -115,6 +117,34 @@ impl Cache {
             Said::Yes | Said::No(_) | Said::Later(_) => &key.address,
         };
         self.entries.insert(name.clone(), Entry { said, until: now.plus(time).0 });
+    }
+
+    /// Returns the answers about a domain or an address.
+    pub(super) fn recall(&self, name: &str, recall: Recall, now: UnixMs) -> Vec<pb::Remembered> {
+        let domain = AddrSpec::new(name).parts().map_or(name, |(_, domain)| domain);
+        let mut found = Vec::new();
+        for (key, entry) in self.entries.iter().filter(|(_, entry)| entry.until > now.0) {
+            let subject = key.rsplit('\t').next().unwrap_or_default();
+            let is_concerned = match AddrSpec::new(subject).parts() {
+                Some((_, its)) => [subject, its].iter().any(|it| it.eq_ignore_ascii_case(name)),
+                None => subject.eq_ignore_ascii_case(domain),
+            };
+            if !is_concerned {
+                continue;
+            }
+            let reason = match entry.said {
+                Said::Yes => "accepted".to_owned(),
+                Said::Anything => "every address is accepted".to_owned(),
+                Said::No(text) | Said::NotFrom(text) | Said::Later(text) => text,
+            };
+            let (kind, subject) = ("callout".to_owned(), subject.to_owned());
+            let seconds_left = UnixMs(entry.until).since(now).as_secs();
+            found.push(pb::Remembered { kind, subject, reason, seconds_left, node: 0 });
+            if recall == Recall::Forget {
+                self.entries.invalidate(&*key);
+            }
+        }
+        found
     }
 
     /// Adds the answers in a file of an earlier version, and returns their number.

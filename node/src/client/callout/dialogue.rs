@@ -2,7 +2,10 @@
 
 use std::{borrow::Cow, time::Duration};
 
-use ppsw_mail::AddrSpec;
+use ppsw_mail::{
+    AddrSpec,
+    smtp::scope::{Scope, Step},
+};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -26,7 +29,7 @@ pub(super) enum Said {
     No(String),
     /// It refuses everything from this reverse-path.
     NotFrom(String),
-    /// It gives no clear answer now.
+    /// It gives no answer about the address now. It may have refused our connection.
     Later(String),
 }
 
@@ -84,10 +87,10 @@ pub(super) async fn ask(session: &mut Session, envelope: &Envelope<'_>) -> Resul
     let reply = command(session, "MAIL", &line, time).await?;
     if !reply.is_positive() {
         let whole = format!("MAIL FROM:<{reverse_path}> was refused: {}", reply.text());
-        return if reply.is_permanent() {
-            Ok(Said::NotFrom(whole))
-        } else {
-            Err(Unsaid::Spent(whole))
+        return match reply.meaning(Step::Mail).scope {
+            _ if !reply.is_permanent() => Err(Unsaid::Spent(whole)),
+            Scope::Sender => Ok(Said::NotFrom(whole)),
+            _ => Ok(Said::Later(whole)),
         };
     }
     if envelope.random
@@ -102,7 +105,7 @@ pub(super) async fn ask(session: &mut Session, envelope: &Envelope<'_>) -> Resul
     let reply = command(session, "RCPT", &line, time).await?;
     Ok(if reply.is_positive() {
         Said::Yes
-    } else if reply.is_permanent() {
+    } else if reply.is_permanent() && reply.meaning(Step::Rcpt).scope.is_about_address() {
         Said::No(reply.text())
     } else {
         Said::Later(reply.text())

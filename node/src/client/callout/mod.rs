@@ -16,11 +16,13 @@ use std::{io, path::Path, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use metrics::counter;
+use ppsw_control::Recall;
 use ppsw_filter::PolicyServices;
 use ppsw_policy::{
     Answer, Callouts, PolicyService, Question, ServiceAnswer, dns::Dns,
     limits::MESSAGES_PER_CONNECTION_MAX, retry::Cause, route::Destination,
 };
+use ppsw_proto::control as pb;
 use ppsw_spool::env::Clock;
 use tokio::time::{sleep, timeout};
 
@@ -28,7 +30,8 @@ use crate::{
     client::{
         commands::is_sendable,
         connect::Connector,
-        hosts::{Candidate, DownHosts, Tries, candidates},
+        down::DownHosts,
+        hosts::{Candidate, Tries, candidates},
         open::open,
         pool::Pool,
         secured::Publications,
@@ -182,6 +185,11 @@ impl Caller {
     /// Authenticates with access tokens where a transport says so.
     pub(crate) fn with_tokens(self, tokens: Tokens) -> Self {
         Self { tokens: Some(tokens), ..self }
+    }
+
+    /// Returns the cached answers about a domain or an address.
+    pub(crate) fn recall(&self, name: &str, recall: Recall) -> Vec<pb::Remembered> {
+        self.cache.recall(name, recall, self.clock.now())
     }
 
     /// Ends idle sessions. Never returns.

@@ -1,238 +1,192 @@
-//! Destination queues, so that a slow destination does not hold up the others, and no destination
-//! gets more than it allows.
+//! The scheduler: decides when each transaction starts, so that trouble delays only the mail that it concerns, and no
+//! destination gets more than it allows. docs/internals/scheduler.md explains it.
 //!
-//! A transaction waits in the `line` of its destination's `queue`. The queue has limits from the
-//! policy, and learns a `slowdown` from throttling replies. `pace` divides both among the nodes,
-//! which talk through `sharing`.
+//! The `board` keeps a `line` of waiting transactions for the `queue` of each destination, and gives them slots from the
+//! `pools`. A `permit` tells the queue how the destination has answered. From that `evidence` come its `troubles`, each a
+//! `slowdown` for a `pattern` of mail. `pace` divides the limits among the nodes, which talk through `sharing`.
 
+mod board;
+mod evidence;
 mod line;
 mod pace;
+mod pattern;
+mod permit;
+pub(super) mod pools;
 mod queue;
+mod report;
 mod sharing;
 mod slowdown;
+mod troubles;
 
 use std::{
-    collections::HashMap,
-    net::SocketAddr,
-    sync::{Arc, Mutex, atomic::AtomicBool},
+    hash::{DefaultHasher, Hash, Hasher},
+    sync::{Arc, Mutex},
+    time::Instant,
 };
 
-use metrics::gauge;
 use ppsw_control::sync::MutexExt as _;
-use ppsw_policy::{destinations::DestinationLimits, route::Destination};
-use ppsw_proto::control as pb;
+use ppsw_mail::AddrSpec;
+use ppsw_policy::destinations::DestinationLimits;
 use ppsw_spool::{
+    PartitionId,
     env::Clock,
-    queue::{MessageId, Turn},
+    queue::{MessageId, QueuedMessage},
 };
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::{sync::Notify, time::timeout};
 
-use crate::client::{connections::Connections, hosts::HostPermits};
-use pace::{CONNECTIONS_MAX, Limits};
-pub(crate) use queue::DestinationPermit;
-use queue::Queue;
+use super::plan::{Address, Delivery};
+use crate::{client::down::Waiter, sys::limits::FENCE_POLL};
+use board::{Answer, Board, Wish};
+use pace::Limits;
+use pattern::Pattern;
+pub(super) use permit::Permit;
+pub(super) use report::Wait;
 pub(crate) use sharing::Pacing;
 
-/// Transactions with other servers at once on a node: bounds sockets.
-pub(crate) const TRANSACTIONS_MAX: usize = 200;
-
-/// Share of [`TRANSACTIONS_MAX`] for messages that were tried before: servers that do not answer
-/// cannot occupy more.
-const RETRY_TRANSACTIONS_MAX: usize = TRANSACTIONS_MAX / 2;
-
-/// Transactions at once with a new destination: each answer allows one more.
-const WINDOW_FIRST: usize = 2;
-
-/// Programs of one `pipe` transport at once: each is a process with its own memory.
-const PIPES_MAX: usize = 8;
-
-/// Destinations with a queue. Beyond this number, those without a transaction are forgotten, and
-/// those with limits last.
-const DESTINATIONS_MAX: usize = 4_000;
-
-/// Slowed destinations that a node reports.
-const REPORTED_MAX: usize = 100;
-
 pub(crate) struct DestinationQueues {
-    transactions: Arc<Semaphore>,
-    /// Permits for messages that were tried before.
-    retries: Arc<Semaphore>,
-    hosts: HostPermits,
-    /// By [`DestinationLimits::of`].
-    queues: Mutex<HashMap<Arc<str>, Arc<Queue>>>,
-    shared: Arc<Shared>,
-}
-
-/// The part that all queues use.
-struct Shared {
     clock: Arc<dyn Clock>,
-    /// Messages that were turned away and may be taken again.
-    released: Mutex<Vec<MessageId>>,
-    /// No other node has to agree before this one connects.
-    is_alone: AtomicBool,
+    board: Mutex<Board>,
+    /// Wakes whoever waits in [`Self::calls`].
+    changed: Notify,
 }
 
-/// Permit of the node for one transaction. Dropping it releases it. A gauge counts those in use.
-pub(crate) struct NodePermit {
-    _retry: Option<OwnedSemaphorePermit>,
-    _permit: OwnedSemaphorePermit,
-}
-
-impl Drop for NodePermit {
-    fn drop(&mut self) {
-        gauge!("ppsw_deliveries_in_flight").decrement(1.0);
-    }
-}
-
-/// Gives a transaction the permits to talk to a host: first the host's, then the node's, so that a
-/// transaction that waits for a slow host holds nothing that others need. The caller releases both
-/// before it turns to another host.
+/// A transaction that needs a permit.
 #[derive(Clone, Copy)]
-pub(crate) struct Permits<'a> {
-    queues: &'a DestinationQueues,
-    turn: Turn,
-    /// The connections that the node has with the destination.
-    pub(crate) connections: Option<&'a Connections>,
+pub(super) struct Request<'a> {
+    pub(super) partition: PartitionId,
+    pub(super) message: &'a QueuedMessage,
+    pub(super) delivery: &'a Delivery,
+    pub(super) limits: &'a DestinationLimits,
+    /// The mail is for our own domains.
+    pub(super) is_own: bool,
+    pub(super) position: Position,
 }
 
-/// Permit to talk to one host. Dropping it releases it.
-pub(crate) struct HostPermit {
-    pub(crate) address: SocketAddr,
-    _node: NodePermit,
-    _host: OwnedSemaphorePermit,
+/// The position of a transaction among those of its message to the same hosts.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Position {
+    /// The number of those that follow it.
+    pub(super) behind: usize,
+    /// An earlier one has been left to wait for its turn.
+    pub(super) follows_waiting: bool,
 }
 
-impl<'a> Permits<'a> {
-    /// Counts the connections of the transaction against the limit of its destination.
-    pub(crate) fn under(self, permit: &'a DestinationPermit) -> Self {
-        Self { connections: Some(permit.connections()), ..self }
-    }
-
-    /// Waits for both permits. `None` never occurs, because no semaphore is ever closed.
-    pub(crate) async fn enter(&self, address: SocketAddr) -> Option<HostPermit> {
-        let host = self.queues.hosts.enter(address).await?;
-        let node = self.node().await.ok()?;
-        Some(HostPermit { address, _node: node, _host: host })
-    }
-
-    /// Waits for the node's permit only: for programs, which need no host.
-    pub(crate) async fn node(&self) -> Result<NodePermit, TurnedAway> {
-        let of = |permits: &Arc<Semaphore>| Arc::clone(permits).acquire_owned();
-        let retry = match self.turn {
-            Turn::First => None,
-            Turn::Again => Some(of(&self.queues.retries).await.map_err(|_| TurnedAway::Full)?),
-        };
-        let permit = of(&self.queues.transactions).await.map_err(|_| TurnedAway::Full)?;
-        gauge!("ppsw_deliveries_in_flight").increment(1.0);
-        Ok(NodePermit { _retry: retry, _permit: permit })
-    }
+/// Messages that the deliverer must take up.
+#[derive(Debug)]
+pub(super) struct Calls {
+    /// Their turn has come.
+    pub(super) called: Vec<Waiter>,
+    /// They were deferred, but their destination takes mail again.
+    pub(super) woken: Vec<Waiter>,
 }
 
-/// The reasons why a transaction does not wait for its destination.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum TurnedAway {
-    /// Too many messages are waiting, so this one should stay in the spool.
-    Full,
-    /// The destination has refused all mail for a while, last with this reply.
-    Stalled(String),
+impl<'a> Request<'a> {
+    /// Returns what these addresses of the transaction have in common.
+    fn pattern(&self, addresses: &'a [Address]) -> Pattern<&'a str> {
+        let mut recipients = addresses.iter().map(|address| address.rcpt.address.as_str());
+        let first = recipients.next();
+        let domain_of = |address| AddrSpec::new(address).domain();
+        let is_shared =
+            |domain: &&str| recipients.all(|to| domain_of(to).eq_ignore_ascii_case(domain));
+        let destination = &self.delivery.destination;
+        let host = destination.best_host().map_or(&destination.transport, |host| &host.name);
+        let (domain, recipient) =
+            (first.map(domain_of).filter(is_shared), first.filter(|_| addresses.len() == 1));
+        let parts = [Some(host.as_str()), domain, recipient, Some(&self.message.envelope.sender)];
+        Pattern { is_own: self.is_own, parts }
+    }
+
+    /// Returns how often an address was tried, and the last error.
+    fn history(&self, address: &Address) -> (u32, &'a str) {
+        let number = address.recipients.first().map_or(0, |number| *number as usize);
+        self.message.recipients.get(number).map_or((0, ""), |it| (it.attempts, &it.last_error))
+    }
 }
 
 impl DestinationQueues {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
-        let shared = Shared { clock, released: Mutex::default(), is_alone: AtomicBool::new(true) };
-        Self {
-            transactions: Arc::new(Semaphore::new(TRANSACTIONS_MAX)),
-            retries: Arc::new(Semaphore::new(RETRY_TRANSACTIONS_MAX)),
-            hosts: HostPermits::default(),
-            queues: Mutex::default(),
-            shared: Arc::new(shared),
-        }
+        Self { board: Mutex::new(Board::new(clock.instant())), clock, changed: Notify::new() }
     }
 
-    /// Waits for a permit of the destination. `behind` counts the transactions of the message that
-    /// will follow. If too many wait, [`Self::released`] returns the message once there is room.
-    pub(crate) async fn enter(
-        &self,
-        destination: &Destination,
-        limits: &DestinationLimits,
-        message: MessageId,
-        behind: usize,
-    ) -> Result<DestinationPermit, TurnedAway> {
-        let (name, rule) = limits.of(destination);
-        let queue = match destination.program {
-            Some(_) => self.queue(&name, PIPES_MAX, PIPES_MAX),
-            None => self.of_hosts(&name),
-        };
+    /// Gets a permit. `stays` says whether the attempt still waits for it; its argument tells whether the wait is likely to
+    /// be short. After `None`, the transaction keeps its place, and [`Self::calls`] returns the message in its turn.
+    pub(super) async fn enter<'a>(
+        &'a self,
+        request: Request<'a>,
+        stays: impl Fn(bool) -> bool,
+    ) -> Option<Permit<'a>> {
+        let Request { partition, message, delivery, limits, is_own, position } = request;
+        let first = delivery.addresses.first()?;
+        let (queue, rule) = limits.of(&delivery.destination, is_own);
         let rate = rule.and_then(|rule| rule.rate);
-        let configured = Limits {
-            connections: rule.and_then(|rule| rule.connections),
-            rate: rate.map(|rate| f64::from(rate.times.get()) / rate.time.as_secs_f64()),
+        let (mut hasher, envelope) = (DefaultHasher::new(), &message.envelope);
+        first.key.hash(&mut hasher);
+        let user = Some(&envelope.origin.authenticated).filter(|user| !user.is_empty());
+        let wish = Wish {
+            key: (message.id, hasher.finish()),
+            partition,
+            queue: &queue,
+            is_program: delivery.destination.program.is_some(),
+            limits: Limits {
+                connections: rule.and_then(|rule| rule.connections),
+                rate: rate.map(|rate| f64::from(rate.times.get()) / rate.time.as_secs_f64()),
+            },
+            mail: request.pattern(&delivery.addresses),
+            sender: user.unwrap_or(&envelope.sender),
+            is_retry: request.history(first).0 > 0,
+            behind: position.behind,
+            may_join: !position.follows_waiting,
         };
-        queue.enter(configured, message, behind).await
-    }
-
-    /// Gives access to the other permits that a message needs. `turn` says whether it was tried
-    /// before.
-    pub(crate) fn permits(&self, turn: Turn) -> Permits<'_> {
-        Permits { queues: self, turn, connections: None }
-    }
-
-    /// Takes the messages that were turned away and for which there is room now.
-    pub(crate) fn released(&self) -> Vec<MessageId> {
-        std::mem::take(&mut *self.shared.released.locked())
-    }
-
-    /// Forgets what throttling replies have taught, on all nodes.
-    pub(crate) fn lift_slowdowns(&self) {
-        let now = self.shared.clock.instant();
-        for queue in self.queues.locked().values() {
-            queue.change_pace(|pace| pace.lift_slowdown(now));
-        }
-    }
-
-    /// Describes the destinations that limits hold back, beginning with the longest queue.
-    pub(crate) fn slowed(&self) -> Vec<pb::SlowedDestination> {
-        let now = self.shared.clock.instant();
-        let mut slowed = self.collect(|_, queue| queue.report(now));
-        slowed.sort_by_key(|destination| std::cmp::Reverse(destination.waiting));
-        slowed.truncate(REPORTED_MAX);
-        slowed
-    }
-
-    /// Returns a function that explains why a message waits for a destination that throttles us now.
-    pub(crate) fn why_waiting(&self) -> impl Fn(MessageId) -> Option<String> + use<> {
-        let now = self.shared.clock.instant();
-        let queues = self.queues.locked();
-        let throttling: Vec<_> =
-            queues.values().filter(|queue| queue.slowdown(now).is_some()).cloned().collect();
-        move |message| throttling.iter().find_map(|queue| queue.why_waiting(message, now))
-    }
-
-    fn collect<T>(&self, of: impl Fn(&str, &Queue) -> Option<T>) -> Vec<T> {
-        self.queues.locked().iter().filter_map(|(name, queue)| of(name, queue)).collect()
-    }
-
-    fn of_hosts(&self, name: &str) -> Arc<Queue> {
-        self.queue(name, WINDOW_FIRST, CONNECTIONS_MAX as usize)
-    }
-
-    fn queue(&self, name: &str, window: usize, window_max: usize) -> Arc<Queue> {
-        let mut queues = self.queues.locked();
-        if let Some(queue) = queues.get(name) {
-            return Arc::clone(queue);
-        }
-        if queues.len() >= DESTINATIONS_MAX {
-            let now = self.shared.clock.instant();
-            queues.retain(|_, queue| queue.is_busy() || queue.is_paced(now));
-            if queues.len() >= DESTINATIONS_MAX {
-                queues.retain(|_, queue| queue.is_busy());
+        loop {
+            match self.change(|board, now| board.ask(&wish, now)) {
+                Answer::Start(queue, slot) => return Some(Permit::new(self, request, queue, slot)),
+                Answer::NoTicket => return None,
+                Answer::Wait { bell, is_short } => loop {
+                    if !stays(is_short) {
+                        self.board.locked().stop_listening(wish.key);
+                        return None;
+                    }
+                    if timeout(FENCE_POLL, bell.notified()).await.is_ok() && stays(is_short) {
+                        break;
+                    }
+                },
             }
         }
-        let name: Arc<str> = name.into();
-        let queue = Queue::new(Arc::clone(&name), Arc::clone(&self.shared), window, window_max);
-        Arc::clone(queues.entry(name).or_insert_with(|| Arc::new(queue)))
+    }
+
+    /// Ends an attempt. With `keeps`, its waiting transactions keep their places. Returns whether there are any.
+    pub(super) fn end_attempt(&self, message: MessageId, keeps: bool) -> bool {
+        self.change(|board, now| board.end_attempt(message, keeps, now))
+    }
+
+    /// Forgets the waiting mail of all partitions but these.
+    pub(super) fn keep_partitions(&self, kept: &[PartitionId]) {
+        self.change(|board, now| board.keep_partitions(kept, now));
+    }
+
+    /// Has deferred messages tried again now.
+    pub(super) fn wake(&self, messages: Vec<Waiter>) {
+        self.change(|board, _| board.woken.extend(messages));
+    }
+
+    /// Waits until there may be calls, which is never long, and takes them.
+    pub(super) async fn calls(&self) -> Calls {
+        let pause = self.board.locked().next_round.saturating_duration_since(self.clock.instant());
+        let _ = timeout(pause, self.changed.notified()).await;
+        let (mut board, now) = (self.board.locked(), self.clock.instant());
+        if now >= board.next_round {
+            board.round(now);
+        }
+        Calls { called: std::mem::take(&mut board.calls), woken: std::mem::take(&mut board.woken) }
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut Board, Instant) -> T) -> T {
+        let mut board = self.board.locked();
+        let round = board.next_round;
+        let result = change(&mut board, self.clock.instant());
+        if board.next_round < round || !board.calls.is_empty() || !board.woken.is_empty() {
+            self.changed.notify_one();
+        }
+        result
     }
 }
-
-#[cfg(test)]
-mod tests;

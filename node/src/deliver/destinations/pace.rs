@@ -11,7 +11,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::slowdown::{Refusal, Slowdown};
+use super::{
+    slowdown::{Refusal, Slowdown},
+    troubles::Load,
+};
 
 /// Transactions at once with one destination on a node: enough to be fast, few enough to be polite.
 pub(super) const CONNECTIONS_MAX: u32 = 20;
@@ -27,6 +30,9 @@ const LEAD_MAX: Duration = Duration::from_millis(500);
 
 /// How much time a node may make up after it has started a transaction late.
 const SLACK: Duration = Duration::from_millis(20);
+
+/// How often mail that waits for a connection looks again, because other nodes change their claims.
+const CLAIM_POLL: Duration = Duration::from_millis(50);
 
 /// If there are fewer connections than nodes, the nodes take turns of this many seconds.
 const TURN_SECONDS: u64 = 10;
@@ -102,6 +108,49 @@ impl Pace {
             delivered: 0,
             has_news: false,
         }
+    }
+
+    /// Returns a pace for some of this mail. It knows how fast the mail has been leaving.
+    pub(super) fn for_part(&self, now: Instant) -> Self {
+        Self { recent: self.recent, ..Self::new(now) }
+    }
+
+    /// Returns how long the limits keep this node from starting a transaction.
+    pub(super) fn wait(&self, load: Load) -> Duration {
+        let Some(limits) = self.limits(load.now) else { return Duration::ZERO };
+        let delay = self.delay(limits, load.demand, load.now);
+        // A node that has not announced its demand yet would take the whole rate for itself.
+        let needs_claim = limits.connections.is_some() || self.configured.rate.is_some();
+        if needs_claim && load.running >= self.connections(limits, load.is_alone, load.now) {
+            return delay.max(CLAIM_POLL);
+        }
+        delay
+    }
+
+    /// Counts a transaction that is about to start.
+    pub(super) fn pay(&mut self, load: Load) {
+        if let Some(limits) = self.limits(load.now) {
+            self.start(limits, load.demand, load.now);
+        }
+    }
+
+    /// Takes back [`Self::pay`] for a transaction that has not started.
+    pub(super) fn refund(&mut self, now: Instant) {
+        let Some(rate) = self.limits(now).and_then(|limits| limits.rate) else { return };
+        let cost = seconds(1.0 / rate);
+        self.paid = self.paid.checked_sub(cost).unwrap_or(now);
+        self.spent = self.spent.saturating_sub(cost);
+        self.started = None;
+    }
+
+    pub(super) fn set_tentative(&mut self, is_tentative: bool) {
+        if let Some(slowdown) = &mut self.slowdown {
+            (slowdown.is_tentative, self.has_news) = (is_tentative, true);
+        }
+    }
+
+    pub(super) const fn has_news(&self) -> bool {
+        self.has_news
     }
 
     pub(super) fn slowdown(&self, now: Instant) -> Option<&Slowdown> {
@@ -243,7 +292,7 @@ impl Pace {
     fn count(&mut self, deliveries: u32, now: Instant) {
         self.recent = (self.measured(now) + f64::from(deliveries), now);
         if let Some(slowdown) = &mut self.slowdown {
-            slowdown.delivered(deliveries, now);
+            slowdown.deliveries += u64::from(deliveries);
         }
     }
 

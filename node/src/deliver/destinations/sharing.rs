@@ -1,16 +1,18 @@
 //! Exchanges the demand for destinations, and their slowdowns, with the other nodes.
 
 use std::{
-    sync::{Arc, atomic::Ordering},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
+use ppsw_control::sync::MutexExt as _;
 use ppsw_proto::control as pb;
 use ppsw_spool::{NodeId, env::UnixMs};
 
 use super::{
     DestinationQueues,
     pace::{Announcement, Pace},
+    pattern::Pattern,
     slowdown::{Learned, Slowdown},
 };
 use crate::shared::broadcast::{PAGE_RECORDS, Topic};
@@ -41,12 +43,22 @@ impl Topic for Pacing {
     }
 
     fn take_update(&self) -> pb::ClientNews {
-        let shared = &self.queues.shared;
-        shared.is_alone.store((self.is_alone)(), Ordering::Relaxed);
-        let (now, unix_seconds) = (shared.clock.instant(), shared.clock.now().0 / 1_000);
-        let paces = self.queues.collect(|name, queue| {
-            Some(to_proto(name, queue.announce(self.node, now, unix_seconds)?, now))
-        });
+        let (is_alone, clock) = ((self.is_alone)(), &self.queues.clock);
+        let (now, unix_seconds) = (clock.instant(), clock.now().0 / 1_000);
+        let (mut board, mut paces) = (self.queues.board.locked(), Vec::new());
+        board.is_alone = is_alone;
+        for (name, queue) in &mut board.queues {
+            let load = queue.load(is_alone, now);
+            let announce =
+                |pace: &mut Pace| pace.announce(self.node, load.demand, now, unix_seconds);
+            paces.extend(announce(&mut queue.pace).map(|news| to_proto(name, news, now)));
+            queue.troubles.tidy(now);
+            for trouble in &mut queue.troubles.list {
+                let news = announce(&mut trouble.pace);
+                paces.extend(news.map(|news| to_proto(&trouble.pattern.encode(name), news, now)));
+            }
+            queue.allow_connections(load);
+        }
         pb::ClientNews { paces, ..pb::ClientNews::default() }
     }
 
@@ -56,11 +68,16 @@ impl Topic for Pacing {
     }
 
     fn snapshot(&self) -> Vec<pb::ClientNews> {
-        let now = self.queues.shared.clock.instant();
-        let paces = self.queues.collect(|name, queue| {
-            let slowdown = Some(queue.slowdown(now)?);
-            Some(to_proto(name, Announcement { slowdown, ..Announcement::default() }, now))
-        });
+        let (board, now) = (self.queues.board.locked(), self.queues.clock.instant());
+        let mut paces = Vec::new();
+        for (name, queue) in &board.queues {
+            for trouble in &queue.troubles.list {
+                let Some(slowdown) = trouble.pace.slowdown(now) else { continue };
+                let news =
+                    Announcement { slowdown: Some(slowdown.clone()), ..Announcement::default() };
+                paces.push(to_proto(&trouble.pattern.encode(name), news, now));
+            }
+        }
         let page = |paces: &[_]| pb::ClientNews { paces: paces.to_vec(), ..<_>::default() };
         paces.chunks(PAGE_RECORDS).map(page).collect()
     }
@@ -74,10 +91,18 @@ impl Topic for Pacing {
 
 impl Pacing {
     fn apply(&self, paces: Vec<pb::PaceNews>, change: impl Fn(&mut Pace, Announcement, Instant)) {
+        let (mut board, now) = (self.queues.board.locked(), self.queues.clock.instant());
         for news in paces {
-            let (queue, now) =
-                (self.queues.of_hosts(&news.destination), self.queues.shared.clock.instant());
-            queue.change_pace(|pace| change(pace, from_proto(news, now), now));
+            let (name, pattern) = Pattern::decode(&news.destination).unzip();
+            let name = board.open(name.unwrap_or(&news.destination), false, now);
+            let Some(queue) = board.queues.get_mut(&name) else { continue };
+            let pace =
+                match pattern.map(|pattern| queue.troubles.number_of(&pattern, &queue.pace, now)) {
+                    None => &mut queue.pace,
+                    Some(Some(number)) => &mut queue.troubles.list[number].pace,
+                    Some(None) => continue,
+                };
+            change(pace, from_proto(news, now), now);
         }
     }
 }
@@ -95,7 +120,8 @@ fn to_proto(name: &str, news: Announcement, now: Instant) -> pb::PaceNews {
         deliveries: slowdown.deliveries,
         reason: slowdown.reason,
         ends_in_us: micros(slowdown.ends.saturating_duration_since(now)),
-        stalls_in_us: micros(slowdown.stalls.saturating_duration_since(now)),
+        stalls_in_us: micros(slowdown.ends.saturating_duration_since(now)),
+        tentative: slowdown.is_tentative,
     });
     let Announcement { wanted, claimed, open, spent, delivered, .. } = news;
     let (destination, spent_us) = (name.to_owned(), micros(spent));
@@ -116,7 +142,7 @@ fn from_proto(news: pb::PaceNews, now: Instant) -> Announcement {
             deliveries: slowdown.deliveries,
             reason: slowdown.reason,
             ends: now + time(slowdown.ends_in_us),
-            stalls: now + time(slowdown.stalls_in_us),
+            is_tentative: slowdown.tentative,
         })
     });
     let pb::PaceNews { wanted, claimed, open, spent_us, delivered, .. } = news;

@@ -12,9 +12,6 @@ const HOLD_OFF: Duration = Duration::from_millis(1_500);
 /// A slowdown ends this long after the last refusal.
 const LIFETIME: Duration = Duration::from_secs(15 * 60);
 
-/// A destination that has only refused for this long is treated like one that is down.
-const STALL: Duration = Duration::from_secs(10 * 60);
-
 /// Messages a second. The lowest rate still finds out when the destination relents.
 const RATE_MIN: f64 = 1.0 / 60.0;
 const RATE_FIRST_MIN: f64 = 2.0;
@@ -72,8 +69,8 @@ pub(super) struct Slowdown {
     /// The reply that caused the last cut.
     pub(super) reason: String,
     pub(super) ends: Instant,
-    /// If nothing is delivered until then, the destination is stalled.
-    pub(super) stalls: Instant,
+    /// Nothing has shown yet that the refusals are about the rate.
+    pub(super) is_tentative: bool,
 }
 
 impl Slowdown {
@@ -86,8 +83,16 @@ impl Slowdown {
         let Some(last) = last.filter(|last| last.is_active(now)) else {
             let rate = Learned { base: refusal.rate.max(RATE_FIRST_MIN), is_probing: true };
             let connections = accepted.map(|base| Learned { base, is_probing: true });
-            let stalls = now + STALL;
-            return Some(Self { epoch, rate, connections, deliveries: 0, reason, ends, stalls });
+            let is_tentative = false;
+            return Some(Self {
+                epoch,
+                rate,
+                connections,
+                deliveries: 0,
+                reason,
+                ends,
+                is_tentative,
+            });
         };
         if ends < last.ends + HOLD_OFF {
             return None;
@@ -108,14 +113,7 @@ impl Slowdown {
             }
         }
         rate.base = rate.base.max(RATE_MIN);
-        Some(Self { epoch, rate, connections, deliveries: 0, reason, ends, stalls: last.stalls })
-    }
-
-    pub(super) fn delivered(&mut self, count: u32, now: Instant) {
-        if count > 0 {
-            self.deliveries += u64::from(count);
-            self.stalls = now + STALL;
-        }
+        Some(Self { epoch, rate, connections, deliveries: 0, reason, ends, ..*last })
     }
 
     /// Takes over what another node knows, if that is later or stricter.
@@ -125,10 +123,11 @@ impl Slowdown {
             *self = other;
         } else if other.epoch == self.epoch {
             let deliveries = self.deliveries.max(other.deliveries);
+            let is_tentative = self.is_tentative && other.is_tentative;
             if strictness(&other) < strictness(self) {
                 *self = other;
             }
-            self.deliveries = deliveries;
+            (self.deliveries, self.is_tentative) = (deliveries, is_tentative);
         }
     }
 

@@ -16,7 +16,7 @@ use ppsw_policy::{
     retry::{Cause, RULE_OTHERS, Stage},
     route::{ClientOptions, Destination, Host, Protocol, Tls},
 };
-use ppsw_spool::{env::SystemClock, log::LogError, queue::Turn};
+use ppsw_spool::{env::SystemClock, log::LogError};
 use proptest::prelude::*;
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
@@ -31,10 +31,7 @@ use crate::{
         envelope::{Mail, Rcpt, RecipientResult, Sent},
         traits::{BodySource, Fence},
     },
-    deliver::{
-        destinations::DestinationQueues,
-        transmit::{Transmission, Transmitter},
-    },
+    deliver::transmit::{Transmission, Transmitter},
 };
 
 pub(super) const BODY: &[u8] = b"Subject: x\r\n\r\n.dot\r\n..\r\n";
@@ -135,11 +132,11 @@ pub(super) async fn transmit(
         Box::new(Chunks(vec![body.slice(..cut), body.slice(cut..)]))
     };
     let retry = |_| RULE_OTHERS.parse().unwrap();
-    let destinations = DestinationQueues::new(Arc::new(SystemClock));
-    let permits = destinations.permits(Turn::First);
     let what = Transmission {
         destination,
-        permits,
+        is_own: false,
+        message: None,
+        connections: &|| None,
         personality: "mx",
         retry: &retry,
         mail,
@@ -147,8 +144,7 @@ pub(super) async fn transmit(
         body: &open,
         fence,
     };
-    let sent =
-        async { transmitter.transmit(&what, transmitter.hosts(destination, permits).await).await };
+    let sent = transmitter.transmit(&what);
     tokio::time::timeout(Duration::from_secs(20), sent).await.unwrap()
 }
 
@@ -500,11 +496,11 @@ async fn unreadable_body_is_neither_cut_short_nor_bounced() {
             let half = Some(Bytes::from_static(b"Subject: x\r\n\r\nhalf\r\n"));
             Box::new(Rotten { half, lease: lost.then(|| Arc::clone(&lease)) })
         };
-        let destinations = DestinationQueues::new(Arc::new(SystemClock));
-        let permits = destinations.permits(Turn::First);
         let what = Transmission {
             destination: &there,
-            permits,
+            is_own: false,
+            message: None,
+            connections: &|| None,
             personality: "mx",
             retry: &|_| RULE_OTHERS.parse().unwrap(),
             mail: &Mail::default(),
@@ -513,7 +509,7 @@ async fn unreadable_body_is_neither_cut_short_nor_bounced() {
             fence: &Silent(Arc::clone(&lease)),
         };
         let us = transmitter();
-        let sent = us.transmit(&what, us.hosts(&there, permits).await).await;
+        let sent = us.transmit(&what).await;
         assert!(is(&sent[0].answer, if lost { "fenced" } else { "unread rotten" }));
         assert!(server.complete().is_empty());
     }

@@ -29,13 +29,14 @@ use tokio::sync::mpsc;
 use crate::{
     auth::sign::Keys,
     client::{
-        connect::TcpConnector,
+        connect::{Connector, TcpConnector},
         tokens::{Tokens, tests::Memory},
         traits::{FormAnswer, SendForm},
     },
     config::Sources,
     deliver::{
         Deliverer, DeliveryDeps, Programs,
+        loops::LoopGuard,
         traits::{Forward, Queues, Router, Routing},
     },
     observe::{
@@ -46,16 +47,30 @@ use crate::{
     sys::load::{Load, LoadAverage},
 };
 
-/// A clock that tests advance. `instant` also runs by itself.
+/// A clock that tests advance. `instant` also runs by itself, with the time of the runtime.
 pub(crate) struct TestClock(pub(crate) AtomicU64);
+
+thread_local! {
+    /// If set, the wall clock also follows the time of the runtime since then.
+    static FOLLOWS: std::cell::Cell<Option<tokio::time::Instant>> = const { std::cell::Cell::new(None) };
+}
+
+impl TestClock {
+    /// Lets the wall clock run with the paused clock of a runtime that has a single thread.
+    pub(super) fn follow_runtime(&self) {
+        FOLLOWS.set(Some(tokio::time::Instant::now()));
+    }
+}
 
 impl Clock for TestClock {
     fn now(&self) -> UnixMs {
         UnixMs(self.0.load(Ordering::SeqCst))
+            .plus(FOLLOWS.get().map_or(Duration::ZERO, |since| since.elapsed()))
     }
     #[allow(clippy::disallowed_methods, reason = "time-outs of a test are real")]
     fn instant(&self) -> Instant {
-        Instant::now() + Duration::from_millis(self.0.load(Ordering::SeqCst).saturating_sub(START))
+        tokio::time::Instant::now().into_std()
+            + Duration::from_millis(self.0.load(Ordering::SeqCst).saturating_sub(START))
     }
 }
 
@@ -75,6 +90,8 @@ impl Queues for Node {
 
 /// Routing panics at this address.
 pub(super) const PANICS: &str = "panics@y";
+
+pub(super) const OWN_DOMAIN: &str = "own.example";
 
 /// Routes by a table.
 #[derive(Clone, Default)]
@@ -103,6 +120,9 @@ impl Routing for Table {
     fn options(&self) -> &Options {
         &self.options
     }
+    fn hosts(&self, domain: &str) -> bool {
+        domain == OWN_DOMAIN
+    }
     fn retry(&self, _: &str, _: &DeliveryError) -> RetryRule {
         RULE_OTHERS.parse().unwrap()
     }
@@ -111,6 +131,9 @@ impl Routing for Table {
 struct Fixed(Arc<Table>);
 
 impl Router for Fixed {
+    fn version(&self) -> usize {
+        self.0.moved.load(Ordering::SeqCst).into()
+    }
     fn current(&self) -> Arc<dyn Routing> {
         Arc::clone(&self.0) as Arc<dyn Routing>
     }
@@ -159,6 +182,15 @@ impl Setting {
     }
 
     pub(super) fn with(table: Table, load: LoadAverage, sources: Sources) -> Self {
+        Self::connected(table, load, sources, Arc::new(TcpConnector::default()))
+    }
+
+    pub(super) fn connected(
+        table: Table,
+        load: LoadAverage,
+        sources: Sources,
+        connector: Arc<dyn Connector>,
+    ) -> Self {
         let clock = Arc::new(TestClock(AtomicU64::new(START)));
         let (group, queue) = MemoryGroup::with_replica(Arc::clone(&clock) as _);
         group.elect();
@@ -174,11 +206,12 @@ impl Setting {
             name: "us.example".into(),
             queues: Arc::new(Node { queue: Arc::clone(&queue), next: AtomicU64::new(1_000) }),
             router: Arc::new(Fixed(Arc::new(table))),
-            connector: Arc::new(TcpConnector::default()),
+            connector,
             sources,
             load: Arc::new(Load::new(load)),
             confirmed_clock: Arc::new(|| Some(0)),
             active_rules: Arc::new(move || Arc::clone(&given.lock().unwrap())),
+            loops: LoopGuard::new("cluster"),
             keys: Keys::default(),
             forward: Arc::clone(&forwarded) as _,
             clock: time,
@@ -232,7 +265,11 @@ impl Setting {
     }
 
     pub(super) fn put_envelope(&self, number: u64, envelope: Envelope) -> MessageId {
-        let body = Bytes::from_static(b"Subject: hello\r\n\r\nbody\r\n");
+        self.put_content(number, envelope, "Subject: hello\r\n\r\nbody\r\n")
+    }
+
+    pub(super) fn put_content(&self, number: u64, envelope: Envelope, content: &str) -> MessageId {
+        let body = Bytes::copy_from_slice(content.as_bytes());
         assert_eq!(self.group.accept(id(number), envelope, body), Reply::Done);
         id(number)
     }

@@ -1,5 +1,4 @@
-//! Retries over hours, with a clock that the test advances: of messages, and of hosts that are
-//! down. Also the order of new messages and retries.
+//! Retries over hours, with a clock that the test advances.
 #![allow(clippy::disallowed_methods, reason = "a test server on loopback")]
 
 use std::{
@@ -11,32 +10,12 @@ use std::{
     time::Duration,
 };
 
-use async_trait::async_trait;
-use bytes::Bytes;
-use futures::FutureExt as _;
-use ppsw_policy::{
-    retry::RULE_OTHERS,
-    route::{Destination, Host, Protocol},
-};
-use ppsw_spool::{log::LogError, queue::Turn};
-use tokio::task::unconstrained;
+use ppsw_policy::route::{Destination, Host, Protocol};
 
 use super::{
-    dialogue::{destination, transmitter},
+    dialogue::destination,
     fake::{Setting, Table, deliver_to},
     server::{Script, Server},
-};
-use crate::{
-    client::{
-        envelope::{Mail, Rcpt},
-        traits::{BodySource, NoFence},
-    },
-    deliver::{
-        destinations::{DestinationQueues, TRANSACTIONS_MAX},
-        schedule::RETRIES_TAKEN_MAX,
-        transmit::Transmission,
-    },
-    sys::limits::TRANSACTIONS_PER_HOST_MAX,
 };
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -73,43 +52,6 @@ fn table(routes: &[(&str, &Destination)]) -> Table {
 /// Counts a text in the main log.
 fn count(setting: &Setting, text: &str) -> usize {
     setting.mainlog().matches(text).count()
-}
-
-#[tokio::test]
-async fn down_host_is_asked_by_its_rule_and_not_by_each_message() {
-    let address = nobody().await;
-    let there = at(address);
-    let setting = Setting::new(table(&[("a@y", &there), ("b@y", &there)]));
-    setting.put(1, "s@x", &["a@y"]);
-    setting.until("tried", || count(&setting, "== a@y") == 1).await;
-    assert_eq!(count(&setting, "Connection refused"), 1, "{}", setting.mainlog());
-    setting.later(5 * MINUTE);
-    setting.put(2, "s@x", &["b@y"]);
-    setting.until("put off", || count(&setting, "== b@y") == 1).await;
-    let log = setting.mainlog();
-    assert!(log.contains("retry time not reached for host host1 [127.0.0.1]"), "{log}");
-    // The clock also runs by itself.
-    let left = ["in 10m", "in 9m "].map(|left| format!("connection refused, asked again {left}"));
-    assert!(left.iter().any(|text| log.contains(text)), "{log}");
-    assert_eq!(count(&setting, "Connection refused"), 1, "nobody asked: {log}");
-    // The host is up again, but nobody asks it before its retry time.
-    let listener = std::net::TcpListener::bind(address).unwrap();
-    listener.set_nonblocking(true).unwrap();
-    setting.later(9 * MINUTE);
-    setting.put(3, "s@x", &["b@y"]);
-    setting.until("put off", || count(&setting, "== b@y") == 2).await;
-    assert!(listener.accept().is_err());
-    drop(listener);
-    let server = Server::start_at(address, Script::default()).await;
-    setting.later(2 * MINUTE);
-    setting.until("the first delivered", || count(&setting, "=> a@y") == 1).await;
-    // A new message is delivered now, and the others at their own retry times.
-    setting.put(4, "s@x", &["b@y"]);
-    setting.until("a new one delivered", || count(&setting, "=> b@y") == 1).await;
-    setting.later(30 * MINUTE);
-    setting.until("all delivered", || setting.queue.is_empty()).await;
-    assert_eq!(server.complete().len(), 4);
-    setting.finish().await;
 }
 
 #[tokio::test]
@@ -159,42 +101,6 @@ async fn message_is_tried_by_its_rule_until_it_is_given_up() {
 }
 
 #[tokio::test]
-async fn new_messages_come_before_retries() {
-    // These hosts never answer, so that messages for them stay in flight.
-    let mut silent = Vec::new();
-    for number in 1..=2 * TRANSACTIONS_MAX / TRANSACTIONS_PER_HOST_MAX {
-        silent.push(tokio::net::TcpListener::bind(format!("127.2.0.{number}:0")).await.unwrap());
-    }
-    let dead = at(nobody().await);
-    let server = Server::start(Script::default()).await;
-    let well = destination(&[&server], Protocol::Smtp);
-    // Each message that was tried before has its own destination, so that none waits for another.
-    let old: Vec<String> = (0..RETRIES_TAKEN_MAX + 50).map(|n| format!("a{n}@y")).collect();
-    let mut table = table(&[("new@y", &well)]);
-    let moved = Arc::clone(&table.moved);
-    for (number, address) in old.iter().enumerate() {
-        let mut to_dead = dead.clone();
-        to_dead.hosts[0].name = format!("dead{number}");
-        let mut to_slow = at(silent[number % silent.len()].local_addr().unwrap());
-        to_slow.hosts[0].name = format!("slow{number}");
-        table.routes.insert(address.clone(), vec![deliver_to(address, &to_dead)]);
-        table.moved_routes.insert(address.clone(), vec![deliver_to(address, &to_slow)]);
-    }
-    let setting = Setting::new(table);
-    for (number, address) in (1..).zip(&old) {
-        setting.put(number, "s@x", &[address]);
-    }
-    setting.until("all tried", || setting.outcomes().len() == old.len()).await;
-    moved.store(true, Ordering::SeqCst);
-    setting.later(15 * MINUTE);
-    let taken = || setting.deliverer.attempts_in_flight(1);
-    setting.until("taken again", || taken() == RETRIES_TAKEN_MAX).await;
-    setting.put(100_000, "s@x", &["new@y"]);
-    setting.until("delivered at once", || !server.complete().is_empty()).await;
-    assert_eq!(taken(), RETRIES_TAKEN_MAX, "the others have to wait for each other");
-}
-
-#[tokio::test]
 async fn busy_machine_delivers_less() {
     let load = Arc::new(AtomicUsize::new(0));
     let server = Server::start_at(
@@ -229,51 +135,4 @@ async fn busy_machine_delivers_less() {
         .until("all again", || server.complete().len() == 2 && setting.outcomes_of(later) == 2)
         .await;
     setting.finish().await;
-}
-
-#[tokio::test]
-async fn waiting_for_the_next_host_holds_no_permit() {
-    let server = Server::start(Script::default()).await;
-    let mut hosts = vec![host("host1", nobody().await), host("backup", server.address)];
-    hosts[1].preference = 2;
-    let there = Destination { hosts, ..destination(&[], Protocol::Smtp) };
-    let (destinations, us) =
-        (DestinationQueues::new(Arc::new(ppsw_spool::env::SystemClock)), transmitter());
-    let permits = destinations.permits(Turn::First);
-    let mut full = Vec::new();
-    for _ in 0..TRANSACTIONS_PER_HOST_MAX {
-        full.push(permits.enter(server.address).await.unwrap());
-    }
-    let what = Transmission {
-        destination: &there,
-        permits,
-        personality: "mx",
-        retry: &|_| RULE_OTHERS.parse().unwrap(),
-        mail: &Mail::default(),
-        recipients: &[Rcpt { address: "a@y".into(), ..Rcpt::default() }],
-        body: &|| Box::new(Empty),
-        fence: &NoFence,
-    };
-    let mut sent = Box::pin(async { us.transmit(&what, us.hosts(&there, permits).await).await });
-    let waits = tokio::time::timeout(Duration::from_millis(500), &mut sent).await;
-    assert!(waits.is_err() && server.connections() == 0);
-    let mut free = Vec::new();
-    while let Some(permit) = unconstrained(permits.node()).now_or_never() {
-        free.push(permit.unwrap());
-    }
-    assert_eq!(free.len(), TRANSACTIONS_MAX - TRANSACTIONS_PER_HOST_MAX);
-    drop((full, free));
-    let sent = sent.await;
-    assert_eq!(sent[0].host.as_ref().unwrap().name, "backup", "{sent:?}");
-    assert_eq!(server.connections(), 1);
-}
-
-/// A message without content.
-struct Empty;
-
-#[async_trait]
-impl BodySource for Empty {
-    async fn next(&mut self) -> Result<Option<Bytes>, LogError> {
-        Ok(None)
-    }
 }

@@ -1,5 +1,6 @@
 //! Delivery against scripted servers on loopback and a queue in memory.
 
+mod bad_day;
 mod client;
 mod contain;
 mod dialogue;
@@ -17,4 +18,6 @@ mod standing;
 mod timeouts;
 mod tls;
 mod trace;
+mod troubles;
 mod utf8;
+mod world;

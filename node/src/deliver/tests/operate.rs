@@ -109,7 +109,7 @@ async fn message_is_held_released_and_redirected() {
 }
 
 #[tokio::test]
-async fn recipients_are_not_given_up_during_an_attempt() {
+async fn giving_up_stops_an_attempt_that_has_not_sent_the_message() {
     let greets = Arc::new(Notify::new());
     let script = Script { greets: Some(Arc::clone(&greets)), ..Script::default() };
     let server = Server::start(script).await;
@@ -121,11 +121,12 @@ async fn recipients_are_not_given_up_during_an_attempt() {
     setting.until("in flight", || setting.deliverer.attempts_in_flight(1) == 1).await;
     let operate =
         async |verb| setting.deliverer.operate(&setting.queue, id, &[0], &wanted(verb)).await;
-    assert!(operate(Verb::Drop).await.unwrap_err().contains("delivery attempt is running"));
     assert_eq!(operate(Verb::Retry).await, Ok(()), "who changes a date does not wait");
+    assert_eq!(setting.deliverer.attempts_in_flight(1), 1);
+    assert_eq!(operate(Verb::Drop).await, Ok(()));
     greets.notify_one();
-    setting.until("delivered", || setting.queue.is_empty()).await;
-    assert_eq!(server.complete().len(), 1);
+    assert_eq!(setting.deliverer.attempts_in_flight(1), 0);
+    assert!(setting.queue.is_empty() && server.complete().is_empty());
 }
 
 #[tokio::test]

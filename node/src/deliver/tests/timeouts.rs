@@ -14,7 +14,7 @@ use ppsw_policy::{
     retry::RULE_OTHERS,
     route::{Destination, Host, Protocol},
 };
-use ppsw_spool::{env::SystemClock, log::LogError, queue::Turn};
+use ppsw_spool::{env::SystemClock, log::LogError};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
     time::Instant,
@@ -27,10 +27,7 @@ use crate::{
         envelope::{Mail, Rcpt, RecipientResult},
         traits::{BodySource, NoFence},
     },
-    deliver::{
-        destinations::DestinationQueues,
-        transmit::{Transmission, Transmitter},
-    },
+    deliver::transmit::{Transmission, Transmitter},
 };
 
 /// A server that sends this many replies, and then no more.
@@ -92,11 +89,11 @@ async fn silent_server_is_given_up_in_time() {
             demands: Default::default(),
         }];
         let there = Destination { hosts, ..destination(&[], Protocol::Smtp) };
-        let destinations = DestinationQueues::new(Arc::new(SystemClock));
-        let permits = destinations.permits(Turn::First);
         let what = Transmission {
             destination: &there,
-            permits,
+            is_own: false,
+            message: None,
+            connections: &|| None,
             personality: "mx",
             retry: &|_| RULE_OTHERS.parse().unwrap(),
             mail: &Mail::default(),
@@ -105,7 +102,7 @@ async fn silent_server_is_given_up_in_time() {
             fence: &NoFence,
         };
         let begun = Instant::now();
-        let sent = us.transmit(&what, us.hosts(&there, permits).await).await;
+        let sent = us.transmit(&what).await;
         let waited = begun.elapsed();
         let RecipientResult::Deferred { text, elsewhere, .. } = &sent[0].answer else {
             panic!("{:?}", sent[0].answer)

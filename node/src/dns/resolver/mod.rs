@@ -30,6 +30,7 @@ use tokio::{sync::Semaphore, time::timeout};
 
 use super::{
     answers::{Addresses, Answers, Certificates, Hosts, Texts},
+    hosts_file::HostsFile,
     name,
     servers::Servers,
 };
@@ -48,6 +49,7 @@ pub struct Resolver {
     /// ports and memory.
     questions: Semaphore,
     hosts: Hosts,
+    hosts_file: HostsFile,
     addresses: Addresses,
     /// A records and AAAA records alone.
     families: [Addresses; 2],
@@ -91,6 +93,7 @@ impl Resolver {
             servers: Servers::new(servers).map_err(|e| unusable(&e))?,
             questions: Semaphore::new(limits::DNS_QUESTIONS_MAX),
             hosts: Answers::new("MX", |mx| mx.host.len()),
+            hosts_file: HostsFile::new("/etc/hosts".as_ref()),
             addresses: Answers::new("addresses", |_| 0),
             families: ["A", "AAAA"].map(|kind| Answers::new(kind, |_| 0)),
             names: Answers::new("PTR", String::len),
@@ -318,6 +321,10 @@ impl Dns for Resolver {
         let answer = both(six, four);
         self.addresses.put(host, &answer, SystemClock.instant(), time);
         answer
+    }
+
+    fn in_hosts_file(&self, host: &str) -> Vec<IpAddr> {
+        self.hosts_file.addresses(host, SystemClock.instant())
     }
 
     async fn family(&self, host: &str, v6: bool) -> Result<Vec<IpAddr>, DnsError> {

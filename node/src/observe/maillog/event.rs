@@ -35,6 +35,8 @@ pub(super) enum Event {
     Failure(Attempt),
     /// `==`
     Deferral(Attempt),
+    /// The answer of a host, if the result of the address is that of another.
+    HostAnswer(Attempt),
     /// `Completed`
     Completion { id: String, queue_seconds: f64 },
     /// A bounce could not be delivered, and was dropped.

@@ -34,6 +34,9 @@ pub(super) fn main_line(line: &mut String, event: &Event) {
             let start = attempt_text("==", attempt);
             format!("{start} defer (0){colon}{host}: {}", clean(&attempt.text))
         }
+        Event::HostAnswer(attempt) => {
+            format!("{} {}: {}", attempt.id, host(attempt), clean(&attempt.text))
+        }
         Event::BounceDropped { id, age_seconds } => {
             let mut age = String::new();
             seconds(&mut age, *age_seconds);

@@ -257,6 +257,11 @@ impl MailLog {
         self.put(Event::Deferral(attempt(event, Some(next_due))));
     }
 
+    /// Logs the answer of a host that has not decided the result.
+    pub fn host_answer(&self, event: &AddressEvent<'_>) {
+        self.put(Event::HostAnswer(attempt(event, None)));
+    }
+
     /// Logs that all recipients of a message are finished (`Completed`).
     pub fn completed(&self, id: MessageId, queue_time: Duration) {
         let id = id.to_string();

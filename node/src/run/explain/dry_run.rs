@@ -71,6 +71,7 @@ pub(super) fn begin(
     };
     let made_up = Arc::new(FrontEnd {
         host_name: front.host_name.clone(),
+        cluster_tag: front.cluster_tag.clone(),
         rules: Arc::new(ExplainedRules(Arc::clone(&explained))),
         eval_context,
         keys: front.keys.clone(),

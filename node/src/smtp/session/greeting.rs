@@ -90,13 +90,14 @@ impl Session {
     fn banner(&self, now: UnixMs) -> String {
         let server = self.connection.server;
         format!(
-            "{} ({} [{}]:{}) ESMTP ppswitch {} {}",
+            "{} ({} [{}]:{}) ESMTP ppswitch {} {} {}",
             self.front.host_name,
             self.personality.name,
             server.ip(),
             server.port(),
             env!("CARGO_PKG_VERSION"),
-            rfc5322_date(now)
+            rfc5322_date(now),
+            self.front.cluster_tag
         )
     }
 

@@ -412,6 +412,7 @@ impl Bench {
         certificates.add("submit.example", vec![made.cert.der().clone()], key.unwrap()).unwrap();
         let front = FrontEnd {
             host_name: "ppsw-1.example".into(),
+            cluster_tag: "(tag)".into(),
             rules: Arc::new(OnePolicy(Arc::clone(&policy))),
             eval_context,
             keys: Keys::default(),

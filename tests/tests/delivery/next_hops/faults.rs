@@ -34,30 +34,30 @@ use Fate::{Fails, Taken, Waits, WaitsHere};
 /// by this many seconds; `-H`: delays reading the data.
 type Fault = (&'static str, &'static str, usize, Fate);
 
-/// A 421 is a throttling reply, so these messages are tried again within seconds.
-const THROTTLING: [Fault; 6] = [
+/// After a 421, or a temporary refusal of the session, messages are tried again within seconds.
+const THROTTLING: [Fault; 8] = [
+    ("-r", "CONNECT", FEW, Waits("after initial connection: 450 4.3.0 Error: command failed")),
+    ("-r", "EHLO", FEW, Waits("after EHLO: 450 4.3.0 Error: command failed")),
     ("-Q", "CONNECT", FEW, Waits("after initial connection: 421 4.0.0 Server closing connection")),
     ("-Q", "EHLO", FEW, Waits("after EHLO: 421 4.0.0 Server closing connection")),
     ("-Q", "MAIL", FEW, Waits("after MAIL: 421 4.0.0 Server closing connection")),
     ("-Q", "RCPT", FEW, Waits("after RCPT: 421 4.0.0 Server closing connection")),
     ("-Q", "DATA", FEW, Waits("after DATA: 421 4.0.0 Server closing connection")),
-    ("-Q", ".", FEW, WaitsHere("after end of data: 421 4.0.0 Server closing connection")),
+    ("-Q", ".", FEW, Waits("after end of data: 421 4.0.0 Server closing connection")),
 ];
 
 /// After these faults, messages wait for their retry schedule.
-const FAULTS: [Fault; 28] = [
+const FAULTS: [Fault; 26] = [
     ("-q", "CONNECT", FEW, Waits("remote host closed the connection after initial connection")),
     ("-q", "EHLO", FEW, Waits("remote host closed the connection after EHLO")),
     ("-q", "MAIL", FEW, Waits(" after MAIL")),
     ("-q", "RCPT", FEW, Waits(" after RCPT")),
     ("-q", "DATA", FEW, Waits(" after DATA")),
     ("-q", ".", FEW, WaitsHere("remote host closed the connection after end of data")),
-    ("-r", "CONNECT", FEW, Waits("after initial connection: 450 4.3.0 Error: command failed")),
-    ("-r", "EHLO", FEW, Waits("after EHLO: 450 4.3.0 Error: command failed")),
     ("-r", "MAIL", FEW, Waits("after MAIL: 450 4.3.0 Error: command failed")),
     ("-r", "RCPT", FEW, Waits("after RCPT TO:<{to}>: 450 4.3.0 Error: command failed")),
     ("-r", "DATA", FEW, Waits("after DATA: 450 4.3.0 Error: command failed")),
-    ("-r", ".", FEW, WaitsHere("after end of data: 450 4.3.0 Error: command failed")),
+    ("-r", ".", FEW, Waits("after end of data: 450 4.3.0 Error: command failed")),
     // At this point, the server refuses the client and not the message.
     ("-f", "CONNECT", FEW, Waits("after initial connection: 500 5.3.0 Error: command failed")),
     ("-f", "EHLO", FEW, Taken),
@@ -253,8 +253,9 @@ fn one_server(cluster: &Cluster, client: &mut Client, cases: &mut [Case]) {
                 Taken => {}
             }
         }
-        let connections = case.sink.log().matches(CONNECTED).count();
-        assert_eq!(connections, 1, "{}:\n{}", case.id(true), case.sink.log());
+        // Further connections are probes of a host that is down.
+        let transactions = case.sink.log().matches(": MAIL FROM").count();
+        assert!(transactions <= 1, "{}:\n{}", case.id(true), case.sink.log());
     }
 }
 

@@ -85,6 +85,8 @@ pub(crate) const CASES: &[Case] = &[
     ("secrets-rotate", credentials::rotate_secret),
     ("clients-list", watching::clients_list),
     ("clients-forget", watching::clients_forget),
+    ("destination-show", watching::destination_show),
+    ("destination-forget", watching::destination_forget),
     ("top", watching::top),
     ("events", watching::events),
     ("trace", watching::trace),

@@ -38,6 +38,7 @@ pub(crate) struct Stage {
     mixed: bool,
     lacks_features: bool,
     predates_0_3: bool,
+    predates_0_4: bool,
 }
 
 impl Stage {
@@ -55,6 +56,7 @@ impl Stage {
             mixed: false,
             lacks_features: false,
             predates_0_3: false,
+            predates_0_4: false,
         }
     }
 
@@ -66,7 +68,13 @@ impl Stage {
         };
         // One command stands for all that a version added.
         let (lacks_features, predates_0_3) = (lacks(&["user", "lock"]), lacks(&["soft-bounce"]));
-        Self { mixed: true, lacks_features, predates_0_3, ..Self::new(cluster) }
+        let predates_0_4 = lacks(&["destination"]);
+        Self { mixed: true, lacks_features, predates_0_3, predates_0_4, ..Self::new(cluster) }
+    }
+
+    /// Whether nodes of a version before 0.4.0 belong to the cluster.
+    pub(crate) const fn predates_0_4(&self) -> bool {
+        self.predates_0_4
     }
 
     /// Whether nodes of a version before 0.3.0 belong to the cluster.

@@ -136,6 +136,18 @@ pub(crate) const TRIALS: &[Trial] = {
         ),
         trial("clients list", "", Viewer, Shows("client network")),
         trial("clients forget", "192.0.2.7", Operator, Shows("192.0.2.0/24 has no reputation")),
+        trial(
+            "destination show",
+            "none.example",
+            Viewer,
+            Fails(3, "no answer from node 2 and node 3"),
+        ),
+        trial(
+            "destination forget",
+            "none.example",
+            Operator,
+            Fails(3, "no answer from node 2 and node 3"),
+        ),
         trial("domains list", "", Viewer, Shows("botolph.cam.ac.uk")),
         trial("domains show", "botolph.cam.ac.uk", Viewer, Shows("botolph.cam.ac.uk")),
         trial(

@@ -91,6 +91,23 @@ pub(crate) fn clients_list(stage: &mut Stage) {
     assert_eq!(stage.run(&["clients"]).status.code(), Some(0));
 }
 
+pub(crate) fn destination_show(stage: &mut Stage) {
+    destination(stage, "show");
+}
+
+pub(crate) fn destination_forget(stage: &mut Stage) {
+    destination(stage, "forget");
+}
+
+fn destination(stage: &Stage, verb: &str) {
+    if stage.predates_0_4() {
+        return;
+    }
+    let command = ["destination", verb, "none.example"];
+    stage.human(0, &command, &["remembers no trouble"]);
+    stage.json(0, &command, &["remembered", "omitted", "silent"]);
+}
+
 pub(crate) fn clients_forget(stage: &mut Stage) {
     if stage.lacks_features() {
         return;

@@ -4,6 +4,7 @@ mod tls;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use ppsw_control::Recall;
 use ppsw_policy::{
     CalloutOptions,
     route::{ClientOptions, Destination, Host, Protocol, Tls},
@@ -157,6 +158,29 @@ async fn domain_that_refuses_bounces_is_not_asked_for_each_address() {
     // This says nothing about other senders.
     bench.ask_as(&to, "a@y.example", "s@x.example", &options()).await;
     assert_eq!(server.commands().iter().filter(|c| c.starts_with("MAIL")).count(), 2);
+}
+
+#[tokio::test]
+async fn refusal_of_our_connection_is_no_answer_and_is_not_kept() {
+    for script in [
+        Script { rcpt: vec![("anna", "550 5.7.51 TenantInboundAttribution")], ..Script::default() },
+        Script { mail: "554 5.7.1 Client host blocked", ..Script::default() },
+    ] {
+        let (server, bench) = (Server::start(script).await, Bench::new());
+        assert!(is_later(&bench.ask(&at(&[&server]), "anna@y").await, " 5.7."));
+        assert_eq!(bench.caller.recall("y", Recall::Show), []);
+    }
+}
+
+#[tokio::test]
+async fn operator_clears_the_answers_about_a_domain() {
+    let (server, bench) = (refusing().await, Bench::new());
+    for address in ["gone@y", "gone@z"] {
+        bench.ask(&at(&[&server]), address).await;
+    }
+    assert!(bench.caller.recall("Y", Recall::Forget)[0].reason.contains("who?"));
+    let left = ["y", "z", "gone@z"].map(|name| bench.caller.recall(name, Recall::Show).len());
+    assert_eq!(left, [0, 1, 1]);
 }
 
 #[tokio::test]

@@ -1,0 +1,221 @@
+//! Tells what a server's refusal is about. Pacing, callouts and the bounces of lists all ask here.
+
+use crate::message::Status;
+
+/// What a refusal is about, from the narrowest to the widest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// The content, size or authentication of one message.
+    Message,
+    Recipient,
+    Sender,
+    /// The domain of the recipient.
+    Domain,
+    /// The server that has replied.
+    Host,
+    /// Our address, or the way in which we have connected.
+    Source,
+    /// All servers of a provider.
+    Provider,
+}
+
+/// A limit that a server enforces.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Limit {
+    Rate,
+    Connections,
+    /// The recipient needs another transaction.
+    Transaction,
+}
+
+/// The command that a reply answers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Everything before `MAIL`.
+    Connect,
+    Mail,
+    Rcpt,
+    /// `DATA`, or the content after it.
+    Data,
+}
+
+/// The meaning of a refusal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Meaning {
+    pub scope: Scope,
+    pub limit: Option<Limit>,
+    /// If false, `scope` is only the narrowest one that the step allows.
+    pub is_known: bool,
+}
+
+/// A known reply. It must match one of the statuses and one of the phrases, unless there are none.
+struct Known {
+    /// Subject and detail of enhanced status codes, such as `2.2`, `6.*` or `7.500-699`.
+    statuses: &'static str,
+    /// In lower case, separated by `|`.
+    phrases: &'static str,
+    /// `None`: servers use the reply for any scope.
+    scope: Option<Scope>,
+    limit: Option<Limit>,
+}
+
+const fn about(scope: Scope, statuses: &'static str, phrases: &'static str) -> Known {
+    Known { statuses, phrases, scope: Some(scope), limit: None }
+}
+
+const fn limit(
+    limit: Limit,
+    scope: Option<Scope>,
+    statuses: &'static str,
+    phrases: &'static str,
+) -> Known {
+    Known { statuses, phrases, scope, limit: Some(limit) }
+}
+
+const OF_RATE: &str =
+    "rate limit|rate-limit|ratelimit|rate exceeded|throttl|too fast|too much mail";
+const OF_UNKNOWN_USERS: &str = "user unknown|unknown user|no such user|unknown recipient|no such recipient|\
+    invalid recipient|no mailbox|mailbox not found|mailbox is full|over quota|account is disabled";
+const OF_BLOCKLISTS: &str = "blocklist|blacklist|block list|black list|spamhaus|dnsbl|blocked using|\
+    client host|your ip|sending ip|ip address|reverse dns|ptr record|reputation|helo command|\
+    relay access|relaying|relay not|unable to relay|authentication required";
+
+/// The first row that matches applies. The codes are those of RFC 3463 and RFC 7372, and of the lists of errors that Google
+/// and Microsoft publish. Rows with a limit apply only to temporary replies.
+const KNOWN: [Known; 21] = [
+    about(Scope::Message, "2.3 3.4 6.*", ""),
+    about(Scope::Sender, "1.7-8", ""),
+    about(Scope::Recipient, "1.1-6 1.10 2.1-2 7.13 7.17", ""),
+    limit(Limit::Transaction, Some(Scope::Recipient), "", "multiple destination domains"),
+    limit(Limit::Transaction, Some(Scope::Recipient), "5.3", ""),
+    limit(
+        Limit::Connections,
+        Some(Scope::Host),
+        "",
+        "too many connections|too many concurrent|concurrent connections",
+    ),
+    limit(Limit::Rate, Some(Scope::Provider), "7.28 7.650-652", ""),
+    // Each tenant of Exchange Online decides for itself.
+    limit(Limit::Rate, Some(Scope::Domain), "7.500-699", ""),
+    limit(Limit::Rate, Some(Scope::Provider), "", "unexpected volume"),
+    limit(Limit::Rate, None, "", OF_RATE),
+    about(Scope::Recipient, "", "greylist|graylist|grey-list|grey list"),
+    about(Scope::Source, "7.25", ""),
+    about(Scope::Message, "7.20-27 7.509 7.515", ""),
+    about(Scope::Recipient, "", OF_UNKNOWN_USERS),
+    about(Scope::Message, "", "dmarc|dkim|spf |unauthenticated"),
+    about(Scope::Source, "", OF_BLOCKLISTS),
+    about(
+        Scope::Message,
+        "",
+        "spam|virus|malware|content|attachment|too large|too big|message size",
+    ),
+    about(Scope::Sender, "", "sender address|sender verif|sender rejected|sender denied"),
+    about(Scope::Recipient, "", "recipient address rejected"),
+    about(Scope::Source, "7.8-12 7.29-999", ""),
+    about(Scope::Domain, "4.4", ""),
+];
+
+/// Classifies a refusal by its code, its enhanced status code if it has one, and its text.
+#[must_use]
+pub fn classify(step: Step, code: u16, status: Option<Status>, text: &str) -> Meaning {
+    // An address in the reply is chosen by the sender, and says nothing about the server.
+    let words: Vec<&str> = text.split(' ').filter(|word| !word.contains('@')).collect();
+    let words = words.join(" ").to_ascii_lowercase();
+    let is_temporary = code < 500;
+    let mut rows = KNOWN.iter().filter(|row| is_temporary || row.limit.is_none());
+    let row = rows.find(|row| row.matches(status, &words));
+    let is_policy = status.is_some_and(|status| status.subject_and_detail().0 == 7);
+    let narrowest = match step {
+        Step::Connect => Scope::Host,
+        Step::Mail => Scope::Sender,
+        // A policy refuses the client or the mail, whether the address exists or not (RFC 3463 §3.8).
+        Step::Rcpt if is_policy && !is_temporary => Scope::Source,
+        Step::Rcpt => Scope::Recipient,
+        Step::Data => Scope::Message,
+    };
+    let known = row.and_then(|row| row.scope).filter(|scope| scope.can_be_judged_at(step));
+    Meaning {
+        scope: known.unwrap_or(narrowest),
+        limit: row.and_then(|row| row.limit),
+        is_known: known.is_some(),
+    }
+}
+
+impl Scope {
+    /// Whether the refusal shows that the address does not work, whoever writes to it.
+    #[must_use]
+    pub const fn is_about_address(self) -> bool {
+        matches!(self, Self::Recipient | Self::Domain)
+    }
+
+    /// A server cannot object to something that it has not seen yet.
+    const fn can_be_judged_at(self, step: Step) -> bool {
+        match self {
+            Self::Recipient | Self::Domain => matches!(step, Step::Rcpt | Step::Data),
+            Self::Message | Self::Sender => !matches!(step, Step::Connect),
+            Self::Host | Self::Source | Self::Provider => true,
+        }
+    }
+}
+
+impl Known {
+    fn matches(&self, status: Option<Status>, words: &str) -> bool {
+        let has_status = |pattern| status.is_some_and(|status| is_among(status, pattern));
+        (self.statuses.is_empty() || self.statuses.split(' ').any(has_status))
+            && self.phrases.split('|').any(|phrase| words.contains(phrase))
+    }
+}
+
+fn is_among(status: Status, pattern: &str) -> bool {
+    let (subject, detail) = status.subject_and_detail();
+    let Some((wanted, details)) = pattern.split_once('.') else { return false };
+    let (first, last) = details.split_once('-').unwrap_or((details, details));
+    let range = first.parse().unwrap_or(0)..=last.parse().unwrap_or(u16::MAX);
+    wanted.parse() == Ok(subject) && range.contains(&detail)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Limit::*, Scope::*, Step::*, *};
+
+    fn meaning(step: Step, reply: &str) -> Meaning {
+        classify(step, reply[..3].parse().unwrap(), Status::find(reply), &reply[4..])
+    }
+
+    #[test]
+    fn known_replies_have_their_scope() {
+        for (step, reply, scope, limit) in [
+            (Mail, "421 4.7.28 Gmail has detected an unusual rate", Provider, Some(Rate)),
+            (Rcpt, "451 4.7.651 The server has been limited", Provider, Some(Rate)),
+            (Rcpt, "451 4.7.612 Server busy", Domain, Some(Rate)),
+            (Data, "432 4.3.2 Concurrent connections limit exceeded", Host, Some(Connections)),
+            (Rcpt, "451 4.3.0 Multiple destination domains per", Recipient, Some(Transaction)),
+            (Data, "421 4.7.0 Suspicious due to the nature of the content", Message, None),
+            (Data, "421 4.7.26 This mail is not authenticated", Message, None),
+            (Rcpt, "450 4.7.1 <throttle@example.org>: Greylisted", Recipient, None),
+            (Rcpt, "450 4.2.1 This user receives mail too fast", Recipient, None),
+            (Rcpt, "550 5.7.51 TenantInboundAttribution", Source, None),
+            (Rcpt, "554 5.7.1 Client host blocked using zen.spamhaus.org", Source, None),
+            (Rcpt, "550 5.4.1 Recipient address rejected: Access denied", Recipient, None),
+            (Rcpt, "550 5.7.1 No such user", Recipient, None),
+            (Data, "550 5.7.509 Access denied", Message, None),
+        ] {
+            assert_eq!(meaning(step, reply), Meaning { scope, limit, is_known: true }, "{reply}");
+        }
+    }
+
+    #[test]
+    fn other_replies_have_the_narrowest_scope() {
+        for (step, reply, scope, limit) in [
+            (Connect, "421 4.2.2 Come back tomorrow", Host, None),
+            (Mail, "451 4.3.0 The moon is full", Sender, None),
+            (Rcpt, "450 4.7.1 Rate limit exceeded", Recipient, Some(Rate)),
+            (Rcpt, "550 Never heard of her", Recipient, None),
+            (Rcpt, "550 5.7.1 Go away", Source, None),
+            (Data, "421 Enough", Message, None),
+        ] {
+            assert_eq!(meaning(step, reply), Meaning { scope, limit, is_known: false }, "{reply}");
+        }
+    }
+}

@@ -1,0 +1,373 @@
+//! The hosts that could not be reached, when to ask them again, and the mail that waits for them.
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    net::SocketAddr,
+    sync::{Arc, Mutex},
+    time::{Duration, Instant},
+};
+
+use ppsw_control::{Recall, sync::MutexExt as _};
+use ppsw_policy::retry::Cause;
+use ppsw_proto::control as pb;
+use ppsw_spool::{
+    PartitionId,
+    env::{Clock, UnixMs},
+    queue::MessageId,
+};
+use serde::{Deserialize, Serialize};
+
+use super::session::ConnectionKey;
+use crate::{shared::cache::Record, sys::limits::HOSTS_KNOWN_MAX};
+
+/// The first pause after a failure, and the longest during a short outage.
+const PAUSE_MIN: Duration = Duration::from_secs(2);
+const PAUSE_SHORT_MAX: Duration = Duration::from_secs(60);
+
+/// A host that fails again within this time is flapping, and its first pause doubles.
+const RELAPSE_TIME: Duration = Duration::from_secs(60);
+
+/// How long the failures of a host are remembered after its retry time. If nobody has mail for it
+/// in this time, it begins anew.
+const HOST_DOWN_FORGOTTEN: Duration = Duration::from_secs(2 * 86_400);
+
+/// Probes at once, for our own domains and again for others.
+const PROBES_MAX: usize = 200;
+
+/// A queued message.
+pub(crate) type Waiter = (PartitionId, MessageId);
+
+/// How a host was reached, so that a probe can do the same.
+#[derive(Clone, Debug)]
+pub(crate) struct Way {
+    pub(crate) name: String,
+    pub(crate) line: ConnectionKey,
+    /// The domain of a recipient, by which operators find the host.
+    pub(crate) domain: String,
+    pub(crate) is_own: bool,
+}
+
+/// All partitions of a node share this state.
+pub(crate) struct DownHosts {
+    clock: Arc<dyn Clock>,
+    hosts: Mutex<HashMap<SocketAddr, Down>>,
+    /// The mail of hosts that are back.
+    returned: Mutex<Vec<Waiter>>,
+}
+
+#[derive(Debug)]
+struct Down {
+    /// Time of the first failure since the host was last reached.
+    since: Instant,
+    /// The host is not asked before this time. Once it is back: the time of its return.
+    until: Instant,
+    cause: Cause,
+    is_back: bool,
+    relapses: u32,
+    /// Unknown after a restart.
+    way: Option<Way>,
+    is_probed: bool,
+    waiting: BTreeSet<Waiter>,
+}
+
+impl Down {
+    const fn new(cause: Cause, now: Instant) -> Self {
+        let waiting = BTreeSet::new();
+        Self {
+            since: now,
+            until: now,
+            cause,
+            is_back: false,
+            relapses: 0,
+            way: None,
+            is_probed: false,
+            waiting,
+        }
+    }
+
+    fn is_current(&self, now: Instant) -> bool {
+        !self.is_back && now < self.until + HOST_DOWN_FORGOTTEN
+    }
+}
+
+/// Returns how long to leave a host alone that has been down for this time: about a minute after four minutes, two after an
+/// hour, and 25 after a day.
+fn pause(down: Duration) -> Duration {
+    (down / 4).clamp(PAUSE_MIN, PAUSE_SHORT_MAX) + down / 60
+}
+
+impl DownHosts {
+    pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
+        Self { clock, hosts: Mutex::default(), returned: Mutex::default() }
+    }
+
+    /// Returns why a host is not asked now, and for how long.
+    pub(crate) fn is_down(&self, address: SocketAddr) -> Option<(Cause, Duration)> {
+        let now = self.clock.instant();
+        let hosts = self.hosts.locked();
+        let down = hosts.get(&address).filter(|down| down.until > now)?;
+        Some((down.cause, down.until.saturating_duration_since(now)))
+    }
+
+    /// Records that a delivery or a probe could not reach a host. It is left alone for no longer than `most`.
+    pub(crate) fn mark_down(&self, way: Way, cause: Cause, most: Duration) {
+        self.mark(way.line.to, cause, |down, now| {
+            let flapping = (PAUSE_MIN * (1 << down.relapses.min(5))).min(PAUSE_SHORT_MAX);
+            down.way = Some(way);
+            pause(now.saturating_duration_since(down.since)).max(flapping).min(most)
+        });
+    }
+
+    /// Records that a host could not be reached, and leaves it alone for `wait`.
+    pub(crate) fn mark_down_for(&self, address: SocketAddr, cause: Cause, wait: Duration) {
+        self.mark(address, cause, |_, _| wait);
+    }
+
+    fn mark(
+        &self,
+        address: SocketAddr,
+        cause: Cause,
+        wait: impl FnOnce(&mut Down, Instant) -> Duration,
+    ) {
+        let now = self.clock.instant();
+        let mut hosts = self.hosts.locked();
+        if hosts.len() >= HOSTS_KNOWN_MAX && !hosts.contains_key(&address) {
+            hosts.retain(|_, down| down.until > now || !down.waiting.is_empty());
+            if hosts.len() >= HOSTS_KNOWN_MAX / 2 {
+                hosts.retain(|_, down| down.way.as_ref().is_some_and(|way| way.is_own));
+            }
+            if hosts.len() >= HOSTS_KNOWN_MAX / 2 {
+                hosts.clear();
+            }
+        }
+        let down = hosts.entry(address).or_insert_with(|| Down::new(cause, now));
+        if !down.is_current(now) {
+            let relapses = if now < down.until + RELAPSE_TIME { down.relapses + 1 } else { 0 };
+            *down = Down { relapses, ..Down::new(cause, now) };
+        }
+        (down.until, down.cause) = (now + wait(down, now), cause);
+    }
+
+    pub(crate) fn mark_up(&self, address: SocketAddr) {
+        if let Some(down) = self.hosts.locked().get_mut(&address).filter(|down| !down.is_back) {
+            (down.is_back, down.until) = (true, self.clock.instant());
+            self.returned.locked().extend(std::mem::take(&mut down.waiting));
+        }
+    }
+
+    /// Notes that a deferred message should follow when this host is back, if it is down.
+    pub(crate) fn wait_for(&self, address: SocketAddr, message: Waiter) {
+        if let Some(down) = self.hosts.locked().get_mut(&address).filter(|down| !down.is_back) {
+            down.waiting.insert(message);
+        }
+    }
+
+    /// Takes the mail of the hosts that are back.
+    pub(crate) fn returned(&self) -> Vec<Waiter> {
+        std::mem::take(&mut *self.returned.locked())
+    }
+
+    /// Returns the hosts that must be probed now, because mail still waits for them. The caller ends each probe with
+    /// [`Self::probed`].
+    pub(crate) fn begin_probes(&self, is_queued: impl Fn(Waiter) -> bool) -> Vec<Way> {
+        let now = self.clock.instant();
+        let mut hosts = self.hosts.locked();
+        let mut running = [0; 2];
+        for way in hosts.values().filter(|down| down.is_probed).filter_map(|down| down.way.as_ref())
+        {
+            running[usize::from(way.is_own)] += 1;
+        }
+        let is_due =
+            |down: &&mut Down| down.until <= now && !down.is_probed && !down.waiting.is_empty();
+        let mut due: Vec<&mut Down> = hosts.values_mut().filter(is_due).collect();
+        // A host that has just failed is the likeliest to be back.
+        due.sort_by_key(|down| std::cmp::Reverse(down.since));
+        let mut probes = Vec::new();
+        for down in due {
+            let Some(way) = &down.way else {
+                // A message finds the way again.
+                self.returned.locked().extend(down.waiting.pop_first());
+                continue;
+            };
+            let running = &mut running[usize::from(way.is_own)];
+            while *running < PROBES_MAX
+                && down.waiting.first().is_some_and(|first| !is_queued(*first))
+            {
+                down.waiting.pop_first();
+            }
+            if *running < PROBES_MAX && !down.waiting.is_empty() {
+                (*running, down.is_probed) = (*running + 1, true);
+                probes.push(way.clone());
+            }
+        }
+        probes
+    }
+
+    pub(crate) fn probed(&self, address: SocketAddr) {
+        if let Some(down) = self.hosts.locked().get_mut(&address) {
+            down.is_probed = false;
+        }
+    }
+
+    /// Returns the hosts that concern a name, or all if it is empty. A host that is forgotten is asked again at once.
+    pub(crate) fn recall(&self, name: &str, recall: Recall) -> Vec<pb::Remembered> {
+        let now = self.clock.instant();
+        let mut found = Vec::new();
+        for (address, down) in
+            self.hosts.locked().iter_mut().filter(|(_, down)| down.is_current(now))
+        {
+            let (host, domain) = down.way.as_ref().map_or(("", ""), |way| (&way.name, &way.domain));
+            let ip = address.ip().to_string();
+            if !name.is_empty()
+                && ![host, domain, &ip].iter().any(|it| it.eq_ignore_ascii_case(name))
+            {
+                continue;
+            }
+            let time = Duration::from_secs(now.saturating_duration_since(down.since).as_secs());
+            found.push(pb::Remembered {
+                kind: "down".to_owned(),
+                subject: format!("{host} [{ip}]:{}", address.port()).trim_start().to_owned(),
+                reason: format!("{}, first {} ago", down.cause, humantime::format_duration(time)),
+                seconds_left: down.until.saturating_duration_since(now).as_secs(),
+                node: 0,
+            });
+            if recall == Recall::Forget {
+                // Its mail still follows if the next probe succeeds.
+                (down.since, down.until, down.relapses) = (now, now, 0);
+            }
+        }
+        found
+    }
+
+    /// Returns the hosts for a store that outlives this process.
+    pub(crate) fn dump(&self) -> Vec<Record> {
+        let (now, unix_now) = (self.clock.instant(), self.clock.now());
+        let hosts = self.hosts.locked();
+        let record = |(address, down): (&SocketAddr, &Down)| {
+            let (word, _) = KEPT_CAUSES.iter().find(|(_, cause)| *cause == down.cause)?;
+            let kept = KeptDown {
+                cause: (*word).to_owned(),
+                since: unix_now.0.saturating_sub(millis(now.saturating_duration_since(down.since))),
+                until: unix_now.plus(down.until.saturating_duration_since(now)).0,
+            };
+            Some((address.to_string().into_bytes(), serde_json::to_vec(&kept).ok()?))
+        };
+        let known = hosts.iter().filter(|(_, down)| down.is_current(now));
+        known.filter_map(record).collect()
+    }
+
+    /// Takes what [`Self::dump`] returned before a restart.
+    pub(crate) fn load(&self, records: &[Record]) {
+        let (now, unix_now) = (self.clock.instant(), self.clock.now());
+        let mut hosts = self.hosts.locked();
+        for (address, kept) in records.iter().take(HOSTS_KNOWN_MAX) {
+            let address = std::str::from_utf8(address).ok().and_then(|text| text.parse().ok());
+            let Some((address, kept)) = address.zip(serde_json::from_slice::<KeptDown>(kept).ok())
+            else {
+                continue;
+            };
+            let cause = KEPT_CAUSES.iter().find(|(word, _)| *word == kept.cause);
+            let cause = cause.map_or(Cause::Other, |(_, cause)| *cause);
+            let age = unix_now.since(UnixMs(kept.since));
+            // A clock that was ahead must not keep a host down for ever.
+            let wait = UnixMs(kept.until).since(unix_now).min(pause(age));
+            let since = now.checked_sub(age).unwrap_or(now);
+            hosts.entry(address).or_insert(Down { until: now + wait, ..Down::new(cause, since) });
+        }
+    }
+}
+
+/// A host that is down, as the store has it. Times are those of the wall clock.
+#[derive(Serialize, Deserialize)]
+struct KeptDown {
+    cause: String,
+    since: u64,
+    until: u64,
+}
+
+/// Causes that are kept over a restart, with their names in the store.
+const KEPT_CAUSES: [(&str, Cause); 7] = [
+    ("refused", Cause::Refused),
+    ("timeout-connect", Cause::TimeoutConnect),
+    ("timeout", Cause::Timeout),
+    ("lost-connection", Cause::LostConnection),
+    ("tls", Cause::Tls),
+    ("no-route", Cause::NoRoute),
+    ("other", Cause::Other),
+];
+
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use ppsw_policy::route::Tls;
+
+    use super::*;
+
+    /// A monotonic clock that the test advances.
+    struct StillClock(Mutex<Instant>);
+
+    impl Default for StillClock {
+        fn default() -> Self {
+            Self(Mutex::new(ppsw_spool::env::SystemClock.instant()))
+        }
+    }
+
+    impl StillClock {
+        fn advance(&self, by: Duration) {
+            *self.0.lock().unwrap() += by;
+        }
+    }
+
+    impl Clock for StillClock {
+        fn now(&self) -> UnixMs {
+            UnixMs(0)
+        }
+        fn instant(&self) -> Instant {
+            *self.0.lock().unwrap()
+        }
+    }
+
+    #[test]
+    fn host_is_probed_less_and_less_often_until_its_mail_follows() {
+        let clock = Arc::new(StillClock::default());
+        let down = DownHosts::new(Arc::clone(&clock) as _);
+        let (address, second) = ("192.0.2.1:25".parse().unwrap(), Duration::from_secs(1));
+        let line = ConnectionKey::anonymous(address, Tls::May);
+        let way = Way { name: "mx".into(), line, domain: "d".into(), is_own: false };
+        let fail = || {
+            down.mark_down(way.clone(), Cause::Refused, 900 * second);
+            down.is_down(address).unwrap().1
+        };
+        let message = (1, MessageId { second: 1, counter: 1, node: 1 });
+        assert_eq!(fail(), 2 * second);
+        down.wait_for(address, message);
+        assert!(down.begin_probes(|_| true).is_empty());
+        let mut pauses = vec![2 * second];
+        for _ in 0..400 {
+            clock.advance(pauses[pauses.len() - 1]);
+            assert_eq!(down.begin_probes(|_| true).len(), 1);
+            assert!(down.begin_probes(|_| true).is_empty(), "the probe is running");
+            pauses.push(fail());
+            down.probed(address);
+        }
+        assert!(
+            pauses.is_sorted() && pauses[4] < 3 * second && pauses[400] == 900 * second,
+            "{pauses:?}"
+        );
+
+        let again = DownHosts::new(Arc::clone(&clock) as _);
+        again.load(&down.dump());
+        again.load(&[(b"x".to_vec(), b"{".to_vec())]);
+        assert_eq!(again.is_down(address).unwrap().0, Cause::Refused);
+
+        down.mark_up(address);
+        assert_eq!((down.is_down(address), down.returned()), (None, vec![message]));
+        assert_eq!(fail(), 4 * second, "it is flapping");
+        down.wait_for(address, message);
+        clock.advance(4 * second);
+        assert!(down.begin_probes(|_| false).is_empty(), "its mail has left the queue");
+    }
+}

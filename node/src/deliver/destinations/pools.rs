@@ -1,0 +1,67 @@
+//! Limits the transactions of a node, which bounds its sockets. Pure.
+//!
+//! Our own domains and other ones have separate pools. So have destinations that answer and those that have not answered
+//! yet, so that dead destinations cannot use up the connections of healthy ones.
+
+use metrics::gauge;
+
+/// Transactions at once with destinations that answer.
+const ANSWERING_MAX: usize = 200;
+
+/// Transactions at once with other destinations: outside, and in our own domains. Most of them only wait for a connection.
+/// Mail that was tried before can take half of them.
+pub(crate) const UNPROVEN_MAX: [usize; 2] = [800, 200];
+
+/// What decides about the pool of a transaction.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Class {
+    pub(super) is_own: bool,
+    /// The mail was tried before.
+    pub(super) is_retry: bool,
+}
+
+/// The place of one transaction in a pool.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Slot {
+    class: Class,
+    is_answering: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Pools {
+    /// By [`Class::is_own`].
+    answering: [usize; 2],
+    /// By [`Class::is_own`] and [`Class::is_retry`].
+    unproven: [[usize; 2]; 2],
+    /// Mail waits because a pool is full.
+    pub(super) is_short: bool,
+}
+
+impl Pools {
+    pub(super) fn take(&mut self, class: Class, is_answering: bool) -> Option<Slot> {
+        let own = usize::from(class.is_own);
+        let is_answering = is_answering && self.answering[own] < ANSWERING_MAX;
+        let ([fresh, retries], most) = (self.unproven[own], UNPROVEN_MAX[own]);
+        if !is_answering && (fresh + retries >= most || class.is_retry && retries >= most / 2) {
+            self.is_short = true;
+            return None;
+        }
+        let slot = Slot { class, is_answering };
+        *self.count(slot) += 1;
+        gauge!("ppsw_deliveries_in_flight").increment(1.0);
+        Some(slot)
+    }
+
+    pub(super) fn give_back(&mut self, slot: Slot) {
+        *self.count(slot) -= 1;
+        gauge!("ppsw_deliveries_in_flight").decrement(1.0);
+    }
+
+    fn count(&mut self, Slot { class, is_answering }: Slot) -> &mut usize {
+        let own = usize::from(class.is_own);
+        match is_answering {
+            true => &mut self.answering[own],
+            false => &mut self.unproven[own][usize::from(class.is_retry)],
+        }
+    }
+}
