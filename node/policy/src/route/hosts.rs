@@ -397,6 +397,7 @@ mod tests {
              dnslookup \"here\" domains=\"*.here.example\" transport=\"smtp\"\n\
              manualroute \"store\" domains=\"store.example\" route=\"127.0.0.1:24\" transport=\"smtp\"\n\
              manualroute \"relay\" domains=\"partner.example\" route=\"{{domain}}/mx 203.0.113.1\" transport=\"smtp\"\n\
+             dnslookup \"parked\" domains=\"parked.example\" ignore-hosts=\"::1\" transport=\"smtp\"\n\
              manualroute \"self\" domains=\"self.example\" route=\"127.0.0.1\" transport=\"smtp\"\n}}\n\
              transports {{ smtp \"smtp\" port={PORT} }}"
         );
@@ -409,12 +410,15 @@ mod tests {
             .with_mx("backup.here.example", 20, "loop.example")
             .with_mx("partner.example", 10, "far.example")
             .with_mx("partner.example", 20, "loop.example")
+            .with_mx("parked.example", 10, "loop.example")
+            .with_mx("parked.example", 20, "far.example")
             .with_address("loop.example", address("::1"))
             .with_address("far.example", address("203.0.113.77"));
         for (to, expected) in [
             ("a@six.here.example", "== lowest numbered MX record points to local host"),
             ("a@backup.here.example", "here far.example:9"),
             ("a@partner.example", "relay far.example:9"),
+            ("a@parked.example", "parked far.example:9"),
             ("a@self.example", "== remote host address is the local host"),
             ("a@store.example", "store 127.0.0.1:24"),
         ] {
