@@ -107,7 +107,7 @@ pub trait SharedStateHooks: Send + Sync + 'static {
     }
 }
 
-/// What to do with the things that a node has learned about a destination.
+/// The action on the state that a node has learned about a destination.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Recall {
     Show,

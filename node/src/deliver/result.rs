@@ -61,7 +61,7 @@ pub(crate) struct Result {
     pub(crate) encryption: Encryption,
     /// Output of a program that goes into the bounce.
     pub(crate) output: String,
-    /// What the other hosts that were asked have answered.
+    /// The answers of the other hosts that were asked.
     pub(crate) others: Vec<(Candidate, String)>,
 }
 

@@ -2,7 +2,7 @@
 
 use crate::message::Status;
 
-/// What a refusal is about, from the narrowest to the widest.
+/// The subject of a refusal, from the narrowest to the widest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
     /// The content, size or authentication of one message.

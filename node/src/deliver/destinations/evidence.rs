@@ -35,7 +35,7 @@ const EXTENTS: [Mask; 8] = [
     TO_RECIPIENT | bit(SENDER),
 ];
 
-/// What refusals of the same kind have in common. Their texts differ, because they contain ids and addresses.
+/// The codes by which refusals of the same kind are recognised. Their texts differ, because they contain ids and addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Signature(u16, Option<Status>);
 

@@ -12,7 +12,7 @@ const ANSWERING_MAX: usize = 200;
 /// Mail that was tried before can take half of them.
 pub(crate) const UNPROVEN_MAX: [usize; 2] = [800, 200];
 
-/// What decides about the pool of a transaction.
+/// The properties of a transaction that select its pool.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Class {
     pub(super) is_own: bool,
