@@ -14,7 +14,7 @@ use ppsw_spool::{PartitionId, queue::MessageId};
 use tokio::sync::Notify;
 
 use super::{
-    line::Line,
+    line::{Key, Lines},
     pace::Limits,
     pattern::Pattern,
     pools::{Class, Pools, Slot},
@@ -39,12 +39,6 @@ const ROUND_INTERVAL_MIN: Duration = Duration::from_millis(2);
 /// A wait is short if no more transactions wait than this: for the destination, and on the node.
 const SHORT_LINE: usize = 100;
 const SHORT_WAITS_MAX: usize = 400;
-
-/// Names a transaction in all attempts: its message, and a hash of its first address.
-pub(super) type Key = (MessageId, u64);
-
-/// A line for fresh mail, and one for mail that was tried before. An entry whose ticket is gone, or has another number, is void.
-pub(super) type Lines = [Line<(Key, u64)>; 2];
 
 /// A transaction that wants to start.
 pub(super) struct Wish<'a> {

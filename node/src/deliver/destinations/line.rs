@@ -6,6 +6,14 @@ use std::{
     sync::Arc,
 };
 
+use ppsw_spool::queue::MessageId;
+
+/// Names a transaction in all attempts: its message, and a hash of its first address.
+pub(super) type Key = (MessageId, u64);
+
+/// A line for fresh mail, and one for mail that was tried before. An entry whose ticket is gone, or has another number, is void.
+pub(super) type Lines = [Line<(Key, u64)>; 2];
+
 #[derive(Debug)]
 pub(super) struct Line<T> {
     /// The senders that have mail, beginning with the one whose turn it is.

@@ -11,10 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{
-    slowdown::{Refusal, Slowdown},
-    troubles::Load,
-};
+use super::slowdown::{Refusal, Slowdown};
 
 /// Transactions at once with one destination on a node: enough to be fast, few enough to be polite.
 pub(super) const CONNECTIONS_MAX: u32 = 20;
@@ -52,6 +49,15 @@ pub(super) struct Demand {
     pub(super) wanted: u32,
     /// Connections that are open or about to be.
     pub(super) open: u32,
+}
+
+/// The state of a queue, as far as its limits depend on it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Load {
+    pub(super) demand: Demand,
+    pub(super) running: u32,
+    pub(super) is_alone: bool,
+    pub(super) now: Instant,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -12,10 +12,10 @@ use std::{
 use ppsw_spool::queue::MessageId;
 
 use super::{
-    board::Lines,
-    pace::{CONNECTIONS_MAX, Demand, Pace},
+    line::Lines,
+    pace::{CONNECTIONS_MAX, Demand, Load, Pace},
     pattern::Pattern,
-    troubles::{Load, Troubles},
+    troubles::Troubles,
 };
 use crate::client::connections::Connections;
 

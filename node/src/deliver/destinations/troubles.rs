@@ -7,9 +7,9 @@
 use std::time::{Duration, Instant};
 
 use super::{
-    board::Lines,
     evidence::{Evidence, Signature, Witness},
-    pace::{Demand, Pace},
+    line::Lines,
+    pace::{Load, Pace},
     pattern::{Pattern, RECIPIENT, bit},
 };
 use crate::client::down::Waiter;
@@ -61,15 +61,6 @@ impl From<&Witness> for Refused {
         let Witness { message, signature, at, sleeps, .. } = *witness;
         Self { message, signature, at, sleeps, is_bystander: false }
     }
-}
-
-/// The state of a queue, as far as its slowdowns depend on it.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Load {
-    pub(super) demand: Demand,
-    pub(super) running: u32,
-    pub(super) is_alone: bool,
-    pub(super) now: Instant,
 }
 
 impl Trouble {
