@@ -45,6 +45,7 @@ use crate::{
 
 pub(crate) mod clock;
 mod command;
+pub(crate) mod condition;
 pub(crate) mod recall;
 mod role;
 mod survey;
@@ -74,6 +75,8 @@ pub struct PlaneOptions {
     pub takeover_grace: Duration,
     /// Before a drain, the node still accepts sessions for this long, until load balancers notice.
     pub drain_notice: Duration,
+    /// The node may leave work to others because of its faults.
+    pub self_healing: bool,
     pub segment_bytes: u64,
     pub cache_bytes: usize,
 }
@@ -88,6 +91,7 @@ pub(crate) struct Context {
     pub(crate) options: PlaneOptions,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) clock_check: Mutex<clock::ClockCheck>,
+    pub(crate) condition: Mutex<condition::Condition>,
     pub(crate) hooks: Arc<dyn NodeHooks>,
     pub(crate) dialer: Arc<Dialer>,
     pub(crate) groups: Groups,
@@ -196,6 +200,10 @@ impl Context {
         if self.draining() {
             reasons.push(NotReady::Other("this node is drained".to_owned()));
         }
+        if self.stands_aside(self.node) {
+            let text = "this node stands aside until its checks have passed for a while";
+            reasons.push(NotReady::Other(text.to_owned()));
+        }
         reasons.extend(self.wrong_clock().map(NotReady::Other));
         if !self.state().known() {
             reasons.push(NotReady::Other("the control group has not answered yet".to_owned()));
@@ -287,6 +295,8 @@ impl Context {
             busy: Some(self.hooks.busy_senders()),
             tables: Some(self.tables_report()),
             disk: disk_space(&self.groups.log().space()),
+            faults: self.faults(),
+            stands_aside: self.stands_aside(self.node),
             kept: self.kept.locked().clone(),
             confirmed_revision: self.control.has_lease().then(|| self.newest_state().revision),
         }

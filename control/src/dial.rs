@@ -39,7 +39,8 @@ struct Book {
     addresses: BTreeMap<NodeId, String>,
     /// Where nodes were found that are no longer at their recorded address.
     found: BTreeMap<NodeId, String>,
-    channels: HashMap<(NodeId, PeerChannel), Channel>,
+    /// The channel without a kind is not for Raft, but for lookups.
+    channels: HashMap<(NodeId, Option<PeerChannel>), Channel>,
 }
 
 impl Book {
@@ -102,6 +103,12 @@ impl Dialer {
         })
     }
 
+    /// Returns a client for DNS lookups. Strangers decide how many there are, so they share no connection with Raft.
+    #[must_use]
+    pub(crate) fn lookups(&self, node: NodeId) -> Option<NodeClient<Channel>> {
+        self.shared(node, None).map(NodeClient::new)
+    }
+
     /// Returns a client for large transfers, with a connection of its own.
     #[must_use]
     pub(crate) fn transfer(&self, node: NodeId) -> Option<NodeClient<Channel>> {
@@ -131,6 +138,24 @@ impl Dialer {
         book.addresses.keys().copied().collect()
     }
 
+    fn shared(&self, node: NodeId, which: Option<PeerChannel>) -> Option<Channel> {
+        let mut book = self.book.locked();
+        if let Some(channel) = book.channels.get(&(node, which)) {
+            return Some(channel.clone());
+        }
+        let address = book.address(node)?;
+        match self.open(node, address, book.tls.clone()) {
+            Ok(channel) => {
+                book.channels.insert((node, which), channel.clone());
+                Some(channel)
+            }
+            Err(error) => {
+                tracing::warn!(node, address, %error, "cannot connect to this address");
+                None
+            }
+        }
+    }
+
     fn open(
         &self,
         node: NodeId,
@@ -149,21 +174,7 @@ impl Dial for Dialer {
     }
 
     fn channel(&self, node: NodeId, which: PeerChannel) -> Option<Channel> {
-        let mut book = self.book.locked();
-        if let Some(channel) = book.channels.get(&(node, which)) {
-            return Some(channel.clone());
-        }
-        let address = book.address(node)?;
-        match self.open(node, address, book.tls.clone()) {
-            Ok(channel) => {
-                book.channels.insert((node, which), channel.clone());
-                Some(channel)
-            }
-            Err(error) => {
-                tracing::warn!(node, address, %error, "cannot connect to this address");
-                None
-            }
-        }
+        self.shared(node, Some(which))
     }
 }
 

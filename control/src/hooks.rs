@@ -1,6 +1,6 @@
 //! The interfaces between the control plane and the node that it runs in.
 
-use std::sync::Arc;
+use std::{any::Any, io, net::SocketAddr, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -11,21 +11,29 @@ use ppsw_spool::{
     env::UnixMs,
     queue::{Import, MessageId, Observer, Partition, QueuedMessage},
 };
+use tokio::net::TcpStream;
 use tonic::Status;
 
 use crate::{
-    state::operate::Wanted,
+    state::{Suspension, operate::Wanted},
     versions::{Files, Review},
 };
 
 /// The functions of the node that the control plane calls.
 pub trait NodeHooks:
-    DrainHooks + StatusHooks + SharedStateHooks + QueueHooks + ConfigurationHooks + DiagnosticHooks
+    DrainHooks
+    + HealingHooks
+    + StatusHooks
+    + SharedStateHooks
+    + QueueHooks
+    + ConfigurationHooks
+    + DiagnosticHooks
 {
 }
 
 impl<T> NodeHooks for T where
     T: DrainHooks
+        + HealingHooks
         + StatusHooks
         + SharedStateHooks
         + QueueHooks
@@ -42,6 +50,34 @@ pub trait DrainHooks: Send + Sync + 'static {
     fn open_transactions(&self) -> usize;
     /// Returns the number of delivery attempts that are running for a partition.
     fn attempts_in_flight(&self, partition: PartitionId) -> usize;
+}
+
+/// The functions by which a node finds its own faults, and does work that another node cannot.
+#[async_trait]
+pub trait HealingHooks: Send + Sync + 'static {
+    /// Tests the resolver, the required scanners that have failed here, and those with these names.
+    async fn check_services(&self, _scanners: &[String]) -> Vec<pb::SelfCheck> {
+        Vec::new()
+    }
+    /// Returns the faults that mail has revealed. Strangers can cause these, so the node does not stand aside for them.
+    fn faults(&self) -> Vec<pb::NodeFault> {
+        Vec::new()
+    }
+    /// Returns the response of this node's name servers, unless they fail.
+    async fn resolve(&self, _request: pb::ResolveRequest) -> Option<Bytes> {
+        None
+    }
+    /// Connects to a mail server as for this node's own mail. Also returns the name to greet with.
+    ///
+    /// # Errors
+    /// `NetworkUnreachable` if this node has no route or no such source address, or else the error of the network.
+    async fn connect(
+        &self,
+        _egress: &pb::Egress,
+        _to: SocketAddr,
+    ) -> io::Result<(TcpStream, String)> {
+        Err(io::ErrorKind::NetworkUnreachable.into())
+    }
 }
 
 /// The facts that a node reports about itself.
@@ -174,6 +210,25 @@ pub trait ConfigurationHooks: Send + Sync + 'static {
     async fn compile(&self, files: Files) -> Result<Arc<dyn Compiled>, CompileError>;
     /// Returns the running configuration. `None` while the node starts.
     fn running(&self) -> Option<Arc<dyn Compiled>>;
+    /// Compares `new` with the running configuration, for samples of these partitions and of the mail log.
+    ///
+    /// # Errors
+    /// The node is starting.
+    async fn assess(
+        &self,
+        _new: Arc<dyn Compiled>,
+        _partitions: Vec<Partition>,
+    ) -> Result<pb::PushImpact, HookError> {
+        Err(HookError::Starting)
+    }
+    /// Defers the failures that `baseline` would not have. Without one, no queued mail fails.
+    fn begin_grace(&self, _suspension: Suspension, _baseline: Option<Arc<dyn Compiled>>) {}
+    /// Makes failures permanent again, and retries the mail that has waited.
+    fn end_grace(&self) {}
+    /// Whether the grace period has deferred a failure on this node.
+    fn grace_has_deferred(&self) -> bool {
+        false
+    }
     /// Compares two contents of a file, with at most `limit` changed entries. `None` stands for a missing file.
     fn diff(
         &self,
@@ -334,7 +389,7 @@ pub enum CompileError {
 
 /// A compiled configuration that the node can switch to.
 #[async_trait]
-pub trait Compiled: Send + Sync + 'static {
+pub trait Compiled: Any + Send + Sync {
     /// Returns the path and the number of entries of each table.
     fn tables(&self) -> Vec<(String, u64)>;
     /// Returns the number of entries in all tables.

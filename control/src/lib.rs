@@ -54,7 +54,8 @@ pub use error::PlaneError;
 pub use files::write_secret_file;
 pub use hooks::{
     Appearances, CompileError, Compiled, ConfigurationHooks, DiagnosticHooks, DrainHooks, DryRun,
-    HookError, NodeHooks, QueueHooks, Recall, SharedStateHooks, StatusHooks, Unconfigured,
+    HealingHooks, HookError, NodeHooks, QueueHooks, Recall, SharedStateHooks, StatusHooks,
+    Unconfigured,
 };
 pub use plane::Plane;
 pub use recover::{Recovered, recover};

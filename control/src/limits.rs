@@ -53,6 +53,12 @@ pub const REPORT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Time for a voter to show that it stores entries and reaches the others. One that needs longer would make clients wait.
 pub const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
 
+/// Time for a node's check of its disk, resolver or scanner. It allows for a second name server.
+pub const SELF_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Time for a second attempt to connect to a mail server. It is short, because every dead host costs it.
+pub const SECOND_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Time for a node to send the next page of its queue.
 pub const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 

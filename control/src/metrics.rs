@@ -6,6 +6,18 @@ use metrics::{Unit, describe_counter, describe_gauge, describe_histogram};
 
 pub(crate) fn describe() {
     describe_gauge!("ppsw_drained", "1 if this node is drained or being drained.");
+    describe_gauge!(
+        "ppsw_node_fault",
+        "1 if this node has a fault of this kind that other nodes do not have, or if its disk hangs."
+    );
+    describe_gauge!(
+        "ppsw_standing_aside",
+        "1 if this node leaves its work to the others because of a fault."
+    );
+    describe_counter!(
+        "ppsw_automatic_handovers_total",
+        "Times that this node has stood aside because of a fault."
+    );
     describe_gauge!("ppsw_witness", "1 if this node is a witness.");
     describe_gauge!(
         "ppsw_clock_offset_seconds",
@@ -18,6 +30,10 @@ pub(crate) fn describe() {
     describe_gauge!(
         "ppsw_soft_bounce_remaining_seconds",
         "Time until soft bounce ends. 0 if it is off."
+    );
+    describe_gauge!(
+        "ppsw_push_grace_remaining_seconds",
+        "Time until failures that the last push has caused become permanent. 0 if there are none."
     );
     describe_gauge!("ppsw_led_partitions", "Partitions that this node leads.");
     describe_gauge!(

@@ -1,6 +1,7 @@
 //! The public handle of a node's control plane. It starts and stops all other parts; none of them imports it.
 
 mod help_desk;
+mod substitutes;
 
 use std::{
     io,
@@ -40,7 +41,9 @@ use crate::{
     https::Password,
     identity::{AddressBook, Identity},
     limits, metrics, outcome, reach,
-    reconcile::{agent::Agent, certificates, clocks, drain, health, rescue, search, witness},
+    reconcile::{
+        agent::Agent, certificates, checkup, clocks, drain, health, rescue, search, witness,
+    },
     secrets::{self, Secrets, vault::Purpose},
     serve::{
         self, held,
@@ -166,6 +169,7 @@ impl Plane {
             options,
             clock,
             clock_check: Mutex::default(),
+            condition: Mutex::default(),
             hooks,
             dialer,
             groups,
@@ -198,6 +202,7 @@ impl Plane {
         let health = tokio::spawn(health::run(Arc::clone(&context)));
         let tables = tokio::spawn(follow::run(Arc::clone(&context), ran));
         let clocks = tokio::spawn(clocks::run(Arc::clone(&context)));
+        let checkup = tokio::spawn(checkup::run(Arc::clone(&context)));
         let folds = tokio::spawn(fold::run(Arc::clone(&context)));
         let events = tokio::spawn(observe::run(Arc::clone(&context)));
         let gauges = tokio::spawn(metrics::gauges::run(Arc::clone(&context)));
@@ -210,6 +215,7 @@ impl Plane {
             health,
             tables,
             clocks,
+            checkup,
             folds,
             events,
             gauges,

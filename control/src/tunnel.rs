@@ -1,4 +1,4 @@
-//! Access to the local servers and programs of another node.
+//! Access to the local servers, the programs and the source addresses of another node.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -15,7 +15,7 @@ use tonic::{Code, Status, Streaming, transport::Channel};
 
 use crate::{
     context::Context,
-    limits::{CHUNK_TIMEOUT, CONNECT_TIMEOUT},
+    limits::{CHUNK_TIMEOUT, CONNECT_TIMEOUT, SECOND_CONNECT_TIMEOUT},
 };
 
 /// Bytes that may be on their way in each direction.
@@ -31,16 +31,46 @@ pub(crate) async fn open(
     to: SocketAddr,
     limit: Duration,
 ) -> io::Result<DuplexStream> {
+    let first = pb::ReachPiece { to: to.to_string(), ..pb::ReachPiece::default() };
+    Ok(begin(context, node, first, limit).await?.0)
+}
+
+/// Connects to any server from the address of another node. Also returns the name to greet with.
+///
+/// # Errors
+/// As [`open`].
+pub(crate) async fn open_outward(
+    context: &Context,
+    node: NodeId,
+    egress: pb::Egress,
+    to: SocketAddr,
+) -> io::Result<(DuplexStream, String)> {
+    let first =
+        pb::ReachPiece { to: to.to_string(), egress: Some(egress), ..pb::ReachPiece::default() };
+    begin(context, &node.to_string(), first, CONNECT_TIMEOUT + SECOND_CONNECT_TIMEOUT).await
+}
+
+async fn begin(
+    context: &Context,
+    node: &str,
+    first: pb::ReachPiece,
+    limit: Duration,
+) -> io::Result<(DuplexStream, String)> {
     let mut client = client(context, node).map_err(io::Error::other)?;
     let (mine, theirs) = tokio::io::duplex(BUFFER_BYTES);
     let (reader, writer) = tokio::io::split(theirs);
-    let first = pb::ReachPiece { to: to.to_string(), ..pb::ReachPiece::default() };
+    let is_outward = first.egress.is_some();
     let pieces = stream::iter([first]).chain(pieces(reader));
-    let answer = timeout(limit, client.reach(pieces)).await;
+    let answer = async {
+        let mut pieces = client.reach(pieces).await?.into_inner();
+        let first = if is_outward { pieces.message().await? } else { None };
+        Ok((pieces, first.unwrap_or_default().helo_name))
+    };
+    let answer = timeout(limit, answer).await;
     let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")));
-    let answer = answer.map_err(|status| to_io_error(node, &status))?;
-    tokio::spawn(copy(answer.into_inner(), writer));
-    Ok(mine)
+    let (pieces, helo_name) = answer.map_err(|status| to_io_error(node, &status))?;
+    tokio::spawn(copy(pieces, writer));
+    Ok((mine, helo_name))
 }
 
 /// Runs a program on the machine of another node.
@@ -61,7 +91,7 @@ pub(crate) async fn run_program(
 
 /// Returns the number of a node. A replacement may have the name of a lost machine, and is the newer one.
 fn find(context: &Context, name: &str) -> Option<NodeId> {
-    let state = context.state();
+    let state = context.last_state();
     let named = state.members.values().filter(|member| {
         member.name == name || member.host_name == name || member.id.to_string() == name
     });
@@ -83,30 +113,41 @@ fn to_io_error(node: &str, status: &Status) -> io::Error {
     let kind = match status.code() {
         Code::FailedPrecondition => io::ErrorKind::ConnectionRefused,
         Code::DeadlineExceeded => io::ErrorKind::TimedOut,
+        Code::NotFound => io::ErrorKind::NetworkUnreachable,
         _ => io::ErrorKind::Other,
     };
     io::Error::new(kind, format!("through {node}: {}", status.message()))
 }
 
-/// Serves [`open`]. Only servers on this machine can be reached: for all others, no node is needed.
+/// Serves [`open`] and [`open_outward`].
 #[allow(
     clippy::disallowed_methods,
     reason = "the control plane connects to mail servers here, and only here"
 )]
 pub(crate) async fn serve(
+    context: &Context,
     mut pieces: Streaming<pb::ReachPiece>,
 ) -> Result<BoxStream<'static, Result<pb::ReachPiece, Status>>, Status> {
     let first = timeout(CHUNK_TIMEOUT, pieces.message()).await;
     let first = first.unwrap_or_else(|_| Err(Status::deadline_exceeded("no address")))?;
-    let to = first.unwrap_or_default().to;
-    let local = to.parse::<SocketAddr>().ok().filter(|to| to.ip().to_canonical().is_loopback());
-    let to = local.ok_or_else(|| {
+    let pb::ReachPiece { to, egress, .. } = first.unwrap_or_default();
+    let is_allowed = |to: &SocketAddr| egress.is_some() || to.ip().to_canonical().is_loopback();
+    let to = to.parse().ok().filter(is_allowed).ok_or_else(|| {
         let text = format!("expected a loopback address such as 127.0.0.1, found {to}");
         Status::invalid_argument(text)
     })?;
-    let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(to)).await;
-    let connected = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-    let server = connected.map_err(|error| match error.kind() {
+    let connected = async {
+        let Some(egress) = &egress else {
+            return io::Result::Ok((
+                timeout(CONNECT_TIMEOUT, TcpStream::connect(to)).await??,
+                None,
+            ));
+        };
+        let (server, helo_name) = context.hooks.connect(egress, to).await?;
+        Ok((server, Some(pb::ReachPiece { helo_name, ..pb::ReachPiece::default() })))
+    };
+    let (server, first) = connected.await.map_err(|error| match error.kind() {
+        io::ErrorKind::NetworkUnreachable => Status::not_found(error.to_string()),
         io::ErrorKind::ConnectionRefused => Status::failed_precondition(error.to_string()),
         io::ErrorKind::TimedOut => Status::deadline_exceeded(error.to_string()),
         _ => Status::unavailable(error.to_string()),
@@ -115,7 +156,7 @@ pub(crate) async fn serve(
     server.set_nodelay(true).map_err(|error| Status::unavailable(error.to_string()))?;
     let (reader, writer) = server.into_split();
     tokio::spawn(copy(pieces, writer));
-    Ok(self::pieces(reader).map(Ok).boxed())
+    Ok(stream::iter(first).chain(self::pieces(reader)).map(Ok).boxed())
 }
 
 /// Reads until the end, or a fault, which the other side sees as the end.

@@ -22,6 +22,7 @@ mod drain;
 mod events;
 mod explain;
 mod gaps;
+mod impact;
 mod import;
 mod log;
 mod look_up;

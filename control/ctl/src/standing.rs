@@ -139,6 +139,7 @@ fn verb(rule: &StandingRule) -> String {
     let verb = match rule.order.as_ref().map(OperateRequest::verb) {
         None if rule.shed.is_some() => "shed",
         None if rule.soft_bounce => "soft-bounce",
+        None if rule.grace.is_some() => "push-grace",
         None => "suspend",
         Some(QueueVerb::Hold) => "hold",
         Some(QueueVerb::Bounce) => "bounce",
@@ -153,6 +154,9 @@ fn verb(rule: &StandingRule) -> String {
 fn scope(rule: &StandingRule) -> String {
     if let Some(shed) = &rule.shed {
         return format!("{} {}%", shed.personality, shed.percent);
+    }
+    if let Some(grace) = rule.grace {
+        return format!("failures due to version {}", grace.version);
     }
     if rule.soft_bounce {
         return "all mail".to_owned();

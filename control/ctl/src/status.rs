@@ -1,7 +1,11 @@
 //! `status` and `node list`.
 
 use comfy_table::{Table, presets};
-use ppsw_control::{expiry, kept, no_leader, state::Survival, unknown_partitions};
+use ppsw_control::{
+    expiry, kept, no_leader,
+    state::{Survival, fitness},
+    unknown_partitions,
+};
 use ppsw_proto::control::{
     BusySender, BusySenders, CertificateInfo, GroupStatus, NodeStatus, StandingRule, StatusReply,
     StatusRequest,
@@ -9,7 +13,7 @@ use ppsw_proto::control::{
 use ppsw_spool::env::{Clock as _, SystemClock};
 use serde_json::{Value, json};
 
-use crate::{Failure, address::Admin, age::rfc3339, names};
+use crate::{Failure, address::Admin, age::rfc3339, impact, names};
 
 /// A smaller offset may be an error of the measurement.
 const CLOCK_OFFSET_SHOWN_MS: u64 = 3_000;
@@ -26,6 +30,7 @@ pub(crate) async fn status(admin: &mut Admin, as_json: bool) -> Result<(), Failu
     say!("{}", group_table(&status));
     say!("the cluster {}", Survival::of(&status));
     status.soft_bounce.iter().for_each(|rule| say!("{}", soft_bounce_text(rule)));
+    status.push_grace.iter().for_each(|rule| say!("{}", impact::grace_text(rule)));
     warnings(&status.certificates).for_each(|text| say!("{text}"));
     if let Some(busiest) = status.busy.as_ref().and_then(busiest) {
         say!("{busiest}");
@@ -141,6 +146,7 @@ fn to_json(status: &StatusReply) -> Value {
         "certificates": certificates_json(&status.certificates),
         "busy": busy_json(status.busy.as_ref()),
         "soft_bounce": status.soft_bounce.as_ref().map(soft_bounce_json),
+        "push_grace": status.push_grace.as_ref().map(impact::grace_json),
     })
 }
 
@@ -204,6 +210,11 @@ fn node_json(node: &NodeStatus, survival: &Survival) -> Value {
         "may_stop": needed.is_none(),
         "needed": needed,
         "defects": survival.defects(member.id),
+        "faults": report.map(|r| r.faults.iter().map(|fault| json!({
+            "cause": fitness::label(fault.kind()),
+            "text": fault.text,
+        })).collect::<Value>()),
+        "stands_aside": report.map(|r| r.stands_aside),
         "kept": report.map(|r| r.kept.iter().map(|it| it.path.clone()).collect::<Value>()),
         "away_since": node.away.as_ref().map(|away| away.since_ms),
         "removing": node.removal.as_ref().map(|removal| json!({
@@ -267,6 +278,9 @@ fn notes(node: &NodeStatus, survival: &Survival) -> String {
             removal.reason,
             remaining_replicas(&node.groups)
         ));
+    }
+    if let Some(report) = &node.report {
+        notes.extend(report.faults.iter().map(|it| format!("node {} {}", report.node, it.text)));
     }
     notes.extend(survival.notes(node));
     notes.extend(node.report.iter().flat_map(|report| &report.kept).map(kept::describe));

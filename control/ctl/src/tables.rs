@@ -18,6 +18,7 @@ use crate::{
     Failure,
     address::Admin,
     age::rfc3339,
+    impact,
     import::Import,
     plural::counted,
     unpushed::{self, Side, normalize},
@@ -177,6 +178,12 @@ fn report(done: Done, sent: Option<Value>, as_json: bool) -> Result<(), Failure>
         if let Some(sent) = sent {
             all["sent"] = sent;
         }
+        if let Some(impact) = &done.impact {
+            all["impact"] = impact::to_json(impact);
+        }
+        if let Some(rule) = &done.grace {
+            all["push_grace"] = impact::grace_json(rule);
+        }
         say!("{all}");
         return Ok(());
     }
@@ -199,6 +206,10 @@ fn report(done: Done, sent: Option<Value>, as_json: bool) -> Result<(), Failure>
     for left in &done.behind {
         say!("node {} does not run it yet: {}", left.node, left.why);
     }
+    if let Some(impact) = &done.impact {
+        impact::print(impact, done.grace.is_some());
+    }
+    done.grace.iter().for_each(|rule| say!("{}", impact::grace_text(rule)));
     Ok(())
 }
 

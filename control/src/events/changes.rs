@@ -86,7 +86,7 @@ fn rules(before: &State, after: &State, before_ms: u64, now_ms: u64) -> Vec<pb::
 fn kinds(rule: &pb::StandingRule) -> (EventKind, EventKind) {
     if rule.shed.is_some() {
         (EventKind::ShedSet, EventKind::ShedCleared)
-    } else if rule.order.is_some() || rule.soft_bounce {
+    } else if rule.order.is_some() || rule.soft_bounce || rule.grace.is_some() {
         (EventKind::RuleSet, EventKind::RuleCleared)
     } else {
         (EventKind::Suspended, EventKind::Resumed)
@@ -103,6 +103,7 @@ fn about(rule: &pb::StandingRule) -> pb::Event {
         _ => "other",
     });
     let verb = verb.or_else(|| rule.soft_bounce.then_some("soft-bounce"));
+    let verb = verb.or_else(|| rule.grace.map(|_| "push-grace"));
     pb::Event {
         rule: Some(rule.id),
         verb: verb.unwrap_or_default().to_owned(),

@@ -33,6 +33,7 @@ pub(crate) async fn run(context: Arc<Context>) {
     for round in 0_u32.. {
         tell_leaderless(&context);
         tell_soft_bounce(&context);
+        tell_push_grace(&context);
         gauge!("ppsw_backup_timestamp_seconds").set(context.last_state().backup_ms as f64 / 1000.0);
         if round % LONG_INTERVAL == 0 {
             tell_lags(&context, &mut told);
@@ -55,6 +56,17 @@ fn tell_soft_bounce(context: &Context) {
     let until = context.rules.compile(&context.last_state()).soft_bounce_until(now);
     let left = until.map(|until| until.since(now)).unwrap_or_default();
     gauge!("ppsw_soft_bounce_remaining_seconds").set(left.as_secs_f64());
+}
+
+fn tell_push_grace(context: &Context) {
+    let now = context.now();
+    let state = context.last_state();
+    // A new route that works is no reason for an alert.
+    let failing = state.grace(now).filter(|rule| {
+        rule.grace.is_some_and(|grace| grace.refuses) || context.hooks.grace_has_deferred()
+    });
+    let left_ms = failing.map_or(0, |rule| rule.until_ms.saturating_sub(now.0));
+    gauge!("ppsw_push_grace_remaining_seconds").set(left_ms as f64 / 1000.0);
 }
 
 fn tell_certificates(context: &Context) {

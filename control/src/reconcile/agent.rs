@@ -238,7 +238,9 @@ impl Agent {
             self.context.spool.reset_outage();
             self.context.hooks.set_draining(false);
         }
-        let leads_nothing = drained || self.context.wrong_clock().is_some();
+        let leads_nothing = drained
+            || self.context.wrong_clock().is_some()
+            || self.context.stands_aside(self.context.node);
         if (drained != self.reported_drained || !leads_nothing)
             && let Some(task) = self.drain.take()
         {
@@ -251,7 +253,7 @@ impl Agent {
             let context = Arc::clone(&self.context);
             self.drain = Some(match drained {
                 true => tokio::spawn(drain::run(context, notice)),
-                // A drain would wait for sessions, which go on storing mail with a wrong time.
+                // A drain would wait for sessions, which a node with a fault cannot serve properly.
                 false => tokio::spawn(drain::lead_nothing(context)),
             });
         }

@@ -52,7 +52,7 @@ pub(crate) async fn lead_nothing(context: Arc<Context>) {
         let control = context.control.leads();
         if partitions.is_empty() && !control {
             if !safe {
-                tracing::info!("drain: complete, this node can be stopped");
+                tracing::info!("drain: complete, this node leads nothing");
                 context.drain_progress.send_replace(progress(Phase::Safe));
             }
             safe = true;
@@ -211,7 +211,8 @@ async fn hand_over_control(context: &Context) -> Result<(), String> {
     Err(trouble)
 }
 
-/// Returns the other voters that can lead, best first: those that are not drained, then those that are least behind.
+/// Returns the other voters that can lead, best first: those that are not drained and do not stand aside, then those
+/// that are least behind.
 pub(super) fn successors(context: &Context, group: &Group) -> Vec<NodeId> {
     let state = context.last_state();
     let status = group.status();
@@ -220,7 +221,12 @@ pub(super) fn successors(context: &Context, group: &Group) -> Vec<NodeId> {
     let mut others: Vec<NodeId> = status.voters.iter().copied().filter(can_lead).collect();
     others.sort_by_key(|node| {
         let matched = status.matched.get(node).copied().flatten();
-        (state.drained(*node), Some(*node) != best, std::cmp::Reverse(matched))
+        (
+            state.drained(*node),
+            context.stands_aside(*node),
+            Some(*node) != best,
+            std::cmp::Reverse(matched),
+        )
     });
     others
 }

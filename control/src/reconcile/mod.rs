@@ -2,6 +2,7 @@
 
 pub(crate) mod agent;
 pub(crate) mod certificates;
+pub(crate) mod checkup;
 pub(crate) mod clocks;
 pub(crate) mod drain;
 mod group;

@@ -18,7 +18,7 @@ use crate::{
     secrets,
     state::{BlobHash, operate::Wanted},
     tunnel,
-    versions::{edit, prepare, transfer},
+    versions::{edit, impact, prepare, transfer},
 };
 
 pub(crate) struct Service(pub(crate) Arc<Context>);
@@ -57,6 +57,23 @@ impl Node for Service {
         request: Request<pb::ProbeRequest>,
     ) -> Result<Response<pb::ProbeReply>, Status> {
         Ok(Response::new(self.0.probe(request.get_ref()).await))
+    }
+
+    async fn checkup(
+        &self,
+        request: Request<pb::CheckupRequest>,
+    ) -> Result<Response<pb::CheckupReply>, Status> {
+        Ok(Response::new(self.0.checkup(request.into_inner())))
+    }
+
+    async fn resolve(
+        &self,
+        request: Request<pb::ResolveRequest>,
+    ) -> Result<Response<pb::ResolveReply>, Status> {
+        let response = self.0.hooks.resolve(request.into_inner()).await;
+        let response =
+            response.ok_or_else(|| Status::unavailable("no reliable answer from the DNS"))?;
+        Ok(Response::new(pb::ResolveReply { response }))
     }
 
     async fn rebuild(
@@ -142,7 +159,7 @@ impl Node for Service {
         &self,
         request: Request<Streaming<pb::ReachPiece>>,
     ) -> Result<Response<Self::ReachStream>, Status> {
-        tunnel::serve(request.into_inner()).await.map(Response::new)
+        tunnel::serve(&self.0, request.into_inner()).await.map(Response::new)
     }
 
     async fn run_program(
@@ -218,6 +235,13 @@ impl Node for Service {
     ) -> Result<Response<pb::PrepareReply>, Status> {
         let result = Some(prepare::answer(&self.0, request.into_inner()).await);
         Ok(Response::new(pb::PrepareReply { result }))
+    }
+
+    async fn assess(
+        &self,
+        request: Request<pb::PrepareRequest>,
+    ) -> Result<Response<pb::PushImpact>, Status> {
+        impact::here(&self.0, request.get_ref()).await.map(Response::new)
     }
 
     type FetchStream = BoxStream<'static, Result<pb::BlobChunk, Status>>;

@@ -89,6 +89,7 @@ pub(super) async fn add(
         destination,
         shed,
         soft_bounce,
+        grace: None,
         by,
         reason,
         since_ms,

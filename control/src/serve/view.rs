@@ -122,6 +122,7 @@ async fn look(context: &Context) -> (pb::StatusReply, Vec<pb::QueueSummary>) {
         }),
         removed: state.removed.values().cloned().collect(),
         soft_bounce: standing::soft_bounce(context),
+        push_grace: context.last_state().grace(context.now()).cloned(),
         certificates: context.shared_certificates(),
         busy: Some(busy_senders(&reports)),
         ..known

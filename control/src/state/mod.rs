@@ -12,6 +12,7 @@ pub mod dkim;
 mod domain;
 mod file_set;
 pub(crate) mod filter;
+pub mod fitness;
 pub(crate) mod grants;
 mod https;
 pub(crate) mod journal;
@@ -108,6 +109,12 @@ pub const ACCOUNTS_LEVEL: u32 = 6;
 
 /// Level of the probes of voters, and of the rebuilding of partitions.
 pub(crate) const REBUILD_LEVEL: u32 = 7;
+
+/// From this level on, nodes compare their checks, and resolve names and connect for each other.
+pub(crate) const HEALING_LEVEL: u32 = 7;
+
+/// Level of the grace period after a push.
+pub(crate) const GRACE_LEVEL: u32 = 7;
 
 /// The state of the control group.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -61,6 +61,12 @@ pub struct Suspension {
 }
 
 impl Suspension {
+    /// Describes the wait of mail that would fail because of a push.
+    #[must_use]
+    pub fn after_push(rule: u64, version: u64, until: UnixMs) -> Self {
+        Self { rule, text: format!("{} the push of version {version}", start(rule)), until }
+    }
+
     /// Whether the last error of a recipient comes from this rule.
     #[must_use]
     pub fn is_by(rule: u64, last_error: &str) -> bool {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use ppsw_proto::control as pb;
-use ppsw_spool::group::Reply;
+use ppsw_spool::{env::UnixMs, group::Reply};
 use prost::Message;
 
 use super::{State, check_text};
@@ -45,6 +45,22 @@ impl State {
         let reply = answer(&rule);
         standing.insert(rule.id, rule);
         reply
+    }
+
+    /// Returns the rule for the grace period after a push, if one is in force.
+    pub(crate) fn grace(&self, now: UnixMs) -> Option<&pb::StandingRule> {
+        self.standing.values().find(|rule| rule.grace.is_some() && now.0 < rule.until_ms)
+    }
+
+    /// Ends the grace period, and begins `next`. That may exceed [`RULES_MAX`] by one, because it must not fail a push.
+    pub(super) fn replace_grace(&mut self, next: Option<pb::StandingRule>) {
+        let standing = Arc::make_mut(&mut self.standing);
+        standing.retain(|_, rule| rule.grace.is_none());
+        if let Some(rule) = next {
+            self.last_standing += 1;
+            let id = self.last_standing;
+            standing.insert(id, pb::StandingRule { id, ..rule });
+        }
     }
 
     pub(super) fn cancel_standing(&mut self, cancel: &pb::CancelStanding) -> Result<(), String> {

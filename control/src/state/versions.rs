@@ -63,6 +63,11 @@ impl Versions {
         BlobHash::from_bytes(&content.manifest)
     }
 
+    /// Returns the number that the next push will get.
+    pub(crate) const fn next(&self) -> u64 {
+        self.last + 1
+    }
+
     /// Returns the last activation.
     #[must_use]
     pub fn newest(&self) -> Option<&pb::Activation> {
@@ -261,8 +266,15 @@ impl Versions {
 }
 
 impl State {
-    pub(super) fn activate(&mut self, activate: pb::Activate) -> Reply {
-        self.change_versions(|versions| versions.activate(activate))
+    pub(super) fn activate(&mut self, mut activate: pb::Activate) -> Reply {
+        let grace = activate.grace.take();
+        let generation = self.versions.generation;
+        let reply = self.change_versions(|versions| versions.activate(activate));
+        // A command that is refused or repeated must leave the grace period alone.
+        if self.versions.generation != generation {
+            self.replace_grace(grace);
+        }
+        reply
     }
 
     pub(super) fn change_paths(&mut self, change: pb::ChangePaths) -> Reply {

@@ -1,7 +1,7 @@
 //! The steps that pushes, rollbacks and changes have in common. The node that receives the request checks it, prepares
 //! the members, and submits the command that activates the result.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use ppsw_proto::control::{self as pb, command::Change};
@@ -57,11 +57,22 @@ pub(super) async fn everywhere(
     change: Change,
 ) -> Result<Option<pb::ActivatedEverywhere>, VersionError> {
     let begun = context.clock.instant();
+    let prepared = members::prepare(context, state, Some(file_set), blobs).await?;
+    submit(context, state, prepared, begun, change).await
+}
+
+/// The part of [`everywhere`] that follows the preparation, which started at `begun`.
+pub(super) async fn submit(
+    context: &Arc<Context>,
+    state: &State,
+    prepared: members::Prepared,
+    begun: Instant,
+    change: Change,
+) -> Result<Option<pb::ActivatedEverywhere>, VersionError> {
     let elapsed_ms = || {
         let elapsed = context.clock.instant().saturating_duration_since(begun);
         u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)
     };
-    let prepared = members::prepare(context, state, Some(file_set), blobs).await?;
     let prepared_ms = elapsed_ms();
     let value = match context.command(change).await {
         Ok(value) => value,

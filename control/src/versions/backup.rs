@@ -206,6 +206,7 @@ async fn try_restore(
             expected: state.versions.generation,
             credit: Some(credit.clone()),
             version: Some(Which::Push(manifest.version(file_set.manifest, entries))),
+            grace: None,
         }),
         relist: Some(state.relist(listing)),
         ..command

@@ -1,7 +1,7 @@
 //! Edits of single lines in the tables of a domain or list. An edit is one entry of the control group's log, so its
 //! cost does not depend on the other tables of the site.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -188,4 +188,39 @@ pub(crate) async fn until_used(context: &Context, number: u64) {
     if timeout(limits::ACTIVATION_TIMEOUT, used).await.is_err() {
         tracing::warn!(edit = number, "this node is slow to apply an edit of tables");
     }
+}
+
+/// Gives the tables at `paths` their active contents.
+pub(super) async fn with_tables(
+    context: &Arc<Context>,
+    files: &ActiveFiles,
+    mut compiled: Arc<dyn Compiled>,
+    paths: BTreeSet<&str>,
+) -> Result<Arc<dyn Compiled>, VersionError> {
+    for path in paths.into_iter().filter(|path| !is_history(path)) {
+        let content = files.read(context, path).await?.unwrap_or_default();
+        match with_table(Arc::clone(&compiled), path, content, Review::Done).await {
+            Ok(edited) => compiled = edited,
+            // Each edit was checked, but not together with simultaneous ones. Other tables must not wait for this one.
+            Err(error @ VersionError::Refused { .. }) => {
+                tracing::error!(path, %error, "cannot apply the edits of a table");
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(compiled)
+}
+
+/// Applies the whole journal to a configuration that was compiled from files, as its activation would.
+pub(super) async fn with_journal(
+    context: &Arc<Context>,
+    state: &Arc<State>,
+    compiled: Arc<dyn Compiled>,
+) -> Result<Arc<dyn Compiled>, VersionError> {
+    if !state.versions.any() {
+        return Ok(compiled);
+    }
+    let files = ActiveFiles::of(context, Arc::clone(state)).await?;
+    let paths = state.journal.tables_since(0).map(|table| table.path.as_str()).collect();
+    with_tables(context, &files, compiled, paths).await
 }

@@ -9,13 +9,13 @@ use tokio::{
 };
 
 use super::{
-    Review, VersionError, active, edit, files::ActiveFiles, prepare, store::RunningVersion,
+    Review, VersionError, active, edit, files::ActiveFiles, grace, prepare, store::RunningVersion,
     transfer,
 };
 use crate::{
     context::Context,
     hooks::Compiled,
-    state::{BlobHash, FileSet, State, is_history},
+    state::{BlobHash, FileSet, State},
 };
 
 /// How often unused blobs are deleted.
@@ -37,6 +37,8 @@ pub(crate) async fn run(context: Arc<Context>, before: Option<RunningVersion>) {
 }
 
 async fn follow(context: Arc<Context>, before: Option<RunningVersion>) {
+    let mut grace = grace::Follower::default();
+    grace.resume(&context);
     resume(&context, before).await;
     let mut view = context.state.subscribe();
     let mut retention = Retention::default();
@@ -46,7 +48,12 @@ async fn follow(context: Arc<Context>, before: Option<RunningVersion>) {
             // Without a version, the directory of the node's own configuration file counts.
             context.store.settle();
         }
+        // In this order, a version that refuses mail never runs without its grace period.
+        grace.begin(&context, &state).await;
         let up_to_date = catch_up(&context, &state).await;
+        if up_to_date && state.known() {
+            grace.settle(&context, &state);
+        }
         update_gauges(&context, &state);
         if up_to_date {
             retention.update(&context, &state).await;
@@ -162,7 +169,7 @@ async fn switch(
     };
     let edits = journal.tables_since(if old.is_some() { before.edit } else { 0 });
     let mut paths: BTreeSet<&str> = edits.map(|table| table.path.as_str()).collect();
-    let mut compiled = match old {
+    let compiled = match old {
         Some(old) if Arc::ptr_eq(old, &file_set) => edit::running(context)?,
         Some(old) => {
             // A fold may contain edits that this node has never seen.
@@ -176,18 +183,7 @@ async fn switch(
         }
         None => compile(context, &file_set).await?,
     };
-    for path in paths.into_iter().filter(|path| !is_history(path)) {
-        let content = files.read(context, path).await?.unwrap_or_default();
-        match edit::with_table(Arc::clone(&compiled), path, content, Review::Done).await {
-            Ok(edited) => compiled = edited,
-            // Each edit was checked, but not together with simultaneous ones. Other tables must not wait for this one.
-            Err(error @ VersionError::Refused { .. }) => {
-                tracing::error!(path, %error, "cannot apply the edits of a table");
-            }
-            Err(error) => return Err(error),
-        }
-    }
-    compiled.activate();
+    edit::with_tables(context, &files, compiled, paths).await?.activate();
     Ok(RunningVersion {
         generation: versions.generation,
         version: versions.active,

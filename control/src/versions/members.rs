@@ -42,18 +42,7 @@ pub(crate) async fn prepare(
     file_set: Option<&FileSet>,
     blobs: &[BlobHash],
 ) -> Result<Prepared, VersionError> {
-    let changes = file_set.into_iter().flat_map(|file_set| &file_set.changes);
-    let changes = changes.map(|(path, hash)| pb::FileRef {
-        path: path.clone(),
-        sha256: hash.to_bytes(),
-        bytes: 0,
-    });
-    let request = &pb::PrepareRequest {
-        manifest: file_set.map(|file_set| file_set.manifest.to_bytes()).unwrap_or_default(),
-        changes: changes.collect(),
-        from: context.node,
-        blobs: blobs.iter().map(|hash| hash.to_bytes()).collect(),
-    };
+    let request = &request(context, file_set, blobs);
     let members: Vec<NodeId> = state.staying().filter(|node| state.has_started(*node)).collect();
     let needed = members.len() / 2 + 1;
     let others: Vec<NodeId> = members.iter().copied().filter(|n| *n != context.node).collect();
@@ -104,6 +93,25 @@ pub(crate) async fn prepare(
         members.len(),
         why.join("; ")
     )))
+}
+
+pub(super) fn request(
+    context: &Context,
+    file_set: Option<&FileSet>,
+    blobs: &[BlobHash],
+) -> pb::PrepareRequest {
+    let changes = file_set.into_iter().flat_map(|file_set| &file_set.changes);
+    let changes = changes.map(|(path, hash)| pb::FileRef {
+        path: path.clone(),
+        sha256: hash.to_bytes(),
+        bytes: 0,
+    });
+    pb::PrepareRequest {
+        manifest: file_set.map(|file_set| file_set.manifest.to_bytes()).unwrap_or_default(),
+        changes: changes.collect(),
+        from: context.node,
+        blobs: blobs.iter().map(|hash| hash.to_bytes()).collect(),
+    }
 }
 
 /// Waits until members run a generation. Returns those that do, and those that do not in time.

@@ -12,6 +12,8 @@ pub(crate) mod edit;
 pub(crate) mod files;
 pub(crate) mod fold;
 pub(crate) mod follow;
+mod grace;
+pub(crate) mod impact;
 mod lines;
 mod listing;
 pub(crate) mod manifest;
@@ -137,6 +139,7 @@ pub enum Expected {
 
 /// Result of a push, rollback or change.
 #[derive(Clone, Debug, PartialEq)]
+#[allow(clippy::large_enum_variant, reason = "there is one for each activation")]
 pub enum Outcome {
     Activated(pb::ActivatedEverywhere),
     /// The files were already active.

@@ -151,7 +151,7 @@ pub(crate) async fn answer(
     }
 }
 
-fn file_set(request: &pb::PrepareRequest) -> Option<FileSet> {
+pub(super) fn file_set(request: &pb::PrepareRequest) -> Option<FileSet> {
     let changes = request
         .changes
         .iter()

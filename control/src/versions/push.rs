@@ -9,8 +9,9 @@ use super::{
     activate::{self, TRIES, command_id, prepare_here, unchanged, up_to_date_state},
     change,
     files::{self, ActiveFiles},
+    grace, impact,
     manifest::Manifest,
-    prepare,
+    members, prepare,
 };
 use crate::{
     context::Context,
@@ -100,16 +101,30 @@ async fn try_push(
     let entries = compiled.entries();
     let forced = push.force || !open_relays.is_empty();
     let version = pb::NewVersion { forced, ..manifest.version(hash, entries) };
+    let begun = context.clock.instant();
+    let prepared = members::prepare(context, state, Some(&file_set), &[]).await?;
+    let impact = impact::everywhere(context, state, &file_set, &prepared).await;
     let command = Change::Activate(pb::Activate {
         id: command_id(),
         expected: state.versions.generation,
         credit: Some(push.credit.clone()),
         version: Some(Which::Push(version)),
+        // The newest state, because an operator may have ended a grace period during the preparation.
+        grace: grace::after_push(&context.state(), &impact, &push.credit, context.now()),
     });
-    let done = activate::everywhere(context, state, (&file_set, &[]), command).await?;
+    let done = activate::submit(context, state, prepared, begun, command).await?;
     let kept = before.map(|files| differing(files, manifest)).unwrap_or_default();
+    let impact = Some(impact);
+    let grace = context.state().grace(context.now()).cloned();
     Ok(done.map(|done| {
-        Outcome::Activated(pb::ActivatedEverywhere { kept, entries, open_relays, ..done })
+        Outcome::Activated(pb::ActivatedEverywhere {
+            kept,
+            entries,
+            open_relays,
+            impact,
+            grace,
+            ..done
+        })
     }))
 }
 
@@ -141,9 +156,16 @@ pub(crate) async fn roll_back(
             expected: state.versions.generation,
             credit: Some(credit.clone()),
             version: Some(Which::Rollback(version)),
+            grace: grace::after_rollback(state, version, context.now()),
         });
         if let Some(done) = activate::everywhere(context, state, (&file_set, &[]), command).await? {
-            return Ok(Outcome::Activated(pb::ActivatedEverywhere { kept, entries, ..done }));
+            let grace = context.state().grace(context.now()).cloned();
+            return Ok(Outcome::Activated(pb::ActivatedEverywhere {
+                kept,
+                entries,
+                grace,
+                ..done
+            }));
         }
     }
     Err(activate::gave_up())

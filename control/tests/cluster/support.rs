@@ -97,6 +97,8 @@ impl Compiled for Tables {
     }
 }
 
+impl ppsw_control::HealingHooks for Hooks {}
+
 impl DrainHooks for Hooks {
     fn set_draining(&self, draining: bool) {
         self.draining.store(draining, Ordering::SeqCst);
@@ -256,6 +258,7 @@ pub(crate) async fn try_start(data: &Path, listen: SocketAddr) -> Result<Node, P
         timing: Timing::default(),
         takeover_grace: ppsw_spool::limits::TAKEOVER_GRACE,
         drain_notice: Duration::ZERO,
+        self_healing: true,
         segment_bytes: 8 << 20,
         cache_bytes: 4 << 20,
     };

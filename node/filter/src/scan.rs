@@ -7,7 +7,11 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::future::{BoxFuture, Either, select};
+use futures::{
+    StreamExt as _,
+    future::{BoxFuture, Either, ready, select},
+    stream::FuturesUnordered,
+};
 use metrics::{counter, histogram};
 use ppsw_policy::{Edit, Filter, FilterResult, Protocol, Verdict};
 use tokio::{sync::OnceCell, task::JoinHandle, time::Instant};
@@ -25,6 +29,9 @@ use crate::{
 
 /// Servers are forgotten beyond this number, so that changes of the policy leave nothing behind.
 const SERVERS_KNOWN_MAX: usize = 1_000;
+
+const TEST_MESSAGE: &[u8] =
+    b"Subject: ppswitch health check\r\n\r\nThis message is not delivered.\r\n";
 
 /// All filters that a node talks to.
 #[derive(Clone, Debug, Default)]
@@ -108,6 +115,28 @@ impl Filters {
         });
         let (filter, task) = (Arc::clone(filter), Mutex::new(Some(task)));
         Scan { filter, sender, task, filter_result: OnceCell::new() }
+    }
+
+    /// Whether each server of a filter has failed on its last message.
+    #[must_use]
+    pub fn has_failed(&self, filter: &Filter) -> bool {
+        filter.servers.iter().all(|address| self.server(filter, address).has_failed())
+    }
+
+    /// Whether any server of a filter checks a small message of our own, or, for a milter, accepts a connection. The test
+    /// bypasses the connection limits and circuit breakers, on which strangers have an influence.
+    pub async fn works(filter: &Filter, facts: &Facts) -> bool {
+        let tests = filter.servers.iter().map(|address| async move {
+            if filter.protocol == Protocol::Milter {
+                return Connection::open(address, filter.timeout).await.is_ok();
+            }
+            let (sender, mut chunks) = Chunks::new(Bytes::from_static(TEST_MESSAGE), u64::MAX);
+            let server = Self::default().server(filter, address);
+            sender.send(None).await.is_ok()
+                && chunks.whole().await.is_ok()
+                && server.ask(filter, facts, &mut chunks).await.is_ok()
+        });
+        tests.collect::<FuturesUnordered<_>>().any(ready).await
     }
 
     pub(crate) fn milter_servers(&self, filter: &Filter) -> Vec<Arc<Server<Connection>>> {
@@ -285,6 +314,10 @@ macro_rules! each {
 impl AnyServer {
     fn connections_max(&self) -> usize {
         each!(self, server => server.connections_max)
+    }
+
+    fn has_failed(&self) -> bool {
+        each!(self, server => server.has_failed())
     }
 
     fn may_ask(&self) -> bool {

@@ -73,6 +73,11 @@ impl<C> Server<C> {
         lock(&self.health).may_ask(Instant::now())
     }
 
+    /// Whether the last message has failed.
+    pub(crate) fn has_failed(&self) -> bool {
+        lock(&self.health).failures > 0
+    }
+
     pub(crate) fn succeeded(&self) {
         *lock(&self.health) = Health::default();
     }

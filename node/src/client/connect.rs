@@ -7,16 +7,25 @@ use std::{
 };
 
 use async_trait::async_trait;
+use ppsw_proto::control::Egress;
+use ppsw_spool::NodeId;
 use rustix::io::Errno;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
-    net::TcpSocket,
+    net::{TcpSocket, TcpStream},
 };
 
 /// A byte stream to a server.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+
+/// Another node from whose address a connection leaves the cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Exit {
+    pub(crate) node: NodeId,
+    pub(crate) egress: Egress,
+}
 
 /// Opens connections. Tests and simulations implement their own.
 #[async_trait]
@@ -45,6 +54,23 @@ pub trait Connector: Send + Sync + 'static {
     ) -> io::Result<Box<dyn Stream>> {
         Err(io::Error::new(io::ErrorKind::Unsupported, format!("cannot connect through {node}")))
     }
+
+    /// Returns the nodes that may connect in place of this one.
+    fn substitutes(&self) -> Vec<NodeId> {
+        Vec::new()
+    }
+
+    /// Connects from the address of another node. Also returns the name to greet with.
+    ///
+    /// # Errors
+    /// As [`Self::connect_via`].
+    async fn connect_from(
+        &self,
+        _exit: &Exit,
+        _to: SocketAddr,
+    ) -> io::Result<(Box<dyn Stream>, String)> {
+        Err(io::ErrorKind::NetworkUnreachable.into())
+    }
 }
 
 /// Connects over TCP, from one of our addresses or from one that the operating system chooses.
@@ -61,18 +87,28 @@ impl From<IpAddr> for TcpConnector {
 
 #[async_trait]
 impl Connector for TcpConnector {
-    #[allow(clippy::disallowed_methods, reason = "delivery opens its sockets here, and only here")]
     async fn connect(
         &self,
         from: Option<IpAddr>,
         to: SocketAddr,
         limit: Duration,
     ) -> io::Result<Box<dyn Stream>> {
-        let from = from.or(self.from);
+        Ok(Box::new(Self::open(from.or(self.from), to, limit).await?))
+    }
+}
+
+impl TcpConnector {
+    /// See [`Connector::connect`].
+    #[allow(clippy::disallowed_methods, reason = "delivery opens its sockets here, and only here")]
+    pub(crate) async fn open(
+        from: Option<IpAddr>,
+        to: SocketAddr,
+        limit: Duration,
+    ) -> io::Result<TcpStream> {
         find_route(from, to)?;
         let connect = async {
             let Some(from) = from else {
-                return tokio::net::TcpStream::connect(to).await;
+                return TcpStream::connect(to).await;
             };
             let socket = match to {
                 SocketAddr::V4(_) => TcpSocket::new_v4()?,
@@ -93,7 +129,7 @@ impl Connector for TcpConnector {
             })?;
         // Commands are small and wait for their replies.
         stream.set_nodelay(true)?;
-        Ok(Box::new(stream))
+        Ok(stream)
     }
 }
 

@@ -45,6 +45,8 @@ pub(crate) struct Way {
     /// The domain of a recipient, by which operators find the host.
     pub(crate) domain: String,
     pub(crate) is_own: bool,
+    /// Set if other nodes may try the host too.
+    pub(crate) egress: Option<pb::Egress>,
 }
 
 /// All partitions of a node share this state.
@@ -336,7 +338,7 @@ mod tests {
         let down = DownHosts::new(Arc::clone(&clock) as _);
         let (address, second) = ("192.0.2.1:25".parse().unwrap(), Duration::from_secs(1));
         let line = ConnectionKey::anonymous(address, Tls::May);
-        let way = Way { name: "mx".into(), line, domain: "d".into(), is_own: false };
+        let way = Way { name: "mx".into(), line, domain: "d".into(), is_own: false, egress: None };
         let fail = || {
             down.mark_down(way.clone(), Cause::Refused, 900 * second);
             down.is_down(address).unwrap().1

@@ -20,7 +20,7 @@ use tokio::{io::AsyncWriteExt, time::timeout};
 use tracing::info;
 
 use super::{
-    connect::{Connector, Stream},
+    connect::{Connector, Exit, Stream},
     extensions::{Extensions, extensions},
     hosts::Candidate,
     identity::{FileError, Identity, Login},
@@ -101,6 +101,8 @@ pub(crate) struct ConnectionKey {
     pub(crate) identity: Identity,
     /// See [`ppsw_policy::route::ClientOptions::via`].
     pub(crate) via: Option<String>,
+    /// If set, `from` does not apply.
+    pub(crate) exit: Option<Box<Exit>>,
 }
 
 /// The server that a session is opened to.
@@ -129,13 +131,33 @@ impl ConnectionKey {
         let has_password = matches!(identity.login, Some(Login::Password { .. }));
         let tls = host.demands.raise(if has_password { tls.max(Tls::Must) } else { tls });
         let (implicit_tls, via) = (client.implicit_tls, client.via.clone());
-        Ok(Self { from, to: host.address, protocol, tls, trust, implicit_tls, identity, via })
+        Ok(Self {
+            from,
+            to: host.address,
+            protocol,
+            tls,
+            trust,
+            implicit_tls,
+            identity,
+            via,
+            exit: None,
+        })
     }
 
     /// Describes an SMTP session in which neither end proves who it is.
     pub(crate) fn anonymous(to: SocketAddr, tls: Tls) -> Self {
         let (protocol, trust, identity) = (Protocol::Smtp, Trust::Anybody, Identity::default());
-        Self { from: None, to, protocol, tls, trust, implicit_tls: false, identity, via: None }
+        Self {
+            from: None,
+            to,
+            protocol,
+            tls,
+            trust,
+            implicit_tls: false,
+            identity,
+            via: None,
+            exit: None,
+        }
     }
 }
 
@@ -202,16 +224,23 @@ impl Session {
         limit: Duration,
     ) -> Result<Self, SessionError> {
         let line = remote.line;
-        let name = line.identity.helo_name.as_deref().unwrap_or(name);
         let own = line.identity.load_certificate()?;
         let mut tap = Tap::new(remote.tracer.clone(), Direction::Out, line.to.ip());
         if tap.is_on() {
             tap.note([Some(remote.name), None], &format!("connecting to {}", line.to));
         }
-        let opened = match &line.via {
-            Some(node) => connector.connect_via(node, line.to, limit).await,
-            None => connector.connect(line.from, line.to, limit).await,
+        let mut name_of_exit = None;
+        let opened = match (&line.via, &line.exit) {
+            (Some(node), _) => connector.connect_via(node, line.to, limit).await,
+            (None, None) => connector.connect(line.from, line.to, limit).await,
+            (None, Some(exit)) => {
+                connector.connect_from(exit, line.to).await.map(|(stream, name)| {
+                    name_of_exit = Some(name);
+                    stream
+                })
+            }
         };
+        let name = line.identity.helo_name.as_deref().or(name_of_exit.as_deref()).unwrap_or(name);
         let stream = opened.map_err(|error| {
             if tap.is_on() {
                 tap.note([Some(remote.name), None], &format!("connection failed: {error}"));

@@ -8,8 +8,9 @@ use std::{
 
 use async_trait::async_trait;
 use ppsw_control::Plane;
+use ppsw_spool::NodeId;
 
-use crate::client::connect::{Connector, Stream, TcpConnector};
+use crate::client::connect::{Connector, Exit, Stream, TcpConnector};
 
 pub(crate) struct ClusterConnector {
     plane: Plane,
@@ -31,6 +32,19 @@ impl Connector for ClusterConnector {
         limit: Duration,
     ) -> io::Result<Box<dyn Stream>> {
         self.direct.connect(from, to, limit).await
+    }
+
+    fn substitutes(&self) -> Vec<NodeId> {
+        if self.plane.is_self_healing() { self.plane.substitutes() } else { Vec::new() }
+    }
+
+    async fn connect_from(
+        &self,
+        exit: &Exit,
+        to: SocketAddr,
+    ) -> io::Result<(Box<dyn Stream>, String)> {
+        let (stream, name) = self.plane.connect_from(exit.node, exit.egress.clone(), to).await?;
+        Ok((Box::new(stream), name))
     }
 
     async fn connect_via(

@@ -169,6 +169,10 @@ pub struct NodeConfig {
         serialize_with = "values::show_period"
     )]
     pub drain_notice: Duration,
+    /// Work around faults that only this node has: deliver and resolve names through other nodes, and
+    /// hand over the partitions if the resolver, a required scanner, the disk or the links fail.
+    #[serde(default = "default_self_healing")]
+    pub self_healing: bool,
     /// Retry rule for all addresses, instead of those in the policy. Each step applies up to a message
     /// age: `F,AGE,INTERVAL` retries at a fixed interval, `G,AGE,INTERVAL,FACTOR` multiplies the
     /// interval after each attempt.
@@ -445,6 +449,10 @@ const fn default_cache_bytes() -> usize {
 
 const fn default_drain_notice() -> Duration {
     DRAIN_NOTICE
+}
+
+const fn default_self_healing() -> bool {
+    true
 }
 
 const fn default_takeover_grace() -> Duration {

@@ -85,6 +85,10 @@ async fn work(
     let review = known.age(context, &context.attempted(message, routing), &planned);
     let ended = conclude(context, replica, message, routing, &planned, known).await;
     context.told.forget(message.id);
+    if let Some(spared) = &planned.spared {
+        // If the grace period has ended during this attempt, the retry of its mail has missed this message.
+        context.suspended_by().insert(spared.grace.suspension.rule);
+    }
     let Some(review) = review.filter(|_| ended == Ended::Done) else { return ended };
     let Some(left) = replica.get(message.id) else { return ended };
     // The other recipients keep their retry times.

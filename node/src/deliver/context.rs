@@ -26,6 +26,7 @@ use tracing::warn;
 
 use super::{
     destinations::DestinationQueues,
+    grace::Outages,
     loops::LoopGuard,
     plan::Address,
     result::{Attempted, NoId, Result},
@@ -110,6 +111,7 @@ pub(super) struct DeliveryContext {
     /// This node is stopping: it sends no final dot any more.
     pub(super) stopped: AtomicBool,
     pub(super) told: Told,
+    pub(super) outages: Outages,
     /// Counts the changes of routes and suspensions, after which waiting mail is routed again.
     pub(super) generation: AtomicU64,
 }
@@ -127,6 +129,7 @@ impl DeliveryContext {
             routing,
             now,
             knows_age,
+            outage_end: self.outages.last_end(),
             active_rules: &*self.parts.active_rules,
             name,
         }

@@ -26,6 +26,7 @@ mod delivery;
 pub(crate) mod derived;
 mod destinations;
 pub(crate) mod dmarc_reports;
+mod grace;
 mod learned;
 mod lease;
 mod list;

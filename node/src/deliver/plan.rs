@@ -16,7 +16,7 @@ use ppsw_spool::{
 };
 use tokio::task::coop::consume_budget;
 
-use super::traits::Routing;
+use super::{grace::Spared, traits::Routing};
 use crate::client::{commands::is_sendable, envelope::Rcpt};
 
 /// Maximum message size of a list of which each member gets an own copy, so that bounces name the member and one click ends a
@@ -36,6 +36,7 @@ pub(crate) struct Plan {
     pub(crate) targets: BTreeMap<u32, Vec<String>>,
     /// Keys that are finished for any recipient of the message.
     pub(crate) done: HashSet<String>,
+    pub(crate) spared: Option<Spared>,
 }
 
 /// The addresses that get the message at one destination, normally in one transaction.
@@ -97,6 +98,9 @@ pub(crate) async fn plan(message: &QueuedMessage, routing: &dyn Routing, now: Un
     let due: Vec<u32> = numbered.filter(|(_, a)| open(a)).map(|(number, _)| number).collect();
     let routed = routing.route(message, &due).await;
     let mut plan = Plan { done: done(message), ..Plan::default() };
+    if routing.grace_rule().is_some() {
+        plan.spared = routing.spared(message, &due).await;
+    }
     let mut deliveries = Deliveries::default();
     let mut expanded = Expanded::new(message);
     for (number, targets) in due.into_iter().zip(routed) {

@@ -93,7 +93,7 @@ impl Known {
         self.running -= 1;
         match (is, plan.deliveries.get(number)) {
             (DeliveryResult::Sent(sent), Some(delivery)) => {
-                sent_results(attempted, delivery, sent, &mut self.results);
+                sent_results(attempted, plan, delivery, sent, &mut self.results);
             }
             _ => self.waiting.push(number),
         }
@@ -245,7 +245,8 @@ fn decided_results(attempted: &Attempted<'_>, plan: &Plan) -> Vec<Result> {
         };
         let to = &decided.address.rcpt.address;
         let Some(judgement) = attempted.judge(to, answer, None, status) else { continue };
-        let Judgement { verdict, text, status } = judgement;
+        let Judgement { verdict, text, status } =
+            attempted.spare(plan, &decided.address, judgement);
         count(&verdict, "none");
         let result = Result::without_host(decided.address.clone(), verdict, text);
         out.push(Result { status, ..result });
@@ -255,6 +256,7 @@ fn decided_results(attempted: &Attempted<'_>, plan: &Plan) -> Vec<Result> {
 
 fn sent_results(
     attempted: &Attempted<'_>,
+    plan: &Plan,
     delivery: &Delivery,
     sent: Vec<Sent>,
     out: &mut Vec<Result>,
@@ -278,6 +280,7 @@ fn sent_results(
             _ => None,
         };
         let judgement = attempted.judge(&address.rcpt.address, sent.answer, sent.mx, status);
+        let judgement = judgement.map(|judged| attempted.spare(plan, address, judged));
         let Some(Judgement { verdict, text, status }) = judgement else { continue };
         count(&verdict, transport);
         if sent.host.is_some() || matches!(transport, "pipe" | "list") {

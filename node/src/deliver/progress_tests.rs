@@ -105,6 +105,7 @@ async fn reported(
         routing: &routing,
         now,
         knows_age: true,
+        outage_end: UnixMs(0),
         active_rules: &Arc::default,
         name: "us.example",
     };
@@ -112,7 +113,7 @@ async fn reported(
     if let (Some(answer), Some(delivery)) = (answer, plan.deliveries.first()) {
         let (time, encryption, output) = (Duration::ZERO, <_>::default(), String::new());
         let sent = Sent { time, encryption, output, ..Sent::new(answer) };
-        sent_results(&attempted, delivery, vec![sent], &mut results);
+        sent_results(&attempted, &plan, delivery, vec![sent], &mut results);
     }
     assert_eq!(results.len(), 1);
     let mut outcome = attempted.outcome(&plan, &results, &Early::default());
@@ -218,6 +219,7 @@ fn expiry_follows_the_rules_of_the_policy() {
             routing: &routing,
             now,
             knows_age: true,
+            outage_end: UnixMs(0),
             active_rules: &Arc::default,
             name: "us.example",
         }

@@ -21,6 +21,7 @@ use ppsw_spool::{
 };
 
 use super::{
+    grace::{extension, extra_wait},
     plan::{Address, Plan},
     traits::Routing,
 };
@@ -102,6 +103,8 @@ pub(crate) struct Attempted<'a> {
     pub(crate) now: UnixMs,
     /// Whether other nodes have confirmed the clock. If not, the message counts as new, so that it does not expire.
     pub(crate) knows_age: bool,
+    /// When this node was last unable to deliver. No mail expires soon afterwards.
+    pub(crate) outage_end: UnixMs,
     /// For the end of soft bounce, until which no address fails.
     pub(crate) active_rules: &'a (dyn Fn() -> Arc<ActiveRules> + Send + Sync),
     /// Host name of this node.
@@ -175,8 +178,9 @@ impl Attempted<'_> {
             _ => Cause::Other,
         };
         let next = || {
-            let by_rule =
-                self.routing.retry(address, &DeliveryError { cause, mx }).next(self.known_age());
+            let rule = self.routing.retry(address, &DeliveryError { cause, mx });
+            let after_outage = || extra_wait(&rule, self.now.since(self.outage_end));
+            let by_rule = rule.next(self.known_age()).or_else(after_outage);
             by_rule.into_iter().chain(self.throttled_wait(cause)).min()
         };
         let later = |wait| Verdict::Deferred { next_due: self.now.plus(wait) };
@@ -230,6 +234,21 @@ impl Attempted<'_> {
             return Some(Judgement { verdict: later(wait), text, status });
         }
         Some(Judgement { verdict, text, status })
+    }
+
+    /// Turns a failure into a suspension, if the grace period after a push protects the address.
+    pub(crate) fn spare(&self, plan: &Plan, address: &Address, judged: Judgement) -> Judgement {
+        let grace = plan.spared.as_ref().and_then(|spared| spared.grace_of(&address.key));
+        let Some(grace) = grace.filter(|_| judged.verdict == Verdict::Failed) else {
+            return judged;
+        };
+        grace.note_deferral();
+        let next_due = grace.suspension.until.min(self.now.plus(SUSPENDED_RETRY));
+        Judgement {
+            verdict: Verdict::Deferred { next_due },
+            text: printable(&format!("{}: {}", grace.suspension.text, judged.text)),
+            status: judged.status.in_class(4),
+        }
     }
 
     /// Returns the outcome without reports. It is empty if nothing became known.
@@ -349,7 +368,9 @@ impl Attempted<'_> {
             Some(rule.expires_after())
         });
         let ages: Option<Vec<Duration>> = ages.collect();
-        let expiry = self.message.envelope.received.plus(ages?.into_iter().max()?);
+        let age = ages?.into_iter().max()?;
+        let extended = self.outage_end.plus(extension(age));
+        let expiry = self.message.envelope.received.plus(age).max(extended);
         Some(self.soft_bounce_until().map_or(expiry, |until| until.max(expiry)))
     }
 

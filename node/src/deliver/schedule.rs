@@ -25,6 +25,7 @@ use super::{
     contained::Containment,
     context::{DeliveryContext, DeliveryDeps, Ended, Told},
     destinations::DestinationQueues,
+    grace::Outages,
     standing,
     transmit::Transmitter,
 };
@@ -145,6 +146,7 @@ impl Deliverer {
         let destinations = Arc::new(DestinationQueues::new(Arc::clone(&parts.clock)));
         let told = Told::default();
         let context = DeliveryContext {
+            outages: Outages::new(parts.clock.now()),
             parts,
             transmitter,
             destinations,
@@ -221,6 +223,11 @@ impl Deliverer {
         check: Pin<&mut F>,
     ) -> Option<F::Output> {
         self.shared.containment.recheck(&self.shared.context, replica, id, check).await
+    }
+
+    /// Describes the hosts that this node reaches only through others.
+    pub(crate) fn faults(&self) -> Vec<ppsw_proto::control::NodeFault> {
+        self.shared.context.transmitter.faults()
     }
 
     pub(crate) fn destinations(&self) -> &Arc<DestinationQueues> {

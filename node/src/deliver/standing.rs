@@ -140,7 +140,7 @@ pub(super) fn suspend(context: &DeliveryContext, plan: &mut Plan) {
 }
 
 /// Makes mail due soon after the suspension of its destination, or the lock of its user, has ended,
-/// and after a wrong clock was corrected. Never returns.
+/// and after a wrong clock was corrected. Also notes outages. Never returns.
 pub(super) async fn follow_suspensions(context: &DeliveryContext) {
     let mut pending: Vec<Resumption> = Vec::new();
     let mut clock = Some(0);
@@ -154,11 +154,14 @@ pub(super) async fn follow_suspensions(context: &DeliveryContext) {
         // Another node may have deferred the mail, and this one may lead it by the end.
         context.locked().extend(locked);
         pending.extend(ended.into_iter().map(|user| Resumption::new(Cause::Lock(user))));
-        let suspending = active_rules.suspending(now);
+        let mut suspending = active_rules.suspending(now);
+        suspending.extend(context.parts.router.current().grace_rule());
         let ended: Vec<u64> =
             context.suspended_by().extract_if(.., |rule| !suspending.contains(rule)).collect();
         context.suspended_by().extend(suspending);
         pending.extend(ended.into_iter().map(|rule| Resumption::new(Cause::Suspension(rule))));
+        let may_deliver = context.parts.queues.partitions().iter().any(|it| it.may_deliver());
+        context.outages.poll(may_deliver, now);
         let confirmed = (context.parts.confirmed_clock)();
         if confirmed > clock {
             clock = confirmed;

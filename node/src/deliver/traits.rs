@@ -10,6 +10,7 @@ use ppsw_mail::{AddrSpec, message::Authors};
 use ppsw_policy::{
     Configuration, Options,
     dns::Dns,
+    offline::changed_targets,
     retry::{DeliveryError, RULE_OTHERS, RULE_OURS, RetryRule},
     route::{MessageContext, QueuedRecipient, Target, route_recipients},
 };
@@ -31,8 +32,11 @@ use crate::{
     client::{
         envelope::RecipientResult, secured::Publications, sts::StsPolicies, traits::BodySource,
     },
-    deliver::tls_reports::TlsSessions,
-    shared::batv::BatvSenders,
+    deliver::{grace::Spared, tls_reports::TlsSessions},
+    shared::{
+        batv::BatvSenders,
+        grace::{CurrentGrace, Grace},
+    },
 };
 
 /// The partitions of this node.
@@ -49,6 +53,14 @@ pub trait Queues: Send + Sync + 'static {
 pub trait Routing: Send + Sync + 'static {
     /// See [`route_recipients`]; `numbers` are the indexes of recipients.
     async fn route(&self, message: &QueuedMessage, numbers: &[u32]) -> Vec<Vec<Target>>;
+    /// Returns the standing rule of the grace period that belongs to this version, if there is one.
+    fn grace_rule(&self) -> Option<u64> {
+        None
+    }
+    /// Finds the final addresses of these recipients that the grace period protects.
+    async fn spared(&self, _message: &QueuedMessage, _numbers: &[u32]) -> Option<Spared> {
+        None
+    }
     fn options(&self) -> &Options;
     /// Returns the retry rule for an address and a delivery error.
     fn retry(&self, address: &str, error: &DeliveryError) -> RetryRule;
@@ -205,6 +217,7 @@ pub struct ConfiguredRouter {
     rules: Arc<Rules>,
     sts: Option<(StsPolicies, TlsSessions)>,
     tagged: BatvSenders,
+    grace: CurrentGrace,
 }
 
 struct Rules {
@@ -221,6 +234,7 @@ struct Configured {
     rules: Arc<Rules>,
     sts: Option<(StsPolicies, TlsSessions)>,
     tagged: BatvSenders,
+    grace: Option<Arc<Grace>>,
 }
 
 impl ConfiguredRouter {
@@ -231,7 +245,14 @@ impl ConfiguredRouter {
         let parse = |text: &str| text.parse::<RetryRule>().expect("a constant rule");
         let rules =
             Arc::new(Rules { only: None, ours: parse(RULE_OURS), others: parse(RULE_OTHERS) });
-        Self { configuration, dns, rules, sts: None, tagged: BatvSenders::default() }
+        Self {
+            configuration,
+            dns,
+            rules,
+            sts: None,
+            tagged: BatvSenders::default(),
+            grace: CurrentGrace::default(),
+        }
     }
 
     /// Obeys what other domains publish about TLS: DANE and MTA-STS. Counts their failures in
@@ -245,6 +266,11 @@ impl ConfiguredRouter {
     #[must_use]
     pub fn with_tagged(self, tagged: BatvSenders) -> Self {
         Self { tagged, ..self }
+    }
+
+    /// Follows the grace periods after pushes.
+    pub(crate) fn with_grace(self, grace: CurrentGrace) -> Self {
+        Self { grace, ..self }
     }
 
     /// Replaces all rules of the policy by this one, if there is one.
@@ -271,8 +297,11 @@ impl Router for ConfiguredRouter {
     }
 
     fn current(&self) -> Arc<dyn Routing> {
+        // While this is borrowed, no rollback can replace the version and end its grace period.
+        let configuration = self.configuration.borrow();
         Arc::new(Configured {
-            configuration: Arc::clone(&self.configuration.borrow()),
+            configuration: Arc::clone(&configuration),
+            grace: self.grace.get(),
             dns: Arc::clone(&self.dns),
             rules: Arc::clone(&self.rules),
             sts: self.sts.clone(),
@@ -285,26 +314,8 @@ impl Router for ConfiguredRouter {
 impl Routing for Configured {
     async fn route(&self, message: &QueuedMessage, numbers: &[u32]) -> Vec<Vec<Target>> {
         let envelope = &message.envelope;
-        let context = MessageContext {
-            id: Some(message.id),
-            sender: &envelope.sender,
-            personality: &envelope.origin.personality,
-            kind: Some(provenance::kind_of(envelope)),
-            is_spam: envelope
-                .provenance
-                .as_ref()
-                .is_some_and(|it| it.filters >= FilterVerdict::Spam),
-        };
-        let recipients: Vec<QueuedRecipient<'_>> = numbers
-            .iter()
-            .map(|number| QueuedRecipient {
-                address: message
-                    .recipients
-                    .get(*number as usize)
-                    .map_or("", |attempt| attempt.recipient.address.as_str()),
-                ancestors: message.ancestors(*number),
-            })
-            .collect();
+        let context = context_of(message);
+        let recipients = recipients_of(message, numbers);
         let routes = self.configuration.routes();
         let mut routed = route_recipients(routes, &*self.dns, &context, &recipients).await;
         if let Some((sts, sessions)) = &self.sts
@@ -318,6 +329,18 @@ impl Routing for Configured {
             }
         }
         routed
+    }
+    fn grace_rule(&self) -> Option<u64> {
+        self.grace.as_ref().map(|grace| grace.suspension.rule)
+    }
+    async fn spared(&self, message: &QueuedMessage, numbers: &[u32]) -> Option<Spared> {
+        let grace = self.grace.clone()?;
+        let Some(baseline) = &grace.baseline else { return Some(Spared { grace, keys: None }) };
+        let context = context_of(message);
+        let recipients = recipients_of(message, numbers);
+        let changed = changed_targets(baseline, &self.configuration, &context, &recipients).await;
+        let keys = Some(changed.iter().map(Target::key).collect());
+        (!changed.is_empty()).then_some(Spared { grace, keys })
     }
     fn options(&self) -> &Options {
         self.configuration.options()
@@ -357,4 +380,33 @@ impl Routing for Configured {
     async fn infer_provenance(&self, envelope: &Envelope, authors: Authors) -> Provenance {
         provenance::inferred(&self.configuration, envelope, authors).await
     }
+}
+
+/// Returns what routers may ask about a message.
+pub(crate) fn context_of(message: &QueuedMessage) -> MessageContext<'_> {
+    let envelope = &message.envelope;
+    MessageContext {
+        id: Some(message.id),
+        sender: &envelope.sender,
+        personality: &envelope.origin.personality,
+        kind: Some(provenance::kind_of(envelope)),
+        is_spam: envelope.provenance.as_ref().is_some_and(|it| it.filters >= FilterVerdict::Spam),
+    }
+}
+
+/// Returns the recipients with these indexes, as routers see them.
+pub(crate) fn recipients_of<'a>(
+    message: &'a QueuedMessage,
+    numbers: &[u32],
+) -> Vec<QueuedRecipient<'a>> {
+    numbers
+        .iter()
+        .map(|number| QueuedRecipient {
+            address: message
+                .recipients
+                .get(*number as usize)
+                .map_or("", |attempt| attempt.recipient.address.as_str()),
+            ancestors: message.ancestors(*number),
+        })
+        .collect()
 }

@@ -1,25 +1,30 @@
 //! Sends one message to one destination: tries the hosts until each recipient has an answer.
 
+mod paths;
+
 use std::{sync::Arc, time::Duration};
 
+use ppsw_control::limits::SECOND_CONNECT_TIMEOUT;
 use ppsw_mail::AddrSpec;
 use ppsw_policy::{
     retry::{Cause, DeliveryError, RetryRule},
     route::{Destination, Protocol, Tls},
 };
+use ppsw_proto::control::Egress;
 use ppsw_spool::env::Clock;
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::{
     client::{
-        connect::Connector,
+        connect::{Connector, Exit},
         connections::Connections,
+        detours::{self, Detours, Path},
         down::{DownHosts, Waiter, Way},
         envelope::{Mail, Rcpt, RecipientResult, Sent},
         hosts::{Candidate, HostPermits, Tries, candidates},
         open::open,
         pool::Pool,
-        race::{Raced, race},
+        race::{Ends, Raced, race},
         session::{ConnectionKey, Remote, Session, SessionError},
         surplus::Further,
         tls::{Encryption, Trust},
@@ -51,6 +56,8 @@ struct Heard {
     encryption: Encryption,
     /// The host is this cluster.
     is_us: bool,
+    /// The connection that was tried in vain, and why it gave no session.
+    failure: Option<Box<(ConnectionKey, SessionError)>>,
 }
 
 impl Heard {
@@ -71,6 +78,7 @@ impl Heard {
             notifies: false,
             encryption: Encryption::default(),
             is_us: false,
+            failure: None,
         }
     }
 }
@@ -82,6 +90,7 @@ pub(crate) struct Transmitter {
     name: String,
     pool: Pool,
     down: DownHosts,
+    detours: Detours,
     hosts: HostPermits,
     /// The word by which the greeting of this cluster is recognised.
     own_tag: Option<String>,
@@ -111,6 +120,16 @@ pub(crate) struct Transmission<'a> {
     pub(crate) fence: &'a dyn Fence,
 }
 
+impl Transmission<'_> {
+    /// Returns what another node must know to connect to a host. `None` if only this node may.
+    fn egress(&self, host: &Candidate) -> Option<Egress> {
+        let client = &self.destination.client;
+        let egress =
+            || Egress { source: client.source.clone(), personality: self.personality.to_owned() };
+        (client.via.is_none() && detours::is_shared(host.address)).then(egress)
+    }
+}
+
 impl Transmitter {
     pub(crate) fn new(
         connector: Arc<dyn Connector>,
@@ -125,6 +144,7 @@ impl Transmitter {
             name,
             pool,
             down,
+            detours: Detours::default(),
             hosts: HostPermits::default(),
             own_tag: None,
             sources,
@@ -203,8 +223,11 @@ impl Transmitter {
             while !asked.is_empty() {
                 let later = asked.split_off(asked.len().min(room));
                 what.fence.settled(&sent).await;
-                let Heard { answers, further, notifies, encryption, is_us } =
-                    self.transact(what, &candidate, connector, &asked).await;
+                let Heard { answers, further, notifies, encryption, is_us, failure } =
+                    self.transact_by_any_path(what, &candidate, connector, &asked).await;
+                if let Some(failure) = failure {
+                    self.note_failure(what, &candidate, *failure);
+                }
                 if is_us {
                     tries.end_at(&candidate);
                     own_preference = Some(candidate.preference);
@@ -248,14 +271,12 @@ impl Transmitter {
         let first = tries.next(is_up)?;
         let permit = self.hosts.enter(first.address, what.is_own).await;
         let client = &what.destination.client;
-        let ends = |host: &Candidate| {
-            let source =
-                self.sources.choose(client.source.as_deref(), what.personality, host.address.ip());
-            Some((source.ok()?.map(|source| source.address), host.address))
-        };
+        let ends = |host: &Candidate| self.ends(what, host);
+        let has_detour = |ends| self.detours.has(ends, self.clock.instant());
         let rival = tries
             .rival(&first, is_up)
-            .filter(|_| client.via.is_none() && !self.pool.has(first.address));
+            .filter(|_| client.via.is_none() && !self.pool.has(first.address))
+            .filter(|_| !ends(&first).is_some_and(has_detour));
         let Some((rival, (from, rival_from))) =
             rival.and_then(|it| ends(&first).zip(ends(&it)).map(|ends| (it, ends)))
         else {
@@ -272,6 +293,13 @@ impl Transmitter {
         tries.exchange(first, &rival);
         let permit = self.hosts.enter(rival.address, what.is_own).await;
         Some((rival, raced, permit))
+    }
+
+    /// Returns the addresses of a direct connection. `None` if this node lacks the transport's source.
+    fn ends(&self, what: &Transmission<'_>, host: &Candidate) -> Option<Ends> {
+        let name = what.destination.client.source.as_deref();
+        let source = self.sources.choose(name, what.personality, host.address.ip()).ok()?;
+        Some((source.map(|source| source.address), host.address))
     }
 
     /// Has deferred mail follow when a host is back, and explains why the host was left out, if nothing tells more.
@@ -299,17 +327,24 @@ impl Transmitter {
 
     /// Finds out whether a host that is down is back.
     pub(crate) async fn probe(&self, way: Way) {
-        let (address, tokens) = (way.line.to, self.tokens.as_ref());
-        let remote = Remote { line: &way.line, name: &way.name, token: None, tracer: &self.tracer };
-        match open(&*self.connector, tokens, remote, &self.name, CONNECT_TIMEOUT).await {
-            Ok(session) => {
-                session.quit().await;
-                self.down.mark_up(address);
-            }
+        let address = way.line.to;
+        match self.greet(&way.line, &way.name).await {
+            Ok(()) => self.down.mark_up(address),
             Err(error) if has_answered(&error) => self.down.mark_up(address),
+            Err(SessionError::Connect { .. }) if self.is_reached_by_another(&way).await => {
+                self.down.mark_up(address)
+            }
             Err(error) => self.down.mark_down(way, error.cause(), PROBE_PAUSE_MAX),
         }
         self.down.probed(address);
+    }
+
+    /// Opens a session, and ends it.
+    async fn greet(&self, line: &ConnectionKey, name: &str) -> Result<(), SessionError> {
+        let remote = Remote { line, name, token: None, tracer: &self.tracer };
+        let tokens = self.tokens.as_ref();
+        open(&*self.connector, tokens, remote, &self.name, CONNECT_TIMEOUT).await?.quit().await;
+        Ok(())
     }
 
     /// Runs one transaction with one host, for the recipients at the indexes `asked`.
@@ -318,6 +353,7 @@ impl Transmitter {
         what: &Transmission<'_>,
         candidate: &Candidate,
         connector: &dyn Connector,
+        path: Path,
         asked: &[usize],
     ) -> Heard {
         let recipients: Vec<Rcpt> = asked.iter().map(|i| what.recipients[*i].clone()).collect();
@@ -336,7 +372,10 @@ impl Transmitter {
                 Ok(line) => line,
                 Err(error) => return Heard::unopened(&error.into(), recipients.len()),
             };
-        if line.identity.helo_name.is_none() {
+        if let Path::Through(node) = path {
+            line.exit = what.egress(candidate).map(|egress| Box::new(Exit { node, egress }));
+        }
+        if line.identity.helo_name.is_none() && line.exit.is_none() {
             line.identity.helo_name = source.and_then(|source| source.helo_name.clone());
         }
         // Number of transactions that a connection had carried when the host accepted no more over
@@ -363,7 +402,7 @@ impl Transmitter {
             session.quit().await;
         }
         let opened = tokio::select! {
-            opened = self.open(what, candidate, connector, &line) => opened,
+            opened = self.open(what, candidate, connector, path, &line) => opened,
             () = what.fence.broken() => Err(SessionError::Fenced),
         };
         match opened {
@@ -387,7 +426,10 @@ impl Transmitter {
                 }
                 self.end(what, session, outcome).await
             }
-            Err(error) => Heard::unopened(&error, recipients.len()),
+            Err(error) => {
+                let heard = Heard::unopened(&error, recipients.len());
+                Heard { failure: Some(Box::new((line, error))), ..heard }
+            }
         }
     }
 
@@ -421,6 +463,7 @@ impl Transmitter {
             notifies,
             encryption,
             is_us: false,
+            failure: None,
         }
     }
 
@@ -469,32 +512,43 @@ impl Transmitter {
         what: &Transmission<'_>,
         candidate: &Candidate,
         connector: &dyn Connector,
+        path: Path,
         line: &ConnectionKey,
     ) -> Result<Session, SessionError> {
         let remote = Remote { line, name: &candidate.name, token: None, tracer: &self.tracer };
         let tokens = self.tokens.as_ref();
-        let opened = open(connector, tokens, remote, &self.name, CONNECT_TIMEOUT).await;
+        let limit = if path == Path::Direct { CONNECT_TIMEOUT } else { SECOND_CONNECT_TIMEOUT };
+        let opened = open(connector, tokens, remote, &self.name, limit).await;
         self.count(what, candidate, line, &opened);
-        match &opened {
-            Ok(_) => self.down.mark_up(candidate.address),
-            Err(error) if has_answered(error) => self.down.mark_up(candidate.address),
-            // These are faults of this machine.
-            Err(
-                SessionError::File(_)
-                | SessionError::Fenced
-                | SessionError::Connect { cause: Cause::NoRoute, .. },
-            ) => {}
-            Err(error) => {
-                let cause = error.cause();
-                let rule = (what.retry)(DeliveryError { cause, mx: Some(candidate.mx) });
-                let to =
-                    what.recipients.first().map_or("", |to| AddrSpec::new(&to.address).domain());
-                let (name, line, domain) = (candidate.name.clone(), line.clone(), to.to_owned());
-                let most = rule.next(Duration::ZERO).unwrap_or(PROBE_PAUSE_MAX);
-                self.down.mark_down(Way { name, line, domain, is_own: what.is_own }, cause, most);
-            }
+        if opened.as_ref().err().is_none_or(has_answered) {
+            self.down.mark_up(candidate.address);
         }
         opened
+    }
+
+    /// Marks a host as down, if that is why no path has led to a session.
+    fn note_failure(
+        &self,
+        what: &Transmission<'_>,
+        host: &Candidate,
+        (line, error): (ConnectionKey, SessionError),
+    ) {
+        let cause = error.cause();
+        let is_our_fault = cause == Cause::NoRoute
+            || matches!(error, SessionError::File(_) | SessionError::Fenced);
+        if is_our_fault || has_answered(&error) {
+            return;
+        }
+        let rule = (what.retry)(DeliveryError { cause, mx: Some(host.mx) });
+        let domain = what.recipients.first().map_or("", |to| AddrSpec::new(&to.address).domain());
+        let way = Way {
+            name: host.name.clone(),
+            line: ConnectionKey { exit: None, ..line },
+            domain: domain.to_owned(),
+            is_own: what.is_own,
+            egress: what.egress(host),
+        };
+        self.down.mark_down(way, cause, rule.next(Duration::ZERO).unwrap_or(PROBE_PAUSE_MAX));
     }
 }
 

@@ -6,7 +6,7 @@ mod rejected;
 use std::{
     collections::HashSet,
     net::{IpAddr, SocketAddr},
-    path::Path,
+    path::{Path, PathBuf},
     sync::{Arc, Mutex},
     thread,
     time::{Duration, Instant},
@@ -73,6 +73,11 @@ impl Searcher {
         let log = Place { dir: log.to_owned(), prefix: "events.jsonl" };
         let [searches, quick_searches] = [(); 2].map(|()| Arc::new(Semaphore::new(SEARCHES_MAX)));
         Self { index: Arc::new(Index::new(log.clone())), log, history, searches, quick_searches }
+    }
+
+    /// Returns the file to which events are written now.
+    pub(crate) fn newest_file(&self) -> PathBuf {
+        self.log.dir.join(self.log.prefix)
     }
 
     /// Starts a search, which ends early if the stream is dropped.

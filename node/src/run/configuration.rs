@@ -13,6 +13,7 @@ use super::{
 };
 use crate::{
     config::NodeConfig,
+    shared::grace::{CurrentGrace, Grace},
     smtp::{Certificates, Policy, Rules},
 };
 
@@ -144,10 +145,17 @@ pub(super) fn warn_of_certificates(configuration: &Configuration, certificates: 
 }
 
 /// The configuration that is active now.
-pub(super) struct CurrentRules(pub(super) watch::Receiver<Arc<Configuration>>);
+pub(super) struct CurrentRules {
+    pub(super) configuration: watch::Receiver<Arc<Configuration>>,
+    pub(super) grace: CurrentGrace,
+}
 
 impl Rules for CurrentRules {
     fn current(&self) -> Arc<dyn Policy> {
-        self.0.borrow().clone()
+        self.configuration.borrow().clone()
+    }
+
+    fn grace(&self) -> Option<(Arc<Grace>, Arc<Configuration>)> {
+        Some((self.grace.get()?, self.configuration.borrow().clone()))
     }
 }

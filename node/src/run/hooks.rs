@@ -11,7 +11,7 @@ use futures::stream::BoxStream;
 use ppsw_control::{
     Appearances, CompileError, Compiled, ConfigurationHooks, DiagnosticHooks, DrainHooks, DryRun,
     HookError::{self, Invalid, Refused, Starting},
-    QueueHooks, Recall, SharedStateHooks, StatusHooks, Unconfigured, Wanted,
+    QueueHooks, Recall, SharedStateHooks, StatusHooks, Suspension, Unconfigured, Wanted,
     versions::Files,
 };
 use ppsw_policy::Configuration;
@@ -23,7 +23,10 @@ use ppsw_spool::{
 };
 use tokio::sync::watch;
 
-use super::live::{self, Live};
+use super::{
+    impact::Assessment,
+    live::{self, Live},
+};
 use crate::{
     client::{callout::Caller, sts::StsPolicies},
     deliver::{Deliverer, Programs, tls_reports::TlsSessions},
@@ -32,10 +35,11 @@ use crate::{
     observe::{history::HistoryWriter, maillog::MailLog, search::Searcher, trace::Tracer},
     run::explain::Explainer,
     shared::{
-        batv::BatvSenders, broadcast::Broadcast, rates, received::ReceivedReports, reputation,
+        batv::BatvSenders, broadcast::Broadcast, grace::CurrentGrace, rates,
+        received::ReceivedReports, reputation,
     },
     smtp::FrontEnd,
-    sys::contain::Suspects,
+    sys::{blocking, contain::Suspects},
 };
 
 /// Connects the control plane with the parts of this node. Until they are attached, it answers like
@@ -43,7 +47,9 @@ use crate::{
 #[derive(Default)]
 pub(super) struct Hooks {
     draining: AtomicBool,
-    parts: OnceLock<(Arc<FrontEnd>, Deliverer)>,
+    pub(super) parts: OnceLock<(Arc<FrontEnd>, Deliverer)>,
+    pub(super) dns: OnceLock<Arc<crate::dns::Resolver>>,
+    pub(super) sources: OnceLock<crate::config::Sources>,
     log: OnceLock<MailLog>,
     explainer: OnceLock<Explainer>,
     domains: OnceLock<Domains>,
@@ -56,6 +62,7 @@ pub(super) struct Hooks {
     pub(super) tls_sessions: TlsSessions,
     pub(super) received_reports: ReceivedReports,
     pub(super) live: Live,
+    pub(super) grace: CurrentGrace,
     pub(super) lists: Lists,
     pub(super) tracer: Tracer,
     pub(super) programs: OnceLock<Programs>,
@@ -258,6 +265,35 @@ impl ConfigurationHooks for Hooks {
 
     fn running(&self) -> Option<Arc<dyn Compiled>> {
         self.live.compiled()
+    }
+
+    async fn assess(
+        &self,
+        new: Arc<dyn Compiled>,
+        partitions: Vec<Partition>,
+    ) -> Result<pb::PushImpact, HookError> {
+        let new = live::configuration_of(&*new).ok_or(Starting)?;
+        let running = self.live.running().ok_or(Starting)?;
+        let log = self.searcher.get().ok_or(Starting)?.newest_file();
+        let baseline = self.grace.get().and_then(|grace| grace.baseline.clone());
+        // The simulation never waits, so it needs a thread of its own.
+        let assess = move || {
+            let assessment = Assessment::new(baseline.as_ref(), &running, &new);
+            futures::executor::block_on(assessment.run(&partitions, &log))
+        };
+        Ok(blocking::run(assess).await)
+    }
+
+    fn begin_grace(&self, suspension: Suspension, baseline: Option<Arc<dyn Compiled>>) {
+        self.grace.begin(suspension, baseline.as_deref().and_then(live::configuration_of));
+    }
+
+    fn end_grace(&self) {
+        self.grace.end();
+    }
+
+    fn grace_has_deferred(&self) -> bool {
+        self.grace.get().is_some_and(|grace| grace.has_deferred())
     }
 
     fn diff(

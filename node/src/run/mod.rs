@@ -10,7 +10,9 @@ use crate::{config::NodeConfig, sys::contain};
 
 mod configuration;
 pub mod explain;
+mod healing;
 mod hooks;
+mod impact;
 mod live;
 mod load_metrics;
 mod lock;

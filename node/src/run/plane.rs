@@ -65,6 +65,7 @@ async fn start_plane(config: &NodeConfig, hooks: Arc<Hooks>) -> Result<Plane, Pl
         timing: Timing::default(),
         takeover_grace: config.takeover_grace,
         drain_notice: config.drain_notice,
+        self_healing: config.self_healing,
         segment_bytes: config.segment_bytes,
         cache_bytes: config.cache_bytes,
     };

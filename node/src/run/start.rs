@@ -176,6 +176,9 @@ impl Node<'_> {
     }
 
     fn client(&self, tasks: &mut Tasks) -> Result<Outgoing, Failure> {
+        self.dns.compare_with(Arc::new(self.plane.clone()));
+        self.hooks.dns.get_or_init(|| self.dns.clone());
+        self.hooks.sources.get_or_init(|| self.config.sources());
         let direct = Arc::new(TcpConnector::default());
         let web = Arc::new(HttpsFetcher::new(self.dns.clone(), direct, sts::FETCH)?.for_policies());
         let ca_file = self.config.sts_ca_file.clone();
@@ -209,6 +212,7 @@ impl Node<'_> {
         let Self { config, hooks, plane, .. } = *self;
         let router = ConfiguredRouter::new(self.configuration.clone(), self.dns.clone())
             .with_retry(config.retry.as_ref())
+            .with_grace(hooks.grace.clone())
             .with_sts(outgoing.sts.clone(), hooks.tls_sessions.clone())
             .with_tagged(hooks.tagged.clone());
         let dir = config.data.join(PROGRAMS_DIR);
@@ -255,7 +259,10 @@ impl Node<'_> {
         Ok(Arc::new(FrontEnd {
             cluster_tag: LoopGuard::new(&self.plane.cluster_id()).greeting_tag(),
             host_name: self.name(),
-            rules: Arc::new(CurrentRules(self.configuration.clone())),
+            rules: Arc::new(CurrentRules {
+                configuration: self.configuration.clone(),
+                grace: self.hooks.grace.clone(),
+            }),
             eval_context: EvaluationContext {
                 dns: self.dns.clone(),
                 facts: Arc::new(NodeLoad { spool: plane.spool(), plane: plane.clone(), load }),

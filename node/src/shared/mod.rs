@@ -5,6 +5,7 @@ pub(crate) mod batv;
 pub(crate) mod broadcast;
 pub(crate) mod cache;
 pub(crate) mod daily;
+pub(crate) mod grace;
 pub(crate) mod leader;
 pub(crate) mod password_uses;
 pub(crate) mod rates;

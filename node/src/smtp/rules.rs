@@ -10,9 +10,15 @@ use ppsw_policy::{
 };
 use ppsw_spool::queue::SenderKind;
 
+use crate::shared::grace::Grace;
+
 /// Provides the current configuration, which may change between two commands.
 pub trait Rules: Send + Sync + 'static {
     fn current(&self) -> Arc<dyn Policy>;
+    /// Returns the grace period after a push, if one is in force, and the configuration that it belongs to.
+    fn grace(&self) -> Option<(Arc<Grace>, Arc<Configuration>)> {
+        None
+    }
 }
 
 /// One version of the configuration, as sessions see it.

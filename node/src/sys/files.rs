@@ -2,7 +2,8 @@
 #![allow(clippy::disallowed_methods, reason = "this is the module that owns files")]
 
 use std::{
-    fs, io,
+    fs,
+    io::{self, Read as _, Seek as _},
     path::Path,
     sync::atomic::{AtomicU64, Ordering},
     time::UNIX_EPOCH,
@@ -19,6 +20,20 @@ pub fn load_average() -> Option<f64> {
 /// Reads a file of `/proc`.
 pub(crate) fn read_proc(name: &str) -> Option<String> {
     fs::read_to_string(Path::new("/proc").join(name)).ok()
+}
+
+/// Reads at most `limit` bytes from the end of a file.
+pub(crate) fn read_end(path: &Path, limit: u64) -> io::Result<Vec<u8>> {
+    // A log may be a link to a pipe, which must not be opened.
+    let metadata = fs::metadata(path)?;
+    if !metadata.is_file() {
+        return Err(io::Error::other("it is not a regular file"));
+    }
+    let mut file = fs::File::open(path)?;
+    file.seek(io::SeekFrom::Start(metadata.len().saturating_sub(limit)))?;
+    let mut bytes = Vec::new();
+    file.take(limit).read_to_end(&mut bytes)?;
+    Ok(bytes)
 }
 
 /// Counts the open file descriptors of this process, without the one that the count itself needs.

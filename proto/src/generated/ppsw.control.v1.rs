@@ -1158,6 +1158,58 @@ pub struct StandingRule {
     /// Permanent refusals and failures become temporary ones; then there is no order and no destination. Feature level 6.
     #[prost(bool, tag = "50")]
     pub soft_bounce: bool,
+    /// The failures that a push has caused are temporary. Only `Activate` creates such a rule. Feature level 7.
+    #[prost(message, optional, tag = "51")]
+    pub grace: ::core::option::Option<PushGrace>,
+}
+/// The grace period after a push.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PushGrace {
+    /// The version whose push began it.
+    #[prost(uint64, tag = "1")]
+    pub version: u64,
+    /// The version that was active before. 0: the nodes' own directories.
+    #[prost(uint64, tag = "2")]
+    pub baseline: u64,
+    /// Many recipients are known to be refused. Otherwise, they only take another route.
+    #[prost(bool, tag = "3")]
+    pub refuses: bool,
+}
+/// What a new version would do to samples of the mail.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PushImpact {
+    #[prost(message, optional, tag = "1")]
+    pub queued: ::core::option::Option<ImpactCounts>,
+    /// Recently accepted, whether or not they are still queued.
+    #[prost(message, optional, tag = "2")]
+    pub recent: ::core::option::Option<ImpactCounts>,
+    /// Some of the refused recipients, with the reasons.
+    #[prost(string, repeated, tag = "3")]
+    pub examples: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// What was not checked, for people.
+    #[prost(string, repeated, tag = "4")]
+    pub gaps: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The partitions from which the sample of the queue was taken.
+    #[prost(uint32, repeated, tag = "5")]
+    pub partitions: ::prost::alloc::vec::Vec<u32>,
+    /// During a grace period: the recipients that are treated as before it again, and those that still are not.
+    #[prost(uint64, tag = "6")]
+    pub repaired: u64,
+    #[prost(uint64, tag = "7")]
+    pub unrepaired: u64,
+}
+/// Numbers of recipients.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImpactCounts {
+    #[prost(uint64, tag = "1")]
+    pub checked: u64,
+    #[prost(uint64, tag = "2")]
+    pub refused: u64,
+    #[prost(uint64, tag = "3")]
+    pub rerouted: u64,
+    /// There are more than were checked.
+    #[prost(bool, tag = "4")]
+    pub partial: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Shed {
@@ -1533,6 +1585,9 @@ pub struct Activate {
     pub expected: u64,
     #[prost(message, optional, tag = "3")]
     pub credit: ::core::option::Option<Credit>,
+    /// The grace period from now on. Any earlier one ends. From feature level 7 on.
+    #[prost(message, optional, tag = "6")]
+    pub grace: ::core::option::Option<StandingRule>,
     #[prost(oneof = "activate::Version", tags = "4, 5")]
     pub version: ::core::option::Option<activate::Version>,
 }
@@ -1912,6 +1967,20 @@ pub struct ReachPiece {
     pub to: ::prost::alloc::string::String,
     #[prost(bytes = "bytes", tag = "2")]
     pub content: ::prost::bytes::Bytes,
+    /// In the first piece: connect to a server elsewhere, as for the node's own mail. From feature level 7 on.
+    #[prost(message, optional, tag = "3")]
+    pub egress: ::core::option::Option<Egress>,
+    /// In the first piece of the answer to that: the name that belongs to the source address.
+    #[prost(string, tag = "4")]
+    pub helo_name: ::prost::alloc::string::String,
+}
+/// The facts by which a node chooses its source address.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Egress {
+    #[prost(string, optional, tag = "1")]
+    pub source: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, tag = "2")]
+    pub personality: ::prost::alloc::string::String,
 }
 /// The first one has the program; its input follows.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2618,6 +2687,62 @@ pub struct NodeReport {
     /// The revision of the state, if this node leads the control group with a lease.
     #[prost(uint64, optional, tag = "96")]
     pub confirmed_revision: ::core::option::Option<u64>,
+    #[prost(message, repeated, tag = "97")]
+    pub faults: ::prost::alloc::vec::Vec<NodeFault>,
+    /// It leaves its work to the others because of a fault.
+    #[prost(bool, tag = "98")]
+    pub stands_aside: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NodeFault {
+    #[prost(enumeration = "FaultKind", tag = "1")]
+    pub kind: i32,
+    /// A sentence without its subject, which is the node.
+    #[prost(string, tag = "2")]
+    pub text: ::prost::alloc::string::String,
+}
+/// A test whose input no stranger can choose.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SelfCheck {
+    #[prost(enumeration = "FaultKind", tag = "1")]
+    pub kind: i32,
+    /// The domain or the scanner.
+    #[prost(string, tag = "2")]
+    pub subject: ::prost::alloc::string::String,
+    #[prost(bool, tag = "3")]
+    pub passed: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckupRequest {
+    /// The scanners that fail for the caller, and which this node should therefore test too.
+    #[prost(string, repeated, tag = "1")]
+    pub scanners: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Must stay small enough to pass a link that drops large packets.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CheckupReply {
+    #[prost(message, repeated, tag = "1")]
+    pub checks: ::prost::alloc::vec::Vec<SelfCheck>,
+    #[prost(bool, tag = "2")]
+    pub ready: bool,
+    #[prost(bool, tag = "3")]
+    pub stands_aside: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ResolveRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub record_type: u32,
+    /// The answer must say reliably whether DNSSEC protects it.
+    #[prost(bool, tag = "3")]
+    pub checked: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ResolveReply {
+    /// A DNS message.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub response: ::prost::bytes::Bytes,
 }
 /// A copy of a replica that had committed entries which its leader lacked.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3420,6 +3545,12 @@ pub struct ActivatedEverywhere {
     /// The findings of the open-relay check that a push has overruled.
     #[prost(string, repeated, tag = "70")]
     pub open_relays: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Only for a push.
+    #[prost(message, optional, tag = "71")]
+    pub impact: ::core::option::Option<PushImpact>,
+    /// The grace period that is in force now.
+    #[prost(message, optional, tag = "72")]
+    pub grace: ::core::option::Option<StandingRule>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeftBehind {
@@ -3914,6 +4045,9 @@ pub struct StatusReply {
     /// Set while refusals and failures are softened.
     #[prost(message, optional, tag = "50")]
     pub soft_bounce: ::core::option::Option<StandingRule>,
+    /// Set during the grace period after a push.
+    #[prost(message, optional, tag = "51")]
+    pub push_grace: ::core::option::Option<StandingRule>,
     /// The CA and credentials.
     #[prost(message, repeated, tag = "80")]
     pub certificates: ::prost::alloc::vec::Vec<CertificateInfo>,
@@ -4569,6 +4703,53 @@ impl Source {
         }
     }
 }
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum FaultKind {
+    Unknown = 0,
+    /// It cannot connect to a mail server.
+    Connect = 1,
+    /// A mail server refuses its address.
+    Blocked = 2,
+    /// Its resolver denies some names.
+    Names = 3,
+    Resolver = 4,
+    Scanner = 5,
+    Disk = 6,
+    Links = 7,
+}
+impl FaultKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unknown => "FAULT_KIND_UNKNOWN",
+            Self::Connect => "FAULT_KIND_CONNECT",
+            Self::Blocked => "FAULT_KIND_BLOCKED",
+            Self::Names => "FAULT_KIND_NAMES",
+            Self::Resolver => "FAULT_KIND_RESOLVER",
+            Self::Scanner => "FAULT_KIND_SCANNER",
+            Self::Disk => "FAULT_KIND_DISK",
+            Self::Links => "FAULT_KIND_LINKS",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "FAULT_KIND_UNKNOWN" => Some(Self::Unknown),
+            "FAULT_KIND_CONNECT" => Some(Self::Connect),
+            "FAULT_KIND_BLOCKED" => Some(Self::Blocked),
+            "FAULT_KIND_NAMES" => Some(Self::Names),
+            "FAULT_KIND_RESOLVER" => Some(Self::Resolver),
+            "FAULT_KIND_SCANNER" => Some(Self::Scanner),
+            "FAULT_KIND_DISK" => Some(Self::Disk),
+            "FAULT_KIND_LINKS" => Some(Self::Links),
+            _ => None,
+        }
+    }
+}
 /// An operator's action on queued messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -5121,6 +5302,50 @@ pub mod node_client {
                 .insert(GrpcMethod::new("ppsw.control.v1.Node", "Probe"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns the results of this node's last checks of itself. From feature level 7 on.
+        pub async fn checkup(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CheckupRequest>,
+        ) -> std::result::Result<tonic::Response<super::CheckupReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ppsw.control.v1.Node/Checkup",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ppsw.control.v1.Node", "Checkup"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Asks this node's name servers. From feature level 7 on.
+        pub async fn resolve(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ResolveRequest>,
+        ) -> std::result::Result<tonic::Response<super::ResolveReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ppsw.control.v1.Node/Resolve",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ppsw.control.v1.Node", "Resolve"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Makes this node the only voter of a partition that has lost its quorum. From feature level 7 on.
         pub async fn rebuild(
             &mut self,
@@ -5410,6 +5635,28 @@ pub mod node_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("ppsw.control.v1.Node", "Prepare"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Tries a version that was prepared on the mail of this node.
+        pub async fn assess(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PrepareRequest>,
+        ) -> std::result::Result<tonic::Response<super::PushImpact>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ppsw.control.v1.Node/Assess",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ppsw.control.v1.Node", "Assess"));
             self.inner.unary(req, path, codec).await
         }
         /// Reads the wall clock of this node. Older nodes answer UNIMPLEMENTED.
@@ -5850,6 +6097,16 @@ pub mod node_server {
             &self,
             request: tonic::Request<super::ProbeRequest>,
         ) -> std::result::Result<tonic::Response<super::ProbeReply>, tonic::Status>;
+        /// Returns the results of this node's last checks of itself. From feature level 7 on.
+        async fn checkup(
+            &self,
+            request: tonic::Request<super::CheckupRequest>,
+        ) -> std::result::Result<tonic::Response<super::CheckupReply>, tonic::Status>;
+        /// Asks this node's name servers. From feature level 7 on.
+        async fn resolve(
+            &self,
+            request: tonic::Request<super::ResolveRequest>,
+        ) -> std::result::Result<tonic::Response<super::ResolveReply>, tonic::Status>;
         /// Makes this node the only voter of a partition that has lost its quorum. From feature level 7 on.
         async fn rebuild(
             &self,
@@ -5936,6 +6193,11 @@ pub mod node_server {
             &self,
             request: tonic::Request<super::PrepareRequest>,
         ) -> std::result::Result<tonic::Response<super::PrepareReply>, tonic::Status>;
+        /// Tries a version that was prepared on the mail of this node.
+        async fn assess(
+            &self,
+            request: tonic::Request<super::PrepareRequest>,
+        ) -> std::result::Result<tonic::Response<super::PushImpact>, tonic::Status>;
         /// Reads the wall clock of this node. Older nodes answer UNIMPLEMENTED.
         async fn time(
             &self,
@@ -6300,6 +6562,92 @@ pub mod node_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ProbeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ppsw.control.v1.Node/Checkup" => {
+                    #[allow(non_camel_case_types)]
+                    struct CheckupSvc<T: Node>(pub Arc<T>);
+                    impl<T: Node> tonic::server::UnaryService<super::CheckupRequest>
+                    for CheckupSvc<T> {
+                        type Response = super::CheckupReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CheckupRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Node>::checkup(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CheckupSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ppsw.control.v1.Node/Resolve" => {
+                    #[allow(non_camel_case_types)]
+                    struct ResolveSvc<T: Node>(pub Arc<T>);
+                    impl<T: Node> tonic::server::UnaryService<super::ResolveRequest>
+                    for ResolveSvc<T> {
+                        type Response = super::ResolveReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ResolveRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Node>::resolve(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ResolveSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -6868,6 +7216,49 @@ pub mod node_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = PrepareSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ppsw.control.v1.Node/Assess" => {
+                    #[allow(non_camel_case_types)]
+                    struct AssessSvc<T: Node>(pub Arc<T>);
+                    impl<T: Node> tonic::server::UnaryService<super::PrepareRequest>
+                    for AssessSvc<T> {
+                        type Response = super::PushImpact;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PrepareRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Node>::assess(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AssessSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

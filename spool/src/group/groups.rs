@@ -3,7 +3,10 @@
 use std::{
     collections::BTreeMap,
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError, Weak,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use futures::future::BoxFuture;
@@ -56,6 +59,7 @@ struct Inner {
     failure: watch::Sender<Option<String>>,
     neighbours: Arc<Neighbours>,
     peers: Arc<Peers>,
+    abstains: Arc<AtomicBool>,
     ends: Arc<LogEnds>,
     /// Runs from the first group on.
     background: Mutex<Option<JoinHandle<()>>>,
@@ -101,6 +105,7 @@ impl Groups {
             failure,
             neighbours,
             peers,
+            abstains: Arc::default(),
             ends,
             background: Mutex::default(),
         };
@@ -143,6 +148,7 @@ impl Groups {
             clock: inner.clock.clone(),
             neighbours: inner.neighbours.clone(),
             peers: inner.peers.clone(),
+            abstains: inner.abstains.clone(),
             catch_up: inner.catch_up.clone(),
             ends: inner.ends.clone(),
             promises: Arc::default(),
@@ -274,6 +280,13 @@ impl Groups {
             }));
         });
         written.await.is_ok()
+    }
+
+    /// Stops or resumes all requests of this node's replicas, so that the others elect new leaders. The
+    /// replicas still vote and store entries. Unlike a transfer, this needs no successor that has all
+    /// entries, and it can be taken back.
+    pub fn abstain(&self, abstains: bool) {
+        self.inner.abstains.store(abstains, Ordering::Relaxed);
     }
 
     /// The gRPC service that serves the other nodes. Mount it behind a check that the peer is a

@@ -5,7 +5,10 @@
 
 use std::{
     future::Future,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -59,6 +62,8 @@ pub(crate) struct Factory {
     pub(super) clock: Arc<dyn Clock>,
     pub(super) neighbours: Arc<Neighbours>,
     pub(super) peers: Arc<Peers>,
+    /// See [`super::Groups::abstain`].
+    pub(super) abstains: Arc<AtomicBool>,
     pub(super) catch_up: Arc<RateLimit>,
     pub(super) ends: Arc<LogEnds>,
     pub(super) promises: Arc<Promises>,
@@ -136,6 +141,9 @@ type Answer<T> = Result<T, RPCError<TypeConfig>>;
 
 impl Peer {
     fn client(&self, which: PeerChannel) -> Answer<RaftClient<Channel>> {
+        if self.of.abstains.load(Ordering::Relaxed) {
+            return Err(unreachable("this node leaves the leadership to others".to_owned()));
+        }
         let Some(channel) = self.of.dial.channel(self.node, which) else {
             let unknown = unreachable(format!("node {} has no known address", self.node));
             return self.of.ended(self.node, which, Err(unknown));
@@ -273,7 +281,8 @@ impl Peer {
             let mut exchange = exchange?;
             let answer = exchange.next().await?;
             // After an error, a conflict or a higher vote, the remaining replies are useless.
-            let goes_on = matches!(answer, Ok(Ok(_)));
+            let goes_on =
+                matches!(answer, Ok(Ok(_))) && !exchange.of.abstains.load(Ordering::Relaxed);
             Some((answer, goes_on.then_some(exchange)))
         });
         Ok(Box::pin(answers))

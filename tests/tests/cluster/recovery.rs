@@ -269,7 +269,7 @@ fn bad_push_is_undone() {
     cluster.apply_config();
     assert_ne!(export(&cluster), good);
     let version = &versions["active"];
-    Procedure::of(OPERATIONS, "Undo a bad push").with("VERSION", version).run(&mut cluster, 1);
+    Procedure::of(OPERATIONS, "Undo a wrong push").with("VERSION", version).run(&mut cluster, 1);
     assert_eq!(export(&cluster), good);
 }
 

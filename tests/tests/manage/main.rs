@@ -11,6 +11,7 @@
 mod conditions;
 mod dns_check;
 mod explain;
+mod grace;
 mod mail_log;
 mod manager_pages;
 mod operators;

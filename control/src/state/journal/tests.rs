@@ -20,7 +20,7 @@ fn state() -> State {
     state.settings.feature_level = JOURNAL_LEVEL;
     let version = pb::NewVersion { manifest: BlobHash::of(b"m").to_bytes(), ..Default::default() };
     let version = Some(pb::activate::Version::Push(version));
-    let push = pb::Activate { id: id(0), expected: 0, credit: credit(), version };
+    let push = pb::Activate { id: id(0), expected: 0, credit: credit(), version, grace: None };
     assert!(matches!(state.apply(&encode_command(Change::Activate(push))), Reply::Value(_)));
     state
 }

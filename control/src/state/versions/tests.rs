@@ -23,6 +23,7 @@ fn hash(n: u64) -> Bytes {
 fn push(n: u64, expected: u64) -> Change {
     let content = pb::NewVersion { manifest: hash(n), ..Default::default() };
     Change::Activate(pb::Activate {
+        grace: None,
         id: id(n),
         expected,
         credit: Some(credit(&format!("admin-{n}"))),
@@ -32,6 +33,7 @@ fn push(n: u64, expected: u64) -> Change {
 
 fn roll_back(n: u64, expected: u64, version: u64) -> Change {
     Change::Activate(pb::Activate {
+        grace: None,
         id: id(n),
         expected,
         credit: Some(credit("admin")),

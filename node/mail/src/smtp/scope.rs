@@ -1,5 +1,7 @@
 //! Tells what a server's refusal is about. Pacing, callouts and the bounces of lists all ask here.
 
+use std::net::IpAddr;
+
 use crate::message::Status;
 
 /// The subject of a refusal, from the narrowest to the widest.
@@ -119,9 +121,7 @@ const KNOWN: [Known; 21] = [
 /// Classifies a refusal by its code, its enhanced status code if it has one, and its text.
 #[must_use]
 pub fn classify(step: Step, code: u16, status: Option<Status>, text: &str) -> Meaning {
-    // An address in the reply is chosen by the sender, and says nothing about the server.
-    let words: Vec<&str> = text.split(' ').filter(|word| !word.contains('@')).collect();
-    let words = words.join(" ").to_ascii_lowercase();
+    let words = words_of(text);
     let is_temporary = code < 500;
     let mut rows = KNOWN.iter().filter(|row| is_temporary || row.limit.is_none());
     let row = rows.find(|row| row.matches(status, &words));
@@ -140,6 +140,36 @@ pub fn classify(step: Step, code: u16, status: Option<Status>, text: &str) -> Me
         limit: row.and_then(|row| row.limit),
         is_known: known.is_some(),
     }
+}
+
+/// Whether a refusal is about our IP address and nothing else, so that another address may try. This is stricter than
+/// [`Scope::Source`], because a decision about the mail, its sender or its rate must not be evaded.
+#[must_use]
+pub fn blocks_our_address(step: Step, code: u16, text: &str) -> bool {
+    const OF_OTHER_THINGS: &str = " rate |too many|volume|greylist|graylist|sender address|sender domain|\
+        sending domain|your domain|content|contain|this message|virus| url|uribl|surbl|dbl.|spf|dkim|dmarc";
+    const OF_ADDRESS: &str = "client host|blocked using|dnsbl| rbl|reverse dns|ptr record|relay access|relaying denied|unable to relay";
+    const OF_BLOCKING: &str =
+        "block|blacklist|black list|listed|banned|spamhaus|not accepted|not allowed|not authorized";
+    let words = words_of(text);
+    let has = |phrases: &str| phrases.split('|').any(|phrase| words.contains(phrase));
+    let is_limit = classify(step, code, Status::find(text), text).limit.is_some();
+    if is_limit || has(OF_RATE) || has(OF_OTHER_THINGS) || has(OF_UNKNOWN_USERS) {
+        return false;
+    }
+    let is_ip =
+        |word: &str| word == "ip" || word.trim_end_matches(['.', ':']).parse::<IpAddr>().is_ok();
+    let names_ip = words.split([' ', '[', ']', '(', ')', ',', ';']).any(is_ip);
+    let is_permanent = code >= 500;
+    has(OF_ADDRESS)
+        || names_ip && (has(OF_BLOCKING) || is_permanent && has("reputation"))
+        || step == Step::Connect && is_permanent
+}
+
+/// Leaves out mail addresses, which the sender chooses, and which say nothing about the server.
+fn words_of(text: &str) -> String {
+    let words: Vec<&str> = text.split(' ').filter(|word| !word.contains('@')).collect();
+    words.join(" ").to_ascii_lowercase()
 }
 
 impl Scope {
@@ -202,6 +232,28 @@ mod tests {
             (Data, "550 5.7.509 Access denied", Message, None),
         ] {
             assert_eq!(meaning(step, reply), Meaning { scope, limit, is_known: true }, "{reply}");
+        }
+    }
+
+    #[test]
+    fn only_refusals_of_our_address_may_be_taken_to_another() {
+        for (step, reply, expected) in [
+            (Connect, "554 No service for you", true),
+            (Rcpt, "554 5.7.1 Client host [192.0.2.3] blocked using bl.example.org", true),
+            (Rcpt, "550 192.0.2.3 is listed at bl.spam.example", true),
+            (Mail, "550 5.7.606 Access denied, banned sending IP [2001:db8::3]", true),
+            (Rcpt, "450 4.7.25 Client host rejected: cannot find your hostname", true),
+            (Connect, "554 Too many connections from 192.0.2.3", false),
+            (Connect, "421 Come back later", false),
+            (Rcpt, "450 4.2.0 Client host rejected: Greylisted", false),
+            (Rcpt, "550 5.7.1 <dnsbl@example.org>: Go away", false),
+            (Rcpt, "554 5.7.1 Sender address [a@example.org] blocked using bl.example.org", false),
+            (Data, "550 5.7.28 An unusual rate of mail from your IP address was blocked", false),
+            (Data, "550 5.7.1 [192.0.2.3] This message is likely spam, and was blocked", false),
+            (Data, "554 5.7.1 A URL is on a blacklist", false),
+        ] {
+            let code = reply[..3].parse().unwrap();
+            assert_eq!(blocks_our_address(step, code, reply), expected, "{reply}");
         }
     }
 

@@ -286,6 +286,13 @@ impl Configuration {
         self.needs_of(acl)?.content.clone()
     }
 
+    /// Returns the filters that the ACLs use, by their names.
+    #[must_use]
+    pub fn used_filters(&self) -> BTreeMap<&str, &crate::Filter> {
+        let content = self.needs.iter().filter_map(|needs| needs.content.as_ref());
+        content.flat_map(|needs| &needs.filters).map(|filter| (&*filter.name, &**filter)).collect()
+    }
+
     fn needs_of(&self, acl: &str) -> Option<&AclNeeds> {
         self.needs.get(self.acls.iter().position(|known| known.name == acl)?)
     }

@@ -100,6 +100,11 @@ pub trait Dns: Send + Sync + 'static {
         if addresses.is_empty() { Err(DnsError::NoRecord) } else { Ok(addresses) }
     }
 
+    /// The addresses of an entry in a DNS list. Most names have none, so no other node is asked to confirm that.
+    async fn listing(&self, name: &str) -> Result<Vec<IpAddr>, DnsError> {
+        self.addresses(name).await
+    }
+
     /// The addresses that `/etc/hosts` has for a name.
     fn in_hosts_file(&self, _host: &str) -> Vec<IpAddr> {
         Vec::new()

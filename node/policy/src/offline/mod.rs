@@ -6,12 +6,14 @@
 //! `route` and `session` with `--offline`.
 
 pub mod cases;
+mod comparison;
 mod content;
 mod expectation;
 mod session;
 mod simulator;
 mod zone;
 
+pub use comparison::{Comparison, Difference, changed_targets};
 pub use content::Content;
 pub use session::Session;
 pub use simulator::{Client, Envelope, Fate, Outcome, Recipient, Simulator};

@@ -47,6 +47,7 @@ enum Fault {
 }
 
 /// Answers from a zone.
+#[derive(Default)]
 pub(super) struct OfflineDns {
     pub(super) zone: Arc<Zone>,
     pub(super) guesses: Arc<Guesses>,

@@ -3,6 +3,7 @@
 mod bad_day;
 mod client;
 mod contain;
+mod detours;
 mod dialogue;
 pub(crate) mod fake;
 mod families;

@@ -7,7 +7,7 @@ use hickory_resolver::proto::rr::{Name, RData, RecordType};
 use ppsw_policy::dns::{Dane, DnsError, Tlsa};
 use ppsw_spool::env::{Clock as _, SystemClock};
 
-use super::{Found, Missing, Resolver};
+use super::{Care, Found, Missing, Resolver};
 use crate::dns::name;
 
 /// TLSA records of a server that count. During a change of keys, some publish four.
@@ -107,7 +107,7 @@ impl Inquiry<'_> {
 
     /// Asks for records and their DNSSEC state. Returns `None` if they do not exist.
     async fn ask(&mut self, name: Name, kind: RecordType) -> Result<Option<Found>, DnsError> {
-        let (answer, time) = match self.resolver.question(name, kind, true).await {
+        let (answer, time) = match self.resolver.question(name, kind, Care::Checked).await {
             Ok(found) => {
                 let time = found.time;
                 (Some(found), time)

@@ -1,6 +1,7 @@
 //! A resolver that asks recursive servers, with its own cache and limits.
 
 mod dane;
+pub(super) mod peers;
 
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
@@ -61,6 +62,18 @@ pub struct Resolver {
     /// Whether all servers are on this machine. Only then nobody can change what they say about
     /// DNSSEC on the way (RFC 7672 §2.1.1).
     local: bool,
+    comparisons: peers::Comparisons,
+}
+
+/// The care with which a question is asked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Care {
+    /// Only this node's servers are asked.
+    Alone,
+    /// Another node is asked if there are no records.
+    Confirmed,
+    /// In addition, the servers must say whether DNSSEC protects the answer.
+    Checked,
 }
 
 /// Records, and how long they are valid.
@@ -101,6 +114,7 @@ impl Resolver {
             certificates: Answers::new("TLSA", dane::heap_bytes),
             signed_mx: Answers::new("MX", String::len),
             local: servers.iter().all(|server| server.ip().is_loopback()),
+            comparisons: peers::Comparisons::default(),
         })
     }
 
@@ -114,18 +128,33 @@ impl Resolver {
         }
     }
 
-    /// Returns the records of one type, in the order of the answer.
-    async fn records(&self, name: Name, kind: RecordType) -> Result<Found, Missing> {
-        self.question(name, kind, false).await
+    async fn both_families(&self, host: &str, care: Care) -> Result<Vec<IpAddr>, DnsError> {
+        if let Some(known) = self.addresses.get(host, SystemClock.instant()) {
+            return known;
+        }
+        let name = name::parse(host).ok_or(DnsError::NoName)?;
+        let (six, four) = tokio::join!(
+            self.question(name.clone(), RecordType::AAAA, care),
+            self.question(name, RecordType::A, care)
+        );
+        // A family that failed temporarily is valid for no time at all, so the answer is not
+        // cached.
+        let time = |answer: &Result<Found, Missing>| match answer {
+            Ok(found) => found.time,
+            Err(missing) => missing.time,
+        };
+        let time = time(&six).min(time(&four));
+        let answer = both(six, four);
+        self.addresses.put(host, &answer, SystemClock.instant(), time);
+        answer
     }
 
-    /// Like `records`. `checked`: ask the servers whether DNSSEC protects them.
-    async fn question(
-        &self,
-        name: Name,
-        kind: RecordType,
-        checked: bool,
-    ) -> Result<Found, Missing> {
+    /// Returns the records of one type, in the order of the answer.
+    async fn records(&self, name: Name, kind: RecordType) -> Result<Found, Missing> {
+        self.question(name, kind, Care::Confirmed).await
+    }
+
+    async fn question(&self, name: Name, kind: RecordType, care: Care) -> Result<Found, Missing> {
         // Do not ask any server for these (RFC 6761 §6.4, RFC 7686 §2).
         if [&*INVALID, &*ONION].iter().any(|zone| zone.zone_of(&name)) {
             return Err(Missing { error: DnsError::NoName, time: limits::DNS_TTL_MAX });
@@ -133,7 +162,7 @@ impl Resolver {
         let start = SystemClock.instant();
         let question = async {
             let _place = self.questions.acquire().await;
-            self.follow(&name, kind, checked).await
+            self.follow(&name, kind, care).await
         };
         let answer = timeout(DNS_QUESTION_TIMEOUT, question).await;
         let seconds = SystemClock.instant().saturating_duration_since(start).as_secs_f64();
@@ -159,11 +188,11 @@ impl Resolver {
 
     /// Returns the records at the end of a name's aliases. Most recursive servers send the whole
     /// chain at once; some send only the first alias.
-    async fn follow(&self, name: &Name, kind: RecordType, checked: bool) -> Result<Found, Missing> {
+    async fn follow(&self, name: &Name, kind: RecordType, care: Care) -> Result<Found, Missing> {
         let mut query = Query::query(name.clone(), kind);
-        let mut signed = checked;
+        let mut signed = care == Care::Checked;
         for _ in 0..ALIASES_MAX {
-            let answer = self.servers.ask(&query, checked).await.map_err(|e| missing(&e))?;
+            let answer = self.ask(&query, care).await.map_err(|e| missing(&e))?;
             signed &= answer.authentic_data;
             let (target, found) = read(&answer, &query);
             if !found.records.is_empty() {
@@ -303,24 +332,11 @@ impl Dns for Resolver {
     }
 
     async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>, DnsError> {
-        if let Some(known) = self.addresses.get(host, SystemClock.instant()) {
-            return known;
-        }
-        let name = name::parse(host).ok_or(DnsError::NoName)?;
-        let (six, four) = tokio::join!(
-            self.records(name.clone(), RecordType::AAAA),
-            self.records(name, RecordType::A)
-        );
-        // A family that failed temporarily is valid for no time at all, so the answer is not
-        // cached.
-        let time = |answer: &Result<Found, Missing>| match answer {
-            Ok(found) => found.time,
-            Err(missing) => missing.time,
-        };
-        let time = time(&six).min(time(&four));
-        let answer = both(six, four);
-        self.addresses.put(host, &answer, SystemClock.instant(), time);
-        answer
+        self.both_families(host, Care::Confirmed).await
+    }
+
+    async fn listing(&self, name: &str) -> Result<Vec<IpAddr>, DnsError> {
+        self.both_families(name, Care::Alone).await
     }
 
     fn in_hosts_file(&self, host: &str) -> Vec<IpAddr> {

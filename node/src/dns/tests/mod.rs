@@ -1,5 +1,6 @@
 //! Tests the resolver with real name servers.
 
+mod peers;
 mod server;
 
 use std::{net::IpAddr, time::Duration};

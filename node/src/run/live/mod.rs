@@ -5,6 +5,7 @@ mod listeners;
 mod look_up;
 
 use std::{
+    any::Any,
     collections::{BTreeMap, HashMap},
     sync::{Arc, Mutex},
 };
@@ -215,6 +216,13 @@ fn in_words(problem: &Problem) -> String {
 struct Prepared {
     configuration: Arc<Configuration>,
     live: Live,
+}
+
+/// Returns the configuration behind a handle that the control plane got from [`Live`], ready for routing.
+pub(super) fn configuration_of(compiled: &dyn Compiled) -> Option<Arc<Configuration>> {
+    let Prepared { configuration, live } = (compiled as &dyn Any).downcast_ref()?;
+    configuration.set_return_paths(live.return_paths());
+    Some(Arc::clone(configuration))
 }
 
 #[async_trait]

@@ -95,6 +95,8 @@ impl Session {
         self.expect_rates(&transaction);
         let decision = self.check(Stage::Mail, &transaction).await;
         if let Some(reply) = refusal(&decision, 550, 451) {
+            // Boxed, so that the future of every session does not grow.
+            let reply = Box::pin(self.spare(reply, &transaction.sender, None)).await;
             return self.mail_rejected(&transaction, reply).await;
         }
         if let Some(reply) = self.ask_milters_about_sender(&transaction.sender, &parameters).await {
@@ -238,6 +240,8 @@ impl Session {
             original: parameters.original.unwrap_or_default(),
         };
         if let Some(reply) = refusal(&decision, 550, 451) {
+            let sender = &mail.transaction.sender;
+            let reply = Box::pin(self.spare(reply, sender, Some(&recipient.address))).await;
             self.ask_milters_about_recipient(mail, &recipient, Some(&reply)).await;
             return self.recipient_rejected(mail, &recipient.address, reply);
         }

@@ -1,7 +1,10 @@
 //! Refusals: their replies, their log, and soft bounce, which makes all of them temporary.
 
 use ppsw_mail::smtp::reply::Reply;
-use ppsw_policy::Decision;
+use ppsw_policy::{
+    Connection, Decision,
+    offline::{Client, Comparison, Envelope},
+};
 use ppsw_spool::queue::Recipient;
 
 use super::Session;
@@ -13,6 +16,27 @@ pub(super) fn refusal(decision: &Decision, code: u16, later: u16) -> Option<Repl
     decision.refusal(code, later)
 }
 
+/// Describes a transaction for an offline evaluation.
+fn envelope_of(connection: &Connection, sender: &str, recipient: Option<&str>) -> Envelope {
+    let certificate = connection.certificate.as_ref().filter(|it| it.refused.is_none());
+    let client = Client {
+        name: connection.client_name.clone(),
+        server: Some(connection.server.ip()),
+        port: Some(connection.server.port()),
+        service: Some(connection.service),
+        user: connection.authenticated.clone(),
+        tls: connection.tls.is_some(),
+        certificate: certificate.and_then(|it| it.names.first().cloned()),
+        ..Client::new(connection.client.ip())
+    };
+    Envelope {
+        helo: connection.helo.clone(),
+        sender: sender.to_owned(),
+        recipients: recipient.into_iter().map(str::to_owned).collect(),
+        ..Envelope::new(client)
+    }
+}
+
 impl Session {
     /// Returns the reply that the client gets instead of this one.
     pub(super) fn soften(&self, reply: Reply) -> Reply {
@@ -21,6 +45,26 @@ impl Session {
 
     pub(super) fn softens(&self, reply: &Reply) -> bool {
         reply.code() >= 500 && self.front.eval_context.facts.soft_bounces()
+    }
+
+    /// Makes the refusal of a sender or a recipient temporary, if a push has caused it and its grace period lasts. The
+    /// versions are compared offline, so that no rate is counted twice and no other host is asked.
+    #[allow(clippy::needless_pass_by_ref_mut, reason = "sessions are Send, but not Sync")]
+    pub(super) async fn spare(
+        &mut self,
+        reply: Reply,
+        sender: &str,
+        recipient: Option<&str>,
+    ) -> Reply {
+        let grace = self.front.rules.grace().filter(|_| reply.code() >= 500);
+        let Some((grace, running)) = grace else { return reply };
+        let Some(baseline) = &grace.baseline else { return reply };
+        let envelope = envelope_of(&self.connection, sender, recipient);
+        if Comparison::new(baseline, &running).new_refusal(&envelope).await.is_none() {
+            return reply;
+        }
+        grace.note_deferral();
+        reply.softened()
     }
 
     /// Reports a refusal to log and metrics.

@@ -137,7 +137,7 @@ impl Evaluation<'_> {
         let dns = self.context.dns;
         let answers = join_all(questions.iter().map(|question| async move {
             match question {
-                Some(name) => dns.addresses(name).await.unwrap_or_default(),
+                Some(name) => dns.listing(name).await.unwrap_or_default(),
                 None => Vec::new(),
             }
         }))

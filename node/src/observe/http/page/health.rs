@@ -49,6 +49,9 @@ impl Health {
             if severity != Severity::Ok {
                 problems.push((severity, format!("node {id} is {}", node_label(node))));
             }
+            for fault in node.report.iter().flat_map(|report| &report.faults) {
+                problems.push((Severity::Warning, format!("node {id} {}", fault.text)));
+            }
             for defect in survival.defects(id) {
                 problems.push((Severity::Warning, format!("node {id} {defect}")));
             }
@@ -78,6 +81,13 @@ impl Health {
         if let Some(rule) = &view.status.soft_bounce {
             let left = words::span(rule.until_ms.saturating_sub(view.taken.0));
             let text = format!("soft bounce defers all rejections and bounces for another {left}");
+            problems.push((Severity::Warning, text));
+        }
+        if let Some(rule) = &view.status.push_grace
+            && rule.grace.is_some_and(|grace| grace.refuses)
+        {
+            let left = words::span(rule.until_ms.saturating_sub(view.taken.0));
+            let text = format!("a push refuses many recipients, whose mail will bounce in {left}");
             problems.push((Severity::Warning, text));
         }
         let certificates = certificates::warnings(view).into_iter();

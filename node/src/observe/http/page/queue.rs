@@ -236,6 +236,9 @@ fn rule_line(rule: &StandingRule, view: &ClusterView) -> Markup {
                 span.chip.warn { "shed" } " " (shed.percent) " % of the sessions of "
                 bdi { (words::name(&shed.personality)) }
             }
+            None if rule.grace.is_some() => {
+                span.chip.warn { "grace period" } " defers the failures that a push has caused"
+            }
             None if rule.soft_bounce => {
                 span.chip.warn { "soft bounce" } " instead of rejections and bounces"
             }

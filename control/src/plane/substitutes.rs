@@ -1,0 +1,50 @@
+//! Requests by which a node has another one try what it could not do itself.
+
+use std::{io, net::SocketAddr};
+
+use bytes::Bytes;
+use ppsw_proto::control as pb;
+use ppsw_spool::NodeId;
+use tokio::io::DuplexStream;
+
+use super::Plane;
+use crate::{sync::MutexExt as _, tunnel};
+
+impl Plane {
+    /// Returns the nodes that may try what has failed here, the fittest first.
+    #[must_use]
+    pub fn substitutes(&self) -> Vec<NodeId> {
+        self.context.substitutes()
+    }
+
+    /// Whether this node may work around its faults by itself.
+    #[must_use]
+    pub fn is_self_healing(&self) -> bool {
+        self.context.options.self_healing
+    }
+
+    /// Whether this node's resolver has just failed a check that another node's has passed.
+    #[must_use]
+    pub fn doubts_resolver(&self) -> bool {
+        self.context.condition.locked().falls_short_in(pb::FaultKind::Resolver)
+    }
+
+    /// Returns the response of another node's name servers, if it gets one. The caller limits the time.
+    pub async fn resolve_at(&self, node: NodeId, request: pb::ResolveRequest) -> Option<Bytes> {
+        let reply = self.context.dialer.lookups(node)?.resolve(request).await;
+        Some(reply.ok()?.into_inner().response)
+    }
+
+    /// Connects to a mail server from the address of another node. Also returns the name to greet with.
+    ///
+    /// # Errors
+    /// Those of that connection, or of the one to the node.
+    pub async fn connect_from(
+        &self,
+        node: NodeId,
+        egress: pb::Egress,
+        to: SocketAddr,
+    ) -> io::Result<(DuplexStream, String)> {
+        tunnel::open_outward(&self.context, node, egress, to).await
+    }
+}

@@ -1,0 +1,119 @@
+//! Background task in which a node checks itself, compares the results with its peers, and stands aside if they are fitter.
+
+use std::{sync::Arc, time::Duration};
+
+use futures::future::join_all;
+use ppsw_proto::control::{self as pb, FaultKind};
+use ppsw_spool::NodeId;
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    context::Context,
+    limits, reach,
+    state::fitness::{self, Checkups},
+    sync::MutexExt as _,
+};
+
+/// The pause between two rounds.
+const INTERVAL: Duration = Duration::from_secs(2);
+
+/// Runs until the control plane stops.
+pub(crate) async fn run(context: Arc<Context>) {
+    metrics::counter!("ppsw_automatic_handovers_total").increment(0);
+    let work = async {
+        loop {
+            update_gauges(&context);
+            sleep(INTERVAL).await;
+            round(&context).await;
+        }
+    };
+    context.stop.run_until_cancelled(work).await;
+}
+
+async fn round(context: &Context) {
+    let peers = context.peers();
+    let watched: Vec<String> = context.condition.locked().scanners.keys().cloned().collect();
+    let services = async {
+        // These results mean something only in comparison.
+        if peers.is_empty() { Vec::new() } else { context.hooks.check_services(&watched).await }
+    };
+    let disk = timeout(limits::SELF_CHECK_TIMEOUT, context.groups.probe_disk());
+    let links = join_all(peers.iter().map(|peer| reach::reaches(&context.dialer, *peer)));
+    let (mut own, disk, links) = tokio::join!(services, disk, links);
+
+    let failed = own.iter().filter(|check| check.kind() == FaultKind::Scanner && !check.passed);
+    let request = pb::CheckupRequest { scanners: failed.map(|it| it.subject.clone()).collect() };
+    let answers = join_all(peers.iter().map(|peer| ask(context, *peer, request.clone()))).await;
+    let answers: Checkups = answers.into_iter().flatten().collect();
+
+    let check = |kind: FaultKind, passed| pb::SelfCheck {
+        kind: kind.into(),
+        subject: String::new(),
+        passed,
+    };
+    // A disk that is full answers at once, and has its own remedies.
+    own.push(check(FaultKind::Disk, disk.is_ok()));
+    // With half of its peers, a node has a majority. A peer that is down says nothing about the links.
+    let reached = links.into_iter().filter(|is_reached| *is_reached).count();
+    own.push(check(FaultKind::Links, reached * 2 >= answers.len()));
+    {
+        let mut condition = context.condition.locked();
+        let silent = peers.iter().filter(|peer| !answers.contains_key(peer));
+        let misses = |peer| condition.misses.get(peer).map_or(1, |it| it.saturating_add(1));
+        condition.misses = silent.map(|peer| (*peer, misses(peer))).collect();
+        condition.watch_scanners(request.scanners, context.clock.instant());
+    }
+    conclude(context, own, answers);
+}
+
+async fn ask(
+    context: &Context,
+    peer: NodeId,
+    request: pb::CheckupRequest,
+) -> Option<(NodeId, pb::CheckupReply)> {
+    let mut client = context.dialer.node(peer)?;
+    let reply = timeout(limits::REPORT_TIMEOUT, client.checkup(request)).await;
+    Some((peer, reply.ok()?.ok()?.into_inner()))
+}
+
+fn conclude(context: &Context, own: Vec<pb::SelfCheck>, peers: Checkups) {
+    let mut condition = context.condition.locked();
+    let stood_aside = condition.fitness.stands_aside;
+    let known = condition.fitness.faults.clone();
+    condition.fitness.update(&own, &peers, context.options.self_healing, context.clock.instant());
+    condition.own = own;
+    condition.peers = peers;
+    let stands_aside = condition.fitness.stands_aside;
+    let faults = condition.fitness.faults.clone();
+    let cannot_commit =
+        [FaultKind::Disk, FaultKind::Links].into_iter().any(|kind| condition.falls_short_in(kind));
+    drop(condition);
+
+    // An orderly handover needs a commit. It has had one round in which to succeed.
+    context.groups.abstain(stood_aside && stands_aside && cannot_commit);
+    for fault in faults.iter().filter(|fault| !known.contains(fault)) {
+        tracing::error!("this node {}", fault.text);
+    }
+    match (stood_aside, stands_aside) {
+        (false, true) => {
+            metrics::counter!("ppsw_automatic_handovers_total").increment(1);
+            tracing::warn!("this node stands aside, and hands over its partitions");
+        }
+        (true, false) => {
+            context.spool.reset_outage();
+            tracing::info!("this node no longer stands aside");
+        }
+        _ => return,
+    }
+    context.refresh.notify_one();
+}
+
+fn update_gauges(context: &Context) {
+    let faults = context.faults();
+    for kind in (1..).map_while(|number| FaultKind::try_from(number).ok()) {
+        let has_fault = faults.iter().any(|fault| fault.kind() == kind);
+        metrics::gauge!("ppsw_node_fault", "cause" => fitness::label(kind))
+            .set(u8::from(has_fault));
+    }
+    metrics::gauge!("ppsw_standing_aside").set(u8::from(context.stands_aside(context.node)));
+}

@@ -1,0 +1,208 @@
+//! The grace period after a push that affects many recipients. It is a standing rule, which the activation itself
+//! creates. While it lasts, nodes keep the previous version as a baseline, and defer the failures that it would not have.
+
+use std::{sync::Arc, time::Duration};
+
+use ppsw_proto::control as pb;
+use ppsw_spool::env::UnixMs;
+
+use super::{Review, VersionError, activate::command_id, edit, files::ActiveFiles, prepare};
+use crate::{
+    context::Context,
+    hooks::Compiled,
+    state::{FileSet, GRACE_LEVEL, State, Suspension, versions::not_kept},
+};
+
+/// Long enough for an operator to answer an alert.
+const PERIOD: Duration = Duration::from_secs(3_600);
+
+/// More recipients than the ordinary removal of an unused address affects.
+const MANY: u64 = 10;
+
+/// The same for a short queue, if at least half of it is affected.
+const MANY_OF_SHORT_QUEUE: u64 = 3;
+
+/// Returns the grace period that is in force after a push.
+pub(super) fn after_push(
+    state: &State,
+    impact: &pb::PushImpact,
+    credit: &pb::Credit,
+    now: UnixMs,
+) -> Option<pb::StandingRule> {
+    if state.settings.feature_level < GRACE_LEVEL {
+        return None;
+    }
+    let refuses = are_many(impact, |counts| counts.refused);
+    // It takes evidence to end a period: the affected mail may merely have dropped out of the samples.
+    let is_repaired = impact.repaired > 0 && impact.unrepaired == 0 && impact.gaps.is_empty();
+    if is_repaired && !refuses {
+        return None;
+    }
+    let current = state.grace(now).filter(|_| !is_repaired);
+    if !are_many(impact, |counts| counts.refused + counts.rerouted) {
+        return current.cloned();
+    }
+    let versions = &state.versions;
+    let grace = match current.and_then(|rule| rule.grace) {
+        // The active version is itself in doubt, so it cannot be the baseline.
+        Some(earlier) => pb::PushGrace { refuses: refuses || earlier.refuses, ..earlier },
+        None => pb::PushGrace { version: versions.next(), baseline: versions.active, refuses },
+    };
+    Some(pb::StandingRule {
+        grace: Some(grace),
+        by: credit.by.clone(),
+        reason: credit.reason.clone(),
+        since_ms: now.0,
+        until_ms: now.plus(PERIOD).0,
+        nonce: command_id(),
+        ..pb::StandingRule::default()
+    })
+}
+
+/// Returns the grace period if it goes on, because a rollback does not reach back before its push.
+pub(super) fn after_rollback(state: &State, version: u64, now: UnixMs) -> Option<pb::StandingRule> {
+    state.grace(now).filter(|rule| rule.grace.is_some_and(|it| version >= it.version)).cloned()
+}
+
+/// The two samples overlap, so they are not added up.
+fn are_many(impact: &pb::PushImpact, affected: fn(pb::ImpactCounts) -> u64) -> bool {
+    let queued = impact.queued.unwrap_or_default();
+    let many_queued = queued.checked.div_ceil(2).clamp(MANY_OF_SHORT_QUEUE, MANY);
+    affected(queued) >= many_queued || affected(impact.recent.unwrap_or_default()) >= MANY
+}
+
+/// Tells this node of the grace period. The node cannot read it from the state, which is ahead of the running version.
+#[derive(Default)]
+pub(super) struct Follower {
+    /// The number of the rule that the node applies.
+    rule: Option<u64>,
+    /// The version that was loaded as the baseline, with its number.
+    baseline: Option<(u64, Arc<dyn Compiled>)>,
+}
+
+impl Follower {
+    /// Protects the queue from the start of the node on, before the baseline has been compiled.
+    pub(super) fn resume(&mut self, context: &Context) {
+        if let Some(rule) = context.last_state().grace(context.now()) {
+            self.apply(context, rule);
+        }
+    }
+
+    /// Must be called before the node switches to the version of `state`.
+    pub(super) async fn begin(&mut self, context: &Arc<Context>, state: &Arc<State>) {
+        let Some(rule) = state.grace(context.now()) else { return };
+        let version = rule.grace.unwrap_or_default().baseline;
+        if self.baseline.as_ref().is_some_and(|(loaded, _)| *loaded == version) {
+            return;
+        }
+        self.baseline = match load(context, state, version).await {
+            Ok(compiled) => Some((version, compiled)),
+            Err(error) => {
+                tracing::warn!(%error, "cannot load the version before the push, so all failures of queued mail are deferred");
+                None
+            }
+        };
+        self.apply(context, rule);
+    }
+
+    /// Must be called once the node runs the version of `state`, because the end of a rule has its mail retried.
+    pub(super) fn settle(&mut self, context: &Context, state: &State) {
+        match state.grace(context.now()) {
+            Some(rule) if self.rule != Some(rule.id) => self.apply(context, rule),
+            None if self.rule.is_some() => {
+                *self = Self::default();
+                context.hooks.end_grace();
+            }
+            _ => {}
+        }
+    }
+
+    fn apply(&mut self, context: &Context, rule: &pb::StandingRule) {
+        let version = rule.grace.unwrap_or_default().version;
+        let suspension = Suspension::after_push(rule.id, version, UnixMs(rule.until_ms));
+        let baseline = self.baseline.as_ref().map(|(_, compiled)| Arc::clone(compiled));
+        context.hooks.begin_grace(suspension, baseline);
+        self.rule = Some(rule.id);
+    }
+}
+
+async fn load(
+    context: &Arc<Context>,
+    state: &Arc<State>,
+    version: u64,
+) -> Result<Arc<dyn Compiled>, VersionError> {
+    if context.store.running().version == version {
+        return edit::running(context);
+    }
+    let manifest = state.versions.manifest(version);
+    let manifest = manifest.ok_or_else(|| VersionError::refused(not_kept(version)))?;
+    let files = ActiveFiles::of(context, Arc::clone(state)).await?;
+    let file_set = FileSet { manifest, ..files.file_set() };
+    let prepared = prepare::prepare(context, &file_set, None, Review::Done).await?;
+    edit::with_journal(context, state, prepared.compiled).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::{BlobHash, encode_command};
+
+    fn queued(checked: u64, refused: u64, rerouted: u64) -> pb::PushImpact {
+        let counts = pb::ImpactCounts { checked, refused, rerouted, partial: false };
+        pb::PushImpact { queued: Some(counts), ..pb::PushImpact::default() }
+    }
+
+    /// Applies a push twice, as after a lost answer, and returns the grace period.
+    fn push(state: &mut State, impact: &pb::PushImpact, now: u64) -> Option<pb::StandingRule> {
+        let credit = pb::Credit { reason: "a test".to_owned(), ..pb::Credit::default() };
+        let version = pb::NewVersion { manifest: BlobHash::of(b"").to_bytes(), ..<_>::default() };
+        let command = encode_command(pb::command::Change::Activate(pb::Activate {
+            id: command_id(),
+            expected: state.versions.generation,
+            grace: after_push(state, impact, &credit, UnixMs(now)),
+            credit: Some(credit),
+            version: Some(pb::activate::Version::Push(version)),
+        }));
+        state.apply(&command);
+        let rule = state.grace(UnixMs(now)).cloned();
+        state.apply(&command);
+        assert_eq!(state.grace(UnixMs(now)), rule.as_ref());
+        rule
+    }
+
+    fn cluster() -> State {
+        let mut state = State::default();
+        state.settings.feature_level = GRACE_LEVEL;
+        assert_eq!(push(&mut state, &queued(0, 0, 0), 0), None);
+        state
+    }
+
+    #[test]
+    fn only_many_recipients_begin_a_period() {
+        let refuses = |impact| Some(push(&mut cluster(), &impact, 0)?.grace?.refuses);
+        assert_eq!(refuses(queued(2, 2, 0)), None);
+        assert_eq!(refuses(queued(900, 9, 0)), None);
+        assert_eq!(refuses(queued(6, 3, 0)), Some(true));
+        assert_eq!(refuses(queued(900, 10, 0)), Some(true));
+        assert_eq!(refuses(queued(900, 1, 9)), Some(false));
+        assert_eq!(push(&mut State::default(), &queued(12, 12, 0), 0), None, "older nodes");
+    }
+
+    #[test]
+    fn period_lasts_until_the_mistake_is_undone() {
+        let mut state = cluster();
+        let first = push(&mut state, &queued(12, 12, 0), 0).unwrap();
+        let unrelated = push(&mut state, &queued(12, 0, 0), 5).unwrap();
+        assert_eq!(unrelated.until_ms, first.until_ms);
+        let worse = push(&mut state, &queued(24, 12, 0), 7).unwrap();
+        assert_eq!(worse.until_ms, first.until_ms + 7);
+        assert_eq!(worse.grace, Some(pb::PushGrace { version: 2, baseline: 1, refuses: true }));
+        assert_eq!(state.grace(UnixMs(worse.until_ms)), None);
+        assert!(after_rollback(&state, 2, UnixMs(8)).is_some());
+        assert!(after_rollback(&state, 1, UnixMs(8)).is_none());
+        assert_eq!(
+            push(&mut state, &pb::PushImpact { repaired: 24, ..queued(24, 0, 12) }, 9),
+            None
+        );
+    }
+}

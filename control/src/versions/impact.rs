@@ -1,0 +1,97 @@
+//! Asks the members what a prepared version would do to their mail. This never fails a push.
+
+use std::{sync::Arc, time::Duration};
+
+use futures::future::join_all;
+use ppsw_proto::control as pb;
+use ppsw_spool::NodeId;
+use tokio::time::timeout;
+use tonic::{Code, Status};
+
+use super::{edit, members, prepare};
+use crate::{
+    context::Context,
+    state::{FileSet, State},
+};
+
+/// The longest delay of a push. A member normally stops its check much earlier, and reports what it has.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Enough refused recipients to recognise a mistake by.
+const EXAMPLES_MAX: usize = 3;
+
+/// Adds up the findings of all members, and names those that have none.
+pub(super) async fn everywhere(
+    context: &Arc<Context>,
+    state: &State,
+    file_set: &FileSet,
+    prepared: &members::Prepared,
+) -> pb::PushImpact {
+    let request = &members::request(context, Some(file_set), &[]);
+    let has_mail = |node: &NodeId| state.members.get(node).is_some_and(|member| !member.witness);
+    let asked = prepared.ready.iter().copied().filter(has_mail).map(|node| async move {
+        let answer = timeout(ANSWER_TIMEOUT, ask(context, node, request)).await;
+        (node, answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time"))))
+    });
+    let mut sum = pb::PushImpact::default();
+    for (node, answer) in join_all(asked).await {
+        match answer {
+            Ok(part) => add(&mut sum, node, part),
+            Err(status) if status.code() == Code::Unimplemented => {
+                sum.gaps.push(format!("node {node}: it runs an older ppswd"));
+            }
+            Err(status) => sum.gaps.push(format!("node {node}: {}", status.message())),
+        }
+    }
+    let behind = prepared.behind.iter().map(|left| left.node).filter(has_mail);
+    sum.gaps.extend(behind.map(|node| format!("node {node}: it does not have the version")));
+    let missing = state.partitions.keys().filter(|id| !sum.partitions.contains(id));
+    sum.gaps.extend(missing.map(|id| format!("the queue of partition {id}")));
+    sum.examples.sort();
+    sum.examples.dedup();
+    sum.examples.truncate(EXAMPLES_MAX);
+    sum
+}
+
+async fn ask(
+    context: &Arc<Context>,
+    node: NodeId,
+    request: &pb::PrepareRequest,
+) -> Result<pb::PushImpact, Status> {
+    if node == context.node {
+        return here(context, request).await;
+    }
+    let client = context.dialer.transfer(node);
+    let mut client = client.ok_or_else(|| Status::unavailable("its address is not known"))?;
+    Ok(client.assess(request.clone()).await?.into_inner())
+}
+
+/// Checks the mail of this node.
+pub(crate) async fn here(
+    context: &Arc<Context>,
+    request: &pb::PrepareRequest,
+) -> Result<pb::PushImpact, Status> {
+    let new = prepare::file_set(request).and_then(|file_set| context.store.ready(&file_set));
+    let new = new.ok_or_else(|| Status::failed_precondition("it does not have the version"))?;
+    // Without the edits, an alias that a manager has just added would count as refused.
+    let new = edit::with_journal(context, &context.state(), new).await;
+    let new = new.map_err(|error| Status::unavailable(error.to_string()))?;
+    Ok(context.hooks.assess(new, context.led()).await?)
+}
+
+fn add(sum: &mut pb::PushImpact, node: NodeId, part: pb::PushImpact) {
+    add_counts(sum.queued.get_or_insert_default(), part.queued.unwrap_or_default());
+    add_counts(sum.recent.get_or_insert_default(), part.recent.unwrap_or_default());
+    sum.examples.extend(part.examples);
+    sum.gaps.extend(part.gaps.iter().map(|gap| format!("node {node}: {gap}")));
+    sum.partitions.extend(part.partitions);
+    sum.repaired += part.repaired;
+    sum.unrepaired += part.unrepaired;
+}
+
+fn add_counts(sum: &mut pb::ImpactCounts, part: pb::ImpactCounts) {
+    sum.checked += part.checked;
+    sum.refused += part.refused;
+    sum.rerouted += part.rerouted;
+    sum.partial |= part.partial;
+}

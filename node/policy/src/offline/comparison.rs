@@ -1,0 +1,171 @@
+//! Compares what two configurations do with the same mail. Both get the same assumed answers from the DNS and from
+//! other hosts, so every difference is due to the configurations.
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
+};
+
+use ppsw_mail::smtp::reply::Reply;
+
+use super::{
+    simulator::{Envelope, Simulator},
+    zone::OfflineDns,
+};
+use crate::{
+    Configuration, Stage,
+    route::{Destination, MessageContext, QueuedRecipient, RouteResult, Target, route_recipients},
+};
+
+/// What a new configuration does to a recipient that the old one could deliver.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Difference {
+    /// With the reason.
+    Refused(String),
+    /// Only a delivery can show whether the new route works.
+    Rerouted,
+}
+
+impl Difference {
+    /// Sums up the [`changed_targets`] of a recipient.
+    #[must_use]
+    pub fn of(changed: &[Target]) -> Option<Self> {
+        let refused = changed.iter().find_map(|target| match &target.result {
+            RouteResult::Fail(why) => Some(Self::Refused(why.clone())),
+            _ => None,
+        });
+        refused.or_else(|| changed.first().map(|_| Self::Rerouted))
+    }
+}
+
+/// Returns the final addresses that `new` routes differently. Recipients that fail with `old` have nothing to lose, and
+/// are left out.
+pub async fn changed_targets(
+    old: &Configuration,
+    new: &Configuration,
+    context: &MessageContext<'_>,
+    recipients: &[QueuedRecipient<'_>],
+) -> Vec<Target> {
+    let dns = OfflineDns::default();
+    let before = route_recipients(old.routes(), &dns, context, recipients).await;
+    let after = route_recipients(new.routes(), &dns, context, recipients).await;
+    let mut changed = Vec::new();
+    for (before, mut after) in before.into_iter().zip(after) {
+        if before.iter().all(|target| matches!(target.result, RouteResult::Fail(_))) {
+            continue;
+        }
+        let before: HashMap<_, _> = before.into_iter().map(|it| (it.key(), it.result)).collect();
+        after.retain(|it| before.get(&it.key()).is_none_or(|old| differs(old, &it.result)));
+        changed.extend(after);
+    }
+    changed
+}
+
+fn differs(old: &RouteResult, new: &RouteResult) -> bool {
+    match (old, new) {
+        (RouteResult::Fail(_), _) => false,
+        (RouteResult::Deliver(old), RouteResult::Deliver(new)) => !is_same_way(old, new),
+        _ => std::mem::discriminant(old) != std::mem::discriminant(new),
+    }
+}
+
+/// Whether the same server is asked by the same client. A renamed router or another limit does not change its answer.
+fn is_same_way(old: &Destination, new: &Destination) -> bool {
+    old.protocol == new.protocol
+        && hosts(old) == hosts(new)
+        && old.program.as_ref().map(|it| &it.words) == new.program.as_ref().map(|it| &it.words)
+        && old.tls == new.tls
+        && old.client.auth == new.client.auth
+        && old.client.certificate == new.client.certificate
+        && old.client.helo_name == new.client.helo_name
+        && old.client.source == new.client.source
+        && old.client.via == new.client.via
+}
+
+fn hosts(destination: &Destination) -> BTreeSet<(&str, u16)> {
+    destination.hosts.iter().map(|host| (host.name.as_str(), host.port)).collect()
+}
+
+/// Two configurations that are asked the same questions.
+#[derive(Debug)]
+pub struct Comparison {
+    old: Simulator,
+    new: Simulator,
+}
+
+impl Comparison {
+    #[must_use]
+    pub fn new(old: &Arc<Configuration>, new: &Arc<Configuration>) -> Self {
+        let simulator = |configuration| Simulator::new(Arc::clone(configuration), Arc::default());
+        Self { old: simulator(old), new: simulator(new) }
+    }
+
+    /// Returns the permanent refusal up to `RCPT` that only the new configuration has. The envelope has at most one
+    /// recipient.
+    pub async fn new_refusal(&self, envelope: &Envelope) -> Option<Reply> {
+        let counts =
+            |(stage, reply): &(Stage, Reply)| *stage != Stage::Predata && reply.code() >= 500;
+        let (_, reply) = self.new.refusal(envelope).await.filter(counts)?;
+        let was_refused = self.old.refusal(envelope).await.as_ref().is_some_and(counts);
+        (!was_refused).then_some(reply)
+    }
+
+    /// Compares the routes of a recipient.
+    pub async fn route(
+        &self,
+        context: &MessageContext<'_>,
+        recipient: &QueuedRecipient<'_>,
+    ) -> Option<Difference> {
+        let old = self.old.configuration();
+        let new = self.new.configuration();
+        Difference::of(&changed_targets(old, new, context, std::slice::from_ref(recipient)).await)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::{POLICY, offline::Client};
+
+    const RULES: &str = r#"qualify_domain "x.example"
+acl "mx" { rcpt { accept domains="x.example" verify="recipient" } }
+routers {
+    redirect "aliases" domains="x.example" to="{table:aliases:{local_part}}"
+    fail "unknown" domains="x.example" message="No such user"
+    dnslookup "out" transport="smtp"
+}
+transports { smtp "smtp" }
+"#;
+
+    fn configuration(aliases: &str) -> Arc<Configuration> {
+        let files = BTreeMap::from([
+            (POLICY.to_owned(), RULES.into()),
+            ("tables/addrparams".to_owned(), "192.0.2.1 name=mx.x.example acl=mx\n".into()),
+            ("tables/aliases".to_owned(), aliases.into()),
+        ]);
+        Configuration::from_files(&files).unwrap()
+    }
+
+    #[tokio::test]
+    async fn only_changes_for_the_worse_are_differences() {
+        let old = configuration(
+            "kept: a@a.example, dead@x.example\nlost: b@a.example\nmoved: c@a.example\n",
+        );
+        let new = configuration(
+            "kept: a@a.example, dead@x.example\nadded: b@a.example\nmoved: c@b.example\n",
+        );
+        let comparison = Comparison::new(&old, &new);
+        for name in ["kept", "lost", "moved", "added", "unknown"] {
+            let address = format!("{name}@x.example");
+            let recipient = QueuedRecipient { address: &address, ancestors: Vec::new() };
+            let found = comparison.route(&MessageContext::default(), &recipient).await;
+            assert_eq!(matches!(found, Some(Difference::Refused(_))), name == "lost", "{name}");
+            assert_eq!(found == Some(Difference::Rerouted), name == "moved", "{name}");
+            let client = Client::new([192, 0, 2, 7].into());
+            let envelope = Envelope { recipients: vec![address], ..Envelope::new(client) };
+            assert_eq!(comparison.new_refusal(&envelope).await.is_some(), name == "lost", "{name}");
+        }
+    }
+}

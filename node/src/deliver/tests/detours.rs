@@ -1,0 +1,189 @@
+//! A host that treats this node and another one differently.
+
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU64, AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use async_trait::async_trait;
+use ppsw_policy::route::{Destination, Host, Protocol};
+use ppsw_spool::NodeId;
+
+use super::{
+    dialogue::{BODY, Switch, destination, transmit},
+    fake::{START, TestClock},
+    server::{Script, Server},
+};
+use crate::{
+    client::{
+        connect::{Connector, Exit, Stream, TcpConnector},
+        envelope::{Mail, RecipientResult},
+    },
+    deliver::transmit::Transmitter,
+};
+
+const ACCEPTS: Option<&str> = Some("250 ok");
+const BLOCKS: Option<&str> = Some("554 5.7.1 Client host [192.0.2.3] blocked using bl.example.org");
+const UNREACHABLE: Option<&str> = None;
+
+/// The host as one node sees it.
+#[derive(Default)]
+struct View {
+    server: Mutex<Option<Arc<Server>>>,
+    connections: AtomicUsize,
+}
+
+impl View {
+    /// Sets the reply to the recipient `a@y`.
+    async fn set(&self, reply: Option<&'static str>) {
+        let Some(reply) = reply else { return };
+        let server =
+            Server::start(Script { rcpt: vec![("a@y", reply)], ..Script::default() }).await;
+        *self.server.lock().unwrap() = Some(Arc::new(server));
+    }
+
+    async fn connect(&self) -> io::Result<Box<dyn Stream>> {
+        self.connections.fetch_add(1, Ordering::SeqCst);
+        let server = self.server.lock().unwrap().clone().ok_or(io::ErrorKind::ConnectionRefused)?;
+        TcpConnector::default().connect(None, server.address, Duration::from_secs(30)).await
+    }
+
+    fn commands(&self) -> String {
+        self.server.lock().unwrap().as_ref().unwrap().commands().join("\n")
+    }
+}
+
+#[derive(Default)]
+struct Network {
+    own: View,
+    other: View,
+}
+
+#[async_trait]
+impl Connector for Network {
+    async fn connect(
+        &self,
+        _: Option<IpAddr>,
+        _: SocketAddr,
+        _: Duration,
+    ) -> io::Result<Box<dyn Stream>> {
+        self.own.connect().await
+    }
+    fn substitutes(&self) -> Vec<NodeId> {
+        vec![2]
+    }
+    async fn connect_from(&self, _: &Exit, _: SocketAddr) -> io::Result<(Box<dyn Stream>, String)> {
+        Ok((self.other.connect().await?, "other.example".to_owned()))
+    }
+}
+
+struct Node {
+    network: Arc<Network>,
+    clock: Arc<TestClock>,
+    transmitter: Transmitter,
+    host: IpAddr,
+}
+
+impl Node {
+    async fn new(own: Option<&'static str>, other: Option<&'static str>) -> Self {
+        let network = Arc::new(Network::default());
+        network.own.set(own).await;
+        network.other.set(other).await;
+        let clock = Arc::new(TestClock(AtomicU64::new(START)));
+        let transmitter = Transmitter::new(
+            network.clone(),
+            clock.clone(),
+            "us.example".into(),
+            Default::default(),
+        );
+        Self { network, clock, transmitter, host: [192, 0, 2, 25].into() }
+    }
+
+    /// Returns the class of the result for each recipient.
+    async fn send(&self, to: &[&str]) -> Vec<u8> {
+        let host = Host {
+            name: "mx.y".into(),
+            addresses: vec![self.host],
+            port: 25,
+            preference: 1,
+            mx: true,
+            demands: Default::default(),
+        };
+        let there = Destination { hosts: vec![host], ..destination(&[], Protocol::Smtp) };
+        let sent =
+            transmit(&self.transmitter, &there, &Mail::default(), to, BODY, &Switch::default())
+                .await;
+        // Each transaction then shows as a connection.
+        drop(self.transmitter.idle());
+        let classes = sent.iter().map(|sent| match sent.answer {
+            RecipientResult::Delivered(_) => 2,
+            RecipientResult::Failed(_) => 5,
+            _ => 4,
+        });
+        classes.collect()
+    }
+
+    fn connections(&self) -> [usize; 2] {
+        [&self.network.own, &self.network.other].map(|view| view.connections.load(Ordering::SeqCst))
+    }
+}
+
+#[tokio::test]
+async fn mail_leaves_through_another_node_until_the_direct_path_works() {
+    for (own, fault) in [(UNREACHABLE, "cannot connect to port 25 of"), (BLOCKS, "is blocked by")] {
+        let node = Node::new(own, ACCEPTS).await;
+        for _ in 0..3 {
+            assert_eq!(node.send(&["a@y"]).await, [2]);
+        }
+        assert_eq!(node.connections(), [1, 3]);
+        assert!(node.network.other.commands().contains("EHLO other.example"));
+        assert_eq!(
+            node.transmitter.faults()[0].text,
+            format!("{fault} mx.y; that mail leaves through node 2")
+        );
+
+        node.network.own.set(ACCEPTS).await;
+        node.clock.0.fetch_add(31_000, Ordering::SeqCst);
+        assert_eq!(node.send(&["a@y"]).await, [2]);
+        assert_eq!(node.connections(), [2, 3]);
+        assert_eq!(node.transmitter.faults(), []);
+    }
+}
+
+#[tokio::test]
+async fn blocked_address_bounces_only_what_another_node_confirms() {
+    for (own, other, class, connections) in [
+        (BLOCKS, BLOCKS, 5, [3, 1]),
+        (UNREACHABLE, UNREACHABLE, 4, [3, 1]),
+        (BLOCKS, UNREACHABLE, 4, [3, 3]),
+        (UNREACHABLE, BLOCKS, 4, [3, 3]),
+        (Some("550 5.7.1 Sender address rejected"), ACCEPTS, 5, [3, 0]),
+        (Some("450 4.7.1 Client host rejected: rate limit"), ACCEPTS, 4, [3, 0]),
+    ] {
+        let node = Node::new(own, other).await;
+        for _ in 0..3 {
+            assert_eq!(node.send(&["a@y"]).await, [class], "{own:?} {other:?}");
+            node.clock.0.fetch_add(5_000, Ordering::SeqCst);
+        }
+        assert_eq!(node.connections(), connections, "{own:?} {other:?}");
+    }
+}
+
+#[tokio::test]
+async fn only_the_blocked_recipient_is_tried_again() {
+    let node = Node::new(BLOCKS, ACCEPTS).await;
+    assert_eq!(node.send(&["postmaster@y", "a@y"]).await, [2, 2]);
+    assert!(!node.network.other.commands().contains("postmaster"));
+}
+
+#[tokio::test]
+async fn server_on_this_machine_is_not_sought_on_another() {
+    let node = Node { host: [127, 0, 0, 1].into(), ..Node::new(UNREACHABLE, ACCEPTS).await };
+    assert_eq!(node.send(&["a@y"]).await, [4]);
+    assert_eq!(node.connections(), [1, 0]);
+}

@@ -1,0 +1,87 @@
+//! Two resolvers with different name servers, one of which asks the other.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use hickory_resolver::proto::op::ResponseCode;
+use ppsw_policy::dns::{Dns as _, DnsError};
+use ppsw_proto::control::ResolveRequest;
+use ppsw_spool::NodeId;
+
+use super::{Manner, ip, with};
+use crate::dns::resolver::{Resolver, peers::Peers};
+
+struct Peer {
+    dns: Resolver,
+    knows_better: bool,
+    may_stand_in: bool,
+}
+
+impl Peer {
+    const fn new(dns: Resolver) -> Self {
+        Self { dns, knows_better: false, may_stand_in: true }
+    }
+}
+
+#[async_trait]
+impl Peers for Peer {
+    fn nodes(&self) -> Vec<NodeId> {
+        vec![2]
+    }
+    async fn resolve(&self, _: NodeId, request: ResolveRequest) -> Option<Bytes> {
+        self.dns.answer_peer(&request).await
+    }
+    fn know_better(&self) -> bool {
+        self.knows_better
+    }
+    fn may_stand_in(&self) -> bool {
+        self.may_stand_in
+    }
+}
+
+#[tokio::test]
+async fn name_that_another_node_finds_is_not_missing() {
+    for code in [ResponseCode::NXDomain, ResponseCode::NoError, ResponseCode::ServFail] {
+        let (_server, dns) = with(Manner::Code(code)).await;
+        dns.compare_with(Arc::new(Peer::new(with(Manner::Good).await.1)));
+        assert_eq!(dns.mx("example.org").await.unwrap().len(), 2, "{code}");
+        assert_eq!(dns.addresses("a.example.org").await.unwrap(), [ip("192.0.2.1")]);
+        assert_eq!(dns.fault().is_some(), code != ResponseCode::ServFail);
+        // A denial must not switch DANE off.
+        assert!(
+            !dns.tlsa("mx.signed.example", 25).await.is_ok_and(|it| it.records.is_empty()),
+            "{code}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn missing_name_is_confirmed_once_and_dns_lists_never() {
+    let (_server, dns) = with(Manner::Code(ResponseCode::NXDomain)).await;
+    let (server, other) = with(Manner::Good).await;
+    dns.compare_with(Arc::new(Peer::new(other)));
+    for _ in 0..5 {
+        assert_eq!(dns.mx("nosuch.example.org").await, Err(DnsError::NoName));
+        assert_eq!(dns.listing("1.2.0.192.bl.example.org").await, Err(DnsError::NoName));
+    }
+    assert_eq!(server.asked(), ["nosuch.example.org. MX"]);
+    assert_eq!(dns.fault(), None);
+}
+
+#[tokio::test]
+async fn denial_is_temporary_if_it_is_contradicted_or_doubted() {
+    let broken = Manner::Code(ResponseCode::ServFail);
+    for (manner, knows_better, is_temporary) in
+        [(Manner::Good, false, true), (broken, true, true), (broken, false, false)]
+    {
+        let (_server, dns) = with(Manner::Code(ResponseCode::NXDomain)).await;
+        dns.compare_with(Arc::new(Peer {
+            dns: with(manner).await.1,
+            knows_better,
+            may_stand_in: false,
+        }));
+        let error = dns.mx("example.org").await.unwrap_err();
+        assert_eq!(matches!(error, DnsError::Temporary(_)), is_temporary, "{manner:?}");
+    }
+}

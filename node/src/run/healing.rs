@@ -1,0 +1,98 @@
+//! Tests this node's resolver and scanners, and resolves names and connects for other nodes.
+
+use std::{
+    io,
+    net::{Ipv4Addr, SocketAddr},
+};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::future::join_all;
+use ppsw_control::{
+    HealingHooks,
+    limits::{SECOND_CONNECT_TIMEOUT, SELF_CHECK_TIMEOUT},
+};
+use ppsw_filter::{Facts, Filters};
+use ppsw_policy::{EnvelopeAddress, Fallback};
+use ppsw_proto::control::{self as pb, FaultKind};
+use tokio::{net::TcpStream, time::timeout};
+
+use super::hooks::Hooks;
+use crate::client::{connect::TcpConnector, detours};
+
+#[async_trait]
+impl HealingHooks for Hooks {
+    async fn check_services(&self, scanners: &[String]) -> Vec<pb::SelfCheck> {
+        let Some(((front, _), dns)) = self.parts.get().zip(self.dns.get()) else {
+            return Vec::new();
+        };
+        let Some(running) = self.live.running() else { return Vec::new() };
+        let mut names = Vec::new();
+        // No stranger controls these.
+        for name in [".", &running.options().qualify_domain] {
+            names.push(check(FaultKind::Resolver, name, dns.finds(name)));
+        }
+        let facts = facts(&front.host_name);
+        let mut scans = Vec::new();
+        for (name, filter) in running.used_filters() {
+            let is_suspected = scanners.contains(&filter.name) || front.filters.has_failed(filter);
+            if is_suspected && filter.unavailable != Fallback::Accept {
+                scans.push(check(FaultKind::Scanner, name, Filters::works(filter, &facts)));
+            }
+        }
+        let (names, scans) = tokio::join!(join_all(names), join_all(scans));
+        [names, scans].concat()
+    }
+
+    fn faults(&self) -> Vec<pb::NodeFault> {
+        let detours = self.parts.get().into_iter().flat_map(|(_, deliverer)| deliverer.faults());
+        detours.chain(self.dns.get().and_then(|dns| dns.fault())).collect()
+    }
+
+    async fn resolve(&self, request: pb::ResolveRequest) -> Option<Bytes> {
+        self.dns.get()?.answer_peer(&request).await
+    }
+
+    async fn connect(
+        &self,
+        egress: &pb::Egress,
+        to: SocketAddr,
+    ) -> io::Result<(TcpStream, String)> {
+        let parts = self.parts.get().zip(self.sources.get());
+        let ((front, _), sources) =
+            parts.ok_or_else(|| io::Error::other("the node is starting"))?;
+        if !detours::is_shared(to) {
+            return Err(io::ErrorKind::NetworkUnreachable.into());
+        }
+        let source = sources
+            .choose(egress.source.as_deref(), &egress.personality, to.ip())
+            .map_err(|error| io::Error::new(io::ErrorKind::NetworkUnreachable, error))?;
+        let from = source.map(|source| source.address);
+        let name = source.and_then(|source| source.helo_name.as_ref()).unwrap_or(&front.host_name);
+        Ok((TcpConnector::open(from, to, SECOND_CONNECT_TIMEOUT).await?, name.clone()))
+    }
+}
+
+async fn check(kind: FaultKind, subject: &str, test: impl Future<Output = bool>) -> pb::SelfCheck {
+    let passed = timeout(SELF_CHECK_TIMEOUT, test).await.unwrap_or(false);
+    pb::SelfCheck { kind: kind.into(), subject: subject.to_owned(), passed }
+}
+
+/// Describes a message from this machine to its postmaster.
+fn facts(host_name: &str) -> Facts {
+    let here = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+    Facts {
+        host_name: host_name.to_owned(),
+        service_name: host_name.to_owned(),
+        id: "health-check".to_owned(),
+        client: here,
+        client_name: None,
+        helo: host_name.to_owned(),
+        server: here,
+        user: None,
+        tls: None,
+        certificate: None,
+        sender: EnvelopeAddress::new(""),
+        recipients: vec![EnvelopeAddress::new(format!("postmaster@{host_name}"))],
+    }
+}

@@ -1,0 +1,227 @@
+//! Finds out what a pushed version would do to the mail that this node has queued or recently accepted.
+
+use std::{
+    net::SocketAddr,
+    path::Path,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use ppsw_mail::message::date::rfc3339;
+use ppsw_policy::{
+    Configuration,
+    offline::{Client, Comparison, Difference, Envelope},
+    route::{MessageContext, QueuedRecipient},
+};
+use ppsw_proto::control as pb;
+use ppsw_spool::{
+    env::{Clock as _, SystemClock, UnixMs},
+    queue::Partition,
+};
+use serde::Deserialize;
+
+use crate::{
+    client::reply::printable,
+    deliver::traits::{context_of, recipients_of},
+    sys::files,
+};
+
+/// The time for each of the two samples, for which an operator waits.
+const SAMPLE_TIME: Duration = Duration::from_millis(200);
+
+/// Recipients in each sample.
+const SAMPLE_MAX: u64 = 5_000;
+
+/// Recipients of one message in a sample, so that a mailing list does not fill it.
+const PER_MESSAGE_MAX: usize = 100;
+
+/// The end of the mail log that is read: some thousands of messages.
+const LOG_BYTES: u64 = 4 << 20;
+
+/// Mail that is older than a day is not recent.
+const RECENT_MS: u64 = 24 * 3_600_000;
+
+/// Refused recipients that a node names.
+const EXAMPLES_MAX: usize = 3;
+
+/// The members of an event in the mail log that rules can ask for.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Logged {
+    time: String,
+    event: String,
+    sender: String,
+    recipients: Vec<String>,
+    client: Option<SocketAddr>,
+    client_name: Option<String>,
+    helo: Option<String>,
+    server: Option<SocketAddr>,
+    personality: String,
+    tls: Option<String>,
+    authenticated: Option<String>,
+    discarded: bool,
+}
+
+impl Logged {
+    /// Returns `None` for a message that has not come from a client.
+    fn envelope(&self, recipient: &str) -> Option<Envelope> {
+        let client = Client {
+            name: self.client_name.clone(),
+            server: self.server.map(|server| server.ip()),
+            port: self.server.map(|server| server.port()),
+            user: self.authenticated.clone(),
+            tls: self.tls.is_some(),
+            ..Client::new(self.client?.ip())
+        };
+        Some(Envelope {
+            helo: self.helo.clone(),
+            sender: self.sender.clone(),
+            recipients: vec![recipient.to_owned()],
+            ..Envelope::new(client)
+        })
+    }
+}
+
+/// A recipient in a sample.
+struct Case<'a> {
+    context: MessageContext<'a>,
+    recipient: QueuedRecipient<'a>,
+    /// `None` for queued mail, which has passed the ACLs already.
+    envelope: Option<Envelope>,
+}
+
+impl Case<'_> {
+    async fn difference(&self, comparison: &Comparison) -> Option<Difference> {
+        if let Some(envelope) = &self.envelope
+            && let Some(reply) = comparison.new_refusal(envelope).await
+        {
+            return Some(Difference::Refused(reply.summary()));
+        }
+        comparison.route(&self.context, &self.recipient).await
+    }
+}
+
+/// The counts of a sample, and the end of its time.
+struct Sample {
+    counts: pb::ImpactCounts,
+    end: Instant,
+}
+
+impl Sample {
+    fn begin() -> Self {
+        Self { counts: pb::ImpactCounts::default(), end: SystemClock.instant() + SAMPLE_TIME }
+    }
+
+    fn is_full(&self) -> bool {
+        self.counts.checked >= SAMPLE_MAX || SystemClock.instant() >= self.end
+    }
+}
+
+/// The check of one version on one node.
+pub(super) struct Assessment {
+    push: Comparison,
+    /// During a grace period: its baseline compared with the running version, and with the new one.
+    repair: Option<(Comparison, Comparison)>,
+    impact: pb::PushImpact,
+}
+
+impl Assessment {
+    pub(super) fn new(
+        baseline: Option<&Arc<Configuration>>,
+        running: &Arc<Configuration>,
+        new: &Arc<Configuration>,
+    ) -> Self {
+        Self {
+            push: Comparison::new(running, new),
+            repair: baseline.map(|old| (Comparison::new(old, running), Comparison::new(old, new))),
+            impact: pb::PushImpact::default(),
+        }
+    }
+
+    /// Checks the oldest mail in `partitions`, and the newest in the file `log`. Blocks.
+    pub(super) async fn run(mut self, partitions: &[Partition], log: &Path) -> pb::PushImpact {
+        self.impact.queued = Some(self.queued(partitions).await);
+        match files::read_end(log, LOG_BYTES) {
+            Ok(lines) => self.impact.recent = Some(self.recent(&lines).await),
+            Err(error) => self.impact.gaps.push(format!("its mail log cannot be read: {error}")),
+        }
+        self.impact
+    }
+
+    async fn queued(&mut self, partitions: &[Partition]) -> pb::ImpactCounts {
+        let mut sample = Sample::begin();
+        for partition in partitions {
+            self.impact.partitions.push(partition.id());
+            for message in partition.messages() {
+                let open = (0_u32..).zip(&message.recipients).filter(|(_, it)| it.is_open());
+                let mut open = open.map(|(number, _)| number);
+                let numbers: Vec<u32> = open.by_ref().take(PER_MESSAGE_MAX).collect();
+                sample.counts.partial |= open.next().is_some();
+                for recipient in recipients_of(&message, &numbers) {
+                    if sample.is_full() {
+                        return pb::ImpactCounts { partial: true, ..sample.counts };
+                    }
+                    let case = Case { context: context_of(&message), recipient, envelope: None };
+                    self.check(&case, &mut sample.counts).await;
+                }
+            }
+        }
+        sample.counts
+    }
+
+    async fn recent(&mut self, lines: &[u8]) -> pb::ImpactCounts {
+        let mut sample = Sample::begin();
+        let oldest = rfc3339(UnixMs(SystemClock.now().0.saturating_sub(RECENT_MS)));
+        for line in lines.rsplit(|byte| *byte == b'\n') {
+            // The first and the last line may be incomplete, and other events have other members.
+            let Ok(logged) = serde_json::from_slice::<Logged>(line) else { continue };
+            if logged.time < oldest {
+                return sample.counts;
+            }
+            if logged.event != "arrival" || logged.discarded {
+                continue;
+            }
+            sample.counts.partial |= logged.recipients.len() > PER_MESSAGE_MAX;
+            let context = MessageContext {
+                sender: &logged.sender,
+                personality: &logged.personality,
+                ..MessageContext::default()
+            };
+            for address in logged.recipients.iter().take(PER_MESSAGE_MAX) {
+                if sample.is_full() {
+                    return pb::ImpactCounts { partial: true, ..sample.counts };
+                }
+                let recipient = QueuedRecipient { address, ancestors: Vec::new() };
+                let case = Case { context, recipient, envelope: logged.envelope(address) };
+                self.check(&case, &mut sample.counts).await;
+            }
+        }
+        sample.counts.partial |= lines.len() as u64 == LOG_BYTES;
+        sample.counts
+    }
+
+    async fn check(&mut self, case: &Case<'_>, counts: &mut pb::ImpactCounts) {
+        counts.checked += 1;
+        match case.difference(&self.push).await {
+            Some(Difference::Refused(why)) => {
+                counts.refused += 1;
+                self.add_example(case.recipient.address, &why);
+            }
+            Some(Difference::Rerouted) => counts.rerouted += 1,
+            None => {}
+        }
+        let Some((running, new)) = &self.repair else { return };
+        if case.difference(new).await.is_some() {
+            self.impact.unrepaired += 1;
+        } else if case.difference(running).await.is_some() {
+            self.impact.repaired += 1;
+        }
+    }
+
+    fn add_example(&mut self, address: &str, why: &str) {
+        let examples = &mut self.impact.examples;
+        if examples.len() < EXAMPLES_MAX && !examples.iter().any(|it| it.starts_with(address)) {
+            examples.push(printable(&format!("{address}: {why}")));
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! Neither a wrong push nor an outage of the cluster bounces the queue.
+
+use std::{fs, thread::sleep, time::Duration};
+
+use ppsw_tests::{
+    client::{Client, send_message},
+    cluster::{Cluster, PATIENCE},
+    hops::{mainlog, queue, retry},
+    wait_for,
+};
+use serde_json::Value;
+
+const CONTENT: &[u8] = b"From: a@example.org\r\nSubject: x\r\n\r\nx\r\n";
+const ALIAS: &str = "webmaster@botolph.cam.ac.uk";
+const LINE: &str = "webmaster: spqr1@hermes.cam.ac.uk\n";
+const BACKLOG: usize = 12;
+
+/// Queues mail on all nodes, and leaves the sink down.
+fn backlog(cluster: &mut Cluster) {
+    cluster.kill_sink();
+    for node in (1..=3).cycle().take(BACKLOG) {
+        send_message(cluster.node(node).smart, "a@example.org", &[ALIAS], CONTENT).unwrap();
+    }
+    wait_for_errors(cluster, " ");
+}
+
+fn wait_for_errors(cluster: &Cluster, text: &str) {
+    wait_for(&format!("errors with {text:?}"), PATIENCE, || {
+        let count = queue(cluster).iter().filter(|one| one.last_error.contains(text)).count();
+        (count == BACKLOG).then_some(())
+    });
+}
+
+/// Pushes a version in which the alias has this line, and returns the reply.
+fn push(cluster: &Cluster, line: &str) -> Value {
+    let dir = cluster.dir().join("config");
+    let path = dir.join("domains/botolph.cam.ac.uk/aliases");
+    let table = fs::read_to_string(&path).unwrap();
+    let others = table.split_inclusive('\n').filter(|it| !it.starts_with("webmaster:"));
+    fs::write(&path, others.chain([line]).collect::<String>()).unwrap();
+    cluster.ctl_json(&["tables", "push", dir.to_str().unwrap(), "--reason", "a test"])
+}
+
+fn start() -> Cluster {
+    let cluster = Cluster::start();
+    let dir = cluster.dir().join("config").display().to_string();
+    // A comparison is refused until a new cluster knows what all its nodes can do.
+    wait_for("the feature level", PATIENCE, || {
+        (cluster.ctl(&["tables", "diff", &dir]).0 == 0).then_some(())
+    });
+    assert_eq!(push(&cluster, LINE)["push_grace"], Value::Null);
+    cluster
+}
+
+fn reply_to(cluster: &Cluster, recipient: &str) -> u16 {
+    let mut client = Client::connect_from([127, 200, 0, 1].into(), cluster.node(2).mx).unwrap();
+    client.command("EHLO mail.example.org").unwrap();
+    client.command("MAIL FROM:<a@example.org>").unwrap();
+    client.command(&format!("RCPT TO:<{recipient}>")).unwrap().code
+}
+
+fn wait_for_gauge(cluster: &Cluster, is_on: bool) {
+    wait_for("the gauge of all nodes", PATIENCE, || {
+        let left = |node| cluster.figure(node, "ppsw_push_grace_remaining_seconds", "");
+        (1..=3).all(|node| left(node).is_some_and(|left| (left > 0.0) == is_on)).then_some(())
+    });
+}
+
+fn failures(cluster: &Cluster) -> usize {
+    mainlog(cluster).matches(" ** ").count()
+}
+
+fn wait_for_empty_queue(cluster: &Cluster) {
+    wait_for("an empty queue", PATIENCE, || queue(cluster).is_empty().then_some(()));
+}
+
+#[test]
+fn rollback_saves_the_mail_that_a_push_refuses() {
+    let mut cluster = start();
+    backlog(&mut cluster);
+    let pushed = push(&cluster, "");
+    assert_eq!(pushed["impact"]["queued"]["refused"], BACKLOG, "{pushed}");
+    assert_eq!(pushed["impact"]["recent"]["refused"], BACKLOG, "{pushed}");
+    cluster.restart_sink();
+    retry(&cluster);
+    wait_for_errors(&cluster, "of the push of version");
+    wait_for_gauge(&cluster, true);
+    assert!(cluster.ctl(&["status"]).1.contains("are deferred until"));
+
+    // A node finds the previous version again after a restart.
+    cluster.kill(2);
+    cluster.restart(2);
+    cluster.wait_ready(2);
+    wait_for("a temporary refusal", PATIENCE, || (reply_to(&cluster, ALIAS) == 450).then_some(()));
+    assert_eq!(reply_to(&cluster, "nobody@botolph.cam.ac.uk"), 550);
+    send_message(cluster.node(2).smart, "a@example.org", &["fail1@example.org"], CONTENT).unwrap();
+    wait_for("an unrelated bounce", PATIENCE, || (failures(&cluster) == 1).then_some(()));
+
+    let baseline = pushed["push_grace"]["baseline"].to_string();
+    cluster.ctl_json(&["tables", "rollback", &baseline, "--reason", "a mistake"]);
+    wait_for_empty_queue(&cluster);
+    wait_for_gauge(&cluster, false);
+    assert_eq!(failures(&cluster), 1);
+}
+
+#[test]
+fn wrong_route_is_corrected_or_confirmed() {
+    let mut cluster = start();
+    let misroute = |cluster: &mut Cluster| {
+        backlog(cluster);
+        let pushed = push(cluster, "webmaster: fail1@example.org\n");
+        assert_eq!(pushed["impact"]["queued"]["rerouted"], BACKLOG, "{pushed}");
+        wait_for_gauge(cluster, false);
+        cluster.restart_sink();
+        retry(cluster);
+        wait_for_errors(cluster, "of the push of version");
+        wait_for_gauge(cluster, true);
+        pushed["push_grace"]["rule"].to_string()
+    };
+    misroute(&mut cluster);
+    assert_eq!(push(&cluster, LINE)["push_grace"], Value::Null);
+    wait_for_empty_queue(&cluster);
+    assert_eq!(failures(&cluster), 0);
+
+    let rule = misroute(&mut cluster);
+    cluster.ctl_json(&["queue", "cancel", &rule]);
+    wait_for("the bounces", PATIENCE, || (failures(&cluster) == BACKLOG).then_some(()));
+}
+
+#[test]
+fn overdue_mail_is_retried_after_an_outage() {
+    let mut cluster = Cluster::start();
+    backlog(&mut cluster);
+    for node in 1..=3 {
+        cluster.kill(node);
+        cluster.configure(node, "retry = \"F,15s,1s\"");
+    }
+    sleep(Duration::from_secs(15));
+    (1..=3).for_each(|node| cluster.restart(node));
+    (1..=3).for_each(|node| cluster.wait_ready(node));
+    wait_for("further attempts", PATIENCE, || {
+        // The next attempts were planned by the default rule. Repeated, because leaders may still change.
+        cluster.ctl(&["queue", "retry", "--all"]);
+        let count = queue(&cluster).iter().filter(|one| one.attempts > 2).count();
+        (count == BACKLOG).then_some(())
+    });
+    assert_eq!(failures(&cluster), 0);
+    wait_for("the expiry", PATIENCE, || (failures(&cluster) >= BACKLOG).then_some(()));
+}
