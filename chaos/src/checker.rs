@@ -247,6 +247,11 @@ impl History {
         self.records.iter().filter(move |(_, record)| missing(record)).map(|(item, _)| *item)
     }
 
+    /// The number of items that came back although they were meant to arrive.
+    pub(crate) fn bounced(&self) -> usize {
+        self.records.values().filter(|it| it.fate == Fate::Delivered && it.bounces > 0).count()
+    }
+
     /// Compares the promises with the deliveries.
     pub(crate) fn check(&self) -> Verdict {
         let mut verdict =

@@ -3,18 +3,26 @@
 #![allow(clippy::disallowed_methods, reason = "tests use the machine as it is")]
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
-use std::process::{Command, Output};
+use std::process::{Command, Output, Stdio};
 
-/// Runs the harness with the programs beside it.
+/// Runs the harness with the programs beside it, and checks that it removes its namespaces.
 fn chaos(arguments: &[&str]) -> (Output, String) {
-    let output = Command::new(env!("CARGO_BIN_EXE_ppsw-chaos"))
+    let child = Command::new(env!("CARGO_BIN_EXE_ppsw-chaos"))
         .arg("real")
         .args(arguments)
-        .output()
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
         .unwrap();
+    // Other runs may have namespaces at the same time.
+    let own = format!("ppsw-chaos-{}-", child.id());
+    let output = child.wait_with_output().unwrap();
     let text = [output.stdout.as_slice(), &output.stderr].concat();
     let text = String::from_utf8_lossy(&text).into_owned();
     println!("{text}");
+    let left = Command::new("ip").args(["netns", "list"]).output().unwrap();
+    let left = String::from_utf8_lossy(&left.stdout);
+    assert!(!left.contains(&own), "namespaces are left: {left}");
     (output, text)
 }
 
@@ -24,10 +32,6 @@ fn three_rounds_lose_nothing() {
     assert!(output.status.success(), "{text}");
     let printed = String::from_utf8_lossy(&output.stdout);
     assert_eq!(printed.lines().last(), Some("3 passed, 0 failed"), "{text}");
-    let left = Command::new("ip").args(["netns", "list"]).output().unwrap();
-    let left = String::from_utf8_lossy(&left.stdout).into_owned();
-    let own = left.lines().filter(|name| name.starts_with("ppsw-chaos-")).count();
-    assert_eq!(own, 0, "namespaces are left: {left}");
 }
 
 #[test]

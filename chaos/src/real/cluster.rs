@@ -82,13 +82,14 @@ impl Cluster {
         shims: &Shims,
         dir: &Path,
         size: u16,
+        policy: &str,
     ) -> Result<Self, HarnessError> {
         let made = |path: PathBuf| {
             fs::create_dir_all(&path).map_err(|error| HarnessError::File { path, error })
         };
         made(dir.join("config/tables"))?;
         made(dir.join("certs"))?;
-        write(&dir.join("config/policy.kdl"), policy().as_bytes())?;
+        write(&dir.join("config/policy.kdl"), policy.as_bytes())?;
         for list in lists::ALL {
             let own = dir.join("config/lists").join(list.name);
             made(own.clone())?;
@@ -389,6 +390,11 @@ impl Node {
         Some(format!("node {}: {reason}", self.number))
     }
 
+    /// Whether a load balancer would send clients to a node.
+    pub(super) fn is_ready(number: u16) -> bool {
+        matches!(get(number, "/readyz"), Ok((200, _)))
+    }
+
     /// The value of a metric with exactly these labels.
     pub(super) fn metric(number: u16, name: &str) -> Option<f64> {
         let (_, text) = get(number, "/metrics").ok()?;
@@ -421,7 +427,7 @@ pub(super) fn checking(number: u16) -> std::net::SocketAddr {
 /// The policy of the nodes: accepts every recipient, and routes each domain to its sink. Only one
 /// personality looks at the content, because mail that nothing inspects takes another way into the
 /// queue.
-fn policy() -> String {
+pub(super) fn policy() -> String {
     format!(
         r#"
 qualify_domain "chaos.example"

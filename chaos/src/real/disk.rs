@@ -1,4 +1,4 @@
-//! The disk and the clock of a node: a small tmpfs, and two libraries that intercept calls of ppswd
+//! The disk and the clock of a node: a small tmpfs, and libraries that intercept calls of ppswd
 //! to the C library.
 
 use std::{
@@ -24,9 +24,10 @@ const LEFT_BYTES: u64 = 256 << 10;
 const FLIPPED_ENTRIES: usize = 20;
 
 const DISK_SHIM: &str = include_str!("../../../tests/shim/disk.c");
+const STALL_SHIM: &str = include_str!("../../shim/stall.c");
 const CLOCK_SHIM: &str = include_str!("../../shim/clock.c");
 
-/// The two compiled libraries.
+/// The compiled libraries.
 #[derive(Clone, Debug)]
 pub(super) struct Shims {
     libraries: String,
@@ -45,7 +46,7 @@ impl Shims {
     /// Compiles the libraries into `dir`.
     pub(super) fn build(dir: &Path) -> Result<Self, HarnessError> {
         let mut libraries = Vec::new();
-        for (name, source) in [("disk", DISK_SHIM), ("clock", CLOCK_SHIM)] {
+        for (name, source) in [("stall", STALL_SHIM), ("disk", DISK_SHIM), ("clock", CLOCK_SHIM)] {
             let (from, to) = (dir.join(format!("{name}.c")), dir.join(format!("{name}.so")));
             write(&from, source.as_bytes())?;
             process::run(
@@ -84,12 +85,13 @@ impl Disk {
     }
 
     /// Environment variables for the node's process.
-    pub(super) fn environment(&self, shims: &Shims) -> [String; 5] {
+    pub(super) fn environment(&self, shims: &Shims) -> [String; 6] {
         [
             format!("LD_PRELOAD={}", shims.libraries),
             format!("PPSW_SHIM_DIR={}", self.data.display()),
             format!("PPSW_SHIM_CONTROL={}", self.rules.display()),
             "PPSW_SHIM_STRICT=1".to_owned(),
+            format!("PPSW_STALL_WHILE={}", self.stall().display()),
             format!("PPSW_CLOCK_OFFSET={}", self.offset.display()),
         ]
     }
@@ -100,6 +102,16 @@ impl Disk {
         write(&next, (rules.join("\n") + "\n").as_bytes())?;
         fs::rename(&next, &self.rules)
             .map_err(|error| HarnessError::File { path: self.rules.clone(), error })
+    }
+
+    /// Makes all syncs hang, or lets them finish.
+    pub(super) fn hang(&self, hangs: bool) -> Result<(), HarnessError> {
+        let path = self.stall();
+        match hangs {
+            true => write(&path, b""),
+            false if !path.exists() => Ok(()),
+            false => fs::remove_file(&path).map_err(|error| HarnessError::File { path, error }),
+        }
     }
 
     /// Sets the wall clock this many seconds ahead, or back if negative.
@@ -194,6 +206,10 @@ impl Disk {
     /// Deletes what the node remembers of the logs of other nodes. The node must be down.
     pub(super) fn forget_peers(&self) -> Result<(), HarnessError> {
         write(&self.log().join("peers"), b"")
+    }
+
+    fn stall(&self) -> PathBuf {
+        self.data.with_file_name("disk.hangs")
     }
 
     fn log(&self) -> PathBuf {

@@ -6,7 +6,7 @@ use std::{
     net::{SocketAddr, TcpStream},
     sync::{
         Arc, Mutex, PoisonError,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     thread::JoinHandle,
     time::Duration,
@@ -16,11 +16,12 @@ use ppsw_kit::{Client, stuff};
 use rand::{Rng, SeedableRng, rngs::StdRng};
 
 use super::{
-    cluster,
+    cluster::{self, Node},
+    names,
     sink::{self, Shared},
 };
 use crate::{
-    checker::{Answer, Item, body_hash},
+    checker::{Answer, Fate, Item, body_hash},
     traffic::{
         self,
         cases::{self, Case, Gate, Tag},
@@ -45,6 +46,7 @@ const OUTAGE: Duration = Duration::from_secs(3);
 const BACK_OFF: Duration = Duration::from_millis(50);
 /// Pause between two messages.
 const PAUSE: Duration = Duration::from_millis(25);
+const LIGHT_PAUSE: Duration = Duration::from_secs(1);
 /// How long a client waits for an answer. The first client of each node is patient, the others are
 /// not.
 const PATIENCE: [Duration; 2] = [Duration::from_secs(65), Duration::from_secs(5)];
@@ -52,6 +54,18 @@ const TEXT_BYTES: usize = 16 * 1024;
 /// The longest line of a body.
 const LINE_MAX: usize = 500;
 const MESSAGES_PER_CONNECTION: u32 = 30;
+
+/// The mail that the clients send.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Mix {
+    Ordinary,
+    WithCases,
+    /// One ordinary message a second for each node that is ready, as behind a load balancer. The
+    /// domains are in the DNS, and a share of them is dead.
+    Light {
+        dead_share: f64,
+    },
+}
 
 /// A `250` that a client received.
 #[derive(Clone, Copy, Debug)]
@@ -73,6 +87,8 @@ struct LoadShared {
     round: u64,
     seed: u64,
     begin: Duration,
+    mix: Mix,
+    rejected: AtomicUsize,
     stop: AtomicBool,
     next: AtomicU64,
     taken: Mutex<Vec<Taken>>,
@@ -90,23 +106,25 @@ struct Message {
 /// The reason why a connection cannot be used any longer, as the answer to the current message.
 struct Fault {
     answer: Answer,
+    /// Whether the node has answered `5xx`.
+    is_permanent: bool,
 }
 
 impl Load {
-    /// Starts the clients of all nodes. Without `has_cases`, they send only ordinary mail.
-    pub(super) fn start(
-        sink: &Arc<Shared>,
-        round: u64,
-        seed: u64,
-        nodes: u16,
-        has_cases: bool,
-    ) -> Self {
-        let last = if has_cases { CHECKED } else { CLIENTS - 1 };
+    /// Starts the clients of all nodes.
+    pub(super) fn start(sink: &Arc<Shared>, round: u64, seed: u64, nodes: u16, mix: Mix) -> Self {
+        let last = match mix {
+            Mix::Ordinary => CLIENTS - 1,
+            Mix::WithCases => CHECKED,
+            Mix::Light { .. } => 0,
+        };
         let shared = Arc::new(LoadShared {
             sink: Arc::clone(sink),
             round,
             seed,
             begin: sink.now(),
+            mix,
+            rejected: AtomicUsize::new(0),
             stop: AtomicBool::new(false),
             next: AtomicU64::new(1),
             taken: Mutex::default(),
@@ -115,10 +133,27 @@ impl Load {
             (1..=nodes).flat_map(|node| (0..=last).map(move |client| (node, client))).collect();
         let threads = clients.iter().map(|&(node, client)| {
             let shared = Arc::clone(&shared);
-            std::thread::spawn(move || Sender::new(&shared, node, client).run())
+            std::thread::spawn(move || {
+                let sender = Sender::new(&shared, node, client);
+                match mix {
+                    Mix::Light { .. } => sender.run_lightly(),
+                    _ => sender.run(),
+                }
+            })
         });
         let threads = threads.collect();
         Self { threads, nodes, shared }
+    }
+
+    /// The number of messages that a node has answered with `250`.
+    pub(super) fn accepted(&self, node: u16) -> usize {
+        let taken = self.shared.taken.lock().unwrap_or_else(PoisonError::into_inner);
+        taken.iter().filter(|taken| taken.node == node).count()
+    }
+
+    /// The number of messages of a light load that were answered with `5xx`.
+    pub(super) fn rejected(&self) -> usize {
+        self.shared.rejected.load(Ordering::Relaxed)
     }
 
     /// Lets every client finish its message. Returns the longest time for which each node accepted no
@@ -207,6 +242,22 @@ impl<'a> Sender<'a> {
         }
     }
 
+    fn run_lightly(mut self) {
+        while !self.stopped() {
+            if Node::is_ready(self.node)
+                && let Ok(mut connection) = connect(self.address(), PATIENCE[1])
+            {
+                let letter = self.letter();
+                let sent = send(&mut connection, &letter);
+                if sent.as_ref().is_err_and(|fault| fault.is_permanent) {
+                    self.shared.rejected.fetch_add(1, Ordering::Relaxed);
+                }
+                self.note(&letter, sent.unwrap_or_else(|fault| fault.answer));
+            }
+            std::thread::sleep(LIGHT_PAUSE);
+        }
+    }
+
     fn stopped(&self) -> bool {
         self.shared.stop.load(Ordering::Relaxed)
     }
@@ -269,11 +320,28 @@ impl<'a> Sender<'a> {
         }
     }
 
+    fn domain(&mut self, is_dead: bool) -> String {
+        let number = self.rng.random_range(1..=traffic::DOMAINS);
+        match self.shared.mix {
+            _ if is_dead => {
+                let death = names::DEATHS[self.rng.random_range(0..names::DEATHS.len())];
+                format!("d{number}.{death}.{}", names::DEAD)
+            }
+            Mix::Light { .. } => format!("d{number}.{}", names::LIVE),
+            _ => traffic::domain(number),
+        }
+    }
+
     fn ordinary(&mut self, number: u64) -> Message {
+        let is_dead = match self.shared.mix {
+            Mix::Light { dead_share } => self.rng.random_bool(dead_share),
+            _ => false,
+        };
+        let fate = if is_dead { Fate::Returned } else { Fate::Delivered };
         let count = if self.rng.random_bool(0.2) { self.rng.random_range(2..=4) } else { 1 };
         let recipients: Vec<String> = (0..count)
             .map(|recipient| {
-                let domain = traffic::domain(self.rng.random_range(1..=traffic::DOMAINS));
+                let domain = self.domain(is_dead);
                 format!("r{recipient}.{number}@{domain}")
             })
             .collect();
@@ -297,7 +365,7 @@ impl<'a> Sender<'a> {
         let items: Vec<_> =
             (0..count).map(|recipient| Item { message: number, recipient }).collect();
         self.shared.sink.with(self.shared.round, |history| {
-            items.iter().for_each(|item| history.offer(*item, hash));
+            items.iter().for_each(|item| history.expect(*item, Some(hash), fate));
         });
         Message { case: None, sender: sink::SENDER.to_owned(), recipients, content, items }
     }
@@ -350,16 +418,19 @@ pub(super) fn connect(address: SocketAddr, max_wait: Duration) -> io::Result<Cli
 
 /// Sends one message. After an `Err`, the connection cannot be used any longer.
 fn send(client: &mut Client, letter: &Message) -> Result<Answer, Fault> {
-    let before = |_| Fault { answer: Answer::NotOffered };
+    let before = |_| Fault { answer: Answer::NotOffered, is_permanent: false };
     let envelope = client.envelope(&letter.sender, &letter.recipients);
-    envelope.and_then(|reply| reply.want(354)).map_err(before)?;
+    let code = envelope.map_err(before)?.code;
+    if code != 354 {
+        return Err(Fault { answer: Answer::NotOffered, is_permanent: code >= 500 });
+    }
     client.send_raw(&stuff(&letter.content)).map_err(before)?;
     // From here on, the result is unknown until there is an answer.
-    let unknown = |_| Fault { answer: Answer::Unknown };
+    let unknown = |_| Fault { answer: Answer::Unknown, is_permanent: false };
     client.send_raw(b".\r\n").map_err(unknown)?;
     match client.reply().map_err(unknown)?.code {
         250 => Ok(Answer::Acknowledged),
-        _ => Err(Fault { answer: Answer::Refused }),
+        code => Err(Fault { answer: Answer::Refused, is_permanent: code >= 500 }),
     }
 }
 

@@ -4,9 +4,11 @@
 //! in one of them, and removes everything when that has ended for whatever reason. Mounts are
 //! private to the harness and disappear with it.
 
+mod ailments;
 mod carriers;
 mod cluster;
 mod disk;
+mod healing;
 mod incidents;
 mod load;
 mod measure;
@@ -37,7 +39,7 @@ use crate::report::{Report, Row};
 use carriers::Carriers;
 use cluster::{Cluster, Programs};
 use disk::Shims;
-use load::Load;
+use load::{Load, Mix};
 use measure::Measure;
 use nemesis::{Nemesis, Outcome};
 use network::Network;
@@ -79,6 +81,8 @@ pub(crate) struct RealArgs {
     /// Round-trip times between sites, for --sites [default: 20] and --speed [default: 2,20,80].
     #[arg(long, value_name = "MS", value_delimiter = ',')]
     pub(crate) round_trip: Vec<u64>,
+    #[command(flatten)]
+    pub(crate) healing: healing::HealingArgs,
     /// Stop processes for up to a minute.
     #[arg(long)]
     pub(crate) long: bool,
@@ -129,7 +133,7 @@ fn harness(args: &RealArgs, network: Network, dir: &Path) -> Result<Report, Harn
     let programs = programs(args)?;
     let shims = Shims::build(dir)?;
     let shared = Shared::new(args.seed);
-    names::start()?;
+    names::start(&shared)?;
     let servers = sink::start(&shared)?;
     scanner::start(&servers, &shared)?;
     let mut run = Run {
@@ -147,7 +151,10 @@ fn harness(args: &RealArgs, network: Network, dir: &Path) -> Result<Report, Harn
     let mut report = match args.sites {
         Some(layout) => sites::run(&mut run, layout, args)?,
         None if args.speed => speed::run(&mut run, args)?,
-        None => random_rounds(&mut run, args)?,
+        None => match args.healing.sick {
+            Some(sick) => healing::run(&mut run, sick, &args.healing)?,
+            None => random_rounds(&mut run, args)?,
+        },
     };
     run.cluster = None;
     // Check again, because deliveries after the end of their round count too.
@@ -249,7 +256,8 @@ impl Run<'_> {
         self.shared.set_calm(false);
         // Witnesses have the highest numbers.
         let serving = (1..=plan.nodes).rfind(|node| !self.network.is_witness(*node)).unwrap_or(0);
-        let load = Load::start(&self.shared, round, self.seed, serving, !plan.reverts());
+        let mix = if plan.reverts() { Mix::Ordinary } else { Mix::WithCases };
+        let load = Load::start(&self.shared, round, self.seed, serving, mix);
         let staff = Staff::start(&self.shared, cluster.remote(), serving);
         let nemesis = Nemesis::new(
             &mut cluster,
@@ -292,9 +300,13 @@ impl Run<'_> {
     }
 
     fn create(&mut self, nodes: u16) -> Result<Cluster, HarnessError> {
+        self.create_with(nodes, &cluster::policy())
+    }
+
+    fn create_with(&mut self, nodes: u16, policy: &str) -> Result<Cluster, HarnessError> {
         self.made += 1;
         let dir = self.dir.join(format!("cluster-{}", self.made));
-        Cluster::create(self.network, &self.programs, &self.shims, &dir, nodes)
+        Cluster::create(self.network, &self.programs, &self.shims, &dir, nodes, policy)
     }
 
     /// Waits until everything has arrived and the queue is empty. Notes the rest if this takes too

@@ -1,23 +1,44 @@
-//! A name server that answers every question with NXDOMAIN. Nodes look up the names of their
-//! clients, and should not have to wait for a timeout.
+//! The name server of the nodes. It knows the root zone, the domains below [`LIVE`], and some
+//! broken ones below [`DEAD`]. All other names get NXDOMAIN, so that nodes do not wait for a
+//! timeout when they look up their clients.
 
-use std::net::UdpSocket;
+use std::{
+    net::{IpAddr, UdpSocket},
+    sync::Arc,
+};
 
-use super::{HarnessError, network};
+use super::{
+    HarnessError, network,
+    sink::{Refusal, Shared},
+};
 
 pub(super) const PORT: u16 = 2553;
+pub(super) const LIVE: &str = "live.example";
+pub(super) const DEAD: &str = "dead.example";
+/// The zones below [`DEAD`], each of which fails in its own way.
+pub(super) const DEATHS: [&str; 5] = ["missing", "failing", "silent", "closed", "dark"];
+/// The machines of the `closed` and the `dark` domains. A cluster of three leaves them empty.
+const CLOSED_HOST: u16 = 4;
+pub(super) const DARK_HOST: u16 = 5;
+
 const HEADER: usize = 12;
+const TYPE_A: [u8; 2] = [0, 1];
+const NOERROR: u8 = 0;
+const SERVFAIL: u8 = 2;
+const NXDOMAIN: u8 = 3;
 
 /// Serves until the process ends.
-pub(super) fn start() -> Result<(), HarnessError> {
+pub(super) fn start(shared: &Arc<Shared>) -> Result<(), HarnessError> {
     let address = network::harness(PORT);
     let failed = |error| HarnessError::Listen { address, error };
     let socket = UdpSocket::bind(address).map_err(failed)?;
+    let shared = Arc::clone(shared);
     std::thread::spawn(move || {
         let mut question = [0; 512];
         loop {
             let Ok((length, from)) = socket.recv_from(&mut question) else { continue };
-            if let Some(answer) = no_such_name(&question[..length]) {
+            let lies = shared.refuses(Refusal::Names, network::node_of(from));
+            if let Some(answer) = answer(&question[..length], lies) {
                 let _ = socket.send_to(&answer, from);
             }
         }
@@ -25,20 +46,41 @@ pub(super) fn start() -> Result<(), HarnessError> {
     Ok(())
 }
 
-/// Makes an NXDOMAIN answer to a question (RFC 1035 §4.1). `None` if it is not a valid question.
-fn no_such_name(question: &[u8]) -> Option<Vec<u8>> {
+/// Returns the response code for a name, and its address. `None` if its servers are silent.
+fn look_up(name: &str) -> Option<(u8, Option<IpAddr>)> {
+    let death = name.strip_suffix(DEAD).and_then(|rest| rest.rsplit('.').nth(1));
+    Some(match death {
+        Some("silent") => return None,
+        Some("failing") => (SERVFAIL, None),
+        Some("closed") => (NOERROR, Some(network::node(CLOSED_HOST, 0).ip())),
+        Some("dark") => (NOERROR, Some(network::node(DARK_HOST, 0).ip())),
+        None if name.ends_with(LIVE) => (NOERROR, Some(network::harness(0).ip())),
+        None if name.is_empty() => (NOERROR, None),
+        _ => (NXDOMAIN, None),
+    })
+}
+
+/// Answers a question (RFC 1035 §4.1). `None` if it is not valid, or gets no answer.
+fn answer(question: &[u8], lies: bool) -> Option<Vec<u8>> {
     let mut end = HEADER;
-    loop {
-        match *question.get(end)? {
-            0 => break,
-            length => end += 1 + usize::from(length),
-        }
+    let mut labels = Vec::new();
+    while let length @ 1.. = usize::from(*question.get(end)?) {
+        labels.push(String::from_utf8_lossy(question.get(end + 1..=end + length)?));
+        end += 1 + length;
     }
+    let name = labels.join(".").to_ascii_lowercase();
+    let (code, address) = if lies { (NXDOMAIN, None) } else { look_up(&name)? };
     // Include the root label, type and class.
     let mut answer = question.get(..end + 5)?.to_vec();
-    // Flags: response, recursion desired and available, name error. Counts: one question, nothing
-    // else.
-    answer[2..HEADER].copy_from_slice(&[0x81, 0x83, 0, 1, 0, 0, 0, 0, 0, 0]);
+    let address = address.filter(|_| answer[end + 1..end + 3] == TYPE_A);
+    let records = u8::from(address.is_some());
+    // Flags: response, recursion desired and available. The counts of the four sections follow.
+    answer[2..HEADER].copy_from_slice(&[0x81, 0x80 | code, 0, 1, 0, records, 0, 0, 0, 0]);
+    if let Some(IpAddr::V4(address)) = address {
+        // The record lives for one second, so that no cache hides a broken resolver.
+        answer.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 1, 0, 4]);
+        answer.extend(address.octets());
+    }
     Some(answer)
 }
 
@@ -50,11 +92,10 @@ mod tests {
     fn question_is_answered_with_a_name_error() {
         let question =
             b"\x12\x34\x01\x00\x00\x01\x00\x00\x00\x00\x00\x01\x01a\x00\x00\x0c\x00\x01OPT";
-        let answer = no_such_name(question).unwrap();
         assert_eq!(
-            answer,
+            answer(question, false).unwrap(),
             b"\x12\x34\x81\x83\x00\x01\x00\x00\x00\x00\x00\x00\x01a\x00\x00\x0c\x00\x01"
         );
-        assert_eq!(no_such_name(&question[..14]), None);
+        assert_eq!(answer(&question[..14], false), None);
     }
 }

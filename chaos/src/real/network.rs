@@ -2,7 +2,7 @@
 //!
 //! Neighbour entries are permanent. To cut one direction, the sender gets a wrong hardware address
 //! for the receiver. Packets then vanish silently, as on a broken switch, and the kernel needs no
-//! packet filter.
+//! packet filter. Only faults that depend on the port or the size of a packet use one.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -150,6 +150,18 @@ impl Network {
     /// Lets packets of a node arrive everywhere again.
     pub(super) fn heal_all(self, from: u16, nodes: u16) -> Result<(), HarnessError> {
         (1..=nodes).filter(|to| *to != from).try_for_each(|to| self.heal(from, to))
+    }
+
+    /// Replaces all rules of a node's packet filter. `hook` is `input` or `output`.
+    pub(super) fn filter(
+        self,
+        node: u16,
+        hook: &str,
+        rules: &[String],
+    ) -> Result<(), HarnessError> {
+        let chain = format!("type filter hook {hook} priority 0\n{}", rules.join("\n"));
+        let script = format!("flush ruleset\ntable ip chaos {{\nchain faults {{\n{chain}\n}}\n}}");
+        super::process::run(self.in_node(node).arg("nft").arg(script)).map(drop)
     }
 
     fn neighbour(self, from: u16, to: u16, lladdr: &str) -> Result<(), HarnessError> {

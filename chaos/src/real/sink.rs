@@ -3,6 +3,7 @@
 
 use std::{
     borrow::Cow,
+    collections::HashSet,
     fmt::Write as _,
     io,
     sync::{
@@ -40,6 +41,19 @@ const START_BYTES: usize = 16 << 10;
 /// The reply to a final dot. `ROUND-NUMBER` follows, so that the nodes log it beside the queue id.
 pub(super) const TAKEN: &str = "250 2.0.0 taken ";
 const FIRST_PORT: u16 = 2600;
+/// The port of the sink that accepts everything.
+pub(super) const GOOD_PORT: u16 = FIRST_PORT + 1;
+
+/// Something that the servers of the harness refuse to a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Refusal {
+    /// The name server denies every name.
+    Names,
+    /// The sinks find the node on a blocklist. They still take its bounces, so that these are seen.
+    Address,
+    /// The sinks defer every recipient.
+    Mailboxes,
+}
 
 /// The behaviour of a sink during the faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,6 +119,7 @@ pub(super) struct Shared {
     histories: Mutex<Vec<History>>,
     takeovers: Mutex<Vec<Takeover>>,
     questions: Mutex<Vec<Question>>,
+    refusals: Mutex<HashSet<(Refusal, u16)>>,
 }
 
 impl Shared {
@@ -117,6 +132,7 @@ impl Shared {
             histories: Mutex::default(),
             takeovers: Mutex::default(),
             questions: Mutex::default(),
+            refusals: Mutex::default(),
         })
     }
 
@@ -128,6 +144,21 @@ impl Shared {
     /// Makes the sinks calm, so that they accept everything, or ends this.
     pub(super) fn set_calm(&self, calm: bool) {
         self.calm.store(calm, Ordering::Relaxed);
+    }
+
+    /// Begins or ends a refusal.
+    pub(super) fn refuse(&self, what: Refusal, node: u16, refuses: bool) {
+        let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
+        if refuses {
+            refusals.insert((what, node));
+        } else {
+            refusals.remove(&(what, node));
+        }
+    }
+
+    pub(super) fn refuses(&self, what: Refusal, node: Option<u16>) -> bool {
+        let refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
+        node.is_some_and(|node| refusals.contains(&(what, node)))
     }
 
     /// Calls a function with the history of a round. Rounds start at 1.
@@ -291,6 +322,16 @@ impl Session {
                     let sender = path(&line, "MAIL FROM:").unwrap_or_default().to_owned();
                     mail = Mail { sender, ..Mail::default() };
                     "250 sender"
+                }
+                "RCPT"
+                    if !mail.sender.is_empty()
+                        && self.shared.refuses(Refusal::Address, self.from) =>
+                {
+                    let client = network::node(self.from.unwrap_or_default(), 0).ip();
+                    &format!("554 5.7.1 Client host [{client}] blocked using bl.example")
+                }
+                "RCPT" if self.shared.refuses(Refusal::Mailboxes, self.from) => {
+                    "450 4.2.0 being moved"
                 }
                 "RCPT" => {
                     let recipient = path(&line, "RCPT TO:").unwrap_or_default();

@@ -109,7 +109,7 @@ fn lose(
         Some(cluster) => cluster,
         None => run.create(plan.nodes)?,
     };
-    wait_placed(&cluster)?;
+    wait_placed(&cluster, |survives| survives["any_site"] == true)?;
     let (network, logs) = (run.network, cluster.mail_logs());
     run.cluster = Some(cluster);
     let lost_at = Instant::now() + plan.faults.last().map_or(LEAD_IN, |fault| fault.begin);
@@ -139,8 +139,11 @@ fn lose(
     Ok((row, takeover.filter(|_| !site.is_witness)))
 }
 
-/// Waits until the cluster says that it survives the loss of any site, and no voters are changing.
-fn wait_placed(cluster: &Cluster) -> Result<(), HarnessError> {
+/// Waits until the cluster says that it survives enough, and no voters are changing.
+pub(super) fn wait_placed(
+    cluster: &Cluster,
+    is_enough: fn(&Value) -> bool,
+) -> Result<(), HarnessError> {
     let is_settled = |group: &Value| {
         let wanted = group["wanted"].as_array().map(Vec::len);
         group["voters"].as_array().map(Vec::len) == wanted && group["leader"] == group["id"]
@@ -150,7 +153,7 @@ fn wait_placed(cluster: &Cluster) -> Result<(), HarnessError> {
         let reasons = match cluster.ctl(&["status"]) {
             Ok(status) => {
                 let mut partitions = status["partitions"].as_array().into_iter().flatten();
-                if status["survives"]["any_site"] == true && partitions.all(is_settled) {
+                if is_enough(&status["survives"]) && partitions.all(is_settled) {
                     return Ok(());
                 }
                 format!("it {}: {}", status["survives"]["text"], status["partitions"])

@@ -3,7 +3,6 @@
 
 use std::{path::Path, process::Stdio};
 
-use clap::ValueEnum as _;
 use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -18,7 +17,7 @@ pub(super) fn supervise(args: &RealArgs) -> Result<Report, HarnessError> {
     let network = Network::named(std::process::id());
     let file = |error| HarnessError::File { path: std::env::temp_dir(), error };
     let dir = tempfile::Builder::new().prefix("ppswitch-chaos-").tempdir().map_err(file)?;
-    let ran = network.create().and_then(|()| run(args, network, dir.path()));
+    let ran = network.create().and_then(|()| run(network, dir.path()));
     network.remove();
     let code = ran?;
     if args.keep || code != 0 {
@@ -30,37 +29,15 @@ pub(super) fn supervise(args: &RealArgs) -> Result<Report, HarnessError> {
 }
 
 /// Starts the harness and waits for it. Passes on signals that ask it to stop.
-fn run(args: &RealArgs, network: Network, dir: &Path) -> Result<i32, HarnessError> {
+fn run(network: Network, dir: &Path) -> Result<i32, HarnessError> {
     let failed = |what: &str, error: std::io::Error| HarnessError::Program {
         command: what.to_owned(),
         reason: error.to_string(),
     };
     let program = std::env::current_exe().map_err(|error| failed("this program's file", error))?;
     let mut command = network.in_hub();
-    command.arg(program).args(["real", "--supervisor", &std::process::id().to_string(), "--dir"]);
-    command.arg(dir).args(["--rounds", &args.rounds.to_string(), "--seed", &args.seed.to_string()]);
-    if let Some(round) = args.round {
-        command.args(["--round", &round.to_string()]);
-    }
-    if let Some(only) = &args.only {
-        command.args(["--only", only]);
-    }
-    if let Some(sites) = args.sites.and_then(|sites| sites.to_possible_value()) {
-        command.args(["--sites", sites.get_name()]);
-    }
-    for round_trip in &args.round_trip {
-        command.args(["--round-trip", &round_trip.to_string()]);
-    }
-    if args.speed {
-        command.arg("--speed");
-    }
-    if args.long {
-        command.arg("--long");
-    }
-    if let Some(programs) = &args.program {
-        let programs = std::path::absolute(programs).map_err(|error| failed("--program", error))?;
-        command.arg("--program").arg(programs);
-    }
+    command.arg(program).args(std::env::args_os().skip(1));
+    command.args(["--supervisor", &std::process::id().to_string(), "--dir"]).arg(dir);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| failed("a runtime for signals", error))?;
     runtime.block_on(async {

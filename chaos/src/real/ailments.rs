@@ -1,0 +1,94 @@
+//! Faults that leave a node running and its heartbeats intact, but keep it from doing its work.
+
+use std::fmt;
+
+use clap::ValueEnum;
+
+use super::{
+    HarnessError,
+    cluster::Cluster,
+    names,
+    network::{self, Network},
+    scanner,
+    sink::{self, Refusal, Shared},
+};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Ailment {
+    BlockedPort,
+    DeadResolver,
+    LyingResolver,
+    DeadScanner,
+    Blocklisted,
+    HangingDisk,
+    MtuBlackHole,
+}
+
+impl Ailment {
+    /// The cause that `status` must give.
+    pub(super) const fn cause(self) -> &'static str {
+        match self {
+            Self::BlockedPort => "connect",
+            Self::DeadResolver | Self::LyingResolver => "resolver",
+            Self::DeadScanner => "scanner",
+            Self::Blocklisted => "blocked",
+            Self::HangingDisk => "disk",
+            Self::MtuBlackHole => "links",
+        }
+    }
+
+    /// Whether the node must stand aside. It must not for anything that a stranger could cause.
+    pub(super) const fn disables(self) -> bool {
+        !matches!(self, Self::BlockedPort | Self::Blocklisted)
+    }
+
+    /// Whether the result of a delivery can get lost, so that the delivery is repeated.
+    pub(super) const fn excuses_duplicates(self) -> bool {
+        matches!(self, Self::BlockedPort | Self::HangingDisk | Self::MtuBlackHole)
+    }
+
+    /// Gives the ailment to these nodes, and cures all others.
+    pub(super) fn confine_to(
+        self,
+        sick: &[u16],
+        cluster: &Cluster,
+        network: Network,
+        shared: &Shared,
+    ) -> Result<(), HarnessError> {
+        for node in cluster.nodes() {
+            let is_sick = sick.contains(&node.number);
+            let filter = |hook, rules: &[String]| network.filter(node.number, hook, rules);
+            let reset = |port| format!("tcp dport {port} reject with tcp reset");
+            match self {
+                Self::LyingResolver => shared.refuse(Refusal::Names, node.number, is_sick),
+                Self::Blocklisted => shared.refuse(Refusal::Address, node.number, is_sick),
+                Self::HangingDisk => node.disk.hang(is_sick)?,
+                Self::MtuBlackHole => {
+                    let peers = (1..=cluster.size()).filter(|peer| is_sick || sick.contains(peer));
+                    let rules = peers.map(|peer| {
+                        let from = network::node(peer, 0).ip();
+                        format!("iifname eth0 ip saddr {from} meta length > 1400 drop")
+                    });
+                    filter("input", &rules.collect::<Vec<_>>())?;
+                }
+                _ if !is_sick => filter("input", &[])?,
+                Self::BlockedPort => {
+                    // Open connections are reset, because a client must wait ten minutes for the
+                    // answer to a final dot (RFC 5321 §4.5.3.2.6).
+                    let new = format!("tcp dport {} tcp flags syn drop", sink::GOOD_PORT);
+                    filter("output", &[new, reset(sink::GOOD_PORT)])?;
+                }
+                // Dropping the questions instead would give their sender an error at once.
+                Self::DeadResolver => filter("input", &[format!("th sport {} drop", names::PORT)])?,
+                Self::DeadScanner => filter("output", &[reset(scanner::PORT)])?,
+            }
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for Ailment {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.to_possible_value().ok_or(fmt::Error)?.get_name())
+    }
+}
