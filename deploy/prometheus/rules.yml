@@ -50,9 +50,38 @@ groups:
           summary: "group {{ $labels.group }} had {{ $value | humanize }} leaders in half an hour"
           description: "Each change stops a queue for two seconds. Slow disks, a network that loses packets, a machine that stalls."
           runbook_url: https://ppswitch.example/docs/runbook.md#ppswleaderschange
+      - alert: PpswNodeFault
+        # A single failure at one destination is reported for up to ten minutes, so those causes must last longer.
+        expr: ppsw_node_fault{cause!~"connect|blocked|names"} == 1 or min_over_time(ppsw_node_fault[15m]) == 1
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            {{ $labels.instance }}
+            {{- if eq $labels.cause "connect" }} cannot connect to mail servers that other nodes reach
+            {{- else if eq $labels.cause "blocked" }} is blocked by mail servers that accept other nodes
+            {{- else if eq $labels.cause "names" }} has a resolver that denies names which other nodes find
+            {{- else if eq $labels.cause "resolver" }} has a resolver that does not work
+            {{- else if eq $labels.cause "scanner" }} cannot use a scanner that other nodes can use
+            {{- else if eq $labels.cause "disk" }} has a disk that hangs
+            {{- else if eq $labels.cause "links" }} cannot exchange large packets with its peers
+            {{- else }} has a fault ({{ $labels.cause }}){{ end }}
+          description: "`ppswctl status` has the details, and shows whether other nodes do its work."
+          runbook_url: https://ppswitch.example/docs/runbook.md#ppswnodefault
+      - alert: PpswStandingAside
+        # The second part finds a fault that comes and goes.
+        expr: ppsw_standing_aside == 1 or increase(ppsw_automatic_handovers_total[1h]) > 2.5
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} leaves its work to other nodes because of a fault"
+          description: "It has stood aside for five minutes, or three times in an hour."
+          runbook_url: https://ppswitch.example/docs/runbook.md#ppswstandingaside
       - alert: PpswNotHome
-        # Not drained, no witness, up, and leads nothing: its own partition is led elsewhere.
-        expr: ppsw_led_partitions == 0 unless on (instance) (ppsw_drained == 1 or ppsw_witness == 1)
+        # Not drained, not standing aside, no witness, up, and leads nothing: its own partition is led elsewhere.
+        expr: ppsw_led_partitions == 0 unless on (instance) (ppsw_drained == 1 or ppsw_standing_aside == 1 or ppsw_witness == 1)
         for: 15m
         labels:
           severity: warning
@@ -89,6 +118,16 @@ groups:
           summary: "the cluster does not survive the loss of a node"
           description: "A voter is down, stores no entries, or cannot reach another one. Do not stop any node."
           runbook_url: https://ppswitch.example/docs/runbook.md#ppswnosparenode
+      - alert: PpswReplicaLagging
+        # Leaders report the lag. Their labels are dropped, so that an election does not restart the wait.
+        expr: max by (node) (ppsw_raft_replica_lag_entries) > 1000
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "node {{ $labels.node }} is {{ $value | humanize }} entries behind its leader"
+          description: "New mail has one copy fewer than it should."
+          runbook_url: https://ppswitch.example/docs/runbook.md#ppswreplicalagging
       - alert: PpswRemovalStuck
         expr: ppsw_leaving_nodes > 0 and on (instance) ppsw_raft_leading{group="0"} == 1
         for: 6h
@@ -121,6 +160,15 @@ groups:
           summary: "a certificate ({{ $labels.kind }}) of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           description: "`ppswctl status` names it. Nodes renew their own; all others are for you to replace."
           runbook_url: https://ppswitch.example/docs/runbook.md#ppswcertificateexpires
+      - alert: PpswDescriptorsLow
+        expr: ppsw_process_open_fds / (ppsw_process_max_fds > 0) > 0.8
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file descriptors"
+          description: "At the limit, it can neither accept nor open connections."
+          runbook_url: https://ppswitch.example/docs/runbook.md#ppswdescriptorslow
       - alert: PpswClockWrong
         expr: abs(ppsw_clock_offset_seconds) > 5
         for: 2m
@@ -130,6 +178,19 @@ groups:
           summary: "the clock of {{ $labels.instance }} differs from the others by {{ $value | humanizeDuration }}"
           description: "Check its time synchronisation. At more than a minute, the node takes no mail."
           runbook_url: https://ppswitch.example/docs/runbook.md#ppswclockwrong
+      - alert: PpswLookupsFailing
+        # Unlike PpswNodeFault, this also fires if all nodes have the trouble. The reverse zones of clients often fail.
+        expr: |
+          sum by (instance) (rate(ppsw_dns_questions_total{type!="PTR",result=~"failed|timed_out"}[10m]))
+            / sum by (instance) (rate(ppsw_dns_questions_total{type!="PTR"}[10m])) > 0.5
+          and sum by (instance) (increase(ppsw_dns_questions_total{type!="PTR",result=~"failed|timed_out"}[10m])) > 20
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the DNS lookups of {{ $labels.instance }} fail"
+          description: "Mail that needs these names is deferred."
+          runbook_url: https://ppswitch.example/docs/runbook.md#ppswlookupsfailing
       - alert: PpswDnsWrong
         # The check is repeated every hour while it finds errors.
         expr: max(ppsw_dns_errors) > 0
@@ -224,6 +285,25 @@ groups:
           summary: "the log of {{ $labels.instance }} is damaged ({{ $labels.how }})"
           description: "The node ends with code 65, and comes back under a new number, once."
           runbook_url: https://ppswitch.example/docs/runbook.md#ppswlogdamaged
+      - alert: PpswLogUnrepaired
+        expr: ppsw_log_damaged_entries > 0
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has {{ $value }} damaged entries that no other node has replaced"
+          description: "These messages have one copy fewer than they should."
+          runbook_url: https://ppswitch.example/docs/runbook.md#ppswlogunrepaired
+      - alert: PpswLogEntriesLost
+        expr: |
+          increase(ppsw_log_lost_entries_total[1h]) > 0
+            or (ppsw_log_lost_entries_total unless max_over_time(ppsw_log_lost_entries_total[10m] offset 1h))
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has skipped entries of which no node has an intact copy"
+          description: "Accepted mail may be lost."
+          runbook_url: https://ppswitch.example/docs/runbook.md#ppswlogentrieslost
       - alert: PpswLogsDiverged
         expr: ppsw_kept_logs > 0
         labels:
@@ -285,6 +365,52 @@ groups:
           summary: "{{ $labels.instance }} answers 4xx to messages"
           description: "Clients keep them and try again; other nodes may take them."
           runbook_url: https://ppswitch.example/docs/runbook.md#ppswdatarefused
+      - alert: PpswFilterSkipped
+        # Some messages are too large for a filter on any day.
+        expr: |
+          sum by (instance, filter) (rate(ppsw_filter_messages_total{result="unchecked"}[10m]))
+            / sum by (instance, filter) (rate(ppsw_filter_messages_total[10m])) > 0.5
+          and sum by (instance, filter) (increase(ppsw_filter_messages_total{result="unchecked"}[10m])) > 3
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "the filter {{ $labels.filter }} does not check {{ $value | humanizePercentage }} of the mail at {{ $labels.instance }}"
+          description: "Its options `unavailable` and `too-large` decide whether that mail passes, waits or is held."
+          runbook_url: https://ppswitch.example/docs/runbook.md#ppswfilterskipped
+      - alert: PpswPolicyServiceFailing
+        expr: |
+          sum by (instance, server) (rate(ppsw_policy_service_requests_total{result="failed"}[10m]))
+            / sum by (instance, server) (rate(ppsw_policy_service_requests_total[10m])) > 0.5
+          and sum by (instance, server) (increase(ppsw_policy_service_requests_total{result="failed"}[10m])) > 3
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} gets no answers from the policy service {{ $labels.server }}"
+          description: "The default action is used instead."
+          runbook_url: https://ppswitch.example/docs/runbook.md#ppswpolicyservicefailing
+      - alert: PpswDnsListRefuses
+        # A refusal is counted once an hour, so the alert waits for the second one.
+        expr: |
+          increase(ppsw_dns_list_refusals_total[90m]) > 0
+            or (ppsw_dns_list_refusals_total unless max_over_time(ppsw_dns_list_refusals_total[10m] offset 90m))
+        for: 100m
+        labels:
+          severity: warning
+        annotations:
+          summary: "a DNSBL refuses the queries of {{ $labels.instance }}"
+          description: "Nobody counts as listed, so more spam gets in."
+          runbook_url: https://ppswitch.example/docs/runbook.md#ppswdnslistrefuses
+      - alert: PpswRatesNotCounted
+        expr: rate(ppsw_rates_not_counted_total[5m]) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} does not apply rate limits to new senders"
+          description: "Its table of rates is full."
+          runbook_url: https://ppswitch.example/docs/runbook.md#ppswratesnotcounted
       - alert: PpswConnectionsRefused
         # A drained node turns clients away on purpose.
         expr: |
@@ -297,6 +423,19 @@ groups:
           summary: "{{ $labels.instance }} turns {{ $value | humanizePercentage }} of its connections away"
           description: "Limits per host or in all, load, or connections without PROXY header: the label `result` tells."
           runbook_url: https://ppswitch.example/docs/runbook.md#ppswconnectionsrefused
+      - alert: PpswTlsFailing
+        # Port scanners and old clients fail on any day.
+        expr: |
+          sum by (instance) (rate(ppsw_smtp_tls_handshakes_total{result!="done"}[15m]))
+            / sum by (instance) (rate(ppsw_smtp_tls_handshakes_total[15m])) > 0.8
+          and sum by (instance) (increase(ppsw_smtp_tls_handshakes_total{result!="done"}[15m])) > 20
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the TLS handshakes of clients fail at {{ $labels.instance }}"
+          description: "Clients may distrust its certificate."
+          runbook_url: https://ppswitch.example/docs/runbook.md#ppswtlsfailing
       - alert: PpswAcceptErrors
         expr: increase(ppsw_smtp_accept_errors_total[15m]) > 0 or (ppsw_smtp_accept_errors_total unless max_over_time(ppsw_smtp_accept_errors_total[10m] offset 15m))
         labels:
@@ -305,6 +444,17 @@ groups:
           summary: "{{ $labels.instance }} could not accept connections"
           description: "Most likely it has no file descriptors left."
           runbook_url: https://ppswitch.example/docs/runbook.md#ppswaccepterrors
+      - alert: PpswPasswordChecksFailing
+        expr: |
+          sum by (instance) (rate(ppsw_dovecot_failures_total[10m])) > 0
+            or sum by (instance) (rate(ppsw_logins_total{result="unavailable"}[10m])) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot get passwords checked"
+          description: "Users cannot log in, unless another server answers."
+          runbook_url: https://ppswitch.example/docs/runbook.md#ppswpasswordchecksfailing
       - alert: PpswAuthGuessing
         expr: sum(rate(ppsw_smtp_auth_failures_total[10m])) > 1
         for: 10m
@@ -337,6 +487,29 @@ groups:
           summary: "{{ $value }} messages wait"
           description: "A destination that is down, or an account that sends too much."
           runbook_url: https://ppswitch.example/docs/runbook.md#ppswqueuelong
+      - alert: PpswQueueStalled
+        # Age alone says little, because mail for a dead domain waits for days.
+        expr: |
+          max by (instance) (ppsw_queue_oldest_age_seconds{state="queued"}) > 1800
+            and on (instance) increase(ppsw_messages_accepted_total[30m]) > 10
+            unless on (instance) increase(ppsw_messages_completed_total[30m]) > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} accepts mail, but none has left its queue for half an hour"
+          description: "Its oldest message has waited for {{ $value | humanizeDuration }}."
+          runbook_url: https://ppswitch.example/docs/runbook.md#ppswqueuestalled
+      - alert: PpswMailOld
+        # By default, mail for other domains expires after five days, and mail for our own after fourteen.
+        expr: max by (instance) (ppsw_queue_oldest_age_seconds{state="queued"}) > 6 * 24 * 3600
+        for: 30m
+        labels:
+          severity: info
+        annotations:
+          summary: "a message has waited at {{ $labels.instance }} for {{ $value | humanizeDuration }}"
+          description: "It will bounce unless its destination is repaired."
+          runbook_url: https://ppswitch.example/docs/runbook.md#ppswmailold
       - alert: PpswHeldForgotten
         # While a partition changes hands, nobody counts its messages: that must not begin the two days anew.
         expr: sum(max_over_time(ppsw_queue_messages{state="held"}[10m])) > 0
@@ -349,16 +522,30 @@ groups:
           runbook_url: https://ppswitch.example/docs/runbook.md#ppswheldforgotten
       - alert: PpswDeliveriesDeferred
         expr: |
-          sum by (transport) (rate(ppsw_delivery_attempts_total{result="deferred"}[15m]))
-            / sum by (transport) (rate(ppsw_delivery_attempts_total[15m])) > 0.5
-          and sum by (transport) (rate(ppsw_delivery_attempts_total[15m])) > 0.1
+          sum by (instance, transport) (rate(ppsw_delivery_attempts_total{result="deferred"}[15m]))
+            / sum by (instance, transport) (rate(ppsw_delivery_attempts_total[15m])) > 0.5
+          and sum by (instance, transport) (rate(ppsw_delivery_attempts_total[15m])) > 0.01
+          and on (transport) sum by (transport) (rate(ppsw_delivery_attempts_total[15m])) > 0.1
         for: 15m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value | humanizePercentage }} of attempts by {{ $labels.transport }} are deferred"
+          summary: "{{ $value | humanizePercentage }} of attempts by {{ $labels.transport }} are deferred at {{ $labels.instance }}"
           description: "lmtp: the mail stores. smtp: DNS, the way to the Internet, or one large destination. none: routing, so tables or DNS."
           runbook_url: https://ppswitch.example/docs/runbook.md#ppswdeliveriesdeferred
+      - alert: PpswMailBounces
+        # Deferrals are left out, because retries would hide the share. One post to a stale list ends before the wait does.
+        expr: |
+          sum by (instance) (rate(ppsw_delivery_attempts_total{result="failed"}[10m]))
+            / sum by (instance) (rate(ppsw_delivery_attempts_total{result!="deferred"}[10m])) > 0.25
+          and sum by (instance) (increase(ppsw_delivery_attempts_total{result="failed"}[10m])) > 5
+        for: 15m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the recipients bounce at {{ $labels.instance }}"
+          description: "`ppswctl soft-bounce --for 1h` keeps the mail while you look for the reason."
+          runbook_url: https://ppswitch.example/docs/runbook.md#ppswmailbounces
       - alert: PpswPossibleDuplicates
         expr: increase(ppsw_possible_duplicates_total[1h]) > 0
         labels:
@@ -391,6 +578,24 @@ groups:
           summary: "a bug has ended a {{ $labels.task }} task at {{ $labels.instance }}"
           description: "The node goes on. The client was told to try again, or the message was deferred."
           runbook_url: https://ppswitch.example/docs/runbook.md#ppswpanics
+      - alert: PpswHistoryIncomplete
+        expr: rate(ppsw_history_lost_total[10m]) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "events are missing in the message history of {{ $labels.instance }}"
+          description: "Its data disk is slow, low or failing. Mail flows."
+          runbook_url: https://ppswitch.example/docs/runbook.md#ppswhistoryincomplete
+      - alert: PpswTracesLost
+        expr: rate(ppsw_otlp_lost_spans_total[10m]) > 0
+        for: 30m
+        labels:
+          severity: info
+        annotations:
+          summary: "the collector does not get the traces of {{ $labels.instance }}"
+          description: "Mail never waits for the collector."
+          runbook_url: https://ppswitch.example/docs/runbook.md#ppswtraceslost
       - alert: PpswMailLogIncomplete
         expr: |
           (increase(ppsw_maillog_lost_total[15m]) > 0 or (ppsw_maillog_lost_total unless max_over_time(ppsw_maillog_lost_total[10m] offset 15m)))
@@ -404,6 +609,15 @@ groups:
 
   - name: ppswitch-tables
     rules:
+      - alert: PpswPushRefusesMail
+        # A push concerns all nodes, and every minute counts.
+        expr: max(ppsw_push_grace_remaining_seconds) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "the last push refuses mail, which begins to bounce in {{ $value | humanizeDuration }}"
+          description: "`ppswctl tables rollback` saves that mail."
+          runbook_url: https://ppswitch.example/docs/runbook.md#ppswpushrefusesmail
       - alert: PpswTablesBehind
         # The node knows what is active, and does not run it.
         expr: ppsw_tables_behind == 1

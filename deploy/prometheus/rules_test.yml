@@ -102,7 +102,7 @@ tests:
         eval_time: 50m
         exp_samples:
           - { labels: 'ALERTS{alertname="PpswLeadersChange",alertstate="firing",group="1",severity="warning"}', value: 1 }
-  - name: "PpswNotHome: b is drained, c leads its own, d is a witness"
+  - name: "PpswNotHome: b is drained, c leads its own, d is a witness, e stands aside"
     interval: 1m
     input_series:
       - { series: 'ppsw_led_partitions{instance="a"}', values: 1x5 0x60 }
@@ -112,6 +112,8 @@ tests:
       - { series: 'ppsw_drained{instance="b"}', values: 1x60 }
       - { series: 'ppsw_drained{instance="c"}', values: 0x60 }
       - { series: 'ppsw_led_partitions{instance="d"}', values: 0x60 }
+      - { series: 'ppsw_led_partitions{instance="e"}', values: 0x60 }
+      - { series: 'ppsw_standing_aside{instance="e"}', values: 1x60 }
       - { series: 'ppsw_witness{instance="a"}', values: 0x60 }
       - { series: 'ppsw_witness{instance="d"}', values: 1x60 }
     promql_expr_test:
@@ -481,6 +483,7 @@ tests:
     input_series:
       - { series: 'ppsw_delivery_attempts_total{instance="a",result="deferred",transport="lmtp"}', values: 0+60x60 }
       - { series: 'ppsw_delivery_attempts_total{instance="a",result="delivered",transport="lmtp"}', values: 0+20x60 }
+      - { series: 'ppsw_delivery_attempts_total{instance="b",result="delivered",transport="lmtp"}', values: 0+200x60 }
       - { series: 'ppsw_delivery_attempts_total{instance="a",result="deferred",transport="smtp"}', values: 0+10x60 }
       - { series: 'ppsw_delivery_attempts_total{instance="a",result="delivered",transport="smtp"}', values: 0+90x60 }
       - { series: 'ppsw_delivery_attempts_total{instance="a",result="deferred",transport="none"}', values: 0+1x60 }
@@ -489,7 +492,7 @@ tests:
       - expr: 'ALERTS{alertname="PpswDeliveriesDeferred",alertstate="firing"}'
         eval_time: 40m
         exp_samples:
-          - { labels: 'ALERTS{alertname="PpswDeliveriesDeferred",alertstate="firing",severity="warning",transport="lmtp"}', value: 1 }
+          - { labels: 'ALERTS{alertname="PpswDeliveriesDeferred",alertstate="firing",instance="a",severity="warning",transport="lmtp"}', value: 1 }
   - name: "PpswPossibleDuplicates: an hour long"
     interval: 1m
     input_series:
@@ -590,3 +593,256 @@ tests:
         eval_time: 9m
         exp_samples:
           - { labels: 'ALERTS{alertname="PpswClockWrong",alertstate="firing",instance="a",severity="warning"}', value: 1 }
+  - name: "PpswNodeFault: b has failed to reach one host once"
+    interval: 1m
+    input_series:
+      - { series: 'ppsw_node_fault{instance="a",cause="connect"}', values: 0x5 1x40 }
+      - { series: 'ppsw_node_fault{instance="b",cause="connect"}', values: 0x5 1x10 0x30 }
+      - { series: 'ppsw_node_fault{instance="c",cause="disk"}', values: 0x30 1x15 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertname="PpswNodeFault",alertstate="firing"}', eval_time: 15m, exp_samples: [] }
+      - expr: 'ALERTS{alertname="PpswNodeFault",alertstate="firing"}'
+        eval_time: 25m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="PpswNodeFault",alertstate="firing",cause="connect",instance="a",severity="warning"}', value: 1 }
+    alert_rule_test:
+      - alertname: PpswNodeFault
+        eval_time: 34m
+        exp_alerts:
+          - exp_labels: { cause: connect, instance: a, severity: warning }
+            exp_annotations:
+              summary: "a cannot connect to mail servers that other nodes reach"
+              description: "`ppswctl status` has the details, and shows whether other nodes do its work."
+              runbook_url: https://ppswitch.example/docs/runbook.md#ppswnodefault
+          - exp_labels: { cause: disk, instance: c, severity: warning }
+            exp_annotations:
+              summary: "c has a disk that hangs"
+              description: "`ppswctl status` has the details, and shows whether other nodes do its work."
+              runbook_url: https://ppswitch.example/docs/runbook.md#ppswnodefault
+  - name: "PpswStandingAside: a relapses, b stands aside once, and later c stays aside"
+    interval: 1m
+    input_series:
+      - { series: 'ppsw_automatic_handovers_total{instance="a"}', values: 0x5 1x5 2x5 3x90 }
+      - { series: 'ppsw_automatic_handovers_total{instance="b"}', values: 0x5 1x100 }
+      - { series: 'ppsw_standing_aside{instance="b"}', values: 0x5 1 1 0x100 }
+      - { series: 'ppsw_standing_aside{instance="c"}', values: 0x80 1x20 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertname="PpswStandingAside",alertstate="firing"}', eval_time: 15m, exp_samples: [] }
+      - expr: 'ALERTS{alertname="PpswStandingAside",alertstate="firing"}'
+        eval_time: 30m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="PpswStandingAside",alertstate="firing",instance="a",severity="warning"}', value: 1 }
+      - expr: 'ALERTS{alertname="PpswStandingAside",alertstate="firing"}'
+        eval_time: 90m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="PpswStandingAside",alertstate="firing",instance="c",severity="warning"}', value: 1 }
+  - name: "PpswReplicaLagging: node 2 catches up, and node 3 does not under either leader"
+    interval: 1m
+    input_series:
+      - { series: 'ppsw_raft_replica_lag_entries{instance="a",group="1",node="3"}', values: 5000x9 0x30 }
+      - { series: 'ppsw_raft_replica_lag_entries{instance="b",group="1",node="3"}', values: 0x9 6000x30 }
+      - { series: 'ppsw_raft_replica_lag_entries{instance="a",group="1",node="2"}', values: 5000x5 20x30 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertname="PpswReplicaLagging",alertstate="firing"}', eval_time: 14m, exp_samples: [] }
+      - expr: 'ALERTS{alertname="PpswReplicaLagging",alertstate="firing"}'
+        eval_time: 17m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="PpswReplicaLagging",alertstate="firing",node="3",severity="warning"}', value: 1 }
+  - name: "PpswDescriptorsLow: b has enough"
+    interval: 1m
+    input_series:
+      - { series: 'ppsw_process_open_fds{instance="a"}', values: 900x20 }
+      - { series: 'ppsw_process_max_fds{instance="a"}', values: 1024x20 }
+      - { series: 'ppsw_process_open_fds{instance="b"}', values: 900x20 }
+      - { series: 'ppsw_process_max_fds{instance="b"}', values: 65536x20 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertname="PpswDescriptorsLow",alertstate="firing"}', eval_time: 9m, exp_samples: [] }
+      - expr: 'ALERTS{alertname="PpswDescriptorsLow",alertstate="firing"}'
+        eval_time: 11m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="PpswDescriptorsLow",alertstate="firing",instance="a",severity="warning"}', value: 1 }
+  - name: "PpswLookupsFailing: b has the usual share, and c a single failure"
+    interval: 1m
+    input_series:
+      - { series: 'ppsw_dns_questions_total{instance="a",result="timed_out",type="MX"}', values: 0+18x90 }
+      - { series: 'ppsw_dns_questions_total{instance="a",result="found",type="MX"}', values: 0+2x90 }
+      - { series: 'ppsw_dns_questions_total{instance="b",result="timed_out",type="MX"}', values: 0+2x90 }
+      - { series: 'ppsw_dns_questions_total{instance="b",result="found",type="MX"}', values: 0+38x90 }
+      - { series: 'ppsw_dns_questions_total{instance="c",result="timed_out",type="MX"}', values: 0x10 1x80 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertname="PpswLookupsFailing",alertstate="firing"}', eval_time: 14m, exp_samples: [] }
+      - expr: 'ALERTS{alertname="PpswLookupsFailing",alertstate="firing"}'
+        eval_time: 30m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="PpswLookupsFailing",alertstate="firing",instance="a",severity="warning"}', value: 1 }
+  - name: "PpswLogUnrepaired: b is repaired at once"
+    interval: 1m
+    input_series:
+      - { series: 'ppsw_log_damaged_entries{instance="a"}', values: 2x40 }
+      - { series: 'ppsw_log_damaged_entries{instance="b"}', values: 2 2 0x40 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertname="PpswLogUnrepaired",alertstate="firing"}', eval_time: 29m, exp_samples: [] }
+      - expr: 'ALERTS{alertname="PpswLogUnrepaired",alertstate="firing"}'
+        eval_time: 31m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="PpswLogUnrepaired",alertstate="firing",instance="a",severity="warning"}', value: 1 }
+  - name: "PpswLogEntriesLost: the first one counts"
+    interval: 1m
+    input_series:
+      - { series: 'ppsw_log_lost_entries_total{instance="a"}', values: _x10 1x20 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertname="PpswLogEntriesLost",alertstate="firing"}', eval_time: 9m, exp_samples: [] }
+      - expr: 'ALERTS{alertname="PpswLogEntriesLost",alertstate="firing"}'
+        eval_time: 12m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="PpswLogEntriesLost",alertstate="firing",instance="a",severity="critical"}', value: 1 }
+  - name: "PpswFilterSkipped: b and c skip a few large messages"
+    interval: 1m
+    input_series:
+      - { series: 'ppsw_filter_messages_total{instance="a",result="unchecked",filter="spam"}', values: 0+18x90 }
+      - { series: 'ppsw_filter_messages_total{instance="a",result="accept",filter="spam"}', values: 0+2x90 }
+      - { series: 'ppsw_filter_messages_total{instance="b",result="unchecked",filter="spam"}', values: 0+2x90 }
+      - { series: 'ppsw_filter_messages_total{instance="b",result="accept",filter="spam"}', values: 0+38x90 }
+      - { series: 'ppsw_filter_messages_total{instance="c",result="unchecked",filter="spam"}', values: 0x10 1x80 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertname="PpswFilterSkipped",alertstate="firing"}', eval_time: 14m, exp_samples: [] }
+      - expr: 'ALERTS{alertname="PpswFilterSkipped",alertstate="firing"}'
+        eval_time: 30m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="PpswFilterSkipped",alertstate="firing",filter="spam",instance="a",severity="warning"}', value: 1 }
+  - name: "PpswPolicyServiceFailing: b and c lose a few requests"
+    interval: 1m
+    input_series:
+      - { series: 'ppsw_policy_service_requests_total{instance="a",result="failed",server="quota"}', values: 0+18x90 }
+      - { series: 'ppsw_policy_service_requests_total{instance="a",result="answered",server="quota"}', values: 0+2x90 }
+      - { series: 'ppsw_policy_service_requests_total{instance="b",result="failed",server="quota"}', values: 0+2x90 }
+      - { series: 'ppsw_policy_service_requests_total{instance="b",result="answered",server="quota"}', values: 0+38x90 }
+      - { series: 'ppsw_policy_service_requests_total{instance="c",result="failed",server="quota"}', values: 0x10 1x80 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertname="PpswPolicyServiceFailing",alertstate="firing"}', eval_time: 14m, exp_samples: [] }
+      - expr: 'ALERTS{alertname="PpswPolicyServiceFailing",alertstate="firing"}'
+        eval_time: 30m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="PpswPolicyServiceFailing",alertstate="firing",instance="a",server="quota",severity="warning"}', value: 1 }
+  - name: "PpswDnsListRefuses: b is refused only once"
+    interval: 1m
+    input_series:
+      - { series: 'ppsw_dns_list_refusals_total{instance="a"}', values: 1x60 2x60 }
+      - { series: 'ppsw_dns_list_refusals_total{instance="b"}', values: 1x120 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertname="PpswDnsListRefuses",alertstate="firing"}', eval_time: 80m, exp_samples: [] }
+      - expr: 'ALERTS{alertname="PpswDnsListRefuses",alertstate="firing"}'
+        eval_time: 105m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="PpswDnsListRefuses",alertstate="firing",instance="a",severity="warning"}', value: 1 }
+  - name: "PpswRatesNotCounted: the table of b is full for a moment"
+    interval: 1m
+    input_series:
+      - { series: 'ppsw_rates_not_counted_total{instance="a"}', values: 0+5x90 }
+      - { series: 'ppsw_rates_not_counted_total{instance="b"}', values: 0x5 20x85 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertname="PpswRatesNotCounted",alertstate="firing"}', eval_time: 14m, exp_samples: [] }
+      - expr: 'ALERTS{alertname="PpswRatesNotCounted",alertstate="firing"}'
+        eval_time: 20m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="PpswRatesNotCounted",alertstate="firing",instance="a",severity="warning"}', value: 1 }
+  - name: "PpswTlsFailing: b and c meet a few old clients"
+    interval: 1m
+    input_series:
+      - { series: 'ppsw_smtp_tls_handshakes_total{instance="a",result="failed"}', values: 0+18x90 }
+      - { series: 'ppsw_smtp_tls_handshakes_total{instance="a",result="done"}', values: 0+2x90 }
+      - { series: 'ppsw_smtp_tls_handshakes_total{instance="b",result="failed"}', values: 0+2x90 }
+      - { series: 'ppsw_smtp_tls_handshakes_total{instance="b",result="done"}', values: 0+38x90 }
+      - { series: 'ppsw_smtp_tls_handshakes_total{instance="c",result="failed"}', values: 0x10 1x80 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertname="PpswTlsFailing",alertstate="firing"}', eval_time: 29m, exp_samples: [] }
+      - expr: 'ALERTS{alertname="PpswTlsFailing",alertstate="firing"}'
+        eval_time: 40m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="PpswTlsFailing",alertstate="firing",instance="a",severity="warning"}', value: 1 }
+  - name: "PpswPasswordChecksFailing: the Dovecot of b restarts once"
+    interval: 1m
+    input_series:
+      - { series: 'ppsw_dovecot_failures_total{instance="a"}', values: 0+5x90 }
+      - { series: 'ppsw_dovecot_failures_total{instance="b"}', values: 0x5 20x85 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertname="PpswPasswordChecksFailing",alertstate="firing"}', eval_time: 14m, exp_samples: [] }
+      - expr: 'ALERTS{alertname="PpswPasswordChecksFailing",alertstate="firing"}'
+        eval_time: 20m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="PpswPasswordChecksFailing",alertstate="firing",instance="a",severity="warning"}', value: 1 }
+  - name: "PpswQueueStalled: b delivers other mail, and c is idle"
+    interval: 1m
+    input_series:
+      - { series: 'ppsw_queue_oldest_age_seconds{instance="a",state="queued",partition="1"}', values: 0+60x60 }
+      - { series: 'ppsw_queue_oldest_age_seconds{instance="b",state="queued",partition="2"}', values: 0+60x60 }
+      - { series: 'ppsw_queue_oldest_age_seconds{instance="c",state="queued",partition="3"}', values: 0+60x60 }
+      - { series: 'ppsw_messages_accepted_total{instance="a"}', values: 0+5x60 }
+      - { series: 'ppsw_messages_accepted_total{instance="b"}', values: 0+5x60 }
+      - { series: 'ppsw_messages_completed_total{instance="b"}', values: 0+4x60 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertname="PpswQueueStalled",alertstate="firing"}', eval_time: 30m, exp_samples: [] }
+      - expr: 'ALERTS{alertname="PpswQueueStalled",alertstate="firing"}'
+        eval_time: 40m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="PpswQueueStalled",alertstate="firing",instance="a",severity="critical"}', value: 1 }
+  - name: "PpswMailOld: b has mail for a dead domain, and held mail"
+    interval: 1m
+    input_series:
+      - { series: 'ppsw_queue_oldest_age_seconds{instance="a",state="queued",partition="1"}', values: 518400+60x60 }
+      - { series: 'ppsw_queue_oldest_age_seconds{instance="b",state="queued",partition="2"}', values: 430000+60x60 }
+      - { series: 'ppsw_queue_oldest_age_seconds{instance="b",state="held",partition="2"}', values: 900000+60x60 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertname="PpswMailOld",alertstate="firing"}', eval_time: 29m, exp_samples: [] }
+      - expr: 'ALERTS{alertname="PpswMailOld",alertstate="firing"}'
+        eval_time: 35m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="PpswMailOld",alertstate="firing",instance="a",severity="info"}', value: 1 }
+  - name: "PpswMailBounces: b has the usual share, and c a single bounce"
+    interval: 1m
+    input_series:
+      - { series: 'ppsw_delivery_attempts_total{instance="a",result="failed",transport="smtp"}', values: 0+18x90 }
+      - { series: 'ppsw_delivery_attempts_total{instance="a",result="delivered",transport="smtp"}', values: 0+2x90 }
+      - { series: 'ppsw_delivery_attempts_total{instance="b",result="failed",transport="smtp"}', values: 0+2x90 }
+      - { series: 'ppsw_delivery_attempts_total{instance="b",result="delivered",transport="smtp"}', values: 0+38x90 }
+      - { series: 'ppsw_delivery_attempts_total{instance="c",result="failed",transport="smtp"}', values: 0x10 1x80 }
+      - { series: 'ppsw_delivery_attempts_total{instance="a",result="deferred",transport="smtp"}', values: 0+500x90 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertname="PpswMailBounces",alertstate="firing"}', eval_time: 14m, exp_samples: [] }
+      - expr: 'ALERTS{alertname="PpswMailBounces",alertstate="firing"}'
+        eval_time: 20m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="PpswMailBounces",alertstate="firing",instance="a",severity="critical"}', value: 1 }
+  - name: "PpswHistoryIncomplete: b loses events only once"
+    interval: 1m
+    input_series:
+      - { series: 'ppsw_history_lost_total{instance="a"}', values: 0+5x90 }
+      - { series: 'ppsw_history_lost_total{instance="b"}', values: 0x5 20x85 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertname="PpswHistoryIncomplete",alertstate="firing"}', eval_time: 14m, exp_samples: [] }
+      - expr: 'ALERTS{alertname="PpswHistoryIncomplete",alertstate="firing"}'
+        eval_time: 20m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="PpswHistoryIncomplete",alertstate="firing",instance="a",severity="warning"}', value: 1 }
+  - name: "PpswTracesLost: the collector of b restarts once"
+    interval: 1m
+    input_series:
+      - { series: 'ppsw_otlp_lost_spans_total{instance="a"}', values: 0+5x90 }
+      - { series: 'ppsw_otlp_lost_spans_total{instance="b"}', values: 0x5 20x85 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertname="PpswTracesLost",alertstate="firing"}', eval_time: 29m, exp_samples: [] }
+      - expr: 'ALERTS{alertname="PpswTracesLost",alertstate="firing"}'
+        eval_time: 35m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="PpswTracesLost",alertstate="firing",instance="a",severity="info"}', value: 1 }
+  - name: "PpswPushRefusesMail: one alert for all nodes, at once"
+    interval: 1m
+    input_series:
+      - { series: 'ppsw_push_grace_remaining_seconds{instance="a"}', values: 0x5 3600-60x20 }
+      - { series: 'ppsw_push_grace_remaining_seconds{instance="b"}', values: 0x5 3600-60x20 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertname="PpswPushRefusesMail",alertstate="firing"}', eval_time: 5m, exp_samples: [] }
+      - expr: 'ALERTS{alertname="PpswPushRefusesMail",alertstate="firing"}'
+        eval_time: 6m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="PpswPushRefusesMail",alertstate="firing",severity="critical"}', value: 1 }

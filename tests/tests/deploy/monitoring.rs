@@ -123,6 +123,11 @@ fn alerts_have_tests_and_runbook_entries() {
 }
 
 #[test]
+fn ordinary_day_fires_no_alert() {
+    good("promtool", &["test", "rules", "deploy/prometheus/rules_quiet_test.yml"]);
+}
+
+#[test]
 fn rules_and_dashboard_use_documented_metrics() {
     let documented = documented();
     let known: BTreeSet<String> = documented.keys().cloned().collect();
