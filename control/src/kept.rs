@@ -60,7 +60,7 @@ pub fn describe(kept: &pb::KeptCopy) -> String {
             "it had committed entries that partition {group} lacks: their mail is being queued again from {path}"
         ),
         (_, false) => format!(
-            "it had committed entries that partition {group} lacks: their mail was queued again, so delete {path}"
+            "it had committed entries that partition {group} lacks: their mail was queued again, so repeat recent holds and drops, and delete {path}"
         ),
     }
 }

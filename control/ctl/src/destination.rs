@@ -26,7 +26,10 @@ pub(crate) async fn run(
         let remembered: Value = remembered.iter().map(to_json).collect();
         say!("{}", json!({ "remembered": remembered, "omitted": omitted, "silent": silent }));
     } else if remembered.is_empty() && silent.is_empty() {
-        say!("The cluster remembers no trouble and no callout for this.");
+        say!("The cluster remembers no trouble and no callout under this name.");
+        say!(
+            "Trouble with a whole server is listed under its host name, which `ppswctl route` shows."
+        );
     } else {
         for entry in &remembered {
             say!("{}", line(entry, forgets));

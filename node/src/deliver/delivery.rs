@@ -52,7 +52,9 @@ pub(super) async fn run(
     let destination = &delivery.destination;
     let is_own = destination.protocol != Protocol::Smtp || is_for_own_domains(routing, delivery);
     let limits = &routing.options().destinations;
-    let request = Request { partition: replica.id(), message, delivery, limits, is_own, position };
+    let sender = &*delivery.origin();
+    let request =
+        Request { partition: replica.id(), message, delivery, sender, limits, is_own, position };
     let entered = tokio::select! {
         entered = context.destinations.enter(request, |is_short| patience.lasts(is_short)) => entered,
         () = fence.broken() => return fenced(delivery),

@@ -3,8 +3,14 @@
 //! A redirected message leaves with a mark for each redirection. If it returns and would be redirected in the same way
 //! again, it is in a loop. This is the method of `Delivered-To` (RFC 9228), but that field would show blind copies to the
 //! other recipients of a transaction, and anybody could forge it. So a mark is a keyed hash.
+//!
+//! A mark proves no loop if the copy also went to other recipients, who may forward it to the alias, or if somebody has
+//! resent the message. It then takes two marks.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
@@ -20,6 +26,9 @@ const FIELD: &str = "Ppswitch-Passed";
 
 /// The newest fields that are compared.
 const FIELDS_MAX: usize = 20;
+
+/// The weight of marks that proves a loop.
+const PROOF: u32 = 2;
 
 const MARK_BYTES: usize = 6;
 
@@ -62,10 +71,15 @@ impl LoopGuard {
             return fields;
         }
         let (salt, mut seen) = (message.id.to_string(), BTreeSet::new());
+        let numbers = delivery.addresses.iter().flat_map(|address| &address.recipients);
+        let mut originals = numbers.map(|number| original(message, *number));
+        let first = originals.next();
+        let is_shared = originals.any(|other| Some(other) != first);
+        let seed = if is_shared { &of_shared_copy(&salt) } else { &salt };
         // One step of each recipient is enough to recognise it.
         let steps = steps.filter(|(recipient, _)| seen.insert(*recipient));
         let mut marks: BTreeSet<String> =
-            steps.map(|(recipient, to)| self.mark([&salt, recipient, to])).collect();
+            steps.map(|(recipient, to)| self.mark([seed, recipient, to])).collect();
         while message.envelope.recipients.len() > 1 && !marks.len().is_multiple_of(MARKS_STEP) {
             marks.insert(URL_SAFE_NO_PAD.encode(rand::random::<[u8; MARK_BYTES]>()));
         }
@@ -95,16 +109,23 @@ impl LoopGuard {
         else {
             return;
         };
-        let mut looping = BTreeSet::new();
+        let is_resent = !field_texts(&header, "Resent-From").is_empty();
+        let mut evidence: BTreeMap<&str, u32> = BTreeMap::new();
         for field in field_texts(&header, FIELD).iter().take(FIELDS_MAX) {
             let Some((salt, marks)) = field.trim_start().split_once(char::is_whitespace) else {
                 continue;
             };
             let marks: BTreeSet<&str> = marks.split_whitespace().collect();
-            let repeated = steps()
-                .filter(|(recipient, to)| marks.contains(&*self.mark([salt, recipient, to])));
-            looping.extend(repeated.map(|(recipient, _)| recipient));
+            let own_weight = if is_resent { 1 } else { PROOF };
+            for (seed, weight) in [(salt, own_weight), (&of_shared_copy(salt), 1)] {
+                let repeated = steps()
+                    .filter(|(recipient, to)| marks.contains(&*self.mark([seed, recipient, to])));
+                let repeated: BTreeSet<&str> = repeated.map(|(recipient, _)| recipient).collect();
+                repeated.into_iter().for_each(|it| *evidence.entry(it).or_default() += weight);
+            }
         }
+        evidence.retain(|_, weight| *weight >= PROOF);
+        let looping: BTreeSet<&str> = evidence.into_keys().collect();
         // A recipient who keeps a copy gets this one too, so there is no failure to report.
         let kept = addresses().map(|address| address.rcpt.address.to_ascii_lowercase());
         let mut reported: BTreeSet<String> = kept.take_while(|_| !looping.is_empty()).collect();
@@ -130,6 +151,11 @@ impl LoopGuard {
             !delivery.addresses.is_empty()
         });
     }
+}
+
+/// The difference is inside the hash, so that it does not disclose other recipients.
+fn of_shared_copy(salt: &str) -> String {
+    format!("{salt} shared")
 }
 
 /// Returns the recipients that were redirected to an address, each with that address. Lists have their own guard.

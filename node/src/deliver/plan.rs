@@ -1,7 +1,10 @@
 //! Plan of one attempt: the route of each open recipient, the transactions that result, and the
 //! expansions that must be recorded first.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, HashMap, HashSet},
+};
 
 use ppsw_mail::{AddrSpec, message::Status};
 use ppsw_policy::{
@@ -46,6 +49,20 @@ pub(crate) struct Delivery {
     /// Sender of the transaction.
     pub(crate) return_path: String,
     pub(crate) addresses: Vec<Address>,
+}
+
+impl Delivery {
+    /// Returns the return path without a VERP tag, which would make each copy of a newsletter look like unrelated mail.
+    pub(crate) fn origin(&self) -> Cow<'_, str> {
+        let path = self.addresses.first().map_or("", |address| &address.return_path);
+        let spec = AddrSpec::new(path);
+        let local = spec.local();
+        let tag = local.find('+').or_else(|| local[..local.find('=')?].find('-'));
+        match tag {
+            Some(tag) => format!("{}@{}", &local[..tag], spec.domain()).into(),
+            None => path.into(),
+        }
+    }
 }
 
 /// One final address and the recipients that lead to it.

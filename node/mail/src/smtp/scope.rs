@@ -80,6 +80,7 @@ const OF_UNKNOWN_USERS: &str = "user unknown|unknown user|no such user|unknown r
     invalid recipient|no mailbox|mailbox not found|mailbox is full|over quota|account is disabled";
 const OF_BLOCKLISTS: &str = "blocklist|blacklist|block list|black list|spamhaus|dnsbl|blocked using|\
     client host|your ip|sending ip|ip address|reverse dns|ptr record|reputation|helo command|\
+    helo name|ehlo |starttls| rbl|is listed|\
     relay access|relaying|relay not|unable to relay|authentication required";
 
 /// The first row that matches applies. The codes are those of RFC 3463 and RFC 7372, and of the lists of errors that Google
@@ -229,6 +230,9 @@ mod tests {
             (Rcpt, "554 5.7.1 Client host blocked using zen.spamhaus.org", Source, None),
             (Rcpt, "550 5.4.1 Recipient address rejected: Access denied", Recipient, None),
             (Rcpt, "550 5.7.1 No such user", Recipient, None),
+            (Rcpt, "550 192.0.2.10 is listed in RBL bl.example", Source, None),
+            (Rcpt, "550 Access denied - Invalid HELO name", Source, None),
+            (Rcpt, "530 Must issue a STARTTLS command first", Source, None),
             (Data, "550 5.7.509 Access denied", Message, None),
         ] {
             assert_eq!(meaning(step, reply), Meaning { scope, limit, is_known: true }, "{reply}");

@@ -56,6 +56,8 @@ pub(super) struct Request<'a> {
     pub(super) partition: PartitionId,
     pub(super) message: &'a QueuedMessage,
     pub(super) delivery: &'a Delivery,
+    /// See [`Delivery::origin`].
+    pub(super) sender: &'a str,
     pub(super) limits: &'a DestinationLimits,
     /// The mail is for our own domains.
     pub(super) is_own: bool,
@@ -92,7 +94,7 @@ impl<'a> Request<'a> {
         let host = destination.best_host().map_or(&destination.transport, |host| &host.name);
         let (domain, recipient) =
             (first.map(domain_of).filter(is_shared), first.filter(|_| addresses.len() == 1));
-        let parts = [Some(host.as_str()), domain, recipient, Some(&self.message.envelope.sender)];
+        let parts = [Some(host.as_str()), domain, recipient, Some(self.sender)];
         Pattern { is_own: self.is_own, parts }
     }
 
@@ -115,7 +117,7 @@ impl DestinationQueues {
         request: Request<'a>,
         stays: impl Fn(bool) -> bool,
     ) -> Option<Permit<'a>> {
-        let Request { partition, message, delivery, limits, is_own, position } = request;
+        let Request { partition, message, delivery, sender, limits, is_own, position } = request;
         let first = delivery.addresses.first()?;
         let (queue, rule) = limits.of(&delivery.destination, is_own);
         let rate = rule.and_then(|rule| rule.rate);
@@ -132,7 +134,7 @@ impl DestinationQueues {
                 rate: rate.map(|rate| f64::from(rate.times.get()) / rate.time.as_secs_f64()),
             },
             mail: request.pattern(&delivery.addresses),
-            sender: user.unwrap_or(&envelope.sender),
+            sender: user.map_or(sender, String::as_str),
             is_retry: request.history(first).0 > 0,
             behind: position.behind,
             may_join: !position.follows_waiting,

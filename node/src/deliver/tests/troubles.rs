@@ -91,6 +91,48 @@ async fn personal_message_that_meets_the_limit_of_a_newsletter_follows_soon() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn throttled_newsletter_or_list_delays_no_personal_mail() {
+    for sender in ["news+N@x", "news-uN=far@x", "anna@x"] {
+        let mut table = users("", &far());
+        for n in (0..12).filter(|_| sender == "anna@x") {
+            table.routes.get_mut(&format!("u{n}@far")).unwrap()[0].errors_to =
+                Some("news@x".into());
+        }
+        let site = Site::new(table, |step, seen| {
+            reply(step == Step::Mail && seen.sender.starts_with("news"), "421 4.7.28 Unusual rate")
+        });
+        for n in 0..12 {
+            site.send(&sender.replace('N', &n.to_string()), &[&format!("u{n}@far")], "");
+        }
+        pass(80.0).await;
+        (0..5).for_each(|_| _ = site.send("anna@x", &["u99@far"], ""));
+        pass(2.0).await;
+        assert_eq!(site.delivered().len(), 5, "{sender}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn message_that_a_colleague_forwards_or_resends_to_an_alias_is_in_no_loop() {
+    for (recipients, added) in
+        [(&["team@x", "u1@far"][..], ""), (&["team@x"], "Resent-From: u0@far\r\n")]
+    {
+        let mut table = users("", &far());
+        let member = Target { parents: vec!["team@x".into()], ..deliver_to("u0@far", &far()) };
+        table.routes.insert("team@x".into(), vec![member]);
+        let site = Site::new(table, |_, _| None);
+        site.send("s@x", recipients, "");
+        pass(1.0).await;
+        for is_loop in [false, true] {
+            let content = site.delivered().pop().unwrap().content;
+            let fields = content.split("Number: ").next().unwrap();
+            let number = site.send("s@x", &["team@x"], &format!("{added}{fields}"));
+            pass(1.0).await;
+            assert_eq!(site.has_arrived(number), !is_loop, "{recipients:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn greylisting_in_unknown_words_delays_no_known_sender() {
     let site = Site::new(users("", &far()), |step, seen| {
         reply(step == Step::Rcpt && seen.sender != "known@x", "451 4.7.1 Who are you?")
@@ -358,11 +400,15 @@ async fn loop_through_an_alias_ends_after_one_round_and_discloses_nobody() {
     let content = site.delivered().remove(0).content;
     let (fields, _) = content.split_once("Number:").unwrap();
     assert!(!fields.contains("secret") && fields.split_whitespace().count() == 10, "{fields}");
+    site.send("s@x", &["team@own"], "");
+    pass(1.0).await;
+    let content = site.delivered().remove(1).content;
+    let (fields, _) = content.split_once("Number:").unwrap();
     // It may pass again for a member, as after a filter, or for another alias.
     let numbers = ["team@own", "u@far", "other@own"].map(|to| site.send("s@x", &[to], fields));
     pass(1.0).await;
     let (bounces, passed): (Vec<_>, Vec<_>) =
-        site.delivered().into_iter().skip(1).partition(|seen| seen.sender.is_empty());
+        site.delivered().into_iter().skip(2).partition(|seen| seen.sender.is_empty());
     assert_eq!(passed.len(), 2);
     assert!(passed.iter().all(|seen| seen.number() != numbers[0]));
     assert!(bounces.len() == 1 && bounces[0].content.contains("Status: 5.4.6"), "{bounces:?}");
