@@ -92,6 +92,8 @@ pub(crate) struct Context {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) clock_check: Mutex<clock::ClockCheck>,
     pub(crate) condition: Mutex<condition::Condition>,
+    /// Each connection that this node carries for the mail of a peer holds a clone.
+    pub(crate) carried: Arc<()>,
     pub(crate) hooks: Arc<dyn NodeHooks>,
     pub(crate) dialer: Arc<Dialer>,
     pub(crate) groups: Groups,

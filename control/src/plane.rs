@@ -170,6 +170,7 @@ impl Plane {
             clock,
             clock_check: Mutex::default(),
             condition: Mutex::default(),
+            carried: Arc::default(),
             hooks,
             dialer,
             groups,

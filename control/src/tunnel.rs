@@ -136,6 +136,7 @@ pub(crate) async fn serve(
         let text = format!("expected a loopback address such as 127.0.0.1, found {to}");
         Status::invalid_argument(text)
     })?;
+    let counted = egress.is_some().then(|| Arc::clone(&context.carried));
     let connected = async {
         let Some(egress) = &egress else {
             return io::Result::Ok((
@@ -143,6 +144,9 @@ pub(crate) async fn serve(
                 None,
             ));
         };
+        if context.draining() {
+            return Err(io::Error::other("the node is drained"));
+        }
         let (server, helo_name) = context.hooks.connect(egress, to).await?;
         Ok((server, Some(pb::ReachPiece { helo_name, ..pb::ReachPiece::default() })))
     };
@@ -155,7 +159,10 @@ pub(crate) async fn serve(
     // Commands are small and wait for their replies.
     server.set_nodelay(true).map_err(|error| Status::unavailable(error.to_string()))?;
     let (reader, writer) = server.into_split();
-    tokio::spawn(copy(pieces, writer));
+    tokio::spawn(async move {
+        copy(pieces, writer).await;
+        drop(counted);
+    });
     Ok(stream::iter(first).chain(self::pieces(reader)).map(Ok).boxed())
 }
 

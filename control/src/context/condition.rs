@@ -33,6 +33,8 @@ pub(crate) struct Condition {
     pub(crate) fitness: Fitness,
     /// For each silent peer: the checkups that it has missed in a row.
     pub(crate) misses: BTreeMap<NodeId, u32>,
+    /// The checks that this node's resolver is known to fail by its own fault.
+    pub(crate) doubts: Vec<pb::SelfCheck>,
     /// The scanners that are tested, and until when.
     pub(crate) scanners: BTreeMap<String, Instant>,
 }
@@ -41,6 +43,19 @@ impl Condition {
     pub(crate) fn watch_scanners(&mut self, names: Vec<String>, now: Instant) {
         self.scanners.retain(|_, until| now < *until);
         self.scanners.extend(names.into_iter().map(|name| (name, now + SCANNER_WATCHED)));
+    }
+
+    /// Takes the results of a round.
+    pub(crate) fn record(&mut self, own: Vec<pb::SelfCheck>, peers: Checkups) {
+        // A resolver does not get better when the peer that has exposed it falls silent.
+        self.doubts.retain(|check| !self.misses.is_empty() && own.contains(check));
+        for check in peers.values().flat_map(|peer| falls_short(&own, &peer.checks)) {
+            if check.kind() == FaultKind::Resolver && !self.doubts.contains(check) {
+                self.doubts.push(check.clone());
+            }
+        }
+        self.own = own;
+        self.peers = peers;
     }
 
     /// Whether this node has just failed a check that a peer has passed.
@@ -97,5 +112,31 @@ impl Context {
         condition.watch_scanners(request.scanners, self.clock.instant());
         let stands_aside = condition.fitness.stands_aside;
         pb::CheckupReply { checks: condition.own.clone(), ready, stands_aside }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn resolver_stays_in_doubt_while_the_healthy_peer_is_silent() {
+        let checks = |passed| {
+            vec![pb::SelfCheck { kind: FaultKind::Resolver.into(), subject: ".".into(), passed }]
+        };
+        let mut condition = Condition::default();
+        for (own, peer, is_doubted) in [
+            (false, Some(true), true),
+            (false, None, true),
+            (true, None, false),
+            (false, Some(true), true),
+            (false, Some(false), false),
+        ] {
+            condition.misses = peer.is_none().then_some((2, 1)).into_iter().collect();
+            let reply =
+                peer.map(|it| (2, pb::CheckupReply { checks: checks(it), ..Default::default() }));
+            condition.record(checks(own), reply.into_iter().collect());
+            assert_eq!(!condition.doubts.is_empty(), is_doubted, "{own} {peer:?}");
+        }
     }
 }

@@ -23,10 +23,10 @@ impl Plane {
         self.context.options.self_healing
     }
 
-    /// Whether this node's resolver has just failed a check that another node's has passed.
+    /// Whether this node's resolver fails a check that another node's has passed.
     #[must_use]
     pub fn doubts_resolver(&self) -> bool {
-        self.context.condition.locked().falls_short_in(pb::FaultKind::Resolver)
+        !self.context.condition.locked().doubts.is_empty()
     }
 
     /// Returns the response of another node's name servers, if it gets one. The caller limits the time.

@@ -81,8 +81,7 @@ fn conclude(context: &Context, own: Vec<pb::SelfCheck>, peers: Checkups) {
     let stood_aside = condition.fitness.stands_aside;
     let known = condition.fitness.faults.clone();
     condition.fitness.update(&own, &peers, context.options.self_healing, context.clock.instant());
-    condition.own = own;
-    condition.peers = peers;
+    condition.record(own, peers);
     let stands_aside = condition.fitness.stands_aside;
     let faults = condition.fitness.faults.clone();
     let cannot_commit =

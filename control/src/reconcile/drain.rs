@@ -140,7 +140,9 @@ impl Drop for Resume<'_> {
 
 async fn end_transactions(context: &Context) {
     let ended = wait(TRANSACTIONS_TIMEOUT, || {
-        let open_transactions = context.hooks.open_transactions() as u64;
+        // Cutting off a peer's delivery after its final dot would cause a duplicate.
+        let carried = Arc::strong_count(&context.carried) - 1;
+        let open_transactions = (context.hooks.open_transactions() + carried) as u64;
         context.drain_progress.send_if_modified(|now| {
             let next = pb::DrainProgress { open_transactions, ..progress(Phase::Sessions) };
             let changed = *now != next;
@@ -219,6 +221,10 @@ pub(super) fn successors(context: &Context, group: &Group) -> Vec<NodeId> {
     let best = group.best_successor();
     let can_lead = |node: &NodeId| *node != context.node && !state.is_witness(*node);
     let mut others: Vec<NodeId> = status.voters.iter().copied().filter(can_lead).collect();
+    if context.stands_aside(context.node) && !context.draining() {
+        // These would hand the group back at once.
+        others.retain(|node| !state.drained(*node) && !context.stands_aside(*node));
+    }
     others.sort_by_key(|node| {
         let matched = status.matched.get(node).copied().flatten();
         (

@@ -47,8 +47,9 @@ struct Detour {
     next_trial: Instant,
 }
 
-/// A failure, with the recipient's domain if it is a refusal: each customer of a provider may block other addresses.
-pub(crate) type Finding = (Ends, Option<String>);
+/// A failure, with the recipient's domain and the wording if it is a refusal: each customer of a provider may block other
+/// addresses.
+pub(crate) type Finding = (Ends, Option<(String, String)>);
 
 #[derive(Debug, Default)]
 pub(crate) struct Detours {

@@ -40,6 +40,9 @@ const DATA_WRITE_TIMEOUT: Duration = Duration::from_secs(180);
 /// Ends a message that `DATA` began (RFC 5321 §4.1.1.4).
 pub(crate) const FINAL_DOT: &[u8] = b".\r\n";
 
+/// The stage in which a session waits for the greeting.
+pub(crate) const GREETING: &str = "initial connection";
+
 /// Why a session cannot go on. The text names the command.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum SessionError {
@@ -271,7 +274,7 @@ impl Session {
         if line.implicit_tls {
             session = session.encrypted(remote, own.clone()).await?;
         }
-        let stage = "initial connection";
+        let stage = GREETING;
         let greeting = session.reply(stage, REMOTE_REPLY_TIMEOUT).await;
         let greeting = greeting.map_err(|error| session.after_handshake(error))?;
         if !greeting.is_positive() {

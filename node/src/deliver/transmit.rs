@@ -331,7 +331,7 @@ impl Transmitter {
         match self.greet(&way.line, &way.name).await {
             Ok(()) => self.down.mark_up(address),
             Err(error) if has_answered(&error) => self.down.mark_up(address),
-            Err(SessionError::Connect { .. }) if self.is_reached_by_another(&way).await => {
+            Err(error) if paths::is_unreached(&error) && self.is_reached_by_another(&way).await => {
                 self.down.mark_up(address)
             }
             Err(error) => self.down.mark_down(way, error.cause(), PROBE_PAUSE_MAX),

@@ -80,7 +80,7 @@ const OF_UNKNOWN_USERS: &str = "user unknown|unknown user|no such user|unknown r
     invalid recipient|no mailbox|mailbox not found|mailbox is full|over quota|account is disabled";
 const OF_BLOCKLISTS: &str = "blocklist|blacklist|block list|black list|spamhaus|dnsbl|blocked using|\
     client host|your ip|sending ip|ip address|reverse dns|ptr record|reputation|helo command|\
-    helo name|ehlo |starttls| rbl|is listed|\
+    helo name|ehlo |starttls| rbl|is listed|?ip=|\
     relay access|relaying|relay not|unable to relay|authentication required";
 
 /// The first row that matches applies. The codes are those of RFC 3463 and RFC 7372, and of the lists of errors that Google
@@ -148,22 +148,25 @@ pub fn classify(step: Step, code: u16, status: Option<Status>, text: &str) -> Me
 #[must_use]
 pub fn blocks_our_address(step: Step, code: u16, text: &str) -> bool {
     const OF_OTHER_THINGS: &str = " rate |too many|volume|greylist|graylist|sender address|sender domain|\
-        sending domain|your domain|content|contain|this message|virus| url|uribl|surbl|dbl.|spf|dkim|dmarc";
-    const OF_ADDRESS: &str = "client host|blocked using|dnsbl| rbl|reverse dns|ptr record|relay access|relaying denied|unable to relay";
-    const OF_BLOCKING: &str =
-        "block|blacklist|black list|listed|banned|spamhaus|not accepted|not allowed|not authorized";
+        sending domain|your domain|content|contain|virus| url|uribl|surbl|dbl.|spf|dkim|dmarc";
+    const OF_ADDRESS: &str = "client host|blocked using|dnsbl| rbl|reverse dns|ptr record|banned sender[|\
+        relay access|relaying|relay not|unable to relay";
+    const OF_BLOCKING: &str = "block|blacklist|black list|listed|banned|spamhaus|not accepted|not allowed|\
+        not authorized|permanently deferred";
     let words = words_of(text);
     let has = |phrases: &str| phrases.split('|').any(|phrase| words.contains(phrase));
     let is_limit = classify(step, code, Status::find(text), text).limit.is_some();
     if is_limit || has(OF_RATE) || has(OF_OTHER_THINGS) || has(OF_UNKNOWN_USERS) {
         return false;
     }
-    let is_ip =
-        |word: &str| word == "ip" || word.trim_end_matches(['.', ':']).parse::<IpAddr>().is_ok();
-    let names_ip = words.split([' ', '[', ']', '(', ')', ',', ';']).any(is_ip);
+    let parts = words.split([' ', '[', ']', '(', ')', ',', ';', '=', '/']);
+    let mut parts = parts.map(|part| part.trim_end_matches(['.', ':']));
+    let names_ip = parts.any(|part| part == "ip" || part.parse::<IpAddr>().is_ok());
+    // Some providers quote the address in every refusal.
+    let is_blocked = has(OF_BLOCKING) && !has("this message");
     let is_permanent = code >= 500;
     has(OF_ADDRESS)
-        || names_ip && (has(OF_BLOCKING) || is_permanent && has("reputation"))
+        || names_ip && (is_blocked || is_permanent && has("reputation"))
         || step == Step::Connect && is_permanent
 }
 
@@ -247,6 +250,12 @@ mod tests {
             (Rcpt, "550 192.0.2.3 is listed at bl.spam.example", true),
             (Mail, "550 5.7.606 Access denied, banned sending IP [2001:db8::3]", true),
             (Rcpt, "450 4.7.25 Client host rejected: cannot find your hostname", true),
+            (Data, "550 5.7.25 The IP address sending this message has no PTR record", true),
+            (Data, "550 5.7.1 This message comes from an IP address of low reputation", true),
+            (Rcpt, "550 5.7.511 Banned sender[192.0.2.3]. Forward this message to us", true),
+            (Rcpt, "550 5.7.708 Traffic not accepted from this IP.", true),
+            (Rcpt, "550 Blocked - see https://bl.example/?ip=192.0.2.3", true),
+            (Rcpt, "550 relay not permitted", true),
             (Connect, "554 Too many connections from 192.0.2.3", false),
             (Connect, "421 Come back later", false),
             (Rcpt, "450 4.2.0 Client host rejected: Greylisted", false),

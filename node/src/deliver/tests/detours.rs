@@ -159,6 +159,7 @@ async fn mail_leaves_through_another_node_until_the_direct_path_works() {
 async fn blocked_address_bounces_only_what_another_node_confirms() {
     for (own, other, class, connections) in [
         (BLOCKS, BLOCKS, 5, [3, 1]),
+        (BLOCKS, Some("554 5.7.1 Relay access denied"), 5, [3, 3]),
         (UNREACHABLE, UNREACHABLE, 4, [3, 1]),
         (BLOCKS, UNREACHABLE, 4, [3, 3]),
         (UNREACHABLE, BLOCKS, 4, [3, 3]),

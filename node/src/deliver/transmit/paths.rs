@@ -20,25 +20,34 @@ use crate::client::{
     envelope::RecipientResult,
     hosts::Candidate,
     race::Ends,
-    session::{ConnectionKey, SessionError},
+    session::{ConnectionKey, GREETING, SessionError},
 };
 
 impl Heard {
     /// Returns the obstacle that the recipient at an index has met. After one, the host certainly lacks the message.
     fn obstacle(&self, index: usize) -> Option<Obstacle> {
         let step = match self.failure.as_deref() {
-            Some((_, SessionError::Connect { .. })) => return Some(Obstacle::Unreachable),
+            Some((_, error)) if is_unreached(error) => return Some(Obstacle::Unreachable),
             Some((_, SessionError::Refused { .. })) => Step::Connect,
             Some(_) => return None,
             None => Step::Rcpt,
         };
-        let (RecipientResult::Failed(text)
-        | RecipientResult::Deferred { text, elsewhere: true, .. }) = self.answers.get(index)?
-        else {
-            return None;
-        };
-        let reply = reply_in(text)?;
+        let reply = self.refusal(index)?;
         blocks_our_address(step, reply.get(..3)?.parse().ok()?, reply).then_some(Obstacle::Blocked)
+    }
+
+    fn refusal(&self, index: usize) -> Option<&str> {
+        match self.answers.get(index)? {
+            RecipientResult::Failed(text)
+            | RecipientResult::Deferred { text, elsewhere: true, .. } => reply_in(text),
+            _ => None,
+        }
+    }
+
+    /// Returns the words of a refusal without its addresses and ids, so that it can be compared.
+    fn wording(&self, index: usize) -> Option<String> {
+        let words = self.refusal(index)?.split(' ');
+        Some(words.filter(|word| word.chars().all(char::is_alphabetic)).collect())
     }
 
     /// Returns the indexes of the recipients that have met an obstacle.
@@ -115,11 +124,11 @@ impl Transmitter {
         let hindered = heard.hindered();
         let again: Vec<usize> = hindered.iter().map(|index| asked[*index]).collect();
         let Some(first) = hindered.first().and_then(|index| heard.obstacle(*index)) else { return };
-        let domain =
-            |index: &usize| AddrSpec::new(&what.recipients[*index].address).domain().to_owned();
-        let findings =
-            again.iter().map(|index| (ends, (first == Obstacle::Blocked).then(|| domain(index))));
-        let findings: Vec<_> = findings.collect();
+        let finding = |index: &usize| {
+            let domain = AddrSpec::new(&what.recipients[asked[*index]].address).domain();
+            (ends, heard.wording(*index).map(|wording| (domain.to_owned(), wording)))
+        };
+        let findings: Vec<_> = hindered.iter().map(finding).collect();
         let is_confirmed =
             findings.iter().all(|it| self.detours.is_confirmed(it, self.clock.instant()));
         if is_confirmed || what.egress(host).is_none() || can_do_without(what, host, heard) {
@@ -129,6 +138,7 @@ impl Transmitter {
         let others = self.connector.substitutes().into_iter().map(Path::Through);
         let mut own_obstacle = first;
         let mut met = Vec::new();
+        let mut is_alike = false;
         for path in trial.into_iter().chain(others).filter(|path| *path != tried) {
             let other = self.transact(what, host, &*self.connector, path, &again).await;
             if other.hindered().len() < again.len() {
@@ -152,13 +162,15 @@ impl Transmitter {
             if path == Path::Trial {
                 own_obstacle = other.obstacle(0).unwrap_or(first);
             }
+            is_alike |= other.wording(0) == heard.wording(hindered[0]);
             // A node without a route or source address for the host cannot be asked.
             met.extend(other.obstacle(0).filter(|_| !other.answers.iter().any(is_without_route)));
         }
-        if met.is_empty() || met.contains(&first) {
-            findings.into_iter().for_each(|it| self.detours.confirm(it, self.clock.instant()));
-        } else {
+        if !met.is_empty() && !met.contains(&first) {
             heard.defer_hindered();
+        } else if is_alike {
+            // A refusal for another reason settles these recipients, but says nothing about the next ones.
+            findings.into_iter().for_each(|it| self.detours.confirm(it, self.clock.instant()));
         }
     }
 
@@ -187,6 +199,11 @@ impl Transmitter {
         self.detours.confirm(finding, self.clock.instant());
         false
     }
+}
+
+/// Whether no server has spoken. A firewall's proxy may accept the connection before it closes it.
+pub(super) fn is_unreached(error: &SessionError) -> bool {
+    matches!(error, SessionError::Connect { .. } | SessionError::Broken { stage: GREETING, .. })
 }
 
 /// A machine without IPv6 has no fault, as long as the destination also has IPv4.

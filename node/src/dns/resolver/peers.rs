@@ -223,8 +223,11 @@ fn unreliable() -> Response {
     Err(Answer::ResponseCode(ResponseCode::ServFail).into())
 }
 
-/// Returns the response of the first node that has one.
+/// Returns the first response. If the route of mail depends on it, looks further for one with records, because two nodes may
+/// share a broken resolver.
 async fn ask_peers(peers: &dyn Peers, query: &Query, care: Care) -> Option<(NodeId, Response)> {
+    let is_for_route = matches!(query.query_type(), RecordType::MX | RecordType::A);
+    let mut responses = Vec::new();
     for node in peers.nodes() {
         let request = ResolveRequest {
             name: name::text(query.name()),
@@ -234,8 +237,12 @@ async fn ask_peers(peers: &dyn Peers, query: &Query, care: Care) -> Option<(Node
         if let Ok(Some(bytes)) = timeout(PEER_TIMEOUT, peers.resolve(node, request)).await
             && let Ok(response) = DnsResponse::from_buffer(bytes.into())
         {
-            return Some((node, Ok(response)));
+            let response = Ok(response);
+            if !is_for_route || Knowledge::of(&response) == Knowledge::Records {
+                return Some((node, response));
+            }
+            responses.push((node, response));
         }
     }
-    None
+    responses.into_iter().max_by_key(|(_, response)| Knowledge::of(response))
 }

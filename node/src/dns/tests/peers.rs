@@ -13,24 +13,24 @@ use super::{Manner, ip, with};
 use crate::dns::resolver::{Resolver, peers::Peers};
 
 struct Peer {
-    dns: Resolver,
+    dns: Vec<Resolver>,
     knows_better: bool,
     may_stand_in: bool,
 }
 
 impl Peer {
-    const fn new(dns: Resolver) -> Self {
-        Self { dns, knows_better: false, may_stand_in: true }
+    fn new(dns: Resolver) -> Self {
+        Self { dns: vec![dns], knows_better: false, may_stand_in: true }
     }
 }
 
 #[async_trait]
 impl Peers for Peer {
     fn nodes(&self) -> Vec<NodeId> {
-        vec![2]
+        (0..).take(self.dns.len()).collect()
     }
-    async fn resolve(&self, _: NodeId, request: ResolveRequest) -> Option<Bytes> {
-        self.dns.answer_peer(&request).await
+    async fn resolve(&self, node: NodeId, request: ResolveRequest) -> Option<Bytes> {
+        self.dns[usize::try_from(node).unwrap()].answer_peer(&request).await
     }
     fn know_better(&self) -> bool {
         self.knows_better
@@ -77,11 +77,20 @@ async fn denial_is_temporary_if_it_is_contradicted_or_doubted() {
     {
         let (_server, dns) = with(Manner::Code(ResponseCode::NXDomain)).await;
         dns.compare_with(Arc::new(Peer {
-            dns: with(manner).await.1,
+            dns: vec![with(manner).await.1],
             knows_better,
             may_stand_in: false,
         }));
         let error = dns.mx("example.org").await.unwrap_err();
         assert_eq!(matches!(error, DnsError::Temporary(_)), is_temporary, "{manner:?}");
     }
+}
+
+#[tokio::test]
+async fn two_nodes_with_the_same_broken_resolver_do_not_confirm_each_other() {
+    let (server, dns) = with(Manner::Code(ResponseCode::NXDomain)).await;
+    let mut peers = Peer::new(Resolver::new(&[server.address]).unwrap());
+    peers.dns.push(with(Manner::Good).await.1);
+    dns.compare_with(Arc::new(peers));
+    assert_eq!(dns.mx("example.org").await.unwrap().len(), 2);
 }
