@@ -108,7 +108,11 @@ fn locks_hold_mail(cluster: &mut Cluster) {
     assert_eq!(list.as_array().map(Vec::len), Some(2), "{list}");
     assert_eq!((&list[0]["user"], &list[0]["client"]), (&"spqr1".into(), &"127.0.0.1".into()));
     let by_client = ["queue", "list", "--client", "127.0.0.0/8", "--user", "spqr1"];
-    assert_eq!(cluster.ctl_json(&by_client), list);
+    // A retry may change the last error of a message between two listings.
+    wait_for("the same messages by their client", PATIENCE, || {
+        let by_state = cluster.ctl_json(&["queue", "list", "--user", "spqr1", "--state", "held"]);
+        (cluster.ctl_json(&by_client) == by_state).then_some(())
+    });
     let id = list[0]["id"].as_str().unwrap();
     let (_, shown) = cluster.ctl(&["queue", "show", id]);
     assert!(shown.contains("user Spqr1 is locked by admin: sends spam"), "{shown}");

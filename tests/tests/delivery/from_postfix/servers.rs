@@ -187,6 +187,10 @@ impl Node {
             assert_eq!(code, 0, "{arguments:?}: {text}");
         }
         cluster.apply_config();
+        // The policy of another site refuses the recent mail, which looks like a wrong push.
+        if let Some(rule) = cluster.ctl_json(&["status"])["push_grace"]["rule"].as_u64() {
+            cluster.ctl_json(&["queue", "cancel", &rule.to_string()]);
+        }
         out
     }
 }
