@@ -277,7 +277,7 @@ impl Trial<'_> {
         wait(until, || !missing().iter().any(|item| awaited.contains(item)))
     }
 
-    /// What another node's `status` says about this ailment of a node. `None` if it cannot tell.
+    /// Returns the note in another node's `status` about this ailment of a node. `None` if it cannot tell.
     fn reported(&self, ailment: Ailment, node: u16) -> Option<Vec<String>> {
         let status = self.cluster.status_at(node % SIZE + 1)?;
         let mut nodes = status["nodes"].as_array()?.iter();

@@ -1175,7 +1175,7 @@ pub struct PushGrace {
     #[prost(bool, tag = "3")]
     pub refuses: bool,
 }
-/// What a new version would do to samples of the mail.
+/// The effect that a new version would have on samples of the mail.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PushImpact {
     #[prost(message, optional, tag = "1")]
@@ -1186,7 +1186,7 @@ pub struct PushImpact {
     /// Some of the refused recipients, with the reasons.
     #[prost(string, repeated, tag = "3")]
     pub examples: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// What was not checked, for people.
+    /// Descriptions of the mail that was not checked.
     #[prost(string, repeated, tag = "4")]
     pub gaps: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The partitions from which the sample of the queue was taken.

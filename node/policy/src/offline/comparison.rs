@@ -17,7 +17,7 @@ use crate::{
     route::{Destination, MessageContext, QueuedRecipient, RouteResult, Target, route_recipients},
 };
 
-/// What a new configuration does to a recipient that the old one could deliver.
+/// The effect of a new configuration on a recipient that the old one could deliver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Difference {
     /// With the reason.
