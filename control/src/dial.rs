@@ -8,11 +8,9 @@ use std::{
     sync::{Arc, Mutex},
 };
 
+use ppsw_base::{MutexExt as _, NodeId};
 use ppsw_proto::control::node_client::NodeClient;
-use ppsw_spool::{
-    NodeId,
-    group::{Dial, PeerChannel},
-};
+use ppsw_spool::group::{Dial, PeerChannel};
 use rustls::{
     ServerConfig,
     crypto::ring,
@@ -25,7 +23,6 @@ use crate::{
     identity::Identity,
     limits,
     pki::{self, PkiError},
-    sync::MutexExt as _,
 };
 
 /// Opens channels to members by their number.

@@ -2,11 +2,8 @@
 
 use std::{net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
+use ppsw_base::{Clock, NodeId, SystemClock};
 use ppsw_proto::control::{EnrolReply, EnrolRequest, join_client::JoinClient};
-use ppsw_spool::{
-    NodeId,
-    env::{Clock, SystemClock},
-};
 use tokio::time::{sleep, timeout};
 use tonic::{Code, transport::ClientTlsConfig};
 

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::env::Clock;
+use ppsw_base::Clock;
 
 pub(crate) struct RateLimit {
     clock: Arc<dyn Clock>,
@@ -43,8 +43,9 @@ impl RateLimit {
 
 #[cfg(test)]
 mod tests {
+    use ppsw_base::SystemClock;
+
     use super::*;
-    use crate::env::SystemClock;
 
     #[test]
     fn bytes_are_used_at_the_allowed_rate() {

@@ -5,12 +5,12 @@ use std::{
     time::Duration,
 };
 
+use ppsw_base::{Clock as _, SystemClock};
 use ppsw_control::state::certificates::{names, order_ms, waiting};
 use ppsw_proto::control::{
     AcmeSettings, IssuedCertificate, ListCertificatesRequest, OrderCertificateRequest,
     RemoveCertificateRequest, ServerCertificate, SetCertificateRequest,
 };
-use ppsw_spool::env::{Clock as _, SystemClock};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 

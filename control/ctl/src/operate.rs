@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use ppsw_base::units::counted;
 use ppsw_control::{Verb, Wanted};
 use ppsw_proto::control::{OperateRequest, Operated};
 use serde_json::{Value, json};
@@ -10,7 +11,6 @@ use crate::{
     Failure,
     address::Admin,
     args::{QueueCommand, Selection},
-    plural::counted,
     preview::{self, Plan, Preview},
     queue, standing,
 };

@@ -16,8 +16,8 @@ mod verify;
 use std::time::Duration;
 
 use jiff::{Timestamp, ToSpan, tz::TimeZone};
+use ppsw_base::{NodeId, UnixMs};
 use ppsw_proto::control as pb;
-use ppsw_spool::{NodeId, env::UnixMs};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
     DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData,

@@ -94,8 +94,8 @@ fn bare(word: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
+    use ppsw_base::UnixMs;
     use ppsw_proto::control as pb;
-    use ppsw_spool::env::UnixMs;
 
     use super::*;
     use crate::state::{ActiveRules, lock_text};

@@ -5,10 +5,11 @@ use std::{
     sync::Arc,
 };
 
+use ppsw_base::UnixMs;
+use ppsw_mail::canonical_user;
 use ppsw_proto::control as pb;
-use ppsw_spool::env::UnixMs;
 
-use super::{State, canonical_user, check_text};
+use super::{State, check_text};
 use crate::limits;
 
 /// Users that are locked at the same time. After a wave of stolen passwords there are hundreds.

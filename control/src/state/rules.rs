@@ -5,8 +5,9 @@ use std::{
     sync::{Arc, Mutex},
 };
 
+use ppsw_base::{MutexExt as _, UnixMs};
 use ppsw_proto::control as pb;
-use ppsw_spool::{env::UnixMs, queue::QueuedMessage};
+use ppsw_spool::queue::QueuedMessage;
 
 use super::{
     State,
@@ -14,7 +15,6 @@ use super::{
     locks::Locks,
     operate::{Verb, Wanted},
 };
-use crate::sync::MutexExt as _;
 
 /// The standing rules and user locks that are in force.
 #[derive(Debug, Default)]

@@ -17,15 +17,13 @@ mod versions;
 
 use std::{sync::atomic::Ordering, time::Duration};
 
+use ppsw_base::{Envelope, Recipient, UnixMs};
 use ppsw_control::{
     client::{Credentials, Operator},
     join,
 };
 use ppsw_proto::control as pb;
-use ppsw_spool::{
-    env::UnixMs,
-    queue::{Envelope, Outcome, Recipient},
-};
+use ppsw_spool::queue::Outcome;
 use tonic::Code;
 
 use support::{Cluster, PATIENCE, free_address, start, try_start, until};

@@ -2,10 +2,7 @@
 
 use std::{process::Output, time::Duration};
 
-use ppsw_spool::{
-    env::UnixMs,
-    queue::{Envelope, Recipient},
-};
+use ppsw_base::{Envelope, Recipient, UnixMs};
 use serde_json::Value;
 use tokio::process::Command;
 

@@ -13,6 +13,7 @@ use std::{
 
 use async_trait::async_trait;
 use futures::stream::BoxStream;
+use ppsw_base::{Envelope, MessageId, PartitionId, Recipient, SystemClock, UnixMs};
 use ppsw_control::{
     CompileError, Compiled, ConfigurationHooks, DiagnosticHooks, DrainHooks, DryRun, HookError,
     Plane, PlaneError, PlaneOptions, QueueHooks, SharedStateHooks, StatusHooks, Wanted,
@@ -22,10 +23,9 @@ use ppsw_control::{
 };
 use ppsw_proto::control as pb;
 use ppsw_spool::{
-    PartitionId,
-    env::{SystemClock, SystemDisk, UnixMs},
+    env::SystemDisk,
     group::Timing,
-    queue::{Envelope, Import, MessageId, Partition, Recipient},
+    queue::{Import, Partition},
 };
 
 /// Longer than anything here may take on a busy machine.
@@ -62,7 +62,7 @@ impl Compiled for Tables {
         &self,
         path: &str,
         content: &[u8],
-        _: &ppsw_control::versions::Review,
+        _: &ppsw_base::Review,
     ) -> Result<Arc<dyn Compiled>, CompileError> {
         let (mut new, text) = (self.clone(), String::from_utf8(content.to_vec()).unwrap());
         if text.contains("error") {

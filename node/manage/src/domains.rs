@@ -4,8 +4,8 @@ use axum::{
     extract::{Path, RawQuery, State},
     response::Response,
 };
-use ppsw_mail::AddrSpec;
-use ppsw_policy::{aliases::addresses_of, tables::canonical};
+use ppsw_mail::{AddrSpec, canonical};
+use ppsw_policy::aliases::addresses_of;
 
 use crate::{
     document::Document,

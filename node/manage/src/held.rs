@@ -7,6 +7,7 @@ use axum::{
     response::{IntoResponse as _, Redirect, Response},
 };
 use futures::future::join_all;
+use ppsw_base::units::counted;
 use ppsw_lists::{List, Received, membership::BANS};
 use ppsw_mail::{
     AddrSpec,
@@ -19,7 +20,7 @@ use crate::{
     error::PageError,
     form::{Form, Posted},
     pages::{
-        self, Visitor, counted,
+        self, Visitor,
         held::{HeldPage, Post},
         paging::Paging,
     },
@@ -101,14 +102,14 @@ async fn show(
 fn done(query: &Form) -> Option<String> {
     let (choice, done, _) = CHOICES.iter().find(|(choice, ..)| *choice == query.get("done"))?;
     let number = |name| query.get(name).parse::<usize>().unwrap_or_default();
-    let mut text = format!("You have {done} {}", counted(number("count"), "message", "messages"));
+    let mut text = format!("You have {done} {}", counted(number("count"), "message"));
     if *choice == BAN {
-        text += &format!(" and banned {}", counted(number("banned"), "sender", "senders"));
+        text += &format!(" and banned {}", counted(number("banned"), "sender"));
     }
     if number("gone") > 0 {
         text += &format!(
             ". {} had already been moderated, or had expired",
-            counted(number("gone"), "message", "messages")
+            counted(number("gone"), "message")
         );
     }
     Some(text + ".")
@@ -188,10 +189,8 @@ pub(crate) async fn decide(
         }
     }
     if let Some(why) = failure {
-        let problem = format!(
-            "The request failed after {count} of {}: {why}",
-            counted(ids.len(), "message", "messages")
-        );
+        let problem =
+            format!("The request failed after {count} of {}: {why}", counted(ids.len(), "message"));
         return Ok(show(&site, user, &subject, form, Some(&problem)).await);
     }
     let place = pages::query(&[("q", form.get("q")), ("page", form.get("page"))]);

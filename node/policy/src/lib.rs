@@ -22,7 +22,6 @@ mod language;
 pub mod limits;
 pub mod lists;
 pub mod offline;
-pub mod pages;
 pub mod passwords;
 pub mod rate;
 pub mod retry;
@@ -31,6 +30,7 @@ mod rewrite;
 pub mod route;
 pub mod sts;
 pub mod tables;
+pub mod tokens;
 pub mod wire;
 
 pub use ppsw_mail::smtp::codes::{Class, Codes, Enhanced};

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ppsw_base::UnixMs;
 use ppsw_mail::{AddrSpec, message::date::rfc3339};
-use ppsw_spool::env::UnixMs;
 
 use crate::event::{Event, Id, Kind};
 

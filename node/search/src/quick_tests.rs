@@ -4,8 +4,8 @@
 use std::{cell::Cell, fs, io::Write as _, path::Path};
 
 use flate2::{Compression, write::GzEncoder};
+use ppsw_base::{MessageId, UnixMs};
 use ppsw_mail::message::date::rfc3339;
-use ppsw_spool::{env::UnixMs, queue::MessageId};
 
 use super::*;
 

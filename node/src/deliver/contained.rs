@@ -9,10 +9,9 @@ use std::{
 };
 
 use metrics::counter;
-use ppsw_control::{Verb, sync::MutexExt as _};
-use ppsw_spool::queue::{
-    Delivered, MessageId, MessageState, Outcome, Quarantine, QueuedMessage, Replica, Verdict,
-};
+use ppsw_base::{MessageId, MutexExt as _, Quarantine};
+use ppsw_control::Verb;
+use ppsw_spool::queue::{Delivered, MessageState, Outcome, QueuedMessage, Replica, Verdict};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, warn};

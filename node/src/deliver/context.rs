@@ -10,7 +10,8 @@ use std::{
 };
 
 use metrics::counter;
-use ppsw_control::{ActiveRules, lock_text, sync::MutexExt as _};
+use ppsw_base::{Clock, MessageId, MutexExt as _, TlsDemand, UnixMs};
+use ppsw_control::{ActiveRules, lock_text};
 use ppsw_mail::{
     AddrSpec,
     message::{
@@ -18,10 +19,7 @@ use ppsw_mail::{
         header_and_body,
     },
 };
-use ppsw_spool::{
-    env::{Clock, UnixMs},
-    queue::{BodyReader, Created, MessageId, Outcome, QueuedMessage, Replica, TlsDemand, Verdict},
-};
+use ppsw_spool::queue::{BodyReader, Created, Outcome, QueuedMessage, Replica, Verdict};
 use tracing::warn;
 
 use super::{

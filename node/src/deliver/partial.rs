@@ -8,7 +8,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use ppsw_control::sync::MutexExt as _;
+use ppsw_base::MutexExt as _;
 use ppsw_spool::queue::{Outcome, QueuedMessage, Replica, Verdict};
 use tracing::warn;
 

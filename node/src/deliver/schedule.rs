@@ -12,11 +12,8 @@ use std::{
 };
 
 use metrics::{Unit, describe_counter, describe_gauge, describe_histogram};
-use ppsw_control::sync::MutexExt as _;
-use ppsw_spool::{
-    PartitionId,
-    queue::{MessageId, MessageState, QueueChange, Replica, Turn},
-};
+use ppsw_base::{MessageId, MutexExt as _, PartitionId};
+use ppsw_spool::queue::{MessageState, QueueChange, Replica, Turn};
 use tokio::sync::{Notify, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 

@@ -4,6 +4,7 @@ mod paths;
 
 use std::{sync::Arc, time::Duration};
 
+use ppsw_base::{Clock, units::format_duration};
 use ppsw_control::limits::SECOND_CONNECT_TIMEOUT;
 use ppsw_mail::AddrSpec;
 use ppsw_policy::{
@@ -11,7 +12,6 @@ use ppsw_policy::{
     route::{Destination, Protocol, Tls},
 };
 use ppsw_proto::control::Egress;
-use ppsw_spool::env::Clock;
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::{
@@ -317,7 +317,7 @@ impl Transmitter {
             "retry time not reached for host {} [{}]: {cause}, asked again in {}",
             host.name,
             host.address.ip(),
-            humantime::format_duration(Duration::from_secs(left.as_secs() + 1)),
+            format_duration(Duration::from_secs(left.as_secs() + 1)),
         );
         for slot in sent.iter_mut().filter(|slot| slot.is_open()) {
             let answer = RecipientResult::Deferred { text: text.clone(), elsewhere: true, cause };

@@ -14,14 +14,11 @@ use std::{
 
 use futures::{StreamExt, stream::BoxStream};
 use ipnet::IpNet;
-use ppsw_control::{Pattern, sync::MutexExt as _};
+use ppsw_base::{Clock, MessageId, MutexExt as _, SystemClock, UnixMs};
+use ppsw_control::Pattern;
 use ppsw_mail::message::date;
 use ppsw_proto::control as pb;
 use ppsw_search::{Event, History, Id, Index, Kind, Needle, Place, Query, Since, Test};
-use ppsw_spool::{
-    env::{Clock, SystemClock, UnixMs},
-    queue::MessageId,
-};
 use tokio::{
     sync::{Semaphore, mpsc},
     time::timeout,

@@ -2,9 +2,9 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use ppsw_base::{Clock as _, SystemClock};
 use ppsw_control::{Plane, expiry, versions::active_files};
 use ppsw_policy::Configuration;
-use ppsw_spool::env::{Clock as _, SystemClock};
 use tokio::sync::watch;
 
 use super::{

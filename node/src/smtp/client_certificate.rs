@@ -6,7 +6,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use ppsw_control::sync::MutexExt as _;
+use ppsw_base::MutexExt as _;
 use ppsw_mail::smtp::address::DOMAIN_BYTES_MAX;
 use ppsw_policy::ClientCertificate;
 use rustls::{

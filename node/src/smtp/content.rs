@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use ppsw_base::MessageId;
 use ppsw_mail::{
     message::{
         Authors, FromForm, HeaderEnd, HeaderFacts, HeaderScan, LineFolder, MimeScan, Submitter,
@@ -14,7 +15,7 @@ use ppsw_mail::{
     },
 };
 use ppsw_policy::Rewriting;
-use ppsw_spool::queue::{AcceptError, MessageId};
+use ppsw_spool::queue::AcceptError;
 use tokio::time::timeout;
 
 use super::{

@@ -4,8 +4,8 @@ use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use ppsw_base::{Envelope, MessageId};
 use ppsw_mail::smtp::LineEnds;
-use ppsw_spool::queue::{Envelope, MessageId};
 
 use super::*;
 

@@ -3,12 +3,12 @@
 use std::{net::IpAddr, sync::Arc};
 
 use async_trait::async_trait;
+use ppsw_base::SenderKind;
 use ppsw_policy::{
     AddressPlace, Configuration, Connection, ContentNeeds, Decision, Endpoints, EvaluationContext,
     Filter, Options, Personality, Rewriting, Signing, Stage, Transaction,
     accounts::ApplicationPassword,
 };
-use ppsw_spool::queue::SenderKind;
 
 use crate::shared::grace::Grace;
 

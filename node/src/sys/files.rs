@@ -9,8 +9,9 @@ use std::{
     time::UNIX_EPOCH,
 };
 
+use ppsw_base::UnixMs;
+
 pub use ppsw_policy::files::*;
-use ppsw_spool::env::UnixMs;
 
 /// Returns the load average of the last minute, or `None` if there is no `/proc`.
 pub fn load_average() -> Option<f64> {

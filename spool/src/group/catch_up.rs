@@ -55,8 +55,9 @@ impl Follower {
 
 #[cfg(test)]
 mod tests {
+    use ppsw_base::{Clock as _, SystemClock};
+
     use super::*;
-    use crate::env::{Clock as _, SystemClock};
 
     fn piece(last: u64, commit: u64) -> Piece {
         Piece { bytes: 1 << 20, last: Some(last), commit: Some(commit) }

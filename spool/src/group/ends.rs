@@ -13,12 +13,10 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
+use ppsw_base::NodeId;
 use ppsw_proto::raft as wire;
 
-use crate::{
-    NodeId,
-    log::{Log, LogEnd, LogError, LogReach},
-};
+use crate::log::{Log, LogEnd, LogError, LogReach};
 
 /// The ends of the logs of all nodes, as this one knows them. All groups of a node share them.
 pub(super) struct LogEnds {

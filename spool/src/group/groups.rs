@@ -10,6 +10,7 @@ use std::{
 };
 
 use futures::future::BoxFuture;
+use ppsw_base::{Clock, NodeId};
 use ppsw_proto::raft::raft_server::RaftServer;
 use prost::Message as _;
 use tokio::{sync::watch, task::JoinHandle};
@@ -30,8 +31,6 @@ use super::{
     types,
 };
 use crate::{
-    NodeId,
-    env::Clock,
     limits::{self, CATCH_UP_BYTES_PER_SECOND},
     log::{Log, LogError, Succession},
     rate::RateLimit,

@@ -16,6 +16,7 @@ use openraft::{
     async_runtime::watch::WatchReceiver,
     errors::{ClientWriteError, RaftError},
 };
+use ppsw_base::{Clock, NodeId};
 use ppsw_proto::raft::Ballot;
 use tokio::{sync::watch, task::JoinHandle, time::timeout};
 
@@ -30,7 +31,7 @@ use super::{
     store::Store,
     types::{Proposal, TypeConfig, proposal_of},
 };
-use crate::{NodeId, Opaque, env::Clock, limits, log::LogError};
+use crate::{Opaque, limits, log::LogError};
 
 /// One replica of one group. Clones share it.
 #[derive(Clone)]

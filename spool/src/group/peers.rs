@@ -15,8 +15,9 @@ use std::{
     time::{Duration, Instant},
 };
 
+use ppsw_base::NodeId;
+
 use super::{GroupId, PeerChannel};
-use crate::NodeId;
 
 /// A peer counts as lost when requests have failed for this long. It is longer than an election,
 /// after which the peer's partitions have other leaders that send to it too.
@@ -186,8 +187,9 @@ pub fn is_about_a_silent_peer(module: &str, text: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use ppsw_base::{Clock, SystemClock};
+
     use super::*;
-    use crate::env::{Clock, SystemClock};
 
     const HEARTBEAT: PeerChannel = PeerChannel::Control;
 

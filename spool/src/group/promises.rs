@@ -11,11 +11,11 @@ use std::{
 };
 
 use openraft::raft::AppendEntriesRequest;
+use ppsw_base::NodeId;
 use ppsw_proto::raft::{self as wire, append_reply::Kind};
 use tokio::time::Instant;
 
 use super::types::TypeConfig;
-use crate::NodeId;
 
 /// The term of a leader's request, and a time before the follower could have received it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -10,7 +10,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::{NodeId, limits::SPACE_KNOWN_MAX};
+use ppsw_base::NodeId;
+
+use crate::limits::SPACE_KNOWN_MAX;
 
 /// The last reports of other nodes. All groups of a node share them.
 #[derive(Debug, Default)]
@@ -50,8 +52,9 @@ const _: () = assert!(SPACE_KNOWN_MAX.as_millis() > Duration::from_secs(1).as_mi
 
 #[cfg(test)]
 mod tests {
+    use ppsw_base::{Clock, SystemClock};
+
     use super::*;
-    use crate::env::{Clock, SystemClock};
 
     #[test]
     fn headroom_is_that_of_a_majority_and_silent_nodes_have_none() {

@@ -2,8 +2,7 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use super::message::MessageId;
-use crate::{NodeId, env::UnixMs, limits::NODE_IN_ID_MAX};
+use ppsw_base::{MessageId, NODE_IN_ID_MAX, NodeId, UnixMs};
 
 /// Lowest bits of the counter: they number the ids of one second.
 const NUMBER_BITS: u32 = 20;

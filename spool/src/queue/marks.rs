@@ -8,10 +8,11 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
+use ppsw_base::MessageId;
 use tokio::sync::oneshot;
 use tracing::debug;
 
-use super::{entry, message::MessageId, replica::Replica};
+use super::{entry, replica::Replica};
 use crate::limits::{MARK_COMMIT_MAX, MARKS_GATHER, MARKS_MAX_DELAY, MARKS_PER_ENTRY_MAX};
 
 /// Marks that wait to be written.

@@ -12,19 +12,18 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use ppsw_base::{Clock, Envelope, MessageId, NodeId};
 use tokio::sync::{Semaphore, watch};
 
 use super::{
     entry::{self, BodyBytes, Change},
     ids::Ids,
     machine::QueueMachine,
-    message::{Envelope, Expand, MessageId, Outcome},
+    message::{Expand, Outcome},
     proposals::Proposals,
     replica::Replica,
 };
 use crate::{
-    NodeId,
-    env::Clock,
     group::{ChangeError, Leadership, Machine, Position, ProposeError, Reply},
     log::LogError,
 };

@@ -44,8 +44,9 @@ pub(super) async fn run(inner: Weak<Inner>) {
 
 #[cfg(test)]
 mod tests {
+    use ppsw_base::{Clock as _, SystemClock};
+
     use super::*;
-    use crate::env::{Clock as _, SystemClock};
 
     #[test]
     fn outage_begins_with_the_last_answer_of_a_majority() {

@@ -7,18 +7,16 @@ use std::{
     time::Instant,
 };
 
+use ppsw_base::Clock;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::sleep,
 };
 
-use crate::{
-    env::Clock,
-    limits::{
-        CHUNK_BESIDE_SHORT_BYTES, CHUNK_BYTES_MAX, CHUNK_PAUSE_MAX, CHUNKS_BESIDE_SHORT_DIVISOR,
-        CHUNKS_BESIDE_SHORT_MAX, CHUNKS_PER_PARTITION_KIB_MAX, CHUNKS_THROTTLED_DIVISOR,
-        LONG_UPLOADS_THROTTLED, SHORT_ABOUT,
-    },
+use crate::limits::{
+    CHUNK_BESIDE_SHORT_BYTES, CHUNK_BYTES_MAX, CHUNK_PAUSE_MAX, CHUNKS_BESIDE_SHORT_DIVISOR,
+    CHUNKS_BESIDE_SHORT_MAX, CHUNKS_PER_PARTITION_KIB_MAX, CHUNKS_THROTTLED_DIVISOR,
+    LONG_UPLOADS_THROTTLED, SHORT_ABOUT,
 };
 
 /// The permits of one partition.
@@ -118,8 +116,9 @@ impl ChunkPermits {
 mod tests {
     use std::time::Duration;
 
+    use ppsw_base::UnixMs;
+
     use super::*;
-    use crate::env::UnixMs;
 
     /// The runtime's clock. It stands still while a task is working.
     struct Paused;

@@ -7,6 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use ppsw_base::{Clock, MessageId, NodeId, PartitionId, Quarantine, UnixMs};
 use tokio::sync::watch;
 use tracing::warn;
 
@@ -14,14 +15,12 @@ use super::{
     EntryVersion, QueueChange, Summary, entry, index,
     machine::QueueMachine,
     marks::Marks,
-    message::{Expand, MessageId, Quarantine, QueuedMessage, Turn},
+    message::{Expand, QueuedMessage, Turn},
     permits::ChunkPermits,
     proposals::Proposals,
     unconfirmed::LastCopy,
 };
 use crate::{
-    NodeId, PartitionId,
-    env::{Clock, UnixMs},
     faults::{self, Fault},
     group::{ChangeError, ProposeError, Reply},
     limits::{ENTRY_BYTES_MAX, LIST_PAGE_MESSAGES, PENDING_ABORTS_MAX},

@@ -11,6 +11,7 @@ use std::{
 };
 
 use metrics::{describe_counter, describe_gauge};
+use ppsw_base::{Clock, NodeId, PartitionId};
 use tokio::{sync::watch, task::AbortHandle};
 
 use super::{
@@ -24,8 +25,7 @@ use super::{
     retention,
 };
 use crate::{
-    NodeId, Opaque, PartitionId,
-    env::Clock,
+    Opaque,
     group::{Group, Groups, Machine},
     limits::{LEASE_POLL, LOG_FLOOR_BYTES, OUTAGE_MAX, TAKEOVER_GRACE},
     log::LogError,
@@ -351,7 +351,7 @@ impl Spool {
 
     /// Returns a new message id, for a message that an [`super::Outcome`] creates. `None` if the
     /// node's number is too large for ids.
-    pub fn new_id(&self) -> Option<super::MessageId> {
+    pub fn new_id(&self) -> Option<ppsw_base::MessageId> {
         self.inner.ids.next(self.inner.clock.now())
     }
 

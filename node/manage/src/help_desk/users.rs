@@ -4,7 +4,8 @@ use axum::{
     extract::{RawQuery, State},
     response::{IntoResponse as _, Redirect, Response},
 };
-use ppsw_control::{Pattern, limits::REASON_BYTES_MAX, state::canonical_user};
+use ppsw_control::{Pattern, limits::REASON_BYTES_MAX};
+use ppsw_mail::canonical_user;
 use ppsw_policy::{
     accounts::{Account, Record},
     files::control,

@@ -11,15 +11,14 @@ mod words;
 
 use std::fmt::Write as _;
 
-use ppsw_control::state::canonical_user;
-use ppsw_mail::AddrSpec;
+use ppsw_mail::{AddrSpec, canonical, canonical_user};
 use sha2::{Digest as _, Sha256};
 
 pub use password::ApplicationPassword;
 pub use record::{Forwarding, Pending, Record};
 pub use spam::SpamChoices;
 
-use crate::tables::{Tables, canonical, local_part::unquoted};
+use crate::tables::{Tables, local_part::unquoted};
 
 /// The personality in the envelope of a notice that goes to a user's mailbox in spite of their
 /// forwarding.

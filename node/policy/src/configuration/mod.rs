@@ -55,11 +55,11 @@ use crate::{
     return_path::ReturnPaths,
     rewrite::{AddressPlace, Rewrites, Rewriting},
     route::{Routes, router::Routing},
-    tables::{TableError, Tables, canonical},
+    tables::{TableError, Tables},
 };
 use callouts::Callouts;
 use compile::Compiled;
-use ppsw_mail::AddrSpec;
+use ppsw_mail::{AddrSpec, canonical};
 use verifier::RouteVerifier;
 
 /// Maximum size of `policy.kdl`, about a hundred times the size of a large policy.

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, path::Path};
 
-use ppsw_control::versions::{Files, Review};
+use ppsw_base::Review;
 
 use super::Configuration;
 use crate::{
@@ -34,23 +34,28 @@ pub fn faults_of(files: &BTreeMap<String, Vec<u8>>) -> Vec<TableError> {
     faults
 }
 
-/// Checks the files of a version as strictly as `files.review` requires.
+/// Checks the files of a version as strictly as `review` requires. `read_policy` returns the text
+/// of `policy.kdl`.
 ///
 /// # Errors
 /// Returns the faults of new files, each with file, line and a correction.
-pub fn review(configuration: &Configuration, files: &Files) -> Result<(), Vec<String>> {
-    let looked_at = |path: &str| match &files.review {
+pub fn review(
+    configuration: &Configuration,
+    review: &Review,
+    read_policy: impl FnOnce() -> Option<Vec<u8>>,
+) -> Result<(), Vec<String>> {
+    let looked_at = |path: &str| match review {
         Review::New(paths) => paths.contains(path),
         Review::Stored => true,
         Review::Done => false,
     };
-    if files.review == Review::Done {
+    if *review == Review::Done {
         return Ok(());
     }
     let mut faults = Vec::new();
-    let policy = files.paths.iter().find(|(path, _)| path == POLICY && looked_at(path));
-    // Reading cannot fail in practice: the policy was compiled from this file just before.
-    if let Some(Ok(text)) = policy.map(|(_, hash)| files.read(hash)) {
+    if looked_at(POLICY)
+        && let Some(text) = read_policy()
+    {
         faults.extend(configuration.routes().policy_faults(&text));
     }
     faults.extend(configuration.routes().faults(&looked_at));
@@ -58,7 +63,7 @@ pub fn review(configuration: &Configuration, files: &Files) -> Result<(), Vec<St
     if faults.is_empty() {
         return Ok(());
     }
-    if matches!(files.review, Review::New(_)) {
+    if matches!(review, Review::New(_)) {
         return Err(faults.iter().map(ToString::to_string).collect());
     }
     for fault in faults.iter().take(LOGGED_MAX) {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use ppsw_base::SenderKind;
 use ppsw_mail::{
     message::Authors,
     smtp::{
@@ -11,7 +12,6 @@ use ppsw_mail::{
     },
 };
 use ppsw_proto::control as pb;
-use ppsw_spool::queue::SenderKind;
 
 use super::content::{Content, OfflineChecks};
 use crate::{

@@ -7,9 +7,8 @@ use std::{
 };
 
 use async_trait::async_trait;
-use ppsw_control::sync::MutexExt as _;
+use ppsw_base::{MutexExt as _, SenderKind};
 use ppsw_mail::smtp::reply::Reply;
-use ppsw_spool::queue::SenderKind;
 
 use super::{
     content::Content,

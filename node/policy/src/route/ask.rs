@@ -2,8 +2,8 @@
 
 use std::{borrow::Cow, collections::HashSet};
 
+use ppsw_base::SenderKind;
 use ppsw_mail::AddrSpec;
-use ppsw_spool::queue::SenderKind;
 
 use super::{
     address::{Address, View},

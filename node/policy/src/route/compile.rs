@@ -10,6 +10,7 @@ use std::collections::HashMap;
 
 use kdl::{KdlDocument, KdlNode};
 use miette::SourceSpan;
+use ppsw_mail::canonical;
 
 use self::affixes::affixes;
 use super::{
@@ -19,14 +20,11 @@ use super::{
         To, Transport,
     },
 };
-use crate::{
-    language::{
-        compiler::Compiler,
-        list::{Kind as ListKind, List},
-        source::{Setting, flag, number, place, text},
-        template::{Scope, Template},
-    },
-    tables::canonical,
+use crate::language::{
+    compiler::Compiler,
+    list::{Kind as ListKind, List},
+    source::{Setting, flag, number, place, text},
+    template::{Scope, Template},
 };
 
 /// Maximum for `fraction`: no useful sample is smaller than one message in a million.

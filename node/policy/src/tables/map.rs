@@ -6,8 +6,7 @@ use std::{borrow::Cow, hash::BuildHasher, net::IpAddr};
 
 use foldhash::quality::RandomState;
 use ipnet::IpNet;
-use ppsw_control::versions::canonical;
-use ppsw_mail::AddrSpec;
+use ppsw_mail::{AddrSpec, canonical};
 use prefix_trie::joint::JointPrefixMap;
 
 use super::line::folded;
@@ -307,7 +306,7 @@ mod tests {
         assert_eq!(of(Keys::LocalParts, "A@Bücher.example"), "a@xn--bcher-kva.example");
         // Locked users are found by the same form.
         for user in ["Anna", "jürgen.b.", "A@Bücher.example", "a@b.example.", "É"] {
-            assert_eq!(of(Keys::LocalParts, user), ppsw_control::state::canonical_user(user));
+            assert_eq!(of(Keys::LocalParts, user), ppsw_mail::canonical_user(user));
         }
         let mut builder = Map::builder(Keys::Domains, 3, 100);
         builder.insert("bücher.example", "1", 1).unwrap();

@@ -16,15 +16,13 @@ mod tidy;
 
 use std::{borrow::Cow, collections::BTreeMap, net::IpAddr, path::Path, sync::Arc};
 
-use ppsw_control::versions::canonical_path;
+use ppsw_mail::{canonical_address, canonical_path};
 
 use crate::files;
 use line::folded;
 use map::Map;
 use patterns::Patterns;
 use shards::Shards;
-
-pub use ppsw_control::versions::{canonical, canonical_address};
 
 pub use expression::{BadExpression, Expression};
 pub(crate) use search::{Conventions, NULL_SENDER};

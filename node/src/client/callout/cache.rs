@@ -3,10 +3,10 @@
 use std::{io, path::Path, time::Duration};
 
 use moka::sync::Cache as Bounded;
+use ppsw_base::UnixMs;
 use ppsw_control::Recall;
 use ppsw_mail::AddrSpec;
 use ppsw_proto::control as pb;
-use ppsw_spool::env::UnixMs;
 use serde::{Deserialize, Serialize};
 
 use super::dialogue::Said;

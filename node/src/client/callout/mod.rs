@@ -16,6 +16,7 @@ use std::{io, path::Path, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use metrics::counter;
+use ppsw_base::Clock;
 use ppsw_control::Recall;
 use ppsw_filter::PolicyServices;
 use ppsw_policy::{
@@ -23,7 +24,6 @@ use ppsw_policy::{
     limits::MESSAGES_PER_CONNECTION_MAX, retry::Cause, route::Destination,
 };
 use ppsw_proto::control as pb;
-use ppsw_spool::env::Clock;
 use tokio::time::{sleep, timeout};
 
 use crate::{

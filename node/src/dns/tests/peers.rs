@@ -5,9 +5,9 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use hickory_resolver::proto::op::ResponseCode;
+use ppsw_base::NodeId;
 use ppsw_policy::dns::{Dns as _, DnsError};
 use ppsw_proto::control::ResolveRequest;
-use ppsw_spool::NodeId;
 
 use super::{Manner, ip, with};
 use crate::dns::resolver::{Resolver, peers::Peers};

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use ppsw_base::{Clock as _, SystemClock};
 use ppsw_control::{
     Plane, PlaneError,
     secrets::certificates::{CertificateStore, Unfit, read},
     state::certificates::{due_with_old_key, order_ms},
 };
 use ppsw_proto::control as pb;
-use ppsw_spool::env::{Clock as _, SystemClock};
 use tokio::time::timeout;
 
 use super::acme::{self, AcmeError};

@@ -2,6 +2,7 @@
 
 use std::{io, sync::Arc, thread, time::Duration};
 
+use ppsw_base::{Clock as _, SystemClock, UnixMs};
 use ppsw_control::{Pattern, limits::HISTORY_AGE_MAX};
 use ppsw_mail::{AddrSpec, message::date::rfc3339};
 use ppsw_proto::control as pb;
@@ -9,7 +10,6 @@ use ppsw_search::{
     Event, Id, Index, Kind, Needle, Party, Place, Token,
     quick::{self, Hit, Source, Wanted},
 };
-use ppsw_spool::env::{Clock as _, SystemClock, UnixMs};
 
 use super::{Conditions, Pages, Searcher, Work, needle, since, since_reception};
 

@@ -1,9 +1,9 @@
 //! Searches the mail log for refusals. They have no message id, so their lines are sent in the first pass.
 
+use ppsw_base::UnixMs;
 use ppsw_mail::message::date;
 use ppsw_proto::control as pb;
 use ppsw_search::{Event, Kind, Needle, Place, Test};
-use ppsw_spool::env::UnixMs;
 
 use super::{Client, Conditions, Work, find, needle, since};
 

@@ -1,8 +1,7 @@
 //! Tests of the search in the mail log and the message history.
 
-use ppsw_spool::queue::{
-    Delivered, Envelope, MessageChange, Observer, Origin, Outcome, Recipient, Verdict,
-};
+use ppsw_base::{Envelope, Origin, Recipient};
+use ppsw_spool::queue::{Delivered, MessageChange, Observer, Outcome, Verdict};
 
 use super::*;
 use crate::observe::{

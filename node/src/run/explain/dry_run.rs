@@ -13,7 +13,8 @@ use std::{
 use async_trait::async_trait;
 use bytes::BytesMut;
 use metrics::NoopRecorder;
-use ppsw_control::{DryRun, sync::MutexExt as _};
+use ppsw_base::{Envelope, MessageId, MutexExt as _, SenderKind};
+use ppsw_control::DryRun;
 use ppsw_mail::smtp::{command::chunk_size, reply::Reply};
 use ppsw_policy::{
     AddressPlace, Answer, Callouts, Configuration, Connection, ContentNeeds, Decision,
@@ -21,7 +22,7 @@ use ppsw_policy::{
     rate::Rates, wire,
 };
 use ppsw_proto::control as pb;
-use ppsw_spool::queue::{AcceptError, Envelope, MessageId, SenderKind};
+use ppsw_spool::queue::AcceptError;
 use tokio::{
     io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, DuplexStream, ReadBuf},
     sync::OwnedSemaphorePermit,

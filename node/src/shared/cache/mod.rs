@@ -13,8 +13,7 @@ use std::{
     time::Duration,
 };
 
-use ppsw_control::sync::MutexExt as _;
-use ppsw_spool::env::Clock;
+use ppsw_base::{Clock, MutexExt as _};
 use tokio::time::sleep;
 
 use super::worker::Worker;

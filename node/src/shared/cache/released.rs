@@ -6,7 +6,7 @@
 
 use std::{io, path::Path, sync::Arc};
 
-use ppsw_spool::env::Clock;
+use ppsw_base::Clock;
 
 use super::{Persistent, Record};
 use crate::sys::files;

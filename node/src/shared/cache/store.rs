@@ -5,7 +5,7 @@
 
 use std::{collections::HashMap, io, path::PathBuf, sync::Arc};
 
-use ppsw_spool::env::Clock;
+use ppsw_base::Clock;
 use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 
 use super::{Persistent, Record, released};
@@ -107,7 +107,7 @@ fn decode(file: &[u8]) -> Option<Vec<Record>> {
 mod tests {
     use std::sync::Mutex;
 
-    use ppsw_spool::env::SystemClock;
+    use ppsw_base::SystemClock;
 
     use super::*;
 

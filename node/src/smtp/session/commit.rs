@@ -6,15 +6,12 @@ use std::{
 };
 
 use bytes::Bytes;
-use ppsw_control::HOLD_LEVEL;
-use ppsw_mail::{message::Trace, smtp::reply::Reply};
-use ppsw_policy::{
-    AddressPlace, DkimSwitch, Edit, Rewriting, Signing, clients::ClientEvent, tables::canonical,
+use ppsw_base::{
+    Envelope, FilterVerdict, MessageId, Origin, Provenance, SenderKind, TlsDemand, UnixMs,
+    levels::HOLD_LEVEL,
 };
-use ppsw_spool::{
-    env::UnixMs,
-    queue::{Envelope, FilterVerdict, MessageId, Origin, Provenance, SenderKind, TlsDemand},
-};
+use ppsw_mail::{canonical, message::Trace, smtp::reply::Reply};
+use ppsw_policy::{AddressPlace, DkimSwitch, Edit, Rewriting, Signing, clients::ClientEvent};
 
 use super::{
     Hello, Session,

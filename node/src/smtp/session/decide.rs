@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use ppsw_auth::dmarc::Policy;
+use ppsw_base::Recipient;
 use ppsw_mail::{
     message::{
         AddressField, Status,
@@ -11,7 +12,7 @@ use ppsw_mail::{
     smtp::reply::{self, Reply},
 };
 use ppsw_policy::{AddressPlace, Edit, Rewriting, Stage, Verdict};
-use ppsw_spool::queue::{AcceptError, Recipient};
+use ppsw_spool::queue::AcceptError;
 use tokio::time::timeout;
 
 use super::{

@@ -1,12 +1,12 @@
 //! MAIL and RCPT.
 
+use ppsw_base::Recipient;
 use ppsw_mail::smtp::{
     address::Path,
     command::{CommandError, MailParameters, RcptParameters},
     reply::{self, Reply},
 };
 use ppsw_policy::{Extension, Personality, Service, Stage, Submission, Transaction, Verdict};
-use ppsw_spool::queue::Recipient;
 
 use super::{Hello, Session, State, groups::Groups, refusal};
 use crate::{

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use ppsw_control::TLS_DEMAND_LEVEL;
+use ppsw_base::levels::TLS_DEMAND_LEVEL;
 use ppsw_policy::{Extension, Role};
 
 use super::{

@@ -1,9 +1,9 @@
 //! Describes a session to filters, and reads the ESMTP parameters that they send back.
 
+use ppsw_base::{MessageId, Recipient};
 use ppsw_filter::Facts;
 use ppsw_mail::smtp::command::{self, Command, MailParameters};
 use ppsw_policy::EnvelopeAddress;
-use ppsw_spool::queue::{MessageId, Recipient};
 
 use super::{Session, envelope::Mail};
 

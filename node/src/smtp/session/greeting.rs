@@ -3,13 +3,13 @@
 use std::{sync::Arc, time::Duration};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use ppsw_base::UnixMs;
 use ppsw_filter::{Event, dovecot::Answer};
 use ppsw_mail::{
     message::rfc5322_date,
     smtp::reply::{self, Reply},
 };
 use ppsw_policy::{Extension, Service, Stage, Transaction};
-use ppsw_spool::env::UnixMs;
 use tokio::time::sleep;
 
 use super::{Hello, Session, State, names, refusal};

@@ -4,8 +4,8 @@
 //! apply to others, so the rules run once for each group. Recipients that a milter refuses after
 //! the end of the message become a group of their own, too.
 
+use ppsw_base::Recipient;
 use ppsw_policy::Settings;
-use ppsw_spool::queue::Recipient;
 
 /// Groups of one message. Rules run for each, and some may need a copy of the message.
 const GROUPS_MAX: usize = 50;

@@ -2,14 +2,13 @@
 
 use std::sync::Arc;
 
-use ppsw_control::sync::MutexExt as _;
+use ppsw_base::{Authentication, MessageId, MutexExt as _, Quarantine, Recipient};
 use ppsw_mail::{
     AddrSpec,
     message::{Authors, Header, MimeScan, clean},
     smtp::address::mailbox_fault,
 };
 use ppsw_policy::{AddressPlace, Checks, Edit, EnvelopeAddress, Rewriting};
-use ppsw_spool::queue::{Authentication, MessageId, Quarantine, Recipient};
 use tokio::sync::Mutex;
 
 use super::{

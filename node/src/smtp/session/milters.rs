@@ -4,13 +4,13 @@
 
 use std::sync::Arc;
 
+use ppsw_base::{MessageId, Recipient};
 use ppsw_filter::{Event, Facts, Milters};
 use ppsw_mail::smtp::{
     command::MailParameters,
     reply::{self, Reply},
 };
 use ppsw_policy::{Decision, Stage};
-use ppsw_spool::queue::{MessageId, Recipient};
 use tokio::{sync::Mutex, time::timeout};
 
 use super::{

@@ -6,6 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use ppsw_base::{Envelope, MessageId, SenderKind};
 use ppsw_mail::{
     message::rfc5322_date,
     smtp::{
@@ -14,7 +15,7 @@ use ppsw_mail::{
     },
 };
 use ppsw_policy::{AddressPlace, Rewriting, Stage, Verdict, clients::ClientEvent};
-use ppsw_spool::queue::{AcceptError, Envelope, MessageId, SenderKind};
+use ppsw_spool::queue::AcceptError;
 use tokio::time::timeout;
 
 use super::{Session, State, decide::Answer, envelope::Mail, names, refusal};

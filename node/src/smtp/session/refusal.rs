@@ -1,11 +1,11 @@
 //! Refusals: their replies, their log, and soft bounce, which makes all of them temporary.
 
+use ppsw_base::Recipient;
 use ppsw_mail::smtp::reply::Reply;
 use ppsw_policy::{
     Connection, Decision,
     offline::{Client, Comparison, Envelope},
 };
-use ppsw_spool::queue::Recipient;
 
 use super::Session;
 use crate::smtp::events::Rejection;

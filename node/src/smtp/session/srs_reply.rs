@@ -5,8 +5,8 @@
 //! SPF for every domain that lists our hosts. So the message leaves with the null sender, as
 //! RFC 3834 §3.3 suggests for automatic replies.
 
+use ppsw_base::Envelope;
 use ppsw_policy::{AddressPlace, Rewriting};
-use ppsw_spool::queue::Envelope;
 
 use super::{Mail, Session};
 

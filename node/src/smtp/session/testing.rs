@@ -9,6 +9,7 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use ppsw_base::{Envelope, MessageId, SystemClock};
 use ppsw_filter::Filters;
 use ppsw_mail::smtp::reply::Reply;
 use ppsw_policy::{
@@ -20,10 +21,7 @@ use ppsw_policy::{
     example,
     rate::Rates,
 };
-use ppsw_spool::{
-    env::SystemClock,
-    queue::{AcceptError, Envelope, MessageId},
-};
+use ppsw_spool::queue::AcceptError;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, DuplexStream},
     task::JoinHandle,

@@ -10,7 +10,7 @@ use std::{
 };
 
 use futures::future::BoxFuture;
-use ppsw_spool::queue::MessageId;
+use ppsw_base::MessageId;
 
 use super::{
     journal::Activity,
@@ -152,7 +152,8 @@ fn is_vital(file: &str) -> bool {
 mod tests {
     use std::{os::unix::process::ExitStatusExt as _, pin::pin, process::Command, time::Duration};
 
-    use ppsw_spool::{env::SystemClock, queue::memory::MemoryGroup};
+    use ppsw_base::SystemClock;
+    use ppsw_spool::queue::memory::MemoryGroup;
 
     use super::*;
 

@@ -22,6 +22,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use ppsw_base::{NodeId, PartitionId};
 use tracing::{info, warn};
 
 use self::{
@@ -29,7 +30,7 @@ use self::{
     writing::{CheckpointWriter, Note, Speed},
 };
 use super::{index::Index, machine::QueueMachine};
-use crate::{NodeId, PartitionId, env::Disk, limits::KEEP_PERIOD, log::Log};
+use crate::{env::Disk, limits::KEEP_PERIOD, log::Log};
 
 /// The local checkpoints of a node. Clones share them. One thread writes them until the last clone
 /// is dropped.

@@ -3,7 +3,10 @@
 use std::{path::PathBuf, sync::Arc};
 
 use kdl::KdlNode;
-use ppsw_mail::smtp::address::{DOMAIN_BYTES_MAX, is_domain, is_literal};
+use ppsw_mail::{
+    canonical,
+    smtp::address::{DOMAIN_BYTES_MAX, is_domain, is_literal},
+};
 
 use crate::{
     language::{
@@ -12,7 +15,6 @@ use crate::{
     },
     limits::{MESSAGES_PER_CONNECTION_MAX, RECIPIENTS_PER_TRANSACTION_MAX},
     route::{Auth, CertificateFiles, ClientOptions, IpFamily, PasswordMechanism, Tls},
-    tables::canonical,
 };
 
 /// The port of submission over implicit TLS (RFC 8314 §7.3).
