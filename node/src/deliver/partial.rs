@@ -108,8 +108,8 @@ impl Fence for PartialOutcomes<'_> {
             return;
         }
         self.context.log(&attempted, &results);
-        let told = results.into_iter().map(|result| (self.message.id, result.address.key));
-        self.context.told.lock().extend(told);
+        let logged = results.into_iter().map(|result| (self.message.id, result.address.key));
+        self.context.logged.lock().extend(logged);
         self.recorded.locked().extend(numbers);
     }
 }

@@ -67,7 +67,7 @@ const FAMILIES: [(&str, IpFamily); 5] = [
 
 /// The options of a transport, before they are checked together.
 #[derive(Debug, Default)]
-pub(super) struct Said {
+pub(super) struct TransportOptions {
     options: ClientOptions,
     mechanism: Option<Mechanism>,
     user: Option<String>,
@@ -78,7 +78,7 @@ pub(super) struct Said {
     key_file: Option<PathBuf>,
 }
 
-impl Said {
+impl TransportOptions {
     /// Sets one of the options in [`WORDS`]. Returns `None` after it has reported an error.
     pub(super) fn set(&mut self, setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<()> {
         let errors = &mut compiler.errors;
