@@ -21,7 +21,7 @@ const WARM_UP: usize = 20;
 const COUNTED: usize = 40;
 
 /// How often a node is counted. The cheapest round counts: a message that arrives in more pieces costs more.
-const ROUNDS: usize = 6;
+const ROUNDS: usize = 3;
 
 /// Content of each message.
 const BYTES: usize = 4_096;
