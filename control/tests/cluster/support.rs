@@ -28,8 +28,10 @@ use ppsw_spool::{
     queue::{Import, Partition},
 };
 
-/// Longer than anything here may take on a busy machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+/// Returns the time limit for each step of a test.
+pub(crate) fn patience() -> Duration {
+    ppsw_kit::patient(Duration::from_secs(60))
+}
 
 #[derive(Default)]
 pub(crate) struct Hooks {
@@ -274,8 +276,8 @@ pub(crate) async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>
         if let Some(answer) = ask().await {
             return answer;
         }
-        assert!(begun.elapsed() < PATIENCE, "{what}: not within {PATIENCE:?}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        assert!(begun.elapsed() < patience(), "{what}: not within {:?}", patience());
+        tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
@@ -312,7 +314,7 @@ impl Cluster {
         let begun = Instant::now();
         until("every partition at home with all its voters", async || {
             let status = self.status().await;
-            if begun.elapsed() > PATIENCE - Duration::from_millis(500) {
+            if begun.elapsed() > patience() - Duration::from_millis(500) {
                 eprintln!("{status:#?}");
             }
             let control = status.control.unwrap();
@@ -373,7 +375,7 @@ impl Cluster {
     /// A message that stays in the queue of a node's own partition.
     pub(crate) async fn enqueue(&self, node: u64) -> String {
         let plane = &self.nodes[usize::try_from(node).unwrap() - 1].plane;
-        let writer = plane.spool().begin(PATIENCE).await.unwrap();
+        let writer = plane.spool().begin(patience()).await.unwrap();
         let to = Recipient { address: "a@example.org".to_owned(), ..Recipient::default() };
         let envelope = Envelope {
             sender: "spqr1@hermes.cam.ac.uk".to_owned(),
@@ -381,7 +383,7 @@ impl Cluster {
             received: UnixMs(1_790_000_000_000),
             ..Envelope::default()
         };
-        writer.accept(envelope, PATIENCE).await.unwrap().to_string()
+        writer.accept(envelope, patience()).await.unwrap().to_string()
     }
 
     pub(crate) async fn listed(&self, filter: pb::QueueFilter) -> Vec<pb::QueueItem> {
