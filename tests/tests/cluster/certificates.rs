@@ -80,6 +80,7 @@ fn verified(address: SocketAddr, root: &Path) -> Option<String> {
 }
 
 #[test]
+#[ignore = "needs Pebble, curl and OpenSSL"]
 fn three_nodes_get_and_renew_one_certificate_while_one_is_down() {
     let mut cluster = Cluster::start();
     let dir = cluster.dir().join("pebble");
