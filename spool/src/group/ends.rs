@@ -10,10 +10,10 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard},
 };
 
-use ppsw_base::NodeId;
+use ppsw_base::{MutexExt as _, NodeId};
 use ppsw_proto::raft as wire;
 
 use crate::log::{Log, LogEnd, LogError, LogReach};
@@ -112,7 +112,7 @@ impl LogEnds {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.locked()
     }
 }
 

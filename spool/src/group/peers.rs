@@ -9,13 +9,13 @@ use std::{
     collections::BTreeMap,
     fmt,
     sync::{
-        Mutex, PoisonError,
+        Mutex,
         atomic::{AtomicBool, Ordering},
     },
     time::{Duration, Instant},
 };
 
-use ppsw_base::NodeId;
+use ppsw_base::{MutexExt as _, NodeId};
 
 use super::{GroupId, PeerChannel};
 
@@ -70,7 +70,7 @@ impl Peers {
         what: (GroupId, PeerChannel),
         now: Instant,
     ) -> Option<PeerEvent> {
-        let mut silences = self.silences.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut silences = self.silences.locked();
         self.any.store(true, Ordering::Relaxed);
         let new = || Silence { since: now, failing: BTreeMap::new(), told: None };
         let silence = silences.entry(node).or_insert_with(new);
@@ -109,7 +109,7 @@ impl Peers {
         if !self.any.load(Ordering::Relaxed) {
             return None;
         }
-        let mut silences = self.silences.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut silences = self.silences.locked();
         let silence = silences.get_mut(&node)?;
         silence.failing.remove(&what);
         silence.forget(now);

@@ -6,11 +6,11 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard},
     time::{Duration, Instant},
 };
 
-use ppsw_base::NodeId;
+use ppsw_base::{MutexExt as _, NodeId};
 
 use crate::limits::SPACE_KNOWN_MAX;
 
@@ -37,7 +37,7 @@ impl Neighbours {
     }
 
     fn heard(&self) -> MutexGuard<'_, BTreeMap<NodeId, (u64, Instant)>> {
-        self.heard.lock().unwrap_or_else(PoisonError::into_inner)
+        self.heard.locked()
     }
 }
 

@@ -11,7 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use metrics::{Gauge, counter, gauge};
-use ppsw_base::{Clock, MessageId, NodeId, PartitionId};
+use ppsw_base::{Clock, MessageId, MutexExt as _, NodeId, PartitionId};
 use tokio::sync::{Notify, watch};
 use tracing::{debug, info, warn};
 
@@ -130,7 +130,7 @@ impl QueueMachine {
     }
 
     fn local(&self) -> MutexGuard<'_, Local> {
-        self.local.lock().unwrap_or_else(PoisonError::into_inner)
+        self.local.locked()
     }
 
     /// Changes how long messages wait after an unplanned change of leader.

@@ -5,10 +5,10 @@
 
 use std::{
     mem,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
 };
 
-use ppsw_base::MessageId;
+use ppsw_base::{MessageId, MutexExt as _};
 use tokio::sync::oneshot;
 use tracing::debug;
 
@@ -29,7 +29,7 @@ struct Waiting {
 
 impl Marks {
     fn lock(&self) -> MutexGuard<'_, Waiting> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.locked()
     }
 
     /// Takes the marks for the next entry. If there are none, the task must end.

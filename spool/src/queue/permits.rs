@@ -3,11 +3,11 @@
 //! fewer permits while small messages arrive, and very few if many long uploads compete with them.
 
 use std::{
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Instant,
 };
 
-use ppsw_base::Clock;
+use ppsw_base::{Clock, MutexExt as _};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::sleep,
@@ -58,7 +58,7 @@ impl ChunkPermits {
 
     /// Notes that a small message is proposed. It needs no permit.
     pub(super) fn note_short(&self) {
-        *self.short_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(self.clock.instant());
+        *self.short_at.locked() = Some(self.clock.instant());
     }
 
     pub(super) fn long_upload(&self) -> LongUpload {
@@ -101,7 +101,7 @@ impl ChunkPermits {
     }
 
     fn pace(&self) -> Pace {
-        let last = *self.short_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = *self.short_at.locked();
         if last.is_none_or(|at| self.clock.instant().saturating_duration_since(at) >= SHORT_ABOUT) {
             Pace::Free
         } else if Arc::strong_count(&self.long_uploads.0) - 1 < LONG_UPLOADS_THROTTLED {

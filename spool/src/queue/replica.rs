@@ -2,12 +2,12 @@
 
 use std::{
     collections::{BTreeSet, HashSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
 use bytes::Bytes;
-use ppsw_base::{Clock, MessageId, NodeId, PartitionId, Quarantine, UnixMs};
+use ppsw_base::{Clock, MessageId, MutexExt as _, NodeId, PartitionId, Quarantine, UnixMs};
 use tokio::sync::watch;
 use tracing::warn;
 
@@ -386,7 +386,7 @@ impl Replica {
     }
 
     fn sessions(&self) -> MutexGuard<'_, Sessions> {
-        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sessions.locked()
     }
 }
 

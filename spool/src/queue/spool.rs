@@ -4,14 +4,14 @@ use std::{
     collections::BTreeMap,
     path::PathBuf,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, Mutex, MutexGuard, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
 };
 
 use metrics::{describe_counter, describe_gauge};
-use ppsw_base::{Clock, NodeId, PartitionId};
+use ppsw_base::{Clock, MutexExt as _, NodeId, PartitionId};
 use tokio::{sync::watch, task::AbortHandle};
 
 use super::{
@@ -368,7 +368,7 @@ impl Spool {
     }
 
     fn partitions_mut(&self) -> MutexGuard<'_, BTreeMap<PartitionId, Partition>> {
-        self.inner.partitions.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.partitions.locked()
     }
 }
 
