@@ -523,11 +523,6 @@ impl Configuration {
         self.definitions.personalities.says_yes(address, name)
     }
 
-    /// The value of a parameter of an address in `addrparams`, such as `benice` or `mua`.
-    pub fn parameter(&self, address: IpAddr, name: &str) -> Option<&str> {
-        self.definitions.personalities.parameter(address, name)
-    }
-
     fn acls(&self) -> Acls<'_> {
         Acls { list: &self.acls, definitions: &self.definitions }
     }
