@@ -150,10 +150,7 @@ fn item_json(item: &Operated) -> Value {
 
 fn line(item: &Operated, past: &str) -> String {
     match item.refused.as_str() {
-        "" => {
-            let s = if item.recipients == 1 { "" } else { "s" };
-            format!("{}: {past}, {} recipient{s}", item.id, item.recipients)
-        }
+        "" => format!("{}: {past}, {}", item.id, counted(item.recipients, "recipient")),
         why => format!("{}: not {past}: {why}", item.id),
     }
 }
