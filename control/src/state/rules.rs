@@ -61,6 +61,14 @@ pub struct Suspension {
 }
 
 impl Suspension {
+    /// Queues store the text, so its beginning must not change.
+    const PREFIX: &str = "suspended by rule ";
+
+    /// Whether the last error of a recipient comes from any suspension.
+    pub(crate) fn is_text(last_error: &str) -> bool {
+        last_error.starts_with(Self::PREFIX)
+    }
+
     /// Describes the wait of mail that would fail because of a push.
     #[must_use]
     pub fn after_push(rule: u64, version: u64, until: UnixMs) -> Self {
@@ -174,7 +182,7 @@ impl Rule {
 
 /// The beginning of a suspension's text.
 fn start(rule: u64) -> String {
-    format!("suspended by rule {rule} of")
+    format!("{}{rule} of", Suspension::PREFIX)
 }
 
 /// Caches what was compiled from the last state.
