@@ -130,7 +130,7 @@ impl MessageHistory {
 }
 
 /// The time in an id.
-pub(crate) fn received(id: &str) -> String {
+fn received(id: &str) -> String {
     rfc3339(UnixMs(Id::new(id).and_then(Id::received_ms).unwrap_or(0)))
 }
 

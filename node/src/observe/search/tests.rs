@@ -1,6 +1,7 @@
 //! Tests of the search in the mail log and the message history.
 
-use ppsw_base::{Envelope, Origin, Recipient};
+use ppsw_base::{Envelope, MessageId, Origin, Recipient, UnixMs};
+use ppsw_search::{Event, Kind};
 use ppsw_spool::queue::{Delivered, MessageChange, Observer, Outcome, Verdict};
 
 use super::*;
