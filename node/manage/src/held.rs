@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use axum::{
-    extract::{Path, RawQuery, State},
+    extract::{Path, State},
     response::{IntoResponse as _, Redirect, Response},
 };
 use futures::future::join_all;
@@ -18,7 +18,7 @@ use crate::{
     cluster::{Decision, Held},
     draft::Draft,
     error::PageError,
-    form::{Form, Posted},
+    form::{Form, Posted, UrlQuery},
     pages::{
         self, Visitor,
         held::{HeldPage, Post},
@@ -60,10 +60,10 @@ pub(crate) async fn page(
     State(site): State<Site>,
     SignedIn(user): SignedIn,
     Path(name): Path<String>,
-    RawQuery(query): RawQuery,
+    UrlQuery(query): UrlQuery,
 ) -> Result<Response, PageError> {
     let subject = moderated(&site, &user, &name)?;
-    Ok(show(&site, &user, &subject, &Form::parse(query.unwrap_or_default().as_bytes()), None).await)
+    Ok(show(&site, &user, &subject, &query, None).await)
 }
 
 async fn show(
