@@ -127,3 +127,14 @@ async fn exit_codes_are_as_documented() {
     cluster.nodes[0].plane.shutdown().await;
     until("exit code 3", async || (code(&run(&cluster, "status").await) == 3).then_some(())).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_duration_in_months_works_with_a_warning() {
+    let cluster = start(1).await;
+    for (time, warnings) in [("1m", 0), ("1M", 1), ("1month", 0)] {
+        let output = run(&cluster, &format!("--json suspend x.test --reason r --for {time}")).await;
+        assert_eq!(code(&output), 0, "{output:?}");
+        assert_eq!(stderr(&output).matches("means months").count(), warnings, "{output:?}");
+        serde_json::from_slice::<Value>(&output.stdout).unwrap();
+    }
+}
