@@ -103,6 +103,13 @@ pub(crate) fn create_marker(path: &Path) -> io::Result<()> {
     fs::File::open(dir)?.sync_all()
 }
 
+/// Returns the free space in a directory, which is created if it is missing.
+pub(crate) fn free_bytes(dir: &Path) -> io::Result<u64> {
+    fs::create_dir_all(dir)?;
+    let disk = rustix::fs::statvfs(dir)?;
+    Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
+}
+
 /// Creates an empty file, or empties it.
 pub(crate) fn create(path: &Path) -> io::Result<fs::File> {
     fs::File::create(path)
