@@ -7,7 +7,6 @@ use ppsw_base::Review;
 use super::Configuration;
 use crate::{
     files::{self, POLICY},
-    passwords,
     tables::TableError,
 };
 
@@ -15,8 +14,8 @@ use crate::{
 const LOGGED_MAX: usize = 20;
 
 /// Returns faults in the policy and tables of a directory that load, but do not work for mail. An
-/// operator cannot push files with such faults, except for password hashes, each of which affects one
-/// user only. If the files do not load, returns nothing: [`Configuration::problems`] reports the errors.
+/// operator cannot push files with such faults. If the files do not load, returns nothing:
+/// [`Configuration::problems`] reports the errors.
 #[must_use]
 pub fn faults(dir: &Path) -> Vec<TableError> {
     files::read_tree(dir).map(|files| faults_of(&files)).unwrap_or_default()
@@ -29,7 +28,6 @@ pub fn faults_of(files: &BTreeMap<String, Vec<u8>>) -> Vec<TableError> {
     let policy = files.get(POLICY).map(|text| configuration.routes().policy_faults(text));
     let mut faults = policy.unwrap_or_default();
     faults.extend(configuration.routes().faults(&|_| true));
-    faults.extend(passwords::faults(configuration.tables()));
     faults.extend(configuration.action_faults(&|_| true));
     faults
 }
