@@ -7,7 +7,9 @@ mod settings;
 use ppsw_mail::{AddrSpec, canonical};
 
 pub use names::{clash, is_routed_for};
-pub use settings::{InvalidSetting, Posting, SETTINGS, SettingError, Settings, Subscription};
+pub use settings::{
+    AutomaticPosts, InvalidSetting, Posting, SETTINGS, SettingError, Settings, Subscription,
+};
 
 /// Name of the transport that gives messages to the node's own list program.
 pub const TRANSPORT: &str = "lists";
