@@ -155,13 +155,7 @@ enum Command {
     },
 }
 
-/// Packages use jemalloc. It reuses recently freed memory first, which is still in the CPU caches.
-#[cfg(feature = "jemalloc")]
-#[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
-
-/// Other optimised builds use mimalloc, which compiles in seconds. Builds for tests keep the C library's allocator, which valgrind knows.
-#[cfg(not(any(feature = "jemalloc", debug_assertions)))]
+/// All builds use one allocator, so that the tests and the soak run measure the one that ships.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
