@@ -14,7 +14,7 @@ use super::{
 use crate::{
     config::NodeConfig,
     shared::grace::{CurrentGrace, Grace},
-    smtp::{Certificates, Policy, Rules},
+    smtp::{Certificates, Rules},
 };
 
 /// How long a start waits to learn which version of policy and tables the cluster runs, before the
@@ -151,7 +151,7 @@ pub(super) struct CurrentRules {
 }
 
 impl Rules for CurrentRules {
-    fn current(&self) -> Arc<dyn Policy> {
+    fn current(&self) -> Arc<Configuration> {
         self.configuration.borrow().clone()
     }
 
