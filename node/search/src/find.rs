@@ -16,9 +16,9 @@ use ppsw_base::MutexExt as _;
 use crate::{
     event::{Event, Id},
     files::{Since, parse_time, time_of},
-    index::{Block, each_line},
+    index::{Block, GoesOn, Reader, each_line},
     needle::Needle,
-    source::{GoesOn, INCOMPLETE, Reader, Source},
+    source::{INCOMPLETE, Source},
     token::{Token, TokenFilter},
 };
 

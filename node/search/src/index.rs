@@ -19,7 +19,6 @@ use rustix::fs::{Mode, OFlags};
 
 use crate::{
     files::{self, Lines, Place, Since, parse_time, time_of},
-    source::{GoesOn, Reader},
     token::{Token, Tokenizer},
 };
 
@@ -35,6 +34,16 @@ const TAIL_BYTES_MAX: u64 = 16 << 20;
 /// The size of the index in tokens of four bytes. It is enough for a week with 400,000 messages a
 /// day on a single node. Beyond it, the oldest blocks are dropped.
 const TOKENS_MAX: usize = 24 << 20;
+
+/// A search calls this regularly, and ends when it returns false.
+pub(crate) type GoesOn<'a> = &'a (dyn Fn() -> bool + Sync);
+
+/// One pass of a search.
+pub(crate) trait Reader: Sync {
+    /// Whether the lines of an indexed block may matter.
+    fn wants(&self, block: &Block) -> bool;
+    fn read(&self, lines: &[u8]);
+}
 
 /// The index of the files in one place.
 pub struct Index {

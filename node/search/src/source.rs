@@ -9,7 +9,7 @@ use ppsw_base::MutexExt as _;
 
 use crate::{
     files::{self, Place, Since},
-    index::{Block, Index},
+    index::{GoesOn, Index, Reader},
 };
 
 /// The problem of a search that has run out of time, or whose index has gaps.
@@ -21,16 +21,6 @@ pub enum Source {
     Indexed(Arc<Index>),
     /// All lines of the period are read, by at most this number of threads.
     Scanned { place: Place, threads: usize },
-}
-
-/// A search calls this regularly, and ends when it returns false.
-pub(crate) type GoesOn<'a> = &'a (dyn Fn() -> bool + Sync);
-
-/// One pass of a search.
-pub(crate) trait Reader: Sync {
-    /// Whether the lines of an indexed block may matter.
-    fn wants(&self, block: &Block) -> bool;
-    fn read(&self, lines: &[u8]);
 }
 
 impl Source {
