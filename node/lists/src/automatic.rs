@@ -67,8 +67,10 @@ impl Automatic {
             || (media.main == "multipart" && media.sub == "report");
         // A person can write such a subject, too, so it is not enough to discard a message.
         let looks_like_reply = has_responder_prefix(subject);
-        // Exchange marks its replies as generated, and vacation(1) marks them only as junk.
+        // Some servers mark replies and bounces as generated, and vacation(1) only as junk.
         let answers = has("X-MS-Exchange-Inbox-Rules-Loop", &is_set)
+            || has("In-Reply-To", &is_set)
+            || has("X-Failed-Recipients", &is_set)
             || (precedence(&["junk"]) && !has("Auto-Submitted", &is_set));
         if is_reply || (looks_like_reply && (is_generated || is_bulk)) {
             Self::Reply
@@ -112,7 +114,9 @@ mod tests {
             ("Auto-Submitted: auto-generated", "Cron <root@host> backup", Generated),
             ("Auto-Submitted: auto-notified; owner-email=\"a@x\"", "", Generated),
             ("Auto-Submitted: auto-generated\r\nPrecedence: junk", "Disk usage", Generated),
-            ("Auto-Submitted: auto-generated\r\nIn-Reply-To: <1@x>", "Re: ticket 1", Generated),
+            ("Auto-Submitted: auto-generated\r\nIn-Reply-To: <1@x>", "Anna is away", PossibleReply),
+            ("Auto-Submitted: auto-generated\r\nX-Failed-Recipients: a@x", "", PossibleReply),
+            ("In-Reply-To: <1@x>", "Re: tea", No),
             (
                 "Auto-Submitted: auto-generated\r\nX-MS-Exchange-Inbox-Rules-Loop: a@x",
                 "Poissa: tee",
