@@ -6,8 +6,6 @@
 
 use std::process::Command;
 
-use ppsw_kit::program;
-
 /// Number of seeds in which a bug must be found.
 const SEEDS: &str = "40";
 
@@ -17,7 +15,7 @@ const SEEDS: &str = "40";
 /// change what a seed does, so the search remains.
 fn found(fault: &str, likely: u64) -> String {
     let run = |seeds: &[&str]| {
-        Command::new(program("ppsw-chaos"))
+        Command::new(env!("CARGO_BIN_EXE_ppsw-chaos"))
             .args(["sim", "--until-failure", "--fault", fault])
             .args(seeds)
             .output()

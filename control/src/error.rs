@@ -2,8 +2,7 @@
 
 use std::{io, net::SocketAddr};
 
-use ppsw_base::NodeId;
-use ppsw_spool::log::LogError;
+use ppsw_spool::{NodeId, log::LogError};
 
 use crate::pki::PkiError;
 

@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use ppsw_base::NodeId;
+use ppsw_spool::NodeId;
 use serde::{Deserialize, Serialize};
 
 use crate::{

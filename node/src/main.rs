@@ -3,7 +3,6 @@
 use std::{io::Write, net::SocketAddr, path::PathBuf, process::ExitCode, time::Duration};
 
 use clap::{CommandFactory, Parser, Subcommand};
-use ppsw_base::units::duration_argument;
 use ppsw_control::{Recovered, pki::Role};
 use ppsw_node::{
     config::{self, NodeConfig},
@@ -17,7 +16,7 @@ use ppsw_node::{
         sendmail,
     },
 };
-use ppsw_policy::{Configuration, faults};
+use ppsw_policy::{Configuration, faults, pages};
 
 /// Exit code for usage errors.
 const EXIT_USAGE: u8 = 2;
@@ -109,7 +108,7 @@ enum Command {
         #[arg(long, default_value = "admin", value_parser = Role::parse_operator)]
         role: Role,
         /// Lifetime, at most ten years [default: 365d].
-        #[arg(long = "for", value_name = "TIME", value_parser = duration_argument)]
+        #[arg(long = "for", value_name = "TIME", value_parser = humantime::parse_duration)]
         lifetime: Option<Duration>,
     },
     /// Report all errors in a configuration file, its policy, tables and certificates.
@@ -155,7 +154,13 @@ enum Command {
     },
 }
 
-/// All builds use one allocator, so that the tests and the soak run measure the one that ships.
+/// Packages use jemalloc. It reuses recently freed memory first, which is still in the CPU caches.
+#[cfg(feature = "jemalloc")]
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
+/// Other optimised builds use mimalloc, which compiles in seconds. Builds for tests keep the C library's allocator, which valgrind knows.
+#[cfg(not(any(feature = "jemalloc", debug_assertions)))]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -345,9 +350,8 @@ fn check(path: &std::path::Path) -> Result<(), run::Failure> {
 }
 
 fn man(dir: &std::path::Path) -> Result<(), run::Failure> {
-    // This also creates the directory.
+    pages::man(Args::command(), "ppswd", dir)?;
     files::write(&dir.join("ppswd.toml.5"), &config::page()?)?;
-    clap_mangen::generate_to(Args::command().name("ppswd"), dir)?;
     Ok(())
 }
 

@@ -19,12 +19,12 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use ppsw_base::{Clock, Envelope, NodeId, Origin, Recipient, SystemClock, UnixMs};
 use ppsw_spool::{
-    env::SystemDisk,
+    NodeId,
+    env::{Clock, SystemClock, SystemDisk, UnixMs},
     group::{Dial, Groups, PeerChannel, Timing},
     log::{Log, Options},
-    queue::{Checkpoints, Partition, Spool, SpoolOptions},
+    queue::{Checkpoints, Envelope, Origin, Partition, Recipient, Spool, SpoolOptions},
 };
 
 const PATIENCE: Duration = Duration::from_secs(600);

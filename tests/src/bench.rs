@@ -7,7 +7,6 @@
 mod bare;
 mod closed;
 mod cluster;
-mod commands;
 mod day;
 mod exim;
 mod load;
@@ -27,7 +26,6 @@ use std::{
 pub use self::{
     bare::Bare,
     cluster::Nodes,
-    commands::Command,
     day::Day,
     exim::Exim,
     load::{Beside, Content, DOMAIN, Latencies, Load, Sender},

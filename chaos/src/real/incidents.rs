@@ -6,7 +6,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ppsw_kit::patient;
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -178,7 +177,7 @@ fn voted_in(status: &Value, node: &Value) -> Vec<Value> {
 
 /// Waits for a condition, and returns whether it became true in time.
 fn until(limit: Duration, mut condition: impl FnMut() -> bool) -> bool {
-    let end = Instant::now() + patient(limit);
+    let end = Instant::now() + limit;
     while !condition() {
         if Instant::now() > end {
             return false;

@@ -9,11 +9,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ppsw_base::{Clock, MessageId, NodeId, PartitionId, UnixMs};
 use ppsw_spool::{
-    env::sim::SimDisk,
+    NodeId, PartitionId,
+    env::{Clock, UnixMs, sim::SimDisk},
     log::{Log, LogError},
-    queue::{Salvage, Spool},
+    queue::{MessageId, Salvage, Spool},
 };
 use rand::Rng as _;
 use tokio::time::sleep;

@@ -5,13 +5,12 @@ use std::{
     time::Duration,
 };
 
-use data_encoding::HEXLOWER;
-use ppsw_base::{Clock as _, SystemClock};
 use ppsw_control::state::certificates::{names, order_ms, waiting};
 use ppsw_proto::control::{
     AcmeSettings, IssuedCertificate, ListCertificatesRequest, OrderCertificateRequest,
     RemoveCertificateRequest, ServerCertificate, SetCertificateRequest,
 };
+use ppsw_spool::env::{Clock as _, SystemClock};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -135,7 +134,8 @@ fn all_names(certificate: &ServerCertificate) -> Vec<&str> {
 
 /// Returns the content of the TLSA record for the key of a certificate.
 fn tlsa(issued: &IssuedCertificate) -> String {
-    format!("3 1 1 {}", HEXLOWER.encode(&issued.key_sha256))
+    let digits = issued.key_sha256.iter().map(|byte| format!("{byte:02x}"));
+    format!("3 1 1 {}", Vec::from_iter(digits).concat())
 }
 
 fn show(certificate: &ServerCertificate) {

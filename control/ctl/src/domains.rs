@@ -3,8 +3,7 @@
 use std::process::ExitCode;
 
 use comfy_table::{Table, presets};
-use ppsw_base::units::counted;
-use ppsw_mail::canonical;
+use ppsw_control::versions::canonical;
 use ppsw_proto::control::{
     CheckDomainRequest, DomainInfo, FetchDomainRequest, HttpsDomain, ListDomainsRequest, LiveFile,
     Problem, SetHttpsRequest, UnsetHttpsRequest, fetch_domain_reply::Result as Fetched,
@@ -17,6 +16,7 @@ use crate::{
     address::{Admin, read},
     age::rfc3339,
     args::SetDomain,
+    plural::counted,
     tables,
 };
 

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use ppsw_base::units::counted;
 use ppsw_control::state::{Survival, UnsafeStop};
 use ppsw_proto::control::{
     DrainProgress, DrainRequest, NodeStatus, StatusReply, UndrainRequest, drain_progress::Phase,
@@ -13,7 +12,9 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::{
     Failure,
     address::{self, Cluster},
-    names, status,
+    names,
+    plural::counted,
+    status,
 };
 
 /// Interval between two status requests.

@@ -2,11 +2,10 @@
 
 use std::process::ExitCode;
 
-use ppsw_base::units::counted;
 use ppsw_proto::control as pb;
 use serde_json::{Value, json};
 
-use crate::{Failure, address::Admin};
+use crate::{Failure, address::Admin, plural::counted};
 
 /// Exit code 1 if there is no such entry.
 pub(crate) async fn get(

@@ -32,6 +32,7 @@ mod node;
 mod offline;
 mod operate;
 mod pages;
+mod plural;
 mod policy;
 mod postfix;
 mod preview;

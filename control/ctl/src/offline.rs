@@ -2,7 +2,6 @@
 
 use std::{path::Path, process::ExitCode, sync::Arc};
 
-use ppsw_base::units::counted;
 use ppsw_mail::message::clean;
 use ppsw_policy::{
     Configuration, Problem,
@@ -14,7 +13,7 @@ use ppsw_policy::{
 };
 use serde_json::{Value, json};
 
-use crate::{Failure, args::PolicyTest, import::Import};
+use crate::{Failure, args::PolicyTest, import::Import, plural::counted};
 
 /// Compiles the policy and the tables of a directory.
 pub(crate) fn configuration(dir: &Path) -> Result<Arc<Configuration>, Failure> {

@@ -2,7 +2,6 @@
 
 use std::process::ExitCode;
 
-use ppsw_base::units::counted;
 use ppsw_control::{Verb, Wanted};
 use ppsw_proto::control::{OperateRequest, Operated};
 use serde_json::{Value, json};
@@ -11,6 +10,7 @@ use crate::{
     Failure,
     address::Admin,
     args::{QueueCommand, Selection},
+    plural::counted,
     preview::{self, Plan, Preview},
     queue, standing,
 };
@@ -150,7 +150,10 @@ fn item_json(item: &Operated) -> Value {
 
 fn line(item: &Operated, past: &str) -> String {
     match item.refused.as_str() {
-        "" => format!("{}: {past}, {}", item.id, counted(item.recipients, "recipient")),
+        "" => {
+            let s = if item.recipients == 1 { "" } else { "s" };
+            format!("{}: {past}, {} recipient{s}", item.id, item.recipients)
+        }
         why => format!("{}: not {past}: {why}", item.id),
     }
 }

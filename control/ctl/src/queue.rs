@@ -3,7 +3,6 @@
 use std::io::{self, Write as _};
 
 use comfy_table::{Table, presets};
-use ppsw_base::units::counted;
 use ppsw_control::{
     Pattern,
     listing::{address, item_json, item_lines},
@@ -21,7 +20,9 @@ use crate::{
     age::{Age, now_ms, rfc3339, span},
     args::Filter,
     gaps::{Gaps, LeadersBefore},
-    mail_log, status,
+    mail_log,
+    plural::counted,
+    status,
 };
 
 /// A list is requested again when a partition has changed its leader meanwhile, up to this many times.

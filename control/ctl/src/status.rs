@@ -1,7 +1,6 @@
 //! `status` and `node list`.
 
 use comfy_table::{Table, presets};
-use ppsw_base::{Clock as _, SystemClock};
 use ppsw_control::{
     expiry, kept, no_leader,
     state::{Survival, fitness},
@@ -11,6 +10,7 @@ use ppsw_proto::control::{
     BusySender, BusySenders, CertificateInfo, GroupStatus, NodeStatus, StandingRule, StatusReply,
     StatusRequest,
 };
+use ppsw_spool::env::{Clock as _, SystemClock};
 use serde_json::{Value, json};
 
 use crate::{Failure, address::Admin, age::rfc3339, impact, names};

@@ -1,7 +1,6 @@
 //! The operators' commands that the web pages offer to users and to the help desk.
 
 use futures::stream::BoxStream;
-use ppsw_base::levels::ACCOUNTS_LEVEL;
 use ppsw_proto::control as pb;
 use tonic::Status;
 
@@ -9,7 +8,7 @@ use super::Plane;
 use crate::{
     error::PlaneError,
     serve::{held, search, users},
-    state::operate::Wanted,
+    state::{ACCOUNTS_LEVEL, operate::Wanted},
 };
 
 impl Plane {

@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use ppsw_base::Review;
 use ppsw_proto::control as pb;
 use tonic::Status;
 
@@ -11,7 +10,7 @@ use super::tables::{self, status};
 use crate::{
     context::Context,
     pki::Role,
-    versions::{Files, files::ActiveFiles, transfer},
+    versions::{Files, Review, files::ActiveFiles, transfer},
 };
 
 /// Returns the files that would be active after a push of the directory. `None` if the request names no directory.

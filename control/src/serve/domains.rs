@@ -1,6 +1,5 @@
 //! Managed domains, for operators.
 
-use ppsw_mail::canonical;
 use ppsw_proto::control::{self as pb, command::Change};
 use tonic::Status;
 
@@ -8,7 +7,7 @@ use crate::{
     context::Context,
     https::{self, Password},
     secrets::vault::Purpose,
-    state::versions::NOTHING_YET,
+    state::{canonical, versions::NOTHING_YET},
 };
 
 /// Lists all domains, or only one.

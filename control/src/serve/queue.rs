@@ -4,10 +4,13 @@
 use std::{cmp::Reverse, collections::BTreeMap, future::ready, sync::Arc, time::Duration};
 
 use futures::{Stream, StreamExt, future::join_all, stream};
-use ppsw_base::{NodeId, PartitionId, UnixMs};
-use ppsw_mail::{AddrSpec, canonical_user};
+use ppsw_mail::AddrSpec;
 use ppsw_proto::control as pb;
-use ppsw_spool::queue::{MessageState, QueuedMessage, RecipientState};
+use ppsw_spool::{
+    NodeId, PartitionId,
+    env::UnixMs,
+    queue::{MessageState, QueuedMessage, RecipientState},
+};
 use prost::Message;
 use tokio::time::timeout;
 use tonic::Status;
@@ -21,7 +24,7 @@ use crate::{
     limits,
     listing::item,
     state::{
-        Locks,
+        Locks, canonical_user,
         overview::{self, Reports},
     },
 };

@@ -4,9 +4,11 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt, stream, stream::BoxStream};
-use ppsw_base::{MessageId, NodeId, levels::REHEARSAL_LEVEL};
 use ppsw_proto::control::{self as pb, command::Change};
-use ppsw_spool::queue::BodyReader;
+use ppsw_spool::{
+    NodeId,
+    queue::{BodyReader, MessageId},
+};
 use prost::Message;
 use tokio::time::timeout;
 use tonic::Status;
@@ -16,6 +18,7 @@ use crate::{
     context::Context,
     limits,
     state::{
+        REHEARSAL_LEVEL,
         filter::{self, Filter, Pattern, comparable},
         operate::{Verb, Wanted},
     },

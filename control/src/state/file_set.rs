@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use ppsw_base::levels::{ACCOUNTS_LEVEL, BANS_LEVEL, PAGES_LEVEL, PATTERNS_LEVEL};
-
-use super::BlobHash;
+use super::{ACCOUNTS_LEVEL, BANS_LEVEL, BlobHash, PAGES_LEVEL};
 use crate::limits;
+
+/// Feature level from which on all nodes can read pattern tables.
+const PATTERNS_LEVEL: u32 = 6;
 
 /// Hashes of all active files: a version, and the changes of single files made since.
 #[derive(Clone, Debug, PartialEq, Eq)]

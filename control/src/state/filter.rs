@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use ppsw_base::{MessageId, UnixMs, levels::QUEUE_FILTER_LEVEL};
 use ppsw_mail::AddrSpec;
 use ppsw_proto::control as pb;
-use ppsw_spool::queue::{Attempt, MessageState, QueuedMessage, RecipientState};
+use ppsw_spool::{
+    env::UnixMs,
+    queue::{Attempt, MessageId, MessageState, QueuedMessage, RecipientState},
+};
 use tonic::Status;
 
 use super::{Locks, require_level};
@@ -212,7 +214,7 @@ pub(crate) fn read(filter: Option<pb::QueueFilter>) -> Result<pb::QueueFilter, S
 /// The step that the operator must take first.
 pub fn understood(filter: &pb::QueueFilter, settings: &pb::Settings) -> Result<(), String> {
     let newer = filter.user.is_some() || filter.client.is_some();
-    if newer { require_level(settings, QUEUE_FILTER_LEVEL) } else { Ok(()) }
+    if newer { require_level(settings, 1) } else { Ok(()) }
 }
 
 fn given(
@@ -234,8 +236,7 @@ fn unknown_state(state: &str) -> String {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use ppsw_base::{Envelope, Recipient};
-    use ppsw_spool::queue::Body;
+    use ppsw_spool::queue::{Body, Envelope, Recipient};
     use prost::Message as _;
 
     use super::*;

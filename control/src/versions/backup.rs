@@ -4,13 +4,12 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, stream};
-use ppsw_base::{Review, levels::BACKUP_LEVEL};
 use ppsw_proto::control::{self as pb, activate::Version as Which, command::Change};
 use ppsw_spool::limits::ENTRY_BYTES_MAX;
 use prost::Message;
 
 use super::{
-    Outcome, VersionError,
+    Outcome, Review, VersionError,
     activate::{self, TRIES, command_id, prepare_here, up_to_date_state},
     files::{self, ActiveFiles},
     listing::Listing,
@@ -20,7 +19,7 @@ use crate::{
     context::Context,
     limits,
     secrets::{certificates, vault::Purpose},
-    state::{BlobHash, FileSet, State, is_table_path},
+    state::{BACKUP_LEVEL, BlobHash, FileSet, State, is_table_path},
 };
 
 /// Returns the parts of an encoded backup. Protocol Buffers merge messages that follow each other, so each file is read

@@ -5,13 +5,12 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::join_all;
-use ppsw_base::{Review, levels::JOURNAL_LEVEL};
 use ppsw_proto::control::{self as pb, command::Change};
 use prost::Message;
 use tokio::time::timeout;
 
 use super::{
-    Expected, NewContent, NewContents, NewLines, VersionError,
+    Expected, NewContent, NewContents, NewLines, Review, VersionError,
     activate::{self, TRIES},
     change,
     files::{self, ActiveFiles},
@@ -21,7 +20,7 @@ use crate::{
     context::{CommandError, Context},
     hooks::Compiled,
     limits,
-    state::{BlobHash, State, is_history},
+    state::{BlobHash, JOURNAL_LEVEL, State, is_history},
 };
 
 /// How long an edit waits for each node to use it, so that the next page shows it whichever node answers.

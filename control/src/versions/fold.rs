@@ -3,12 +3,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use ppsw_base::{Review, levels::JOURNAL_LEVEL};
 use ppsw_proto::control::{self as pb, command::Change};
 use tokio::time::sleep;
 
 use super::{
-    VersionError, edit,
+    Review, VersionError, edit,
     files::{self, ActiveFiles},
     listing::Listing,
     members,
@@ -16,7 +15,7 @@ use super::{
 use crate::{
     context::Context,
     limits,
-    state::{BlobHash, State, is_history},
+    state::{BlobHash, JOURNAL_LEVEL, State, is_history},
 };
 
 /// How often the leader looks at the journal.

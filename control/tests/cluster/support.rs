@@ -13,7 +13,6 @@ use std::{
 
 use async_trait::async_trait;
 use futures::stream::BoxStream;
-use ppsw_base::{Envelope, MessageId, PartitionId, Recipient, SystemClock, UnixMs};
 use ppsw_control::{
     CompileError, Compiled, ConfigurationHooks, DiagnosticHooks, DrainHooks, DryRun, HookError,
     Plane, PlaneError, PlaneOptions, QueueHooks, SharedStateHooks, StatusHooks, Wanted,
@@ -23,15 +22,14 @@ use ppsw_control::{
 };
 use ppsw_proto::control as pb;
 use ppsw_spool::{
-    env::SystemDisk,
+    PartitionId,
+    env::{SystemClock, SystemDisk, UnixMs},
     group::Timing,
-    queue::{Import, Partition},
+    queue::{Envelope, Import, MessageId, Partition, Recipient},
 };
 
-/// Returns the time limit for each step of a test.
-pub(crate) fn patience() -> Duration {
-    ppsw_kit::patient(Duration::from_secs(60))
-}
+/// Longer than anything here may take on a busy machine.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub(crate) struct Hooks {
@@ -64,7 +62,7 @@ impl Compiled for Tables {
         &self,
         path: &str,
         content: &[u8],
-        _: &ppsw_base::Review,
+        _: &ppsw_control::versions::Review,
     ) -> Result<Arc<dyn Compiled>, CompileError> {
         let (mut new, text) = (self.clone(), String::from_utf8(content.to_vec()).unwrap());
         if text.contains("error") {
@@ -276,8 +274,8 @@ pub(crate) async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>
         if let Some(answer) = ask().await {
             return answer;
         }
-        assert!(begun.elapsed() < patience(), "{what}: not within {:?}", patience());
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        assert!(begun.elapsed() < PATIENCE, "{what}: not within {PATIENCE:?}");
+        tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
@@ -314,7 +312,7 @@ impl Cluster {
         let begun = Instant::now();
         until("every partition at home with all its voters", async || {
             let status = self.status().await;
-            if begun.elapsed() > patience() - Duration::from_millis(500) {
+            if begun.elapsed() > PATIENCE - Duration::from_millis(500) {
                 eprintln!("{status:#?}");
             }
             let control = status.control.unwrap();
@@ -375,7 +373,7 @@ impl Cluster {
     /// A message that stays in the queue of a node's own partition.
     pub(crate) async fn enqueue(&self, node: u64) -> String {
         let plane = &self.nodes[usize::try_from(node).unwrap() - 1].plane;
-        let writer = plane.spool().begin(patience()).await.unwrap();
+        let writer = plane.spool().begin(PATIENCE).await.unwrap();
         let to = Recipient { address: "a@example.org".to_owned(), ..Recipient::default() };
         let envelope = Envelope {
             sender: "spqr1@hermes.cam.ac.uk".to_owned(),
@@ -383,7 +381,7 @@ impl Cluster {
             received: UnixMs(1_790_000_000_000),
             ..Envelope::default()
         };
-        writer.accept(envelope, patience()).await.unwrap().to_string()
+        writer.accept(envelope, PATIENCE).await.unwrap().to_string()
     }
 
     pub(crate) async fn listed(&self, filter: pb::QueueFilter) -> Vec<pb::QueueItem> {

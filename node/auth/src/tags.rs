@@ -6,7 +6,6 @@ use base64::{
     Engine as _, alphabet,
     engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig},
 };
-use data_encoding::HEXUPPER_PERMISSIVE;
 
 /// The standards define fewer than twenty tags for any one list.
 const TAGS_MAX: usize = 64;
@@ -96,14 +95,14 @@ pub(crate) fn decoded(value: &[u8]) -> Option<Vec<u8>> {
 
 /// Decodes DKIM's variant of quoted-printable (RFC 6376 §2.11).
 pub(crate) fn unquoted(value: &[u8]) -> String {
-    let mut bytes = Vec::new();
-    let mut rest = value;
+    let digit = |byte: &u8| u8::try_from(char::from(*byte).to_digit(16)?).ok();
+    let (mut bytes, mut rest) = (Vec::new(), value);
     while let [first, tail @ ..] = rest {
         rest = tail;
         if let (b'=', [high, low, tail @ ..]) = (first, tail)
-            && let Ok(byte) = HEXUPPER_PERMISSIVE.decode(&[*high, *low])
+            && let (Some(high), Some(low)) = (digit(high), digit(low))
         {
-            bytes.extend(byte);
+            bytes.push(high * 16 + low);
             rest = tail;
         } else if !first.is_ascii_whitespace() {
             bytes.push(*first);

@@ -1,18 +1,18 @@
 //! The addresses of a managed domain.
 
 use axum::{
-    extract::{Path, State},
+    extract::{Path, RawQuery, State},
     response::Response,
 };
-use ppsw_mail::{AddrSpec, canonical};
-use ppsw_policy::aliases::addresses_of;
+use ppsw_mail::AddrSpec;
+use ppsw_policy::{aliases::addresses_of, tables::canonical};
 
 use crate::{
     document::Document,
     draft::Draft,
     entry::{Entry, Problem},
     error::PageError,
-    form::{Form, Posted, UrlQuery},
+    form::{Form, Posted},
     history::Record,
     pages::{
         self, Visitor,
@@ -33,9 +33,10 @@ pub(crate) async fn page(
     State(site): State<Site>,
     SignedIn(user): SignedIn,
     Path(name): Path<String>,
-    UrlQuery(query): UrlQuery,
+    RawQuery(query): RawQuery,
 ) -> Result<Response, PageError> {
     let subject = managed(&site, &user, Kind::Domain, &name)?;
+    let query = Form::parse(query.unwrap_or_default().as_bytes());
     let mut draft = Draft::open(&site, &subject, &[TABLE]).await?;
     let document = draft.table(TABLE).ok_or(PageError::NotFound)?;
     let line = document.get(query.get("edit"));

@@ -3,11 +3,10 @@
 use std::collections::BTreeSet;
 
 use axum::{
-    extract::{Path, State},
+    extract::{Path, RawQuery, State},
     response::{IntoResponse as _, Redirect, Response},
 };
 use futures::future::join_all;
-use ppsw_base::units::counted;
 use ppsw_lists::{List, Received, membership::BANS};
 use ppsw_mail::{
     AddrSpec,
@@ -18,9 +17,9 @@ use crate::{
     cluster::{Decision, Held},
     draft::Draft,
     error::PageError,
-    form::{Form, Posted, UrlQuery},
+    form::{Form, Posted},
     pages::{
-        self, Visitor,
+        self, Visitor, counted,
         held::{HeldPage, Post},
         paging::Paging,
     },
@@ -60,10 +59,10 @@ pub(crate) async fn page(
     State(site): State<Site>,
     SignedIn(user): SignedIn,
     Path(name): Path<String>,
-    UrlQuery(query): UrlQuery,
+    RawQuery(query): RawQuery,
 ) -> Result<Response, PageError> {
     let subject = moderated(&site, &user, &name)?;
-    Ok(show(&site, &user, &subject, &query, None).await)
+    Ok(show(&site, &user, &subject, &Form::parse(query.unwrap_or_default().as_bytes()), None).await)
 }
 
 async fn show(
@@ -102,14 +101,14 @@ async fn show(
 fn done(query: &Form) -> Option<String> {
     let (choice, done, _) = CHOICES.iter().find(|(choice, ..)| *choice == query.get("done"))?;
     let number = |name| query.get(name).parse::<usize>().unwrap_or_default();
-    let mut text = format!("You have {done} {}", counted(number("count"), "message"));
+    let mut text = format!("You have {done} {}", counted(number("count"), "message", "messages"));
     if *choice == BAN {
-        text += &format!(" and banned {}", counted(number("banned"), "sender"));
+        text += &format!(" and banned {}", counted(number("banned"), "sender", "senders"));
     }
     if number("gone") > 0 {
         text += &format!(
             ". {} had already been moderated, or had expired",
-            counted(number("gone"), "message")
+            counted(number("gone"), "message", "messages")
         );
     }
     Some(text + ".")
@@ -189,8 +188,10 @@ pub(crate) async fn decide(
         }
     }
     if let Some(why) = failure {
-        let problem =
-            format!("The request failed after {count} of {}: {why}", counted(ids.len(), "message"));
+        let problem = format!(
+            "The request failed after {count} of {}: {why}",
+            counted(ids.len(), "message", "messages")
+        );
         return Ok(show(&site, user, &subject, form, Some(&problem)).await);
     }
     let place = pages::query(&[("q", form.get("q")), ("page", form.get("page"))]);

@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 
 use axum::{extract::State, response::Response};
-use ppsw_base::units::counted;
-use ppsw_mail::canonical;
+use ppsw_policy::tables::canonical;
 
 use crate::{
     error::PageError,
-    pages::{self, Visitor},
+    pages::{self, Visitor, counted},
     rights::{self, Kind, ManagedObject},
     session::{SignedIn, User},
     site::Site,
@@ -24,17 +23,17 @@ pub(crate) async fn home(State(site): State<Site>, SignedIn(user): SignedIn) -> 
     };
     let waiting = |list: &ManagedObject| {
         held.get(&list.name).map(|count| {
-            let verb = if *count == 1 { "waits" } else { "wait" };
-            format!("{} {verb} for moderation", counted(count, "message"))
+            counted(*count, "message waits for moderation", "messages wait for moderation")
         })
     };
     let about = |subject: &ManagedObject| match subject.kind {
         Kind::Domain => {
             let count = configuration.tables().len(&subject.path("aliases"));
-            counted(count, "address")
+            counted(count, "address", "addresses")
         }
         Kind::List => {
-            let members = counted(configuration.tables().len(&subject.path("members")), "member");
+            let members =
+                counted(configuration.tables().len(&subject.path("members")), "member", "members");
             waiting(subject)
                 .into_iter()
                 .fold(members, |members, waiting| format!("{members}, {waiting}"))

@@ -1,7 +1,7 @@
 //! The history of a domain or list, and undoing changes.
 
 use axum::{
-    extract::{Path, State},
+    extract::{Path, RawQuery, State},
     response::{IntoResponse as _, Redirect, Response},
 };
 
@@ -9,7 +9,7 @@ use crate::{
     cluster::WriteError,
     draft::Draft,
     error::PageError,
-    form::{Posted, UrlQuery},
+    form::{Form, Posted},
     history::{self, Record},
     pages::{self, Visitor},
     review,
@@ -23,11 +23,12 @@ pub(crate) async fn page(
     State(site): State<Site>,
     SignedIn(user): SignedIn,
     Path((path, name)): Path<(String, String)>,
-    UrlQuery(query): UrlQuery,
+    RawQuery(query): RawQuery,
 ) -> Result<Response, PageError> {
     let subject = managed(&site, &user, kind(&path)?, &name)?;
     let text = site.cluster.read(&subject.path(history::TABLE)).await;
     let text = text.map_err(PageError::Unavailable)?.unwrap_or_default();
+    let query = Form::parse(query.unwrap_or_default().as_bytes());
     let page = query.get("page").parse().unwrap_or(1_usize).max(1);
     let (records, has_older) = history::page(&String::from_utf8_lossy(&text), page - 1);
     let older = has_older.then_some(page.saturating_add(1));

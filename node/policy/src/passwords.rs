@@ -6,7 +6,6 @@ use base64::{
     Engine as _,
     engine::general_purpose::{STANDARD, STANDARD_NO_PAD},
 };
-use data_encoding::HEXLOWER_PERMISSIVE;
 
 use crate::{
     limits::CONFIGURATION_ERRORS_MAX,
@@ -243,7 +242,9 @@ fn digest<'a>(scheme: &str, text: &str) -> Result<Hash<'a>, BadHash> {
 }
 
 fn hex(text: &str) -> Option<Vec<u8>> {
-    HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()
+    let digit = |byte: &u8| char::from(*byte).to_digit(16);
+    let byte = |pair: &[u8]| u8::try_from(digit(pair.first()?)? * 16 + digit(pair.get(1)?)?).ok();
+    text.as_bytes().chunks(2).map(byte).collect()
 }
 
 #[cfg(test)]

@@ -18,7 +18,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ppsw_base::{Clock as _, MutexExt as _, NodeId, SystemClock};
+use ppsw_control::sync::MutexExt as _;
+use ppsw_spool::{
+    NodeId,
+    env::{Clock as _, SystemClock},
+};
 use sha2::{Digest, Sha256};
 use tokio::sync::Notify;
 

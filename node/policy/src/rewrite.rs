@@ -1,20 +1,20 @@
 //! Rewriting rules for addresses, with the flags and the order of evaluation of Exim.
 
 mod maps;
+mod wild;
 
 use std::{borrow::Cow, fmt};
 
 use kdl::{KdlDocument, KdlNode};
 use miette::SourceSpan;
-use ppsw_base::Glob;
 use ppsw_mail::{
-    AddrSpec, canonical,
+    AddrSpec,
     message::{AddressField, Replacement, replace_addresses},
     smtp::mailbox_fault,
 };
 use regex::Regex;
 
-use self::maps::Replacer;
+use self::{maps::Replacer, wild::Wild};
 use crate::{
     language::{
         compiler::Compiler,
@@ -25,7 +25,7 @@ use crate::{
         template::{Facts, Placeholder, Scope, Template},
     },
     return_path::{ReturnPaths, TagKind},
-    tables::{Search, Tables},
+    tables::{Search, Tables, canonical},
 };
 
 /// Maximum number of rewriting rules. Each is tried for each address of each message.
@@ -73,14 +73,14 @@ struct Rule {
 
 #[derive(Debug)]
 enum Pattern {
-    Parts { local: Glob, domain: DomainPattern },
+    Parts { local: Wild, domain: DomainPattern },
     Whole(Regex),
     Replacer(Replacer),
 }
 
 #[derive(Debug)]
 enum DomainPattern {
-    Wild(Glob),
+    Wild(Wild),
     Listed(List),
 }
 
@@ -244,19 +244,20 @@ impl Rule {
         let mut found = Match { definitions, address, local, domain, wild: Vec::new() };
         match &self.pattern {
             Pattern::Parts { local: local_pattern, domain: domain_pattern } => {
+                // Most addresses do not match. Until here, they need no allocation.
                 let good = match domain_pattern {
-                    DomainPattern::Wild(wild) => {
-                        found.wild = wild.captures(domain)?;
-                        true
-                    }
+                    DomainPattern::Wild(wild) => wild.matches(domain, None),
                     DomainPattern::Listed(list) => {
                         list.holds(Subject::Domain(domain), &definitions.world(&found))
                     }
                 };
-                if !good {
+                if !good || !local_pattern.matches(local, None) {
                     return None;
                 }
-                found.wild.splice(..0, local_pattern.captures(local)?);
+                local_pattern.matches(local, Some(&mut found.wild));
+                if let DomainPattern::Wild(wild) = domain_pattern {
+                    wild.matches(domain, Some(&mut found.wild));
+                }
             }
             Pattern::Replacer(replacer) => return replacer.apply(&found).map(Some),
             Pattern::Whole(regex) => {
@@ -400,9 +401,9 @@ fn pattern(text: &str, span: SourceSpan, compiler: &mut Compiler<'_>) -> Option<
         Some(name) => {
             DomainPattern::Listed(List { items: vec![compiler.named(Kind::Domains, name, span)?] })
         }
-        None => DomainPattern::Wild(Glob::new(&canonical(domain).to_ascii_lowercase())),
+        None => DomainPattern::Wild(Wild::new(&canonical(domain))),
     };
-    Some(Pattern::Parts { local: Glob::new(&local.to_ascii_lowercase()), domain })
+    Some(Pattern::Parts { local: Wild::new(local), domain })
 }
 
 fn replacement(

@@ -7,7 +7,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ppsw_base::{Clock, MutexExt as _};
+use ppsw_control::sync::MutexExt as _;
+use ppsw_spool::env::Clock;
 
 use super::{
     connections::Connections,

@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use ppsw_base::{Envelope, MessageId};
-use ppsw_spool::queue::{Created, Replica};
+use ppsw_spool::queue::{Created, Envelope, MessageId, Replica};
 
 use crate::{client::traits::BodySource, sys::limits::COMMIT_DEADLINE};
 

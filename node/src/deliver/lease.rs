@@ -6,8 +6,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use ppsw_base::MessageId;
-use ppsw_spool::queue::Replica;
+use ppsw_spool::queue::{MessageId, Replica};
 use tokio::{sync::OnceCell, time::sleep};
 use tokio_util::sync::CancellationToken;
 

@@ -5,12 +5,11 @@ use std::{borrow::Cow, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use ppsw_base::{Provenance, SenderKind};
-use ppsw_mail::{AddrSpec, canonical, message::Authors};
-use ppsw_policy::route::Protocol;
+use ppsw_mail::{AddrSpec, message::Authors};
+use ppsw_policy::{route::Protocol, tables::canonical};
 use ppsw_spool::{
     log::LogError,
-    queue::{BodyReader, QueuedMessage, Replica},
+    queue::{BodyReader, Provenance, QueuedMessage, Replica, SenderKind},
 };
 use tokio::sync::OnceCell;
 

@@ -7,7 +7,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ppsw_base::{Clock as _, SystemClock, UnixMs};
 use ppsw_mail::message::date::rfc3339;
 use ppsw_policy::{
     Configuration,
@@ -15,7 +14,10 @@ use ppsw_policy::{
     route::{MessageContext, QueuedRecipient},
 };
 use ppsw_proto::control as pb;
-use ppsw_spool::queue::Partition;
+use ppsw_spool::{
+    env::{Clock as _, SystemClock, UnixMs},
+    queue::Partition,
+};
 use serde::Deserialize;
 
 use crate::{

@@ -6,8 +6,9 @@ use std::{
     time::Duration,
 };
 
-use ppsw_base::{Clock, MutexExt as _, UnixMs};
+use ppsw_control::sync::MutexExt as _;
 use ppsw_proto::control as pb;
+use ppsw_spool::env::{Clock, UnixMs};
 use prost::Message as _;
 
 use crate::shared::{
@@ -175,7 +176,7 @@ impl Persistent for BatvSenders {
 
 #[cfg(test)]
 mod tests {
-    use ppsw_base::SystemClock;
+    use ppsw_spool::env::SystemClock;
 
     use super::*;
 

@@ -7,8 +7,12 @@ use std::{
     time::Duration,
 };
 
-use ppsw_base::{Clock, MutexExt as _, NodeId, UnixMs};
+use ppsw_control::sync::MutexExt as _;
 use ppsw_proto::control as pb;
+use ppsw_spool::{
+    NodeId,
+    env::{Clock, UnixMs},
+};
 use prost::Message as _;
 
 use super::{
@@ -136,7 +140,7 @@ impl Persistent for Traffic {
 mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
 
-    use ppsw_base::SystemClock;
+    use ppsw_spool::env::SystemClock;
 
     use super::*;
 

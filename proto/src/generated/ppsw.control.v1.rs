@@ -4833,7 +4833,6 @@ impl ClientPeriod {
     }
 }
 /// Generated client implementations.
-#[cfg(feature = "grpc")]
 pub mod join_client {
     #![allow(
         unused_variables,
@@ -4948,7 +4947,6 @@ pub mod join_client {
     }
 }
 /// Generated server implementations.
-#[cfg(feature = "grpc")]
 pub mod join_server {
     #![allow(
         unused_variables,
@@ -5126,7 +5124,6 @@ pub mod join_server {
     }
 }
 /// Generated client implementations.
-#[cfg(feature = "grpc")]
 pub mod node_client {
     #![allow(
         unused_variables,
@@ -6068,7 +6065,6 @@ pub mod node_client {
     }
 }
 /// Generated server implementations.
-#[cfg(feature = "grpc")]
 pub mod node_server {
     #![allow(
         unused_variables,
@@ -8072,7 +8068,6 @@ pub mod node_server {
     }
 }
 /// Generated client implementations.
-#[cfg(feature = "grpc")]
 pub mod admin_client {
     #![allow(
         unused_variables,
@@ -9647,7 +9642,6 @@ pub mod admin_client {
     }
 }
 /// Generated server implementations.
-#[cfg(feature = "grpc")]
 pub mod admin_server {
     #![allow(
         unused_variables,

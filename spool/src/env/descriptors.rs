@@ -7,12 +7,11 @@
 
 use std::{
     io,
-    sync::{Mutex, OnceLock},
+    sync::{Mutex, OnceLock, PoisonError},
     thread::sleep,
     time::Duration,
 };
 
-use ppsw_base::MutexExt as _;
 use rustix::{
     io::Errno,
     process::{Resource, Rlimit, getrlimit, setrlimit},
@@ -103,7 +102,7 @@ fn again<T>(error: io::Error, open: &impl Fn() -> io::Result<T>) -> io::Result<T
 
 /// Calls `open` while the soft limit is `most`.
 fn raised<T>(descriptors: &Descriptors, most: u64, open: impl FnOnce() -> T) -> T {
-    let _one = RAISED.locked();
+    let _one = RAISED.lock().unwrap_or_else(PoisonError::into_inner);
     // If the first call fails, `open` fails too. If the second fails, others may use the reserve.
     // Neither is a reason to close what is open.
     let _ = limit(most);

@@ -6,10 +6,9 @@ use std::{
     collections::BTreeMap,
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use ppsw_base::MutexExt as _;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 
 use self::file::File;
@@ -205,6 +204,12 @@ impl SimDisk {
         self.world().full = full;
     }
 
+    /// Whether the process was stopped, by a fault or by [`Self::stop`].
+    #[must_use]
+    pub fn is_stopped(&self) -> bool {
+        self.world().stopped
+    }
+
     /// Starts a new process, which finds the page cache of the old one.
     #[must_use]
     pub fn next_life(&self) -> Self {
@@ -244,7 +249,7 @@ impl SimDisk {
 
     /// Locks the state. A poisoned lock is fine: only a broken test panics while it holds the lock.
     fn world(&self) -> MutexGuard<'_, World> {
-        self.world.locked()
+        self.world.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Runs a changing operation, or injects the fault that is due.

@@ -5,13 +5,12 @@
 
 use std::{
     collections::VecDeque,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
 use futures::StreamExt;
 use openraft::errors::{ClientWriteError, Fatal};
-use ppsw_base::MutexExt as _;
 use tokio::{
     runtime::Handle,
     sync::oneshot,
@@ -185,7 +184,7 @@ impl Batches {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.inner.state.locked()
+        self.inner.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -4,13 +4,12 @@ use std::{
     collections::BTreeMap,
     path::PathBuf,
     sync::{
-        Arc, Mutex, MutexGuard, Weak,
+        Arc, Mutex, MutexGuard, PoisonError, Weak,
         atomic::{AtomicBool, Ordering},
     },
 };
 
 use futures::future::BoxFuture;
-use ppsw_base::{Clock, MutexExt as _, NodeId};
 use ppsw_proto::raft::raft_server::RaftServer;
 use prost::Message as _;
 use tokio::{sync::watch, task::JoinHandle};
@@ -31,6 +30,8 @@ use super::{
     types,
 };
 use crate::{
+    NodeId,
+    env::Clock,
     limits::{self, CATCH_UP_BYTES_PER_SECOND},
     log::{Log, LogError, Succession},
     rate::RateLimit,
@@ -381,7 +382,7 @@ impl Groups {
     }
 
     fn background(&self) -> MutexGuard<'_, Option<JoinHandle<()>>> {
-        self.inner.background.locked()
+        self.inner.background.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Starts a replica. Unless it is the only voter, it does not campaign before its probation is
@@ -407,7 +408,7 @@ impl Groups {
     }
 
     fn groups(&self) -> MutexGuard<'_, BTreeMap<GroupId, Group>> {
-        self.inner.groups.locked()
+        self.inner.groups.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

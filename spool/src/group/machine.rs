@@ -4,7 +4,7 @@
 use std::{
     collections::BTreeMap,
     io,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use bytes::Bytes;
@@ -14,7 +14,6 @@ use openraft::{
     entry::RaftEntry,
     storage::{EntryResponder, RaftStateMachine},
 };
-use ppsw_base::MutexExt as _;
 use ppsw_proto::raft as wire;
 use prost::Message;
 use tokio::sync::watch;
@@ -184,7 +183,7 @@ impl Adapter {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.locked()
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Replaces the whole state by that of a checkpoint.

@@ -25,7 +25,6 @@ use openraft::{
         VoteRequest, VoteResponse,
     },
 };
-use ppsw_base::{Clock, NodeId};
 use ppsw_proto::raft::{self as wire, raft_client::RaftClient};
 use tokio::{sync::mpsc, time::timeout};
 use tonic::transport::Channel;
@@ -45,6 +44,8 @@ use super::{
     },
 };
 use crate::{
+    NodeId,
+    env::Clock,
     faults::{self, Fault},
     limits,
     rate::RateLimit,

@@ -6,13 +6,11 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Mutex, MutexGuard},
+    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
-use ppsw_base::{MutexExt as _, NodeId};
-
-use crate::limits::SPACE_KNOWN_MAX;
+use crate::{NodeId, limits::SPACE_KNOWN_MAX};
 
 /// The last reports of other nodes. All groups of a node share them.
 #[derive(Debug, Default)]
@@ -37,7 +35,7 @@ impl Neighbours {
     }
 
     fn heard(&self) -> MutexGuard<'_, BTreeMap<NodeId, (u64, Instant)>> {
-        self.heard.locked()
+        self.heard.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -52,9 +50,8 @@ const _: () = assert!(SPACE_KNOWN_MAX.as_millis() > Duration::from_secs(1).as_mi
 
 #[cfg(test)]
 mod tests {
-    use ppsw_base::{Clock, SystemClock};
-
     use super::*;
+    use crate::env::{Clock, SystemClock};
 
     #[test]
     fn headroom_is_that_of_a_majority_and_silent_nodes_have_none() {

@@ -11,7 +11,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use ppsw_base::{Clock, SystemClock};
 
 use super::{
     LogError,
@@ -19,7 +18,7 @@ use super::{
     segment::{SEGMENT_HEADER, header, name},
 };
 use crate::{
-    env::{Disk, DiskFile, is_full},
+    env::{Clock, Disk, DiskFile, SystemClock, is_full},
     faults::{self, Fault},
 };
 

@@ -7,10 +7,8 @@ use std::{
     collections::BTreeMap,
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, PoisonError},
 };
-
-use ppsw_base::MutexExt as _;
 
 use super::{
     Options,
@@ -120,7 +118,7 @@ struct Memory(Mutex<BTreeMap<PathBuf, Content>>);
 struct MemoryFile(Content);
 
 fn locked<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.locked()
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Memory {

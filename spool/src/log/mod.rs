@@ -46,7 +46,6 @@ use std::{
 pub use self::space::{Space, SpaceLimits};
 
 use bytes::Bytes;
-use ppsw_base::MutexExt as _;
 
 #[cfg(any(test, feature = "simulation"))]
 pub use self::driver::Driver;
@@ -571,7 +570,7 @@ impl Log {
 
 impl Inner {
     fn threads(&self) -> MutexGuard<'_, Vec<JoinHandle<()>>> {
-        self.threads.locked()
+        self.threads.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -3,9 +3,7 @@
 
 use std::{collections::BTreeMap, io, path::Path};
 
-use ppsw_base::NodeId;
-
-use crate::{env::Disk, limits::LOG_PEERS_BYTES_MAX};
+use crate::{NodeId, env::Disk, limits::LOG_PEERS_BYTES_MAX};
 
 const NAME: &str = "peers";
 

@@ -11,8 +11,6 @@ use std::{
     time::Duration,
 };
 
-use ppsw_base::{Clock, UnixMs};
-
 use super::{
     Log, LogError,
     fault::ReadFault,
@@ -26,7 +24,7 @@ use super::{
     writer::{Shared, State},
 };
 use crate::{
-    env::DiskFile,
+    env::{Clock, DiskFile, UnixMs},
     limits::{
         LOG_READ_TRIES, LOG_RECORD_BYTES_MAX, SCRUB_BYTES_PER_SECOND, SCRUB_READ_BYTES,
         SCRUB_START_SPREAD,

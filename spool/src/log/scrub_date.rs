@@ -2,9 +2,7 @@
 
 use std::{io, path::Path};
 
-use ppsw_base::UnixMs;
-
-use crate::env::Disk;
+use crate::env::{Disk, UnixMs};
 
 const NAME: &str = "scrub";
 

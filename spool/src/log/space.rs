@@ -11,8 +11,6 @@ use std::{
     time::Duration,
 };
 
-use ppsw_base::MutexExt as _;
-
 use super::{LogError, active::create, writer::Shared};
 use crate::{
     env::{Disk, DiskFile, is_full},
@@ -119,7 +117,7 @@ impl SpaceWatch {
     }
 
     fn lock(&self) -> MutexGuard<'_, WatchState> {
-        self.state.locked()
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

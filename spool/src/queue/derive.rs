@@ -7,12 +7,11 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::BytesMut;
-use ppsw_base::{Envelope, MessageId};
 
 use super::{
     AcceptError,
     entry::DERIVE_VERSION,
-    message::{Created, CreatedBody, Upload},
+    message::{Created, CreatedBody, Envelope, MessageId, Upload},
     replica::Replica,
     writer::MessageWriter,
 };

@@ -1,8 +1,9 @@
 //! Creates message ids.
 
-use std::sync::Mutex;
+use std::sync::{Mutex, PoisonError};
 
-use ppsw_base::{MessageId, MutexExt as _, NODE_IN_ID_MAX, NodeId, UnixMs};
+use super::message::MessageId;
+use crate::{NodeId, env::UnixMs, limits::NODE_IN_ID_MAX};
 
 /// Lowest bits of the counter: they number the ids of one second.
 const NUMBER_BITS: u32 = 20;
@@ -55,7 +56,7 @@ impl Ids {
     /// higher counters.
     pub(super) fn next(&self, now: UnixMs) -> Option<MessageId> {
         let node = self.node?;
-        let mut last = self.last.locked();
+        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         let latest = (now.0 / 1000).saturating_add(AHEAD_MAX);
         if last.floor > latest {
             last.floor = 0;
@@ -85,7 +86,7 @@ impl Ids {
         if Some(id.node) != self.node {
             return;
         }
-        let mut last = self.last.locked();
+        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         if id.counter >> NUMBER_BITS != self.start(&last) {
             last.floor = last.floor.max(id.second.saturating_add(1));
         }

@@ -1,13 +1,12 @@
 //! A message of another cluster, on its way into a partition (`ppswd salvage --into`).
 
 use bytes::Bytes;
-use ppsw_base::{Envelope, MessageId, Recipient};
 use ppsw_proto::queue as pb;
 use prost::Message as _;
 
 use super::{
     entry,
-    message::{Attempt, Former},
+    message::{Attempt, Envelope, Former, MessageId, Recipient},
 };
 use crate::limits::CLUSTER_NAME_BYTES_MAX;
 

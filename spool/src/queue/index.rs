@@ -30,16 +30,15 @@ pub(super) use self::{key::Key, needed::Pin, written::Kept};
 #[cfg(test)]
 pub(super) use view::View;
 
-use ppsw_base::{MessageId, NodeId, UnixMs};
 use ppsw_proto::queue as pb;
 
 use super::{
     entry::Tried,
     history::{History, Volume},
     imports::Imports,
-    message::{Attempt, QueuedMessage, Turn},
+    message::{Attempt, MessageId, QueuedMessage, Turn},
 };
-use crate::group::Position;
+use crate::{NodeId, env::UnixMs, group::Position};
 
 /// The queue after a certain entry of the log.
 #[derive(Clone, Debug, Default)]

@@ -11,7 +11,6 @@ use std::{
 
 use bytes::Bytes;
 use metrics::{Gauge, counter, gauge};
-use ppsw_base::{Clock, MessageId, MutexExt as _, NodeId, PartitionId};
 use tokio::sync::{Notify, watch};
 use tracing::{debug, info, warn};
 
@@ -21,10 +20,12 @@ use super::{
     ids::Ids,
     imports::Imports,
     index::{Effects, Index},
-    message::Turn,
+    message::{MessageId, Turn},
     observer::{MessageChange, Observer},
 };
 use crate::{
+    NodeId, PartitionId,
+    env::Clock,
     faults::{self, Fault},
     group::{Checkpoint, Leadership, Machine, Position, Reply},
     limits::TAKEOVER_GRACE,
@@ -130,7 +131,7 @@ impl QueueMachine {
     }
 
     fn local(&self) -> MutexGuard<'_, Local> {
-        self.local.locked()
+        self.local.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Changes how long messages wait after an unplanned change of leader.

@@ -4,7 +4,7 @@
 use std::{
     collections::VecDeque,
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
     },
     time::Duration,
@@ -12,18 +12,19 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use ppsw_base::{Clock, Envelope, MessageId, MutexExt as _, NodeId};
 use tokio::sync::{Semaphore, watch};
 
 use super::{
     entry::{self, BodyBytes, Change},
     ids::Ids,
     machine::QueueMachine,
-    message::{Expand, Outcome},
+    message::{Envelope, Expand, MessageId, Outcome},
     proposals::Proposals,
     replica::Replica,
 };
 use crate::{
+    NodeId,
+    env::Clock,
     group::{ChangeError, Leadership, Machine, Position, ProposeError, Reply},
     log::LogError,
 };
@@ -261,5 +262,5 @@ async fn take_permit(permits: &Semaphore, deadline: Duration) -> Result<(), Prop
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.locked()
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

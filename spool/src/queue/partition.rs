@@ -2,13 +2,12 @@
 
 use std::{ops::Deref, sync::Arc, time::Duration};
 
-use ppsw_base::MessageId;
 use tokio::task::AbortHandle;
 
 use super::{
     BodyReader, CarryError, MessageWriter, Unconfirmed, carry,
     index::Pin,
-    message::{Former, QueuedMessage},
+    message::{Former, MessageId, QueuedMessage},
     replica::Replica,
     upkeep,
 };

@@ -3,13 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ppsw_base::MessageId;
 
 use super::{
     Unconfirmed,
     entry::{self, Part},
     index::Index,
-    message::{Body, QueuedMessage},
+    message::{Body, MessageId, QueuedMessage},
     replica::Replica,
 };
 use crate::log::LogError;

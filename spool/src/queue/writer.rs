@@ -3,7 +3,6 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::{Bytes, BytesMut};
-use ppsw_base::{Envelope, MessageId};
 use tokio::task::JoinSet;
 use tracing::debug;
 
@@ -11,6 +10,7 @@ use super::{
     AcceptError,
     entry::{self, BodyBytes},
     import::Import,
+    message::{Envelope, MessageId},
     permits::LongUpload,
     replica::Replica,
     so_far::SoFar,

@@ -8,13 +8,11 @@ use std::{
 
 use rustix::process::Signal;
 
-use super::{Content, DOMAIN, Load, Sender, Server, Syncs};
+use super::{Content, DOMAIN, Load, Sender, Server, Syncs, meter::family};
 use crate::{
     client::Client,
     cluster::{Cluster, Node, PATIENCE},
-    dkim, hops,
-    process::{self, family},
-    wait_for,
+    dkim, hops, process, wait_for,
 };
 
 /// Domain of the messages that fill the queue.

@@ -8,7 +8,8 @@ use std::{
 
 use rustix::process::Signal;
 
-use crate::process::{family, signal};
+use super::meter::family;
+use crate::process::signal;
 
 /// Time limit for one step, such as a start or a run, beyond the time that it is meant to take.
 pub const STEP_MAX: Duration = Duration::from_secs(15 * 60);

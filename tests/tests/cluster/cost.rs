@@ -33,7 +33,7 @@ const PARTS: [&str; 2] = [
     "ppsw_node::deliver::attempt::work::{{closure}}",
 ];
 
-/// The first instruction of each of these counts its calls. callgrind's own count of calls includes
+/// Each of these is a single jump, so its instructions are its calls. callgrind's own count of calls includes
 /// those from outside of `PARTS`.
 const ALLOCATORS: [&str; 3] =
     ["__rustc::__rust_alloc", "__rustc::__rust_alloc_zeroed", "__rustc::__rust_realloc"];
@@ -68,7 +68,7 @@ impl Cost {
                     // callgrind adds `'2` to a function that it believes to be running already.
                     let name = name.split_once('\'').map_or(name, |(name, _)| name);
                     if key == "fn" && ALLOCATORS.contains(&name) {
-                        // The next line has the position and the count of the first instruction.
+                        // The next line has a position and the function's own instructions.
                         let (_, count) = lines.next().unwrap().split_once(' ').unwrap();
                         cost.allocations += count.parse::<f64>().unwrap();
                     }
@@ -106,7 +106,6 @@ impl Watched {
         let file = format!("--callgrind-out-file={}", out.display());
         let parts = PARTS.map(|part| format!("--toggle-collect={part}"));
         let mut tool = vec!["valgrind", "--tool=callgrind", "--instr-atstart=no", &file];
-        tool.extend(["--dump-instr=yes", "--dump-line=no"]);
         tool.extend(parts.iter().map(String::as_str));
         cluster.restart_under(1, &tool);
         let http = cluster.node(1).http;
@@ -214,7 +213,6 @@ fn replicated(dir: &Path) -> Cost {
 }
 
 #[test]
-#[ignore = "needs valgrind"]
 fn messages_cost_no_more_than_the_budget() {
     let budget = Path::new(env!("CARGO_MANIFEST_DIR")).join("cost.toml");
     let budget: Table = std::fs::read_to_string(budget).unwrap().parse().unwrap();

@@ -9,7 +9,6 @@ use std::{
 use ppsw_tests::{
     client::send_message,
     cluster::{Cluster, PATIENCE},
-    find,
     ledger::ARRIVAL,
     sink::{Filed, field},
     wait_for,
@@ -173,7 +172,6 @@ fn kind(value: &Value) -> &str {
 }
 
 #[test]
-#[ignore = "needs nginx and Python"]
 fn domains_are_fetched_and_managers_learn_about_errors() {
     let mut world = World::start();
     good_files_become_live(&world);
@@ -358,8 +356,8 @@ fn secrets_are_nowhere(world: &World) {
                 continue;
             }
             let bytes = std::fs::read(&path).unwrap();
-            for secret in [PASSWORD, &header] {
-                let found = find(&bytes, secret).is_some();
+            for secret in [PASSWORD.as_bytes(), header.as_bytes()] {
+                let found = bytes.windows(secret.len()).any(|window| window == secret);
                 assert!(!found, "{} has the password in it", path.display());
             }
             files += 1;

@@ -10,7 +10,6 @@
 #![allow(clippy::panic, reason = "a test fails by panicking")]
 
 mod addresses;
-mod crates;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,8 +18,7 @@ use std::{
 };
 
 /// Folders of the crates that follow the rules.
-const CRATES: [&str; 18] = [
-    "proto/base",
+const CRATES: [&str; 17] = [
     "proto",
     "spool",
     "control",

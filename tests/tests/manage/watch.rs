@@ -5,7 +5,6 @@ use std::{fs::File, path::PathBuf, process::Command, time::Duration};
 use ppsw_tests::{
     client::Client,
     cluster::{Cluster, PATIENCE},
-    patient,
     process::{self, Guard},
     wait_for,
 };
@@ -315,7 +314,7 @@ fn the_past_is_told(cluster: &Cluster, live: &Watcher) {
     let begin = std::time::Instant::now();
     process::signal(cluster.node(1).pid, rustix::process::Signal::TERM);
     wait_for("node 1 to end", PATIENCE, || (!process::exists(cluster.node(1).pid)).then_some(()));
-    assert!(begin.elapsed() < patient(Duration::from_secs(20)), "{:?}", begin.elapsed());
+    assert!(begin.elapsed() < Duration::from_secs(20), "{:?}", begin.elapsed());
     // The watcher continues with another node.
     wait_for("another to be asked", PATIENCE, || {
         let events = live.lines();

@@ -9,7 +9,6 @@ use std::{
 use ppsw_tests::{
     bench::{Bare, Content, DOMAIN, Load, Sender, Server, Syncs},
     client::{Client, tcp},
-    patient,
     process::signal,
 };
 use rustix::process::Signal;
@@ -36,7 +35,7 @@ fn bare_answers_after_a_majority_has_the_message() {
 
     let deliver = || {
         let stream = tcp(Ipv4Addr::LOCALHOST.into(), bare.addresses()[0]).unwrap();
-        stream.set_read_timeout(Some(patient(SILENCE))).unwrap();
+        stream.set_read_timeout(Some(SILENCE)).unwrap();
         let mut client = Client::over(stream).unwrap();
         client.ehlo().unwrap();
         client.send("a@example.org", &["b@example.org"], b"Subject: x\r\n\r\nx\r\n")

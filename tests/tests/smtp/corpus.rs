@@ -84,7 +84,6 @@ impl Way {
 }
 
 #[test]
-#[ignore = "needs root, Postfix and Cyrus"]
 fn unusual_messages_arrive_unchanged() {
     let shipped = corpus::shipped();
     assert!(

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
-use ppsw_base::Origin;
+use ppsw_spool::queue::Origin;
 
 use super::Pattern;
 

@@ -4,7 +4,10 @@
 use std::borrow::Cow;
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use ppsw_base::{Envelope, MessageId, Origin, Provenance, Recipient, UnixMs};
+use ppsw_spool::{
+    env::UnixMs,
+    queue::{Envelope, MessageId, Origin, Provenance, Recipient},
+};
 
 use super::rfc5322_date;
 

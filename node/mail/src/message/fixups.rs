@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use ppsw_base::MessageId;
+use ppsw_spool::queue::MessageId;
 
 use super::{
     authors::Authors,

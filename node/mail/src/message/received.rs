@@ -4,7 +4,10 @@
 use std::borrow::Cow;
 
 use jiff::{Timestamp, fmt::rfc2822, tz::TimeZone};
-use ppsw_base::{MessageId, Origin, UnixMs};
+use ppsw_spool::{
+    env::UnixMs,
+    queue::{MessageId, Origin},
+};
 
 use super::builder::HeaderBuilder;
 

@@ -1,7 +1,7 @@
 //! Finds messages for the help desk, shows their paths, and retries or releases them.
 
 use axum::{
-    extract::{Path, State},
+    extract::{Path, RawQuery, State},
     response::{IntoResponse as _, Redirect, Response},
 };
 use jiff::{civil::DateTime, tz::TimeZone};
@@ -14,7 +14,7 @@ use super::member::Member;
 use crate::{
     entry::Problem,
     error::PageError,
-    form::{Form, Posted, UrlQuery},
+    form::{Form, Posted},
     pages::{
         self,
         help_desk::Results,
@@ -34,9 +34,10 @@ const FIELD_BYTES_MAX: usize = 1_000;
 pub(crate) async fn search(
     State(site): State<Site>,
     SignedIn(user): SignedIn,
-    UrlQuery(form): UrlQuery,
+    RawQuery(query): RawQuery,
 ) -> Result<Response, PageError> {
     let member = Member::of(&site, &user)?;
+    let form = Form::parse(query.unwrap_or_default().as_bytes());
     let page = |problems: &[Problem], results| {
         pages::help_desk::search(&member.visitor(), &form, problems, results)
     };
@@ -161,7 +162,7 @@ pub(crate) async fn page(
     State(site): State<Site>,
     SignedIn(user): SignedIn,
     Path(id): Path<String>,
-    UrlQuery(query): UrlQuery,
+    RawQuery(query): RawQuery,
 ) -> Result<Response, PageError> {
     let member = Member::of(&site, &user)?;
     if !is_queue_id(&id) {
@@ -174,7 +175,7 @@ pub(crate) async fn page(
         Mail::Refused(_) => None,
     });
     let history = history.ok_or(PageError::NoPage)?;
-    let is_done = query.has("done");
+    let is_done = Form::parse(query.unwrap_or_default().as_bytes()).has("done");
     Ok(pages::help_desk::message(&member.visitor(), &history, is_done, found.is_complete))
 }
 

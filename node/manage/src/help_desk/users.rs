@@ -1,11 +1,10 @@
 //! Shows a user to the help desk, which can lock them and undo what a thief may have set up.
 
 use axum::{
-    extract::State,
+    extract::{RawQuery, State},
     response::{IntoResponse as _, Redirect, Response},
 };
-use ppsw_control::{Pattern, limits::REASON_BYTES_MAX};
-use ppsw_mail::canonical_user;
+use ppsw_control::{Pattern, limits::REASON_BYTES_MAX, state::canonical_user};
 use ppsw_policy::{
     accounts::{Account, Record},
     files::control,
@@ -15,7 +14,7 @@ use super::member::Member;
 use crate::{
     entry::Problem,
     error::PageError,
-    form::{Form, Posted, UrlQuery},
+    form::{Form, Posted},
     me::forwarding::notices,
     pages::{self, users::Known},
     records,
@@ -52,10 +51,10 @@ impl Named {
 pub(crate) async fn page(
     State(site): State<Site>,
     SignedIn(user): SignedIn,
-    UrlQuery(query): UrlQuery,
+    RawQuery(query): RawQuery,
 ) -> Result<Response, PageError> {
     let member = Member::of(&site, &user)?;
-    Ok(show(&member, &query, &[]).await)
+    Ok(show(&member, &Form::parse(query.unwrap_or_default().as_bytes()), &[]).await)
 }
 
 async fn show(member: &Member<'_>, form: &Form, problems: &[Problem]) -> Response {

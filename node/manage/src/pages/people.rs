@@ -2,11 +2,10 @@
 
 use axum::response::Response;
 use maud::{Markup, html};
-use ppsw_base::units::counted;
 use ppsw_lists::membership::{BANS, MEMBERS, Suspended};
 
 use super::{
-    Visitor,
+    Visitor, counted,
     domain::saved,
     fields::Field,
     heading,
@@ -61,7 +60,7 @@ pub(crate) fn people(visitor: &Visitor, what: &People<'_>) -> Response {
                 (visitor.key_field())
                 table {
                     caption {
-                        (what.paging.caption("address"))
+                        (what.paging.caption("address", "addresses"))
                         ". " a href={ (path) ".txt" } { "Export as text" } " or " a href={ (path) ".csv" } { "CSV" }
                     }
                     tbody {
@@ -91,9 +90,7 @@ fn suspended(visitor: &Visitor, members: &[Suspended], path: &str) -> Markup {
             (visitor.key_field())
             table {
                 caption {
-                    (counted(members.len(), "suspended member"))
-                    @if members.len() == 1 { " gets" } @else { " get" }
-                    " no mail, because messages to "
+                    (counted(members.len(), "suspended member gets", "suspended members get")) " no mail, because messages to "
                     @if members.len() == 1 { "that address" } @else { "their addresses" } " have bounced."
                     @if members.len() > SUSPENDED_SHOWN { " The first " (SUSPENDED_SHOWN) " are shown; search for the others." }
                 }

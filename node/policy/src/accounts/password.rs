@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use ppsw_mail::{AddrSpec, canonical};
+use ppsw_mail::AddrSpec;
 
-use crate::rate::Rate;
+use crate::{rate::Rate, tables::canonical};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 

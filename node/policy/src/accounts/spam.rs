@@ -1,6 +1,8 @@
 //! A user's choices about spam.
 
-use ppsw_mail::{AddrSpec, canonical};
+use ppsw_mail::AddrSpec;
+
+use crate::tables::canonical;
 
 /// The thresholds are scores in whole points. `None` leaves the decision to the policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

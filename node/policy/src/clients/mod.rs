@@ -19,7 +19,8 @@ use std::{
 };
 
 use ipnet::IpNet;
-use ppsw_base::{MutexExt as _, UnixMs};
+use ppsw_control::sync::MutexExt as _;
+use ppsw_spool::env::UnixMs;
 
 pub use counts::{CLIENT_EVENTS, ClientEvent, Counts, History, Period};
 pub use greylist::{Try, TryId};

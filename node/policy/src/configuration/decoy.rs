@@ -75,7 +75,7 @@ impl Configuration {
 mod tests {
     use std::sync::Arc;
 
-    use ppsw_base::SystemClock;
+    use ppsw_spool::env::SystemClock;
 
     use super::*;
     use crate::{

@@ -1,13 +1,12 @@
 //! Compiles `destination` statements.
 
 use kdl::KdlNode;
-use ppsw_mail::message::date::parse_exim_time;
 
 use crate::{
     destinations::{DEFAULTS, DestinationLimits, DestinationRule, words},
     language::{
         compiler::Compiler,
-        source::{Setting, number, text},
+        source::{Setting, number, parse_duration, text},
     },
     rate::Rate,
 };
@@ -87,7 +86,7 @@ fn rule(node: &KdlNode, defined: &[&str], compiler: &mut Compiler<'_>) -> Option
                 }
             }
             _ => {
-                rule.rate = Rate::parse(text(entry, "a rate", errors)?, parse_exim_time);
+                rule.rate = Rate::parse(text(entry, "a rate", errors)?, parse_duration);
                 if rule.rate.is_none() {
                     errors.at(
                         entry.span(),

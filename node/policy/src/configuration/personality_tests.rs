@@ -2,7 +2,7 @@
 
 use std::{path::Path, sync::Arc};
 
-use ppsw_base::SenderKind;
+use ppsw_spool::queue::SenderKind;
 
 use super::*;
 use crate::{

@@ -2,11 +2,12 @@
 
 use std::{collections::BTreeMap, path::Path};
 
-use ppsw_base::Review;
+use ppsw_control::versions::{Files, Review};
 
 use super::Configuration;
 use crate::{
     files::{self, POLICY},
+    passwords,
     tables::TableError,
 };
 
@@ -14,8 +15,8 @@ use crate::{
 const LOGGED_MAX: usize = 20;
 
 /// Returns faults in the policy and tables of a directory that load, but do not work for mail. An
-/// operator cannot push files with such faults. If the files do not load, returns nothing:
-/// [`Configuration::problems`] reports the errors.
+/// operator cannot push files with such faults, except for password hashes, each of which affects one
+/// user only. If the files do not load, returns nothing: [`Configuration::problems`] reports the errors.
 #[must_use]
 pub fn faults(dir: &Path) -> Vec<TableError> {
     files::read_tree(dir).map(|files| faults_of(&files)).unwrap_or_default()
@@ -28,32 +29,28 @@ pub fn faults_of(files: &BTreeMap<String, Vec<u8>>) -> Vec<TableError> {
     let policy = files.get(POLICY).map(|text| configuration.routes().policy_faults(text));
     let mut faults = policy.unwrap_or_default();
     faults.extend(configuration.routes().faults(&|_| true));
+    faults.extend(passwords::faults(configuration.tables()));
     faults.extend(configuration.action_faults(&|_| true));
     faults
 }
 
-/// Checks the files of a version as strictly as `review` requires. `read_policy` returns the text
-/// of `policy.kdl`.
+/// Checks the files of a version as strictly as `files.review` requires.
 ///
 /// # Errors
 /// Returns the faults of new files, each with file, line and a correction.
-pub fn review(
-    configuration: &Configuration,
-    review: &Review,
-    read_policy: impl FnOnce() -> Option<Vec<u8>>,
-) -> Result<(), Vec<String>> {
-    let looked_at = |path: &str| match review {
+pub fn review(configuration: &Configuration, files: &Files) -> Result<(), Vec<String>> {
+    let looked_at = |path: &str| match &files.review {
         Review::New(paths) => paths.contains(path),
         Review::Stored => true,
         Review::Done => false,
     };
-    if *review == Review::Done {
+    if files.review == Review::Done {
         return Ok(());
     }
     let mut faults = Vec::new();
-    if looked_at(POLICY)
-        && let Some(text) = read_policy()
-    {
+    let policy = files.paths.iter().find(|(path, _)| path == POLICY && looked_at(path));
+    // Reading cannot fail in practice: the policy was compiled from this file just before.
+    if let Some(Ok(text)) = policy.map(|(_, hash)| files.read(hash)) {
         faults.extend(configuration.routes().policy_faults(&text));
     }
     faults.extend(configuration.routes().faults(&looked_at));
@@ -61,7 +58,7 @@ pub fn review(
     if faults.is_empty() {
         return Ok(());
     }
-    if matches!(review, Review::New(_)) {
+    if matches!(files.review, Review::New(_)) {
         return Err(faults.iter().map(ToString::to_string).collect());
     }
     for fault in faults.iter().take(LOGGED_MAX) {

@@ -2,15 +2,13 @@
 
 use std::sync::Arc;
 
-use ppsw_mail::canonical;
-
 use super::{
     definitions::Definitions,
     list::{List, NoFacts, Subject, World, domain_literal},
     options::{OptionLists, Options},
     personality::Personalities,
 };
-use crate::tables::{Conventions, Tables};
+use crate::tables::{Conventions, Tables, canonical};
 
 #[derive(Debug)]
 struct OfPolicy {

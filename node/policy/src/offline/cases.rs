@@ -3,7 +3,6 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use kdl::{KdlEntry, KdlNode};
-use ppsw_mail::canonical;
 
 use super::{
     expectation::{Expectation, Final, Verdict},
@@ -18,6 +17,7 @@ use crate::{
         diagnostic::Errors,
         source::{Setting, number, size, text},
     },
+    tables::canonical,
 };
 
 /// Maximum size of the file.

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ppsw_base::NodeId;
+use ppsw_spool::NodeId;
 
 use super::{
     CounterId, Rate,

@@ -1,7 +1,8 @@
 //! BATV, bounce address tag validation (draft-levine-smtp-batv): `prvs=KDDDSSSSSS=local@domain` is `local@domain` with the
 //! number of a secret, the day on which the tag expires, and a signature.
 
-use data_encoding::HEXLOWER;
+use std::fmt::Write as _;
+
 use ppsw_mail::AddrSpec;
 
 use super::PathSecret;
@@ -57,5 +58,8 @@ pub(super) fn decode(
 
 fn signature(secret: &PathSecret, tag: &str, address: &str) -> String {
     let signed = secret.sign(&format!("{tag}{address}"));
-    HEXLOWER.encode(&signed.as_ref()[..3])
+    signed.as_ref().iter().take(3).fold(String::new(), |mut text, byte| {
+        _ = write!(text, "{byte:02x}");
+        text
+    })
 }

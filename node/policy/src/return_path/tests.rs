@@ -3,7 +3,7 @@ use std::{
     time::Instant,
 };
 
-use ppsw_base::UnixMs;
+use ppsw_spool::env::UnixMs;
 use proptest::prelude::*;
 
 use super::*;

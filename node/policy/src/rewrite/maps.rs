@@ -1,8 +1,6 @@
 //! The rewriting rules `map` and `masquerade`, which work like Postfix's `canonical_maps` and
 //! `masquerade_domains`.
 
-use ppsw_mail::canonical;
-
 use super::Match;
 use crate::{
     language::{
@@ -11,7 +9,7 @@ use crate::{
         mapping::{Mapped, Mapping},
         source::{Setting, flag, text},
     },
-    tables::{Order, local_part::unquoted},
+    tables::{Order, canonical, local_part::unquoted},
 };
 
 /// A rule that finds the new address without a pattern and a replacement.

@@ -7,8 +7,10 @@ use futures::{
     future::{BoxFuture, Shared},
 };
 use ppsw_auth::spf::{self, Query, Spf, SpfResult};
-use ppsw_mail::{canonical, canonical_address};
-use ppsw_policy::dns::Dns;
+use ppsw_policy::{
+    dns::Dns,
+    tables::{canonical, canonical_address},
+};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Records;

@@ -20,7 +20,7 @@ use crate::client::{
 /// file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum CalloutReply {
+pub(super) enum Said {
     /// It accepts the address.
     Yes,
     /// It accepts any local part.
@@ -44,7 +44,7 @@ pub(super) struct Envelope<'a> {
 
 /// Why a session gave no answer about the address.
 #[derive(Debug)]
-pub(super) enum CalloutError {
+pub(super) enum Unsaid {
     /// The session has ended.
     Session(SessionError),
     /// `MAIL` was refused temporarily. If the session was used before, it may have reached the
@@ -56,7 +56,7 @@ pub(super) enum CalloutError {
     Utf8,
 }
 
-impl From<SessionError> for CalloutError {
+impl From<SessionError> for Unsaid {
     fn from(error: SessionError) -> Self {
         match error {
             SessionError::Refused { stage: "MAIL", .. } => Self::Spent(error.to_string()),
@@ -69,19 +69,16 @@ impl From<SessionError> for CalloutError {
 ///
 /// # Errors
 /// The session gave no answer.
-pub(super) async fn ask(
-    session: &mut Session,
-    envelope: &Envelope<'_>,
-) -> Result<CalloutReply, CalloutError> {
-    let mut reverse_path = Cow::Borrowed(envelope.reverse_path);
-    let mut address = Cow::Borrowed(envelope.address);
+pub(super) async fn ask(session: &mut Session, envelope: &Envelope<'_>) -> Result<Said, Unsaid> {
+    let (mut reverse_path, mut address) =
+        (Cow::Borrowed(envelope.reverse_path), Cow::Borrowed(envelope.address));
     let mut parameter = "";
     if !(address.is_ascii() && reverse_path.is_ascii()) {
         if session.extensions.smtputf8 {
             parameter = " SMTPUTF8";
         } else {
-            reverse_path = utf8::ascii(envelope.reverse_path).ok_or(CalloutError::Utf8)?;
-            address = utf8::ascii(envelope.address).ok_or(CalloutError::Utf8)?;
+            reverse_path = utf8::ascii(envelope.reverse_path).ok_or(Unsaid::Utf8)?;
+            address = utf8::ascii(envelope.address).ok_or(Unsaid::Utf8)?;
         }
     }
     session.transactions += 1;
@@ -91,9 +88,9 @@ pub(super) async fn ask(
     if !reply.is_positive() {
         let whole = format!("MAIL FROM:<{reverse_path}> was refused: {}", reply.text());
         return match reply.meaning(Step::Mail).scope {
-            _ if !reply.is_permanent() => Err(CalloutError::Spent(whole)),
-            Scope::Sender => Ok(CalloutReply::NotFrom(whole)),
-            _ => Ok(CalloutReply::Later(whole)),
+            _ if !reply.is_permanent() => Err(Unsaid::Spent(whole)),
+            Scope::Sender => Ok(Said::NotFrom(whole)),
+            _ => Ok(Said::Later(whole)),
         };
     }
     if envelope.random
@@ -101,17 +98,17 @@ pub(super) async fn ask(
     {
         let nobody = format!("RCPT TO:<nobody-{:016x}@{domain}>\r\n", rand::random::<u64>());
         if command(session, "RCPT", &nobody, time).await?.is_positive() {
-            return Ok(CalloutReply::Anything);
+            return Ok(Said::Anything);
         }
     }
     let line = format!("RCPT TO:<{address}>\r\n");
     let reply = command(session, "RCPT", &line, time).await?;
     Ok(if reply.is_positive() {
-        CalloutReply::Yes
+        Said::Yes
     } else if reply.is_permanent() && reply.meaning(Step::Rcpt).scope.is_about_address() {
-        CalloutReply::No(reply.text())
+        Said::No(reply.text())
     } else {
-        CalloutReply::Later(reply.text())
+        Said::Later(reply.text())
     })
 }
 
@@ -125,9 +122,8 @@ async fn command(
     stage: &'static str,
     line: &str,
     limit: Duration,
-) -> Result<Reply, CalloutError> {
+) -> Result<Reply, Unsaid> {
     let reply = timeout(limit, session.command(stage, line)).await;
     let reply = reply.unwrap_or(Err(SessionError::Timeout { stage, limit }))?;
-    failed_tls_demanded(session, stage, &reply)
-        .map_or(Ok(reply), |why| Err(CalloutError::Plaintext(why)))
+    failed_tls_demanded(session, stage, &reply).map_or(Ok(reply), |why| Err(Unsaid::Plaintext(why)))
 }

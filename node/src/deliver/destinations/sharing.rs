@@ -5,8 +5,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ppsw_base::{MutexExt as _, NodeId, UnixMs};
+use ppsw_control::sync::MutexExt as _;
 use ppsw_proto::control as pb;
+use ppsw_spool::{NodeId, env::UnixMs};
 
 use super::{
     DestinationQueues,

@@ -11,7 +11,6 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use ppsw_base::{Clock, Envelope, MessageId, PartitionId, Recipient, UnixMs};
 use ppsw_control::ActiveRules;
 use ppsw_policy::{
     Options,
@@ -20,8 +19,10 @@ use ppsw_policy::{
 };
 use ppsw_proto::otlp::Span;
 use ppsw_spool::{
+    PartitionId,
+    env::{Clock, UnixMs},
     group::Reply,
-    queue::{Outcome, QueuedMessage, Replica, memory::MemoryGroup},
+    queue::{Envelope, MessageId, Outcome, QueuedMessage, Recipient, Replica, memory::MemoryGroup},
 };
 use tokio::sync::mpsc;
 
@@ -225,7 +226,7 @@ impl Setting {
             tokens: Tokens::new(
                 Arc::new(Web),
                 Arc::new(Memory::default()),
-                Arc::new(ppsw_base::SystemClock),
+                Arc::new(ppsw_spool::env::SystemClock),
             ),
             tracer: Tracer::default(),
             lists: Arc::new(crate::lists::Lists::default()),

@@ -8,7 +8,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ppsw_base::{Clock, MutexExt as _, UnixMs};
+use ppsw_control::sync::MutexExt as _;
+use ppsw_spool::env::{Clock, UnixMs};
 
 use crate::shared::cache::{Persistent, Record};
 use crate::smtp::admission::host_of;
@@ -106,7 +107,7 @@ impl Persistent for Guessing {
 
 #[cfg(test)]
 mod tests {
-    use ppsw_base::SystemClock;
+    use ppsw_spool::env::SystemClock;
 
     use super::*;
 

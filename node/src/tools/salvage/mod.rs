@@ -13,7 +13,6 @@ use std::{
 };
 
 use clap::{ArgGroup, Args};
-use ppsw_base::{Clock as _, NodeId, SystemClock};
 use ppsw_control::{
     client::{Credentials, Operator},
     identity, kept, listing,
@@ -21,7 +20,8 @@ use ppsw_control::{
     state::ControlMachine,
 };
 use ppsw_spool::{
-    env::SystemDisk,
+    NodeId,
+    env::{Clock as _, SystemClock, SystemDisk},
     log::is_old_copy,
     queue::{Salvage, Salvaged},
 };

@@ -26,7 +26,6 @@ use std::{
     time::Duration,
 };
 
-use ppsw_base::SystemClock;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{
@@ -39,7 +38,7 @@ use tonic::transport::{Channel, Endpoint, Server};
 
 use super::*;
 use crate::{
-    env::{Disk, SystemDisk},
+    env::{Disk, SystemClock, SystemDisk},
     limits,
     log::{Log, Options},
 };

@@ -10,7 +10,6 @@ use std::{
     },
 };
 
-use ppsw_base::{Clock as _, SystemClock};
 use proptest::prelude::*;
 
 use super::{
@@ -20,7 +19,10 @@ use super::{
     settle, wait,
 };
 use crate::{
-    env::sim::{DiskFault, Lies, SimDisk},
+    env::{
+        Clock as _, SystemClock,
+        sim::{DiskFault, Lies, SimDisk},
+    },
     limits::{LOG_FREE_SEGMENTS_MIN, SPACE_POLL},
 };
 

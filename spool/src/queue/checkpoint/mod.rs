@@ -22,7 +22,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use ppsw_base::{MutexExt as _, NodeId, PartitionId};
 use tracing::{info, warn};
 
 use self::{
@@ -30,7 +29,7 @@ use self::{
     writing::{CheckpointWriter, Note, Speed},
 };
 use super::{index::Index, machine::QueueMachine};
-use crate::{env::Disk, limits::KEEP_PERIOD, log::Log};
+use crate::{NodeId, PartitionId, env::Disk, limits::KEEP_PERIOD, log::Log};
 
 /// The local checkpoints of a node. Clones share them. One thread writes them until the last clone
 /// is dropped.
@@ -176,7 +175,7 @@ impl Drop for Inner {
             self.shared.ending.store(true, Ordering::Release);
         }
         self.shared.end.notify_all();
-        let thread = self.thread.locked().take();
+        let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner).take();
         // After this, groups and log have no more users here. If the thread panicked, that was
         // reported.
         let _ = thread.map(JoinHandle::join);
@@ -185,12 +184,12 @@ impl Drop for Inner {
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<PartitionId, Arc<Mutex<CheckpointWriter>>>> {
-        self.writers.locked()
+        self.writers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 fn lock(writing: &Mutex<CheckpointWriter>) -> MutexGuard<'_, CheckpointWriter> {
-    writing.locked()
+    writing.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Main function of the writing thread.

@@ -11,7 +11,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use ppsw_base::{Clock as _, SystemClock};
 use tracing::{debug, warn};
 
 use super::{
@@ -19,6 +18,7 @@ use super::{
     file::{Owner, Writer},
 };
 use crate::{
+    env::{Clock as _, SystemClock},
     group::Position,
     limits::{KEPT_GROWTH_MIN, KEPT_PIECE_MESSAGES, KEPT_PIECES_MAX},
     queue::machine::QueueMachine,

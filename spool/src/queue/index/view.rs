@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ppsw_base::{MessageId, UnixMs};
-
 use super::Index;
-use crate::queue::{
-    history::History,
-    message::{Body, QueuedMessage},
+use crate::{
+    env::UnixMs,
+    queue::{
+        history::History,
+        message::{Body, MessageId, QueuedMessage},
+    },
 };
 
 /// The state of a queue that must be equal on all replicas.

@@ -8,11 +8,12 @@ use std::{
     time::Instant,
 };
 
-use ppsw_base::Clock;
-
 use super::*;
 pub(super) use crate::queue::memory::{Mode, NODE};
-use crate::queue::{ids::Ids, memory::MemoryGroup};
+use crate::{
+    env::Clock,
+    queue::{ids::Ids, memory::MemoryGroup},
+};
 
 #[derive(Debug)]
 pub(super) struct StillClock(pub(super) AtomicU64);
@@ -23,7 +24,7 @@ impl Clock for StillClock {
     }
 
     fn instant(&self) -> Instant {
-        ppsw_base::SystemClock.instant()
+        crate::env::SystemClock.instant()
     }
 }
 

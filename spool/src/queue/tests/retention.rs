@@ -6,7 +6,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ppsw_base::{Clock, NodeId, PartitionId, SystemClock};
 use tokio::task::{JoinHandle, JoinSet};
 
 use super::{
@@ -14,7 +13,8 @@ use super::{
     *,
 };
 use crate::{
-    env::{Disk, SystemDisk},
+    NodeId, PartitionId,
+    env::{Clock, Disk, SystemClock, SystemDisk},
     group::{Groups, Timing},
     limits::{CHUNK_BYTES_MAX, LOG_FREE_SEGMENTS_MIN},
     log::{Log, Options},

@@ -2,9 +2,7 @@
 
 use std::net::IpAddr;
 
-use ppsw_mail::canonical;
-
-use crate::language::list::domain_literal;
+use crate::{language::list::domain_literal, tables::canonical};
 
 /// Longest label and longest name in the DNS (RFC 1035 §2.3.4).
 const LABEL_BYTES_MAX: usize = 63;

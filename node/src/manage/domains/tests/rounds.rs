@@ -11,7 +11,6 @@ use std::{
 };
 
 use async_trait::async_trait;
-use ppsw_base::{Clock, MessageId, SystemClock, UnixMs};
 use ppsw_control::{
     https::Password,
     state::{self, State},
@@ -24,7 +23,11 @@ use ppsw_policy::{
     tables::Tables,
 };
 use ppsw_proto::control::{self as pb, command::Change};
-use ppsw_spool::group::Reply;
+use ppsw_spool::{
+    env::{Clock, SystemClock, UnixMs},
+    group::Reply,
+    queue::MessageId,
+};
 use tokio::sync::Semaphore;
 
 use super::super::{

@@ -8,7 +8,6 @@ mod content;
 mod extensions;
 mod limits;
 mod loose;
-mod offline;
 mod settings;
 mod statuses;
 mod synchronisation;
