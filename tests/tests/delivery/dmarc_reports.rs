@@ -117,7 +117,8 @@ fn cluster_sends_one_report_and_reads_those_of_others() {
     );
     let name = "cam.ac.uk!shop.example.org!1!2.xml";
     fs::write(dir.path().join(name), &xml).unwrap();
-    let read = pass_through(dir.path(), &["dmarc-cat", "-N", name], "");
+    // With several jobs, dmarc-cat sometimes swaps the addresses of rows.
+    let read = pass_through(dir.path(), &["dmarc-cat", "-N", "-j", "1", name], "");
     let read = Vec::from_iter(read.split_whitespace()).join(" ");
     assert!(read.contains("Domain: shop.example.org Policy: p=reject"), "{read}");
     assert!(read.contains("127.200.0.1 2 shop.example.org"), "{read}");
