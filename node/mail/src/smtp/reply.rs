@@ -216,7 +216,7 @@ impl Reply {
     /// Replaces characters that must not be sent.
     fn clean(&self) -> Cow<'_, str> {
         let fine = |c: char| c == '\n' || matches!(c, ' '..='~');
-        if self.text.chars().all(fine) {
+        if self.text.as_bytes().iter().all(|byte| fine(char::from(*byte))) {
             return Cow::Borrowed(&self.text);
         }
         Cow::Owned(self.text.chars().map(|c| if fine(c) { c } else { '?' }).collect())

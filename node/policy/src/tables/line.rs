@@ -39,10 +39,8 @@ pub(super) fn place(path: &str) -> Option<(&str, Kind)> {
 
 /// Converts a text to lower case. Borrowed if nothing changes.
 pub fn folded(text: &str) -> Cow<'_, str> {
-    if !text.is_ascii() {
+    if text.as_bytes().iter().any(|byte| matches!(byte, b'A'..=b'Z' | 0x80..)) {
         Cow::Owned(text.to_lowercase())
-    } else if text.bytes().any(|b| b.is_ascii_uppercase()) {
-        Cow::Owned(text.to_ascii_lowercase())
     } else {
         Cow::Borrowed(text)
     }
