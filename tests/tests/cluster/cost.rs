@@ -58,8 +58,15 @@ impl Cost {
         let mut names: HashMap<&str, &str> = HashMap::new();
         let mut cost = Self { instructions: 0.0, allocations: 0.0 };
         let mut lines = text.lines();
+        let mut is_allocator = false;
         while let Some(line) = lines.next() {
-            let Some((key, value)) = line.split_once(['=', ':']) else { continue };
+            let Some((key, value)) = line.split_once(['=', ':']) else {
+                // A function can have several lines with a position and its own instructions.
+                if is_allocator && let Some((_, count)) = line.split_once(' ') {
+                    cost.allocations += count.parse::<f64>().unwrap();
+                }
+                continue;
+            };
             match key {
                 "fn" | "cfn" => {
                     // A name follows its number only once.
@@ -67,11 +74,13 @@ impl Cost {
                     let name = *names.entry(number).or_insert(name);
                     // callgrind adds `'2` to a function that it believes to be running already.
                     let name = name.split_once('\'').map_or(name, |(name, _)| name);
-                    if key == "fn" && ALLOCATORS.contains(&name) {
-                        // The next line has a position and the function's own instructions.
-                        let (_, count) = lines.next().unwrap().split_once(' ').unwrap();
-                        cost.allocations += count.parse::<f64>().unwrap();
+                    if key == "fn" {
+                        is_allocator = ALLOCATORS.contains(&name);
                     }
+                }
+                "calls" => {
+                    // The next line has the instructions of the function that was called.
+                    lines.next();
                 }
                 "totals" => cost.instructions = value.trim().parse().unwrap(),
                 _ => {}
