@@ -6,6 +6,8 @@
 
 use std::process::Command;
 
+use ppsw_kit::program;
+
 /// Number of seeds in which a bug must be found.
 const SEEDS: &str = "40";
 
@@ -15,7 +17,7 @@ const SEEDS: &str = "40";
 /// change what a seed does, so the search remains.
 fn found(fault: &str, likely: u64) -> String {
     let run = |seeds: &[&str]| {
-        Command::new(env!("CARGO_BIN_EXE_ppsw-chaos"))
+        Command::new(program("ppsw-chaos"))
             .args(["sim", "--until-failure", "--fault", fault])
             .args(seeds)
             .output()

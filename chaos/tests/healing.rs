@@ -6,10 +6,11 @@
 
 use std::process::Command;
 
+use ppsw_kit::program;
+
 fn heals(faults: &str) {
-    // Other tests share the processor, so the cluster gets more than the minute that it promises.
-    let output = Command::new(env!("CARGO_BIN_EXE_ppsw-chaos"))
-        .args(["real", "--sick", "one", "--within", "150", "--fault", faults])
+    let output = Command::new(program("ppsw-chaos"))
+        .args(["real", "--sick", "one", "--fault", faults])
         .output()
         .unwrap();
     let text = [output.stdout, output.stderr].concat();
@@ -19,11 +20,13 @@ fn heals(faults: &str) {
 }
 
 #[test]
+#[ignore = "needs root, iproute2 and nftables"]
 fn mail_leaves_a_node_with_a_broken_network() {
     heals("blocked-port,blocklisted,mtu-black-hole");
 }
 
 #[test]
+#[ignore = "needs root, iproute2 and nftables"]
 fn mail_leaves_a_node_with_a_broken_resolver_scanner_or_disk() {
     heals("dead-resolver,lying-resolver,dead-scanner,hanging-disk");
 }

@@ -5,9 +5,11 @@
 
 use std::process::{Command, Output, Stdio};
 
+use ppsw_kit::program;
+
 /// Runs the harness with the programs beside it, and checks that it removes its namespaces.
 fn chaos(arguments: &[&str]) -> (Output, String) {
-    let child = Command::new(env!("CARGO_BIN_EXE_ppsw-chaos"))
+    let child = Command::new(program("ppsw-chaos"))
         .arg("real")
         .args(arguments)
         .stdout(Stdio::piped())
@@ -27,6 +29,7 @@ fn chaos(arguments: &[&str]) -> (Output, String) {
 }
 
 #[test]
+#[ignore = "needs root and iproute2"]
 fn three_rounds_lose_nothing() {
     let (output, text) = chaos(&["--rounds", "3", "--seed", "1"]);
     assert!(output.status.success(), "{text}");
@@ -35,6 +38,7 @@ fn three_rounds_lose_nothing() {
 }
 
 #[test]
+#[ignore = "needs root and iproute2"]
 fn error_names_missing_programs() {
     let (output, text) = chaos(&["--rounds", "1", "--program", "/nonexistent"]);
     assert_eq!(output.status.code(), Some(1));

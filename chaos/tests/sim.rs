@@ -9,9 +9,11 @@
 
 use std::process::{Command, Output};
 
+use ppsw_kit::program;
+
 /// Runs `ppsw-chaos sim`.
 fn sim(args: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_ppsw-chaos")).arg("sim").args(args).output().unwrap()
+    Command::new(program("ppsw-chaos")).arg("sim").args(args).output().unwrap()
 }
 
 fn stdout(output: &Output) -> String {

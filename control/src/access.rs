@@ -11,7 +11,7 @@ use axum::{
 };
 use futures::StreamExt as _;
 use http_body_util::{BodyExt as _, BodyStream, StreamBody};
-use ppsw_spool::NodeId;
+use ppsw_base::NodeId;
 use tokio::sync::{mpsc, watch};
 use tonic::{
     Status,
@@ -251,8 +251,8 @@ fn caller(request: &Request) -> Result<Option<Peer>, Status> {
 
 #[cfg(test)]
 mod tests {
+    use ppsw_base::UnixMs;
     use ppsw_proto::control as pb;
-    use ppsw_spool::env::UnixMs;
 
     use super::*;
     use crate::state::tests::cluster;

@@ -2,10 +2,10 @@
 
 use std::{error::Error, io, path::Path, sync::Arc, time::Duration};
 
+use ppsw_base::{Clock as _, SystemClock};
 use ppsw_proto::control::{
     MakeTokenRequest, StatusReply, StatusRequest, admin_client::AdminClient,
 };
-use ppsw_spool::env::{Clock as _, SystemClock};
 use tonic::transport::{Channel, ClientTlsConfig, Identity as TlsIdentity};
 
 use crate::{

@@ -13,10 +13,9 @@ use std::{
 };
 
 use futures::future::join_all;
+use ppsw_base::{Clock, MutexExt as _, NodeId, PartitionId, UnixMs, levels::FEATURE_LEVEL};
 use ppsw_proto::control as pb;
 use ppsw_spool::{
-    NodeId, PartitionId,
-    env::{Clock, UnixMs},
     group::{Group, Groups, Timing},
     log::Space,
     queue::{Partition, Spool},
@@ -38,8 +37,7 @@ use crate::{
     limits,
     pki::{self, PkiError},
     secrets::vault::Vault,
-    state::{ControlMachine, FEATURE_LEVEL, State, filter::Filter, rules::RuleCache},
-    sync::MutexExt as _,
+    state::{ControlMachine, State, filter::Filter, rules::RuleCache},
     versions::store::VersionStore,
 };
 

@@ -3,8 +3,8 @@
 
 use std::{io, ops::RangeInclusive, path::Path, time::Duration};
 
+use ppsw_base::{Clock as _, SystemClock, UnixMs};
 use ppsw_proto::control as pb;
-use ppsw_spool::env::{Clock as _, SystemClock, UnixMs};
 
 use crate::{
     error::PlaneError,

@@ -1,18 +1,18 @@
-//! Connections to other nodes, and the TLS settings of clients and servers. Each node gets two channels, so that
-//! entries never delay heartbeats. TLS checks that the server is the node that is meant.
+//! Connections to other nodes, and the TLS settings of clients and servers. Each node gets two
+//! channels, so that entries never delay heartbeats. TLS checks that the server is the node that is
+//! meant.
 //!
-//! When the certificate of this node is replaced, running requests continue, and new ones use new connections.
+//! When the certificate of this node is replaced, running requests continue, and new ones use new
+//! connections.
 
 use std::{
     collections::{BTreeMap, HashMap},
     sync::{Arc, Mutex},
 };
 
+use ppsw_base::{MutexExt as _, NodeId};
 use ppsw_proto::control::node_client::NodeClient;
-use ppsw_spool::{
-    NodeId,
-    group::{Dial, PeerChannel},
-};
+use ppsw_spool::group::{Dial, PeerChannel};
 use rustls::{
     ServerConfig,
     crypto::ring,
@@ -25,16 +25,15 @@ use crate::{
     identity::Identity,
     limits,
     pki::{self, PkiError},
-    sync::MutexExt as _,
 };
 
 /// Opens channels to members by their number.
 pub(crate) struct Dialer {
     cluster: String,
-    book: Mutex<Book>,
+    book: Mutex<PeerAddresses>,
 }
 
-struct Book {
+struct PeerAddresses {
     tls: ClientTlsConfig,
     addresses: BTreeMap<NodeId, String>,
     /// Where nodes were found that are no longer at their recorded address.
@@ -43,7 +42,7 @@ struct Book {
     channels: HashMap<(NodeId, Option<PeerChannel>), Channel>,
 }
 
-impl Book {
+impl PeerAddresses {
     fn address(&self, node: NodeId) -> Option<&String> {
         self.found.get(&node).or_else(|| self.addresses.get(&node))
     }
@@ -53,7 +52,7 @@ impl Dialer {
     /// Creates a dialer that uses this node's certificate.
     #[must_use]
     pub(crate) fn new(identity: &Identity) -> Self {
-        let book = Book {
+        let book = PeerAddresses {
             tls: client_tls(identity),
             addresses: BTreeMap::new(),
             found: BTreeMap::new(),
@@ -72,7 +71,7 @@ impl Dialer {
     /// Replaces the addresses of the members, and closes channels to old addresses.
     pub(crate) fn update(&self, addresses: BTreeMap<NodeId, String>) {
         let mut book = self.book.locked();
-        let Book { addresses: known, found, channels, .. } = &mut *book;
+        let PeerAddresses { addresses: known, found, channels, .. } = &mut *book;
         let used = |node: &NodeId| found.get(node).or_else(|| known.get(node));
         let is_unchanged = |node: &NodeId| known.get(node) == addresses.get(node);
         channels.retain(|(node, _), _| is_unchanged(node) || used(node) == addresses.get(node));
@@ -103,7 +102,8 @@ impl Dialer {
         })
     }
 
-    /// Returns a client for DNS lookups. Strangers decide how many there are, so they share no connection with Raft.
+    /// Returns a client for DNS lookups. Strangers decide how many there are, so they share no
+    /// connection with Raft.
     #[must_use]
     pub(crate) fn lookups(&self, node: NodeId) -> Option<NodeClient<Channel>> {
         self.shared(node, None).map(NodeClient::new)
@@ -116,7 +116,8 @@ impl Dialer {
         self.node_at(node, &address)
     }
 
-    /// Returns a client with a connection of its own, which fails unless this node is at the address.
+    /// Returns a client with a connection of its own, which fails unless this node is at the
+    /// address.
     #[must_use]
     pub(crate) fn node_at(&self, node: NodeId, address: &str) -> Option<NodeClient<Channel>> {
         let tls = self.book.locked().tls.clone();
@@ -201,8 +202,8 @@ fn client_tls(identity: &Identity) -> ClientTlsConfig {
         .timeout(limits::CONNECT_TIMEOUT)
 }
 
-/// Returns the TLS settings of the server. A client certificate is optional, because joining machines have none: the
-/// access control decides for each request.
+/// Returns the TLS settings of the server. A client certificate is optional, because joining
+/// machines have none: the access control decides for each request.
 ///
 /// # Errors
 /// If a certificate or the key cannot be used.
@@ -229,8 +230,8 @@ pub(crate) fn server_tls(identity: &Identity) -> Result<Arc<ServerConfig>, PkiEr
     Ok(Arc::new(config))
 }
 
-/// Returns the certificate of this node with those of the CAs. Joining machines check these, and peers that trust only
-/// one of two CAs find the link between them.
+/// Returns the certificate of this node with those of the CAs. Joining machines check these, and
+/// peers that trust only one of two CAs find the link between them.
 fn chain(identity: &Identity) -> String {
     format!("{}{}", identity.certificate, identity.ca)
 }

@@ -2,11 +2,9 @@
 
 use std::{net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
+use data_encoding::HEXLOWER;
+use ppsw_base::{Clock, NodeId, SystemClock};
 use ppsw_proto::control::{EnrolReply, EnrolRequest, join_client::JoinClient};
-use ppsw_spool::{
-    NodeId,
-    env::{Clock, SystemClock},
-};
 use tokio::time::{sleep, timeout};
 use tonic::{Code, transport::ClientTlsConfig};
 
@@ -43,7 +41,7 @@ pub async fn init(
 ) -> Result<(), PlaneError> {
     refuse_member(data)?;
     let now = SystemClock.now();
-    let cluster = pki::hex(&rand::random::<[u8; 8]>());
+    let cluster = HEXLOWER.encode(&rand::random::<[u8; 8]>());
     let (authority, ca_key) = Authority::found(&cluster, now)?;
     let key = pki::new_key()?;
     let certificate = authority.sign_node(&pki::request(&key)?, FIRST, now)?;

@@ -2,7 +2,8 @@
 
 use std::{io, net::SocketAddr};
 
-use ppsw_spool::{NodeId, log::LogError};
+use ppsw_base::NodeId;
+use ppsw_spool::log::LogError;
 
 use crate::pki::PkiError;
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use ppsw_base::UnixMs;
 use ppsw_proto::control::CertificateInfo;
-use ppsw_spool::env::UnixMs;
 
 /// Certificates are reported this long before they expire, as by the alert `PpswCertificateExpires`.
 const NOTICE: Duration = Duration::from_secs(30 * 24 * 3600);

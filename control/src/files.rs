@@ -10,7 +10,7 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use ppsw_spool::env::UnixMs;
+use ppsw_base::UnixMs;
 
 /// The users that may read a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,18 +5,15 @@ use std::{any::Any, io, net::SocketAddr, sync::Arc};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
+use ppsw_base::{MessageId, PartitionId, Review, UnixMs};
 use ppsw_proto::control as pb;
-use ppsw_spool::{
-    PartitionId,
-    env::UnixMs,
-    queue::{Import, MessageId, Observer, Partition, QueuedMessage},
-};
+use ppsw_spool::queue::{Import, Observer, Partition, QueuedMessage};
 use tokio::net::TcpStream;
 use tonic::Status;
 
 use crate::{
     state::{Suspension, operate::Wanted},
-    versions::{Files, Review},
+    versions::Files,
 };
 
 /// The functions of the node that the control plane calls.

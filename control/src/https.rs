@@ -216,7 +216,7 @@ mod tests {
         }
         assert!(with(&|r| r.user = "a:b".to_owned()).unwrap().contains("user name"));
         assert!(with(&|r| r.user.clear()).unwrap().contains("user name"));
-        let ca = pki::Authority::found("c0ffee", ppsw_spool::env::UnixMs(1_790_000_000_000));
+        let ca = pki::Authority::found("c0ffee", ppsw_base::UnixMs(1_790_000_000_000));
         let ca = ca.unwrap().0.certificate().to_owned();
         assert_eq!(with(&|r| r.ca_pem.clone_from(&ca)), None);
         assert!(with(&|r| r.ca_pem = "x".to_owned()).unwrap().contains("no certificate"));

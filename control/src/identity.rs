@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use ppsw_spool::NodeId;
+use ppsw_base::NodeId;
 use serde::{Deserialize, Serialize};
 
 use crate::{

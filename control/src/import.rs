@@ -6,12 +6,12 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures::{Stream, StreamExt, future::join_all, stream};
+use ppsw_base::{MessageId, NodeId, PartitionId, levels::IMPORT_LEVEL};
 use ppsw_proto::control as pb;
 use ppsw_spool::{
-    NodeId, PartitionId,
     group::{PeerChannel, Position, Reply},
     limits::IMPORTS_MAX,
-    queue::{AcceptError, Former, Import, MessageId, Partition},
+    queue::{AcceptError, Former, Import, Partition},
 };
 use tokio::time::timeout;
 use tonic::{Status, Streaming};
@@ -21,9 +21,6 @@ use crate::{
     limits::{CHUNK_TIMEOUT, QUEUE_TIMEOUT},
     state::State,
 };
-
-/// Feature level from which on partitions know imports.
-const LEVEL: u32 = 1;
 
 /// Messages in one request.
 const MESSAGES_MAX: usize = 10_000;
@@ -42,7 +39,7 @@ pub(crate) async fn find(
             "this node has not heard from the control group yet: start the other nodes, or ask one of them",
         ));
     }
-    state.require_level(LEVEL).map_err(Status::unavailable)?;
+    state.require_level(IMPORT_LEVEL).map_err(Status::unavailable)?;
     formers(&request)?;
     let mut ids = BTreeSet::new();
     let asked = state.members.keys().map(|node| async {
@@ -151,7 +148,7 @@ pub(crate) async fn relay(
     mut chunks: Streaming<pb::ImportPiece>,
 ) -> Result<pb::ImportReply, Status> {
     let head = head(&mut chunks).await?;
-    context.state().require_level(LEVEL).map_err(Status::unavailable)?;
+    context.state().require_level(IMPORT_LEVEL).map_err(Status::unavailable)?;
     let partition = head.partition;
     if context.groups.get(partition).is_some_and(|group| group.leads()) {
         return here(context, head, chunks).await;

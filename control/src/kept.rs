@@ -3,8 +3,9 @@
 
 use std::{io, path::Path};
 
+use ppsw_base::UnixMs;
 use ppsw_proto::control as pb;
-use ppsw_spool::{env::UnixMs, group::GroupId};
+use ppsw_spool::group::GroupId;
 
 use crate::{
     files::{self, Access},

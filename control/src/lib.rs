@@ -42,7 +42,6 @@ pub mod secrets;
 mod serve;
 pub mod slowed;
 pub mod state;
-pub mod sync;
 pub mod token;
 mod tunnel;
 pub mod versions;
@@ -62,6 +61,6 @@ pub use recover::{Recovered, recover};
 pub use rejoin::{QuarantinedLogs, finish_rejoin, rejoin, set_aside};
 pub use serve::{rates::MailRates, view::ClusterView};
 pub use state::{
-    ActiveRules, HOLD_LEVEL, Locks, Order, Pattern, Suspension, TLS_DEMAND_LEVEL, Verb, Wanted,
-    lock_text, no_leader, unknown_partitions,
+    ActiveRules, Locks, Order, Pattern, Suspension, Verb, Wanted, lock_text, no_leader,
+    unknown_partitions,
 };

@@ -2,11 +2,9 @@
 
 use std::time::Duration;
 
+use ppsw_base::NodeId;
 use ppsw_proto::control as pb;
-use ppsw_spool::{
-    NodeId,
-    queue::{Attempt, MessageState, QueuedMessage, RecipientState},
-};
+use ppsw_spool::queue::{Attempt, MessageState, QueuedMessage, RecipientState};
 use serde_json::{Value, json};
 
 use crate::{

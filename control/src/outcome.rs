@@ -3,14 +3,12 @@
 
 use std::time::Duration;
 
+use ppsw_base::{Envelope, MessageId, NodeId, Origin, PartitionId, Recipient, TlsDemand, UnixMs};
 use ppsw_proto::control as pb;
 use ppsw_spool::{
-    NodeId, PartitionId,
-    env::UnixMs,
     group::ProposeError,
     queue::{
-        Created, Delivered, Envelope, MessageId, Origin, Outcome, Provenance, Recipient,
-        RecordError, TlsDemand, Verdict,
+        Created, Delivered, Outcome, RecordError, Verdict, decode_provenance, encode_provenance,
     },
 };
 use tokio::time::{sleep, timeout};
@@ -243,12 +241,12 @@ fn write_envelope(envelope: &Envelope) -> pb::Envelope {
         message_id_field,
         received_count,
         requires_tls: tls == TlsDemand::Required,
-        provenance: provenance.map(|provenance| provenance.encode().into()),
+        provenance: provenance.map(|provenance| encode_provenance(provenance).into()),
     }
 }
 
 fn read_envelope(envelope: pb::Envelope) -> Result<Envelope, String> {
-    let provenance = envelope.provenance.as_deref().map(Provenance::decode).transpose();
+    let provenance = envelope.provenance.as_deref().map(decode_provenance).transpose();
     let provenance = provenance.map_err(|error| format!("an invalid provenance: {error}"))?;
     let recipients = envelope
         .recipients
@@ -329,7 +327,7 @@ mod tests {
             received: UnixMs(5),
             prepend: Bytes::from_static(b"Received: x\r\n"),
             nul_count: 3,
-            provenance: Some(Provenance::notice("postmaster@example.org".to_owned())),
+            provenance: Some(ppsw_base::Provenance::notice("postmaster@example.org".to_owned())),
             ..Envelope::default()
         };
         let outcome = Outcome {
@@ -348,7 +346,7 @@ mod tests {
 
         // Without its hold, a post that waits for a moderator would go to the members.
         let mut held = outcome;
-        held.creates[0].envelope.quarantine = Some(ppsw_spool::queue::Quarantine::default());
+        held.creates[0].envelope.quarantine = Some(ppsw_base::Quarantine::default());
         assert!(to_proto(&held).is_err());
     }
 

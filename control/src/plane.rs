@@ -12,10 +12,14 @@ use std::{
 
 use bytes::Bytes;
 use futures::{Stream, TryStreamExt as _, future::join_all};
+use ppsw_base::{
+    Clock, MutexExt as _, NodeId, PartitionId,
+    levels::{BROADCAST_LEVEL, DERIVE_LEVEL, JOURNAL_LEVEL, RATES_LEVEL},
+};
 use ppsw_proto::control::{self as pb, command::Change};
 use ppsw_spool::{
-    NodeId, Opaque, PartitionId,
-    env::{Clock, Disk},
+    Opaque,
+    env::Disk,
     group::Groups,
     log::{Log, LogError, Options, SpaceLimits},
     queue::{self, Checkpoints, DERIVE_VERSION, EntryVersion, Spool, SpoolOptions},
@@ -51,11 +55,10 @@ use crate::{
         view::{ClusterView, Views},
     },
     state::{
-        CONTROL_GROUP, ControlMachine, DERIVE_LEVEL, JOURNAL_LEVEL, State, Versions,
+        CONTROL_GROUP, ControlMachine, State, Versions,
         operate::Wanted,
         rules::{ActiveRules, RuleCache},
     },
-    sync::MutexExt as _,
     tunnel,
     versions::{
         self, File, NewContents, NewLines, Stamp, VersionError, active, change, edit, files, fold,
@@ -273,7 +276,7 @@ impl Plane {
     #[must_use]
     pub fn sharing(&self) -> Vec<NodeId> {
         let state = self.context.state();
-        if state.require_level(1).is_err() {
+        if state.require_level(RATES_LEVEL).is_err() {
             return vec![self.context.node];
         }
         state.members.values().filter(|member| member.started).map(|member| member.id).collect()
@@ -288,7 +291,7 @@ impl Plane {
     /// Tells the other nodes what clients have done here, if all of them can learn that. Nodes that do not answer in
     /// time miss it. Returns those that have answered.
     pub async fn broadcast(&self, update: pb::ClientNews) -> Vec<NodeId> {
-        if self.context.state().require_level(3).is_err() {
+        if self.context.state().require_level(BROADCAST_LEVEL).is_err() {
             return Vec::new();
         }
         let others = self.sharing().into_iter().filter(|node| *node != self.context.node);

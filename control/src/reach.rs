@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{join, join_all};
+use ppsw_base::NodeId;
 use ppsw_proto::control::{self as pb, node_client::NodeClient};
-use ppsw_spool::{NodeId, group::PeerChannel};
+use ppsw_spool::group::PeerChannel;
 use tokio::time::timeout;
 use tonic::{Code, transport::Channel};
 

@@ -12,10 +12,10 @@ use std::{
 };
 
 use futures::future::join_all;
+use ppsw_base::{Clock as _, NodeId, PartitionId, SystemClock};
 use ppsw_proto::control as pb;
 use ppsw_spool::{
-    NodeId, PartitionId,
-    env::{Clock as _, SystemClock, SystemDisk},
+    env::SystemDisk,
     group::{
         GroupId,
         dormant::{self, Continuation, Dormant},

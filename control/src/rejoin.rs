@@ -17,8 +17,8 @@ use std::{
     time::Duration,
 };
 
+use ppsw_base::NodeId;
 use ppsw_proto::control::{EnrolReply, RejoinRequest};
-use ppsw_spool::NodeId;
 use tokio::time::{sleep, timeout};
 use tonic::Code;
 

@@ -10,12 +10,11 @@ use std::{
 
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
+use ppsw_base::{Clock as _, MessageId, PartitionId, SystemClock};
 use ppsw_proto::control::{self as pb, admin_client::AdminClient};
 use ppsw_spool::{
-    PartitionId,
-    env::{Clock as _, SystemClock},
     group::Position,
-    queue::{Damage, MessageId, Salvage, Salvaged},
+    queue::{Damage, Salvage, Salvaged},
 };
 use tokio::{sync::mpsc, task::spawn_blocking, time::sleep};
 use tokio_stream::wrappers::ReceiverStream;

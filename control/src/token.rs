@@ -1,9 +1,8 @@
 //! Join tokens of the form `ppsw1-FINGERPRINT-SECRET`. With the fingerprint, a joining machine can check the cluster
 //! before it sends the secret. The control group stores only a hash of the secret.
 
+use data_encoding::HEXLOWER;
 use sha2::{Digest, Sha256};
-
-use crate::pki::hex;
 
 /// Length of the random secret.
 const SECRET_BYTES: usize = 20;
@@ -29,7 +28,7 @@ impl Token {
     #[must_use]
     pub fn new(fingerprint: &str) -> Self {
         let secret: [u8; SECRET_BYTES] = rand::random();
-        Self { fingerprint: fingerprint.to_owned(), secret: hex(&secret) }
+        Self { fingerprint: fingerprint.to_owned(), secret: HEXLOWER.encode(&secret) }
     }
 
     /// Parses a token. Surrounding white space is ignored.
@@ -72,7 +71,7 @@ pub fn hash(secret: &str) -> Vec<u8> {
 /// Returns the id of a token, which is the beginning of its hash.
 #[must_use]
 pub fn id(hash: &[u8]) -> String {
-    hex(hash.get(..4).unwrap_or(hash))
+    HEXLOWER.encode(hash.get(..4).unwrap_or(hash))
 }
 
 #[cfg(test)]

@@ -3,8 +3,8 @@
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use futures::{Stream, StreamExt as _, future::ready, stream, stream::BoxStream};
+use ppsw_base::NodeId;
 use ppsw_proto::control::{self as pb, node_client::NodeClient};
-use ppsw_spool::NodeId;
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, DuplexStream},
     net::TcpStream,

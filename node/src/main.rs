@@ -3,6 +3,7 @@
 use std::{io::Write, net::SocketAddr, path::PathBuf, process::ExitCode, time::Duration};
 
 use clap::{CommandFactory, Parser, Subcommand};
+use ppsw_base::units::duration_argument;
 use ppsw_control::{Recovered, pki::Role};
 use ppsw_node::{
     config::{self, NodeConfig},
@@ -16,7 +17,7 @@ use ppsw_node::{
         sendmail,
     },
 };
-use ppsw_policy::{Configuration, faults, pages};
+use ppsw_policy::{Configuration, faults};
 
 /// Exit code for usage errors.
 const EXIT_USAGE: u8 = 2;
@@ -108,7 +109,7 @@ enum Command {
         #[arg(long, default_value = "admin", value_parser = Role::parse_operator)]
         role: Role,
         /// Lifetime, at most ten years [default: 365d].
-        #[arg(long = "for", value_name = "TIME", value_parser = humantime::parse_duration)]
+        #[arg(long = "for", value_name = "TIME", value_parser = duration_argument)]
         lifetime: Option<Duration>,
     },
     /// Report all errors in a configuration file, its policy, tables and certificates.
@@ -154,13 +155,7 @@ enum Command {
     },
 }
 
-/// Packages use jemalloc. It reuses recently freed memory first, which is still in the CPU caches.
-#[cfg(feature = "jemalloc")]
-#[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
-
-/// Other optimised builds use mimalloc, which compiles in seconds. Builds for tests keep the C library's allocator, which valgrind knows.
-#[cfg(not(any(feature = "jemalloc", debug_assertions)))]
+/// All builds use one allocator, so that the tests and the soak run measure the one that ships.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -350,8 +345,9 @@ fn check(path: &std::path::Path) -> Result<(), run::Failure> {
 }
 
 fn man(dir: &std::path::Path) -> Result<(), run::Failure> {
-    pages::man(Args::command(), "ppswd", dir)?;
+    // This also creates the directory.
     files::write(&dir.join("ppswd.toml.5"), &config::page()?)?;
+    clap_mangen::generate_to(Args::command().name("ppswd"), dir)?;
     Ok(())
 }
 

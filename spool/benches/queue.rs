@@ -11,12 +11,12 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use measure::measure;
+use ppsw_base::{Clock, Envelope, NodeId, Recipient, SystemClock};
 use ppsw_spool::{
-    NodeId,
-    env::{Clock, SystemClock, SystemDisk},
+    env::SystemDisk,
     group::{Dial, Groups, PeerChannel, Timing},
     log::{Log, Options},
-    queue::{Envelope, Partition, Recipient, Spool, SpoolOptions, Turn},
+    queue::{Partition, Spool, SpoolOptions, Turn},
 };
 use tokio::runtime::Runtime;
 

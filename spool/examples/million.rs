@@ -19,12 +19,12 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use ppsw_base::{Clock, Envelope, NodeId, Origin, Recipient, SystemClock, UnixMs};
 use ppsw_spool::{
-    NodeId,
-    env::{Clock, SystemClock, SystemDisk, UnixMs},
+    env::SystemDisk,
     group::{Dial, Groups, PeerChannel, Timing},
     log::{Log, Options},
-    queue::{Checkpoints, Envelope, Origin, Partition, Recipient, Spool, SpoolOptions},
+    queue::{Checkpoints, Partition, Spool, SpoolOptions},
 };
 
 const PATIENCE: Duration = Duration::from_secs(600);

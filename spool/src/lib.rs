@@ -3,7 +3,7 @@
 //!
 //! Layers, each using only those before it:
 //!
-//! * [`env`]: clock and disk, which the other layers use only through it;
+//! * [`env`]: the disk, which the other layers use only through it;
 //! * [`log`]: one segmented log per node, group commit, recovery;
 //! * [`group`]: Raft groups on that log, and their network;
 //! * [`queue`]: the state machine of a partition (the queue index), writing and reading of
@@ -32,9 +32,3 @@ pub mod queue;
 mod rate;
 
 pub use opaque::Opaque;
-
-/// A node's number. The control group assigns it, and never reuses it.
-pub type NodeId = u64;
-
-/// A partition's number: that of its home node. Group 0 is the control group.
-pub type PartitionId = u32;

@@ -340,9 +340,6 @@ pub const KEPT_GROWTH_MIN: u64 = 16 * 1024 * 1024;
 /// Bytes of a local checkpoint between two syncs. A sync of the log may have to wait for this many.
 pub const KEPT_SYNC_BYTES: u64 = 4 * 1024 * 1024;
 
-/// The highest node number that fits the two base 62 digits of a message id.
-pub const NODE_IN_ID_MAX: u64 = 62 * 62 - 1;
-
 /// Bytes of results and new messages in one part of an outcome that is too long for one entry. With
 /// the numbers of the finished recipients, this stays below [`ENTRY_BYTES_MAX`].
 pub const OUTCOME_PART_BYTES: usize = 2 * 1024 * 1024;

@@ -1,11 +1,11 @@
 //! Limits how many bytes per second a background task may use.
 
 use std::{
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 
-use crate::env::Clock;
+use ppsw_base::{Clock, MutexExt as _};
 
 pub(crate) struct RateLimit {
     clock: Arc<dyn Clock>,
@@ -33,7 +33,7 @@ impl RateLimit {
 
     /// Counts the bytes and returns how long they have to wait.
     fn delay(&self, now: Instant, bytes: usize) -> Duration {
-        let mut free_at = self.free_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut free_at = self.free_at.locked();
         let start = free_at.map_or(now, |at| at.max(now));
         *free_at =
             Some(start + Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64));
@@ -43,8 +43,9 @@ impl RateLimit {
 
 #[cfg(test)]
 mod tests {
+    use ppsw_base::SystemClock;
+
     use super::*;
-    use crate::env::SystemClock;
 
     #[test]
     fn bytes_are_used_at_the_allowed_rate() {

@@ -7,6 +7,7 @@
 mod bare;
 mod closed;
 mod cluster;
+mod commands;
 mod day;
 mod exim;
 mod load;
@@ -26,6 +27,7 @@ use std::{
 pub use self::{
     bare::Bare,
     cluster::Nodes,
+    commands::Command,
     day::Day,
     exim::Exim,
     load::{Beside, Content, DOMAIN, Latencies, Load, Sender},

@@ -12,7 +12,7 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::{process::Guard, wait_for};
+use crate::{patient, process::Guard, wait_for};
 
 /// Maximum time for the browser to start, and for a page to load.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -125,8 +125,8 @@ fn ask(driver: SocketAddr, method: &str, path: &str, body: &Value) -> Value {
 
 /// Sends a request, and returns the body of its answer.
 fn exchange(driver: SocketAddr, method: &str, path: &str, body: &str) -> std::io::Result<String> {
-    let mut stream = TcpStream::connect_timeout(&driver, PATIENCE)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    let mut stream = TcpStream::connect_timeout(&driver, patient(PATIENCE))?;
+    stream.set_read_timeout(Some(patient(PATIENCE)))?;
     write!(
         stream,
         "{method} {path} HTTP/1.1\r\nHost: localhost:{}\r\nContent-Type: application/json\r\n\

@@ -16,6 +16,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::{
+    patient,
     process::{self, Guard, program},
     sink::Maildir,
     wait_for,
@@ -92,6 +93,8 @@ pub struct Cluster {
     again: Vec<Guard>,
     /// Numbers in the directory names of nodes whose own number is different, by node.
     places: HashMap<u64, u64>,
+    /// Variables for the nodes that the test starts again.
+    pub environment: Vec<(&'static str, String)>,
     base_port: u16,
     /// See [`claim_loopback`].
     loopback: File,
@@ -146,8 +149,16 @@ impl Cluster {
         let port = base_port.to_string();
         let arguments = [&["--base-port", &port], arguments].concat();
         let (dev, file) = dev(ppswd, &dir, &arguments, environment);
-        let (again, places) = (Vec::new(), HashMap::new());
-        Self { file, dir: Some(dir), dev, again, places, base_port, loopback }
+        Self {
+            file,
+            dir: Some(dir),
+            dev,
+            again: Vec::new(),
+            places: HashMap::new(),
+            environment: Vec::new(),
+            base_port,
+            loopback,
+        }
     }
 
     /// Stops everything as Ctrl-C does, and starts the cluster again with `--resume`.
@@ -219,6 +230,7 @@ impl Cluster {
 
     fn run_again(&mut self, id: u64, mut command: Command) {
         let config = self.node_dir(id).join("ppswd.toml");
+        command.envs(self.environment.iter().cloned());
         let command = command.arg("run").arg("--config").arg(config);
         let guard = Guard::spawn(command, &self.process_log(id));
         let pid = guard.pid();
@@ -381,6 +393,15 @@ impl Cluster {
             rest.is_some_and(|rest| rest.starts_with(['{', ' '])) && line.contains(label)
         });
         Some(lines.filter_map(|line| line.rsplit_once(' ')?.1.parse::<f64>().ok()).sum())
+    }
+
+    /// Waits until each of these nodes has moved a message to the head of its log.
+    pub fn wait_for_rewrites(&self, ids: &[u64]) {
+        for &id in ids {
+            wait_for("a rewritten message", PATIENCE, || {
+                (self.figure(id, "ppsw_messages_carried_total", "")? >= 1.0).then_some(())
+            });
+        }
     }
 
     /// Kills the sink with SIGKILL, which frees its two addresses.
@@ -549,8 +570,9 @@ pub fn http_status(address: SocketAddr, path: &str) -> Option<u16> {
 /// Returns the status and the body of `GET path`, or `None` if there is no answer.
 pub fn http_get(address: SocketAddr, path: &str) -> Option<(u16, String)> {
     use std::io::{Read, Write};
-    let mut stream = std::net::TcpStream::connect_timeout(&address, Duration::from_secs(2)).ok()?;
-    stream.set_read_timeout(Some(Duration::from_secs(5))).ok()?;
+    let mut stream =
+        std::net::TcpStream::connect_timeout(&address, patient(Duration::from_secs(2))).ok()?;
+    stream.set_read_timeout(Some(patient(Duration::from_secs(5)))).ok()?;
     write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").ok()?;
     let mut answer = Vec::new();
     stream.read_to_end(&mut answer).ok()?;

@@ -13,7 +13,7 @@ use std::{
 use rustix::process::{Signal, kill_process_group};
 use tempfile::TempDir;
 
-use crate::{process::GroupGuard, wait_for};
+use crate::{patient, process::GroupGuard, wait_for};
 
 /// The test string that all virus scanners know (eicar.org).
 pub const EICAR: &str = r"X5O!P%@AP[4\PZX54(P^)7CC)7}$EICAR-STANDARD-ANTIVIRUS-TEST-FILE!$H+H*";
@@ -231,7 +231,7 @@ fn forward_port_53(dns: SocketAddr) -> Ipv4Addr {
         let mut buffer = [0; 4096];
         while let Ok((length, client)) = socket.recv_from(&mut buffer) {
             let forward = UdpSocket::bind("127.0.0.1:0").unwrap();
-            forward.set_read_timeout(Some(Duration::from_secs(2))).unwrap();
+            forward.set_read_timeout(Some(patient(Duration::from_secs(2)))).unwrap();
             forward.send_to(&buffer[..length], dns).unwrap();
             if let Ok(length) = forward.recv(&mut buffer) {
                 let _ = socket.send_to(&buffer[..length], client);

@@ -12,7 +12,7 @@ use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket},
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use serde_json::Value;
@@ -28,7 +28,7 @@ pub use self::{
 use crate::{
     cluster::{Cluster, PATIENCE},
     corpus::normalise,
-    wait_for,
+    poll, wait_for,
 };
 
 /// Sender of all messages in these tests.
@@ -133,24 +133,21 @@ pub fn queue(cluster: &Cluster) -> Vec<Waiting> {
 pub fn wait_for_queue(cluster: &Cluster, expected: &[String]) -> Vec<Waiting> {
     let mut expected = expected.to_vec();
     expected.sort();
-    let start = Instant::now();
-    loop {
-        let waiting = queue(cluster);
-        let addresses: Vec<&str> = waiting.iter().map(|one| one.address.as_str()).collect();
+    let mut waiting = Vec::new();
+    let settled = poll(PATIENCE, || {
+        waiting = queue(cluster);
         let tried = waiting.iter().all(|one| one.attempts > 0 && !one.last_error.is_empty());
-        if tried && addresses == expected {
-            return waiting;
-        }
-        if start.elapsed() > PATIENCE {
-            let missing = expected.iter().filter(|one| !addresses.contains(&one.as_str()));
-            let strange = waiting.iter().filter(|one| !expected.contains(&one.address));
-            let untried = waiting.iter().filter(|one| one.last_error.is_empty());
-            let (missing, strange): (Vec<_>, Vec<_>) = (missing.collect(), strange.collect());
-            let untried: Vec<_> = untried.collect();
-            panic!("not there: {missing:?}, wait: {strange:#?}, were not tried: {untried:#?}");
-        }
-        std::thread::sleep(Duration::from_millis(200));
+        (tried && waiting.iter().map(|one| &one.address).eq(&expected)).then_some(())
+    });
+    if settled.is_none() {
+        let is_queued = |address: &String| waiting.iter().any(|one| one.address == *address);
+        let missing: Vec<_> = expected.iter().filter(|one| !is_queued(one)).collect();
+        let strange: Vec<_> =
+            waiting.iter().filter(|one| !expected.contains(&one.address)).collect();
+        let untried: Vec<_> = waiting.iter().filter(|one| one.last_error.is_empty()).collect();
+        panic!("not there: {missing:?}, wait: {strange:#?}, were not tried: {untried:#?}");
     }
+    waiting
 }
 
 /// Retries all messages. The nodes also try hosts again that they could not reach.
@@ -192,11 +189,8 @@ fn directory_of(dir: &TempDir, name: &str, owner: Option<u32>) -> PathBuf {
 /// Waits until a server listens on `address`. If none does, fails and shows `log`.
 pub fn wait_for_listener(address: SocketAddr, log: &Path) {
     let what = || format!("{address}: {}", std::fs::read_to_string(log).unwrap_or_default());
-    let start = Instant::now();
-    while !crate::stores::listens(address) {
-        assert!(start.elapsed() < START, "nobody listens on {}", what());
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    let listener = poll(START, || crate::stores::listens(address).then_some(()));
+    assert!(listener.is_some(), "nobody listens on {}", what());
 }
 
 /// Calls `look` repeatedly, until it finds a message in a mailbox.

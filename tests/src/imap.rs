@@ -6,6 +6,8 @@ use std::{
     time::Duration,
 };
 
+use crate::patient;
+
 /// A session.
 pub struct Imap {
     stream: BufReader<TcpStream>,
@@ -15,7 +17,7 @@ impl Imap {
     /// Logs in to a server that accepts any password.
     pub fn login(address: SocketAddr, user: &str) -> Self {
         let stream = TcpStream::connect(address).unwrap();
-        stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+        stream.set_read_timeout(Some(patient(Duration::from_secs(30)))).unwrap();
         let mut imap = Self { stream: BufReader::new(stream) };
         let greeting = imap.line().0;
         assert!(greeting.starts_with("* OK"), "{greeting}");

@@ -2,11 +2,12 @@
 
 use std::{
     collections::{BTreeMap, HashSet},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use crate::{
     load::{Load, Tally},
+    patient, poll,
     sink::Maildir,
 };
 
@@ -22,7 +23,8 @@ const RECORDING: Duration = Duration::from_millis(500);
 /// in flight at that moment.
 pub fn harm(load: &Load, maildir: &mut Maildir, harm: impl FnOnce()) -> HashSet<String> {
     let filed: HashSet<String> = maildir.counts().into_keys().collect();
-    std::thread::sleep(RECORDING);
+    load.hurry_for(patient(RECORDING) * 2);
+    std::thread::sleep(patient(RECORDING));
     harm();
     load.tally().sent().difference(&filed).cloned().collect()
 }
@@ -30,22 +32,16 @@ pub fn harm(load: &Load, maildir: &mut Maildir, harm: impl FnOnce()) -> HashSet<
 /// Waits until all messages that were answered with 250 are at the sink, for at most [`ARRIVAL`].
 /// Returns the ids that arrived more than once, and how often.
 pub fn all_arrived(tally: &Tally, maildir: &mut Maildir) -> BTreeMap<String, usize> {
-    let start = Instant::now();
-    loop {
+    let mut missing: Vec<&String> = tally.taken.keys().collect();
+    let counts = poll(ARRIVAL, || {
         let counts = maildir.counts();
-        let missing: Vec<&String> =
-            tally.taken.keys().filter(|id| !counts.contains_key(*id)).collect();
-        if missing.is_empty() {
-            return counts.into_iter().filter(|(_, count)| *count > 1).collect();
-        }
-        assert!(
-            start.elapsed() < ARRIVAL,
-            "{} of {} did not arrive: {missing:?}",
-            missing.len(),
-            tally.taken.len()
-        );
-        std::thread::sleep(Duration::from_millis(500));
-    }
+        missing.retain(|id| !counts.contains_key(*id));
+        missing.is_empty().then_some(counts)
+    });
+    let Some(counts) = counts else {
+        panic!("{} of {} did not arrive: {missing:?}", missing.len(), tally.taken.len());
+    };
+    counts.into_iter().filter(|(_, count)| *count > 1).collect()
 }
 
 /// Checks that only messages that were in flight have duplicates.

@@ -8,13 +8,19 @@ use std::{
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     thread::JoinHandle,
-    time::{Duration, SystemTime},
+    time::{Duration, Instant, SystemTime},
 };
 
-use crate::{client::Client, sink::ID_FIELD};
+use crate::{client::Client, sink::ID_FIELD, wait_for};
 
 /// Pause after a refused connection or an error.
 const BACK_OFF: Duration = Duration::from_millis(100);
+/// Time for which a load keeps its pace after a wait, so that the next fault meets the full load.
+const FULL_PACE: Duration = Duration::from_secs(2);
+/// Pause of each client while the test waits for something other than mail.
+const RELAXED_PAUSE: Duration = Duration::from_millis(300);
+/// Maximum time for some more messages to be accepted.
+const PATIENCE: Duration = Duration::from_secs(300);
 /// Number of messages on one connection.
 const MESSAGES_PER_CONNECTION: usize = 20;
 
@@ -48,6 +54,8 @@ struct Shared {
     name: String,
     next: AtomicU64,
     pause: Duration,
+    /// The time at which the clients slow down.
+    relaxes: Mutex<Option<Instant>>,
     recipients: Vec<String>,
     tally: Mutex<Tally>,
 }
@@ -77,6 +85,7 @@ impl Load {
             name: name.to_owned(),
             next: AtomicU64::new(0),
             pause,
+            relaxes: Mutex::default(),
             recipients: recipients.iter().map(|&recipient| recipient.to_owned()).collect(),
             tally: Mutex::default(),
         });
@@ -107,13 +116,36 @@ impl Load {
         self.shared.tally.lock().unwrap().taken.len()
     }
 
+    /// Waits until `count` more messages have been answered with 250. Shortly afterwards, the
+    /// clients slow down until the next call: at their full pace, they keep a processor busy.
+    #[track_caller]
+    pub fn wait_for_more(&self, count: usize) {
+        let goal = self.taken() + count;
+        wait_for(&format!("{count} more messages to be accepted"), PATIENCE, || {
+            self.hurry_for(FULL_PACE);
+            (self.taken() >= goal).then_some(())
+        });
+    }
+
+    /// Lets the clients send at their full pace for this time, and slowly afterwards.
+    pub fn hurry_for(&self, time: Duration) {
+        *self.shared.relaxes.lock().unwrap() = Some(Instant::now() + time);
+    }
+
     /// Lets each client finish its message, and returns the results.
-    pub fn stop(self) -> Tally {
+    pub fn stop(mut self) -> Tally {
         self.shared.stop.store(true, Ordering::Relaxed);
-        for thread in self.threads {
+        for thread in self.threads.drain(..) {
             thread.join().unwrap();
         }
         self.shared.tally.lock().unwrap().clone()
+    }
+}
+
+impl Drop for Load {
+    /// The clients of a failed test must not send to the cluster of the next one.
+    fn drop(&mut self) {
+        self.shared.stop.store(true, Ordering::Relaxed);
     }
 }
 
@@ -126,7 +158,8 @@ impl Shared {
                 break;
             }
             self.message(&mut client)?;
-            std::thread::sleep(self.pause);
+            let is_relaxed = self.relaxes.lock().unwrap().is_some_and(|at| at < Instant::now());
+            std::thread::sleep(if is_relaxed { RELAXED_PAUSE } else { self.pause });
         }
         client.quit();
         Ok(())

@@ -7,7 +7,7 @@ use std::{
     thread,
 };
 
-use crate::cluster::PATIENCE;
+use crate::{cluster::PATIENCE, patient};
 
 /// A command or an answer: its letter and its data.
 pub type Packet = (u8, Vec<u8>);
@@ -79,7 +79,8 @@ impl Milter {
     /// Waits until all connections are closed, and returns the commands since the last call.
     pub fn heard(&self) -> Vec<Packet> {
         let state = self.state.lock().unwrap();
-        let waited = self.closed.wait_timeout_while(state, PATIENCE, |state| state.connections > 0);
+        let waited =
+            self.closed.wait_timeout_while(state, patient(PATIENCE), |state| state.connections > 0);
         let (mut state, waited) = waited.unwrap();
         assert!(!waited.timed_out(), "a connection to the milter is still open");
         std::mem::take(&mut state.heard)

@@ -2,27 +2,13 @@
 
 use std::{
     os::unix::process::CommandExt,
-    path::{Path, PathBuf},
+    path::Path,
     process::{Child, Command, Stdio},
     time::Duration,
 };
 
+pub use ppsw_kit::program;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group, test_kill_process};
-
-/// Returns the path of a program that was built with these tests: `target/PROFILE/NAME`. The caller
-/// is a test in `target/PROFILE/deps`, or another program beside it.
-pub fn program(name: &str) -> PathBuf {
-    let test = std::env::current_exe().unwrap();
-    let dir = test.parent().unwrap();
-    let dir = if dir.ends_with("deps") { dir.parent().unwrap() } else { dir };
-    let path = dir.join(name);
-    assert!(
-        path.exists(),
-        "{} is missing: run tests/run, or `cargo build --features tools` with the same profile before `cargo test`",
-        path.display()
-    );
-    path
-}
 
 /// A process that is killed when this is dropped.
 pub struct Guard(pub Child);
@@ -115,6 +101,20 @@ pub fn cpu_time(pid: u32) -> Duration {
         fields.split_whitespace().nth(number - 3).unwrap().parse().unwrap()
     };
     Duration::from_millis((ticks(14) + ticks(15)) * TICK_MS)
+}
+
+/// Returns a process and all its descendants.
+pub(crate) fn family(pid: u32) -> Vec<u32> {
+    let mut family = vec![pid];
+    let mut known = 0;
+    while known < family.len() {
+        let parent = family[known];
+        known += 1;
+        let path = format!("/proc/{parent}/task/{parent}/children");
+        let children = std::fs::read_to_string(path).unwrap_or_default();
+        family.extend(children.split_whitespace().filter_map(|pid| pid.parse::<u32>().ok()));
+    }
+    family
 }
 
 fn to_pid(pid: u32) -> Pid {

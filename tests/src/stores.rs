@@ -94,7 +94,10 @@ impl Cyrus {
     /// §4.4). It refuses NUL bytes, so those who deliver to it leave them out.
     pub fn keeps(content: &[u8]) -> Vec<u8> {
         let mut kept = without_field(content, "Return-Path");
-        kept.retain(|byte| *byte != 0);
+        // The search is much faster than `retain`, which matters for huge messages.
+        if kept.contains(&0) {
+            kept.retain(|byte| *byte != 0);
+        }
         kept
     }
 
@@ -232,12 +235,13 @@ fn make_mailboxes(address: SocketAddr) {
 fn undump(dump: &[u8]) -> Option<Vec<u8>> {
     let dump = dump.strip_suffix(b"\n")?;
     let mut content = Vec::with_capacity(dump.len() + dump.len() / 32);
-    for &byte in dump {
-        if byte == b'\n' {
-            content.push(b'\r');
-        }
-        content.push(byte);
+    let mut start = 0;
+    for end in memchr::memchr_iter(b'\n', dump) {
+        content.extend_from_slice(&dump[start..end]);
+        content.push(b'\r');
+        start = end;
     }
+    content.extend_from_slice(&dump[start..]);
     Some(content)
 }
 

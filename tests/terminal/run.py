@@ -12,7 +12,7 @@ import sys
 import termios
 import time
 
-PATIENCE = 30
+PATIENCE = 30 * float(os.environ.get("PPSW_PATIENCE", 1))
 
 
 def settings(terminal):

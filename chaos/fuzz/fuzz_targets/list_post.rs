@@ -49,7 +49,8 @@ fn for_members(
     settings: &Settings,
     author: Author,
 ) -> Vec<u8> {
-    let post = Post { head: content, eight_bit: !content.is_ascii(), id: "1", sender: "a@x.example" };
+    let post =
+        Post { head: content, eight_bit: !content.is_ascii(), id: "1", sender: "a@x.example" };
     let composed = compose(post, received, &LIST, settings, author);
     [&composed.before, &content[composed.body_start..], &composed.after].concat()
 }

@@ -3,9 +3,9 @@
 
 use std::io;
 
+use ppsw_base::UnixMs;
 use ppsw_fuzz::{MESSAGE, generate, with_stack};
 use ppsw_mail::message::{HeaderScan, field_values};
-use ppsw_spool::env::UnixMs;
 
 // The rest of `ppswd` would double the time of the build.
 #[path = "../../../node/src/tools/sendmail/aliases.rs"]

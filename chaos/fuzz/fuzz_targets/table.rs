@@ -11,7 +11,9 @@ use ppsw_policy::{
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
     // Nodes store tables in UTF-8.
     let Ok(data) = as_utf8(data.to_vec()) else { return };
-    for path in ["tables/t", "users/t", "patterns/t", "domains/d.example/aliases", "lists/l/members"] {
+    for path in
+        ["tables/t", "users/t", "patterns/t", "domains/d.example/aliases", "lists/l/members"]
+    {
         let files = BTreeMap::from([(path.to_owned(), data.clone())]);
         let Ok(tables) = Tables::from_files(&files) else { continue };
         let name = path.strip_prefix("tables/").unwrap_or(path);

@@ -21,7 +21,7 @@ pub(crate) const MEASURES: [Measure; 11] = [
     Measure { name: "replicated log, KiB", column: "log", noise: 8 << 10 },
     Measure { name: "message history, KiB", column: "history", noise: 0 },
     Measure { name: "policies and tables, KiB", column: "blobs", noise: 0 },
-    Measure { name: "learned state, KiB", column: "learned", noise: 0 },
+    Measure { name: "learned state (sled), KiB", column: "learned", noise: 0 },
     // Each of the three files is rewritten only after it has grown by 16 MiB.
     Measure { name: "local checkpoints, KiB", column: "indexes", noise: 3 * (16 << 10) },
     Measure { name: "other data, KiB", column: "other", noise: 64 },
@@ -38,6 +38,7 @@ pub(crate) fn take(operator: &Operator, day: u32) -> Sample {
     let count = |what: &str| fs::read_dir(format!("/proc/{}/{what}", node.pid)).unwrap().count();
     let metrics = http_get(node.http, "/metrics").map(|(_, text)| text).unwrap_or_default();
     let data = cluster.node_dir(UNDISTURBED).join("data");
+    // The sled database is in `learned`. Despite its name, `sled` holds the checkpoints.
     let parts =
         ["log", "history", "blobs", "learned", "sled"].map(|part| kibibytes(&data.join(part)));
     [

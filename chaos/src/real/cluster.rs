@@ -9,6 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use ppsw_kit::patient;
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -151,7 +152,7 @@ impl Cluster {
                 .arg(viewer),
         )?;
         self.start(1)?;
-        let until = Instant::now() + START_MAX;
+        let until = Instant::now() + patient(START_MAX);
         let token = loop {
             match self.ctl(&["token", "create"]) {
                 Ok(answer) => break answer["token"].as_str().unwrap_or_default().to_owned(),
@@ -291,6 +292,7 @@ impl Cluster {
 
     /// Waits until every node is ready, and restarts those that end.
     pub(super) fn wait_ready(&mut self, max_wait: Duration) -> Result<(), HarnessError> {
+        let max_wait = patient(max_wait);
         let until = Instant::now() + max_wait;
         loop {
             self.supervise()?;

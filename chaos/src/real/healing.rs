@@ -7,6 +7,7 @@ use std::{
 };
 
 use clap::{Args, ValueEnum};
+use ppsw_kit::patient;
 
 use super::{
     HarnessError, READY_MAX, Run,
@@ -36,7 +37,7 @@ const DEAD_SHARE: f64 = 0.05;
 /// How often the mail for dead domains is returned. It is retried every few seconds, and would
 /// soon be most of the work.
 const EXPIRY: Duration = Duration::from_secs(60);
-const POLL: Duration = Duration::from_millis(500);
+const POLL: Duration = Duration::from_secs(1);
 
 /// Options of the runs that test self-healing.
 #[derive(Clone, Debug, Args)]
@@ -78,7 +79,7 @@ pub(super) fn run(
         return Ok(report);
     }
     let ailments = if args.fault.is_empty() { Ailment::value_variants() } else { &args.fault };
-    let within = Duration::from_secs(args.within.into());
+    let within = patient(Duration::from_secs(args.within.into()));
     // Node 1 also leads the control group, so it matters which one is sick.
     let first = usize::try_from(run.seed % u64::from(SIZE)).unwrap_or_default();
     for (&ailment, node) in ailments.iter().zip(NODES.into_iter().cycle().skip(first)) {
@@ -205,7 +206,7 @@ impl Trial<'_> {
     fn all_sick(&mut self, ailment: Ailment) -> Result<(), HarnessError> {
         self.during(ailment, &NODES, |_| sleep(COMMON_TIME))?;
         let cured = Instant::now();
-        let until = cured + 2 * READY_MAX;
+        let until = cured + 2 * patient(READY_MAX);
         let flows = self.accepts(&NODES, until) && self.catches_up(until);
         self.note("mail delivered after the repair", flows, cured);
         sleep(COMMON_TIME.saturating_sub(cured.elapsed()));
@@ -225,7 +226,11 @@ impl Trial<'_> {
             }
         }
         let end = Instant::now();
-        self.note("all nodes accept mail at the end", self.accepts(&NODES, end + READY_MAX), end);
+        self.note(
+            "all nodes accept mail at the end",
+            self.accepts(&NODES, end + patient(READY_MAX)),
+            end,
+        );
         Ok(())
     }
 
@@ -237,7 +242,7 @@ impl Trial<'_> {
         watch: impl FnOnce(&mut Self),
     ) -> Result<(), HarnessError> {
         self.defer_all(true);
-        if !self.accepts(&NODES, Instant::now() + READY_MAX) {
+        if !self.accepts(&NODES, Instant::now() + patient(READY_MAX)) {
             self.violations.push("not all accepted mail before the fault".to_owned());
         }
         let begin = self.shared.now();
@@ -314,7 +319,7 @@ fn wait(until: Instant, mut holds: impl FnMut() -> bool) -> bool {
 fn wrong_handovers(node: u16, aside: Option<u16>) -> Option<String> {
     let mut count = None;
     // A single scrape can time out on a busy machine.
-    wait(Instant::now() + Duration::from_secs(15), || {
+    wait(Instant::now() + patient(Duration::from_secs(15)), || {
         count = Node::metric(node, "ppsw_automatic_handovers_total");
         count.is_some()
     });

@@ -6,6 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use ppsw_kit::patient;
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -177,7 +178,7 @@ fn voted_in(status: &Value, node: &Value) -> Vec<Value> {
 
 /// Waits for a condition, and returns whether it became true in time.
 fn until(limit: Duration, mut condition: impl FnMut() -> bool) -> bool {
-    let end = Instant::now() + limit;
+    let end = Instant::now() + patient(limit);
     while !condition() {
         if Instant::now() > end {
             return false;

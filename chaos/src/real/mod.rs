@@ -34,6 +34,7 @@ use std::{
 };
 
 use clap::Args;
+use ppsw_kit::patient;
 
 use crate::report::{Report, Row};
 use carriers::Carriers;
@@ -330,8 +331,9 @@ impl Run<'_> {
             if left != Some(0) {
                 last_mail = Instant::now();
             }
-            let is_over = left == Some(0) && (missing == 0 || last_mail.elapsed() > EMPTY_MAX);
-            if is_over || begin.elapsed() > DRAIN_MAX {
+            let is_over =
+                left == Some(0) && (missing == 0 || last_mail.elapsed() > patient(EMPTY_MAX));
+            if is_over || begin.elapsed() > patient(DRAIN_MAX) {
                 println!(
                     "  {:7.2} drained in {:.1?}",
                     self.shared.now().as_secs_f64(),

@@ -7,6 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use ppsw_kit::patient;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use rustix::process::Signal;
 
@@ -372,7 +373,7 @@ impl<'a> Nemesis<'a> {
         }
         let node = rolling.next;
         rolling.next += 1;
-        rolling.waiting = Some((node, Instant::now() + ROLLING_STEP_MAX));
+        rolling.waiting = Some((node, Instant::now() + patient(ROLLING_STEP_MAX)));
         self.cluster.terminate(node);
         Ok(())
     }

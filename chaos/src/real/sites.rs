@@ -6,6 +6,7 @@ use std::{
 };
 
 use clap::ValueEnum;
+use ppsw_kit::patient;
 use serde_json::Value;
 
 use super::{
@@ -160,8 +161,8 @@ pub(super) fn wait_placed(
             }
             Err(error) => error.to_string(),
         };
-        if begin.elapsed() > READY_MAX {
-            return Err(HarnessError::NotReady { seconds: READY_MAX.as_secs(), reasons });
+        if begin.elapsed() > patient(READY_MAX) {
+            return Err(HarnessError::NotReady { seconds: patient(READY_MAX).as_secs(), reasons });
         }
         thread::sleep(POLL);
     }

@@ -7,6 +7,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use ppsw_kit::patient;
+
 use super::{
     HarnessError,
     disk::write,
@@ -64,7 +66,7 @@ impl Wan {
         let begin = Instant::now();
         while !process::run(Command::new("ip").args(["link", "show", DEVICE]))?.contains("LOWER_UP")
         {
-            if begin.elapsed() > START_MAX {
+            if begin.elapsed() > patient(START_MAX) {
                 let reason = format!("it has not opened {DEVICE}; see {}", log.display());
                 return Err(HarnessError::Program { command: format!("{command:?}"), reason });
             }

@@ -3,10 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use ppsw_spool::{
-    env::Clock as _,
-    queue::{AcceptError, Envelope, Quarantine, Recipient},
-};
+use ppsw_base::{Clock as _, Envelope, Quarantine, Recipient};
+use ppsw_spool::queue::AcceptError;
 use rand::Rng as _;
 
 use super::{

@@ -7,8 +7,8 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
+use ppsw_base::{NodeId, PartitionId};
 use ppsw_spool::{
-    NodeId, PartitionId,
     env::sim::{Lies, SimDisk},
     group::{Group, GroupStatus},
 };

@@ -4,14 +4,12 @@
 use std::{io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use ppsw_base::{Clock as _, Envelope, NodeId, PartitionId, Recipient, UnixMs};
 use ppsw_spool::{
-    NodeId, PartitionId,
-    env::{Clock as _, UnixMs},
     group::ProposeError,
     log::LogError,
     queue::{
-        Attempt, Created, Delivered, Envelope, Outcome, Partition, QueuedMessage, Recipient,
-        RecordError, Turn, Verdict,
+        Attempt, Created, Delivered, Outcome, Partition, QueuedMessage, RecordError, Turn, Verdict,
     },
 };
 use rand::Rng as _;

@@ -8,8 +8,8 @@ use std::{
     time::Duration,
 };
 
+use ppsw_base::NodeId;
 use ppsw_spool::{
-    NodeId,
     group::{GroupId, GroupStatus},
     log::{Entry, Log, LogError, Position},
 };

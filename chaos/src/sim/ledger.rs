@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use ppsw_spool::{NodeId, PartitionId, queue::MessageId};
+use ppsw_base::{MessageId, NodeId, PartitionId};
 
 use crate::{
     checker::{Answer, BodyHash, Delivery, Fault, History, Item, Verdict},

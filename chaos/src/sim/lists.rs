@@ -4,13 +4,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use ppsw_base::{Clock as _, Envelope, Quarantine, Recipient};
 use ppsw_spool::{
-    env::Clock as _,
     group::ProposeError,
-    queue::{
-        Attempt, Created, Delivered, Envelope, Outcome, Partition, Quarantine, QueuedMessage,
-        Recipient, RecordError, Verdict,
-    },
+    queue::{Attempt, Created, Delivered, Outcome, Partition, QueuedMessage, RecordError, Verdict},
 };
 use rand::Rng as _;
 

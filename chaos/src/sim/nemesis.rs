@@ -2,7 +2,8 @@
 
 use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
 
-use ppsw_spool::{NodeId, PartitionId, env::sim::DiskFault};
+use ppsw_base::{NodeId, PartitionId};
+use ppsw_spool::env::sim::DiskFault;
 use rand::{Rng as _, rngs::StdRng, seq::IndexedRandom as _};
 use turmoil::Sim;
 

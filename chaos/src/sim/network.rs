@@ -11,10 +11,8 @@ use std::{
 };
 
 use hyper_util::rt::TokioIo;
-use ppsw_spool::{
-    NodeId,
-    group::{Dial, PeerChannel},
-};
+use ppsw_base::NodeId;
+use ppsw_spool::group::{Dial, PeerChannel};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::{
     Channel, Endpoint, Uri,

@@ -7,8 +7,8 @@ use std::{
     time::Duration,
 };
 
+use ppsw_base::NodeId;
 use ppsw_spool::{
-    NodeId,
     env::sim::SimDisk,
     group::{Groups, Timing},
     log::{Driver, Log, LogError, Options},

@@ -10,12 +10,12 @@ use std::{
 };
 
 use memchr::memmem;
+use ppsw_base::{MessageId, NodeId, PartitionId};
 use ppsw_spool::{
-    NodeId, PartitionId,
     env::sim::SimDisk,
     group::Reply,
     log::LogError,
-    queue::{Damage, Import, MessageId, Salvage, Salvaged},
+    queue::{Damage, Import, Salvage, Salvaged},
 };
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 use tokio::time::sleep;

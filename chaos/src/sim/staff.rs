@@ -3,10 +3,8 @@
 
 use std::time::Duration;
 
-use ppsw_spool::{
-    env::Clock as _,
-    queue::{Created, Delivered, Outcome, Partition, Quarantine, QueuedMessage, Verdict},
-};
+use ppsw_base::{Clock as _, Quarantine};
+use ppsw_spool::queue::{Created, Delivered, Outcome, Partition, QueuedMessage, Verdict};
 use rand::Rng as _;
 use tokio::time::sleep;
 

@@ -9,11 +9,11 @@ use std::{
     time::{Duration, Instant},
 };
 
+use ppsw_base::{Clock, MessageId, NodeId, PartitionId, UnixMs};
 use ppsw_spool::{
-    NodeId, PartitionId,
-    env::{Clock, UnixMs, sim::SimDisk},
+    env::sim::SimDisk,
     log::{Log, LogError},
-    queue::{MessageId, Salvage, Spool},
+    queue::{Salvage, Spool},
 };
 use rand::Rng as _;
 use tokio::time::sleep;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+pub(crate) use ppsw_base::units::duration_argument as duration;
 pub(crate) use ppsw_control::listing::{rfc3339, span};
 
 /// Selects messages by age.
@@ -35,16 +36,6 @@ pub(crate) fn time(text: &str) -> Result<Time, String> {
     })
 }
 
-/// Parses a duration.
-pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    if let Ok(seconds) = text.parse::<u64>() {
-        return Ok(Duration::from_secs(seconds));
-    }
-    humantime::parse_duration(text).map_err(|e| {
-        format!("{e}; expected a duration like 30s, 5m, 2h or 1d, or a number of seconds")
-    })
-}
-
 /// Parses an age: `2h` means older than two hours, `-2h` younger.
 pub(crate) fn age(text: &str) -> Result<Age, String> {
     match text.strip_prefix('-') {
@@ -72,7 +63,7 @@ pub(crate) fn clock(unix_ms: u64) -> String {
 
 /// The time of this machine.
 pub(crate) fn now_ms() -> u64 {
-    use ppsw_spool::env::{Clock, SystemClock};
+    use ppsw_base::{Clock, SystemClock};
     SystemClock.now().0
 }
 

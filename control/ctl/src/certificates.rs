@@ -5,12 +5,13 @@ use std::{
     time::Duration,
 };
 
+use data_encoding::HEXLOWER;
+use ppsw_base::{Clock as _, SystemClock};
 use ppsw_control::state::certificates::{names, order_ms, waiting};
 use ppsw_proto::control::{
     AcmeSettings, IssuedCertificate, ListCertificatesRequest, OrderCertificateRequest,
     RemoveCertificateRequest, ServerCertificate, SetCertificateRequest,
 };
-use ppsw_spool::env::{Clock as _, SystemClock};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -134,8 +135,7 @@ fn all_names(certificate: &ServerCertificate) -> Vec<&str> {
 
 /// Returns the content of the TLSA record for the key of a certificate.
 fn tlsa(issued: &IssuedCertificate) -> String {
-    let digits = issued.key_sha256.iter().map(|byte| format!("{byte:02x}"));
-    format!("3 1 1 {}", Vec::from_iter(digits).concat())
+    format!("3 1 1 {}", HEXLOWER.encode(&issued.key_sha256))
 }
 
 fn show(certificate: &ServerCertificate) {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ppsw_base::units::format_duration;
 use ppsw_proto::control::{DestinationReply, DestinationRequest, Remembered};
 use serde_json::{Value, json};
 
@@ -50,7 +51,7 @@ pub(crate) async fn run(
 
 fn line(entry: &Remembered, is_forgotten: bool) -> String {
     let Remembered { node, kind, subject, reason, seconds_left } = entry;
-    let left = humantime::format_duration(Duration::from_secs(*seconds_left));
+    let left = format_duration(Duration::from_secs(*seconds_left));
     let state = match kind.as_str() {
         _ if is_forgotten => "forgotten".to_owned(),
         "down" => format!("next probe in {left}"),

@@ -1,12 +1,13 @@
 //! `dns records|check|reports`.
 
 use comfy_table::{Table, presets};
+use ppsw_base::units::counted;
 use ppsw_proto::control::{
     CheckDnsRequest, DnsFinding, DnsRecordsRequest, ReportedSource, dns_finding::State,
 };
 use serde_json::{Value, json};
 
-use crate::{Failure, address::Admin, args::DnsCommand, plural::counted};
+use crate::{Failure, address::Admin, args::DnsCommand};
 
 pub(crate) async fn run(
     admin: &mut Admin,

@@ -3,7 +3,8 @@
 use std::process::ExitCode;
 
 use comfy_table::{Table, presets};
-use ppsw_control::versions::canonical;
+use ppsw_base::units::counted;
+use ppsw_mail::canonical;
 use ppsw_proto::control::{
     CheckDomainRequest, DomainInfo, FetchDomainRequest, HttpsDomain, ListDomainsRequest, LiveFile,
     Problem, SetHttpsRequest, UnsetHttpsRequest, fetch_domain_reply::Result as Fetched,
@@ -16,7 +17,6 @@ use crate::{
     address::{Admin, read},
     age::rfc3339,
     args::SetDomain,
-    plural::counted,
     tables,
 };
 

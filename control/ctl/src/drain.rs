@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ppsw_base::units::counted;
 use ppsw_control::state::{Survival, UnsafeStop};
 use ppsw_proto::control::{
     DrainProgress, DrainRequest, NodeStatus, StatusReply, UndrainRequest, drain_progress::Phase,
@@ -12,9 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::{
     Failure,
     address::{self, Cluster},
-    names,
-    plural::counted,
-    status,
+    names, status,
 };
 
 /// Interval between two status requests.

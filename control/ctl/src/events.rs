@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use ppsw_base::{Clock as _, SystemClock};
 use ppsw_proto::control::{Event, EventsPage, EventsRequest};
-use ppsw_spool::env::{Clock as _, SystemClock};
 use serde_json::{Map, Value};
 use tokio::time::{sleep, timeout};
 

@@ -1,6 +1,7 @@
 //! `status --log`: the sizes of the nodes' logs, and what keeps old segments from being deleted.
 
 use comfy_table::{Table, presets};
+use ppsw_base::units::{counted, format_size};
 use ppsw_proto::control::{KeptLog, LogRequest, NodeLog, kept_log::Reason};
 use serde_json::{Value, json};
 
@@ -29,10 +30,10 @@ fn length_table(nodes: &[NodeLog]) -> Table {
         table.add_row([
             node.node.to_string(),
             node.segments.to_string(),
-            size(node.bytes),
-            size(node.live_bytes),
-            size(node.bound_bytes),
-            size(node.free_bytes),
+            format_size(node.bytes),
+            format_size(node.live_bytes),
+            format_size(node.bound_bytes),
+            format_size(node.free_bytes),
         ]);
     }
     table
@@ -48,7 +49,7 @@ fn kept_table(nodes: &[NodeLog]) -> Table {
                 node.node.to_string(),
                 group(kept.group),
                 kept.segments.to_string(),
-                size(kept.bytes),
+                format_size(kept.bytes),
                 needed_for(kept),
             ]);
         }
@@ -64,10 +65,7 @@ fn needed_for(kept: &KeptLog) -> String {
         Some(Reason::Upload(id)) => format!("message {id}, still being received"),
         Some(Reason::History(_)) => "recent entries".to_owned(),
         Some(Reason::Checkpoint(entries)) => {
-            format!(
-                "nothing; the next checkpoint frees {}",
-                crate::plural::counted(entries, "entry")
-            )
+            format!("nothing; the next checkpoint frees {}", counted(entries, "entry"))
         }
         Some(Reason::Voter(voter)) => match voter.silent_ms {
             Some(ms) => {
@@ -121,15 +119,6 @@ fn kept_json(kept: &KeptLog) -> Value {
     })
 }
 
-/// Formats a size in its largest unit.
-fn size(bytes: u64) -> String {
-    let units = [("GiB", 1_u64 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
-    match units.iter().find(|(_, unit)| bytes >= *unit) {
-        Some((name, unit)) => format!("{:.1} {name}", bytes as f64 / *unit as f64),
-        None => format!("{bytes} B"),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -137,7 +126,7 @@ mod tests {
     #[test]
     fn sizes_and_reasons_are_formatted() {
         assert_eq!(
-            (size(0), size(1 << 10), size(3 << 29)),
+            (format_size(0), format_size(1 << 10), format_size(3 << 29)),
             ("0 B".into(), "1.0 KiB".into(), "1.5 GiB".into())
         );
         let message = ppsw_proto::control::KeptMessage {

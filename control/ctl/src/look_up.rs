@@ -2,10 +2,11 @@
 
 use std::process::ExitCode;
 
+use ppsw_base::units::counted;
 use ppsw_proto::control as pb;
 use serde_json::{Value, json};
 
-use crate::{Failure, address::Admin, plural::counted};
+use crate::{Failure, address::Admin};
 
 /// Exit code 1 if there is no such entry.
 pub(crate) async fn get(

@@ -32,7 +32,6 @@ mod node;
 mod offline;
 mod operate;
 mod pages;
-mod plural;
 mod policy;
 mod postfix;
 mod preview;

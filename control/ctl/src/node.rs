@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ppsw_base::units::{counted, format_duration};
 use ppsw_control::{state::node_names, unknown_partitions};
 use ppsw_proto::control::{
     RebuiltPartition, RemoveNodeRequest, SetPlacementRequest, Settings, StatusReply,
@@ -13,9 +14,7 @@ use crate::{
     Failure,
     address::{self, Admin, Cluster},
     drain::{POLL, poll_status},
-    names,
-    plural::counted,
-    status,
+    names, status,
 };
 
 /// A request to remove a node.
@@ -130,7 +129,7 @@ fn show(settings: Settings, as_json: bool) {
     if as_json {
         say!("{}", json!({ "voters": voters, "replace_after_ms": replace_after_ms }));
     } else {
-        let time = humantime::format_duration(Duration::from_millis(replace_after_ms));
+        let time = format_duration(Duration::from_millis(replace_after_ms));
         say!("voters per partition: {voters}");
         say!("unreachable nodes are replaced after: {time}");
     }

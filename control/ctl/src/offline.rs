@@ -2,6 +2,7 @@
 
 use std::{path::Path, process::ExitCode, sync::Arc};
 
+use ppsw_base::units::counted;
 use ppsw_mail::message::clean;
 use ppsw_policy::{
     Configuration, Problem,
@@ -13,7 +14,7 @@ use ppsw_policy::{
 };
 use serde_json::{Value, json};
 
-use crate::{Failure, args::PolicyTest, import::Import, plural::counted};
+use crate::{Failure, args::PolicyTest, import::Import};
 
 /// Compiles the policy and the tables of a directory.
 pub(crate) fn configuration(dir: &Path) -> Result<Arc<Configuration>, Failure> {

@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use ppsw_base::units::counted;
 use ppsw_control::{Verb, Wanted};
 use ppsw_proto::control::{OperateRequest, Operated};
 use serde_json::{Value, json};
@@ -10,7 +11,6 @@ use crate::{
     Failure,
     address::Admin,
     args::{QueueCommand, Selection},
-    plural::counted,
     preview::{self, Plan, Preview},
     queue, standing,
 };
@@ -150,10 +150,7 @@ fn item_json(item: &Operated) -> Value {
 
 fn line(item: &Operated, past: &str) -> String {
     match item.refused.as_str() {
-        "" => {
-            let s = if item.recipients == 1 { "" } else { "s" };
-            format!("{}: {past}, {} recipient{s}", item.id, item.recipients)
-        }
+        "" => format!("{}: {past}, {}", item.id, counted(item.recipients, "recipient")),
         why => format!("{}: not {past}: {why}", item.id),
     }
 }

@@ -1,10 +1,13 @@
 //! `completions` and `man`.
 
-use std::path::Path;
+use std::{
+    io::{self, Write as _},
+    path::Path,
+};
 
-use clap::CommandFactory;
+use clap::{Command, CommandFactory};
 use clap_complete::Shell;
-use ppsw_policy::pages;
+use ppsw_policy::files;
 use serde_json::json;
 
 use crate::{Failure, args::Args};
@@ -12,17 +15,38 @@ use crate::{Failure, args::Args};
 const NAME: &str = "ppswctl";
 
 pub(crate) fn completions(shell: Shell) {
-    pages::completions(Args::command(), NAME, shell);
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut Args::command(), NAME, &mut script);
+    // Fails if standard output is closed early.
+    let _ = io::stdout().lock().write_all(&script);
 }
 
 /// `DIR/ppswctl.1`, `ppswctl-queue.1`, `ppswctl-queue-hold.1`, ...
 pub(crate) fn man(dir: &Path, as_json: bool) -> Result<(), Failure> {
-    let written = pages::man(Args::command(), NAME, dir)
+    let mut command = Args::command().name(NAME);
+    command.build();
+    let mut written = Vec::new();
+    page(&command, NAME, dir, &mut written)
         .map_err(|error| Failure::Usage(format!("{}: {error}", dir.display())))?;
     if as_json {
         say!("{}", json!({ "pages": written }));
     } else {
         say!("{} man pages written", written.len());
     }
+    Ok(())
+}
+
+fn page(command: &Command, name: &str, dir: &Path, written: &mut Vec<String>) -> io::Result<()> {
+    let shown = |command: &&Command| command.get_name() != "help" && !command.is_hide_set();
+    for subcommand in command.get_subcommands().filter(shown) {
+        page(subcommand, &format!("{name}-{}", subcommand.get_name()), dir, written)?;
+    }
+    // The name on the page includes the parent commands.
+    let titled = command.clone().name(name.to_owned());
+    let mut page = Vec::new();
+    clap_mangen::Man::new(titled).section("1").render(&mut page)?;
+    let file = format!("{name}.1");
+    files::write(&dir.join(&file), &page)?;
+    written.push(file);
     Ok(())
 }

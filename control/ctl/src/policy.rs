@@ -2,7 +2,6 @@
 
 use std::{collections::BTreeMap, path::Path, process::ExitCode};
 
-use bytes::Bytes;
 use ppsw_policy::{
     Configuration, Problem, faults_of, passwords,
     tables::{TableError, Tables},
@@ -21,6 +20,9 @@ pub(crate) async fn check(dir: &Path, as_json: bool) -> ExitCode {
     };
     let problems = Configuration::problems_of(&loaded).await;
     import.print_warnings();
+    if let Ok(files) = &files {
+        warn_of_hashes(files);
+    }
     let mut faults = import.errors;
     faults.extend(files.iter().flat_map(faults_of));
     if as_json {
@@ -46,11 +48,13 @@ pub(crate) async fn check(dir: &Path, as_json: bool) -> ExitCode {
     if problems.is_empty() && faults.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Names the users who cannot log in. A push goes on, so that one bad hash does not hold up all other changes.
-pub(crate) fn warn_of_hashes(files: &BTreeMap<String, Bytes>) {
+/// Names the users who cannot log in. This is no error, because sites lock users with words such as
+/// `x`, and one bad hash must not hold up all other changes.
+pub(crate) fn warn_of_hashes(files: &BTreeMap<String, impl AsRef<[u8]>>) {
     let table = files.get_key_value(passwords::TABLE);
-    let table = BTreeMap::from_iter(table.map(|(path, content)| (path.clone(), content.to_vec())));
-    // The node reports a table that cannot be read.
+    let table =
+        BTreeMap::from_iter(table.map(|(path, content)| (path.clone(), content.as_ref().to_vec())));
+    // A table that cannot be read is reported when the policy is loaded.
     for fault in Tables::from_files(&table).iter().flat_map(passwords::faults) {
         eprintln!("warning: {fault}");
     }

@@ -6,11 +6,12 @@ use std::{
     process::ExitCode,
 };
 
+use ppsw_base::units::counted;
 use ppsw_policy::{files, limits::TABLE_BYTES_MAX};
 use ppsw_postfix::{Directory, Finding, Imported, REPORT, Severity};
 use serde_json::{Value, json};
 
-use crate::{Failure, plural::counted};
+use crate::Failure;
 
 struct Folder {
     path: PathBuf,

@@ -7,10 +7,13 @@ use std::{
     time::{Duration, Instant},
 };
 
+use ppsw_base::{
+    Clock as _, SystemClock,
+    units::{counted, format_duration},
+};
 use ppsw_control::{Pattern, Verb};
 use ppsw_mail::AddrSpec;
 use ppsw_proto::control::{QueueFilter, QueueItem, QueueRecipient, QueueRequest};
-use ppsw_spool::env::{Clock as _, SystemClock};
 use serde_json::json;
 use tokio::task::spawn_blocking;
 
@@ -18,7 +21,6 @@ use crate::{
     Failure,
     address::Admin,
     gaps::{Gaps, LeadersBefore},
-    plural::counted,
 };
 
 /// Whether a user can be asked to confirm.
@@ -110,7 +112,7 @@ impl Preview {
             Some(duration) => format!(
                 "For {}, each matching message {will} be {past}{to} when its delivery is due. \
                  The queue now has {totals} that match.",
-                humantime::format_duration(duration)
+                format_duration(duration)
             ),
         }
     }

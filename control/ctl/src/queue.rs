@@ -3,6 +3,7 @@
 use std::io::{self, Write as _};
 
 use comfy_table::{Table, presets};
+use ppsw_base::units::counted;
 use ppsw_control::{
     Pattern,
     listing::{address, item_json, item_lines},
@@ -20,9 +21,7 @@ use crate::{
     age::{Age, now_ms, rfc3339, span},
     args::Filter,
     gaps::{Gaps, LeadersBefore},
-    mail_log,
-    plural::counted,
-    status,
+    mail_log, status,
 };
 
 /// A list is requested again when a partition has changed its leader meanwhile, up to this many times.

@@ -4,6 +4,7 @@ mod health;
 
 use std::{collections::BTreeSet, process::Stdio, time::Duration};
 
+use ppsw_base::units::counted;
 use ppsw_control::state::{Layout, Survival, UnsafeStop};
 use ppsw_proto::control::{NodeStatus, StatusReply};
 use serde_json::json;
@@ -79,7 +80,7 @@ pub(crate) async fn restart(
     if as_json {
         say!("{}", json!({ "restarted": nodes }));
     } else {
-        say!("{} restarted", crate::plural::counted(nodes.len(), "node"));
+        say!("{} restarted", counted(nodes.len(), "node"));
     }
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! `soft-bounce`: a standing rule that turns rejections and bounces into deferrals.
 
-use ppsw_control::state::{REHEARSAL_LEVEL, require_level};
+use ppsw_base::levels::REHEARSAL_LEVEL;
+use ppsw_control::state::require_level;
 use ppsw_proto::control::{AddStandingRequest, CancelStandingRequest};
 use serde_json::json;
 

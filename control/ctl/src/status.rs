@@ -1,6 +1,7 @@
 //! `status` and `node list`.
 
 use comfy_table::{Table, presets};
+use ppsw_base::{Clock as _, SystemClock};
 use ppsw_control::{
     expiry, kept, no_leader,
     state::{Survival, fitness},
@@ -10,7 +11,6 @@ use ppsw_proto::control::{
     BusySender, BusySenders, CertificateInfo, GroupStatus, NodeStatus, StandingRule, StatusReply,
     StatusRequest,
 };
-use ppsw_spool::env::{Clock as _, SystemClock};
 use serde_json::{Value, json};
 
 use crate::{Failure, address::Admin, age::rfc3339, impact, names};

@@ -4,10 +4,9 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use comfy_table::{Table, presets};
-use ppsw_control::{
-    client,
-    versions::{canonical_path, is_table_path},
-};
+use ppsw_base::units::counted;
+use ppsw_control::{client, versions::is_table_path};
+use ppsw_mail::canonical_path;
 use ppsw_policy::{files, limits::TABLE_BYTES_MAX};
 use ppsw_proto::control::{
     self as pb, activate_reply::Result as Done, activation::Kind, file_diff::Kind as FileKind,
@@ -20,7 +19,6 @@ use crate::{
     age::rfc3339,
     impact,
     import::Import,
-    plural::counted,
     unpushed::{self, Side, normalize},
 };
 

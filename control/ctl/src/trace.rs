@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ppsw_base::units::counted;
 use ppsw_control::Pattern;
 use ppsw_proto::control::{TraceLine, TracePage, TraceRequest, trace_line::Way};
 use serde_json::{Value, json};
@@ -78,7 +79,7 @@ fn print_lost(node: u64, lost: u64, as_json: bool) {
     if lost > 0 && as_json {
         say!("{}", json!({ "node": node, "lost": lost }));
     } else if lost > 0 {
-        say!("node-{node}: {} lost", crate::plural::counted(lost, "line"));
+        say!("node-{node}: {} lost", counted(lost, "line"));
     }
 }
 

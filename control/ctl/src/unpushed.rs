@@ -6,10 +6,8 @@ use std::{
 };
 
 use bytes::Bytes;
-use ppsw_control::{
-    client,
-    state::{REHEARSAL_LEVEL, require_level},
-};
+use ppsw_base::levels::REHEARSAL_LEVEL;
+use ppsw_control::{client, state::require_level};
 use ppsw_policy::{POLICY, offline::Simulator, tables::tidy};
 use ppsw_proto::control::FileRef;
 

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use comfy_table::{Table, presets};
-use ppsw_control::state::canonical_user;
+use ppsw_mail::canonical_user;
 use ppsw_proto::control::{
     ListLocksRequest, LockUserRequest, QueueRequest, UnlockUserRequest, UserLock,
 };

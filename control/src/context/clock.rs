@@ -2,10 +2,10 @@
 
 use std::time::Instant;
 
-use ppsw_spool::env::{Clock, UnixMs};
+use ppsw_base::{Clock, MutexExt as _, UnixMs};
 
 use super::Context;
-use crate::{state::clocks::Verdict, sync::MutexExt as _};
+use crate::state::clocks::Verdict;
 
 /// The wall clock has jumped if it departs from the monotonic one by more milliseconds than this.
 const JUMP_MS: u64 = 5_000;

@@ -3,11 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use ppsw_base::NodeId;
 use ppsw_proto::control::{self as pb, command::Change};
-use ppsw_spool::{
-    NodeId,
-    group::{ProposeError, Reply},
-};
+use ppsw_spool::group::{ProposeError, Reply};
 use tokio::time::{sleep, timeout};
 use tonic::Code;
 

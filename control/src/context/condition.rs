@@ -5,17 +5,11 @@ use std::{
     time::{Duration, Instant},
 };
 
+use ppsw_base::{MutexExt as _, NodeId, levels::HEALING_LEVEL};
 use ppsw_proto::control::{self as pb, FaultKind};
-use ppsw_spool::NodeId;
 
 use super::Context;
-use crate::{
-    state::{
-        HEALING_LEVEL,
-        fitness::{Checkups, Fitness, falls_short},
-    },
-    sync::MutexExt as _,
-};
+use crate::state::fitness::{Checkups, Fitness, falls_short};
 
 /// How long a scanner is tested after it has failed on any node.
 const SCANNER_WATCHED: Duration = Duration::from_secs(60);

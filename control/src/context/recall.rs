@@ -1,11 +1,9 @@
 //! The cluster as this node last knew it. Operators see it until the control group answers, which may need other nodes
 //! that are down.
 
+use ppsw_base::{NodeId, PartitionId};
 use ppsw_proto::control as pb;
-use ppsw_spool::{
-    NodeId, PartitionId,
-    group::{Group, Machine as _},
-};
+use ppsw_spool::group::{Group, Machine as _};
 
 use crate::{
     identity::AddressBook,

@@ -1,7 +1,9 @@
 //! The part that this node plays: whether it is a witness, and where it votes.
 
+use ppsw_base::levels::SITE_LEVEL;
+
 use super::Context;
-use crate::state::{SITE_LEVEL, State};
+use crate::state::State;
 
 impl Context {
     /// Whether this node takes no mail and leads nothing. The other nodes learn that a moment after its start.

@@ -14,8 +14,8 @@ use futures::{
     Stream, StreamExt,
     stream::{self, BoxStream},
 };
+use ppsw_base::{MutexExt as _, NodeId};
 use ppsw_proto::control as pb;
-use ppsw_spool::NodeId;
 use tokio::{
     sync::{
         OwnedSemaphorePermit, Semaphore,
@@ -25,7 +25,7 @@ use tokio::{
 };
 use tonic::Status;
 
-use crate::{limits, sync::MutexExt as _};
+use crate::limits;
 
 /// Past events that a node keeps in memory: some days of a quiet cluster, or one bad night.
 const EVENTS_MAX: usize = 1_000;

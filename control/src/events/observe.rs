@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use ppsw_base::PartitionId;
 use ppsw_proto::control::{self as pb, drain_progress::Phase};
-use ppsw_spool::PartitionId;
 use tokio::time::sleep;
 
 use super::{EventKind, changes};

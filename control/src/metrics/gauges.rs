@@ -5,8 +5,8 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use metrics::gauge;
+use ppsw_base::NodeId;
 use ppsw_spool::{
-    NodeId,
     group::{Group, GroupStatus},
     queue::{MessageState, Partition},
 };

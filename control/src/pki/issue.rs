@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use futures::{FutureExt as _, future::BoxFuture};
+use ppsw_base::NodeId;
 use ppsw_proto::control::{self as pb, node_client::NodeClient};
-use ppsw_spool::NodeId;
 use tonic::{Response, Status, transport::Channel};
 
 use crate::{

@@ -15,9 +15,10 @@ mod verify;
 
 use std::time::Duration;
 
+use data_encoding::HEXLOWER;
 use jiff::{Timestamp, ToSpan, tz::TimeZone};
+use ppsw_base::{NodeId, UnixMs};
 use ppsw_proto::control as pb;
-use ppsw_spool::{NodeId, env::UnixMs};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
     DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData,
@@ -193,7 +194,7 @@ impl Authority {
     pub(crate) fn successor(&self, now: UnixMs) -> Result<Successor, PkiError> {
         let key = KeyPair::generate()?;
         // Names of CAs must differ: verifiers look for an issuer by name.
-        let id: String = hex(&Sha256::digest(key.public_key_raw())).chars().take(8).collect();
+        let id = HEXLOWER.encode(&Sha256::digest(key.public_key_raw())[..4]);
         let name = format!("ppswitch cluster {} CA {id}", self.cluster);
         let params = ca_params(&self.cluster, &name, now);
         Ok(Successor {
@@ -442,17 +443,7 @@ fn milliseconds(seconds: i64) -> UnixMs {
 }
 
 fn fingerprint_der(der: &[u8]) -> String {
-    hex(&Sha256::digest(der))
-}
-
-/// Returns the bytes in lower-case hexadecimal.
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    use std::fmt::Write as _;
-    bytes.iter().fold(String::with_capacity(bytes.len() * 2), |mut text, byte| {
-        // Writing to a string can't fail.
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
+    HEXLOWER.encode(&Sha256::digest(der))
 }
 
 fn parse_request(csr: &str) -> Result<CertificateSigningRequestParams, PkiError> {

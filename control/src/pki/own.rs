@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use ppsw_spool::env::UnixMs;
+use ppsw_base::UnixMs;
 use rustls::{
     CertificateError, Error,
     crypto::ring,

@@ -193,7 +193,7 @@ fn has_dns_name(der: &[u8], wanted: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use ppsw_spool::env::UnixMs;
+    use ppsw_base::UnixMs;
 
     use super::{
         super::{Authority, fingerprint, new_key, request},

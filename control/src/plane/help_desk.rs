@@ -1,6 +1,7 @@
 //! The operators' commands that the web pages offer to users and to the help desk.
 
 use futures::stream::BoxStream;
+use ppsw_base::levels::ACCOUNTS_LEVEL;
 use ppsw_proto::control as pb;
 use tonic::Status;
 
@@ -8,7 +9,7 @@ use super::Plane;
 use crate::{
     error::PlaneError,
     serve::{held, search, users},
-    state::{ACCOUNTS_LEVEL, operate::Wanted},
+    state::operate::Wanted,
 };
 
 impl Plane {

@@ -3,12 +3,12 @@
 use std::{io, net::SocketAddr};
 
 use bytes::Bytes;
+use ppsw_base::{MutexExt as _, NodeId};
 use ppsw_proto::control as pb;
-use ppsw_spool::NodeId;
 use tokio::io::DuplexStream;
 
 use super::Plane;
-use crate::{sync::MutexExt as _, tunnel};
+use crate::tunnel;
 
 impl Plane {
     /// Returns the nodes that may try what has failed here, the fittest first.

@@ -7,8 +7,12 @@ use std::{
     time::{Duration, Instant},
 };
 
+use ppsw_base::{
+    NodeId, PartitionId,
+    levels::{NAMES_LEVEL, SITE_LEVEL},
+};
 use ppsw_proto::control::{self as pb, command::Change};
-use ppsw_spool::{NodeId, PartitionId, queue::Partition};
+use ppsw_spool::queue::Partition;
 use tokio::{
     task::JoinHandle,
     time::{sleep, timeout},
@@ -24,7 +28,7 @@ use crate::{
     context::Context,
     identity::AddressBook,
     limits,
-    state::{CONTROL_GROUP, SITE_LEVEL, State, placement},
+    state::{CONTROL_GROUP, State, placement},
 };
 
 /// How often a node that does not lead the control group asks another one for the state: its own replica is not told
@@ -278,7 +282,7 @@ impl Agent {
         let sent = |at: Instant| now.saturating_duration_since(at) < NAME_INTERVAL;
         // All replicas have to store the same state, and older programs know no names.
         let named = member.host_name == options.name
-            || state.require_level(1).is_err()
+            || state.require_level(NAMES_LEVEL).is_err()
             || self.named.is_some_and(sent);
         let location = state.require_level(SITE_LEVEL).is_ok().then(|| options.location.clone());
         let located = location
@@ -290,7 +294,7 @@ impl Agent {
             return;
         }
         let mut host_name = String::new();
-        if state.require_level(1).is_ok() {
+        if state.require_level(NAMES_LEVEL).is_ok() {
             host_name.clone_from(&options.name);
             self.named = Some(now);
         }

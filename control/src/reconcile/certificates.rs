@@ -3,6 +3,7 @@
 
 use std::{io, sync::Arc, time::Duration};
 
+use ppsw_base::levels::CREDENTIAL_LEVEL;
 use ppsw_proto::control::{self as pb, command::Change};
 use tokio::{sync::mpsc, task::spawn_blocking, time::sleep};
 
@@ -119,7 +120,7 @@ async fn record(context: &Context, stranger: &Peer) {
     let state = context.state();
     let credential = pb::Credential { by: MADE_ON_A_NODE.to_owned(), ..pki::credential(stranger) };
     let known = state.credentials.contains_key(&(credential.name.clone(), credential.created_ms));
-    if known || state.require_level(1).is_err() {
+    if known || state.require_level(CREDENTIAL_LEVEL).is_err() {
         return;
     }
     let add = pb::AddCredential { credential: Some(credential), at_ms: context.now().0 };

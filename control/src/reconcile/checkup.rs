@@ -3,15 +3,14 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
+use ppsw_base::{MutexExt as _, NodeId};
 use ppsw_proto::control::{self as pb, FaultKind};
-use ppsw_spool::NodeId;
 use tokio::time::{sleep, timeout};
 
 use crate::{
     context::Context,
     limits, reach,
     state::fitness::{self, Checkups},
-    sync::MutexExt as _,
 };
 
 /// The pause between two rounds.

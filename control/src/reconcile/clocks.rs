@@ -3,8 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
+use ppsw_base::{MutexExt as _, NodeId};
 use ppsw_proto::control as pb;
-use ppsw_spool::NodeId;
 use tokio::time::{sleep, timeout};
 use tonic::Code;
 
@@ -12,7 +12,6 @@ use crate::{
     context::{Context, clock::ClockCheck},
     limits,
     state::clocks::{self, Verdict},
-    sync::MutexExt as _,
 };
 
 /// How often a confirmed clock is compared again. The other clocks may drift or jump too.

@@ -4,9 +4,9 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
+use ppsw_base::{NodeId, PartitionId};
 use ppsw_proto::control::{self as pb, drain_progress::Phase};
 use ppsw_spool::{
-    NodeId, PartitionId,
     group::{ChangeError, Group},
     queue::Partition,
 };

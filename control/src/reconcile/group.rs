@@ -3,9 +3,9 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use ppsw_base::{NodeId, PartitionId};
 use ppsw_proto::control as pb;
 use ppsw_spool::{
-    NodeId, PartitionId,
     group::{Group, GroupStatus},
     queue::Partition,
 };

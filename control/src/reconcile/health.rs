@@ -8,8 +8,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use ppsw_base::{NodeId, UnixMs};
 use ppsw_proto::control::{self as pb, command::Change};
-use ppsw_spool::{NodeId, env::UnixMs};
 use tokio::time::sleep;
 
 use crate::{
@@ -196,7 +196,7 @@ fn replace_after(node: NodeId, state: &State, reports: &Reports) -> Duration {
 
 #[cfg(test)]
 mod tests {
-    use ppsw_spool::env::{Clock as _, SystemClock};
+    use ppsw_base::{Clock as _, SystemClock};
 
     use super::*;
     use crate::{limits, state::tests::cluster};

@@ -3,8 +3,9 @@
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
+use ppsw_base::{MutexExt as _, PartitionId};
 use ppsw_proto::control as pb;
-use ppsw_spool::{PartitionId, env::SystemDisk, group::Group, log::LogError, queue::Salvage};
+use ppsw_spool::{env::SystemDisk, group::Group, log::LogError, queue::Salvage};
 use tokio::{task::spawn_blocking, time::timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -14,7 +15,6 @@ use crate::{
     import, kept,
     requeue::{Destination, History, Tally},
     state::CONTROL_GROUP,
-    sync::MutexExt as _,
 };
 
 /// How often the node looks whether an operator has deleted a copy, and tries again to queue the mail of one.

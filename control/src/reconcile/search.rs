@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
-use ppsw_spool::NodeId;
+use ppsw_base::NodeId;
 use tokio::time::sleep;
 
 use crate::{context::Context, reach};

@@ -5,7 +5,8 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use ppsw_spool::{NodeId, PartitionId, group::Group};
+use ppsw_base::{NodeId, PartitionId};
+use ppsw_spool::group::Group;
 use tokio::{task::JoinHandle, time::sleep};
 
 use super::drain;

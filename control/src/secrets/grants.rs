@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::FutureExt as _;
+use ppsw_base::levels::GRANT_LEVEL;
 use ppsw_proto::control::{self as pb, command::Change};
 use ppsw_spool::Opaque;
 use prost::Message as _;
@@ -11,12 +12,7 @@ use tonic::Status;
 use zeroize::Zeroizing;
 
 use super::vault::Purpose;
-use crate::{
-    context::Context,
-    error::PlaneError,
-    pki::issue,
-    state::grants::{CLAIM_MS, GRANT_LEVEL},
-};
+use crate::{context::Context, error::PlaneError, pki::issue, state::grants::CLAIM_MS};
 
 /// First pause while another node uses the token. Each further one is twice as long.
 const PAUSE_MIN: Duration = Duration::from_millis(100);

@@ -4,10 +4,10 @@
 pub mod certificates;
 pub mod dkim;
 pub mod grants;
-mod tokens;
 pub(crate) mod vault;
 
 use futures::FutureExt as _;
+use ppsw_base::levels::SECRETS_LEVEL;
 use ppsw_proto::control::{self as pb, command::Change};
 use ring::rand::{SecureRandom as _, SystemRandom};
 use tonic::Status;
@@ -15,7 +15,6 @@ use zeroize::Zeroizing;
 
 use crate::{context::Context, pki::issue, state::dkim::signs};
 use dkim::SigningKey;
-pub use tokens::TokenKeys;
 use vault::Purpose;
 
 /// Length of a secret that marks return paths: that of its signature's hash function.
@@ -97,7 +96,7 @@ pub(crate) async fn add_path_secret(
     by: String,
 ) -> Result<pb::PathSecret, Status> {
     let state = context.state();
-    state.require_level(4).map_err(Status::failed_precondition)?;
+    state.require_level(SECRETS_LEVEL).map_err(Status::failed_precondition)?;
     let number = state.path_secrets.last().map_or(1, |last| last.number + 1);
     let mut secret = Zeroizing::new([0; PATH_SECRET_BYTES]);
     let random = SystemRandom::new().fill(&mut *secret);

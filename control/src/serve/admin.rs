@@ -3,8 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::{Stream, StreamExt, stream, stream::BoxStream};
+use ppsw_base::NodeId;
 use ppsw_proto::control::{self as pb, admin_server::Admin, command::Change};
-use ppsw_spool::NodeId;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{

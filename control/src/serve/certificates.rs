@@ -3,6 +3,7 @@
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use futures::future::join_all;
+use ppsw_base::levels::CERTIFICATE_LEVEL;
 use ppsw_proto::control as pb;
 use rcgen::KeyPair;
 use rustls::pki_types::{CertificateDer, ServerName, pem::PemObject as _};
@@ -17,7 +18,6 @@ use crate::{
         certificates::{Unfit, keys, read, separated, update},
         vault::{Purpose, Vault},
     },
-    state::certificates::CERTIFICATE_LEVEL,
 };
 
 /// Names of one certificate. Let's Encrypt has the same limit.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ppsw_base::levels::CREDENTIAL_LEVEL;
 use ppsw_proto::control::{self as pb, command::Change};
 use tonic::Status;
 
@@ -11,9 +12,6 @@ use crate::{
     pki::{self, Role, issue},
     secrets::vault::{Purpose, Vault},
 };
-
-/// Feature level of the commands here.
-const LEVEL: u32 = 1;
 
 /// Signs a certificate for a new credential. Its key stays with the operator.
 pub(super) async fn create(
@@ -27,7 +25,7 @@ pub(super) async fn create(
     credential::check(&name, lifetime).map_err(Status::invalid_argument)?;
     pki::request_key_hash(&csr).map_err(|error| Status::invalid_argument(error.to_string()))?;
     let state = context.state();
-    state.require_level(LEVEL).map_err(Status::failed_precondition)?;
+    state.require_level(CREDENTIAL_LEVEL).map_err(Status::failed_precondition)?;
     let revoked = state.revoked_at(&name);
     let wanted = credential::wanted(&name, role, context.now(), lifetime, revoked);
     let request = pb::SignRequest { node: 0, csr, credential: Some(wanted) };
@@ -49,7 +47,7 @@ pub(super) async fn revoke(
     request: pb::RevokeCredentialRequest,
 ) -> Result<(), Status> {
     let pb::RevokeCredentialRequest { name, force } = request;
-    context.state().require_level(LEVEL).map_err(Status::failed_precondition)?;
+    context.state().require_level(CREDENTIAL_LEVEL).map_err(Status::failed_precondition)?;
     tracing::warn!(name, by, force, "revocation of a credential requested");
     let revoke = pb::RevokeCredential { name, by, at_ms: context.now().0, force };
     context.command_and_wait(Change::RevokeCredential(revoke)).await?;
@@ -59,7 +57,7 @@ pub(super) async fn revoke(
 /// Creates a new CA and returns its name. Each node takes its key and a certificate from it when it hears of it.
 pub(super) async fn rotate_ca(context: &Context, by: String) -> Result<String, Status> {
     let state = context.state();
-    state.require_level(LEVEL).map_err(Status::failed_precondition)?;
+    state.require_level(CREDENTIAL_LEVEL).map_err(Status::failed_precondition)?;
     let internal = |error: pki::PkiError| Status::internal(error.to_string());
     let identity = context.identity();
     let Some(current) = identity.authority().map_err(internal)? else {

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use ppsw_base::Review;
 use ppsw_proto::control as pb;
 use tonic::Status;
 
@@ -10,7 +11,7 @@ use super::tables::{self, status};
 use crate::{
     context::Context,
     pki::Role,
-    versions::{Files, Review, files::ActiveFiles, transfer},
+    versions::{Files, files::ActiveFiles, transfer},
 };
 
 /// Returns the files that would be active after a push of the directory. `None` if the request names no directory.

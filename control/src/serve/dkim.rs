@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use ppsw_base::levels::SECRETS_LEVEL;
+use ppsw_mail::canonical;
 use ppsw_proto::control::{self as pb, command::Change};
 use tokio::task::spawn_blocking;
 use tonic::Status;
@@ -12,7 +14,7 @@ use crate::{
         dkim::{self, NewKey},
         vault::Purpose,
     },
-    state::{State, canonical, dkim::is_selector},
+    state::{State, dkim::is_selector},
 };
 
 /// Longest domain whose records have valid names together with a selector.
@@ -26,7 +28,7 @@ pub(super) async fn add(
 ) -> Result<pb::DkimReply, Status> {
     let pb::AddDkimRequest { domain, selector, ed25519, key, rotate } = request;
     let state = context.state();
-    state.require_level(4).map_err(Status::failed_precondition)?;
+    state.require_level(SECRETS_LEVEL).map_err(Status::failed_precondition)?;
     let domain = canonical(&domain).into_owned();
     if domain.len() > DOMAIN_BYTES_MAX || !domain.split('.').all(is_selector) {
         return Err(Status::invalid_argument(format!(

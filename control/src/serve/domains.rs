@@ -1,5 +1,6 @@
 //! Managed domains, for operators.
 
+use ppsw_mail::canonical;
 use ppsw_proto::control::{self as pb, command::Change};
 use tonic::Status;
 
@@ -7,7 +8,7 @@ use crate::{
     context::Context,
     https::{self, Password},
     secrets::vault::Purpose,
-    state::{canonical, versions::NOTHING_YET},
+    state::versions::NOTHING_YET,
 };
 
 /// Lists all domains, or only one.

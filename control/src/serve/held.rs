@@ -3,14 +3,13 @@
 use std::sync::Arc;
 
 use futures::StreamExt;
+use ppsw_base::{NodeId, levels::DERIVE_LEVEL};
 use ppsw_proto::control as pb;
-use ppsw_spool::NodeId;
 
 use super::{admin::queue_of, operate, standing::cat_anywhere};
 use crate::{
     context::Context,
     state::{
-        DERIVE_LEVEL,
         operate::{Verb, Wanted},
         overview::group_status,
     },

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ppsw_base::NodeId;
 use ppsw_proto::control::{self as pb, command::Change, join_server::Join};
-use ppsw_spool::NodeId;
 use prost::Message;
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};

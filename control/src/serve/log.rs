@@ -1,11 +1,9 @@
 //! Reports about the size of the logs, and what keeps old segments in them.
 
 use futures::future::join_all;
+use ppsw_base::NodeId;
 use ppsw_proto::control::{self as pb, kept_log::Reason};
-use ppsw_spool::{
-    NodeId,
-    queue::{Kept, KeptFor},
-};
+use ppsw_spool::queue::{Kept, KeptFor};
 use tokio::time::timeout;
 
 use crate::{context::Context, limits};

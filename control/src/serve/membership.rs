@@ -3,11 +3,9 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use ppsw_base::{NodeId, PartitionId, levels::REBUILD_LEVEL};
 use ppsw_proto::control::{self as pb, command::Change};
-use ppsw_spool::{
-    NodeId, PartitionId,
-    group::dormant::{self, Continuation},
-};
+use ppsw_spool::group::dormant::{self, Continuation};
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
@@ -15,7 +13,7 @@ use crate::{
     context::Context,
     limits, reach,
     state::{
-        REBUILD_LEVEL, State, UnsafeStop, lineage_to_proto,
+        State, UnsafeStop, lineage_to_proto,
         overview::common_level,
         safety::{self, drain_is_safe, joins_drained_site, removal_is_safe},
     },

@@ -3,9 +3,9 @@
 use std::{future::ready, sync::Arc, time::Duration};
 
 use futures::{Stream, StreamExt, stream, stream::BoxStream};
+use ppsw_base::NodeId;
 use ppsw_proto::control as pb;
 use ppsw_spool::{
-    NodeId,
     limits::LEADER_SILENT_MAX,
     queue::{Partition, QueuedMessage},
 };

@@ -4,13 +4,10 @@
 use std::{cmp::Reverse, collections::BTreeMap, future::ready, sync::Arc, time::Duration};
 
 use futures::{Stream, StreamExt, future::join_all, stream};
-use ppsw_mail::AddrSpec;
+use ppsw_base::{NodeId, PartitionId, UnixMs};
+use ppsw_mail::{AddrSpec, canonical_user};
 use ppsw_proto::control as pb;
-use ppsw_spool::{
-    NodeId, PartitionId,
-    env::UnixMs,
-    queue::{MessageState, QueuedMessage, RecipientState},
-};
+use ppsw_spool::queue::{MessageState, QueuedMessage, RecipientState};
 use prost::Message;
 use tokio::time::timeout;
 use tonic::Status;
@@ -24,7 +21,7 @@ use crate::{
     limits,
     listing::item,
     state::{
-        Locks, canonical_user,
+        Locks,
         overview::{self, Reports},
     },
 };

@@ -5,8 +5,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use ppsw_base::NodeId;
 use ppsw_proto::control as pb;
-use ppsw_spool::NodeId;
 
 /// Rates are averages over this time. If nobody looked for longer, over the time since then.
 const WINDOW: Duration = Duration::from_secs(60);
@@ -64,7 +64,7 @@ impl History {
 
 #[cfg(test)]
 mod tests {
-    use ppsw_spool::env::{Clock as _, SystemClock};
+    use ppsw_base::{Clock as _, SystemClock};
 
     use super::*;
 

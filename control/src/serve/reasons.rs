@@ -2,6 +2,8 @@
 
 use ppsw_mail::AddrSpec;
 
+use crate::state::{Suspension, is_lock_text};
+
 /// Characters of an error in a summary. The reason is at the beginning of most replies.
 const ERROR_CHARS: usize = 160;
 
@@ -41,10 +43,10 @@ impl Errors {
 
 /// Shortens the last error of a recipient. Leaves out mail addresses, and what operators wrote.
 pub(super) fn public_error(last_error: &str, recipient: &str) -> String {
-    if last_error.starts_with("suspended by rule ") {
+    if Suspension::is_text(last_error) {
         return "suspended by an operator".to_owned();
     }
-    if last_error.starts_with("user ") && last_error.contains(" is locked by ") {
+    if is_lock_text(last_error) {
         return "the user who sent it is locked".to_owned();
     }
     // This time is different for each message, and the summary has the next retry.
@@ -94,8 +96,8 @@ fn bare(word: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
+    use ppsw_base::UnixMs;
     use ppsw_proto::control as pb;
-    use ppsw_spool::env::UnixMs;
 
     use super::*;
     use crate::state::{ActiveRules, lock_text};

@@ -6,8 +6,8 @@ use std::{
 };
 
 use futures::{Stream, StreamExt, stream, stream::BoxStream};
+use ppsw_base::{MessageId, NodeId, PartitionId, UnixMs};
 use ppsw_proto::control::{self as pb, node_client::NodeClient};
-use ppsw_spool::{NodeId, PartitionId, env::UnixMs, queue::MessageId};
 use tonic::{Status, transport::Channel};
 
 use super::pages;

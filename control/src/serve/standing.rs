@@ -4,11 +4,9 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt, stream, stream::BoxStream};
+use ppsw_base::{MessageId, NodeId, levels::REHEARSAL_LEVEL};
 use ppsw_proto::control::{self as pb, command::Change};
-use ppsw_spool::{
-    NodeId,
-    queue::{BodyReader, MessageId},
-};
+use ppsw_spool::queue::BodyReader;
 use prost::Message;
 use tokio::time::timeout;
 use tonic::Status;
@@ -18,7 +16,6 @@ use crate::{
     context::Context,
     limits,
     state::{
-        REHEARSAL_LEVEL,
         filter::{self, Filter, Pattern, comparable},
         operate::{Verb, Wanted},
     },

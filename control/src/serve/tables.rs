@@ -4,6 +4,8 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use futures::{StreamExt as _, stream, stream::BoxStream};
+use ppsw_base::levels::BACKUP_LEVEL;
+use ppsw_mail::canonical_path;
 use ppsw_proto::control::{self as pb, activate_reply::Result as Wire, file_diff::Kind};
 use tokio::task::spawn_blocking;
 use tonic::{Status, Streaming};
@@ -12,7 +14,7 @@ use crate::{
     context::Context,
     events, limits,
     state::{
-        BACKUP_LEVEL, BlobHash, State, canonical_path, is_bookkeeping,
+        BlobHash, State, is_bookkeeping,
         versions::{NOTHING_YET, not_kept},
     },
     versions::{

@@ -2,14 +2,12 @@
 
 use std::{sync::Arc, time::Duration};
 
+use ppsw_base::levels::LOCKS_LEVEL;
+use ppsw_mail::canonical_user;
 use ppsw_proto::control::{self as pb, command::Change};
 use tonic::Status;
 
-use crate::{
-    context::Context,
-    limits,
-    state::{Pattern, canonical_user},
-};
+use crate::{context::Context, limits, state::Pattern};
 
 /// Longest time after which a lock ends by itself.
 const LOCK_TIME_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
@@ -24,7 +22,7 @@ pub(crate) async fn lock(
 ) -> Result<pb::LockUserReply, Status> {
     let pb::LockUserRequest { user, reason, duration_ms } = request;
     let reason = reason.trim().to_owned();
-    context.state().require_level(1).map_err(Status::failed_precondition)?;
+    context.state().require_level(LOCKS_LEVEL).map_err(Status::failed_precondition)?;
     Pattern::user(&user)
         .map_err(|why| Status::invalid_argument(format!("the user name: {why}")))?;
     if user.contains('*') {

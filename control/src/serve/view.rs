@@ -6,8 +6,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use ppsw_base::{NodeId, UnixMs};
 use ppsw_proto::control as pb;
-use ppsw_spool::{NodeId, env::UnixMs};
 use tokio::{join, sync::Mutex};
 
 use super::{

@@ -11,8 +11,8 @@ use futures::{
     future::join_all,
     stream::{self, BoxStream},
 };
+use ppsw_base::NodeId;
 use ppsw_proto::control::{self as pb, node_client::NodeClient};
-use ppsw_spool::NodeId;
 use tokio::time::{sleep, timeout};
 use tonic::{Response, Status, Streaming, transport::Channel};
 

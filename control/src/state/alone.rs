@@ -2,8 +2,9 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use ppsw_base::{NodeId, PartitionId};
 use ppsw_proto::control as pb;
-use ppsw_spool::{NodeId, PartitionId, group::Lineage};
+use ppsw_spool::group::Lineage;
 
 use super::{State, lineage};
 use crate::limits;

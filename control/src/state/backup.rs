@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use ppsw_base::levels::BACKUP_LEVEL;
 use ppsw_proto::control as pb;
 use ppsw_spool::group::Reply;
 use prost::Message;
 
-use super::{BACKUP_LEVEL, Locks, State, certificates, dkim};
+use super::{Locks, State, certificates, dkim};
 
 impl State {
     /// Returns the parts with secrets, which are still encrypted for this cluster.

@@ -2,14 +2,12 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use ppsw_base::levels::CERTIFICATE_LEVEL;
 use ppsw_proto::control as pb;
 use ppsw_spool::group::Reply;
 use prost::Message as _;
 
 use super::{State, check_text};
-
-/// Level of the command that changes certificates.
-pub(crate) const CERTIFICATE_LEVEL: u32 = 6;
 
 /// All certificates must fit into the one entry that restores a backup.
 const CERTIFICATES_MAX: usize = 32;

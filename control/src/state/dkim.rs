@@ -5,9 +5,10 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use ppsw_mail::canonical;
 use ppsw_proto::control as pb;
 
-use super::{State, canonical, check_text};
+use super::{State, check_text};
 
 /// Keys of all domains together. A university has a few hundred domains.
 const KEYS_MAX: usize = 1_000;

@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use super::{ACCOUNTS_LEVEL, BANS_LEVEL, BlobHash, PAGES_LEVEL};
-use crate::limits;
+use ppsw_base::levels::{ACCOUNTS_LEVEL, BANS_LEVEL, PAGES_LEVEL, PATTERNS_LEVEL};
 
-/// Feature level from which on all nodes can read pattern tables.
-const PATTERNS_LEVEL: u32 = 6;
+use super::BlobHash;
+use crate::limits;
 
 /// Hashes of all active files: a version, and the changes of single files made since.
 #[derive(Clone, Debug, PartialEq, Eq)]

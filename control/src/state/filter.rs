@@ -2,12 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use ppsw_base::{MessageId, UnixMs, levels::QUEUE_FILTER_LEVEL};
 use ppsw_mail::AddrSpec;
 use ppsw_proto::control as pb;
-use ppsw_spool::{
-    env::UnixMs,
-    queue::{Attempt, MessageId, MessageState, QueuedMessage, RecipientState},
-};
+use ppsw_spool::queue::{Attempt, MessageState, QueuedMessage, RecipientState};
 use tonic::Status;
 
 use super::{Locks, require_level};
@@ -214,7 +212,7 @@ pub(crate) fn read(filter: Option<pb::QueueFilter>) -> Result<pb::QueueFilter, S
 /// The step that the operator must take first.
 pub fn understood(filter: &pb::QueueFilter, settings: &pb::Settings) -> Result<(), String> {
     let newer = filter.user.is_some() || filter.client.is_some();
-    if newer { require_level(settings, 1) } else { Ok(()) }
+    if newer { require_level(settings, QUEUE_FILTER_LEVEL) } else { Ok(()) }
 }
 
 fn given(
@@ -236,7 +234,8 @@ fn unknown_state(state: &str) -> String {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use ppsw_spool::queue::{Body, Envelope, Recipient};
+    use ppsw_base::{Envelope, Recipient};
+    use ppsw_spool::queue::Body;
     use prost::Message as _;
 
     use super::*;

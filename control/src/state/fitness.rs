@@ -8,8 +8,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use ppsw_base::NodeId;
 use ppsw_proto::control::{CheckupReply, FaultKind, NodeFault, SelfCheck};
-use ppsw_spool::NodeId;
 
 /// How long a difference must last. The nodes notice common trouble up to one round of checks apart.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -147,7 +147,7 @@ pub fn label(kind: FaultKind) -> String {
 
 #[cfg(test)]
 mod tests {
-    use ppsw_spool::env::{Clock as _, SystemClock};
+    use ppsw_base::{Clock as _, SystemClock};
 
     use super::*;
 

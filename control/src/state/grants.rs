@@ -3,14 +3,12 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use ppsw_base::levels::GRANT_LEVEL;
 use ppsw_proto::control as pb;
 use ppsw_spool::group::Reply;
 use prost::Message as _;
 
 use super::{State, check_text};
-
-/// Level of the commands that claim and release grants.
-pub(crate) const GRANT_LEVEL: u32 = 6;
 
 /// A claim ends by itself after this time, in case its node has stopped. A request to a provider takes less.
 pub(crate) const CLAIM_MS: u64 = 45_000;

@@ -3,13 +3,12 @@
 
 use std::{collections::HashSet, sync::Arc};
 
+use ppsw_base::levels::JOURNAL_LEVEL;
 use ppsw_proto::control as pb;
 use ppsw_spool::group::Reply;
 use prost::Message;
 
-use super::{
-    BlobHash, JOURNAL_LEVEL, State, VERSION, is_table_path, owner_of, versions::checked_credit,
-};
+use super::{BlobHash, State, VERSION, is_table_path, owner_of, versions::checked_credit};
 use crate::limits;
 
 /// The edits that are not in the files yet.

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ppsw_base::NodeId;
 use ppsw_proto::control as pb;
-use ppsw_spool::NodeId;
 
 use super::placement::has_majority;
 use crate::limits;

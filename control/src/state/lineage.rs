@@ -3,11 +3,9 @@
 
 use std::{iter, sync::Arc};
 
+use ppsw_base::{NodeId, PartitionId};
 use ppsw_proto::control as pb;
-use ppsw_spool::{
-    NodeId, PartitionId,
-    group::{Lineage, Position},
-};
+use ppsw_spool::group::{Lineage, Position};
 
 use super::State;
 

@@ -5,10 +5,11 @@ use std::{
     sync::Arc,
 };
 
+use ppsw_base::UnixMs;
+use ppsw_mail::canonical_user;
 use ppsw_proto::control as pb;
-use ppsw_spool::env::UnixMs;
 
-use super::{State, canonical_user, check_text};
+use super::{State, check_text};
 use crate::limits;
 
 /// Users that are locked at the same time. After a wave of stolen passwords there are hundreds.
@@ -58,10 +59,20 @@ impl Locks {
     }
 }
 
+/// The words around the user in [`lock_text`]. Queues store that text, so they must not change.
+const AROUND_USER: [&str; 2] = ["user ", " is locked by "];
+
+/// Whether the last error of a recipient comes from [`lock_text`].
+pub(crate) fn is_lock_text(last_error: &str) -> bool {
+    let [before, after] = AROUND_USER;
+    last_error.starts_with(before) && last_error.contains(after)
+}
+
 /// Explains to operators why mail waits.
 #[must_use]
 pub fn lock_text(lock: &pb::UserLock) -> String {
-    format!("user {} is locked by {}: {}", lock.user, lock.by, lock.reason)
+    let [before, after] = AROUND_USER;
+    format!("{before}{}{after}{}: {}", lock.user, lock.by, lock.reason)
 }
 
 fn stands(lock: &pb::UserLock, now: UnixMs) -> bool {

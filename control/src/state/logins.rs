@@ -2,9 +2,11 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use ppsw_base::levels::JOURNAL_LEVEL;
+use ppsw_mail::canonical_user;
 use ppsw_proto::control as pb;
 
-use super::{JOURNAL_LEVEL, State, canonical_user, check_text};
+use super::{State, check_text};
 use crate::limits;
 
 /// Users who have signed out within the lifetime of a login. Each needs about 100 bytes of the state.

@@ -2,8 +2,9 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use ppsw_base::{NodeId, PartitionId};
 use ppsw_proto::control as pb;
-use ppsw_spool::{NodeId, PartitionId, group::Reply};
+use ppsw_spool::group::Reply;
 use prost::Message;
 
 use super::{Layout, State, check_text, no_node};

@@ -9,7 +9,6 @@ pub mod certificates;
 pub(crate) mod clocks;
 mod credentials;
 pub mod dkim;
-mod domain;
 mod file_set;
 pub(crate) mod filter;
 pub mod fitness;
@@ -39,23 +38,23 @@ use std::{
 };
 
 use bytes::Bytes;
+use ppsw_base::{NodeId, PartitionId};
 use ppsw_proto::control::{self as pb, command::Change};
-use ppsw_spool::{NodeId, PartitionId, group::Reply};
+use ppsw_spool::group::Reply;
 use prost::Message;
 
 pub use blob::BlobHash;
 pub(crate) use credentials::MADE_ON_A_NODE;
-pub use domain::{canonical_path, canonical_user};
 pub use file_set::{FileSet, is_table_path};
 pub(crate) use file_set::{is_bookkeeping, is_history, is_path, level_of, owner_of};
 pub use filter::{Pattern, understood};
 pub use layout::Layout;
 pub(crate) use lineage::to_proto as lineage_to_proto;
+pub(crate) use locks::is_lock_text;
 pub use locks::{Locks, lock_text};
 pub use logins::EndedLogins;
 pub use machine::ControlMachine;
 pub use operate::{Verb, Wanted};
-pub use ppsw_mail::{canonical, canonical_address};
 pub use rules::{ActiveRules, Order, Suspension};
 pub use survival::{SiteLoss, Survival, UnsafeStop};
 pub use unknown::{no_leader, node_names, unknown_partitions};
@@ -71,50 +70,6 @@ pub(crate) const CONTROL_GROUP: u32 = 0;
 
 /// Format of commands and checkpoints.
 const VERSION: u32 = 1;
-
-/// The highest feature level that this program supports. Older nodes do not know the commands, fields and requests of a
-/// level, so they are used only once every member supports it ([`State::require_level`]).
-pub(crate) const FEATURE_LEVEL: u32 = 7;
-
-/// Level of messages that the policy holds from their acceptance on.
-pub const HOLD_LEVEL: u32 = 2;
-
-/// Level of messages whose sender requires TLS.
-pub const TLS_DEMAND_LEVEL: u32 = 4;
-
-/// Level of the user tables that the pages for managers write.
-pub const PAGES_LEVEL: u32 = 5;
-
-/// Level of the table `lists/NAME/bans`.
-const BANS_LEVEL: u32 = 6;
-
-/// Level of the queue entries that create a message of any size from another one, exactly once, and of
-/// `OperatePage::searched`.
-pub(crate) const DERIVE_LEVEL: u32 = 6;
-
-/// Level of the commands that record and restore backups.
-pub(crate) const BACKUP_LEVEL: u32 = 6;
-
-/// Level of the journal of edits, of the listing of changed tables, and of ended logins.
-pub(crate) const JOURNAL_LEVEL: u32 = 6;
-
-/// Level of the sites of members, and of witnesses.
-pub(crate) const SITE_LEVEL: u32 = 6;
-
-/// Level of soft bounce, of dry runs with a directory that was not pushed, and of the search for rejected mail.
-pub const REHEARSAL_LEVEL: u32 = 6;
-
-/// Feature level from which on all nodes know the records of users, and search the mail log for the web pages.
-pub const ACCOUNTS_LEVEL: u32 = 6;
-
-/// Level of the probes of voters, and of the rebuilding of partitions.
-pub(crate) const REBUILD_LEVEL: u32 = 7;
-
-/// From this level on, nodes compare their checks, and resolve names and connect for each other.
-pub(crate) const HEALING_LEVEL: u32 = 7;
-
-/// Level of the grace period after a push.
-pub(crate) const GRACE_LEVEL: u32 = 7;
 
 /// The state of the control group.
 #[derive(Clone, Debug, Default, PartialEq)]

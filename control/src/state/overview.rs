@@ -6,10 +6,14 @@ use std::{
     time::Duration,
 };
 
+use ppsw_base::{
+    NodeId, PartitionId,
+    levels::{FEATURE_LEVEL, REBUILD_LEVEL},
+};
 use ppsw_proto::control::{self as pb, drain_progress::Phase};
-use ppsw_spool::{NodeId, PartitionId, limits::LEADER_SILENT_MAX};
+use ppsw_spool::limits::LEADER_SILENT_MAX;
 
-use super::{CONTROL_GROUP, FEATURE_LEVEL, REBUILD_LEVEL, State};
+use super::{CONTROL_GROUP, State};
 
 /// The results of the probes of all nodes that support them.
 pub(crate) type Probes = BTreeMap<NodeId, pb::ProbeReply>;

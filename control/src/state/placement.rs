@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, collections::BTreeSet};
 
-use ppsw_spool::{NodeId, PartitionId};
+use ppsw_base::{NodeId, PartitionId};
 
 use super::State;
 

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use ppsw_base::UnixMs;
 use ppsw_proto::control as pb;
-use ppsw_spool::{env::UnixMs, group::Reply};
+use ppsw_spool::group::Reply;
 use prost::Message;
 
 use super::{State, check_text};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use ppsw_base::NodeId;
 use ppsw_proto::control as pb;
-use ppsw_spool::NodeId;
 
 use super::{CONTROL_GROUP, placement::has_majority};
 

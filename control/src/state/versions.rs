@@ -7,11 +7,12 @@ use std::{
 };
 
 use bytes::Bytes;
+use ppsw_base::levels::PAGES_LEVEL;
 use ppsw_proto::control::{self as pb, activate::Version as Which, activation::Kind};
 use ppsw_spool::group::Reply;
 use prost::Message;
 
-use super::{BlobHash, PAGES_LEVEL, State, check_text, is_table_path};
+use super::{BlobHash, State, check_text, is_table_path};
 use crate::limits;
 
 /// User tables that are changed outside of a version. Each needs 150 bytes of the state, which is sent as a whole.

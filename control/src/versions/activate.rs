@@ -4,12 +4,13 @@
 use std::{sync::Arc, time::Instant};
 
 use bytes::Bytes;
+use ppsw_base::Review;
 use ppsw_proto::control::{self as pb, command::Change};
 use prost::Message;
 use rand::Rng;
 use tokio::time::{sleep, timeout};
 
-use super::{Outcome, Review, VersionError, checks, members, prepare};
+use super::{Outcome, VersionError, checks, members, prepare};
 use crate::{
     context::{CommandError, Context},
     hooks::Compiled,

@@ -3,8 +3,8 @@
 
 use std::{collections::BTreeMap, io, path::Path, sync::Arc};
 
+use ppsw_base::UnixMs;
 use ppsw_proto::control as pb;
-use ppsw_spool::env::UnixMs;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 

@@ -4,12 +4,13 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, stream};
+use ppsw_base::{Review, levels::BACKUP_LEVEL};
 use ppsw_proto::control::{self as pb, activate::Version as Which, command::Change};
 use ppsw_spool::limits::ENTRY_BYTES_MAX;
 use prost::Message;
 
 use super::{
-    Outcome, Review, VersionError,
+    Outcome, VersionError,
     activate::{self, TRIES, command_id, prepare_here, up_to_date_state},
     files::{self, ActiveFiles},
     listing::Listing,
@@ -19,7 +20,7 @@ use crate::{
     context::Context,
     limits,
     secrets::{certificates, vault::Purpose},
-    state::{BACKUP_LEVEL, BlobHash, FileSet, State, is_table_path},
+    state::{BlobHash, FileSet, State, is_table_path},
 };
 
 /// Returns the parts of an encoded backup. Protocol Buffers merge messages that follow each other, so each file is read

@@ -14,8 +14,8 @@ use std::{
 };
 
 use bytes::Bytes;
+use ppsw_base::UnixMs;
 use ppsw_proto::control as pb;
-use ppsw_spool::env::UnixMs;
 use sha2::{Digest, Sha256};
 
 use crate::{

@@ -6,10 +6,11 @@ use std::{
 };
 
 use bytes::Bytes;
+use ppsw_base::{Review, levels::JOURNAL_LEVEL};
 use ppsw_proto::control::{self as pb, command::Change};
 
 use super::{
-    NewContents, Outcome, Review, VersionError,
+    NewContents, Outcome, VersionError,
     activate::{self, TRIES, command_id, prepare_here, unchanged, up_to_date_state},
     checks,
     files::{self, ActiveFiles},
@@ -18,7 +19,7 @@ use super::{
 use crate::{
     context::Context,
     limits,
-    state::{BlobHash, JOURNAL_LEVEL, is_table_path, level_of, owner_of, versions},
+    state::{BlobHash, is_table_path, level_of, owner_of, versions},
 };
 
 /// Changes files. If another command is faster, this tries again, unless that one changed the same files.

@@ -5,12 +5,13 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::join_all;
+use ppsw_base::{Review, levels::JOURNAL_LEVEL};
 use ppsw_proto::control::{self as pb, command::Change};
 use prost::Message;
 use tokio::time::timeout;
 
 use super::{
-    Expected, NewContent, NewContents, NewLines, Review, VersionError,
+    Expected, NewContent, NewContents, NewLines, VersionError,
     activate::{self, TRIES},
     change,
     files::{self, ActiveFiles},
@@ -20,7 +21,7 @@ use crate::{
     context::{CommandError, Context},
     hooks::Compiled,
     limits,
-    state::{BlobHash, JOURNAL_LEVEL, State, is_history},
+    state::{BlobHash, State, is_history},
 };
 
 /// How long an edit waits for each node to use it, so that the next page shows it whichever node answers.

@@ -3,11 +3,12 @@
 
 use std::{sync::Arc, time::Duration};
 
+use ppsw_base::{Review, levels::JOURNAL_LEVEL};
 use ppsw_proto::control::{self as pb, command::Change};
 use tokio::time::sleep;
 
 use super::{
-    Review, VersionError, edit,
+    VersionError, edit,
     files::{self, ActiveFiles},
     listing::Listing,
     members,
@@ -15,7 +16,7 @@ use super::{
 use crate::{
     context::Context,
     limits,
-    state::{BlobHash, JOURNAL_LEVEL, State, is_history},
+    state::{BlobHash, State, is_history},
 };
 
 /// How often the leader looks at the journal.

@@ -3,14 +3,14 @@
 
 use std::{collections::BTreeSet, io, path::Path, sync::Arc, time::Instant};
 
+use ppsw_base::Review;
 use tokio::{
     task::spawn_blocking,
     time::{Duration, sleep},
 };
 
 use super::{
-    Review, VersionError, active, edit, files::ActiveFiles, grace, prepare, store::RunningVersion,
-    transfer,
+    VersionError, active, edit, files::ActiveFiles, grace, prepare, store::RunningVersion, transfer,
 };
 use crate::{
     context::Context,

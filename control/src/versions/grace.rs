@@ -3,14 +3,14 @@
 
 use std::{sync::Arc, time::Duration};
 
+use ppsw_base::{Review, UnixMs, levels::GRACE_LEVEL};
 use ppsw_proto::control as pb;
-use ppsw_spool::env::UnixMs;
 
-use super::{Review, VersionError, activate::command_id, edit, files::ActiveFiles, prepare};
+use super::{VersionError, activate::command_id, edit, files::ActiveFiles, prepare};
 use crate::{
     context::Context,
     hooks::Compiled,
-    state::{FileSet, GRACE_LEVEL, State, Suspension, versions::not_kept},
+    state::{FileSet, State, Suspension, versions::not_kept},
 };
 
 /// Long enough for an operator to answer an alert.

@@ -3,8 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
+use ppsw_base::NodeId;
 use ppsw_proto::control as pb;
-use ppsw_spool::NodeId;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use ppsw_mail::canonical_path;
 use ppsw_proto::control as pb;
 use prost::Message;
 
 use crate::{
     limits,
-    state::{BlobHash, canonical_path, is_path},
+    state::{BlobHash, is_path},
 };
 
 /// Format of the encoded manifest.

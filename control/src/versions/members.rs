@@ -6,8 +6,8 @@ use std::{
 };
 
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
+use ppsw_base::NodeId;
 use ppsw_proto::control::{self as pb, prepare_reply::Result as Wire};
-use ppsw_spool::NodeId;
 use tokio::time::{sleep, timeout};
 
 use super::VersionError;

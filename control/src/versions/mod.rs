@@ -23,9 +23,10 @@ pub(crate) mod push;
 pub(crate) mod store;
 pub(crate) mod transfer;
 
-use std::{collections::BTreeSet, io, sync::Arc};
+use std::{io, sync::Arc};
 
 use bytes::Bytes;
+use ppsw_base::Review;
 use ppsw_proto::control as pb;
 
 use self::blobs::Blobs;
@@ -35,9 +36,7 @@ pub use active::active_files;
 pub use lines::apply_edits;
 pub use pb::{LineEdit, TableEdit};
 
-pub use crate::state::{
-    BlobHash, FileSet, canonical, canonical_address, canonical_path, is_table_path,
-};
+pub use crate::state::{BlobHash, FileSet, is_table_path};
 
 /// The files of a version, whose blobs are on this node.
 #[derive(Clone)]
@@ -47,17 +46,6 @@ pub struct Files {
     /// How strictly the files are checked.
     pub review: Review,
     pub(crate) blobs: Blobs,
-}
-
-/// How strictly files are checked that can be compiled, but may not work as intended.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Review {
-    /// An operator wants to activate these paths. Content that mail delivery cannot use is an error.
-    New(BTreeSet<String>),
-    /// The files were active before, maybe under an older version of the program. Problems are only logged.
-    Stored,
-    /// Another node has checked the files.
-    Done,
 }
 
 impl Files {

@@ -2,11 +2,11 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use ppsw_base::{NodeId, Review};
 use ppsw_proto::control as pb;
-use ppsw_spool::NodeId;
 use tokio::task::spawn_blocking;
 
-use super::{Files, Review, VersionError, manifest::Manifest, transfer};
+use super::{Files, VersionError, manifest::Manifest, transfer};
 use crate::{
     context::Context,
     hooks::{CompileError, Compiled},

@@ -2,10 +2,11 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use ppsw_base::Review;
 use ppsw_proto::control::{self as pb, activate::Version as Which, command::Change};
 
 use super::{
-    Expected, NewContent, NewContents, Outcome, Review, VersionError,
+    Expected, NewContent, NewContents, Outcome, VersionError,
     activate::{self, TRIES, command_id, prepare_here, unchanged, up_to_date_state},
     change,
     files::{self, ActiveFiles},

@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ppsw_spool::env::UnixMs;
+use ppsw_base::{MutexExt as _, UnixMs};
 use tokio::sync::{Semaphore, watch};
 
 use super::{blobs::Blobs, listing::Listing, manifest::Manifest};
@@ -17,7 +17,6 @@ use crate::{
     hooks::Compiled,
     limits,
     state::{BlobHash, FileSet, State},
-    sync::MutexExt as _,
 };
 
 /// Nodes that fetch blobs from this one at the same time: all others of a usual cluster.

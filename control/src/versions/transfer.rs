@@ -3,8 +3,8 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use futures::{Stream, StreamExt, stream, stream::BoxStream};
+use ppsw_base::NodeId;
 use ppsw_proto::control as pb;
-use ppsw_spool::NodeId;
 use tokio::{sync::OwnedSemaphorePermit, task::spawn_blocking, time::timeout};
 use tonic::Status;
 

@@ -8,7 +8,7 @@ use std::{
 
 use ppsw_spool::group::{ChangeError, Group};
 
-use crate::support::{Cluster, PATIENCE, until};
+use crate::support::{Cluster, patience, until};
 
 /// Drives a change of voters up to its joint configuration, and drops it there, as a time-out does. `None`: the change before it is
 /// visible, but not committed yet.
@@ -33,7 +33,7 @@ async fn interrupted_change_of_voters_is_completed() {
     let cluster = Cluster::start(3).await;
     let group = cluster.nodes[0].plane.spool().get(1).unwrap().group();
     until("a joint configuration", async || {
-        interrupt(&group, group.remove_voter(3, PATIENCE)).await
+        interrupt(&group, group.remove_voter(3, patience())).await
     })
     .await;
     until("one set of three voters", async || {

@@ -9,7 +9,7 @@ use ppsw_control::{
 use ppsw_proto::control as pb;
 use ppsw_spool::queue::Outcome;
 
-use crate::support::{Cluster, PATIENCE, free_address, start, try_start, until};
+use crate::support::{Cluster, free_address, patience, start, try_start, until};
 
 /// Voters of a group, sorted; 0 is the control group.
 async fn voters(cluster: &Cluster, id: u32) -> Vec<u64> {
@@ -36,7 +36,7 @@ async fn queue_outlives_a_removed_node() {
     assert!(cluster.remove(9, false).await.unwrap_err().message().contains("no node 9"));
 
     cluster.remove(3, false).await.unwrap();
-    let told = tokio::time::timeout(PATIENCE, cluster.nodes[2].plane.removed()).await.unwrap();
+    let told = tokio::time::timeout(patience(), cluster.nodes[2].plane.removed()).await.unwrap();
     assert!(told.contains("node 3 was removed") && told.contains("it is old"), "{told}");
     cluster.until_gone(3).await;
     assert_eq!(voters(&cluster, 0).await, [1, 2]);
@@ -62,7 +62,7 @@ async fn queue_outlives_a_removed_node() {
         warned: false,
         partial: false,
     };
-    cluster.nodes[0].plane.forward_outcome(3, outcome, PATIENCE).await.unwrap();
+    cluster.nodes[0].plane.forward_outcome(3, outcome, patience()).await.unwrap();
     until("the partition is retired", async || {
         let known = cluster.status().await.partitions.iter().any(|p| p.id == 3);
         let carried = cluster.nodes[..2].iter().any(|n| n.plane.spool().get(3).is_some());
@@ -74,7 +74,7 @@ async fn queue_outlives_a_removed_node() {
     cluster.nodes[2].plane.shutdown().await;
     let data = cluster.dir.path().join("node-3").join("data");
     let again = start(&data, cluster.addresses[2]).await;
-    let told = tokio::time::timeout(PATIENCE, again.plane.removed()).await.unwrap();
+    let told = tokio::time::timeout(patience(), again.plane.removed()).await.unwrap();
     assert!(told.contains("node 3 was removed"), "{told}");
     again.plane.shutdown().await;
     cluster.stop().await;
@@ -156,7 +156,6 @@ async fn node_without_its_log_rejoins() {
     until("ready", async || cluster.nodes[1].plane.not_ready().is_empty().then_some(())).await;
     let queued = cluster.listed(pb::QueueFilter::default()).await;
     assert_eq!((queued.len(), queued[0].id.as_str(), queued[0].partition), (1, id.as_str(), 2));
-    tokio::time::sleep(Duration::from_millis(100)).await;
     cluster.stop().await;
 }
 

@@ -17,18 +17,16 @@ mod versions;
 
 use std::{sync::atomic::Ordering, time::Duration};
 
+use ppsw_base::{Envelope, Recipient, UnixMs};
 use ppsw_control::{
     client::{Credentials, Operator},
     join,
 };
 use ppsw_proto::control as pb;
-use ppsw_spool::{
-    env::UnixMs,
-    queue::{Envelope, Outcome, Recipient},
-};
+use ppsw_spool::queue::Outcome;
 use tonic::Code;
 
-use support::{Cluster, PATIENCE, free_address, start, try_start, until};
+use support::{Cluster, free_address, patience, start, try_start, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_forms_and_drains() {
@@ -70,7 +68,7 @@ async fn cluster_forms_and_drains() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn drain_survives_a_restart() {
     let mut cluster = Cluster::start(3).await;
-    let mut writer = cluster.nodes[2].plane.spool().begin(PATIENCE).await.unwrap();
+    let mut writer = cluster.nodes[2].plane.spool().begin(patience()).await.unwrap();
     writer.write(b"Subject: x\r\n\r\nhello\r\n").await.unwrap();
     let envelope = Envelope {
         sender: "spqr1@hermes.cam.ac.uk".to_owned(),
@@ -78,7 +76,7 @@ async fn drain_survives_a_restart() {
         received: UnixMs(1_790_000_000_000),
         ..Envelope::default()
     };
-    let id = writer.accept(envelope, PATIENCE).await.unwrap();
+    let id = writer.accept(envelope, patience()).await.unwrap();
 
     cluster.drain(3, false).await.unwrap();
     cluster.until_state(3, "drained").await;
@@ -103,7 +101,7 @@ async fn drain_survives_a_restart() {
         warned: false,
         partial: false,
     };
-    cluster.nodes[2].plane.forward_outcome(3, outcome, PATIENCE).await.unwrap();
+    cluster.nodes[2].plane.forward_outcome(3, outcome, patience()).await.unwrap();
     assert!(cluster.listed(pb::QueueFilter::default()).await.is_empty());
 
     cluster.nodes[2].plane.shutdown().await;

@@ -1,15 +1,19 @@
 //! The program as operators use it.
 
-use std::{process::Output, time::Duration};
+use std::process::Output;
 
-use ppsw_spool::{
-    env::UnixMs,
-    queue::{Envelope, Recipient},
-};
+use ppsw_base::{Envelope, Recipient, UnixMs};
+use ppsw_kit::program;
 use serde_json::Value;
 use tokio::process::Command;
 
-use crate::support::{Cluster, PATIENCE};
+use crate::support::{Cluster, patience, until};
+
+/// Builds the program first, because the compiler would starve the nodes.
+async fn start(nodes: usize) -> Cluster {
+    program("ppswctl");
+    Cluster::start(nodes).await
+}
 
 /// Runs `ppswctl --cluster …` with a command line.
 async fn run(cluster: &Cluster, line: &str) -> Output {
@@ -22,17 +26,9 @@ async fn run(cluster: &Cluster, line: &str) -> Output {
         .collect();
     let text = serde_json::json!({ "nodes": nodes, "credentials": "admin", "viewer": "viewer" });
     std::fs::write(&file, text.to_string()).unwrap();
-    let mut command = Command::new(program());
+    let mut command = Command::new(program("ppswctl"));
     command.arg("--cluster").arg(&file).args(line.split(' ')).kill_on_drop(true);
-    tokio::time::timeout(PATIENCE, command.output()).await.unwrap().unwrap()
-}
-
-/// It belongs to the crate above this one: it checks policies, too.
-fn program() -> std::path::PathBuf {
-    let test = std::env::current_exe().unwrap();
-    let path = test.ancestors().nth(2).unwrap().join("ppswctl");
-    assert!(path.exists(), "{} is missing: run `cargo build --workspace --bins`", path.display());
-    path
+    tokio::time::timeout(patience(), command.output()).await.unwrap().unwrap()
 }
 
 async fn json(cluster: &Cluster, line: &str) -> Value {
@@ -51,8 +47,8 @@ fn stderr(output: &Output) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ppswctl_shows_and_drains_nodes() {
-    let cluster = Cluster::start(3).await;
-    let writer = cluster.nodes[0].plane.spool().begin(PATIENCE).await.unwrap();
+    let cluster = start(3).await;
+    let writer = cluster.nodes[0].plane.spool().begin(patience()).await.unwrap();
     let envelope = Envelope {
         sender: "a@example.org".to_owned(),
         recipients: vec![Recipient {
@@ -62,7 +58,7 @@ async fn ppswctl_shows_and_drains_nodes() {
         received: UnixMs(1_790_000_000_000),
         ..Envelope::default()
     };
-    let id = writer.accept(envelope, PATIENCE).await.unwrap().to_string();
+    let id = writer.accept(envelope, patience()).await.unwrap().to_string();
 
     let status = json(&cluster, "status --json").await;
     let states: Vec<_> = status["nodes"].as_array().unwrap().iter().map(|n| &n["state"]).collect();
@@ -113,7 +109,7 @@ async fn ppswctl_shows_and_drains_nodes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn exit_codes_are_as_documented() {
-    let cluster = Cluster::start(1).await;
+    let cluster = start(1).await;
     let token = run(&cluster, "token create --expires 5m").await;
     let text = String::from_utf8(token.stdout).unwrap();
     assert!(text.starts_with("ppsw1-") && text.lines().count() == 1, "{text}");
@@ -129,7 +125,16 @@ async fn exit_codes_are_as_documented() {
     let late = run(&cluster, "drain 1 --force --timeout 1s").await;
     assert_eq!(code(&late), 4, "{late:?}");
     cluster.nodes[0].plane.shutdown().await;
-    tokio::time::sleep(Duration::from_millis(200)).await;
-    let silent = run(&cluster, "status").await;
-    assert_eq!(code(&silent), 3, "{silent:?}");
+    until("exit code 3", async || (code(&run(&cluster, "status").await) == 3).then_some(())).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_duration_in_months_works_with_a_warning() {
+    let cluster = start(1).await;
+    for (time, warnings) in [("1m", 0), ("1M", 1), ("1month", 0)] {
+        let output = run(&cluster, &format!("--json suspend x.test --reason r --for {time}")).await;
+        assert_eq!(code(&output), 0, "{output:?}");
+        assert_eq!(stderr(&output).matches("means months").count(), warnings, "{output:?}");
+        serde_json::from_slice::<Value>(&output.stdout).unwrap();
+    }
 }

@@ -13,6 +13,7 @@ use std::{
 
 use async_trait::async_trait;
 use futures::stream::BoxStream;
+use ppsw_base::{Envelope, MessageId, PartitionId, Recipient, SystemClock, UnixMs};
 use ppsw_control::{
     CompileError, Compiled, ConfigurationHooks, DiagnosticHooks, DrainHooks, DryRun, HookError,
     Plane, PlaneError, PlaneOptions, QueueHooks, SharedStateHooks, StatusHooks, Wanted,
@@ -22,14 +23,15 @@ use ppsw_control::{
 };
 use ppsw_proto::control as pb;
 use ppsw_spool::{
-    PartitionId,
-    env::{SystemClock, SystemDisk, UnixMs},
+    env::SystemDisk,
     group::Timing,
-    queue::{Envelope, Import, MessageId, Partition, Recipient},
+    queue::{Import, Partition},
 };
 
-/// Longer than anything here may take on a busy machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+/// Returns the time limit for each step of a test.
+pub(crate) fn patience() -> Duration {
+    ppsw_kit::patient(Duration::from_secs(60))
+}
 
 #[derive(Default)]
 pub(crate) struct Hooks {
@@ -62,7 +64,7 @@ impl Compiled for Tables {
         &self,
         path: &str,
         content: &[u8],
-        _: &ppsw_control::versions::Review,
+        _: &ppsw_base::Review,
     ) -> Result<Arc<dyn Compiled>, CompileError> {
         let (mut new, text) = (self.clone(), String::from_utf8(content.to_vec()).unwrap());
         if text.contains("error") {
@@ -274,8 +276,8 @@ pub(crate) async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>
         if let Some(answer) = ask().await {
             return answer;
         }
-        assert!(begun.elapsed() < PATIENCE, "{what}: not within {PATIENCE:?}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        assert!(begun.elapsed() < patience(), "{what}: not within {:?}", patience());
+        tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
@@ -312,7 +314,7 @@ impl Cluster {
         let begun = Instant::now();
         until("every partition at home with all its voters", async || {
             let status = self.status().await;
-            if begun.elapsed() > PATIENCE - Duration::from_millis(500) {
+            if begun.elapsed() > patience() - Duration::from_millis(500) {
                 eprintln!("{status:#?}");
             }
             let control = status.control.unwrap();
@@ -373,7 +375,7 @@ impl Cluster {
     /// A message that stays in the queue of a node's own partition.
     pub(crate) async fn enqueue(&self, node: u64) -> String {
         let plane = &self.nodes[usize::try_from(node).unwrap() - 1].plane;
-        let writer = plane.spool().begin(PATIENCE).await.unwrap();
+        let writer = plane.spool().begin(patience()).await.unwrap();
         let to = Recipient { address: "a@example.org".to_owned(), ..Recipient::default() };
         let envelope = Envelope {
             sender: "spqr1@hermes.cam.ac.uk".to_owned(),
@@ -381,7 +383,7 @@ impl Cluster {
             received: UnixMs(1_790_000_000_000),
             ..Envelope::default()
         };
-        writer.accept(envelope, PATIENCE).await.unwrap().to_string()
+        writer.accept(envelope, patience()).await.unwrap().to_string()
     }
 
     pub(crate) async fn listed(&self, filter: pb::QueueFilter) -> Vec<pb::QueueItem> {

@@ -6,6 +6,7 @@ use base64::{
     Engine as _, alphabet,
     engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig},
 };
+use data_encoding::HEXUPPER_PERMISSIVE;
 
 /// The standards define fewer than twenty tags for any one list.
 const TAGS_MAX: usize = 64;
@@ -95,14 +96,14 @@ pub(crate) fn decoded(value: &[u8]) -> Option<Vec<u8>> {
 
 /// Decodes DKIM's variant of quoted-printable (RFC 6376 §2.11).
 pub(crate) fn unquoted(value: &[u8]) -> String {
-    let digit = |byte: &u8| u8::try_from(char::from(*byte).to_digit(16)?).ok();
-    let (mut bytes, mut rest) = (Vec::new(), value);
+    let mut bytes = Vec::new();
+    let mut rest = value;
     while let [first, tail @ ..] = rest {
         rest = tail;
         if let (b'=', [high, low, tail @ ..]) = (first, tail)
-            && let (Some(high), Some(low)) = (digit(high), digit(low))
+            && let Ok(byte) = HEXUPPER_PERMISSIVE.decode(&[*high, *low])
         {
-            bytes.push(high * 16 + low);
+            bytes.extend(byte);
             rest = tail;
         } else if !first.is_ascii_whitespace() {
             bytes.push(*first);

@@ -5,7 +5,7 @@ use std::{io::Read as _, net::IpAddr};
 use flate2::read::GzDecoder;
 
 use crate::workbook::{
-    xml::{Event, events, unescaped},
+    xml::{Event, Reader},
     zip::Archive,
 };
 
@@ -35,8 +35,8 @@ pub struct Record {
     pub spf_domain: String,
 }
 
-/// Returns the text of a report that may be compressed. `None` if it is damaged or too large. Senders
-/// often get the media type wrong, so the content decides.
+/// Returns the text of a report that may be compressed. `None` if it is damaged or too large.
+/// Senders often get the media type wrong, so the content decides.
 #[must_use]
 pub fn unpack(file: &[u8]) -> Option<String> {
     let mut text = Vec::new();
@@ -57,39 +57,42 @@ pub fn unpack(file: &[u8]) -> Option<String> {
 /// Returns `None` if the text is no complete report.
 #[must_use]
 pub fn aggregate(text: &str) -> Option<Aggregate> {
-    let (mut report, mut record) = (Aggregate::default(), Record::default());
-    let (mut path, mut content) = (Vec::new(), String::new());
-    for event in events(text) {
+    let mut report = Aggregate::default();
+    let mut record = Record::default();
+    let mut path = String::new();
+    // The length of the path before each open element.
+    let mut parents = Vec::new();
+    let mut content = String::new();
+    let mut reader = Reader::new(text);
+    while let Some(event) = reader.read().ok()? {
         match event {
-            Event::Start(name, _) if name.starts_with(['?', '!']) => {}
-            Event::Start(..) if path.len() == DEPTH_MAX => return None,
+            Event::Start(..) if parents.len() == DEPTH_MAX => return None,
             Event::Start(name, _) => {
-                path.push(name);
+                parents.push(path.len());
+                path.extend([name, "/"]);
                 content.clear();
             }
-            Event::Text(text) => content += &unescaped(text),
-            Event::Literal(text) => content += text,
+            Event::Text(text) => content += &text,
+            Event::Other => {}
             Event::End(_) => {
-                let (value, is_pass) =
-                    (content.trim(), content.trim().eq_ignore_ascii_case("pass"));
-                match path.strip_prefix(&["feedback"])? {
-                    [] => return Some(report).filter(|report| !report.domain.is_empty()),
-                    ["report_metadata", "org_name"] => value.clone_into(&mut report.organization),
-                    ["report_metadata", "report_id"] => value.clone_into(&mut report.id),
-                    ["policy_published", "domain"] => value.clone_into(&mut report.domain),
-                    ["record", "row", "source_ip"] => record.source = value.parse().ok(),
-                    ["record", "row", "count"] => record.count = value.parse().unwrap_or(0),
-                    ["record", "row", "policy_evaluated", "dkim"] => record.passes_dkim = is_pass,
-                    ["record", "row", "policy_evaluated", "spf"] => record.passes_spf = is_pass,
-                    ["record", "auth_results", "spf", "domain"] => {
-                        value.clone_into(&mut record.spf_domain)
-                    }
-                    ["record"] => report
+                let value = content.trim();
+                let is_pass = value.eq_ignore_ascii_case("pass");
+                match path.strip_prefix("feedback/")? {
+                    "" => return Some(report).filter(|report| !report.domain.is_empty()),
+                    "report_metadata/org_name/" => value.clone_into(&mut report.organization),
+                    "report_metadata/report_id/" => value.clone_into(&mut report.id),
+                    "policy_published/domain/" => value.clone_into(&mut report.domain),
+                    "record/row/source_ip/" => record.source = value.parse().ok(),
+                    "record/row/count/" => record.count = value.parse().unwrap_or(0),
+                    "record/row/policy_evaluated/dkim/" => record.passes_dkim = is_pass,
+                    "record/row/policy_evaluated/spf/" => record.passes_spf = is_pass,
+                    "record/auth_results/spf/domain/" => value.clone_into(&mut record.spf_domain),
+                    "record/" => report
                         .records
                         .extend(Some(std::mem::take(&mut record)).filter(|it| it.count > 0)),
                     _ => {}
                 }
-                path.pop();
+                path.truncate(parents.pop()?);
                 content.clear();
             }
         }
@@ -121,6 +124,15 @@ mod tests {
         assert_eq!(aggregate(text), Some(expected));
         assert_eq!(aggregate(text.trim_end_matches("</d:feedback>")), None);
         assert_eq!(aggregate(&"<feedback>".repeat(100)), None);
+    }
+
+    #[test]
+    fn declared_entities_are_not_expanded_and_stray_ampersands_stay() {
+        let text = "<!DOCTYPE feedback [<!ENTITY a 'x'><!ENTITY b '&a;&a;&b;'>]><feedback>\
+                    <report_metadata><org_name>&b; R&D &#x41;&lt;<!-- c --><![CDATA[&lt;]]>\
+                    </org_name></report_metadata>\
+                    <policy_published><domain>a.example</Domain></policy_published></feedback>";
+        assert_eq!(aggregate(text).unwrap().organization, "&b; R&D A<&lt;");
     }
 
     #[test]

@@ -365,6 +365,57 @@ fn workbooks_cannot_take_much_memory() {
     assert!(matches!(read(workbook("", [&far, "", ""], None)), Unreadable::Cells(_)));
 }
 
+/// If the time for any of these were quadratic, the test would take hours.
+#[test]
+fn repetitive_xml_is_read_in_linear_time() {
+    let attributes: String = (0..500_000).map(|n| format!(" a{n}=''")).collect();
+    let [ampersands, brackets] = ["&", ">"].map(|text| text.repeat(500_000));
+    let row = format!(
+        "{ampersands}<!--{brackets}--><![CDATA[{brackets}]]><?a {brackets}?>\
+         <row><c{attributes} a0='' t='s'><v>0</v></c></row>"
+    );
+    let table = members(workbook("<si><t>a@x.example</t></si>", [&row, "", ""], None));
+    assert_eq!(table.text(), "a@x.example\n");
+}
+
+#[test]
+fn deep_or_broken_xml_is_refused() {
+    for (strings, cause) in [("<a>".repeat(65), "too deeply"), ("<si><t".to_owned(), "invalid")] {
+        let error = people(&workbook(&strings, [""; 3], None), Author::Manager).unwrap_err();
+        assert!(error.to_string().contains(cause), "{error}");
+    }
+}
+
+#[test]
+fn zip64_is_read_but_its_counts_are_not_trusted() {
+    let mut writer = zip::ZipWriter::new(std::io::Cursor::new(Vec::new()));
+    writer.set_raw_zip64_extensible_data_sector(Box::default());
+    let options = zip::write::SimpleFileOptions::default().large_file(true);
+    writer.start_file("Report.XML", options).unwrap();
+    writer.write_all(b"<feedback/>").unwrap();
+    let mut file = writer.finish().unwrap().into_inner();
+    // These values in the classic end record refer to that of ZIP64.
+    let end = file.len() - 22;
+    file[end + 8..end + 20].fill(0xff);
+    assert_eq!(feedback::unpack(&file).as_deref(), Some("<feedback/>"));
+    let end = file.windows(4).position(|mark| mark == b"PK\x06\x06").unwrap();
+    file[end + 24..end + 48].copy_from_slice(&(1_u64 << 40).to_le_bytes().repeat(3));
+    assert_eq!(feedback::unpack(&file), None);
+}
+
+#[test]
+fn work_for_the_directory_of_an_archive_is_limited() {
+    let name = "n".repeat(60_000);
+    let long_names = zip(&[(name.as_str(), ""); 40], None);
+    // Each false end record claims a comment of 30,000 bytes, which the library reads.
+    let false_end = [&b"PK\x05\x06"[..], &[1; 16], &30_000_u16.to_le_bytes()].concat();
+    let false_ends = [workbook("", [""; 3], None), false_end.repeat(2_900)].concat();
+    for file in [long_names, false_ends] {
+        let error = people(&file, Author::Manager).unwrap_err();
+        assert_eq!(error, Unreadable::Damaged("its list of parts is too long"));
+    }
+}
+
 #[test]
 fn other_files_are_refused_with_their_cause() {
     let whole = workbook("", [""; 3], None);

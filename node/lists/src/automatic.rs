@@ -35,8 +35,10 @@ pub enum Automatic {
     No,
     /// A newsletter, or the post of another list. It may be posted, but it commands nothing.
     Bulk,
-    /// A program has written it. It may be a wanted report, or a reply that is badly marked.
+    /// A program has written it, such as cron.
     Generated,
+    /// It resembles an automatic reply, but not enough to be discarded.
+    PossibleReply,
     /// An out-of-office reply, a receipt or a bounce.
     Reply,
 }
@@ -65,9 +67,16 @@ impl Automatic {
             || (media.main == "multipart" && media.sub == "report");
         // A person can write such a subject, too, so it is not enough to discard a message.
         let looks_like_reply = has_responder_prefix(subject);
+        // Some servers mark replies and bounces as generated, and vacation(1) only as junk.
+        let answers = has("X-MS-Exchange-Inbox-Rules-Loop", &is_set)
+            || has("In-Reply-To", &is_set)
+            || has("X-Failed-Recipients", &is_set)
+            || (precedence(&["junk"]) && !has("Auto-Submitted", &is_set));
         if is_reply || (looks_like_reply && (is_generated || is_bulk)) {
             Self::Reply
-        } else if is_generated || looks_like_reply {
+        } else if looks_like_reply || (is_generated && answers) {
+            Self::PossibleReply
+        } else if is_generated {
             Self::Generated
         } else if is_bulk {
             Self::Bulk
@@ -104,8 +113,17 @@ mod tests {
             ("Precedence: list", "", Bulk),
             ("Auto-Submitted: auto-generated", "Cron <root@host> backup", Generated),
             ("Auto-Submitted: auto-notified; owner-email=\"a@x\"", "", Generated),
-            ("Precedence: junk", "", Generated),
-            ("To: a@x", "Réponse automatique : thé", Generated),
+            ("Auto-Submitted: auto-generated\r\nPrecedence: junk", "Disk usage", Generated),
+            ("Auto-Submitted: auto-generated\r\nIn-Reply-To: <1@x>", "Anna is away", PossibleReply),
+            ("Auto-Submitted: auto-generated\r\nX-Failed-Recipients: a@x", "", PossibleReply),
+            ("In-Reply-To: <1@x>", "Re: tea", No),
+            (
+                "Auto-Submitted: auto-generated\r\nX-MS-Exchange-Inbox-Rules-Loop: a@x",
+                "Poissa: tee",
+                PossibleReply,
+            ),
+            ("Precedence: junk", "", PossibleReply),
+            ("To: a@x", "Réponse automatique : thé", PossibleReply),
             ("Auto-Submitted: auto-generated", "Automatic reply: tea", Reply),
             ("Precedence: bulk", "Out of Office: tea", Reply),
             ("auto-submitted: (away) Auto-Replied;x=y", "", Reply),

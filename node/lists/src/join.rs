@@ -1,6 +1,6 @@
 //! Requests to join or leave a list, which their sender has to confirm.
 
-use ppsw_control::secrets::TokenKeys;
+use ppsw_policy::tokens::TokenKeys;
 
 const DAY_MS: u64 = 24 * 3_600 * 1_000;
 

@@ -35,6 +35,3 @@ pub use verdict::{Verdict, judge, judge_envelope};
 
 /// Protocol of the messages that lists make, in logs and envelopes.
 pub const PROTOCOL: &str = "list";
-
-/// The feature level from which all nodes understand short reply addresses and summaries.
-pub const SUMMARY_LEVEL: u32 = 6;

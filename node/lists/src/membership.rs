@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use ppsw_base::UnixMs;
 use ppsw_mail::message::date::rfc3339;
-use ppsw_spool::env::UnixMs;
 
 use crate::member::Score;
 

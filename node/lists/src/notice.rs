@@ -2,11 +2,8 @@
 
 use std::fmt::Write as _;
 
+use ppsw_base::{Envelope, MessageId, UnixMs};
 use ppsw_mail::message::{OwnMessage, bounce::wrap, plain};
-use ppsw_spool::{
-    env::UnixMs,
-    queue::{Envelope, MessageId},
-};
 
 use crate::{List, Received};
 

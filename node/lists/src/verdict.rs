@@ -1,6 +1,7 @@
 //! Decides whether a post is distributed, held, refused or discarded.
 
 use ppsw_policy::Configuration;
+use ppsw_policy::lists::AutomaticPosts;
 
 use crate::{Automatic, List, Posting, Received, SETTINGS, Settings, is_banned};
 
@@ -34,7 +35,8 @@ pub fn judge_envelope(
         return Some(Verdict::Discard("it is a bounce or an automatic reply"));
     }
     (size > settings.size_kib << 10).then(|| {
-        let (list, size) = (list.address(), settings.size_kib);
+        let list = list.address();
+        let size = settings.size_kib;
         Verdict::Refuse(format!(
             "5.3.4 {list} accepts messages of at most {size} KiB; send a link instead of a large attachment"
         ))
@@ -105,7 +107,11 @@ pub fn judge(
     if message.asks_to_leave {
         return Verdict::Moderate("it looks like a request to unsubscribe".to_owned());
     }
-    if message.automatic == Automatic::Generated && settings.holds_automatic {
+    if message.automatic == Automatic::PossibleReply && settings.automatic != AutomaticPosts::Allow
+    {
+        return Verdict::Moderate("it looks like an automatic reply".to_owned());
+    }
+    if message.automatic == Automatic::Generated && settings.automatic == AutomaticPosts::Hold {
         return Verdict::Moderate("a program has written it".to_owned());
     }
     match tables.len(&list.table("members")) {
@@ -195,10 +201,19 @@ mod tests {
         let reply = Received { automatic: Automatic::Reply, ..message.clone() };
         assert!(matches!(judge("a@x.example", reply), Verdict::Discard(_)));
         let report = Received { automatic: Automatic::Generated, ..message.clone() };
-        assert!(matches!(judge("a@x.example", report.clone()), Verdict::Moderate(_)));
-        let allowing = Settings { holds_automatic: false, ..settings.clone() };
-        let verdict = super::judge(&configuration, &LIST, &allowing, "a@x.example", &report);
-        assert_eq!(verdict, Verdict::Distribute);
+        let doubtful = Received { automatic: Automatic::PossibleReply, ..message.clone() };
+        for (automatic, expected) in [
+            (settings.automatic, [false, true]),
+            (AutomaticPosts::Hold, [true, true]),
+            (AutomaticPosts::Allow, [false, false]),
+        ] {
+            let settings = Settings { automatic, ..settings.clone() };
+            for (post, is_held) in [&report, &doubtful].into_iter().zip(expected) {
+                let verdict = super::judge(&configuration, &LIST, &settings, "a@x.example", post);
+                assert_eq!(matches!(verdict, Verdict::Moderate(_)), is_held, "{automatic:?}");
+                assert_eq!(verdict == Verdict::Distribute, !is_held, "{automatic:?}");
+            }
+        }
         let large = Received { size: 2_000, ..message.clone() };
         assert!(
             matches!(judge("a@x.example", large), Verdict::Refuse(why) if why.contains("1 KiB"))

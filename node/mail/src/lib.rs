@@ -3,6 +3,8 @@
 
 mod address;
 pub mod message;
+mod names;
 pub mod smtp;
 
 pub use address::{AddrSpec, canonical, canonical_address};
+pub use names::{canonical_path, canonical_user};

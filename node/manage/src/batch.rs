@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use ppsw_control::sync::MutexExt as _;
+use ppsw_base::MutexExt as _;
 use tokio::sync::oneshot;
 
 use crate::cluster::WriteError;

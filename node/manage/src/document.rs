@@ -2,17 +2,12 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use ppsw_control::{
-    state::canonical_user,
-    versions::{LineEdit, TableEdit},
-};
+use ppsw_control::versions::{LineEdit, TableEdit};
 use ppsw_lists::membership::Suspended;
+use ppsw_mail::{canonical_address, canonical_user};
 use ppsw_policy::{
     route::redirect::{Item, items},
-    tables::{
-        canonical_address,
-        line::{self, Kind, folded},
-    },
+    tables::line::{self, Kind, folded},
 };
 
 /// The lines of a table file, found by their keys.

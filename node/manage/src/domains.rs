@@ -1,18 +1,18 @@
 //! The addresses of a managed domain.
 
 use axum::{
-    extract::{Path, RawQuery, State},
+    extract::{Path, State},
     response::Response,
 };
-use ppsw_mail::AddrSpec;
-use ppsw_policy::{aliases::addresses_of, tables::canonical};
+use ppsw_mail::{AddrSpec, canonical};
+use ppsw_policy::aliases::addresses_of;
 
 use crate::{
     document::Document,
     draft::Draft,
     entry::{Entry, Problem},
     error::PageError,
-    form::{Form, Posted},
+    form::{Form, Posted, UrlQuery},
     history::Record,
     pages::{
         self, Visitor,
@@ -33,10 +33,9 @@ pub(crate) async fn page(
     State(site): State<Site>,
     SignedIn(user): SignedIn,
     Path(name): Path<String>,
-    RawQuery(query): RawQuery,
+    UrlQuery(query): UrlQuery,
 ) -> Result<Response, PageError> {
     let subject = managed(&site, &user, Kind::Domain, &name)?;
-    let query = Form::parse(query.unwrap_or_default().as_bytes());
     let mut draft = Draft::open(&site, &subject, &[TABLE]).await?;
     let document = draft.table(TABLE).ok_or(PageError::NotFound)?;
     let line = document.get(query.get("edit"));

@@ -1,5 +1,6 @@
 //! A change of the tables of a domain or list: what it would do, and how it is saved.
 
+use data_encoding::HEXLOWER;
 use ppsw_control::versions::{LineEdit, NewLines, Stamp, TableEdit};
 use ppsw_lists::membership::{self, BANS, BOUNCES, Suspended};
 use ppsw_policy::tables::line::Kind;
@@ -142,7 +143,7 @@ fn kind(table: &str) -> Kind {
 pub(crate) fn fingerprint(changes: &[Changed]) -> String {
     // A list of texts always has a JSON form.
     let text = serde_json::to_vec(changes).unwrap_or_default();
-    Sha256::digest(text).iter().take(16).map(|byte| format!("{byte:02x}")).collect()
+    HEXLOWER.encode(&Sha256::digest(text)[..16])
 }
 
 /// Describes changes in a few words.

@@ -2,7 +2,7 @@
 
 use axum::{
     body::Bytes,
-    extract::{FromRequest as _, Path, RawQuery, Request, State},
+    extract::{FromRequest as _, Path, Request, State},
     http::{HeaderMap, StatusCode, header},
     response::{IntoResponse as _, Response},
 };
@@ -12,7 +12,7 @@ use crate::{
     cluster::WriteError,
     draft::Draft,
     error::PageError,
-    form::Form,
+    form::UrlQuery,
     people, person,
     rights::{Kind, ManagedObject},
     scripts,
@@ -27,7 +27,7 @@ use crate::{
 pub(crate) async fn get(
     State(site): State<Site>,
     Path((path, name, file)): Path<(String, String, String)>,
-    RawQuery(query): RawQuery,
+    UrlQuery(query): UrlQuery,
     headers: HeaderMap,
     signed_in: Result<SignedIn, Response>,
 ) -> Result<Response, PageError> {
@@ -39,7 +39,6 @@ pub(crate) async fn get(
         Ok(SignedIn(user)) => {
             let subject = managed(&site, &user, kind, &name)?;
             if people::is_table(kind, &file) {
-                let query = Form::parse(query.unwrap_or_default().as_bytes());
                 return people::page(&site, &user, &subject, &file, &query).await;
             }
             subject
@@ -70,7 +69,7 @@ pub(crate) async fn get(
 pub(crate) async fn put(
     State(site): State<Site>,
     Path((path, name, file)): Path<(String, String, String)>,
-    RawQuery(query): RawQuery,
+    UrlQuery(query): UrlQuery,
     request: Request,
 ) -> Result<Response, PageError> {
     let kind = kind(&path)?;
@@ -101,7 +100,6 @@ pub(crate) async fn put(
     if count == 0 {
         return Ok(format!("nothing changed\n{remarks}").into_response());
     }
-    let query = Form::parse(query.unwrap_or_default().as_bytes());
     if draft.removes_much() && !query.has("force") {
         let text = "this would remove more than a quarter of the entries: add ?force=1 to the URL if that is intended";
         return Ok(wrong(vec![text.to_owned()]).into_response());

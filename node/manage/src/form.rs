@@ -1,8 +1,10 @@
 //! Forms that browsers send.
 
+use std::convert::Infallible;
+
 use axum::{
     body::Bytes,
-    extract::{FromRequest, FromRequestParts as _, Multipart, RawPathParams, Request},
+    extract::{FromRequest, FromRequestParts, Multipart, RawPathParams, Request},
     http::{HeaderMap, header, request::Parts},
     response::{IntoResponse as _, Response},
 };
@@ -113,6 +115,17 @@ impl Form {
             return Err(PageError::Form(text));
         }
         Ok(self)
+    }
+}
+
+/// The fields in the query of a request's URL.
+pub(crate) struct UrlQuery(pub(crate) Form);
+
+impl FromRequestParts<Site> for UrlQuery {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, _: &Site) -> Result<Self, Infallible> {
+        Ok(Self(Form::parse(parts.uri.query().unwrap_or_default().as_bytes())))
     }
 }
 

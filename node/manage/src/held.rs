@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 
 use axum::{
-    extract::{Path, RawQuery, State},
+    extract::{Path, State},
     response::{IntoResponse as _, Redirect, Response},
 };
 use futures::future::join_all;
+use ppsw_base::units::counted;
 use ppsw_lists::{List, Received, membership::BANS};
 use ppsw_mail::{
     AddrSpec,
@@ -17,9 +18,9 @@ use crate::{
     cluster::{Decision, Held},
     draft::Draft,
     error::PageError,
-    form::{Form, Posted},
+    form::{Form, Posted, UrlQuery},
     pages::{
-        self, Visitor, counted,
+        self, Visitor,
         held::{HeldPage, Post},
         paging::Paging,
     },
@@ -59,10 +60,10 @@ pub(crate) async fn page(
     State(site): State<Site>,
     SignedIn(user): SignedIn,
     Path(name): Path<String>,
-    RawQuery(query): RawQuery,
+    UrlQuery(query): UrlQuery,
 ) -> Result<Response, PageError> {
     let subject = moderated(&site, &user, &name)?;
-    Ok(show(&site, &user, &subject, &Form::parse(query.unwrap_or_default().as_bytes()), None).await)
+    Ok(show(&site, &user, &subject, &query, None).await)
 }
 
 async fn show(
@@ -101,14 +102,14 @@ async fn show(
 fn done(query: &Form) -> Option<String> {
     let (choice, done, _) = CHOICES.iter().find(|(choice, ..)| *choice == query.get("done"))?;
     let number = |name| query.get(name).parse::<usize>().unwrap_or_default();
-    let mut text = format!("You have {done} {}", counted(number("count"), "message", "messages"));
+    let mut text = format!("You have {done} {}", counted(number("count"), "message"));
     if *choice == BAN {
-        text += &format!(" and banned {}", counted(number("banned"), "sender", "senders"));
+        text += &format!(" and banned {}", counted(number("banned"), "sender"));
     }
     if number("gone") > 0 {
         text += &format!(
             ". {} had already been moderated, or had expired",
-            counted(number("gone"), "message", "messages")
+            counted(number("gone"), "message")
         );
     }
     Some(text + ".")
@@ -188,10 +189,8 @@ pub(crate) async fn decide(
         }
     }
     if let Some(why) = failure {
-        let problem = format!(
-            "The request failed after {count} of {}: {why}",
-            counted(ids.len(), "message", "messages")
-        );
+        let problem =
+            format!("The request failed after {count} of {}: {why}", counted(ids.len(), "message"));
         return Ok(show(&site, user, &subject, form, Some(&problem)).await);
     }
     let place = pages::query(&[("q", form.get("q")), ("page", form.get("page"))]);

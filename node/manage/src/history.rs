@@ -3,7 +3,7 @@
 
 use std::sync::Mutex;
 
-use ppsw_control::sync::MutexExt as _;
+use ppsw_base::MutexExt as _;
 use serde::{Deserialize, Serialize};
 
 use crate::{

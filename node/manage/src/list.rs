@@ -1,7 +1,7 @@
 //! The settings of a list.
 
 use axum::{
-    extract::{Path, RawQuery, State},
+    extract::{Path, State},
     response::{IntoResponse as _, Redirect, Response},
 };
 use ppsw_lists::{List, SETTINGS, Settings};
@@ -12,7 +12,7 @@ use crate::{
     draft::{self, Draft},
     entry::Problem,
     error::PageError,
-    form::{Form, Posted},
+    form::{Posted, UrlQuery},
     history::Record,
     pages::{self, Visitor, list::SettingsForm},
     review::{Findings, review, saved, stamp},
@@ -65,10 +65,9 @@ pub(crate) async fn page(
     State(site): State<Site>,
     SignedIn(user): SignedIn,
     Path(name): Path<String>,
-    RawQuery(query): RawQuery,
+    UrlQuery(query): UrlQuery,
 ) -> Result<Response, PageError> {
     let subject = managed(&site, &user, Kind::List, &name)?;
-    let query = Form::parse(query.unwrap_or_default().as_bytes());
     let saved = saved(&site, &subject, query.get("saved")).await;
     let mut draft = Draft::open(&site, &subject, &[SETTINGS]).await?;
     let stored = Stored::read(&site, &subject, draft.table(SETTINGS).ok_or(PageError::NotFound)?);

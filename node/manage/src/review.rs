@@ -1,6 +1,7 @@
 //! Shows what a form would change, and saves exactly that when the user agrees.
 
 use axum::response::{IntoResponse as _, Redirect, Response};
+use data_encoding::HEXLOWER;
 use ppsw_import::Report;
 use sha2::{Digest as _, Sha256};
 
@@ -89,7 +90,7 @@ pub(crate) async fn save(site: &Site, user: &User, draft: Draft) -> Result<u64, 
 
 /// Identifies a value that a form was opened with, so that a later change by somebody else is noticed.
 pub(crate) fn stamp(value: &str) -> String {
-    Sha256::digest(value).iter().take(8).map(|byte| format!("{byte:02x}")).collect()
+    HEXLOWER.encode(&Sha256::digest(value)[..8])
 }
 
 /// Finds the change that was just saved, by the query of the page.

@@ -5,6 +5,7 @@ use axum::{
     http::{HeaderMap, header},
     response::Response,
 };
+use data_encoding::HEXLOWER;
 use jiff::Timestamp;
 use ppsw_policy::files::control;
 use sha2::{Digest as _, Sha256};
@@ -109,7 +110,7 @@ async fn show(
 
 /// Returns the hash under which the table stores a token.
 fn id(token: &str) -> String {
-    Sha256::digest(token).iter().take(16).map(|byte| format!("{byte:02x}")).collect()
+    HEXLOWER.encode(&Sha256::digest(token)[..16])
 }
 
 /// Whether the creator of a token may still change the domain or list. `about` is `PURPOSE (USER, DATE)`. A token without

@@ -6,6 +6,7 @@ use axum::{
     http::{HeaderMap, Method, header, request::Parts},
     response::{IntoResponse as _, Redirect, Response},
 };
+use data_encoding::HEXLOWER;
 use ppsw_control::limits::LOGIN_MS;
 use sha2::{Digest as _, Sha256};
 use url::form_urlencoded::byte_serialize;
@@ -114,7 +115,7 @@ fn password_digest(site: &Site, id: &str, user: &str) -> String {
     let configuration = site.cluster.configuration();
     let entry = configuration.password_hash(user).unwrap_or_default();
     let digest = Sha256::new().chain_update(id).chain_update(entry).finalize();
-    digest.iter().take(8).map(|byte| format!("{byte:02x}")).collect()
+    HEXLOWER.encode(&digest[..8])
 }
 
 /// Returns the user that the trusted reverse proxy has authenticated.

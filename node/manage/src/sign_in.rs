@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use axum::{
     Extension,
     body::Bytes,
-    extract::{RawQuery, State},
+    extract::State,
     http::{HeaderMap, header},
     response::{AppendHeaders, IntoResponse as _, Redirect, Response},
 };
@@ -14,7 +14,7 @@ use zeroize::Zeroizing;
 
 use crate::{
     error::PageError,
-    form::{Form, Posted},
+    form::{Form, Posted, UrlQuery},
     oidc::AuthRequest,
     pages, rights,
     session::{self, User},
@@ -32,9 +32,8 @@ const STARTING: &str = "This server is starting. Try again in a few seconds.";
 pub(crate) async fn page(
     State(site): State<Site>,
     headers: HeaderMap,
-    RawQuery(query): RawQuery,
+    UrlQuery(query): UrlQuery,
 ) -> Response {
-    let query = Form::parse(query.unwrap_or_default().as_bytes());
     let to = own_path(query.get("to"));
     match User::of(&site, &headers) {
         Some(_) => Redirect::to(to).into_response(),
@@ -96,10 +95,9 @@ pub(crate) async fn sign_out(State(site): State<Site>, posted: Posted) -> Respon
 /// Sends the user to the OpenID provider.
 pub(crate) async fn to_provider(
     State(site): State<Site>,
-    RawQuery(query): RawQuery,
+    UrlQuery(query): UrlQuery,
 ) -> Result<Response, PageError> {
     let provider = site.provider.as_ref().ok_or(PageError::NotFound)?;
-    let query = Form::parse(query.unwrap_or_default().as_bytes());
     let auth_request = AuthRequest::new();
     let url = provider.begin(&auth_request, &return_url(&site), site.cluster.now_ms()).await;
     let url = url.map_err(unreachable_provider)?;
@@ -114,10 +112,9 @@ pub(crate) async fn to_provider(
 pub(crate) async fn from_provider(
     State(site): State<Site>,
     headers: HeaderMap,
-    RawQuery(query): RawQuery,
+    UrlQuery(query): UrlQuery,
 ) -> Result<Response, PageError> {
     let provider = site.provider.as_ref().ok_or(PageError::NotFound)?;
-    let query = Form::parse(query.unwrap_or_default().as_bytes());
     let kept = session::cookie(&headers, AUTH_REQUEST)
         .and_then(|kept| site.keys.verify(AUTH_REQUEST, kept));
     let auth_request = kept.as_deref().and_then(AuthRequest::from_text);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ppsw_control::secrets::TokenKeys;
+use ppsw_policy::tokens::TokenKeys;
 use tokio::sync::Semaphore;
 
 use crate::{batch::Batches, cluster::Cluster, history::Numbers, oidc::Provider};

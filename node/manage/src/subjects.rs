@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use axum::{extract::State, response::Response};
-use ppsw_policy::tables::canonical;
+use ppsw_base::units::counted;
+use ppsw_mail::canonical;
 
 use crate::{
     error::PageError,
-    pages::{self, Visitor, counted},
+    pages::{self, Visitor},
     rights::{self, Kind, ManagedObject},
     session::{SignedIn, User},
     site::Site,
@@ -23,17 +24,17 @@ pub(crate) async fn home(State(site): State<Site>, SignedIn(user): SignedIn) -> 
     };
     let waiting = |list: &ManagedObject| {
         held.get(&list.name).map(|count| {
-            counted(*count, "message waits for moderation", "messages wait for moderation")
+            let verb = if *count == 1 { "waits" } else { "wait" };
+            format!("{} {verb} for moderation", counted(count, "message"))
         })
     };
     let about = |subject: &ManagedObject| match subject.kind {
         Kind::Domain => {
             let count = configuration.tables().len(&subject.path("aliases"));
-            counted(count, "address", "addresses")
+            counted(count, "address")
         }
         Kind::List => {
-            let members =
-                counted(configuration.tables().len(&subject.path("members")), "member", "members");
+            let members = counted(configuration.tables().len(&subject.path("members")), "member");
             waiting(subject)
                 .into_iter()
                 .fold(members, |members, waiting| format!("{members}, {waiting}"))

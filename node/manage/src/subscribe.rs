@@ -2,7 +2,7 @@
 
 use axum::{
     body::Bytes,
-    extract::{Path, RawQuery, State},
+    extract::{Path, State},
     response::Response,
 };
 use ppsw_lists::{Admission, Join, List, Settings, Subscription, admission, membership::MEMBERS};
@@ -10,7 +10,7 @@ use ppsw_lists::{Admission, Join, List, Settings, Subscription, admission, membe
 use crate::{
     entry::{Problem, one_address},
     error::PageError,
-    form::Form,
+    form::{Form, UrlQuery},
     members::set_member,
     pages,
     site::Site,
@@ -64,14 +64,13 @@ fn read_link(
     site: &Site,
     name: &str,
     action: &str,
-    query: Option<String>,
+    query: &Form,
 ) -> Result<(Join, String), PageError> {
     let joins = match action {
         "join" => true,
         "leave" => false,
         _ => return Err(PageError::NoPage),
     };
-    let query = Form::parse(query.unwrap_or_default().as_bytes());
     let join =
         Join { joins, list: name.to_lowercase(), address: query.get("address").to_lowercase() };
     if !join.is_signed(&site.keys, query.get("key"), site.cluster.now_ms()) {
@@ -99,9 +98,9 @@ fn read_link(
 pub(crate) async fn ask(
     State(site): State<Site>,
     Path((name, action)): Path<(String, String)>,
-    RawQuery(query): RawQuery,
+    UrlQuery(query): UrlQuery,
 ) -> Result<Response, PageError> {
-    let (join, address) = read_link(&site, &name, &action, query)?;
+    let (join, address) = read_link(&site, &name, &action, &query)?;
     Ok(pages::subscribe::confirm(&join, &address))
 }
 
@@ -109,10 +108,10 @@ pub(crate) async fn ask(
 pub(crate) async fn confirm(
     State(site): State<Site>,
     Path((name, action)): Path<(String, String)>,
-    RawQuery(query): RawQuery,
+    UrlQuery(query): UrlQuery,
     _body: Bytes,
 ) -> Result<Response, PageError> {
-    let (join, address) = read_link(&site, &name, &action, query)?;
+    let (join, address) = read_link(&site, &name, &action, &query)?;
     set_member(&site, &join.list, &join.address, join.joins)
         .await
         .map_err(PageError::Unavailable)?;

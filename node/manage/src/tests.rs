@@ -15,12 +15,9 @@ use axum::{
 };
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
-use ppsw_control::{
-    secrets::TokenKeys,
-    versions::{NewLines, Stamp, apply_edits},
-};
+use ppsw_control::versions::{NewLines, Stamp, apply_edits};
 use ppsw_lists::{Join, List};
-use ppsw_policy::Configuration;
+use ppsw_policy::{Configuration, tokens::TokenKeys};
 use sha2::{Digest as _, Sha256};
 use tower::ServiceExt as _;
 use url::form_urlencoded::Serializer;

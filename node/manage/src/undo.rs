@@ -1,7 +1,7 @@
 //! The history of a domain or list, and undoing changes.
 
 use axum::{
-    extract::{Path, RawQuery, State},
+    extract::{Path, State},
     response::{IntoResponse as _, Redirect, Response},
 };
 
@@ -9,7 +9,7 @@ use crate::{
     cluster::WriteError,
     draft::Draft,
     error::PageError,
-    form::{Form, Posted},
+    form::{Posted, UrlQuery},
     history::{self, Record},
     pages::{self, Visitor},
     review,
@@ -23,12 +23,11 @@ pub(crate) async fn page(
     State(site): State<Site>,
     SignedIn(user): SignedIn,
     Path((path, name)): Path<(String, String)>,
-    RawQuery(query): RawQuery,
+    UrlQuery(query): UrlQuery,
 ) -> Result<Response, PageError> {
     let subject = managed(&site, &user, kind(&path)?, &name)?;
     let text = site.cluster.read(&subject.path(history::TABLE)).await;
     let text = text.map_err(PageError::Unavailable)?.unwrap_or_default();
-    let query = Form::parse(query.unwrap_or_default().as_bytes());
     let page = query.get("page").parse().unwrap_or(1_usize).max(1);
     let (records, has_older) = history::page(&String::from_utf8_lossy(&text), page - 1);
     let older = has_older.then_some(page.saturating_add(1));

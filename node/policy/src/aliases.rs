@@ -10,14 +10,14 @@ use std::{
     fmt::Write as _,
 };
 
-use ppsw_mail::smtp::mailbox_fault;
+use ppsw_mail::{canonical_address, smtp::mailbox_fault};
 
 use crate::{
     files,
     limits::{self, CONFIGURATION_ERRORS_MAX, TABLE_LINE_BYTES_MAX},
     route::redirect::{Item, items},
     tables::{
-        Tables, canonical_address,
+        Tables,
         line::{self, Kind, folded},
     },
 };

@@ -10,7 +10,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use ppsw_control::versions::canonical_path;
+use ppsw_mail::canonical_path;
 
 use crate::limits;
 

@@ -3,9 +3,10 @@
 //! no sockets. It asks other hosts through traits: [`dns::Dns`] for the DNS, [`Callouts`] for
 //! callouts, and [`LoadMetrics`] for the load of the node.
 //!
-//! From the bottom up: `files`, [`tables`], [`accounts`] and [`dns`]; the `language` of rules and routers;
-//! `rewrite`, [`retry`], [`rate`] and [`clients`]; `acl` and [`route`], which do not know each other; and the
-//! [`Configuration`] on top.
+//! From the bottom up: `files`, [`tables`], [`accounts`] and [`dns`]; the `language` of rules and
+//! routers; `rewrite`, [`retry`], [`rate`] and [`clients`]; `acl` and [`route`], which do not know
+//! each other; and the [`Configuration`]. On top are the SMTP [`transaction`] and its [`offline`]
+//! driver.
 
 pub mod accounts;
 mod acl;
@@ -22,7 +23,6 @@ mod language;
 pub mod limits;
 pub mod lists;
 pub mod offline;
-pub mod pages;
 pub mod passwords;
 pub mod rate;
 pub mod retry;
@@ -31,6 +31,8 @@ mod rewrite;
 pub mod route;
 pub mod sts;
 pub mod tables;
+pub mod tokens;
+pub mod transaction;
 pub mod wire;
 
 pub use ppsw_mail::smtp::codes::{Class, Codes, Enhanced};

@@ -18,11 +18,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ppsw_control::sync::MutexExt as _;
-use ppsw_spool::{
-    NodeId,
-    env::{Clock as _, SystemClock},
-};
+use ppsw_base::{Clock as _, MutexExt as _, NodeId, SystemClock};
 use sha2::{Digest, Sha256};
 use tokio::sync::Notify;
 

@@ -1,20 +1,20 @@
 //! Rewriting rules for addresses, with the flags and the order of evaluation of Exim.
 
 mod maps;
-mod wild;
 
 use std::{borrow::Cow, fmt};
 
 use kdl::{KdlDocument, KdlNode};
 use miette::SourceSpan;
+use ppsw_base::Glob;
 use ppsw_mail::{
-    AddrSpec,
+    AddrSpec, canonical,
     message::{AddressField, Replacement, replace_addresses},
     smtp::mailbox_fault,
 };
 use regex::Regex;
 
-use self::{maps::Replacer, wild::Wild};
+use self::maps::Replacer;
 use crate::{
     language::{
         compiler::Compiler,
@@ -25,7 +25,7 @@ use crate::{
         template::{Facts, Placeholder, Scope, Template},
     },
     return_path::{ReturnPaths, TagKind},
-    tables::{Search, Tables, canonical},
+    tables::{Search, Tables},
 };
 
 /// Maximum number of rewriting rules. Each is tried for each address of each message.
@@ -73,14 +73,14 @@ struct Rule {
 
 #[derive(Debug)]
 enum Pattern {
-    Parts { local: Wild, domain: DomainPattern },
+    Parts { local: Glob, domain: DomainPattern },
     Whole(Regex),
     Replacer(Replacer),
 }
 
 #[derive(Debug)]
 enum DomainPattern {
-    Wild(Wild),
+    Wild(Glob),
     Listed(List),
 }
 
@@ -244,20 +244,19 @@ impl Rule {
         let mut found = Match { definitions, address, local, domain, wild: Vec::new() };
         match &self.pattern {
             Pattern::Parts { local: local_pattern, domain: domain_pattern } => {
-                // Most addresses do not match. Until here, they need no allocation.
                 let good = match domain_pattern {
-                    DomainPattern::Wild(wild) => wild.matches(domain, None),
+                    DomainPattern::Wild(wild) => {
+                        found.wild = wild.captures(domain)?;
+                        true
+                    }
                     DomainPattern::Listed(list) => {
                         list.holds(Subject::Domain(domain), &definitions.world(&found))
                     }
                 };
-                if !good || !local_pattern.matches(local, None) {
+                if !good {
                     return None;
                 }
-                local_pattern.matches(local, Some(&mut found.wild));
-                if let DomainPattern::Wild(wild) = domain_pattern {
-                    wild.matches(domain, Some(&mut found.wild));
-                }
+                found.wild.splice(..0, local_pattern.captures(local)?);
             }
             Pattern::Replacer(replacer) => return replacer.apply(&found).map(Some),
             Pattern::Whole(regex) => {
@@ -401,9 +400,9 @@ fn pattern(text: &str, span: SourceSpan, compiler: &mut Compiler<'_>) -> Option<
         Some(name) => {
             DomainPattern::Listed(List { items: vec![compiler.named(Kind::Domains, name, span)?] })
         }
-        None => DomainPattern::Wild(Wild::new(&canonical(domain))),
+        None => DomainPattern::Wild(Glob::new(&canonical(domain).to_ascii_lowercase())),
     };
-    Some(Pattern::Parts { local: Wild::new(local), domain })
+    Some(Pattern::Parts { local: Glob::new(&local.to_ascii_lowercase()), domain })
 }
 
 fn replacement(

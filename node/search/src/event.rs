@@ -2,7 +2,7 @@
 
 use std::{fmt, mem};
 
-use ppsw_spool::queue::MessageId;
+use ppsw_base::MessageId;
 use serde::{Deserialize, Serialize};
 
 /// One event of a message: a line of `events.jsonl` or of the message history. It has only those

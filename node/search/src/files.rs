@@ -7,10 +7,11 @@ use std::{
     io::{self, BufReader, ErrorKind, Read, Seek, SeekFrom},
     os::unix::fs::{FileExt, MetadataExt},
     path::{Path, PathBuf},
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::{Duration, UNIX_EPOCH},
 };
 
 use flate2::read::MultiGzDecoder;
+use jiff::Timestamp;
 use memchr::{memchr, memrchr};
 
 /// Bytes that are searched at a time.
@@ -27,7 +28,7 @@ const PROBE_BYTES: usize = 16 << 10;
 
 /// Lines may be this much older than their place in the file or the date of the file says: clocks
 /// are corrected, and lines are written with a delay.
-const DISORDER: Duration = Duration::from_secs(300);
+const DISORDER_MS: u64 = 300_000;
 
 /// How often a directory is listed again because a rotation renamed its files meanwhile.
 const LISTINGS_MAX: usize = 5;
@@ -41,22 +42,15 @@ pub struct Place {
     pub prefix: &'static str,
 }
 
-/// Beginning of the period to search, in both forms that files have.
-#[derive(Clone, Debug)]
-pub struct Since {
-    date: SystemTime,
-    /// As in the lines.
-    pub(crate) text: String,
-}
+/// The time from which files are read, in milliseconds since 1970.
+#[derive(Clone, Copy, Debug)]
+pub struct Since(pub(crate) u64);
 
 impl Since {
-    /// `text` formats a time (milliseconds since 1970) like [`crate::Event::time`].
+    /// Returns a time shortly before the beginning of a period.
     #[must_use]
-    pub fn new(unix_ms: u64, text: impl Fn(u64) -> String) -> Self {
-        let disorder = u64::try_from(DISORDER.as_millis()).unwrap_or(u64::MAX);
-        let unix_ms = unix_ms.saturating_sub(disorder);
-        let date = UNIX_EPOCH.checked_add(Duration::from_millis(unix_ms)).unwrap_or(UNIX_EPOCH);
-        Self { date, text: text(unix_ms) }
+    pub const fn new(unix_ms: u64) -> Self {
+        Self(unix_ms.saturating_sub(DISORDER_MS))
     }
 }
 
@@ -67,10 +61,12 @@ pub(crate) struct Lines {
     pub(crate) file: File,
     pub(crate) bytes: u64,
     pub(crate) compressed: bool,
+    modified: Duration,
 }
 
-/// Opens the files of a place that may have events of the period, and returns problems with others.
-pub(crate) fn open(place: &Place, since: &Since) -> (Vec<Lines>, Vec<String>) {
+/// Opens the files of a place that may have events of the period, the newest first, and returns
+/// problems with others.
+pub(crate) fn open(place: &Place, since: Since) -> (Vec<Lines>, Vec<String>) {
     let mut listed = list(place);
     for _ in 0..LISTINGS_MAX {
         let opened = open_listed(&listed, since);
@@ -91,8 +87,9 @@ fn list(place: &Place) -> BTreeSet<(PathBuf, u64)> {
     ours.filter_map(|entry| Some((entry.path(), fs::metadata(entry.path()).ok()?.ino()))).collect()
 }
 
-fn open_listed(listed: &BTreeSet<(PathBuf, u64)>, since: &Since) -> (Vec<Lines>, Vec<String>) {
-    let (mut opened, mut problems) = (Vec::new(), Vec::new());
+fn open_listed(listed: &BTreeSet<(PathBuf, u64)>, since: Since) -> (Vec<Lines>, Vec<String>) {
+    let mut opened = Vec::new();
+    let mut problems = Vec::new();
     for (path, _) in listed {
         match Lines::open(path, since) {
             Ok(lines) => opened.extend(lines),
@@ -101,20 +98,20 @@ fn open_listed(listed: &BTreeSet<(PathBuf, u64)>, since: &Since) -> (Vec<Lines>,
             Err(error) => problems.push(format!("{} was not searched: {error}", path.display())),
         }
     }
-    // The largest first, so that none is left for a single thread at the end.
-    opened.sort_by_key(|lines| std::cmp::Reverse(lines.weight()));
+    opened.sort_by_key(|lines| std::cmp::Reverse(lines.modified));
     (opened, problems)
 }
 
 impl Lines {
     /// Returns `None` if the file has no events of the period.
-    fn open(path: &Path, since: &Since) -> io::Result<Option<Self>> {
+    fn open(path: &Path, since: Since) -> io::Result<Option<Self>> {
         // Opening a pipe could block.
         let metadata = fs::metadata(path)?;
         if !metadata.is_file() {
             return Err(io::Error::other("expected a regular file"));
         }
-        if metadata.len() == 0 || metadata.modified()? < since.date {
+        let modified = metadata.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
+        if metadata.len() == 0 || modified < Duration::from_millis(since.0) {
             return Ok(None);
         }
         let mut file = File::open(path)?;
@@ -126,15 +123,10 @@ impl Lines {
         }
         let bytes = metadata.len();
         if !compressed {
-            let place = find_time(&file, bytes, &since.text)?;
+            let place = find_time(&file, bytes, since.0)?;
             file.seek(SeekFrom::Start(place))?;
         }
-        Ok(Some(Self { path: path.to_owned(), file, bytes, compressed }))
-    }
-
-    /// Approximate size of the content.
-    const fn weight(&self) -> u64 {
-        if self.compressed { self.bytes.saturating_mul(8) } else { self.bytes }
+        Ok(Some(Self { path: path.to_owned(), file, bytes, compressed, modified }))
     }
 
     /// Passes the lines on in blocks, until `each` returns false. The first line may be incomplete.
@@ -182,30 +174,37 @@ fn fill(content: &mut dyn Read, block: &mut [u8], filled: &mut usize) -> io::Res
 }
 
 /// Returns a place in an uncompressed file after which all lines of the period follow.
-fn find_time(file: &File, bytes: u64, time: &str) -> io::Result<u64> {
-    let (mut before, mut after) = (0, bytes);
+fn find_time(file: &File, bytes: u64, time: u64) -> io::Result<u64> {
+    let mut before = 0;
+    let mut after = bytes;
     while after - before > SKIP_BYTES_MIN {
         let middle = before + (after - before) / 2;
         match time_at(file, middle)? {
-            Some(found) if found.as_slice() < time.as_bytes() => before = middle,
+            Some(found) if found < time => before = middle,
             _ => after = middle,
         }
     }
     Ok(before)
 }
 
-/// Returns the time of the first line that begins after a place. `None` if it cannot be read there.
-fn time_at(file: &File, place: u64) -> io::Result<Option<Vec<u8>>> {
+/// Returns the time of the first line that begins after a place, if it can be read there.
+fn time_at(file: &File, place: u64) -> io::Result<Option<u64>> {
     let mut probe = vec![0; PROBE_BYTES];
     let read = file.read_at(&mut probe, place)?;
     let probe = &probe[..read];
-    Ok(memchr(b'\n', probe).and_then(|end| time_of(probe.get(end + 1..)?)).map(<[u8]>::to_vec))
+    Ok(memchr(b'\n', probe).and_then(|end| time_of(probe.get(end + 1..)?)).and_then(parse_time))
 }
 
 /// Returns the time with which a line begins.
 pub(crate) fn time_of(line: &[u8]) -> Option<&[u8]> {
     let rest = line.strip_prefix(b"{\"time\":\"")?;
     Some(&rest[..memchr(b'"', rest)?])
+}
+
+/// Converts the time of a line to milliseconds since 1970.
+pub(crate) fn parse_time(text: &[u8]) -> Option<u64> {
+    let time: Timestamp = str::from_utf8(text).ok()?.parse().ok()?;
+    time.as_millisecond().try_into().ok()
 }
 
 #[cfg(test)]
@@ -217,12 +216,12 @@ mod tests {
     use super::*;
 
     fn since(second: u64) -> Since {
-        let margin = u64::try_from(DISORDER.as_millis()).unwrap();
-        Since::new(second * 1000 + margin, |ms| format!("{:010}", ms / 1000))
+        Since(second * 1000)
     }
 
     fn line(second: u64) -> String {
-        format!("{{\"time\":\"{second:010}\",\"text\":\"{}\"}}\n", "x".repeat(100))
+        let time = Timestamp::from_second(second.try_into().unwrap()).unwrap();
+        format!("{{\"time\":\"{time:.3}\",\"text\":\"{}\"}}\n", "x".repeat(100))
     }
 
     fn content(lines: Lines) -> String {
@@ -251,13 +250,13 @@ mod tests {
         fs::write(path("other"), line(4)).unwrap();
         fs::create_dir(path("log.d")).unwrap();
         let place = Place { dir: dir.path().to_owned(), prefix: "log" };
-        let (files, problems) = open(&place, &since(0));
+        let (files, problems) = open(&place, since(0));
         let mut all: Vec<String> = files.into_iter().map(content).collect();
         all.sort();
         assert_eq!(all, [line(1).repeat(2), line(2), line(3)]);
         assert!(problems[0].contains("log.4.xz was not searched: expected JSON lines"));
         assert!(problems[1].contains("log.d was not searched: expected a regular file"));
-        let (files, _) = open(&place, &since(u64::from(u32::MAX)));
+        let (files, _) = open(&place, since(u64::from(u32::MAX)));
         assert_eq!(files.len(), 0, "all are too old");
     }
 
@@ -267,9 +266,10 @@ mod tests {
         let place = Place { dir: dir.path().to_owned(), prefix: "" };
         fs::write(dir.path().join("log"), (0..30_000).map(line).collect::<String>()).unwrap();
         for second in [0, 1, 15_000, 29_999] {
-            let (mut files, _) = open(&place, &since(second));
+            let (mut files, _) = open(&place, since(second));
             let text = content(files.remove(0));
-            let (first, expected) = (text.find('\n').unwrap() + 1, line(second));
+            let first = text.find('\n').unwrap() + 1;
+            let expected = line(second);
             assert!(text.contains(&expected), "{second}");
             let skipped = text[first..].find(&expected).unwrap_or(0);
             assert!(skipped as u64 <= SKIP_BYTES_MIN, "{second}: {skipped} bytes before it");

@@ -9,13 +9,14 @@ use std::{
     io::{self, Write},
     os::unix::fs::{DirBuilderExt, OpenOptionsExt},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     thread,
     time::{Duration, SystemTime},
 };
 
 use flate2::{Compression, write::GzEncoder};
 use metrics::counter;
+use ppsw_base::MutexExt as _;
 use tracing::warn;
 
 use crate::files::Place;
@@ -117,7 +118,7 @@ impl History {
 
     /// Adds lines. Does not wait for the disk.
     pub fn add(&self, lines: &[u8]) {
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.locked();
         if waiting.len() + lines.len() > WAITING_BYTES_MAX {
             drop(waiting);
             lost(lines);
@@ -129,9 +130,9 @@ impl History {
     /// Writes all lines that were added before. Does not sync, as for the mail log: after a power
     /// failure, other replicas have what is missing here.
     pub fn write(&self) {
-        let mut writer = lock(&self.writer);
+        let mut writer = self.writer.locked();
         let mut lines = std::mem::take(&mut writer.spare);
-        std::mem::swap(&mut lines, &mut *lock(&self.waiting));
+        std::mem::swap(&mut lines, &mut *self.waiting.locked());
         if lines.is_empty() {
             return;
         }
@@ -164,7 +165,7 @@ impl History {
         let tidy = || {
             let (files, current) = {
                 // No new file begins while this is locked.
-                let writer = lock(&self.writer);
+                let writer = self.writer.locked();
                 (list(&self.dir)?, writer.open.as_ref().map(|open| open.path.clone()))
             };
             tidy(files, current.as_deref(), now, self.age_max)
@@ -258,10 +259,6 @@ fn lost(lines: &[u8]) {
     counter!("ppsw_history_lost_total").increment(count as u64);
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -287,7 +284,7 @@ mod tests {
         // The current file stays as it is. An older one is compressed.
         history.tidy(SystemTime::now());
         assert_eq!(names(dir), first);
-        lock(&history.writer).open = None;
+        history.writer.locked().open = None;
         history.tidy(SystemTime::now());
         assert_eq!(names(dir), [format!("{}.gz", first[0])]);
         thread::sleep(Duration::from_millis(2));
@@ -306,10 +303,10 @@ mod tests {
         let history = History::open(dir.path().to_owned(), DAY, u64::MAX).unwrap();
         history.add(b"one\n");
         history.write();
-        assert!(names(dir.path()).is_empty() && lock(&history.waiting).is_empty());
+        assert!(names(dir.path()).is_empty() && history.waiting.locked().is_empty());
         let much = vec![b'\n'; WAITING_BYTES_MAX];
         history.add(&much);
         history.add(b"one more");
-        assert!(lock(&history.waiting).len() <= WAITING_BYTES_MAX);
+        assert!(history.waiting.locked().len() <= WAITING_BYTES_MAX);
     }
 }

@@ -1,23 +1,24 @@
 //! An index of the recent mail log, so that a search reads a few blocks instead of gigabytes.
 //!
-//! It lists the tokens of each block of lines. It lives in memory and is made from the files, so it has no
-//! format to upgrade and cannot disagree with them. A compressed file cannot be read from the middle, so its
-//! blocks are compressed again one by one, into a file without a name.
+//! It lists the tokens of each block of lines. It lives in memory and is made from the files, so it
+//! has no format to upgrade and cannot disagree with them. A compressed file cannot be read from
+//! the middle, so its blocks are compressed again one by one, into a file without a name.
 #![allow(clippy::disallowed_methods, reason = "this module owns the index and its copies")]
 
 use std::{
     fs::File,
     io::{self, Read as _, Seek as _, Write as _},
     os::unix::fs::{FileExt as _, MetadataExt as _},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use flate2::{Compression, read::DeflateDecoder, write::DeflateEncoder};
 use memchr::{memchr, memrchr};
+use ppsw_base::MutexExt as _;
 use rustix::fs::{Mode, OFlags};
 
 use crate::{
-    files::{self, Lines, Place, Since, time_of},
+    files::{self, Lines, Place, Since, parse_time, time_of},
     token::{Token, Tokenizer},
 };
 
@@ -30,9 +31,19 @@ const READ_BYTES: usize = 4 << 20;
 /// Bytes at the end of a file that a search reads although they are not indexed yet.
 const TAIL_BYTES_MAX: u64 = 16 << 20;
 
-/// The size of the index in tokens of four bytes. It is enough for a week with 400,000 messages a day on a
-/// single node. Beyond it, the oldest blocks are dropped.
+/// The size of the index in tokens of four bytes. It is enough for a week with 400,000 messages a
+/// day on a single node. Beyond it, the oldest blocks are dropped.
 const TOKENS_MAX: usize = 24 << 20;
+
+/// A search calls this regularly, and ends when it returns false.
+pub(crate) type GoesOn<'a> = &'a (dyn Fn() -> bool + Sync);
+
+/// One pass of a search.
+pub(crate) trait Reader: Sync {
+    /// Whether the lines of an indexed block may matter.
+    fn wants(&self, block: &Block) -> bool;
+    fn read(&self, lines: &[u8]);
+}
 
 /// The index of the files in one place.
 pub struct Index {
@@ -57,9 +68,9 @@ struct Indexed {
     /// The position in the file itself up to which it is indexed.
     end: u64,
     /// Lines before this time were skipped because of their age.
-    from: String,
+    from: u64,
     /// Lines up to this time were dropped because the index is full.
-    full_until: String,
+    full_until: u64,
 }
 
 /// Some lines of a file.
@@ -67,7 +78,8 @@ pub(crate) struct Block {
     offset: u64,
     bytes: usize,
     /// The earliest and the latest time of its lines.
-    pub(crate) times: (Box<str>, Box<str>),
+    pub(crate) first_ms: u64,
+    pub(crate) last_ms: u64,
     /// Sorted.
     tokens: Box<[Token]>,
 }
@@ -77,32 +89,33 @@ impl Block {
         self.tokens.binary_search(&token).is_ok()
     }
 
-    fn new(lines: &[u8], offset: u64, bytes: usize, tokenizer: &Tokenizer) -> Self {
-        let (mut tokens, mut times) = (Vec::new(), None::<(&[u8], &[u8])>);
+    pub(crate) fn has_any(&self, tokens: &[Token]) -> bool {
+        tokens.iter().any(|token| self.has(*token))
+    }
+
+    fn new(lines: &[u8], offset: u64, bytes: usize) -> Self {
+        let tokenizer = Tokenizer::new();
+        let mut tokens = Vec::new();
+        let mut times = Vec::new();
         for line in each_line(lines) {
             tokenizer.add(line, &mut tokens);
-            if let Some(time) = time_of(line) {
-                times =
-                    Some(times.map_or((time, time), |(min, max)| (min.min(time), max.max(time))));
-            }
+            times.extend(time_of(line));
         }
         tokens.sort_unstable();
         tokens.dedup();
-        let text = |time: &[u8]| String::from_utf8_lossy(time).into();
-        let (first, last) = times.unwrap_or_default();
-        Self { offset, bytes, times: (text(first), text(last)), tokens: tokens.into() }
+        // Times sort as text, so only two need to be parsed.
+        times.reverse();
+        times.sort();
+        let mut times = times.into_iter().filter_map(parse_time);
+        let first_ms = times.next().unwrap_or(0);
+        let last_ms = times.next_back().unwrap_or(first_ms);
+        Self { offset, bytes, first_ms, last_ms, tokens: tokens.into() }
     }
 }
 
-/// The reader of a search.
-pub(crate) trait Reader {
-    /// Whether the lines of a block may matter.
-    fn wants(&self, block: &Block) -> bool;
-    fn read(&mut self, lines: &[u8]);
-}
-
 impl Index {
-    /// Returns an empty index. Searches work at once, but are incomplete until [`Self::update`] has run.
+    /// Returns an empty index. Searches work at once, but are incomplete until [`Self::update`] has
+    /// run.
     #[must_use]
     pub const fn new(place: Place) -> Self {
         Self { place, files: Mutex::new(Vec::new()) }
@@ -110,20 +123,18 @@ impl Index {
 
     /// Frees everything.
     pub fn clear(&self) {
-        self.lock().clear();
+        self.files.locked().clear();
     }
 
     /// Indexes what is new, and forgets what is older than `since`. Only one thread may call this.
     ///
     /// # Errors
     /// A file cannot be read or copied. The others are indexed nevertheless.
-    pub fn update(&self, since: &Since) -> io::Result<()> {
+    pub fn update(&self, since: Since) -> io::Result<()> {
         // Each search reports the files that cannot be opened.
-        let (mut opened, _) = files::open(&self.place, since);
-        opened.sort_by_cached_key(|lines| {
-            std::cmp::Reverse(lines.file.metadata().ok().map(|it| it.mtime()))
-        });
-        let (mut present, mut result) = (Vec::new(), Ok(()));
+        let (opened, _) = files::open(&self.place, since);
+        let mut present = Vec::new();
+        let mut result = Ok(());
         for lines in opened {
             let identity = Identity::of(&lines)?;
             present.push(identity);
@@ -140,21 +151,18 @@ impl Index {
             }
         }
         // Until now, a file that was removed has stood in for its compressed form.
-        let mut all = self.lock();
+        let mut all = self.files.locked();
         all.retain(|indexed| present.contains(&indexed.identity));
         trim(&mut all, since, TOKENS_MAX);
         result
     }
 
-    /// Passes blocks to a reader, the newest first, while `goes_on` allows it. Returns whether nothing is missing.
-    pub(crate) fn scan(
-        &self,
-        since: &Since,
-        reader: &mut dyn Reader,
-        goes_on: &dyn Fn() -> bool,
-    ) -> bool {
+    /// Passes blocks to a reader, the newest first, while `goes_on` allows it. Returns whether
+    /// nothing is missing.
+    pub(crate) fn feed(&self, since: Since, reader: &dyn Reader, goes_on: GoesOn<'_>) -> bool {
         let (opened, problems) = files::open(&self.place, since);
-        let (all, mut is_complete) = (self.lock().clone(), problems.is_empty());
+        let all = self.files.locked().clone();
+        let mut is_complete = problems.is_empty();
         for lines in opened {
             let identity = Identity::of(&lines).ok();
             let end = all.iter().find(|it| Some(it.identity) == identity).map(|it| it.end);
@@ -163,13 +171,13 @@ impl Index {
                 false => read_tail(lines, end, reader).unwrap_or(false),
             };
         }
-        is_complete &= all.iter().all(|indexed| indexed.full_until <= since.text);
+        is_complete &= all.iter().all(|indexed| indexed.full_until <= since.0);
         let mut blocks: Vec<(&Indexed, &Block)> = Vec::new();
         for indexed in &all {
-            let recent = indexed.blocks.iter().rev().filter(|block| *block.times.1 >= *since.text);
+            let recent = indexed.blocks.iter().rev().filter(|block| block.last_ms >= since.0);
             blocks.extend(recent.map(|block| (indexed, &**block)));
         }
-        blocks.sort_by(|(_, one), (_, other)| other.times.1.cmp(&one.times.1));
+        blocks.sort_by_key(|(_, block)| std::cmp::Reverse(block.last_ms));
         for (indexed, block) in blocks {
             if !reader.wants(block) {
                 continue;
@@ -186,17 +194,13 @@ impl Index {
     }
 
     fn get(&self, identity: Identity) -> Option<Indexed> {
-        self.lock().iter().find(|known| known.identity == identity).cloned()
+        self.files.locked().iter().find(|known| known.identity == identity).cloned()
     }
 
     fn put(&self, indexed: Indexed) {
-        let mut all = self.lock();
+        let mut all = self.files.locked();
         all.retain(|known| known.identity != indexed.identity);
         all.push(indexed);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<Indexed>> {
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -209,36 +213,31 @@ impl Identity {
 }
 
 impl Indexed {
-    fn new(identity: Identity, content: File, end: u64, since: &Since) -> Self {
-        let (content, from) = (Arc::new(content), since.text.clone());
-        Self { identity, content, blocks: Vec::new(), end, from, full_until: String::new() }
+    fn new(identity: Identity, content: File, end: u64, since: Since) -> Self {
+        let content = Arc::new(content);
+        Self { identity, content, blocks: Vec::new(), end, from: since.0, full_until: 0 }
     }
 
     /// It is not if the file was truncated, or if the clock was set back.
-    fn is_usable(&self, lines: &Lines, since: &Since) -> bool {
-        self.end <= lines.bytes && self.from <= since.text
+    fn is_usable(&self, lines: &Lines, since: Since) -> bool {
+        self.end <= lines.bytes && self.from <= since.0
     }
 
-    fn begin(identity: Identity, mut lines: Lines, since: &Since) -> io::Result<Self> {
+    fn begin(identity: Identity, mut lines: Lines, since: Since) -> io::Result<Self> {
         let start = lines.file.stream_position()?;
         Self::new(identity, lines.file, start, since).extended(lines.bytes)
     }
 
     /// Indexes the whole blocks that a growing file has gained.
     fn extended(mut self, size: u64) -> io::Result<Self> {
-        let tokenizer = Tokenizer::new();
         while size - self.end > BLOCK_BYTES as u64 {
             let mut text = vec![0; (size - self.end).min(READ_BYTES as u64) as usize];
             self.content.read_exact_at(&mut text, self.end)?;
             let mut rest = text.as_slice();
             while let Some(length) = block_length(rest) {
-                self.blocks.push(Arc::new(Block::new(
-                    &rest[..length],
-                    self.end,
-                    length,
-                    &tokenizer,
-                )));
-                (rest, self.end) = (&rest[length..], self.end + length as u64);
+                self.blocks.push(Arc::new(Block::new(&rest[..length], self.end, length)));
+                rest = &rest[length..];
+                self.end += length as u64;
             }
             match (rest.len() == text.len(), text.len() == READ_BYTES) {
                 // No event is as long as this, so the file is damaged here.
@@ -250,24 +249,26 @@ impl Indexed {
         Ok(self)
     }
 
-    fn copy(identity: Identity, lines: Lines, place: &Place, since: &Since) -> io::Result<Self> {
+    fn copy(identity: Identity, lines: Lines, place: &Place, since: Since) -> io::Result<Self> {
         let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
         let copy = File::from(rustix::fs::open(&place.dir, flags, Mode::RUSR | Mode::WUSR)?);
         let mut indexed = Self::new(identity, copy, lines.bytes, since);
-        let (tokenizer, mut offset, mut result) = (Tokenizer::new(), 0, Ok(()));
+        let mut offset = 0;
+        let mut result = Ok(());
         let mut add = |lines: &[u8]| -> io::Result<()> {
             let mut packed = DeflateEncoder::new(Vec::new(), Compression::fast());
             packed.write_all(lines)?;
             let packed = packed.finish()?;
             indexed.content.write_all_at(&packed, offset)?;
-            indexed.blocks.push(Arc::new(Block::new(lines, offset, packed.len(), &tokenizer)));
+            indexed.blocks.push(Arc::new(Block::new(lines, offset, packed.len())));
             offset += packed.len() as u64;
             Ok(())
         };
         lines.read(|mut rest| {
             while !rest.is_empty() && result.is_ok() {
                 let (block, later) = rest.split_at(block_length(rest).unwrap_or(rest.len()));
-                (result, rest) = (add(block), later);
+                result = add(block);
+                rest = later;
             }
             result.is_ok()
         })?;
@@ -303,7 +304,7 @@ pub(crate) fn each_line(mut lines: &[u8]) -> impl Iterator<Item = &[u8]> {
 }
 
 /// Reads the part of a file that is not indexed yet. Returns false if only its end was read.
-fn read_tail(mut lines: Lines, indexed: Option<u64>, reader: &mut dyn Reader) -> io::Result<bool> {
+fn read_tail(mut lines: Lines, indexed: Option<u64>, reader: &dyn Reader) -> io::Result<bool> {
     let first = indexed.filter(|end| *end <= lines.bytes).unwrap_or(lines.file.stream_position()?);
     let start = first.max(lines.bytes.saturating_sub(TAIL_BYTES_MAX));
     let mut tail = vec![0; lines.bytes.saturating_sub(start) as usize];
@@ -313,21 +314,21 @@ fn read_tail(mut lines: Lines, indexed: Option<u64>, reader: &mut dyn Reader) ->
 }
 
 /// Drops the blocks that are too old, and then the oldest ones that do not fit.
-fn trim(all: &mut [Indexed], since: &Since, mut room: usize) {
-    let newest = |indexed: &Indexed| indexed.blocks.last().map(|block| block.times.1.clone());
+fn trim(all: &mut [Indexed], since: Since, mut room: usize) {
+    let newest = |indexed: &Indexed| indexed.blocks.last().map(|block| block.last_ms);
     all.sort_by_cached_key(|indexed| std::cmp::Reverse(newest(indexed)));
     for indexed in all {
-        let old = indexed.blocks.iter().take_while(|block| *block.times.1 < *since.text).count();
+        let old = indexed.blocks.iter().take_while(|block| block.last_ms < since.0).count();
         if old > 0 {
             indexed.blocks.drain(..old);
-            indexed.from.clone_from(&since.text);
+            indexed.from = since.0;
         }
         let is_too_much = |block: &Arc<Block>| {
             room = room.saturating_sub(block.tokens.len());
             room == 0
         };
         if let Some(last) = indexed.blocks.iter().rposition(is_too_much) {
-            indexed.full_until = indexed.blocks[last].times.1.to_string();
+            indexed.full_until = indexed.blocks[last].last_ms;
             indexed.blocks.drain(..=last);
         }
     }

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ppsw_base::UnixMs;
 use ppsw_mail::{AddrSpec, message::date::rfc3339};
-use ppsw_spool::env::UnixMs;
 
 use crate::event::{Event, Id, Kind};
 
@@ -130,7 +130,7 @@ impl MessageHistory {
 }
 
 /// The time in an id.
-pub(crate) fn received(id: &str) -> String {
+fn received(id: &str) -> String {
     rfc3339(UnixMs(Id::new(id).and_then(Id::received_ms).unwrap_or(0)))
 }
 

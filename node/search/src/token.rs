@@ -1,7 +1,7 @@
 //! The words by which the index finds lines: hashes of addresses, domains, users and ids.
 //!
-//! Lines are not parsed for this, which would take ten times as long. So a line may have more tokens than it
-//! should, and a search must test each line that it gets.
+//! Lines are not parsed for this, which would take ten times as long. So a line may have more
+//! tokens than it should, and a search must test each line that it gets.
 
 use memchr::{memchr, memchr_iter, memmem};
 
@@ -47,8 +47,8 @@ impl Token {
         Some(Self::message(Id::new(id)?, false))
     }
 
-    /// Returns the token of the deliveries and deferrals of a message, or of its other lines. A post
-    /// to a list has thousands of the former.
+    /// Returns the token of the deliveries and deferrals of a message, or of its other lines. A
+    /// post to a list has thousands of the former.
     pub(crate) fn message(id: Id, is_attempt: bool) -> Self {
         Self::of(if is_attempt { b'a' } else { b'i' }, &[id.as_str().as_bytes()])
     }
@@ -84,7 +84,7 @@ impl Tokenizer {
     }
 
     /// Whether a line is a delivery or a deferral.
-    pub(crate) fn is_attempt(&self, line: &[u8]) -> bool {
+    fn is_attempt(&self, line: &[u8]) -> bool {
         self.attempt.find(&line[..line.len().min(100)]).is_some()
     }
 
@@ -102,6 +102,30 @@ impl Tokenizer {
             |name: &memmem::Finder<'_>| Some(&line[name.find(line)? + name.needle().len()..]);
         tokens.extend(value(&self.user).map(|name| Token::of(b'u', &[plain_start(name)])));
         tokens.extend(value(&self.message_id).map(Token::of_message_id));
+    }
+}
+
+/// Selects the lines that have one of some tokens.
+pub(crate) struct TokenFilter<'a> {
+    wanted: &'a [Token],
+    tokenizer: Tokenizer,
+    found: Vec<Token>,
+}
+
+impl<'a> TokenFilter<'a> {
+    pub(crate) fn new(wanted: &'a [Token]) -> Self {
+        Self { wanted, tokenizer: Tokenizer::new(), found: Vec::new() }
+    }
+
+    pub(crate) fn passes(&mut self, line: &[u8]) -> bool {
+        self.found.clear();
+        self.tokenizer.add(line, &mut self.found);
+        self.wanted.iter().any(|token| self.found.contains(token))
+    }
+
+    /// Whether a line is a delivery or a deferral that has none of the tokens.
+    pub(crate) fn is_other_attempt(&mut self, line: &[u8]) -> bool {
+        self.tokenizer.is_attempt(line) && !self.passes(line)
     }
 }
 

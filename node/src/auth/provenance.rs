@@ -1,9 +1,9 @@
 //! The provenance of queued messages, including those that an older version has accepted without
 //! recording it. For those, this is the only place that infers the sender from the origin.
 
-use ppsw_mail::{AddrSpec, message::Authors};
-use ppsw_policy::{Configuration, tables::canonical_address};
-use ppsw_spool::queue::{Envelope, Provenance, SenderKind};
+use ppsw_base::{Envelope, Provenance, SenderKind};
+use ppsw_mail::{AddrSpec, canonical_address, message::Authors};
+use ppsw_policy::Configuration;
 
 /// Returns the kind of sender. For an old message, a relay host counts as a stranger: only
 /// [`inferred`] can tell them apart.

@@ -2,11 +2,12 @@
 
 use std::{sync::Arc, time::Duration};
 
-use ppsw_control::{
-    Plane,
-    secrets::{Secrets, TokenKeys},
+use ppsw_base::levels::ESCAPING_LEVEL;
+use ppsw_control::{Plane, secrets::Secrets};
+use ppsw_policy::{
+    return_path::{PathSecret, ReturnPaths},
+    tokens::TokenKeys,
 };
-use ppsw_policy::return_path::{ESCAPING_LEVEL, PathSecret, ReturnPaths};
 use tokio::{sync::watch, time::sleep};
 
 use crate::auth::sign::KeyRing;

@@ -7,8 +7,8 @@ use std::{
 };
 
 use async_trait::async_trait;
+use ppsw_base::NodeId;
 use ppsw_proto::control::Egress;
-use ppsw_spool::NodeId;
 use rustix::io::Errno;
 use tokio::{
     io::{AsyncRead, AsyncWrite},

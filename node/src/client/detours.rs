@@ -7,9 +7,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ppsw_control::{state::fitness, sync::MutexExt as _};
+use ppsw_base::{MutexExt as _, NodeId};
+use ppsw_control::state::fitness;
 use ppsw_proto::control::{FaultKind, NodeFault};
-use ppsw_spool::NodeId;
 
 use super::{race::Ends, reply::printable};
 use crate::sys::limits::HOSTS_KNOWN_MAX;

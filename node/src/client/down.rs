@@ -7,14 +7,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ppsw_control::{Recall, sync::MutexExt as _};
+use ppsw_base::{Clock, MessageId, MutexExt as _, PartitionId, UnixMs, units::format_duration};
+use ppsw_control::Recall;
 use ppsw_policy::retry::Cause;
 use ppsw_proto::control as pb;
-use ppsw_spool::{
-    PartitionId,
-    env::{Clock, UnixMs},
-    queue::MessageId,
-};
 use serde::{Deserialize, Serialize};
 
 use super::session::ConnectionKey;
@@ -229,7 +225,7 @@ impl DownHosts {
             found.push(pb::Remembered {
                 kind: "down".to_owned(),
                 subject: format!("{host} [{ip}]:{}", address.port()).trim_start().to_owned(),
-                reason: format!("{}, first {} ago", down.cause, humantime::format_duration(time)),
+                reason: format!("{}, first {} ago", down.cause, format_duration(time)),
                 seconds_left: down.until.saturating_duration_since(now).as_secs(),
                 node: 0,
             });
@@ -313,7 +309,7 @@ mod tests {
 
     impl Default for StillClock {
         fn default() -> Self {
-            Self(Mutex::new(ppsw_spool::env::SystemClock.instant()))
+            Self(Mutex::new(ppsw_base::SystemClock.instant()))
         }
     }
 

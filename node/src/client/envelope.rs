@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use ppsw_base::UnixMs;
 use ppsw_policy::retry::Cause;
-use ppsw_spool::env::UnixMs;
 
 use super::{hosts::Candidate, tls::Encryption};
 

@@ -7,8 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ppsw_control::sync::MutexExt as _;
-use ppsw_spool::env::Clock;
+use ppsw_base::{Clock, MutexExt as _};
 
 use super::{
     connections::Connections,

@@ -9,7 +9,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use ppsw_control::sync::MutexExt as _;
+use ppsw_base::MutexExt as _;
 use tokio::time::sleep;
 
 use super::connect::{Connector, Stream};

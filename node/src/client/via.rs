@@ -7,8 +7,8 @@ use std::{
 };
 
 use async_trait::async_trait;
+use ppsw_base::NodeId;
 use ppsw_control::Plane;
-use ppsw_spool::NodeId;
 
 use crate::client::connect::{Connector, Exit, Stream, TcpConnector};
 

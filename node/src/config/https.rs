@@ -2,6 +2,7 @@
 
 use std::{ops::RangeInclusive, time::Duration};
 
+use ppsw_base::units::format_duration;
 use serde::{Deserialize, Serialize};
 
 use super::values;
@@ -88,7 +89,7 @@ impl HttpsConfig {
             if allowed.contains(&value) {
                 return Ok(());
             }
-            let shown = humantime::format_duration;
+            let shown = format_duration;
             Err(format!(
                 "https_domains: {name} = \"{}\": expected \"{}\" to \"{}\"",
                 shown(value),

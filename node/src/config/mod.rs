@@ -19,6 +19,7 @@ use std::{
 };
 
 use ipnet::IpNet;
+use ppsw_base::units::format_duration;
 use ppsw_policy::{Service, retry::RetryRule};
 use serde::{Deserialize, Serialize};
 
@@ -333,8 +334,8 @@ impl NodeConfig {
         if self.drain_notice > DRAIN_NOTICE_MAX {
             return Err(format!(
                 "drain_notice = \"{}\": expected at most \"{}\"",
-                humantime::format_duration(self.drain_notice),
-                humantime::format_duration(DRAIN_NOTICE_MAX)
+                format_duration(self.drain_notice),
+                format_duration(DRAIN_NOTICE_MAX)
             ));
         }
         const SEGMENT_BYTES_MIN: u64 = 8 * 1024 * 1024;
@@ -366,9 +367,9 @@ impl NodeConfig {
         {
             return Err(format!(
                 "scrub_period = \"{}\": expected \"{}\" to \"{}\", or \"0s\" to disable scrubs",
-                humantime::format_duration(period),
-                humantime::format_duration(SCRUB_PERIOD_MIN),
-                humantime::format_duration(SCRUB_PERIOD_MAX)
+                format_duration(period),
+                format_duration(SCRUB_PERIOD_MIN),
+                format_duration(SCRUB_PERIOD_MAX)
             ));
         }
         // New segments, and those that wait for a checkpoint, must not trigger rewrites.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ppsw_base::units::{format_duration, parse_duration, parse_size, warn_of_months};
 use ppsw_policy::{Service, retry::RetryRule};
 use serde::{Deserialize, Deserializer, Serializer, de::Error as _};
 
@@ -17,7 +18,7 @@ pub(super) fn retry_rule<'de, D: Deserializer<'de>>(
 
 pub(super) fn period<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
     let text = String::deserialize(deserializer)?;
-    humantime::parse_duration(&text).map_err(|e| {
+    parse_duration(&text).inspect(|_| warn_of_months(&text)).map_err(|e| {
         D::Error::custom(format!(
             "invalid duration {text:?}: {e}; expected a value like \"30s\" or \"7days\""
         ))
@@ -28,7 +29,7 @@ pub(super) fn show_period<S: Serializer>(
     period: &Duration,
     serializer: S,
 ) -> Result<S::Ok, S::Error> {
-    serializer.collect_str(&humantime::format_duration(*period))
+    serializer.collect_str(&format_duration(*period))
 }
 
 /// Parses a number of bytes, or a string with the suffix `K`, `M` or `G` (2^10, 2^20, 2^30).
@@ -43,14 +44,7 @@ pub(super) fn bytes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D
         Bytes::Number(bytes) => return Ok(bytes),
         Bytes::Text(text) => text,
     };
-    let digits = text.trim_end_matches(['K', 'M', 'G']);
-    let shift = match &text[digits.len()..] {
-        "" => Some(0),
-        letter => UNITS.iter().find(|(unit, _)| *unit == letter).map(|(_, shift)| *shift),
-    };
-    let number = digits.parse::<u64>().ok().zip(shift);
-    let bytes = number.and_then(|(number, shift)| number.checked_mul(1 << shift));
-    bytes.ok_or_else(|| {
+    parse_size(text.strip_prefix('+').unwrap_or(&text)).ok_or_else(|| {
         D::Error::custom(format!(
             "{text:?}: expected a number of bytes, or a number with the suffix K, M or G, as in \"1000M\""
         ))

@@ -25,8 +25,8 @@ use super::{
 };
 use crate::{client::traits::Fence, sys::limits::RECORD_DEADLINE};
 
-/// Makes one attempt. The caller ensures that a message has only one at a time. Once `ended` is cancelled, no further
-/// final dot is sent.
+/// Makes one attempt. The caller ensures that a message has only one at a time. Once `ended` is
+/// cancelled, no further final dot is sent.
 pub(super) async fn attempt(
     context: &DeliveryContext,
     replica: &Arc<Replica>,
@@ -84,9 +84,10 @@ async fn work(
     let mut known = transmit(context, replica, message, routing, &planned, fence).await;
     let review = known.age(context, &context.attempted(message, routing), &planned);
     let ended = conclude(context, replica, message, routing, &planned, known).await;
-    context.told.forget(message.id);
+    context.logged.forget(message.id);
     if let Some(spared) = &planned.spared {
-        // If the grace period has ended during this attempt, the retry of its mail has missed this message.
+        // If the grace period has ended during this attempt, the retry of its mail has missed this
+        // message.
         context.suspended_by().insert(spared.grace.suspension.rule);
     }
     let Some(review) = review.filter(|_| ended == Ended::Done) else { return ended };
@@ -119,7 +120,8 @@ async fn planned(
             return Ok((message, planned));
         }
         for expand in planned.expansions {
-            let (address, into) = (expand.from.address.clone(), expand.into.len());
+            let address = expand.from.address.clone();
+            let into = expand.into.len();
             match replica.expand(expand, RECORD_DEADLINE).await {
                 // An earlier proposal was committed after all, so the plan is out of date.
                 Ok(Reply::Refused(_)) if replica.get(message.id).as_ref() != Some(&message) => {
@@ -163,7 +165,8 @@ async fn conclude(
     if let Err(why) = context.add_reports(replica, &attempted, &results, &mut outcome).await {
         return unrecorded(context, replica, message, &Unrecorded::Refused(why.to_string())).await;
     }
-    let (completes, created) = (attempted.completes(&outcome, &early), outcome.creates.clone());
+    let completes = attempted.completes(&outcome, &early);
+    let created = outcome.creates.clone();
     if let Err(why) = record(replica, &*context.parts.forward, outcome).await {
         return unrecorded(context, replica, message, &why).await;
     }

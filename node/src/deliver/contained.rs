@@ -1,5 +1,5 @@
-//! Runs attempts so that their bugs harm only their own message: defers a message after a panic, and
-//! holds it if it causes crashes.
+//! Runs attempts so that their bugs harm only their own message: defers a message after a panic,
+//! and holds it if it causes crashes.
 
 use std::{
     collections::HashMap,
@@ -9,10 +9,9 @@ use std::{
 };
 
 use metrics::counter;
-use ppsw_control::{Verb, sync::MutexExt as _};
-use ppsw_spool::queue::{
-    Delivered, MessageId, MessageState, Outcome, Quarantine, QueuedMessage, Replica, Verdict,
-};
+use ppsw_base::{MessageId, MutexExt as _, Quarantine};
+use ppsw_control::Verb;
+use ppsw_spool::queue::{Delivered, MessageState, Outcome, QueuedMessage, Replica, Verdict};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, warn};
@@ -34,8 +33,8 @@ use crate::{
 /// Delay after the first panic. It doubles with each further one.
 const PANIC_DELAY: Duration = Duration::from_secs(60);
 
-/// A message is held after this number of panics in a row. Each attempt may have delivered it without
-/// recording that, so it must not be repeated for ever.
+/// A message is held after this number of panics in a row. Each attempt may have delivered it
+/// without recording that, so it must not be repeated for ever.
 const PANICS_MAX: u32 = 5;
 
 /// Messages whose panics are counted. Beyond this number, the counts begin again.
@@ -104,7 +103,7 @@ impl Containment {
             Ok(ended) => ended,
             Err(Panicked) => {
                 drop(work);
-                context.told.forget(message.id);
+                context.logged.forget(message.id);
                 let deferred = match self.panicked(context, replica, message.id).await {
                     Some(delay) => defer(context, replica, message.id, delay).await,
                     None => Ok(()),
@@ -203,7 +202,8 @@ impl Containment {
         self.forgive(id);
         error!(%id, "message held: {why}; see PpswMessageHeldForCrashes in the runbook");
         counter!("ppsw_crash_holds_total").increment(1);
-        let (verb, reason) = (Verb::Hold.past(), quarantine.reason.as_str());
+        let verb = Verb::Hold.past();
+        let reason = quarantine.reason.as_str();
         let event = OperatorEvent { id, verb, by: BY, reason, addresses: &[], to: None };
         context.parts.log.operated(&event);
         true

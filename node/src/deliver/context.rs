@@ -10,7 +10,8 @@ use std::{
 };
 
 use metrics::counter;
-use ppsw_control::{ActiveRules, lock_text, sync::MutexExt as _};
+use ppsw_base::{Clock, MessageId, MutexExt as _, TlsDemand, UnixMs};
+use ppsw_control::{ActiveRules, lock_text};
 use ppsw_mail::{
     AddrSpec,
     message::{
@@ -18,10 +19,7 @@ use ppsw_mail::{
         header_and_body,
     },
 };
-use ppsw_spool::{
-    env::{Clock, UnixMs},
-    queue::{BodyReader, Created, MessageId, Outcome, QueuedMessage, Replica, TlsDemand, Verdict},
-};
+use ppsw_spool::queue::{BodyReader, Created, Outcome, QueuedMessage, Replica, Verdict};
 use tracing::warn;
 
 use super::{
@@ -110,7 +108,7 @@ pub(super) struct DeliveryContext {
     pub(super) locked: Mutex<BTreeSet<String>>,
     /// This node is stopping: it sends no final dot any more.
     pub(super) stopped: AtomicBool,
-    pub(super) told: Told,
+    pub(super) logged: LoggedDeliveries,
     pub(super) outages: Outages,
     /// Counts the changes of routes and suspensions, after which waiting mail is routed again.
     pub(super) generation: AtomicU64,
@@ -122,7 +120,8 @@ impl DeliveryContext {
         message: &'a QueuedMessage,
         routing: &'a dyn Routing,
     ) -> Attempted<'a> {
-        let (now, name) = (self.parts.clock.now(), self.parts.name.as_str());
+        let now = self.parts.clock.now();
+        let name = self.parts.name.as_str();
         let knows_age = (self.parts.confirmed_clock)().is_some();
         Attempted {
             message,
@@ -137,10 +136,11 @@ impl DeliveryContext {
 
     /// Logs one line for each address.
     pub(super) fn log(&self, attempted: &Attempted<'_>, results: &[Result]) {
-        let (message, log) = (attempted.message, &self.parts.log);
+        let message = attempted.message;
+        let log = &self.parts.log;
         let mut logged = HashSet::new();
         for result in results {
-            if self.told.take(message.id, &result.address) {
+            if self.logged.take(message.id, &result.address) {
                 continue;
             }
             let peer = result.host.as_ref().map(|h| (h.name.as_str(), h.address.to_string()));
@@ -227,7 +227,9 @@ impl DeliveryContext {
     /// Logs the arrival of each message that was made from another one.
     pub(super) fn log_created(&self, about: MessageId, created: &[Created]) {
         for created in created {
-            let (id, envelope, size) = (created.id, &created.envelope, created.size());
+            let id = created.id;
+            let envelope = &created.envelope;
+            let size = created.size();
             // A released copy keeps the client of its original.
             if envelope.origin.protocol != ppsw_lists::PROTOCOL && envelope.origin.client.is_empty()
             {
@@ -245,7 +247,9 @@ impl DeliveryContext {
                 discarded: false,
             });
             if let Some(quarantine) = &envelope.quarantine {
-                let (verb, by, reason) = ("held", "list", quarantine.reason.as_str());
+                let verb = "held";
+                let by = "list";
+                let reason = quarantine.reason.as_str();
                 self.parts.log.operated(&OperatorEvent {
                     id,
                     verb,
@@ -320,23 +324,24 @@ pub(super) enum Ended {
     Done,
     /// Something went wrong that an immediate repetition would not cure.
     Postponed,
-    /// The message waits for its turn. If that has not come within this time, it is looked at again.
+    /// The message waits for its turn. If that has not come within this time, it is looked at
+    /// again.
     Waiting(Duration),
 }
 
 /// Addresses (by message and key) whose delivery was logged before their attempt ended.
 #[derive(Default)]
-pub(super) struct Told(Mutex<HashSet<(MessageId, String)>>);
+pub(super) struct LoggedDeliveries(Mutex<HashSet<(MessageId, String)>>);
 
-impl Told {
+impl LoggedDeliveries {
     pub(super) fn lock(&self) -> MutexGuard<'_, HashSet<(MessageId, String)>> {
         self.0.locked()
     }
 
     /// Removes an address, and returns whether its delivery was already logged.
     pub(super) fn take(&self, message: MessageId, address: &Address) -> bool {
-        let mut told = self.lock();
-        !told.is_empty() && told.remove(&(message, address.key.clone()))
+        let mut logged = self.lock();
+        !logged.is_empty() && logged.remove(&(message, address.key.clone()))
     }
 
     /// Removes all addresses of a message, because its attempt has ended.

@@ -6,9 +6,10 @@ use std::{
 };
 
 use bytes::Bytes;
+use ppsw_base::TlsDemand;
 use ppsw_mail::AddrSpec;
 use ppsw_policy::route::Protocol;
-use ppsw_spool::queue::{QueuedMessage, Replica, TlsDemand};
+use ppsw_spool::queue::{QueuedMessage, Replica};
 
 use super::{
     context::DeliveryContext,

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use ppsw_spool::queue::{Created, Envelope, MessageId, Replica};
+use ppsw_base::{Envelope, MessageId};
+use ppsw_spool::queue::{Created, Replica};
 
 use crate::{client::traits::BodySource, sys::limits::COMMIT_DEADLINE};
 

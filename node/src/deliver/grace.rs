@@ -9,8 +9,8 @@ use std::{
     time::Duration,
 };
 
+use ppsw_base::UnixMs;
 use ppsw_policy::retry::RetryRule;
-use ppsw_spool::env::UnixMs;
 
 use crate::shared::grace::Grace;
 

@@ -1,6 +1,6 @@
 //! Keeps the hosts that are down over a restart.
 
-use ppsw_spool::env::Clock;
+use ppsw_base::Clock;
 
 use super::Deliverer;
 use crate::shared::cache::{Persistent, Record};

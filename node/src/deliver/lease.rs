@@ -6,7 +6,8 @@ use std::{
 };
 
 use async_trait::async_trait;
-use ppsw_spool::queue::{MessageId, Replica};
+use ppsw_base::MessageId;
+use ppsw_spool::queue::Replica;
 use tokio::{sync::OnceCell, time::sleep};
 use tokio_util::sync::CancellationToken;
 

@@ -1,4 +1,5 @@
-//! Delivery to the addresses of mailing lists, which this node handles itself, one address at a time.
+//! Delivery to the addresses of mailing lists, which this node handles itself, one address at a
+//! time.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,7 +21,8 @@ use crate::client::{
     traits::Fence,
 };
 
-/// Gives a message to the list program for the only address of a delivery, and queues what it makes.
+/// Gives a message to the list program for the only address of a delivery, and queues what it
+/// makes.
 pub(super) async fn list(
     context: &DeliveryContext,
     replica: &Arc<Replica>,
@@ -65,10 +67,11 @@ pub(super) async fn list(
 }
 
 /// Queues the messages that a list has made, in the same log entry that marks its address as done.
-/// They do not wait for the other recipients, and the end of the attempt only finishes the recipient.
+/// They do not wait for the other recipients, and the end of the attempt only finishes the
+/// recipient.
 ///
-/// The outcome is never forwarded to a new leader: nothing has left the cluster yet, so that node can
-/// simply start again.
+/// The outcome is never forwarded to a new leader: nothing has left the cluster yet, so that node
+/// can simply start again.
 async fn queue(
     context: &DeliveryContext,
     replica: &Arc<Replica>,
@@ -76,7 +79,8 @@ async fn queue(
     result: Result,
     made: Vec<Created>,
 ) -> RecipientResult {
-    let (id, results) = (attempted.message.id, [result]);
+    let id = attempted.message.id;
+    let results = [result];
     let outcome = attempted.outcome(&Plan::default(), &results, &Early::default());
     let mut outcome = Outcome { creates: made, partial: true, ..outcome };
     let refused = |why: String| {
@@ -94,7 +98,7 @@ async fn queue(
     context.log(attempted, &results);
     context.log_created(id, &outcome.creates);
     let [Result { address, text, .. }] = results;
-    context.told.lock().insert((id, address.key));
+    context.logged.lock().insert((id, address.key));
     RecipientResult::Delivered(text)
 }
 

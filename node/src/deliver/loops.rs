@@ -14,9 +14,10 @@ use std::{
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
+use ppsw_base::SenderKind;
 use ppsw_mail::message::{Status, field_texts};
 use ppsw_policy::route::Protocol;
-use ppsw_spool::queue::{BodyReader, QueuedMessage, Replica, SenderKind};
+use ppsw_spool::queue::{BodyReader, QueuedMessage, Replica};
 use ring::hmac;
 
 use super::plan::{Address, Decided, Decision, Delivery, Plan};

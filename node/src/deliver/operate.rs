@@ -6,12 +6,10 @@
 
 use std::{sync::Arc, time::Duration};
 
+use ppsw_base::{MessageId, UnixMs};
 use ppsw_control::{Recall, Verb, Wanted};
 use ppsw_proto::control as pb;
-use ppsw_spool::{
-    env::UnixMs,
-    queue::{MessageId, MessageState, QueuedMessage, Replica, Turn},
-};
+use ppsw_spool::queue::{MessageState, QueuedMessage, Replica, Turn};
 use tokio::time::{sleep, timeout};
 
 use super::{

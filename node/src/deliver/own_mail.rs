@@ -3,10 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use ppsw_spool::{
-    env::{Clock, UnixMs},
-    queue::{AcceptError, Envelope, MessageId, Spool},
-};
+use ppsw_base::{Clock, Envelope, MessageId, UnixMs};
+use ppsw_spool::queue::{AcceptError, Spool};
 
 use crate::{
     observe::maillog::{ArrivalEvent, MailLog},

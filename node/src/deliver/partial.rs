@@ -8,7 +8,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use ppsw_control::sync::MutexExt as _;
+use ppsw_base::MutexExt as _;
 use ppsw_spool::queue::{Outcome, QueuedMessage, Replica, Verdict};
 use tracing::warn;
 
@@ -108,8 +108,8 @@ impl Fence for PartialOutcomes<'_> {
             return;
         }
         self.context.log(&attempted, &results);
-        let told = results.into_iter().map(|result| (self.message.id, result.address.key));
-        self.context.told.lock().extend(told);
+        let logged = results.into_iter().map(|result| (self.message.id, result.address.key));
+        self.context.logged.lock().extend(logged);
         self.recorded.locked().extend(numbers);
     }
 }

@@ -11,6 +11,7 @@ use std::{
     time::Duration,
 };
 
+use ppsw_base::units::format_duration;
 use ppsw_policy::{retry::Cause, route::Program};
 use ppsw_proto::control as pb;
 use ppsw_spool::queue::QueuedMessage;
@@ -261,7 +262,7 @@ impl Run {
             End::Exited(code) => code,
             End::TimedOut => {
                 let time = Duration::from_secs(program.timeout.as_secs());
-                let time = humantime::format_duration(time);
+                let time = format_duration(time);
                 return later(format!(
                     "child process of {transport} transport timed out after {time} (command: {name}){said}"
                 ));

@@ -6,16 +6,15 @@ use std::{
     collections::{BTreeMap, HashMap, HashSet},
 };
 
-use ppsw_mail::{AddrSpec, message::Status};
+use ppsw_base::{Expansion, Recipient, UnixMs};
+use ppsw_mail::{AddrSpec, canonical_address, message::Status};
 use ppsw_policy::{
     limits::ROUTE_CHILDREN_MAX,
     route::{Destination, Protocol, RouteResult, Target},
-    tables::canonical_address,
 };
 use ppsw_spool::{
-    env::UnixMs,
     limits::{EXPANDED_BYTES_MAX, RECIPIENT_OVERHEAD},
-    queue::{Attempt, Expand, Expansion, QueuedMessage, Recipient},
+    queue::{Attempt, Expand, QueuedMessage},
 };
 use tokio::task::coop::consume_budget;
 

@@ -10,7 +10,7 @@ use std::{
 };
 
 use futures::{StreamExt as _, stream::BoxStream};
-use ppsw_control::sync::MutexExt as _;
+use ppsw_base::MutexExt as _;
 use ppsw_proto::control as pb;
 use tokio::{
     io::{AsyncReadExt as _, AsyncSeekExt as _, AsyncWriteExt as _},

@@ -1,18 +1,16 @@
 //! Reports about the results of an attempt.
 
-use ppsw_spool::env::UnixMs;
 use std::{collections::BTreeSet, time::Duration};
 
 use async_trait::async_trait;
+use ppsw_base::{Envelope, MessageId, Recipient, UnixMs};
 use ppsw_mail::message::bounce::Excerpt;
 use ppsw_policy::{
     Options,
     retry::{DeliveryError, RetryRule},
     route::{ClientOptions, Destination, RouteResult, Target, Tls},
 };
-use ppsw_spool::queue::{
-    Attempt, Body, Envelope, MessageId, MessageState, Recipient, RecipientState,
-};
+use ppsw_spool::queue::{Attempt, Body, MessageState, RecipientState};
 
 use super::*;
 use crate::deliver::plan::plan;

@@ -2,14 +2,14 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use ppsw_base::{AuthResult, SenderKind};
 use ppsw_import::feedback;
 use ppsw_mail::{
-    AddrSpec,
+    AddrSpec, canonical,
     message::{files, header_and_body},
 };
-use ppsw_policy::tables::canonical;
 use ppsw_proto::control as pb;
-use ppsw_spool::queue::{AuthResult, BodyReader, QueuedMessage, Replica, SenderKind};
+use ppsw_spool::queue::{BodyReader, QueuedMessage, Replica};
 use serde_json::Value;
 
 use super::{context::DeliveryContext, traits::Routing};

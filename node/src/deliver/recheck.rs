@@ -4,10 +4,11 @@
 use std::{pin::pin, sync::Arc, time::Duration};
 
 use futures::{StreamExt as _, stream};
+use ppsw_base::{Origin, Quarantine};
 use ppsw_control::{Verb, Wanted};
 use ppsw_filter::{Facts, Filters};
 use ppsw_policy::{Configuration, Edit, EnvelopeAddress, Filter, FilterResult, Verdict};
-use ppsw_spool::queue::{MessageState, Origin, Partition, Quarantine, QueuedMessage, Spool};
+use ppsw_spool::queue::{MessageState, Partition, QueuedMessage, Spool};
 use tokio::{sync::watch, time::sleep};
 
 use crate::{

@@ -4,12 +4,11 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use ppsw_base::{Envelope, FilterVerdict};
 use ppsw_control::Wanted;
 use ppsw_mail::message::Header;
 use ppsw_spool::log::LogError;
-use ppsw_spool::queue::{
-    BodyReader, Delivered, Envelope, FilterVerdict, Outcome, QueuedMessage, Replica, Verdict,
-};
+use ppsw_spool::queue::{BodyReader, Delivered, Outcome, QueuedMessage, Replica, Verdict};
 
 use super::{
     context::DeliveryContext,

@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use ppsw_base::{MessageId, UnixMs};
 use ppsw_control::ActiveRules;
 use ppsw_mail::message::{
     Status,
@@ -15,10 +16,7 @@ use ppsw_policy::{
     retry::{Cause, DeliveryError},
     route::Protocol,
 };
-use ppsw_spool::{
-    env::UnixMs,
-    queue::{Created, Delivered, MessageId, Outcome, QueuedMessage, Verdict},
-};
+use ppsw_spool::queue::{Created, Delivered, Outcome, QueuedMessage, Verdict};
 
 use super::{
     grace::{extension, extra_wait},

@@ -12,18 +12,15 @@ use std::{
 };
 
 use metrics::{Unit, describe_counter, describe_gauge, describe_histogram};
-use ppsw_control::sync::MutexExt as _;
-use ppsw_spool::{
-    PartitionId,
-    queue::{MessageId, MessageState, QueueChange, Replica, Turn},
-};
+use ppsw_base::{MessageId, MutexExt as _, PartitionId};
+use ppsw_spool::queue::{MessageState, QueueChange, Replica, Turn};
 use tokio::sync::{Notify, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
     calls,
     contained::Containment,
-    context::{DeliveryContext, DeliveryDeps, Ended, Told},
+    context::{DeliveryContext, DeliveryDeps, Ended, LoggedDeliveries},
     destinations::DestinationQueues,
     grace::Outages,
     standing,
@@ -44,7 +41,8 @@ pub(crate) const RETRIES_TAKEN_MAX: usize = MESSAGES_TAKEN_MAX / 2;
 /// How long a message is left alone after an attempt that has gone wrong.
 const POSTPONED_DELAY: Duration = Duration::from_secs(60);
 
-/// Postponed messages that are taken again in a second, so that fresh mail is not delayed when all must be routed again.
+/// Postponed messages that are taken again in a second, so that fresh mail is not delayed when all
+/// must be routed again.
 const REVIEWS_MAX: usize = 1_000;
 
 /// Postponed messages to remember, 50 bytes each. At this number no message is taken until some of
@@ -142,9 +140,10 @@ impl Deliverer {
         .watched(parts.tracer.clone());
         let stopped = AtomicBool::new(false);
         describe_metrics();
-        let (suspended_by, locked) = (Mutex::default(), Mutex::default());
+        let suspended_by = Mutex::default();
+        let locked = Mutex::default();
         let destinations = Arc::new(DestinationQueues::new(Arc::clone(&parts.clock)));
-        let told = Told::default();
+        let logged = LoggedDeliveries::default();
         let context = DeliveryContext {
             outages: Outages::new(parts.clock.now()),
             parts,
@@ -153,7 +152,7 @@ impl Deliverer {
             suspended_by,
             locked,
             stopped,
-            told,
+            logged,
             generation: AtomicU64::new(0),
         };
         let shared = Shared {
@@ -214,8 +213,8 @@ impl Deliverer {
         tokio::time::timeout(max_wait, ended.wait_for(|ended| *ended)).await.is_ok()
     }
 
-    /// Checks a held message, contained like an attempt. Returns `None` if the check has panicked, or
-    /// the message is a suspect whose turn has not come.
+    /// Checks a held message, contained like an attempt. Returns `None` if the check has panicked,
+    /// or the message is a suspect whose turn has not come.
     pub(crate) async fn contain<F: Future>(
         &self,
         replica: &Arc<Replica>,
@@ -260,13 +259,15 @@ impl Shared {
     /// Takes due messages. Those that were not tried yet come first. Also returns whether suspects
     /// are waiting for their turn.
     fn take(self: &Arc<Self>, replicas: &[Arc<Replica>]) -> (Vec<Ready>, bool) {
-        let (suspects, clock) = (&self.containment.suspects, &*self.context.parts.clock);
+        let suspects = &self.containment.suspects;
+        let clock = &*self.context.parts.clock;
         let led: Vec<_> = replicas.iter().filter(|replica| replica.may_deliver()).collect();
         for replica in &led {
             suspects.inherit(replica.take_inherited(), clock);
         }
         self.hold_convicted(&led);
-        let (mut ready, mut suspects_wait) = (Vec::new(), false);
+        let mut ready = Vec::new();
+        let mut suspects_wait = false;
         for turn in self.turns() {
             for replica in &led {
                 let room = self.taken.locked().room(turn);
@@ -287,7 +288,8 @@ impl Shared {
                     // There may be more.
                     self.changed.notify_one();
                 }
-                let (waiting, now) = (waiting.into_inner(), clock.instant());
+                let waiting = waiting.into_inner();
+                let now = clock.instant();
                 suspects_wait |= !waiting.is_empty();
                 // They were tried before the crash, so they are no load while they wait.
                 waiting.iter().for_each(|id| replica.note_tried(*id));
@@ -362,7 +364,8 @@ impl Shared {
     }
 
     fn take_called(self: &Arc<Self>, led: &[Arc<Replica>], called: Vec<Waiter>) -> Vec<Ready> {
-        let (turns, now) = (self.turns(), self.context.parts.clock.instant());
+        let turns = self.turns();
+        let now = self.context.parts.clock.instant();
         let ready = called.into_iter().filter_map(|(partition, id)| {
             // If it cannot start now, a scan finds it.
             self.taken.locked().postponed.remove(&id);
@@ -383,7 +386,8 @@ impl Shared {
         ready.collect()
     }
 
-    /// Has all mail that waits for its turn routed again. It keeps its place if it still goes the same way.
+    /// Has all mail that waits for its turn routed again. It keeps its place if it still goes the
+    /// same way.
     pub(super) fn review_waiting(&self) {
         let (mut taken, now) = (self.taken.locked(), self.context.parts.clock.instant());
         self.context.generation.fetch_add(1, Ordering::Relaxed);
@@ -392,7 +396,8 @@ impl Shared {
         self.changed.notify_one();
     }
 
-    /// Keeps attempts away from a message until the result is dropped. With `stops`, a running one sends no further final dot.
+    /// Keeps attempts away from a message until the result is dropped. With `stops`, a running one
+    /// sends no further final dot.
     pub(super) fn operate_on(
         &self,
         partition: PartitionId,

@@ -5,11 +5,12 @@ use std::{borrow::Cow, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use ppsw_mail::{AddrSpec, message::Authors};
-use ppsw_policy::{route::Protocol, tables::canonical};
+use ppsw_base::{Provenance, SenderKind};
+use ppsw_mail::{AddrSpec, canonical, message::Authors};
+use ppsw_policy::route::Protocol;
 use ppsw_spool::{
     log::LogError,
-    queue::{BodyReader, Provenance, QueuedMessage, Replica, SenderKind},
+    queue::{BodyReader, QueuedMessage, Replica},
 };
 use tokio::sync::OnceCell;
 

@@ -4,13 +4,10 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures::{StreamExt as _, stream};
-use ppsw_control::{Order, Suspension, Verb, state::canonical_user};
-use ppsw_mail::AddrSpec;
-use ppsw_spool::{
-    PartitionId,
-    env::UnixMs,
-    queue::{Delivered, MessageId, MessageState, Outcome, QueuedMessage, Replica, Verdict},
-};
+use ppsw_base::{MessageId, PartitionId, UnixMs};
+use ppsw_control::{Order, Suspension, Verb};
+use ppsw_mail::{AddrSpec, canonical_user};
+use ppsw_spool::queue::{Delivered, MessageState, Outcome, QueuedMessage, Replica, Verdict};
 use tokio::time::sleep;
 use tracing::{info, warn};
 

@@ -4,6 +4,9 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use ppsw_base::{
+    Clock as _, Envelope, FilterVerdict, MessageId, PartitionId, Provenance, SystemClock, TlsDemand,
+};
 use ppsw_control::Verb;
 use ppsw_lists::List;
 use ppsw_mail::{AddrSpec, message::Authors};
@@ -16,13 +19,8 @@ use ppsw_policy::{
 };
 use ppsw_proto::control as pb;
 use ppsw_spool::{
-    PartitionId,
-    env::{Clock as _, SystemClock},
     log::LogError,
-    queue::{
-        BodyReader, Created, Envelope, FilterVerdict, MessageId, Outcome, Provenance,
-        QueuedMessage, Replica, Spool, TlsDemand,
-    },
+    queue::{BodyReader, Created, Outcome, QueuedMessage, Replica, Spool},
 };
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;

@@ -4,6 +4,7 @@ mod paths;
 
 use std::{sync::Arc, time::Duration};
 
+use ppsw_base::{Clock, units::format_duration};
 use ppsw_control::limits::SECOND_CONNECT_TIMEOUT;
 use ppsw_mail::AddrSpec;
 use ppsw_policy::{
@@ -11,7 +12,6 @@ use ppsw_policy::{
     route::{Destination, Protocol, Tls},
 };
 use ppsw_proto::control::Egress;
-use ppsw_spool::env::Clock;
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::{
@@ -45,7 +45,7 @@ const SMTP_PORT: u16 = 25;
 const PROBE_PAUSE_MAX: Duration = Duration::from_secs(3_600);
 
 /// Answers of one host in one transaction.
-struct Heard {
+struct HostReplies {
     /// One for each recipient.
     answers: Vec<RecipientResult>,
     /// See [`transaction::Outcome`].
@@ -60,7 +60,7 @@ struct Heard {
     failure: Option<Box<(ConnectionKey, SessionError)>>,
 }
 
-impl Heard {
+impl HostReplies {
     /// Returns the answers if there is no session.
     fn unopened(error: &SessionError, recipients: usize) -> Self {
         let answer = match error {
@@ -137,7 +137,8 @@ impl Transmitter {
         name: String,
         sources: Sources,
     ) -> Self {
-        let (pool, down) = (Pool::new(Arc::clone(&clock)), DownHosts::new(Arc::clone(&clock)));
+        let pool = Pool::new(Arc::clone(&clock));
+        let down = DownHosts::new(Arc::clone(&clock));
         Self {
             connector,
             clock,
@@ -223,7 +224,7 @@ impl Transmitter {
             while !asked.is_empty() {
                 let later = asked.split_off(asked.len().min(room));
                 what.fence.settled(&sent).await;
-                let Heard { answers, further, notifies, encryption, is_us, failure } =
+                let HostReplies { answers, further, notifies, encryption, is_us, failure } =
                     self.transact_by_any_path(what, &candidate, connector, &asked).await;
                 if let Some(failure) = failure {
                     self.note_failure(what, &candidate, *failure);
@@ -237,7 +238,8 @@ impl Transmitter {
                 }
                 let time = self.clock.instant().saturating_duration_since(begin);
                 for (index, answer) in asked.iter().zip(answers) {
-                    let (host, mx) = (Some(candidate.clone()), Some(candidate.mx));
+                    let host = Some(candidate.clone());
+                    let mx = Some(candidate.mx);
                     let encryption = encryption.clone();
                     sent[*index].hear(Sent {
                         host,
@@ -261,7 +263,8 @@ impl Transmitter {
         sent
     }
 
-    /// Chooses the next address, and waits for its permit. If it has won a race, it comes with its connection.
+    /// Chooses the next address, and waits for its permit. If it has won a race, it comes with its
+    /// connection.
     async fn next_host(
         &self,
         what: &Transmission<'_>,
@@ -295,14 +298,16 @@ impl Transmitter {
         Some((rival, raced, permit))
     }
 
-    /// Returns the addresses of a direct connection. `None` if this node lacks the transport's source.
+    /// Returns the addresses of a direct connection. `None` if this node lacks the transport's
+    /// source.
     fn ends(&self, what: &Transmission<'_>, host: &Candidate) -> Option<Ends> {
         let name = what.destination.client.source.as_deref();
         let source = self.sources.choose(name, what.personality, host.address.ip()).ok()?;
         Some((source.map(|source| source.address), host.address))
     }
 
-    /// Has deferred mail follow when a host is back, and explains why the host was left out, if nothing tells more.
+    /// Has deferred mail follow when a host is back, and explains why the host was left out, if
+    /// nothing tells more.
     fn note_down(&self, what: &Transmission<'_>, host: &Candidate, sent: &mut [Sent]) {
         let is_deferred =
             |sent: &Sent| matches!(sent.answer, RecipientResult::Deferred { elsewhere: true, .. });
@@ -317,7 +322,7 @@ impl Transmitter {
             "retry time not reached for host {} [{}]: {cause}, asked again in {}",
             host.name,
             host.address.ip(),
-            humantime::format_duration(Duration::from_secs(left.as_secs() + 1)),
+            format_duration(Duration::from_secs(left.as_secs() + 1)),
         );
         for slot in sent.iter_mut().filter(|slot| slot.is_open()) {
             let answer = RecipientResult::Deferred { text: text.clone(), elsewhere: true, cause };
@@ -355,7 +360,7 @@ impl Transmitter {
         connector: &dyn Connector,
         path: Path,
         asked: &[usize],
-    ) -> Heard {
+    ) -> HostReplies {
         let recipients: Vec<Rcpt> = asked.iter().map(|i| what.recipients[*i].clone()).collect();
         let name = what.destination.client.source.as_deref();
         let source = match self.sources.choose(name, what.personality, candidate.address.ip()) {
@@ -363,14 +368,14 @@ impl Transmitter {
             Err(error) => {
                 let error =
                     SessionError::Connect { text: error.to_string(), cause: Cause::NoRoute };
-                return Heard::unopened(&error, recipients.len());
+                return HostReplies::unopened(&error, recipients.len());
             }
         };
         let from = source.map(|source| source.address);
         let mut line =
             match ConnectionKey::new(what.destination, candidate, from, &what.mail.sender) {
                 Ok(line) => line,
-                Err(error) => return Heard::unopened(&error.into(), recipients.len()),
+                Err(error) => return HostReplies::unopened(&error.into(), recipients.len()),
             };
         if let Path::Through(node) = path {
             line.exit = what.egress(candidate).map(|egress| Box::new(Exit { node, egress }));
@@ -414,7 +419,7 @@ impl Transmitter {
                 );
                 // It ranks below the failure of any better host.
                 let error = SessionError::Connect { text, cause: Cause::NoRoute };
-                Heard { is_us: true, ..Heard::unopened(&error, recipients.len()) }
+                HostReplies { is_us: true, ..HostReplies::unopened(&error, recipients.len()) }
             }
             Ok(mut session) => {
                 session.counted = counted;
@@ -427,13 +432,14 @@ impl Transmitter {
                 self.end(what, session, outcome).await
             }
             Err(error) => {
-                let heard = Heard::unopened(&error, recipients.len());
-                Heard { failure: Some(Box::new((line, error))), ..heard }
+                let heard = HostReplies::unopened(&error, recipients.len());
+                HostReplies { failure: Some(Box::new((line, error))), ..heard }
             }
         }
     }
 
-    /// On other ports, a route may lead back here on purpose, or to a filter that passes our greeting on.
+    /// On other ports, a route may lead back here on purpose, or to a filter that passes our
+    /// greeting on.
     fn is_us(&self, host: &Candidate, session: &Session) -> bool {
         let is_tagged = |tag: &String| session.greeting.split(' ').any(|word| word == tag);
         (host.mx || host.address.port() == SMTP_PORT)
@@ -445,8 +451,9 @@ impl Transmitter {
         what: &Transmission<'_>,
         session: Session,
         outcome: transaction::Outcome,
-    ) -> Heard {
-        let (notifies, encryption) = (session.extensions.dsn, session.encryption.clone());
+    ) -> HostReplies {
+        let notifies = session.extensions.dsn;
+        let encryption = session.encryption.clone();
         let announced = session.extensions.limits.messages.unwrap_or(u32::MAX);
         let most = what.destination.client.connection_max_messages.min(announced);
         let ended = match outcome.after {
@@ -457,7 +464,7 @@ impl Transmitter {
         if let Some(session) = ended {
             session.quit().await;
         }
-        Heard {
+        HostReplies {
             answers: outcome.answers,
             further: outcome.further,
             notifies,

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ppsw_control::sync::MutexExt as _;
+use ppsw_base::MutexExt as _;
 use ppsw_mail::message::Status;
 use ppsw_policy::retry::{Cause, DeliveryError};
 use ppsw_spool::queue::Verdict;

@@ -92,7 +92,7 @@ fn key(name: &str) -> Cow<'_, str> {
 
 #[cfg(test)]
 mod tests {
-    use ppsw_spool::env::{Clock as _, SystemClock};
+    use ppsw_base::{Clock as _, SystemClock};
 
     use super::*;
 

@@ -12,7 +12,7 @@ use hickory_resolver::{
     Hosts,
     proto::{op::Query, rr::RecordType},
 };
-use ppsw_control::sync::MutexExt as _;
+use ppsw_base::MutexExt as _;
 
 use super::name;
 use crate::sys::files;
@@ -65,7 +65,7 @@ impl HostsFile {
 
 #[cfg(test)]
 mod tests {
-    use ppsw_spool::env::{Clock as _, SystemClock};
+    use ppsw_base::{Clock as _, SystemClock};
 
     use super::*;
 

@@ -21,8 +21,7 @@ use hickory_resolver::{
     },
     proto::op::{DnsRequestOptions, DnsResponse, Query, ResponseCode},
 };
-use ppsw_control::sync::MutexExt as _;
-use ppsw_spool::env::{Clock as _, SystemClock};
+use ppsw_base::{Clock as _, MutexExt as _, SystemClock};
 use tokio::time::timeout;
 
 use crate::sys::limits;

@@ -6,13 +6,10 @@ use ppsw_auth::{
     dkim::{self, DkimResult},
     dmarc::{self, Policy},
 };
+use ppsw_base::{AuthResult, Provenance, UnixMs};
 use ppsw_mail::message::header_and_body;
 use ppsw_policy::dns::Dns;
-use ppsw_spool::{
-    env::UnixMs,
-    log::LogError,
-    queue::{AuthResult, Provenance},
-};
+use ppsw_spool::log::LogError;
 
 use crate::{
     auth::verify::{BodyHashes, Records},

@@ -5,7 +5,7 @@ use std::{
     sync::Mutex,
 };
 
-use ppsw_control::sync::MutexExt as _;
+use ppsw_base::MutexExt as _;
 use ppsw_lists::{Notice, failed_members, is_from_mail_system};
 use ppsw_manage::count_bounces;
 

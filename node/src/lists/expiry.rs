@@ -3,12 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::{StreamExt as _, stream};
+use ppsw_base::{Clock, MessageId, UnixMs};
 use ppsw_control::{Plane, Verb, Wanted};
 use ppsw_policy::{Configuration, Options};
-use ppsw_spool::{
-    env::{Clock, UnixMs},
-    queue::{MessageId, Partition, QueuedMessage},
-};
+use ppsw_spool::queue::{Partition, QueuedMessage};
 use tokio::{sync::watch, time::sleep};
 
 use crate::{deliver::Deliverer, lists::is_held_by_list, sys::blocking};

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use ppsw_base::{MessageId, Quarantine, SenderKind};
 use ppsw_control::{Verb, Wanted};
 use ppsw_lists::{List, Notice};
 use ppsw_mail::AddrSpec;
 use ppsw_manage::Decision;
-use ppsw_spool::queue::{Created, MessageId, Quarantine, QueuedMessage, Replica, SenderKind};
+use ppsw_spool::queue::{Created, QueuedMessage, Replica};
 
 use super::{Job, ListDeps, content::Head};
 use crate::auth::provenance::kind_of;

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
+use ppsw_base::{MessageId, UnixMs};
 use ppsw_lists::{Join, List};
 use ppsw_policy::rate::Rate;
-use ppsw_spool::{env::UnixMs, queue::MessageId};
 
 use super::ListDeps;
 

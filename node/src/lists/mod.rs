@@ -21,24 +21,22 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use ppsw_base::{
+    Clock, Envelope, FilterVerdict, MessageId, Origin, Provenance, Recipient, SenderKind,
+    SystemClock, UnixMs, levels::SUMMARY_LEVEL,
+};
 use ppsw_control::{Plane, Verb};
 use ppsw_lists::{
-    Join, List, Notice, PROTOCOL, Purpose, Received, SUMMARY_LEVEL, Settings, Writer, is_banned,
-    judge_envelope, personal_fields, purpose, short_reply_address, with_full_name,
+    Join, List, Notice, PROTOCOL, Purpose, Received, Settings, Writer, is_banned, judge_envelope,
+    personal_fields, purpose, short_reply_address, with_full_name,
 };
 use ppsw_mail::{
-    AddrSpec,
+    AddrSpec, canonical_address,
     message::{HeaderBuilder, local_origin},
 };
 use ppsw_manage::{Decision, Site};
-use ppsw_policy::{Configuration, dns::Dns, rate::Rates, retry::Cause, tables::canonical_address};
-use ppsw_spool::{
-    env::{Clock, SystemClock, UnixMs},
-    queue::{
-        Created, Envelope, FilterVerdict, MessageId, Origin, Provenance, QueuedMessage, Recipient,
-        Replica, SenderKind, Spool,
-    },
-};
+use ppsw_policy::{Configuration, dns::Dns, rate::Rates, retry::Cause};
+use ppsw_spool::queue::{Created, QueuedMessage, Replica, Spool};
 use tokio::sync::watch;
 
 use crate::{

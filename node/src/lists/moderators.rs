@@ -5,12 +5,9 @@
 
 use std::{cmp::Reverse, time::Duration};
 
-use ppsw_lists::{Notice, Received, SUMMARY_LEVEL, Settings, Waiting};
+use ppsw_base::{Envelope, MessageId, SenderKind, UnixMs, levels::SUMMARY_LEVEL};
+use ppsw_lists::{Notice, Received, Settings, Waiting};
 use ppsw_policy::route::{MessageContext, RouteResult, route};
-use ppsw_spool::{
-    env::UnixMs,
-    queue::{Envelope, MessageId, SenderKind},
-};
 use tokio::time::timeout;
 
 use super::{Job, done, held::held_recipients};

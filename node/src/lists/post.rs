@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use ppsw_control::HOLD_LEVEL;
+use ppsw_base::{Envelope, MessageId, Provenance, levels::HOLD_LEVEL};
 use ppsw_lists::{
     Author, Composed, List, Notice, Post, Settings, Verdict, compose, judge, personal_fields,
 };
-use ppsw_mail::message::{Authors, header_and_body};
-use ppsw_policy::tables::canonical;
-use ppsw_spool::queue::{Envelope, MessageId, Provenance};
+use ppsw_mail::{
+    canonical,
+    message::{Authors, header_and_body},
+};
 
 use super::{Job, author, content::Copy, discarded, done, held::quarantine, moderators::Held};
 use crate::{

@@ -1,10 +1,10 @@
 //! Requests to join or leave a list, and their confirmation (double opt-in).
 
+use ppsw_base::Envelope;
 use ppsw_lists::{Admission, Join, List, Notice, Received, admission, membership::MEMBERS};
 use ppsw_mail::{AddrSpec, message::HeaderBuilder};
 use ppsw_manage::set_member;
 use ppsw_policy::tables::Tables;
-use ppsw_spool::queue::Envelope;
 
 use super::{
     Job, ListDeps, Lists, TOO_MANY_REPLIES, answer::AUTOMATIC, author::is_proven, discarded, done,

@@ -3,14 +3,10 @@
 
 use std::sync::{Arc, Mutex};
 
-use ppsw_control::sync::MutexExt as _;
+use ppsw_base::{Clock, Envelope, MessageId, MutexExt as _, PartitionId, UnixMs};
 use ppsw_mail::{AddrSpec, message::date::Stamps};
 use ppsw_search::{History, Kind, Line};
-use ppsw_spool::{
-    PartitionId,
-    env::{Clock, UnixMs},
-    queue::{Delivered, Envelope, Expand, MessageChange, MessageId, Observer, Outcome, Verdict},
-};
+use ppsw_spool::queue::{Delivered, Expand, MessageChange, Observer, Outcome, Verdict};
 
 /// Enough for most changes.
 const LINE_BYTES: usize = 512;

@@ -73,7 +73,7 @@ pub(crate) fn describe() {
     crate::observe::http::describe_process();
     describe_counter!(
         "ppsw_panics_total",
-        "Panics that ended one SMTP session, delivery attempt, check by filters or web request."
+        "Panics that ended one SMTP session, delivery attempt, check by filters, web request or use of the state cache."
     );
     describe_counter!("ppsw_callouts_total", "Results of callouts, including cached ones.");
     describe_counter!(

@@ -1,11 +1,9 @@
 //! Searches the mail log and the message history of this node (`ppswctl log`, and the web pages).
 
-mod quick;
-mod rejected;
+mod queries;
 
 use std::{
-    collections::HashSet,
-    net::{IpAddr, SocketAddr},
+    io,
     path::{Path, PathBuf},
     sync::{Arc, Mutex},
     thread,
@@ -13,20 +11,17 @@ use std::{
 };
 
 use futures::{StreamExt, stream::BoxStream};
-use ipnet::IpNet;
-use ppsw_control::{Pattern, sync::MutexExt as _};
-use ppsw_mail::message::date;
+use ppsw_base::{Clock, MutexExt as _, SystemClock};
+use ppsw_control::limits::HISTORY_AGE_MAX;
 use ppsw_proto::control as pb;
-use ppsw_search::{Event, History, Id, Index, Kind, Needle, Place, Query, Since, Test};
-use ppsw_spool::{
-    env::{Clock, SystemClock, UnixMs},
-    queue::MessageId,
-};
+use ppsw_search::{History, Hit, INCOMPLETE, Id, Index, Place, Query, Since, Source};
 use tokio::{
     sync::{Semaphore, mpsc},
     time::timeout,
 };
 use tokio_stream::wrappers::ReceiverStream;
+
+use self::queries::IdField;
 
 /// Searches at the same time on a node. Others wait.
 const SEARCHES_MAX: usize = 2;
@@ -40,12 +35,20 @@ const ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// Pages that wait for the network.
 const PAGES_WAITING_MAX: usize = 4;
 
-/// Longest condition. A Message-ID can be a whole line.
-const CONDITION_BYTES_MAX: usize = 1_000;
+/// Threads that read files for an operator. Most searches read only two files.
+const THREADS_MAX: usize = 4;
 
-/// Highest numbers in an id, for the end of a period.
-const LAST_COUNTER: u64 = 62_u64.pow(6) - 1;
-const LAST_NODE: u16 = 62 * 62 - 1;
+/// Time for each of the two passes, so that a web page appears within two seconds.
+const PASS_TIME: Duration = Duration::from_millis(750);
+
+/// Lines are passed on in pages of about this size.
+const PAGE_BYTES: usize = 256 << 10;
+
+/// How often new lines are indexed. Searches read the others one by one.
+const INDEX_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The index gets only the processor time that mail leaves (nice(2)).
+const INDEX_NICENESS: i32 = 19;
 
 /// Searches the files of this node. Clones share the limits.
 #[derive(Clone)]
@@ -65,8 +68,15 @@ struct Pages {
     last: Mutex<Instant>,
 }
 
-/// A search that is ready to run on a thread of its own.
-type Work = Box<dyn FnOnce(&Pages) + Send>;
+/// One of the two passes of a search.
+struct Pass {
+    request: pb::MailLogQuery,
+    queries: Vec<Query>,
+    /// One for each query.
+    fields: Vec<IdField>,
+    /// The time that a search waits for its turn counts towards `PASS_TIME`.
+    requested: Instant,
+}
 
 impl Searcher {
     pub(crate) fn new(log: &Path, history: Option<Arc<History>>) -> Self {
@@ -80,6 +90,36 @@ impl Searcher {
         self.log.dir.join(self.log.prefix)
     }
 
+    /// Starts the thread that indexes the last week of the mail log while `is_needed` says so.
+    pub(crate) fn keep_index(
+        &self,
+        is_needed: impl Fn() -> bool + Send + 'static,
+    ) -> io::Result<()> {
+        let index = Arc::downgrade(&self.index);
+        let work = move || {
+            // This affects only the current thread.
+            let _ = rustix::process::nice(INDEX_NICENESS);
+            let mut was_failing = false;
+            while let Some(index) = index.upgrade() {
+                let age = u64::try_from(HISTORY_AGE_MAX.as_millis()).unwrap_or(u64::MAX);
+                if !is_needed() {
+                    index.clear();
+                } else if let Err(error) =
+                    index.update(Since::new(SystemClock.now().0.saturating_sub(age)))
+                {
+                    if !std::mem::replace(&mut was_failing, true) {
+                        tracing::warn!(%error, "cannot index the mail log, so the web pages may miss messages");
+                    }
+                } else {
+                    was_failing = false;
+                }
+                drop(index);
+                thread::sleep(INDEX_INTERVAL);
+            }
+        };
+        thread::Builder::new().name("index".to_owned()).spawn(work).map(drop)
+    }
+
     /// Starts a search, which ends early if the stream is dropped.
     ///
     /// # Errors
@@ -89,17 +129,18 @@ impl Searcher {
         query: &pb::MailLogQuery,
     ) -> Result<BoxStream<'static, pb::MailLogPage>, String> {
         let history = self.history.clone().filter(|_| query.history);
-        let log = query.log.then(|| self.log.clone());
-        let places: Vec<Place> =
-            log.into_iter().chain(history.iter().map(|history| history.place())).collect();
-        let work = if query.quick {
-            let index = query.log.then(|| Arc::clone(&self.index));
-            quick::work(index, history.as_ref().map(|history| history.place()), query)?
-        } else if query.read {
-            read(places, query)
-        } else {
-            rejected::and_accepted(places, query)?
-        };
+        let threads = if query.quick { 1 } else { THREADS_MAX };
+        let scanned = |place| Source::Scanned { place, threads };
+        // The index may have gaps, which operators cannot accept. The message history has no index,
+        // because it is needed only while a node is down.
+        let mut sources = Vec::from_iter(query.log.then(|| match query.quick {
+            true => Source::Indexed(Arc::clone(&self.index)),
+            false => scanned(self.log.clone()),
+        }));
+        sources.extend(history.as_ref().map(|history| scanned(history.place())));
+        let (fields, queries) = queries::of(query)?.into_iter().unzip();
+        let pass =
+            Pass { request: query.clone(), queries, fields, requested: SystemClock.instant() };
         let (sender, pages) = mpsc::channel(PAGES_WAITING_MAX);
         let searches = Arc::clone(if query.quick { &self.quick_searches } else { &self.searches });
         tokio::spawn(async move {
@@ -118,7 +159,7 @@ impl Searcher {
                 if let Some(history) = history {
                     history.write();
                 }
-                work(&pages);
+                pass.run(&sources, &pages);
                 drop(permit);
             };
             // If it fails, the stream ends without a result, which the caller takes for silence.
@@ -136,6 +177,19 @@ impl Pages {
         self.sender.blocking_send(page).is_ok()
     }
 
+    fn send_lines(&self, mut lines: &[u8]) {
+        while !lines.is_empty() {
+            let line_end = lines.iter().skip(PAGE_BYTES).position(|byte| *byte == b'\n');
+            let (page, rest) =
+                lines.split_at(line_end.map_or(lines.len(), |end| PAGE_BYTES + end + 1));
+            self.send(pb::MailLogPage {
+                lines: page.to_vec().into(),
+                ..pb::MailLogPage::default()
+            });
+            lines = rest;
+        }
+    }
+
     /// Shows the caller now and then that the search goes on. Returns false if nobody waits for it.
     fn go_on(&self) -> bool {
         let now = SystemClock.instant();
@@ -149,199 +203,47 @@ impl Pages {
     }
 }
 
-/// The second pass: sends all lines about the ids of a query.
-fn read(places: Vec<Place>, query: &pb::MailLogQuery) -> Work {
-    let ids: HashSet<Id> = query.ids.iter().filter_map(|id| Id::new(id)).collect();
-    let since = since_reception(&query.ids);
-    Box::new(move |pages| {
-        let problems = ppsw_search::read(&places, &since, &ids, &|lines| {
-            if lines.is_empty() {
-                return pages.go_on();
+impl Pass {
+    fn run(&self, sources: &[Source], pages: &Pages) {
+        let is_quick = self.request.quick;
+        let is_late = || is_quick && SystemClock.instant() >= self.requested + PASS_TIME;
+        let goes_on = || !is_late() && pages.go_on();
+        let mut last = pb::MailLogPage::default();
+        for source in sources {
+            if self.request.read {
+                let ids: Vec<Id> = self.request.ids.iter().filter_map(|id| Id::new(id)).collect();
+                let excerpt = self.queries.first().filter(|_| is_quick).map(|query| &*query.tokens);
+                let send = |lines: &[u8]| pages.send_lines(lines);
+                last.problems.extend(source.read(&ids, excerpt, &goes_on, &send));
+                continue;
             }
-            pages.send(pb::MailLogPage { lines: lines.into(), ..pb::MailLogPage::default() })
-        });
-        pages.send(pb::MailLogPage { problems, ..pb::MailLogPage::default() });
-    })
-}
-
-/// The first pass: sends the ids of matching messages.
-fn find(places: Vec<Place>, query: &pb::MailLogQuery) -> Result<Work, String> {
-    let conditions = Conditions::new(query)?;
-    let about_arrival =
-        conditions.user.is_some() || conditions.client.is_some() || conditions.message_id.is_some();
-    let about_addresses = conditions.recipient.is_some() || !about_arrival;
-    let conditions = Arc::new(conditions);
-    let arrived = about_arrival.then(|| {
-        let conditions = Arc::clone(&conditions);
-        let needle = conditions.needle_of_arrival();
-        Test { needle, matches: Box::new(move |event| conditions.match_arrival(event)) }
-    });
-    let addressed = about_addresses.then(|| {
-        let conditions = Arc::clone(&conditions);
-        let needle = conditions.needle_of_addresses(&query.ids);
-        Test { needle, matches: Box::new(move |event| conditions.match_addresses(event)) }
-    });
-    let id = |second, counter, node| {
-        let text = MessageId { second, counter, node }.to_string();
-        Id::new(&text).ok_or("expected another period")
-    };
-    let last_second = match query.until_ms {
-        0 => LAST_COUNTER,
-        until_ms => (until_ms / 1000).min(LAST_COUNTER),
-    };
-    let query = Query {
-        since: since(query.since_ms),
-        ids: id((query.since_ms / 1000).min(LAST_COUNTER), 0, 0)?
-            ..=id(last_second, LAST_COUNTER, LAST_NODE)?,
-        only: query.ids.iter().filter_map(|id| Id::new(id)).collect(),
-        tests: arrived.into_iter().chain(addressed).collect(),
-        limit: query.limit as usize,
-    };
-    Ok(Box::new(move |pages| {
-        let found = ppsw_search::find(&places, &query, &|| pages.go_on());
-        let mut ids = found
-            .ids
-            .into_iter()
-            .map(|ids| ids.iter().map(|id| id.as_str().to_owned()).collect::<Vec<String>>());
-        pages.send(pb::MailLogPage {
-            arrived: if about_arrival { ids.next() } else { None }.unwrap_or_default(),
-            addressed: ids.next().unwrap_or_default(),
-            more: found.more,
-            problems: found.problems,
-            ..pb::MailLogPage::default()
-        });
-    }))
-}
-
-fn since_reception(ids: &[String]) -> Since {
-    let received = ids.iter().filter_map(|id| id.parse::<MessageId>().ok());
-    since(received.map(|id| id.second.saturating_mul(1000)).min().unwrap_or(0))
-}
-
-fn since(unix_ms: u64) -> Since {
-    Since::new(unix_ms, |ms| date::rfc3339(UnixMs(ms)))
-}
-
-/// The conditions of a query. All must match.
-struct Conditions {
-    sender: Option<Pattern>,
-    recipient: Option<Pattern>,
-    user: Option<Pattern>,
-    client: Option<Client>,
-    message_id: Option<Pattern>,
-}
-
-/// A condition for the client.
-enum Client {
-    Network(IpNet),
-    Name(Pattern),
-}
-
-impl Conditions {
-    fn new(query: &pb::MailLogQuery) -> Result<Self, String> {
-        let text = |option: &str, text: &Option<String>| match text {
-            Some(text) if text.is_empty() || text.len() > CONDITION_BYTES_MAX => Err(format!(
-                "expected --{option} with a text of at most {CONDITION_BYTES_MAX} bytes"
-            )),
-            text => Ok(text.clone()),
-        };
-        let pattern = |option: &str, given: &Option<String>| {
-            Ok::<_, String>(text(option, given)?.map(|t| Pattern::new(&t)))
-        };
-        let message_id = text("message-id", &query.message_id)?;
-        Ok(Self {
-            sender: pattern("sender", &query.sender)?,
-            recipient: pattern("recipient", &query.recipient)?,
-            user: pattern("user", &query.user)?,
-            client: text("client", &query.client)?.map(|text| Client::new(&text)),
-            message_id: message_id.map(|text| Pattern::new(bare(&text))),
-        })
-    }
-
-    /// Returns the longest text that a matching arrival must have.
-    fn needle_of_arrival(&self) -> Needle {
-        let of_client = self.client.as_ref().and_then(Client::needle);
-        let patterns = [&self.sender, &self.user, &self.message_id].into_iter().flatten();
-        let longest = patterns.map(needle).chain(of_client).max_by_key(Needle::len);
-        longest
-            .filter(|needle| !needle.is_empty())
-            .unwrap_or_else(|| Needle::new("\"event\":\"arrival\""))
-    }
-
-    fn match_arrival(&self, event: &Event) -> bool {
-        event.kind == Kind::Arrival && self.match_sender(event) && self.match_origin(event)
-    }
-
-    fn match_origin(&self, event: &Event) -> bool {
-        let fits = |pattern: &Option<Pattern>, text: &str| {
-            pattern.as_ref().is_none_or(|pattern| pattern.matches(text))
-        };
-        fits(&self.user, &event.authenticated)
-            && fits(&self.message_id, bare(&event.message_id))
-            && self.client.as_ref().is_none_or(|client| client.matches(event))
-    }
-
-    fn needle_of_addresses(&self, ids: &[String]) -> Needle {
-        match (&self.recipient, &self.sender, ids) {
-            (Some(pattern), ..) | (None, Some(pattern), _) => needle(pattern),
-            (None, None, [id]) => Needle::new(id),
-            _ => Needle::new("\"id\":\""),
-        }
-    }
-
-    fn match_addresses(&self, event: &Event) -> bool {
-        let Some(pattern) = &self.recipient else { return self.match_sender(event) };
-        self.match_sender(event) && event.all_addresses().any(|found| pattern.matches(found))
-    }
-
-    fn match_sender(&self, event: &Event) -> bool {
-        self.sender.as_ref().is_none_or(|pattern| {
-            event.sender.as_ref().is_some_and(|sender| pattern.matches(sender))
-        })
-    }
-}
-
-impl Client {
-    fn new(text: &str) -> Self {
-        let address = text.parse::<IpAddr>().map(|address| IpNet::from(address.to_canonical()));
-        match address.or_else(|_| text.parse()) {
-            Ok(net) => Self::Network(net),
-            Err(_) => Self::Name(Pattern::new(text)),
-        }
-    }
-
-    /// Returns a text that the lines about such a client have, if there is one.
-    fn needle(&self) -> Option<Needle> {
-        match self {
-            Self::Name(name) => Some(Needle::of_pattern(name.text())),
-            // Addresses are logged in this form, too.
-            Self::Network(net) => (net.prefix_len() == net.max_prefix_len())
-                .then(|| Needle::new(&net.addr().to_string())),
-        }
-    }
-
-    fn matches(&self, event: &Event) -> bool {
-        match self {
-            Self::Network(net) => {
-                let address = event.client.parse::<SocketAddr>();
-                address.is_ok_and(|address| net.contains(&address.ip().to_canonical()))
+            let (found, problems) = source.find(&self.queries, &goes_on);
+            last.problems.extend(problems);
+            // Refusals have no id, so their lines are sent in the first pass.
+            let mut refusals = Vec::new();
+            for (hits, field) in found.into_iter().zip(&self.fields) {
+                last.more |= hits.more;
+                let ids = match field {
+                    IdField::Arrived => &mut last.arrived,
+                    IdField::Addressed => &mut last.addressed,
+                };
+                for (_, hit) in hits.newest {
+                    match hit {
+                        Hit::Message(id) => ids.push(id.as_str().to_owned()),
+                        Hit::Refusal(line) => refusals.extend(line),
+                    }
+                }
             }
-            Self::Name(name) => name.matches(event.client_name.trim_end_matches('.')),
+            pages.send_lines(&refusals);
         }
+        if is_quick {
+            // Each message has matched both kinds of conditions.
+            last.arrived.clone_from(&last.addressed);
+            // The names of files are only for operators.
+            last.problems = Vec::from_iter(last.problems.first().map(|_| INCOMPLETE.to_owned()));
+        }
+        pages.send(last);
     }
-}
-
-fn needle(pattern: &Pattern) -> Needle {
-    match pattern.text() {
-        // The empty address has no text of its own.
-        "<>" => Needle::new("\"sender\":\"\""),
-        text => Needle::of_pattern(text),
-    }
-}
-
-/// Removes the brackets of a Message-ID.
-fn bare(message_id: &str) -> &str {
-    message_id.trim().trim_start_matches('<').trim_end_matches('>')
 }
 
 #[cfg(test)]

@@ -2,9 +2,9 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use ppsw_base::{Clock as _, SystemClock};
 use ppsw_control::{Plane, expiry, versions::active_files};
 use ppsw_policy::Configuration;
-use ppsw_spool::env::{Clock as _, SystemClock};
 use tokio::sync::watch;
 
 use super::{
@@ -14,7 +14,7 @@ use super::{
 use crate::{
     config::NodeConfig,
     shared::grace::{CurrentGrace, Grace},
-    smtp::{Certificates, Policy, Rules},
+    smtp::{Certificates, Rules},
 };
 
 /// How long a start waits to learn which version of policy and tables the cluster runs, before the
@@ -151,7 +151,7 @@ pub(super) struct CurrentRules {
 }
 
 impl Rules for CurrentRules {
-    fn current(&self) -> Arc<dyn Policy> {
+    fn current(&self) -> Arc<Configuration> {
         self.configuration.borrow().clone()
     }
 

@@ -8,6 +8,7 @@ use std::sync::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
+use ppsw_base::{Clock as _, MessageId, PartitionId, SystemClock, UnixMs};
 use ppsw_control::{
     Appearances, CompileError, Compiled, ConfigurationHooks, DiagnosticHooks, DrainHooks, DryRun,
     HookError::{self, Invalid, Refused, Starting},
@@ -16,11 +17,7 @@ use ppsw_control::{
 };
 use ppsw_policy::Configuration;
 use ppsw_proto::control as pb;
-use ppsw_spool::{
-    PartitionId,
-    env::{Clock as _, SystemClock, UnixMs},
-    queue::{Import, MessageId, Observer, Partition, QueuedMessage},
-};
+use ppsw_spool::queue::{Import, Observer, Partition, QueuedMessage};
 use tokio::sync::watch;
 
 use super::{
@@ -352,7 +349,7 @@ impl DiagnosticHooks for Hooks {
     fn reports(&self, domain: &str) -> Vec<pb::ReportedSource> {
         /// The reply must fit into one message.
         const SOURCES_MAX: usize = 1_000;
-        let domain = ppsw_policy::tables::canonical(domain.trim_end_matches('.'));
+        let domain = ppsw_mail::canonical(domain.trim_end_matches('.'));
         let mut sources = self.received_reports.summary(&domain, SystemClock.now());
         sources.truncate(SOURCES_MAX);
         sources

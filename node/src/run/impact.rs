@@ -7,6 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use ppsw_base::{Clock as _, SystemClock, UnixMs};
 use ppsw_mail::message::date::rfc3339;
 use ppsw_policy::{
     Configuration,
@@ -14,10 +15,7 @@ use ppsw_policy::{
     route::{MessageContext, QueuedRecipient},
 };
 use ppsw_proto::control as pb;
-use ppsw_spool::{
-    env::{Clock as _, SystemClock, UnixMs},
-    queue::Partition,
-};
+use ppsw_spool::queue::Partition;
 use serde::Deserialize;
 
 use crate::{

@@ -2,12 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
+use ppsw_base::{Clock as _, SystemClock};
 use ppsw_control::Plane;
 use ppsw_policy::LoadMetrics;
-use ppsw_spool::{
-    env::{Clock as _, SystemClock},
-    queue::Spool,
-};
+use ppsw_spool::queue::Spool;
 
 use crate::sys::load::Load;
 

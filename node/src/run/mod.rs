@@ -2,8 +2,9 @@
 
 use std::future::Future;
 
+use ppsw_base::NodeId;
 use ppsw_control::Recovered;
-use ppsw_spool::{NodeId, env::descriptors};
+use ppsw_spool::env::descriptors;
 use tokio::runtime::Builder;
 
 use crate::{config::NodeConfig, sys::contain};

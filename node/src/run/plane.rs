@@ -2,12 +2,9 @@
 
 use std::sync::Arc;
 
+use ppsw_base::{NodeId, SystemClock};
 use ppsw_control::{Plane, PlaneError, PlaneOptions};
-use ppsw_spool::{
-    NodeId,
-    env::{SystemClock, SystemDisk},
-    group::Timing,
-};
+use ppsw_spool::{env::SystemDisk, group::Timing};
 
 use super::{Failure, Stop, hooks::Hooks};
 use crate::config::{NodeConfig, OnDamage};

@@ -2,9 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
+use ppsw_base::SystemClock;
 use ppsw_control::Plane;
 use ppsw_policy::route::own;
-use ppsw_spool::{env::SystemClock, log::SpaceLimits};
+use ppsw_spool::log::SpaceLimits;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::{
@@ -147,7 +148,7 @@ mod tests {
         let unit = include_str!("../../../deploy/systemd/ppswd.service");
         let value = unit.lines().find_map(|line| line.strip_prefix("TimeoutStopSec=")).unwrap();
         let seconds = value.parse().map(std::time::Duration::from_secs);
-        let timeout = seconds.or_else(|_| humantime::parse_duration(value)).unwrap();
+        let timeout = seconds.or_else(|_| ppsw_base::units::parse_duration(value)).unwrap();
         // Sessions, the state cache and the mail log each get this time.
         assert!(3 * super::STOP_TIMEOUT <= timeout);
     }

@@ -3,12 +3,12 @@
 use std::{future::Future, net::SocketAddr, sync::Arc};
 
 use metrics_exporter_prometheus::PrometheusHandle;
-use ppsw_control::{Plane, limits::HISTORY_AGE_MAX, secrets::TokenKeys, state::State};
+use ppsw_base::{Clock as _, SystemClock};
+use ppsw_control::{Plane, limits::HISTORY_AGE_MAX, state::State};
 use ppsw_filter::Filters;
-use ppsw_policy::{Configuration, EvaluationContext, clients::Clients};
+use ppsw_policy::{Configuration, EvaluationContext, clients::Clients, tokens::TokenKeys};
 use ppsw_proto::control as pb;
 use ppsw_search::History;
-use ppsw_spool::env::{Clock as _, SystemClock};
 use tokio::{sync::watch, task::JoinSet};
 
 use super::{

@@ -6,9 +6,8 @@ use std::{
     time::Duration,
 };
 
-use ppsw_control::sync::MutexExt as _;
+use ppsw_base::{Clock, MutexExt as _, UnixMs};
 use ppsw_proto::control as pb;
-use ppsw_spool::env::{Clock, UnixMs};
 use prost::Message as _;
 
 use crate::shared::{
@@ -176,7 +175,7 @@ impl Persistent for BatvSenders {
 
 #[cfg(test)]
 mod tests {
-    use ppsw_spool::env::SystemClock;
+    use ppsw_base::SystemClock;
 
     use super::*;
 

@@ -5,9 +5,9 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
-use ppsw_control::{Suspension, sync::MutexExt as _};
+use ppsw_base::{Clock as _, MutexExt as _, SystemClock};
+use ppsw_control::Suspension;
 use ppsw_policy::Configuration;
-use ppsw_spool::env::{Clock as _, SystemClock};
 
 /// A time in which the failures that a push has caused are temporary.
 #[derive(Debug)]

@@ -3,10 +3,10 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use ppsw_base::NodeId;
 use ppsw_control::Plane;
 use ppsw_policy::rate::{CounterId, Rate, Rates, Share};
 use ppsw_proto::control as pb;
-use ppsw_spool::NodeId;
 use tokio::{
     sync::Semaphore,
     time::{sleep, timeout},

@@ -6,9 +6,8 @@ use std::{
     time::Duration,
 };
 
-use ppsw_control::sync::MutexExt as _;
+use ppsw_base::{Clock, MutexExt as _, UnixMs};
 use ppsw_proto::control as pb;
-use ppsw_spool::env::{Clock, UnixMs};
 use prost::Message as _;
 
 use super::{
@@ -43,7 +42,8 @@ struct State {
 
 /// Adds the counts and names of `one` to `sum`.
 pub(crate) fn add_up(sum: &mut pb::ReportedSource, one: &pb::ReportedSource) {
-    (sum.kind, sum.source) = (one.kind.clone(), one.source.clone());
+    sum.kind.clone_from(&one.kind);
+    sum.source.clone_from(&one.source);
     sum.passed = sum.passed.saturating_add(one.passed);
     sum.failed = sum.failed.saturating_add(one.failed);
     for (all, new) in [(&mut sum.problems, &one.problems), (&mut sum.reporters, &one.reporters)] {
@@ -159,7 +159,10 @@ impl Persistent for ReceivedReports {
     fn dump(&self, clock: &dyn Clock) -> Vec<Record> {
         let mut state = self.0.locked();
         state.expire(clock.now());
-        state.reports.values().map(|report| (Vec::new(), report.encode_to_vec())).collect()
+        let reports = state.reports.iter();
+        reports
+            .map(|(key, report)| (format!("{key:?}").into_bytes(), report.encode_to_vec()))
+            .collect()
     }
 
     fn load(&self, records: Vec<Record>, _: &dyn Clock) {
@@ -172,7 +175,19 @@ impl Persistent for ReceivedReports {
 
 #[cfg(test)]
 mod tests {
+    use ppsw_base::SystemClock;
+
     use super::*;
+
+    #[test]
+    fn each_report_is_saved_under_its_own_key() {
+        let reports = ReceivedReports::default();
+        let arrived_ms = SystemClock.now().0;
+        for id in ["monday", "tuesday"] {
+            reports.add(pb::ReceivedReport { id: id.to_owned(), arrived_ms, ..<_>::default() });
+        }
+        assert_eq!(BTreeMap::from_iter(reports.dump(&SystemClock)).len(), 2);
+    }
 
     #[test]
     fn flood_of_unverified_reports_displaces_no_verified_one() {

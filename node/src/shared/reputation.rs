@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use ppsw_base::{Clock, UnixMs};
 use ppsw_policy::clients::{
     ClientRecord, Clients, Counts, History, Period, Records, ReputationKey, Reset, StateUpdate,
     Try, TryId, Wanted,
 };
 use ppsw_proto::control as pb;
-use ppsw_spool::env::{Clock, UnixMs};
 use prost::Message as _;
 
 use crate::{
@@ -255,8 +255,8 @@ fn read_try(id: &[u8], value: &[u8]) -> Option<(TryId, Try)> {
 mod tests {
     use std::net::IpAddr;
 
+    use ppsw_base::SystemClock;
     use ppsw_policy::clients::{ClientEvent, Reputation};
-    use ppsw_spool::env::SystemClock;
 
     use super::*;
 

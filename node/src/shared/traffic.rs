@@ -7,12 +7,8 @@ use std::{
     time::Duration,
 };
 
-use ppsw_control::sync::MutexExt as _;
+use ppsw_base::{Clock, MutexExt as _, NodeId, UnixMs};
 use ppsw_proto::control as pb;
-use ppsw_spool::{
-    NodeId,
-    env::{Clock, UnixMs},
-};
 use prost::Message as _;
 
 use super::{
@@ -140,7 +136,7 @@ impl Persistent for Traffic {
 mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
 
-    use ppsw_spool::env::SystemClock;
+    use ppsw_base::SystemClock;
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! A thread for work that needs much memory for a moment.
 //!
-//! The allocator keeps what a thread has freed for that thread. In time, each thread of a pool would keep room for the
-//! largest job.
+//! The allocator keeps what a thread has freed for that thread. In time, each thread of a pool
+//! would keep room for the largest job.
 
 use std::{sync::mpsc, thread};
 
@@ -23,6 +23,11 @@ impl Worker {
         Self(jobs)
     }
 
+    /// Queues a job for which no shutdown waits. It is dropped if the thread is not running.
+    pub(super) fn spawn(&self, job: impl FnOnce() + Send + 'static) {
+        drop(self.0.send(Box::new(job)));
+    }
+
     /// Runs a job after those before it. Returns `None` if the thread is not running.
     pub(super) async fn run<T: Send + 'static>(
         &self,
@@ -30,7 +35,7 @@ impl Worker {
     ) -> Option<T> {
         let (answer, answered) = mpsc::channel();
         // The caller may have stopped waiting.
-        self.0.send(Box::new(move || drop(answer.send(job())))).ok()?;
+        self.spawn(move || drop(answer.send(job())));
         // This way the runtime knows of the work, and waits for it when it shuts down.
         spawn_blocking(move || answered.recv().ok()).await.ok()?
     }

@@ -7,7 +7,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use ppsw_control::sync::MutexExt as _;
+use ppsw_base::MutexExt as _;
 use ppsw_policy::Options;
 
 /// Why a connection is turned away.

@@ -6,7 +6,8 @@
 
 use std::sync::{Arc, Mutex};
 
-use ppsw_control::sync::MutexExt as _;
+use data_encoding::HEXLOWER;
+use ppsw_base::MutexExt as _;
 use ppsw_mail::smtp::address::DOMAIN_BYTES_MAX;
 use ppsw_policy::ClientCertificate;
 use rustls::{
@@ -202,8 +203,7 @@ fn attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
     let kind = attribute.attr_type();
     let kind = oid2abbrev(kind, oid_registry()).map_or_else(|_| kind.to_id_string(), str::to_owned);
     let Ok(value) = attribute.as_str() else {
-        let hex: String = attribute.as_slice().iter().map(|byte| format!("{byte:02x}")).collect();
-        return format!("{kind}=#{hex}");
+        return format!("{kind}=#{}", HEXLOWER.encode(attribute.as_slice()));
     };
     let mut text = format!("{kind}=");
     let last = value.chars().count().saturating_sub(1);

@@ -4,24 +4,23 @@
 use std::sync::Arc;
 
 use ppsw_mail::{
-    message::{
-        Authors, FromForm, HeaderEnd, HeaderFacts, HeaderScan, LineFolder, MimeScan, Submitter,
-        fix_up, scan_header,
-    },
+    message::{HeaderEnd, HeaderScan, MimeScan, scan_header},
     smtp::{
         ContentReader,
         reply::{self, Reply},
     },
 };
-use ppsw_policy::Rewriting;
-use ppsw_spool::queue::{AcceptError, MessageId};
+use ppsw_policy::{
+    Configuration,
+    transaction::{EditedHeader, ExceededLimit, HeaderEditor},
+};
+use ppsw_spool::queue::AcceptError;
 use tokio::time::timeout;
 
 use super::{
-    filtering::{Filtering, PartReader},
+    filtering::Filtering,
     intake::{Arrived, Incoming},
     new_body::NewBody,
-    rules::Policy,
 };
 use crate::{
     auth::verify::{BodyHashes, Original},
@@ -35,27 +34,10 @@ use crate::{
 /// three such pieces or fewer.
 const HEADER_CHUNK_BYTES: usize = 1024;
 
-/// A message with more `Received` fields is in a loop (RFC 5321 §6.3: at least 100; Exim's own
-/// default is 30).
-const RECEIVED_FIELDS_MAX: u32 = 100;
-
-/// Facts that submission fix-ups need.
-#[derive(Clone, Debug)]
-pub(super) struct FixUp {
-    /// Authenticated user with domain.
-    pub(super) authenticated: Option<String>,
-    pub(super) envelope_sender: String,
-    pub(super) sender_retain: bool,
-    pub(super) host_name: String,
-    pub(super) date: String,
-}
-
 /// Why a message cannot be accepted, as far as this is known before its end.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Failure {
-    TooBig,
-    HeaderTooLong,
-    TooManyHops(u32),
+    Limit(ExceededLimit),
     BareLineEnd,
     /// The spool has no space.
     NoSpace,
@@ -66,13 +48,7 @@ pub(super) enum Failure {
 impl Failure {
     pub(super) fn reply(&self) -> Reply {
         match self {
-            Self::TooBig => Reply::new(552, reply::TOO_BIG, "Message exceeds the size limit"),
-            Self::HeaderTooLong => Reply::new(552, reply::TOO_BIG, "Message header is too long"),
-            Self::TooManyHops(hops) => Reply::new(
-                550,
-                reply::LOOP,
-                format!("Too many hops ({hops} Received fields): mail loop"),
-            ),
+            Self::Limit(limit) => limit.reply(),
             Self::BareLineEnd => Reply::new(
                 550,
                 reply::BARE_LINE_END,
@@ -97,18 +73,9 @@ impl From<AcceptError> for Failure {
     }
 }
 
-/// The part of the message that is arriving.
-enum Part {
-    /// Fields are collected, so that they can be counted and edited.
-    Header(HeaderScan),
-    Body,
-}
-
 /// Parts of a message that are kept because rules inspect them after its end.
 pub(super) struct Inspected {
     pub(super) original: Original,
-    /// The fields to store. The spool gets them with the envelope, so rules can still change them.
-    pub(super) fields: Vec<u8>,
     /// The header ends at a malformed line.
     pub(super) is_header_broken: bool,
     /// Set if rules need the parts of the message.
@@ -126,84 +93,16 @@ impl Inspected {
     }
 }
 
-/// The policy's rules for addresses in a header.
-#[derive(Clone)]
-pub(super) struct Rewriter {
-    pub(super) policy: Arc<dyn Policy>,
-    /// Leave a header with a DKIM signature unchanged. We could not sign the message again.
-    pub(super) spares_signed: bool,
-    /// Leave the domain in `From` unchanged, because DMARC is checked for that one. A forger could
-    /// otherwise name a domain without a policy that is rewritten to ours.
-    pub(super) keeps_author: bool,
-}
-
-/// The work on a complete header. It owns its inputs, so that another thread can do it.
-struct HeaderWork {
-    fields: Vec<u8>,
-    rewriter: Option<Rewriter>,
-    fix_up: Option<(FixUp, MessageId)>,
-    /// Rules inspect the message after its end.
-    inspects: bool,
-    part_reader: Option<PartReader>,
-}
-
-/// The results of [`HeaderWork`].
-struct EditedHeader {
-    fields: Vec<u8>,
-    rewritten: Vec<Rewriting>,
-    facts: HeaderFacts,
-    /// Set if there were fix-ups: the fields that they add.
-    added: Option<String>,
-    /// Set if rules inspect the message: the message as it came, and what reads its parts.
-    readers: Option<(Original, Option<MimeScan>)>,
-}
-
-impl HeaderWork {
-    fn run(self) -> EditedHeader {
-        let Self { mut fields, rewriter, inspects, part_reader, .. } = self;
-        let mut facts = scan_header(&fields);
-        let readers = inspects.then(|| {
-            let (authors, body) = (facts.authors.clone(), BodyHashes::for_header(&fields));
-            let parts = part_reader.map(|begin| begin(&fields));
-            (Original { header: fields.clone(), authors, body }, parts)
-        });
-        let mut rewritten = Vec::new();
-        let rewriter = rewriter.filter(|rewriter| !(rewriter.spares_signed && facts.has_dkim));
-        let rewrite = |by: Rewriter| by.policy.rewrite_header(&fields, by.keeps_author);
-        if let Some(new) = rewriter.and_then(rewrite) {
-            (fields, rewritten) = new;
-            facts = scan_header(&fields);
-        }
-        let added = self.fix_up.map(|(fix, id)| {
-            let by = Submitter {
-                authenticated: fix.authenticated.as_deref(),
-                envelope_sender: &fix.envelope_sender,
-                sender_retain: fix.sender_retain,
-                id,
-                host_name: &fix.host_name,
-                date: &fix.date,
-            };
-            fix_up(&mut fields, &by)
-        });
-        if let Some(added) = added.as_ref().filter(|_| facts.authors.form() == FromForm::Missing) {
-            facts.authors = Authors::of(added.as_bytes());
-        }
-        EditedHeader { fields, rewritten, facts, added, readers }
-    }
-}
-
 /// Reads and checks one message, and passes it on to the spool.
 pub(super) struct Content {
     reader: ContentReader,
     /// `None` after a failure: the rest of the message is discarded.
     writer: Option<Box<dyn Incoming>>,
-    part: Part,
+    scan: HeaderScan,
     header: Vec<u8>,
     decoded: Vec<u8>,
-    fix_up: Option<FixUp>,
-    /// Folds long lines of messages with fix-ups.
-    folder: Option<LineFolder>,
-    rewriter: Option<Rewriter>,
+    /// Set while the fields are collected.
+    editor: Option<HeaderEditor<Arc<Configuration>>>,
     /// Set if rules inspect the message, up to the end of its header.
     filtering: Option<Filtering>,
     /// Set at the end of the header.
@@ -218,33 +117,27 @@ pub(super) struct Content {
     stored: u64,
     pub(super) nul_count: u64,
     pub(super) eight_bit: bool,
-    pub(super) facts: HeaderFacts,
-    /// Fields that the fix-ups add.
-    pub(super) added: String,
-    /// Addresses in the header that were rewritten.
-    pub(super) rewritten: Vec<Rewriting>,
+    /// If rules inspect the message, its fields stay here. The spool then gets them with the
+    /// envelope, so that rules can still change them.
+    pub(super) edited: EditedHeader,
 }
 
 impl Content {
-    /// `limit`: largest content in bytes. `rewriter`: set if the policy rewrites headers. `filtering`: set if
-    /// rules inspect the message after its end.
+    /// `limit`: largest content in bytes. `filtering`: set if rules inspect the message.
     pub(super) fn new(
         reader: ContentReader,
         writer: Box<dyn Incoming>,
-        fix_up: Option<FixUp>,
-        rewriter: Option<Rewriter>,
+        editor: HeaderEditor<Arc<Configuration>>,
         filtering: Option<Filtering>,
         limit: u64,
     ) -> Self {
         Self {
             reader,
             writer: Some(writer),
-            part: Part::Header(HeaderScan::default()),
+            scan: HeaderScan::default(),
             header: Vec::new(),
             decoded: Vec::new(),
-            fix_up,
-            folder: None,
-            rewriter,
+            editor: Some(editor),
             filtering,
             inspected: None,
             limit,
@@ -255,9 +148,7 @@ impl Content {
             stored: 0,
             nul_count: 0,
             eight_bit: false,
-            facts: HeaderFacts::default(),
-            added: String::new(),
-            rewritten: Vec::new(),
+            edited: EditedHeader::default(),
         }
     }
 
@@ -296,11 +187,11 @@ impl Content {
             // BDAT may leave the last line open (RFC 3030 §4.1); the next hop may need DATA.
             self.take(b"\r\n").await;
         }
-        if let Part::Header(_) = self.part {
+        if self.editor.is_some() {
             let end = HeaderEnd { fields: self.header.len(), separator_missing: false };
             self.end_header(end).await;
         }
-        if let Some(mut folder) = self.folder.take() {
+        if let Some(mut folder) = self.edited.folder.take() {
             self.store(&folder.finish()).await;
         }
         self.size = self.stored;
@@ -312,7 +203,9 @@ impl Content {
     /// Replaces the content that the spool has got by a new body.
     pub(super) async fn replace_body(&mut self, body: NewBody) {
         let NewBody { writer, size, eight_bit, nul_count, .. } = body;
-        (self.size, self.eight_bit, self.nul_count) = (size, eight_bit, nul_count);
+        self.size = size;
+        self.eight_bit = eight_bit;
+        self.nul_count = nul_count;
         if let Some(former) = self.writer.replace(writer) {
             former.abort().await;
         }
@@ -344,7 +237,9 @@ impl Content {
     /// Aborts the message.
     pub(super) async fn abort(&mut self) {
         self.header = Vec::new();
-        (self.filtering, self.inspected) = (None, None);
+        self.edited.fields = Vec::new();
+        self.filtering = None;
+        self.inspected = None;
         if let Some(writer) = self.writer.take() {
             writer.abort().await;
         }
@@ -361,10 +256,10 @@ impl Content {
             return;
         }
         if self.size > self.limit {
-            return self.fail(Failure::TooBig).await;
+            return self.fail(Failure::Limit(ExceededLimit::Size)).await;
         }
         let mut rest = bytes;
-        while let Part::Header(scan) = &mut self.part {
+        while self.editor.is_some() {
             if rest.is_empty() {
                 return;
             }
@@ -372,10 +267,10 @@ impl Content {
             let (chunk, behind) = rest.split_at(rest.len().min(HEADER_CHUNK_BYTES));
             self.header.extend_from_slice(chunk);
             rest = behind;
-            match scan.end(&self.header) {
+            match self.scan.end(&self.header) {
                 Some(end) => self.end_header(end).await,
                 None if self.header.len() > HEADER_BYTES_MAX => {
-                    self.fail(Failure::HeaderTooLong).await;
+                    self.fail(Failure::Limit(ExceededLimit::HeaderSize)).await;
                 }
                 None => {}
             }
@@ -389,45 +284,36 @@ impl Content {
     /// Handles the complete header: reads and edits its fields, and passes on everything that has
     /// arrived.
     async fn end_header(&mut self, end: HeaderEnd) {
-        self.part = Part::Body;
+        let Some(editor) = self.editor.take() else { return };
         if end.fields > HEADER_BYTES_MAX {
-            return self.fail(Failure::HeaderTooLong).await;
+            return self.fail(Failure::Limit(ExceededLimit::HeaderSize)).await;
         }
         let mut fields = std::mem::take(&mut self.header);
         let body = fields.split_off(end.fields);
         let is_long = fields.len() > LONG_HEADER_BYTES;
-        let work = HeaderWork {
-            fields,
-            rewriter: self.rewriter.take(),
-            fix_up: self.fix_up.take().zip(self.writer.as_ref().map(|writer| writer.id())),
-            inspects: self.filtering.is_some(),
-            part_reader: self.filtering.as_ref().and_then(Filtering::part_reader),
+        let inspects = self.filtering.is_some();
+        let part_reader = self.filtering.as_ref().and_then(Filtering::part_reader);
+        let work = move || {
+            let facts = scan_header(&fields);
+            let original = inspects.then(|| Original {
+                header: fields.clone(),
+                authors: facts.authors.clone(),
+                body: BodyHashes::for_header(&fields),
+            });
+            let parts = part_reader.map(|begin| begin(&fields));
+            (editor.edit(fields, facts), original, parts)
         };
-        let EditedHeader { fields, rewritten, facts, added, readers } =
-            blocking::run_if(is_long, move || work.run()).await;
-        (self.rewritten, self.facts) = (rewritten, facts);
-        if self.facts.received_count > RECEIVED_FIELDS_MAX {
-            return self.fail(Failure::TooManyHops(self.facts.received_count)).await;
+        let (edited, original, parts) = blocking::run_if(is_long, work).await;
+        self.edited = edited;
+        if let Some(limit) = ExceededLimit::of_header(&self.edited.facts) {
+            return self.fail(Failure::Limit(limit)).await;
         }
-        if let Some(added) = added {
-            self.added = added;
-            // Folding would break a signature.
-            self.folder = (!self.facts.signed).then(LineFolder::default);
-        }
-        if let Some((filtering, (original, parts))) = self.filtering.take().zip(readers) {
-            let fields = match &mut self.folder {
-                Some(folder) => {
-                    let (mut made, rest) = folder.feed(&fields);
-                    made.extend_from_slice(rest);
-                    made
-                }
-                None => fields,
-            };
+        if let Some((filtering, original)) = self.filtering.take().zip(original) {
             let is_header_broken = end.separator_missing;
-            self.inspected =
-                Some(Inspected { original, fields, is_header_broken, parts, filtering });
+            self.inspected = Some(Inspected { original, is_header_broken, parts, filtering });
         } else {
-            self.pass(&fields).await;
+            let fields = std::mem::take(&mut self.edited.fields);
+            self.store(&fields).await;
         }
         if end.separator_missing {
             self.pass(b"\r\n").await;
@@ -449,7 +335,7 @@ impl Content {
 
     /// Passes bytes on to the spool, with long lines folded if necessary.
     async fn pass(&mut self, bytes: &[u8]) {
-        let Some(folder) = &mut self.folder else { return self.store(bytes).await };
+        let Some(folder) = &mut self.edited.folder else { return self.store(bytes).await };
         let (made, rest) = folder.feed(bytes);
         self.store(&made).await;
         self.store(rest).await;

@@ -4,8 +4,9 @@ use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use ppsw_base::{Envelope, MessageId};
 use ppsw_mail::smtp::LineEnds;
-use ppsw_spool::queue::{Envelope, MessageId};
+use ppsw_policy::transaction::FixUp;
 
 use super::*;
 
@@ -43,13 +44,15 @@ async fn stored(message: &str, submits: bool, chunk: usize) -> String {
         authenticated: None,
         envelope_sender: "a@b".into(),
         sender_retain: true,
+        id: MessageId { second: 1, counter: 2, node: 3 },
         host_name: "h".into(),
         date: "DATE".into(),
     });
     let kept = Arc::default();
     let writer = Box::new(Kept(Arc::clone(&kept)));
     let reader = ContentReader::data(LineEnds::Refuse);
-    let mut content = Content::new(reader, writer, fix_up, None, None, 1 << 30);
+    let editor = HeaderEditor { policy: None, spares_signed: false, keeps_author: false, fix_up };
+    let mut content = Content::new(reader, writer, editor, None, 1 << 30);
     for chunk in format!("{message}.\r\n").as_bytes().chunks(chunk) {
         assert_eq!(content.feed(chunk).await, chunk.len());
     }

@@ -2,9 +2,9 @@
 
 use std::{net::SocketAddr, time::Duration};
 
+use ppsw_base::{Envelope, MessageId, Recipient, SenderKind};
 use ppsw_mail::smtp::reply::Reply;
 use ppsw_policy::{Connection, Rewriting, Signing};
-use ppsw_spool::queue::{Envelope, MessageId, Recipient, SenderKind};
 
 /// The client of a session, as far as it is known.
 #[derive(Clone, Copy, Debug)]

@@ -8,10 +8,10 @@ use std::{
     time::Duration,
 };
 
+use ppsw_base::Clock;
 use ppsw_filter::Filters;
 use ppsw_policy::{EvaluationContext, Options, Personality};
 use ppsw_proto::control as pb;
-use ppsw_spool::env::Clock;
 use tokio::{
     sync::{Semaphore, watch},
     time::timeout,

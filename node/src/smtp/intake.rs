@@ -4,8 +4,9 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use ppsw_base::{Envelope, MessageId};
 pub use ppsw_filter::Arrived;
-use ppsw_spool::queue::{AcceptError, Envelope, MessageId, MessageWriter, SoFar, Spool};
+use ppsw_spool::queue::{AcceptError, MessageWriter, SoFar, Spool};
 
 use crate::sys::limits::BEGIN_TIMEOUT;
 

@@ -177,12 +177,12 @@ impl Connected {
         }
         let policy = front.rules.current();
         let client = self.client.ip();
-        let relay = policy.is_relay_host(client);
+        let relay = policy.is_reserve_host(client.to_canonical());
         let busy = policy.options().smtp_load_reserve.is_some_and(|most| {
             // The load is read only if the policy has a limit for it.
             front.eval_context.facts.load().is_some_and(|load| load > most)
         });
-        let personality = policy.personality(self.endpoints());
+        let personality = policy.personality_of(self.endpoints());
         // Our own hosts are never shed: they would keep their mail, and be as many tomorrow.
         let shed = !relay
             && front.shed_percent(&personality, policy.options()) > rand::random_range(0..100);
@@ -220,7 +220,7 @@ impl Connected {
     }
 
     fn turn_away(self, front: &FrontEnd, result: &'static str, text: &str) {
-        let personality = front.rules.current().personality(self.endpoints());
+        let personality = front.rules.current().personality_of(self.endpoints());
         count(&personality, result);
         if !self.is_check {
             front.events.connection_refused(self.client, self.server, text.trim_end());
@@ -244,8 +244,8 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
-    use crate::smtp::session::testing::{Bench, TestPolicy, decision, options, personality};
-    use ppsw_policy::{Options, Stage, Verdict};
+    use crate::smtp::session::testing::{Bench, decision};
+    use ppsw_policy::{Stage, Verdict};
 
     async fn start(bench: &Bench, balancers: Option<Vec<IpNet>>) -> SocketAddr {
         let listener = Listener::open("127.0.0.1:0".parse().unwrap(), Service::Smtp).unwrap();
@@ -272,11 +272,7 @@ mod tests {
 
     #[tokio::test]
     async fn connections_beyond_the_limit_are_told_why() {
-        let bench = Bench::of(TestPolicy {
-            personality: personality("mx"),
-            options: Options { smtp_accept_max_per_relay_host: 3, ..options() },
-            rule: Box::new(|_, _, _| decision(Verdict::Accept)),
-        });
+        let bench = Bench::limited("smtp_accept_max_per_relay_host 3", 10_000);
         let address = start(&bench, None).await;
         let mut kept = Vec::new();
         for _ in 0..3 {

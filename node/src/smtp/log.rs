@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 
+use ppsw_base::Recipient;
 use ppsw_mail::smtp::reply::Reply;
-use ppsw_spool::queue::Recipient;
 
 use super::{Arrival, Events, Peer, Rejection};
 use crate::observe::maillog::{ArrivalEvent, Client, MailLog, OperatorEvent, RejectionEvent};

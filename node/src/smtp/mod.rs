@@ -3,8 +3,8 @@
 //!
 //! [`Listener`] accepts and limits connections. Each becomes a session: a state machine (`session`)
 //! over a `wire`, which buffers lines and replies. Sessions use the rest of the node through
-//! traits, so that tests can replace it: [`Rules`] and [`Policy`] (decisions), [`Intake`] (the
-//! spool), [`Events`] (the log), and `Dns`.
+//! traits, so that tests can replace it: [`Rules`] (decisions), [`Intake`] (the spool),
+//! [`Events`] (the log), and `Dns`.
 
 mod admission;
 mod auth;
@@ -26,7 +26,6 @@ mod rules;
 mod senders;
 mod session;
 pub(crate) mod tls;
-mod user;
 mod validity;
 mod wire;
 
@@ -35,7 +34,7 @@ pub use events::{Arrival, Events, Peer, Rejection, SigningNote};
 pub use front_end::{Activity, FrontEnd, IsLocked, LockUser, Supports};
 pub use intake::{Arrived, Incoming, Intake};
 pub use listener::Listener;
-pub use rules::{Policy, Rules};
+pub use rules::Rules;
 pub(crate) use session::serve_from;
 pub use tls::{Certificates, TlsError, TlsErrors};
 pub use wire::Transport;

@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ppsw_control::sync::MutexExt as _;
+use ppsw_base::MutexExt as _;
 use ppsw_policy::{LoadMetrics, Options, Role};
 use ppsw_proto::control as pb;
 

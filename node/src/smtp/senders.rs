@@ -4,10 +4,9 @@
 
 use std::{collections::HashMap, net::IpAddr, sync::Mutex, time::Duration};
 
-use ppsw_control::{state::canonical_user, sync::MutexExt as _};
-use ppsw_mail::AddrSpec;
+use ppsw_base::{Envelope, MutexExt as _, UnixMs};
+use ppsw_mail::{AddrSpec, canonical_user};
 use ppsw_proto::control as pb;
-use ppsw_spool::{env::UnixMs, queue::Envelope};
 
 use super::admission::host_of;
 
@@ -119,7 +118,7 @@ impl Hour {
 
 #[cfg(test)]
 mod tests {
-    use ppsw_spool::queue::{Origin, Recipient};
+    use ppsw_base::{Origin, Recipient};
 
     use super::*;
 

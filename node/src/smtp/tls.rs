@@ -8,10 +8,9 @@ use std::{
     sync::{Arc, RwLock},
 };
 
-use ppsw_control::sync::RwLockExt as _;
+use ppsw_base::{RwLockExt as _, UnixMs};
 use ppsw_policy::ClientCertificate;
 use ppsw_proto::control::CertificateInfo;
-use ppsw_spool::env::UnixMs;
 use rustls::{
     Error, RootCertStore, ServerConfig, ServerConnection,
     crypto::ring,

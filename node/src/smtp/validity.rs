@@ -1,7 +1,7 @@
 //! Reads from the server's certificates when they are valid, and for which names.
 
+use ppsw_base::UnixMs;
 use ppsw_proto::control::CertificateInfo;
-use ppsw_spool::env::UnixMs;
 use rustls::{
     client::verify_server_name,
     pki_types::{CertificateDer, ServerName},

@@ -9,8 +9,9 @@ use std::{
     time::UNIX_EPOCH,
 };
 
+use ppsw_base::UnixMs;
+
 pub use ppsw_policy::files::*;
-use ppsw_spool::env::UnixMs;
 
 /// Returns the load average of the last minute, or `None` if there is no `/proc`.
 pub fn load_average() -> Option<f64> {
@@ -100,6 +101,13 @@ pub(crate) fn create_marker(path: &Path) -> io::Result<()> {
     fs::create_dir_all(dir)?;
     fs::File::create(path)?.sync_all()?;
     fs::File::open(dir)?.sync_all()
+}
+
+/// Returns the free space in a directory, which is created if it is missing.
+pub(crate) fn free_bytes(dir: &Path) -> io::Result<u64> {
+    fs::create_dir_all(dir)?;
+    let disk = rustix::fs::statvfs(dir)?;
+    Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
 /// Creates an empty file, or empties it.

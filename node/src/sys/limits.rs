@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+pub use ppsw_policy::transaction::HEADER_BYTES_MAX;
+
 // SMTP server and client
 
 /// Time for a majority to commit a message. After it the client gets `451 4.3.0`.
@@ -11,11 +13,7 @@ pub const COMMIT_DEADLINE: Duration = Duration::from_secs(60);
 /// How long a new message may wait for a partition with a leader (a failover takes 2 s).
 pub const BEGIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Longest accepted header, which is buffered so that it can be changed. Same as Exim's
-/// `header_maxsize`.
-pub const HEADER_BYTES_MAX: usize = 1024 * 1024;
-
-/// A longer header is worked on off the async threads. Hardly any real one is.
+/// A header that is longer than this is worked on off the async threads. Hardly any real one is.
 pub(crate) const LONG_HEADER_BYTES: usize = 32 * 1024;
 
 /// Pause after `accept` fails for lack of file descriptors or memory, so that the loop does not

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ppsw_control::sync::MutexExt as _;
+use ppsw_base::MutexExt as _;
 
 use crate::sys::files;
 
@@ -56,7 +56,7 @@ mod tests {
         time::Duration,
     };
 
-    use ppsw_spool::env::{Clock, SystemClock};
+    use ppsw_base::{Clock, SystemClock};
 
     use super::*;
 

@@ -31,6 +31,8 @@ fn main() -> Result<(), Box<dyn Error>> {
             "ppsw.control.v1.SetCertificateRequest",
             "ppsw.control.v1.OrderCertificateRequest",
         ])
+        .client_mod_attribute(".", r#"#[cfg(feature = "grpc")]"#)
+        .server_mod_attribute(".", r#"#[cfg(feature = "grpc")]"#)
         .out_dir(proto.join("src/generated"))
         .compile_fds(descriptors)?;
     Ok(())

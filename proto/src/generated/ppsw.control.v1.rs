@@ -4833,6 +4833,7 @@ impl ClientPeriod {
     }
 }
 /// Generated client implementations.
+#[cfg(feature = "grpc")]
 pub mod join_client {
     #![allow(
         unused_variables,
@@ -4947,6 +4948,7 @@ pub mod join_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "grpc")]
 pub mod join_server {
     #![allow(
         unused_variables,
@@ -5124,6 +5126,7 @@ pub mod join_server {
     }
 }
 /// Generated client implementations.
+#[cfg(feature = "grpc")]
 pub mod node_client {
     #![allow(
         unused_variables,
@@ -6065,6 +6068,7 @@ pub mod node_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "grpc")]
 pub mod node_server {
     #![allow(
         unused_variables,
@@ -8068,6 +8072,7 @@ pub mod node_server {
     }
 }
 /// Generated client implementations.
+#[cfg(feature = "grpc")]
 pub mod admin_client {
     #![allow(
         unused_variables,
@@ -9642,6 +9647,7 @@ pub mod admin_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "grpc")]
 pub mod admin_server {
     #![allow(
         unused_variables,

@@ -454,6 +454,7 @@ pub struct LocalMembership {
     pub membership: ::core::option::Option<StoredMembership>,
 }
 /// Generated client implementations.
+#[cfg(feature = "grpc")]
 pub mod raft_client {
     #![allow(
         unused_variables,
@@ -732,6 +733,7 @@ pub mod raft_client {
     }
 }
 /// Generated server implementations.
+#[cfg(feature = "grpc")]
 pub mod raft_server {
     #![allow(
         unused_variables,

@@ -7,11 +7,12 @@
 
 use std::{
     io,
-    sync::{Mutex, OnceLock, PoisonError},
+    sync::{Mutex, OnceLock},
     thread::sleep,
     time::Duration,
 };
 
+use ppsw_base::MutexExt as _;
 use rustix::{
     io::Errno,
     process::{Resource, Rlimit, getrlimit, setrlimit},
@@ -102,7 +103,7 @@ fn again<T>(error: io::Error, open: &impl Fn() -> io::Result<T>) -> io::Result<T
 
 /// Calls `open` while the soft limit is `most`.
 fn raised<T>(descriptors: &Descriptors, most: u64, open: impl FnOnce() -> T) -> T {
-    let _one = RAISED.lock().unwrap_or_else(PoisonError::into_inner);
+    let _one = RAISED.locked();
     // If the first call fails, `open` fails too. If the second fails, others may use the reserve.
     // Neither is a reason to close what is open.
     let _ = limit(most);

@@ -6,9 +6,10 @@ use std::{
     collections::BTreeMap,
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
 };
 
+use ppsw_base::MutexExt as _;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 
 use self::file::File;
@@ -204,12 +205,6 @@ impl SimDisk {
         self.world().full = full;
     }
 
-    /// Whether the process was stopped, by a fault or by [`Self::stop`].
-    #[must_use]
-    pub fn is_stopped(&self) -> bool {
-        self.world().stopped
-    }
-
     /// Starts a new process, which finds the page cache of the old one.
     #[must_use]
     pub fn next_life(&self) -> Self {
@@ -249,7 +244,7 @@ impl SimDisk {
 
     /// Locks the state. A poisoned lock is fine: only a broken test panics while it holds the lock.
     fn world(&self) -> MutexGuard<'_, World> {
-        self.world.lock().unwrap_or_else(PoisonError::into_inner)
+        self.world.locked()
     }
 
     /// Runs a changing operation, or injects the fault that is due.

@@ -2,6 +2,7 @@
 //! damaged entries that were found, and stores how far the logs of others have got.
 
 use futures::future::join_all;
+use ppsw_base::NodeId;
 use ppsw_proto::raft::{self as wire, raft_client::RaftClient};
 use tokio::time::{sleep, timeout};
 
@@ -11,10 +12,7 @@ use super::{
     network::PROTOCOL_VERSION,
     repair::Repair,
 };
-use crate::{
-    NodeId,
-    limits::{REPAIR_PERIOD, RPC_ANSWER_MAX},
-};
+use crate::limits::{REPAIR_PERIOD, RPC_ANSWER_MAX};
 
 /// Runs until the groups are dropped.
 pub(super) async fn run(groups: WeakGroups) {

@@ -5,12 +5,13 @@
 
 use std::{
     collections::VecDeque,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
 use futures::StreamExt;
 use openraft::errors::{ClientWriteError, Fatal};
+use ppsw_base::MutexExt as _;
 use tokio::{
     runtime::Handle,
     sync::oneshot,
@@ -184,7 +185,7 @@ impl Batches {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.inner.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.state.locked()
     }
 }
 

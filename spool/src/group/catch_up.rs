@@ -6,10 +6,9 @@
 //! waiting for this very replica. And this happens only while entries are being committed.
 //! Otherwise there is no mail to protect, or everybody waits for this replica.
 
-use std::{
-    sync::{Mutex, PoisonError},
-    time::Instant,
-};
+use std::{sync::Mutex, time::Instant};
+
+use ppsw_base::MutexExt as _;
 
 use crate::{limits, rate::RateLimit};
 
@@ -33,7 +32,7 @@ pub(crate) struct Piece {
 /// all groups together.
 pub(crate) async fn admit(limit: &RateLimit, follower: &Mutex<Follower>, piece: Piece) {
     let now = limit.now();
-    let catches_up = follower.lock().unwrap_or_else(PoisonError::into_inner).catches_up(now, piece);
+    let catches_up = follower.locked().catches_up(now, piece);
     if catches_up {
         limit.spend(piece.bytes).await;
     }
@@ -55,8 +54,9 @@ impl Follower {
 
 #[cfg(test)]
 mod tests {
+    use ppsw_base::{Clock as _, SystemClock};
+
     use super::*;
-    use crate::env::{Clock as _, SystemClock};
 
     fn piece(last: u64, commit: u64) -> Piece {
         Piece { bytes: 1 << 20, last: Some(last), commit: Some(commit) }

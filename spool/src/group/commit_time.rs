@@ -50,8 +50,9 @@ fn micros(time: Duration) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use ppsw_base::{Clock, SystemClock};
+
     use super::*;
-    use crate::env::{Clock, SystemClock};
 
     #[test]
     fn average_follows_new_values_and_expires() {

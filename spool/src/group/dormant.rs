@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use openraft::EntryPayload;
+use ppsw_base::NodeId;
 use ppsw_proto::raft as wire;
 use prost::Message as _;
 
@@ -17,7 +18,6 @@ use super::{
     },
 };
 use crate::{
-    NodeId,
     limits::APPEND_BYTES_MAX,
     log::{Entry, Log, LogError, Succession},
 };

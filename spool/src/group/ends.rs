@@ -10,15 +10,13 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard},
 };
 
+use ppsw_base::{MutexExt as _, NodeId};
 use ppsw_proto::raft as wire;
 
-use crate::{
-    NodeId,
-    log::{Log, LogEnd, LogError, LogReach},
-};
+use crate::log::{Log, LogEnd, LogError, LogReach};
 
 /// The ends of the logs of all nodes, as this one knows them. All groups of a node share them.
 pub(super) struct LogEnds {
@@ -114,7 +112,7 @@ impl LogEnds {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.locked()
     }
 }
 

@@ -4,12 +4,13 @@ use std::{
     collections::BTreeMap,
     path::PathBuf,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, Weak,
+        Arc, Mutex, MutexGuard, Weak,
         atomic::{AtomicBool, Ordering},
     },
 };
 
 use futures::future::BoxFuture;
+use ppsw_base::{Clock, MutexExt as _, NodeId};
 use ppsw_proto::raft::raft_server::RaftServer;
 use prost::Message as _;
 use tokio::{sync::watch, task::JoinHandle};
@@ -30,8 +31,6 @@ use super::{
     types,
 };
 use crate::{
-    NodeId,
-    env::Clock,
     limits::{self, CATCH_UP_BYTES_PER_SECOND},
     log::{Log, LogError, Succession},
     rate::RateLimit,
@@ -382,7 +381,7 @@ impl Groups {
     }
 
     fn background(&self) -> MutexGuard<'_, Option<JoinHandle<()>>> {
-        self.inner.background.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.background.locked()
     }
 
     /// Starts a replica. Unless it is the only voter, it does not campaign before its probation is
@@ -408,7 +407,7 @@ impl Groups {
     }
 
     fn groups(&self) -> MutexGuard<'_, BTreeMap<GroupId, Group>> {
-        self.inner.groups.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.groups.locked()
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::{
     sync::{
-        Arc, Mutex, OnceLock, PoisonError,
+        Arc, Mutex, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::{Duration, Instant as StdInstant},
@@ -16,6 +16,7 @@ use openraft::{
     async_runtime::watch::WatchReceiver,
     errors::{ClientWriteError, RaftError},
 };
+use ppsw_base::{Clock, MutexExt as _, NodeId};
 use ppsw_proto::raft::Ballot;
 use tokio::{sync::watch, task::JoinHandle, time::timeout};
 
@@ -30,7 +31,7 @@ use super::{
     store::Store,
     types::{Proposal, TypeConfig, proposal_of},
 };
-use crate::{NodeId, Opaque, env::Clock, limits, log::LogError};
+use crate::{Opaque, limits, log::LogError};
 
 /// One replica of one group. Clones share it.
 #[derive(Clone)]
@@ -242,7 +243,7 @@ impl Group {
         let silent = if self.leads() {
             self.majority_age()
         } else {
-            let heard = *self.inner.heard.lock().unwrap_or_else(PoisonError::into_inner);
+            let heard = *self.inner.heard.locked();
             heard.map(|at| self.inner.parts.clock.instant().saturating_duration_since(at))
         };
         silent.is_some_and(|silent| silent < limits::LEADER_SILENT_MAX)
@@ -280,7 +281,7 @@ impl Group {
     /// Notes that this replica has heard from its leader.
     pub(super) fn hear_leader(&self) {
         let now = self.inner.parts.clock.instant();
-        *self.inner.heard.lock().unwrap_or_else(PoisonError::into_inner) = Some(now);
+        *self.inner.heard.locked() = Some(now);
     }
 
     /// On the leader: bytes of new mail that a majority of the voters can take before their disks
@@ -496,7 +497,7 @@ impl Group {
     }
 
     pub(super) fn set_watcher(&self, watcher: JoinHandle<()>) {
-        *self.inner.watcher.lock().unwrap_or_else(PoisonError::into_inner) = Some(watcher);
+        *self.inner.watcher.locked() = Some(watcher);
     }
 
     /// Stops the replica and keeps its records. When this returns, the machine knows that it does
@@ -507,7 +508,7 @@ impl Group {
         // Fails if the replica has failed. Then there is nothing left to stop.
         let _ = self.raft().shutdown().await;
         self.inner.parts.adapter.close().await;
-        let watcher = self.inner.watcher.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let watcher = self.inner.watcher.locked().take();
         if let Some(watcher) = watcher {
             // The watcher ends by itself, because openraft has closed what it watches. An error
             // means that the machine has panicked.

@@ -7,9 +7,9 @@ use openraft::{
     async_runtime::watch::WatchReceiver,
     metrics::{RaftDataMetrics, RaftServerMetrics},
 };
+use ppsw_base::NodeId;
 
 use super::{Group, Leadership, Machine, types::TypeConfig};
-use crate::NodeId;
 
 /// Follows a group until it ends. Calls `failed` if anything but [`Group::stop`] ended it.
 pub(super) fn watch(

@@ -84,10 +84,9 @@ mod tests {
     use std::{collections::BTreeSet, sync::Arc};
 
     use openraft::{ServerState, type_config::TypeConfigExt};
+    use ppsw_base::{Clock, SystemClock};
 
     use ppsw_proto::raft::{AppendReply, append_reply::Kind};
-
-    use crate::env::{Clock, SystemClock};
 
     use super::{
         super::{

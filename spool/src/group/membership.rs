@@ -13,10 +13,11 @@ use openraft::{
     errors::{ClientWriteError, RaftError},
     raft::Precondition,
 };
+use ppsw_base::NodeId;
 use tokio::time::timeout;
 
 use super::{ChangeError, Group, ProposeError, handle::propose_error, types::TypeConfig};
-use crate::{NodeId, limits};
+use crate::limits;
 
 impl Group {
     /// Creates the group with these voters. Call this once, and only for a group that was never

@@ -35,10 +35,10 @@ use std::{collections::BTreeMap, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use ppsw_base::NodeId;
 
 pub(crate) use self::types::proposal_of;
 pub use self::{groups::Groups, handle::Group, peers::is_about_a_silent_peer};
-use crate::NodeId;
 pub use crate::log::{GroupId, Lineage, Position};
 
 /// The deterministic state machine of one group. Volatile: rebuilt at start from the checkpoint and

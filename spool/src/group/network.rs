@@ -25,6 +25,7 @@ use openraft::{
         VoteRequest, VoteResponse,
     },
 };
+use ppsw_base::{Clock, NodeId};
 use ppsw_proto::raft::{self as wire, raft_client::RaftClient};
 use tokio::{sync::mpsc, time::timeout};
 use tonic::transport::Channel;
@@ -44,8 +45,6 @@ use super::{
     },
 };
 use crate::{
-    NodeId,
-    env::Clock,
     faults::{self, Fault},
     limits,
     rate::RateLimit,

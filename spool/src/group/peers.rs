@@ -9,14 +9,15 @@ use std::{
     collections::BTreeMap,
     fmt,
     sync::{
-        Mutex, PoisonError,
+        Mutex,
         atomic::{AtomicBool, Ordering},
     },
     time::{Duration, Instant},
 };
 
+use ppsw_base::{MutexExt as _, NodeId};
+
 use super::{GroupId, PeerChannel};
-use crate::NodeId;
 
 /// A peer counts as lost when requests have failed for this long. It is longer than an election,
 /// after which the peer's partitions have other leaders that send to it too.
@@ -69,7 +70,7 @@ impl Peers {
         what: (GroupId, PeerChannel),
         now: Instant,
     ) -> Option<PeerEvent> {
-        let mut silences = self.silences.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut silences = self.silences.locked();
         self.any.store(true, Ordering::Relaxed);
         let new = || Silence { since: now, failing: BTreeMap::new(), told: None };
         let silence = silences.entry(node).or_insert_with(new);
@@ -108,7 +109,7 @@ impl Peers {
         if !self.any.load(Ordering::Relaxed) {
             return None;
         }
-        let mut silences = self.silences.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut silences = self.silences.locked();
         let silence = silences.get_mut(&node)?;
         silence.failing.remove(&what);
         silence.forget(now);
@@ -186,8 +187,9 @@ pub fn is_about_a_silent_peer(module: &str, text: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use ppsw_base::{Clock, SystemClock};
+
     use super::*;
-    use crate::env::{Clock, SystemClock};
 
     const HEARTBEAT: PeerChannel = PeerChannel::Control;
 

@@ -6,16 +6,16 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Mutex, PoisonError},
+    sync::Mutex,
     time::Duration,
 };
 
 use openraft::raft::AppendEntriesRequest;
+use ppsw_base::{MutexExt as _, NodeId};
 use ppsw_proto::raft::{self as wire, append_reply::Kind};
 use tokio::time::Instant;
 
 use super::types::TypeConfig;
-use crate::NodeId;
 
 /// The term of a leader's request, and a time before the follower could have received it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,7 +41,7 @@ impl Promises {
     pub(super) fn note(&self, node: NodeId, sent: Sent, reply: &wire::AppendReply) {
         // A follower whose log differs accepts the leader all the same.
         if matches!(reply.kind(), Kind::Matched | Kind::Conflict) {
-            let mut newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut newest = self.newest.locked();
             let known = newest.entry(node).or_insert(sent);
             *known = sent.max(*known);
         }
@@ -56,7 +56,7 @@ impl Promises {
         term: u64,
         age: Duration,
     ) -> bool {
-        let newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
+        let newest = self.newest.locked();
         let now = Instant::now();
         let binds = |sent: &Sent| sent.term == term && now < sent.at + age;
         let bound = |node: &&NodeId| **node == leader || newest.get(node).is_some_and(binds);

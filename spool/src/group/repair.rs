@@ -12,6 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::{StreamExt, stream::FuturesUnordered};
+use ppsw_base::NodeId;
 use ppsw_proto::raft::{self as wire, raft_client::RaftClient};
 use tokio::{
     sync::watch,
@@ -21,7 +22,6 @@ use tonic::Code;
 
 use super::{Dial, GroupId, PeerChannel, network::PROTOCOL_VERSION, store::Store, types};
 use crate::{
-    NodeId,
     limits::{self, REPAIR_PAUSE, REPAIR_TOLD_AFTER},
     log::{Entry, LogError, Position},
 };

@@ -14,6 +14,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult,
     TransferLeaderError, TransferLeaderRequest, VoteRequest,
 };
+use ppsw_base::NodeId;
 use ppsw_proto::raft::{self as wire, raft_server};
 use tonic::{Request, Response, Status, Streaming};
 
@@ -26,7 +27,7 @@ use super::{
         vote_to_wire,
     },
 };
-use crate::{NodeId, limits, log::LogError};
+use crate::{limits, log::LogError};
 
 /// Serves the groups of this node.
 #[derive(Clone)]

@@ -6,11 +6,13 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard},
     time::{Duration, Instant},
 };
 
-use crate::{NodeId, limits::SPACE_KNOWN_MAX};
+use ppsw_base::{MutexExt as _, NodeId};
+
+use crate::limits::SPACE_KNOWN_MAX;
 
 /// The last reports of other nodes. All groups of a node share them.
 #[derive(Debug, Default)]
@@ -35,7 +37,7 @@ impl Neighbours {
     }
 
     fn heard(&self) -> MutexGuard<'_, BTreeMap<NodeId, (u64, Instant)>> {
-        self.heard.lock().unwrap_or_else(PoisonError::into_inner)
+        self.heard.locked()
     }
 }
 
@@ -50,8 +52,9 @@ const _: () = assert!(SPACE_KNOWN_MAX.as_millis() > Duration::from_secs(1).as_mi
 
 #[cfg(test)]
 mod tests {
+    use ppsw_base::{Clock, SystemClock};
+
     use super::*;
-    use crate::env::{Clock, SystemClock};
 
     #[test]
     fn headroom_is_that_of_a_majority_and_silent_nodes_have_none() {

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use openraft::{Instant, async_runtime::watch::WatchReceiver};
+use ppsw_base::NodeId;
 use tokio::time::timeout;
 
 use super::{ChangeError, Group, ProposeError};
-use crate::{NodeId, limits};
+use crate::limits;
 
 impl Group {
     /// Hands leadership over to `to`, after a check that it is fit. If the transfer is stuck, a

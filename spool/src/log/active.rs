@@ -11,6 +11,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use ppsw_base::{Clock, SystemClock};
 
 use super::{
     LogError,
@@ -18,7 +19,7 @@ use super::{
     segment::{SEGMENT_HEADER, header, name},
 };
 use crate::{
-    env::{Clock, Disk, DiskFile, SystemClock, is_full},
+    env::{Disk, DiskFile, is_full},
     faults::{self, Fault},
 };
 

@@ -7,8 +7,9 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
+use ppsw_base::NodeId;
+
 use super::{Log, LogError, mark, peers, writer::Shared};
-use crate::NodeId;
 
 /// The synced end of a log. Of one log, it only grows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

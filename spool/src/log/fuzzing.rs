@@ -7,8 +7,10 @@ use std::{
     collections::BTreeMap,
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
+
+use ppsw_base::MutexExt as _;
 
 use super::{
     Options,
@@ -118,7 +120,7 @@ struct Memory(Mutex<BTreeMap<PathBuf, Content>>);
 struct MemoryFile(Content);
 
 fn locked<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.locked()
 }
 
 impl Memory {

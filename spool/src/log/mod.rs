@@ -46,6 +46,7 @@ use std::{
 pub use self::space::{Space, SpaceLimits};
 
 use bytes::Bytes;
+use ppsw_base::MutexExt as _;
 
 #[cfg(any(test, feature = "simulation"))]
 pub use self::driver::Driver;
@@ -570,7 +571,7 @@ impl Log {
 
 impl Inner {
     fn threads(&self) -> MutexGuard<'_, Vec<JoinHandle<()>>> {
-        self.threads.lock().unwrap_or_else(PoisonError::into_inner)
+        self.threads.locked()
     }
 }
 

@@ -3,7 +3,9 @@
 
 use std::{collections::BTreeMap, io, path::Path};
 
-use crate::{NodeId, env::Disk, limits::LOG_PEERS_BYTES_MAX};
+use ppsw_base::NodeId;
+
+use crate::{env::Disk, limits::LOG_PEERS_BYTES_MAX};
 
 const NAME: &str = "peers";
 

@@ -11,6 +11,8 @@ use std::{
     time::Duration,
 };
 
+use ppsw_base::{Clock, UnixMs};
+
 use super::{
     Log, LogError,
     fault::ReadFault,
@@ -24,7 +26,7 @@ use super::{
     writer::{Shared, State},
 };
 use crate::{
-    env::{Clock, DiskFile, UnixMs},
+    env::DiskFile,
     limits::{
         LOG_READ_TRIES, LOG_RECORD_BYTES_MAX, SCRUB_BYTES_PER_SECOND, SCRUB_READ_BYTES,
         SCRUB_START_SPREAD,

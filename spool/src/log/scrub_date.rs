@@ -2,7 +2,9 @@
 
 use std::{io, path::Path};
 
-use crate::env::{Disk, UnixMs};
+use ppsw_base::UnixMs;
+
+use crate::env::Disk;
 
 const NAME: &str = "scrub";
 

@@ -11,6 +11,8 @@ use std::{
     time::Duration,
 };
 
+use ppsw_base::MutexExt as _;
+
 use super::{LogError, active::create, writer::Shared};
 use crate::{
     env::{Disk, DiskFile, is_full},
@@ -117,7 +119,7 @@ impl SpaceWatch {
     }
 
     fn lock(&self) -> MutexGuard<'_, WatchState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.locked()
     }
 }
 

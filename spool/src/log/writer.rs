@@ -13,6 +13,7 @@ use std::{
     time::Duration,
 };
 
+use ppsw_base::MutexExt as _;
 use tokio::sync::Notify;
 
 use super::{
@@ -176,7 +177,7 @@ impl Shared {
     /// Locks the state. A poisoned lock is fine, because no holder panics with the state half
     /// changed.
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.locked()
     }
 
     /// Notes that the log is synced up to an offset of its newest segment.

@@ -10,12 +10,13 @@ use std::{
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use metrics::counter;
+use ppsw_base::MessageId;
 use tracing::{debug, info, warn};
 
 use super::{
     BodyReader,
     entry::{self, BodyBytes, DERIVE_VERSION, Rest, Tried},
-    message::{Body, MessageId, QueuedMessage},
+    message::{Body, QueuedMessage},
     replica::Replica,
 };
 use crate::{

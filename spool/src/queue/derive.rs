@@ -7,11 +7,12 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::BytesMut;
+use ppsw_base::{Envelope, MessageId};
 
 use super::{
     AcceptError,
     entry::DERIVE_VERSION,
-    message::{Created, CreatedBody, Envelope, MessageId, Upload},
+    message::{Created, CreatedBody, Upload},
     replica::Replica,
     writer::MessageWriter,
 };

@@ -11,14 +11,14 @@ use convert::{
     read_expand, read_outcome, read_quarantine, write_created, write_delivered, write_expand,
     write_quarantine,
 };
+use ppsw_base::{Envelope, Expansion, MessageId, NodeId, Quarantine, UnixMs};
 use ppsw_proto::queue as pb;
 use prost::Message as _;
 
 use super::message::{
-    Attempt, Created, CreatedBody, Envelope, Expand, Expansion, Former, MessageId, MessageState,
-    Outcome, Quarantine, QueuedMessage,
+    Attempt, Created, CreatedBody, Expand, Former, MessageState, Outcome, QueuedMessage,
 };
-use crate::{NodeId, env::UnixMs, limits::OUTCOME_TEXT_BYTES_MAX};
+use crate::limits::OUTCOME_TEXT_BYTES_MAX;
 
 /// Highest version of the entry format that this program reads and writes.
 pub(super) const VERSION: u32 = 5;

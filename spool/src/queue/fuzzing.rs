@@ -6,18 +6,15 @@
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use ppsw_base::{MessageId, SystemClock};
 use tokio::sync::watch;
 
 use super::{
     entry::{self, Part},
     ids::Ids,
     machine::QueueMachine,
-    message::MessageId,
 };
-use crate::{
-    env::SystemClock,
-    group::{Leadership, Machine, Position},
-};
+use crate::group::{Leadership, Machine, Position};
 
 /// Applies entries to a leading and to a following replica of a partition. Both must give the same
 /// answers and have the same messages. Also takes checkpoints and reads bodies. In `data`, the
@@ -77,12 +74,13 @@ pub fn queue_entry_input(entries: &[Bytes]) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
+    use ppsw_base::{Envelope, Expansion, Recipient};
     use proptest::prelude::*;
 
     use super::*;
     use crate::queue::{
         entry::{BodyBytes, abort, accept, chunk, expand, handover, hold, outcome, release},
-        message::{Delivered, Envelope, Expand, Expansion, Outcome, Recipient, Verdict},
+        message::{Delivered, Expand, Outcome, Verdict},
     };
 
     const fn id(counter: u64) -> MessageId {
@@ -106,7 +104,7 @@ mod tests {
                 let verdict = match verdict {
                     0 => Verdict::Delivered,
                     1 => Verdict::Failed,
-                    _ => Verdict::Deferred { next_due: crate::env::UnixMs(7) },
+                    _ => Verdict::Deferred { next_due: ppsw_base::UnixMs(7) },
                 };
                 let (address, text, host) = ("a@x".into(), "x".into(), "y".into());
                 let result = Delivered { recipient, address, verdict, text, host };
@@ -124,7 +122,7 @@ mod tests {
                 })
             },
         );
-        let due = crate::env::UnixMs(9);
+        let due = ppsw_base::UnixMs(9);
         prop_oneof![
             4 => accepts,
             2 => (0..4_u64, 0..4_u32)

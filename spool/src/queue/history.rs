@@ -4,12 +4,10 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
+use ppsw_base::MessageId;
 use ppsw_proto::queue as pb;
 
-use super::{
-    entry::{read_id, write_id},
-    message::MessageId,
-};
+use super::entry::{read_id, write_id};
 use crate::limits::{HISTORY_ENTRIES, VOLUME_MARK_ENTRIES, VOLUME_MARKS_KEPT, VOLUME_MARKS_MAX};
 
 /// The last entries by message, and the refusals that affect where a replay may start.

@@ -1,9 +1,8 @@
 //! Creates message ids.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
-use super::message::MessageId;
-use crate::{NodeId, env::UnixMs, limits::NODE_IN_ID_MAX};
+use ppsw_base::{MessageId, MutexExt as _, NODE_IN_ID_MAX, NodeId, UnixMs};
 
 /// Lowest bits of the counter: they number the ids of one second.
 const NUMBER_BITS: u32 = 20;
@@ -56,7 +55,7 @@ impl Ids {
     /// higher counters.
     pub(super) fn next(&self, now: UnixMs) -> Option<MessageId> {
         let node = self.node?;
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last.locked();
         let latest = (now.0 / 1000).saturating_add(AHEAD_MAX);
         if last.floor > latest {
             last.floor = 0;
@@ -86,7 +85,7 @@ impl Ids {
         if Some(id.node) != self.node {
             return;
         }
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last.locked();
         if id.counter >> NUMBER_BITS != self.start(&last) {
             last.floor = last.floor.max(id.second.saturating_add(1));
         }

@@ -1,12 +1,13 @@
 //! A message of another cluster, on its way into a partition (`ppswd salvage --into`).
 
 use bytes::Bytes;
+use ppsw_base::{Envelope, MessageId, Recipient};
 use ppsw_proto::queue as pb;
 use prost::Message as _;
 
 use super::{
     entry,
-    message::{Attempt, Envelope, Former, MessageId, Recipient},
+    message::{Attempt, Former},
 };
 use crate::limits::CLUSTER_NAME_BYTES_MAX;
 

@@ -6,13 +6,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use ppsw_base::{MessageId, UnixMs};
 use ppsw_proto::queue as pb;
 
-use super::{
-    index::Key,
-    message::{Former, MessageId},
-};
-use crate::{env::UnixMs, limits::IMPORT_DAYS};
+use super::{index::Key, message::Former};
+use crate::limits::IMPORT_DAYS;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 

@@ -30,15 +30,16 @@ pub(super) use self::{key::Key, needed::Pin, written::Kept};
 #[cfg(test)]
 pub(super) use view::View;
 
+use ppsw_base::{MessageId, NodeId, UnixMs};
 use ppsw_proto::queue as pb;
 
 use super::{
     entry::Tried,
     history::{History, Volume},
     imports::Imports,
-    message::{Attempt, MessageId, QueuedMessage, Turn},
+    message::{Attempt, QueuedMessage, Turn},
 };
-use crate::{NodeId, env::UnixMs, group::Position};
+use crate::group::Position;
 
 /// The queue after a certain entry of the log.
 #[derive(Clone, Debug, Default)]

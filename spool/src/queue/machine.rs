@@ -11,6 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use metrics::{Gauge, counter, gauge};
+use ppsw_base::{Clock, MessageId, MutexExt as _, NodeId, PartitionId};
 use tokio::sync::{Notify, watch};
 use tracing::{debug, info, warn};
 
@@ -20,12 +21,10 @@ use super::{
     ids::Ids,
     imports::Imports,
     index::{Effects, Index},
-    message::{MessageId, Turn},
+    message::Turn,
     observer::{MessageChange, Observer},
 };
 use crate::{
-    NodeId, PartitionId,
-    env::Clock,
     faults::{self, Fault},
     group::{Checkpoint, Leadership, Machine, Position, Reply},
     limits::TAKEOVER_GRACE,
@@ -131,7 +130,7 @@ impl QueueMachine {
     }
 
     fn local(&self) -> MutexGuard<'_, Local> {
-        self.local.lock().unwrap_or_else(PoisonError::into_inner)
+        self.local.locked()
     }
 
     /// Changes how long messages wait after an unplanned change of leader.

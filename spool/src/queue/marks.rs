@@ -5,13 +5,14 @@
 
 use std::{
     mem,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
 };
 
+use ppsw_base::{MessageId, MutexExt as _};
 use tokio::sync::oneshot;
 use tracing::debug;
 
-use super::{entry, message::MessageId, replica::Replica};
+use super::{entry, replica::Replica};
 use crate::limits::{MARK_COMMIT_MAX, MARKS_GATHER, MARKS_MAX_DELAY, MARKS_PER_ENTRY_MAX};
 
 /// Marks that wait to be written.
@@ -28,7 +29,7 @@ struct Waiting {
 
 impl Marks {
     fn lock(&self) -> MutexGuard<'_, Waiting> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.locked()
     }
 
     /// Takes the marks for the next entry. If there are none, the task must end.

@@ -4,7 +4,7 @@
 use std::{
     collections::VecDeque,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
     },
     time::Duration,
@@ -12,19 +12,18 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use ppsw_base::{Clock, Envelope, MessageId, MutexExt as _, NodeId};
 use tokio::sync::{Semaphore, watch};
 
 use super::{
     entry::{self, BodyBytes, Change},
     ids::Ids,
     machine::QueueMachine,
-    message::{Envelope, Expand, MessageId, Outcome},
+    message::{Expand, Outcome},
     proposals::Proposals,
     replica::Replica,
 };
 use crate::{
-    NodeId,
-    env::Clock,
     group::{ChangeError, Leadership, Machine, Position, ProposeError, Reply},
     log::LogError,
 };
@@ -262,5 +261,5 @@ async fn take_permit(permits: &Semaphore, deadline: Duration) -> Result<(), Prop
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.locked()
 }

@@ -1,37 +1,11 @@
 //! A queued message as plain data, shared by the SMTP server, the deliverer and operators.
 
-use std::{any::Any, collections::BTreeSet, fmt, str::FromStr, sync::Arc};
+use std::{any::Any, collections::BTreeSet, fmt, sync::Arc};
 
 use bytes::Bytes;
+use ppsw_base::{Envelope, Expansion, MessageId, Recipient, UnixMs};
 
-use super::provenance::Provenance;
-use crate::{
-    env::UnixMs,
-    limits::{EXPAND_PART_BYTES, NODE_IN_ID_MAX},
-};
-
-/// Id of a message: `tttttt-nnnnnn-pp` for second, counter and node, in base 62. Unique in the
-/// cluster and never reused.
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct MessageId {
-    /// Seconds since 1970.
-    pub second: u64,
-    /// Below 62^6.
-    pub counter: u64,
-    /// The node that accepted it; below 62^2.
-    pub node: u16,
-}
-
-impl MessageId {
-    /// Whether the numbers fit into the digits of the text form. Entries with other ids are
-    /// refused.
-    pub(super) fn is_writable(&self) -> bool {
-        let six_digits = 62_u64.pow(6);
-        self.second < six_digits
-            && self.counter < six_digits
-            && u64::from(self.node) <= NODE_IN_ID_MAX
-    }
-}
+use crate::limits::EXPAND_PART_BYTES;
 
 /// The id that an imported message had in its former cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,95 +18,6 @@ impl fmt::Display for Former {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.cluster, self.id)
     }
-}
-
-/// Origin of a message, for `Received`, logs and policy at delivery.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Origin {
-    /// Client address and port; empty for messages created here (bounces).
-    pub client: String,
-    /// Verified reverse name, empty if none.
-    pub client_name: String,
-    pub helo: String,
-    /// Server address and port that the client connected to.
-    pub server: String,
-    /// Personality: `mx`, `smart`, `submit`, `local`.
-    pub personality: String,
-    /// `SMTP`, `ESMTP`, `ESMTPS`, `ESMTPA`, `ESMTPSA`, `UTF8SMTP…` (RFC 3848, RFC 6531).
-    pub protocol: String,
-    /// Authenticated user, empty if none.
-    pub authenticated: String,
-    /// `AUTH=` of MAIL (RFC 4954), empty if none.
-    pub auth_sender: String,
-    /// TLS version and cipher, empty without TLS.
-    pub tls: String,
-}
-
-/// Data that the SMTP server knows when it accepts a message.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Envelope {
-    /// Reverse-path without brackets; empty for a bounce.
-    pub sender: String,
-    /// Forward-paths, in the order given, with their DSN parameters.
-    pub recipients: Vec<Recipient>,
-    pub origin: Origin,
-    pub received: UnixMs,
-    /// Header fields (whole lines with CRLF) added before the received content: `Received` and
-    /// corrections.
-    pub prepend: Bytes,
-    /// `BODY=8BITMIME` was given, or the content is 8-bit.
-    pub eight_bit: bool,
-    /// `SMTPUTF8` was given.
-    pub smtputf8: bool,
-    /// NUL bytes in the content.
-    pub nul_count: u64,
-    /// `RET=` of MAIL: true for HDRS.
-    pub return_headers_only: bool,
-    /// `ENVID=` of MAIL, as given (xtext).
-    pub envelope_id: String,
-    /// `Message-ID` field's value for the log, cut at 256 bytes; empty if none.
-    pub message_id_field: String,
-    /// Number of `Received` fields in the message.
-    pub received_count: u32,
-    /// The message is held until an operator releases it, or filters have checked it.
-    pub quarantine: Option<Quarantine>,
-    pub tls: TlsDemand,
-    /// `None` if a node of version 0.2.0 or older has accepted or rewritten the message.
-    pub provenance: Option<Provenance>,
-}
-
-/// Demand of the sender for TLS on the way to the recipients (RFC 8689).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum TlsDemand {
-    /// Follow the recipients' domains.
-    #[default]
-    Published,
-    /// Verified TLS everywhere (`REQUIRETLS` of MAIL).
-    Required,
-    /// Delivery, even if TLS fails (the field `TLS-Required: No`).
-    Optional,
-}
-
-/// Why a message is held.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Quarantine {
-    pub reason: String,
-    /// Spam score in hundredths of a point.
-    pub score: Option<i32>,
-    /// Filters that check the message later. If they find nothing, it is released.
-    pub unchecked: Vec<String>,
-    /// It is held for nothing but its spam score, so each recipient may release it.
-    pub is_spam: bool,
-}
-
-/// One forward-path of an envelope.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Recipient {
-    pub address: String,
-    /// `NOTIFY=` as given (`NEVER`, `SUCCESS,FAILURE`), empty if absent.
-    pub notify: String,
-    /// `ORCPT=` as given, empty if absent.
-    pub original: String,
 }
 
 /// State of a message in the queue.
@@ -182,20 +67,6 @@ impl Attempt {
     pub fn is_open(&self) -> bool {
         matches!(self.state, RecipientState::New | RecipientState::Deferred)
     }
-}
-
-/// One expansion of a recipient into others.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Expansion {
-    /// Index into `QueuedMessage::recipients`.
-    pub recipient: u32,
-    /// The address that was expanded. The recipient is this address or led to it.
-    pub address: String,
-    /// Addresses between the recipient and the expanded address, recipient first. Empty if the
-    /// recipient itself was expanded.
-    pub parents: Vec<String>,
-    /// Sender for the new recipients. `None`: the sender of the message.
-    pub errors_to: Option<String>,
 }
 
 /// An expansion to record.
@@ -414,15 +285,6 @@ impl QueuedMessage {
     }
 }
 
-impl Expansion {
-    /// Text in [`Attempt::done`] for a recorded expansion. It is never an address, because these
-    /// contain no spaces outside quotes.
-    #[must_use]
-    pub fn key(address: &str) -> String {
-        format!("{address} expanded")
-    }
-}
-
 impl Expand {
     /// Splits the expansion into parts that fit into an entry each.
     pub(super) fn split(self) -> Vec<Self> {
@@ -449,77 +311,5 @@ impl Expand {
             last.partial = self.partial;
         }
         parts
-    }
-}
-
-impl fmt::Display for MessageId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut text = *b"000000-000000-00";
-        base62(self.second, &mut text[..6]);
-        base62(self.counter, &mut text[7..13]);
-        base62(u64::from(self.node), &mut text[14..]);
-        // The text contains only digits, letters and hyphens.
-        f.write_str(str::from_utf8(&text).unwrap_or_default())
-    }
-}
-
-impl fmt::Debug for MessageId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
-
-/// The text is not a message id.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not a message id; expected the form 1abcDE-000001-02")]
-pub struct BadMessageId(String);
-
-impl FromStr for MessageId {
-    type Err = BadMessageId;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let bad = || BadMessageId(text.chars().take(40).collect());
-        let mut parts = text.split('-');
-        let mut part = |digits: usize| {
-            parts.next().filter(|p| p.len() == digits).and_then(from_base62).ok_or_else(bad)
-        };
-        let (second, counter, node) = (part(6)?, part(6)?, part(2)?);
-        if parts.next().is_some() {
-            return Err(bad());
-        }
-        Ok(Self { second, counter, node: u16::try_from(node).map_err(|_| bad())? })
-    }
-}
-
-const DIGITS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
-
-/// Fills `out` with the last digits of `value`.
-fn base62(mut value: u64, out: &mut [u8]) {
-    for slot in out.iter_mut().rev() {
-        // Below 62, so the cast is exact.
-        *slot = DIGITS[(value % 62) as usize];
-        value /= 62;
-    }
-}
-
-fn from_base62(text: &str) -> Option<u64> {
-    text.bytes().try_fold(0_u64, |value, byte| {
-        let digit = DIGITS.iter().position(|d| *d == byte)?;
-        value.checked_mul(62)?.checked_add(digit as u64)
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn id_survives_its_text_form_and_sorts_by_time() {
-        let early = MessageId { second: 1_700_000_000, counter: 61, node: 2 };
-        let late = MessageId { second: 1_700_000_000, counter: 62, node: 1 };
-        assert_eq!(early.to_string().parse(), Ok(early));
-        assert!(early < late && early.to_string() < late.to_string());
-        assert!("1abcDE-00000-02".parse::<MessageId>().is_err());
-        assert!("1abcDE-000001-02-".parse::<MessageId>().is_err());
     }
 }

@@ -43,14 +43,13 @@ pub use import::Import;
 pub use index::Summary;
 pub use machine::accepted_total;
 pub use message::{
-    Attempt, Body, Created, Delivered, Envelope, Expand, Expansion, Former, MessageId,
-    MessageState, Origin, Outcome, Quarantine, QueuedMessage, Recipient, RecipientState, TlsDemand,
-    Turn, Verdict,
+    Attempt, Body, Created, Delivered, Expand, Former, MessageState, Outcome, QueuedMessage,
+    RecipientState, Turn, Verdict,
 };
 pub use observer::{MessageChange, Observer};
 pub use outcomes::RecordError;
 pub use partition::Partition;
-pub use provenance::{AuthResult, Authentication, FilterVerdict, Provenance, SenderKind};
+pub use provenance::{decode_provenance, encode_provenance};
 pub use reader::BodyReader;
 pub use replica::Replica;
 pub use retention::{Kept, KeptFor, LogReport};

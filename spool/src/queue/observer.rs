@@ -1,11 +1,12 @@
 //! Interface for a record of what happens to messages. The queue itself forgets a message when it
 //! is finished.
 
+use ppsw_base::{Envelope, MessageId, PartitionId};
+
 use super::{
     entry::Change,
-    message::{Envelope, Expand, MessageId, Outcome},
+    message::{Expand, Outcome},
 };
-use crate::PartitionId;
 
 /// A change of a message in the log of a partition.
 #[derive(Clone, Copy, Debug)]

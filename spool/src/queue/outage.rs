@@ -2,9 +2,11 @@
 //! election or a handover. After that, they should hear at once that they have to try again later.
 
 use std::{
-    sync::{Mutex, PoisonError, Weak},
+    sync::{Mutex, Weak},
     time::{Duration, Instant},
 };
+
+use ppsw_base::MutexExt as _;
 
 use super::{Spool, spool::Inner};
 
@@ -21,13 +23,13 @@ impl LastUsable {
 
     /// Begins to measure anew.
     pub(super) fn reset(&self, now: Instant) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = now;
+        *self.0.locked() = now;
     }
 
     /// Returns the length of the outage. `majority_age`: how long ago a majority has last answered a
     /// partition that takes messages, if there is one.
     pub(super) fn outage(&self, now: Instant, majority_age: Option<Duration>) -> Duration {
-        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.0.locked();
         let answered = majority_age.and_then(|age| now.checked_sub(age));
         *last = answered.map_or(*last, |answered| answered.max(*last));
         now.saturating_duration_since(*last)
@@ -44,8 +46,9 @@ pub(super) async fn run(inner: Weak<Inner>) {
 
 #[cfg(test)]
 mod tests {
+    use ppsw_base::{Clock as _, SystemClock};
+
     use super::*;
-    use crate::env::{Clock as _, SystemClock};
 
     #[test]
     fn outage_begins_with_the_last_answer_of_a_majority() {

@@ -2,12 +2,13 @@
 
 use std::{ops::Deref, sync::Arc, time::Duration};
 
+use ppsw_base::MessageId;
 use tokio::task::AbortHandle;
 
 use super::{
     BodyReader, CarryError, MessageWriter, Unconfirmed, carry,
     index::Pin,
-    message::{Former, MessageId, QueuedMessage},
+    message::{Former, QueuedMessage},
     replica::Replica,
     upkeep,
 };

@@ -3,22 +3,20 @@
 //! fewer permits while small messages arrive, and very few if many long uploads compete with them.
 
 use std::{
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Instant,
 };
 
+use ppsw_base::{Clock, MutexExt as _};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::sleep,
 };
 
-use crate::{
-    env::Clock,
-    limits::{
-        CHUNK_BESIDE_SHORT_BYTES, CHUNK_BYTES_MAX, CHUNK_PAUSE_MAX, CHUNKS_BESIDE_SHORT_DIVISOR,
-        CHUNKS_BESIDE_SHORT_MAX, CHUNKS_PER_PARTITION_KIB_MAX, CHUNKS_THROTTLED_DIVISOR,
-        LONG_UPLOADS_THROTTLED, SHORT_ABOUT,
-    },
+use crate::limits::{
+    CHUNK_BESIDE_SHORT_BYTES, CHUNK_BYTES_MAX, CHUNK_PAUSE_MAX, CHUNKS_BESIDE_SHORT_DIVISOR,
+    CHUNKS_BESIDE_SHORT_MAX, CHUNKS_PER_PARTITION_KIB_MAX, CHUNKS_THROTTLED_DIVISOR,
+    LONG_UPLOADS_THROTTLED, SHORT_ABOUT,
 };
 
 /// The permits of one partition.
@@ -60,7 +58,7 @@ impl ChunkPermits {
 
     /// Notes that a small message is proposed. It needs no permit.
     pub(super) fn note_short(&self) {
-        *self.short_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(self.clock.instant());
+        *self.short_at.locked() = Some(self.clock.instant());
     }
 
     pub(super) fn long_upload(&self) -> LongUpload {
@@ -103,7 +101,7 @@ impl ChunkPermits {
     }
 
     fn pace(&self) -> Pace {
-        let last = *self.short_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = *self.short_at.locked();
         if last.is_none_or(|at| self.clock.instant().saturating_duration_since(at) >= SHORT_ABOUT) {
             Pace::Free
         } else if Arc::strong_count(&self.long_uploads.0) - 1 < LONG_UPLOADS_THROTTLED {
@@ -118,8 +116,9 @@ impl ChunkPermits {
 mod tests {
     use std::time::Duration;
 
+    use ppsw_base::UnixMs;
+
     use super::*;
-    use crate::env::UnixMs;
 
     /// The runtime's clock. It stands still while a task is working.
     struct Paused;

@@ -5,10 +5,10 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use ppsw_base::NodeId;
 use tokio::sync::watch;
 
 use crate::{
-    NodeId,
     group::{ChangeError, Group, ProposeError, Reply},
     log::LogError,
 };

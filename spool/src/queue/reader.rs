@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ppsw_base::MessageId;
 
 use super::{
     Unconfirmed,
     entry::{self, Part},
     index::Index,
-    message::{Body, MessageId, QueuedMessage},
+    message::{Body, QueuedMessage},
     replica::Replica,
 };
 use crate::log::LogError;

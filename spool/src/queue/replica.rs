@@ -2,11 +2,12 @@
 
 use std::{
     collections::{BTreeSet, HashSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
 use bytes::Bytes;
+use ppsw_base::{Clock, MessageId, MutexExt as _, NodeId, PartitionId, Quarantine, UnixMs};
 use tokio::sync::watch;
 use tracing::warn;
 
@@ -14,14 +15,12 @@ use super::{
     EntryVersion, QueueChange, Summary, entry, index,
     machine::QueueMachine,
     marks::Marks,
-    message::{Expand, MessageId, Quarantine, QueuedMessage, Turn},
+    message::{Expand, QueuedMessage, Turn},
     permits::ChunkPermits,
     proposals::Proposals,
     unconfirmed::LastCopy,
 };
 use crate::{
-    NodeId, PartitionId,
-    env::{Clock, UnixMs},
     faults::{self, Fault},
     group::{ChangeError, ProposeError, Reply},
     limits::{ENTRY_BYTES_MAX, LIST_PAGE_MESSAGES, PENDING_ABORTS_MAX},
@@ -387,7 +386,7 @@ impl Replica {
     }
 
     fn sessions(&self) -> MutexGuard<'_, Sessions> {
-        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sessions.locked()
     }
 }
 

@@ -4,18 +4,16 @@
 use std::sync::Weak;
 
 use metrics::gauge;
+use ppsw_base::{MessageId, NodeId, UnixMs};
 use rand::Rng as _;
 use tracing::{debug, warn};
 
 use super::{
     Partition,
     index::Pin,
-    message::MessageId,
     spool::{Inner, Spool},
 };
 use crate::{
-    NodeId,
-    env::UnixMs,
     group::{Group, GroupId},
     limits::{RETENTION_PERIOD, RETENTION_PERIOD_LONG_LOG},
     log::{Hold, Retention, Usage},

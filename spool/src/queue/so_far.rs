@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ppsw_base::MessageId;
 
 use super::{
     entry::{self, Part},
-    message::MessageId,
     replica::Replica,
 };
 use crate::log::LogError;

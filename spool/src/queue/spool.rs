@@ -4,13 +4,14 @@ use std::{
     collections::BTreeMap,
     path::PathBuf,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, Mutex, MutexGuard, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
 };
 
 use metrics::{describe_counter, describe_gauge};
+use ppsw_base::{Clock, MutexExt as _, NodeId, PartitionId};
 use tokio::{sync::watch, task::AbortHandle};
 
 use super::{
@@ -24,8 +25,7 @@ use super::{
     retention,
 };
 use crate::{
-    NodeId, Opaque, PartitionId,
-    env::Clock,
+    Opaque,
     group::{Group, Groups, Machine},
     limits::{LEASE_POLL, LOG_FLOOR_BYTES, OUTAGE_MAX, TAKEOVER_GRACE},
     log::LogError,
@@ -351,7 +351,7 @@ impl Spool {
 
     /// Returns a new message id, for a message that an [`super::Outcome`] creates. `None` if the
     /// node's number is too large for ids.
-    pub fn new_id(&self) -> Option<super::MessageId> {
+    pub fn new_id(&self) -> Option<ppsw_base::MessageId> {
         self.inner.ids.next(self.inner.clock.now())
     }
 
@@ -368,7 +368,7 @@ impl Spool {
     }
 
     fn partitions_mut(&self) -> MutexGuard<'_, BTreeMap<PartitionId, Partition>> {
-        self.inner.partitions.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.partitions.locked()
     }
 }
 

@@ -14,8 +14,9 @@ mod salvage;
 mod unconfirmed;
 mod writing;
 
+use ppsw_base::{Envelope, Expansion, MessageId, Origin, Quarantine, Recipient, TlsDemand, UnixMs};
+
 use super::*;
-use crate::env::UnixMs;
 
 fn id(counter: u64) -> MessageId {
     MessageId { second: 1_000, counter, node: 1 }

@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::{Bytes, BytesMut};
+use ppsw_base::{Envelope, MessageId};
 use tokio::task::JoinSet;
 use tracing::debug;
 
@@ -10,7 +11,6 @@ use super::{
     AcceptError,
     entry::{self, BodyBytes},
     import::Import,
-    message::{Envelope, MessageId},
     permits::LongUpload,
     replica::Replica,
     so_far::SoFar,

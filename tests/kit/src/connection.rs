@@ -9,7 +9,10 @@ use std::{
 use rustls::{ClientConnection, pki_types::CertificateDer};
 use socket2::{Domain, Socket, Type};
 
-use crate::tls::{self, Own};
+use crate::{
+    patient,
+    tls::{self, Own},
+};
 
 /// Timeout for a reply: longer than the 60 s that a node may take after the final dot.
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -110,9 +113,9 @@ impl Connection {
 pub fn tcp(source: IpAddr, address: SocketAddr) -> io::Result<TcpStream> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
     socket.bind(&SocketAddr::new(source, 0).into())?;
-    socket.connect_timeout(&address.into(), Duration::from_secs(10))?;
-    socket.set_read_timeout(Some(TIMEOUT))?;
-    socket.set_write_timeout(Some(TIMEOUT))?;
+    socket.connect_timeout(&address.into(), patient(Duration::from_secs(10)))?;
+    socket.set_read_timeout(Some(patient(TIMEOUT)))?;
+    socket.set_write_timeout(Some(patient(TIMEOUT)))?;
     socket.set_tcp_nodelay(true)?;
     Ok(socket.into())
 }

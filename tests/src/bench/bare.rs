@@ -53,7 +53,8 @@ impl Server for Bare {
         for (number, (smtp, _)) in self.addresses.iter().enumerate() {
             let dir = self.dir.join(format!("run-{}-{number}", self.runs));
             fs::create_dir(&dir).unwrap();
-            let mut command = Command::new(program("bare"));
+            let mut command = Command::new(program("bench"));
+            command.arg("bare");
             command.arg("--number").arg(number.to_string()).arg("--dir").arg(&dir);
             command.arg("--smtp").arg(smtp.to_string()).arg("--links").arg(links.join(","));
             if !hold {

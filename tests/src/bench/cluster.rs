@@ -8,11 +8,13 @@ use std::{
 
 use rustix::process::Signal;
 
-use super::{Content, DOMAIN, Load, Sender, Server, Syncs, meter::family};
+use super::{Content, DOMAIN, Load, Sender, Server, Syncs};
 use crate::{
     client::Client,
     cluster::{Cluster, Node, PATIENCE},
-    dkim, hops, process, wait_for,
+    dkim, hops,
+    process::{self, family},
+    wait_for,
 };
 
 /// Domain of the messages that fill the queue.

@@ -8,8 +8,9 @@ use std::{
     process::Command,
 };
 
-use super::{Server, Syncs, listens, meter::family, no_files};
+use super::{Server, Syncs, listens, no_files};
 use crate::{
+    process::family,
     process::{GroupGuard, id_of},
     stores::exim,
 };

@@ -127,17 +127,3 @@ fn memory(pid: u32) -> Option<u64> {
     let line = text.lines().find(|line| line.starts_with("Pss:"))?;
     Some(line.split_whitespace().nth(1)?.parse::<u64>().ok()? * 1024)
 }
-
-/// Returns a process and all its descendants.
-pub(super) fn family(pid: u32) -> Vec<u32> {
-    let mut family = vec![pid];
-    let mut known = 0;
-    while known < family.len() {
-        let parent = family[known];
-        known += 1;
-        let path = format!("/proc/{parent}/task/{parent}/children");
-        let children = fs::read_to_string(path).unwrap_or_default();
-        family.extend(children.split_whitespace().filter_map(|pid| pid.parse::<u32>().ok()));
-    }
-    family
-}

@@ -8,10 +8,11 @@ use std::{
     process::Command,
 };
 
-use super::{Server, Syncs, listens, meter::family, no_files};
+use super::{Server, Syncs, listens, no_files};
 use crate::{
     hops::{OPENSMTPD_RESOLVER, opensmtpd_package},
     process::GroupGuard,
+    process::family,
 };
 
 /// Mounts directories where OpenSMTPD expects them, and starts it:

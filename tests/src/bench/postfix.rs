@@ -8,41 +8,11 @@ use std::{
     process::Command,
 };
 
-use rustix::process::Signal;
-
-use super::{Server, Syncs, day::Milters, listens, meter::family, no_files};
+use super::{Server, Syncs, day::Milters, no_files};
 use crate::{
     hops::make_certificate,
-    postfix,
-    process::{Guard, signal},
+    postfix::{self, Master, Setup},
 };
-
-/// All services except smtpd, as in Debian's master.cf, without chroot.
-const SERVICES: &str = "\
-postlog unix-dgram n - n - 1 postlogd
-pickup unix n - n 60 1 pickup
-cleanup unix n - n - 0 cleanup
-qmgr unix n - n 300 1 qmgr
-tlsmgr unix - - n 1000? 1 tlsmgr
-tlsproxy unix - - n - 0 tlsproxy
-rewrite unix - - n - - trivial-rewrite
-bounce unix - - n - 0 bounce
-defer unix - - n - 0 bounce
-trace unix - - n - 0 bounce
-verify unix - - n - 1 verify
-flush unix n - n 1000? 0 flush
-proxymap unix - - n - - proxymap
-proxywrite unix - - n - 1 proxymap
-smtp unix - - n - - smtp
-relay unix - - n - - smtp
-showq unix n - n - - showq
-error unix - - n - - error
-retry unix - - n - - error
-discard unix - - n - - discard
-local unix - n n - - local
-anvil unix - - n - 1 anvil
-scache unix - - n - 1 scache
-";
 
 /// Messages above this size are deleted after each run.
 const KEPT_BYTES_MAX: u64 = 16 << 20;
@@ -54,7 +24,7 @@ pub struct Postfix {
     sink: SocketAddr,
     syncs: Syncs,
     milters: Option<Milters>,
-    master: Option<Guard>,
+    master: Option<Master>,
     runs: usize,
 }
 
@@ -92,8 +62,8 @@ impl Postfix {
         self.dir.join(format!("queue-{}", self.runs))
     }
 
-    fn configure(&self, hold: bool) {
-        let (etc, data) = (self.dir.join("etc"), self.dir.join("data"));
+    fn start(&self, hold: bool) -> Master {
+        let etc = self.dir.join("etc");
         fs::create_dir_all(&etc).unwrap();
         make_certificate(&etc);
         let environment: Vec<String> = self
@@ -104,15 +74,11 @@ impl Postfix {
             .collect();
         let work = self.milters.as_ref();
         let work = work.map_or_else(|| self.relay_settings(hold), Milters::postfix_settings);
-        let common = postfix::prepare(&self.queue(), &data, &environment.join(" "));
         let here = self.dir.display();
         let configuration = format!(
-            "{common}{work}\
-             maillog_file = {here}/mail.log\n\
-             maillog_file_prefixes = {here}\n\
+            "{work}\
              myhostname = peer.example.org\n\
              mydestination = localhost\n\
-             inet_protocols = ipv4\n\
              smtpd_client_connection_count_limit = 0\n\
              smtpd_tls_security_level = may\n\
              smtpd_tls_cert_file = {here}/etc/certificate\n\
@@ -124,9 +90,22 @@ impl Postfix {
              local_recipient_maps =\n\
              in_flow_delay = 0\n"
         );
-        fs::write(etc.join("main.cf"), configuration).unwrap();
-        let smtpd = format!("{} inet n - n - - smtpd\n", self.address);
-        fs::write(etc.join("master.cf"), smtpd + SERVICES).unwrap();
+        let queue = self.queue();
+        let setup = Setup {
+            settings: &configuration,
+            services: &format!("{} inet n - n - - smtpd\n", self.address),
+            queue: Some(&queue),
+            environment: &environment.join(" "),
+            ..Setup::default()
+        };
+        setup.start_in(&self.dir, |program| {
+            let mut command = match &self.milters {
+                Some(milters) => milters.command(program),
+                None => Command::new(program),
+            };
+            command.envs(self.syncs.environment());
+            command
+        })
     }
 }
 
@@ -141,15 +120,7 @@ impl Server for Postfix {
         // Use a new queue. The old one is deleted only at the end, because that takes longer than a
         // run.
         self.runs += 1;
-        self.configure(hold);
-        let etc = self.dir.join("etc");
-        let mut command = postfix::master(&etc, |program| match &self.milters {
-            Some(milters) => milters.command(program),
-            None => Command::new(program),
-        });
-        command.envs(self.syncs.environment());
-        self.master = Some(Guard::spawn(&mut command, &self.dir.join("master.log")));
-        listens(self.address);
+        self.master = Some(self.start(hold));
     }
 
     fn addresses(&self) -> Vec<SocketAddr> {
@@ -167,17 +138,12 @@ impl Server for Postfix {
     }
 
     fn processes(&self) -> Vec<u32> {
-        let own = self.master.iter().flat_map(|master| family(master.pid()));
+        let own = self.master.iter().flat_map(Master::processes);
         own.chain(self.milters.iter().flat_map(Milters::processes)).collect()
     }
 
     fn end(&mut self) {
-        if let Some(mut master) = self.master.take() {
-            // In the foreground, the master does not end its children. Those that are stuck would
-            // stay for ever.
-            let children = family(master.pid()).split_off(1);
-            master.stop();
-            children.into_iter().for_each(|child| signal(child, Signal::KILL));
+        if self.master.take().is_some() {
             // A few runs with long messages would fill the disk.
             let queues = ["hold", "incoming"].map(|name| fs::read_dir(self.queue().join(name)));
             for file in queues.into_iter().flatten().flatten().flatten() {

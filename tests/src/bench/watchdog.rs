@@ -8,8 +8,7 @@ use std::{
 
 use rustix::process::Signal;
 
-use super::meter::family;
-use crate::process::signal;
+use crate::process::{family, signal};
 
 /// Time limit for one step, such as a start or a run, beyond the time that it is meant to take.
 pub const STEP_MAX: Duration = Duration::from_secs(15 * 60);

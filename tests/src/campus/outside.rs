@@ -2,13 +2,13 @@
 //! verify senders.
 
 use std::{
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr},
     os::unix::fs::chown,
     path::{Path, PathBuf},
 };
 
 use super::{ANSWERS, Network, maildir, read, subdirectory, submit};
-use crate::{postfix, process::Guard};
+use crate::postfix::{self, Master, Setup};
 
 /// `mx.example.org`, `www.example.com`.
 pub(super) const ADDRESSES: [IpAddr; 2] =
@@ -17,30 +17,10 @@ pub(super) const ADDRESSES: [IpAddr; 2] =
 /// User without privileges that matter.
 const OWNER: u32 = 65_534;
 
-const SERVICES: &str = "\
-smtp inet n - n - - smtpd
-pickup unix n - n 60 1 pickup
-cleanup unix n - n - 0 cleanup
-qmgr unix n - n 300 1 qmgr
-tlsmgr unix - - n 1000? 1 tlsmgr
-rewrite unix - - n - - trivial-rewrite
-bounce unix - - n - 0 bounce
-defer unix - - n - 0 bounce
-trace unix - - n - 0 bounce
-proxymap unix - - n - - proxymap
-smtp unix - - n - - smtp
-error unix - - n - - error
-retry unix - - n - - error
-virtual unix - n n - - virtual
-anvil unix - - n - 1 anvil
-scache unix - - n - 1 scache
-postlog unix-dgram n - n - 1 postlogd
-";
-
 /// A running Postfix.
 pub struct Outside {
     dir: PathBuf,
-    _postfix: Guard,
+    _postfix: Master,
 }
 
 impl Outside {
@@ -50,16 +30,14 @@ impl Outside {
         }
         chown(dir.join("mail"), Some(OWNER), None).unwrap();
         let etc = dir.join("etc");
-        std::fs::write(etc.join("main.cf"), configuration(dir)).unwrap();
-        std::fs::write(etc.join("master.cf"), SERVICES).unwrap();
         std::fs::write(etc.join("answers"), ANSWERS).unwrap();
         std::fs::write(etc.join("mailboxes"), "/^/ all/\n").unwrap();
-        let mut command = postfix::master(&etc, |program| network.command(program));
-        let log = dir.join("log");
-        let postfix = Guard::spawn(&mut command, &log);
-        for address in ADDRESSES {
-            network.wait_for_listener(SocketAddr::new(address, 25), &log);
-        }
+        let setup = Setup {
+            settings: &configuration(dir),
+            services: "smtp inet n - n - - smtpd\n",
+            ..Setup::default()
+        };
+        let postfix = setup.start_in(dir, |program| network.command(program));
         Self { dir: dir.to_owned(), _postfix: postfix }
     }
 
@@ -77,24 +55,19 @@ impl Outside {
 
     /// Returns Postfix's log.
     pub fn log(&self) -> String {
-        read(&self.dir.join("log"))
+        read(&self.dir.join("mail.log"))
     }
 }
 
 fn configuration(dir: &Path) -> String {
     let [mx, www] = ADDRESSES;
-    let common = postfix::prepare(&dir.join("queue"), &dir.join("data"), "");
     let here = dir.display();
     format!(
-        "{common}\
-         maillog_file = {here}/log\n\
-         maillog_file_prefixes = {here}\n\
-         myhostname = mx.example.org\n\
+        "myhostname = mx.example.org\n\
          mydestination =\n\
          alias_maps =\n\
          alias_database =\n\
          inet_interfaces = {mx}, {www}\n\
-         inet_protocols = ipv4\n\
          mynetworks = 127.0.0.0/8\n\
          smtp_bind_address = {mx}\n\
          smtp_tls_security_level = may\n\

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use crate::client;
+use crate::{client, patient};
 
 /// Timeout for a reply. The mx personality delays some by 5 s.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -22,7 +22,7 @@ impl Connection {
     pub(super) fn open(to: SocketAddr, from: Option<IpAddr>, tls: bool) -> io::Result<Self> {
         let stream = client::tcp(from.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST)), to)?;
         let connection = client::Connection::over(stream);
-        connection.set_max_wait(PATIENCE)?;
+        connection.set_max_wait(patient(PATIENCE))?;
         let mut connection = Self { connection, transcript: format!("!  {to}\n") };
         if tls {
             connection.start_tls()?;
@@ -59,7 +59,7 @@ impl Connection {
             Ok([]) => Ok(()),
             Ok(more) => Err(format!("more came: {:?}", String::from_utf8_lossy(more))),
             Err(error) if error.kind() == io::ErrorKind::TimedOut => {
-                Err(format!("still open after {PATIENCE:?}"))
+                Err(format!("still open after {:?}", patient(PATIENCE)))
             }
             Err(_) => Ok(()),
         }

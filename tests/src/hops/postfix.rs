@@ -4,34 +4,16 @@ use std::{
     fmt::Write as _,
     net::SocketAddr,
     path::{Path, PathBuf},
-    process::Command,
 };
 
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 use tempfile::TempDir;
 
-use super::{directory_of, maildir, open_directory, wait_for_listener};
-use crate::{postfix, process::GroupGuard};
+use super::{directory_of, maildir, open_directory};
+use crate::postfix::{Master, Setup};
 
 /// User without privileges that matter.
 const OWNER: u32 = 65_534;
-
-/// All services except smtpd.
-const SERVICES: &str = "\
-cleanup unix n - n - 0 cleanup
-qmgr unix n - n 300 1 qmgr
-tlsmgr unix - - n 1000? 1 tlsmgr
-rewrite unix - - n - - trivial-rewrite
-bounce unix - - n - 0 bounce
-defer unix - - n - 0 bounce
-trace unix - - n - 0 bounce
-proxymap unix - - n - - proxymap
-error unix - - n - - error
-retry unix - - n - - error
-virtual unix - n n - - virtual
-anvil unix - - n - 1 anvil
-postlog unix-dgram n - n - 1 postlogd
-";
 
 /// An smtpd with its address and special options. `{dir}` in an option becomes the directory with
 /// `certificate` and `key`.
@@ -42,8 +24,8 @@ pub struct Service<'a> {
 
 /// A running Postfix. It accepts mail for `a` and `b` in all domains below `example.org`.
 pub struct Postfix {
+    _master: Master,
     dir: TempDir,
-    _master: GroupGuard,
 }
 
 impl Postfix {
@@ -54,7 +36,6 @@ impl Postfix {
         }
         let etc = dir.path().join("etc");
         make_certificate(&etc);
-        std::fs::write(etc.join("main.cf"), configuration(dir.path())).unwrap();
         std::fs::write(etc.join("mailboxes"), "/^a@/ a/\n/^b@/ b/\n").unwrap();
         std::fs::write(etc.join("domains"), "/\\.example\\.org$/ here\n").unwrap();
         let mut master = String::new();
@@ -66,14 +47,9 @@ impl Postfix {
             }
             master.push('\n');
         }
-        std::fs::write(etc.join("master.cf"), master + SERVICES).unwrap();
-        let log = dir.path().join("log");
-        let mut command = postfix::master(&etc, |program| Command::new(program));
-        let master = GroupGuard::spawn(&mut command, &log);
-        for service in services {
-            wait_for_listener(service.address, &log);
-        }
-        Self { dir, _master: master }
+        let settings = configuration(dir.path());
+        let setup = Setup { settings: &settings, services: &master, ..Setup::default() };
+        Self { _master: setup.start(dir.path()), dir }
     }
 
     /// Returns the messages in a mailbox, with CRLF line ends.
@@ -111,17 +87,12 @@ pub fn make_certificate(dir: &Path) {
 }
 
 fn configuration(dir: &Path) -> String {
-    let common = postfix::prepare(&dir.join("queue"), &dir.join("data"), "");
     let here = dir.display();
     format!(
-        "{common}\
-         maillog_file = {here}/mail.log\n\
-         maillog_file_prefixes = {here}\n\
-         myhostname = mx.example.org\n\
+        "myhostname = mx.example.org\n\
          mydestination =\n\
          alias_maps =\n\
          alias_database =\n\
-         inet_protocols = ipv4\n\
          mynetworks = 127.0.0.2/32\n\
          disable_dns_lookups = yes\n\
          smtpd_peername_lookup = no\n\

@@ -41,6 +41,7 @@ fn age(arguments: &str) {
 }
 
 #[test]
+#[ignore = "needs age, curl, script and python3-dkim"]
 fn new_cluster_continues_with_keys_links_and_members() {
     let dir = tempfile::tempdir().unwrap();
     let at = |name: &str| dir.path().join(name).display().to_string();

@@ -80,6 +80,7 @@ fn verified(address: SocketAddr, root: &Path) -> Option<String> {
 }
 
 #[test]
+#[ignore = "needs Pebble, curl and OpenSSL"]
 fn three_nodes_get_and_renew_one_certificate_while_one_is_down() {
     let mut cluster = Cluster::start();
     let dir = cluster.dir().join("pebble");
@@ -168,4 +169,49 @@ fn three_nodes_get_and_renew_one_certificate_while_one_is_down() {
     wait_for("the file", PATIENCE, || (!is_valid()).then_some(()));
     cluster.ctl_json(&["restore", &backup, "--passphrase-file", &binding, "--replace"]);
     wait_for("the restored certificate", PATIENCE, || is_valid().then_some(()));
+}
+
+mod upgrade {
+    use super::*;
+
+    /// If the release has no ACME, the first order is the one after the upgrade.
+    #[test]
+    #[ignore = "needs the programs of a released version: tests/run upgrade"]
+    fn upgraded_cluster_has_one_account() {
+        let released = std::env::var("PPSW_RELEASED").expect("the directory of a release");
+        let released = Path::new(&released);
+        let mut cluster = Cluster::start_released(released);
+        let dir = cluster.dir().join("pebble");
+        fs::create_dir(&dir).unwrap();
+        let _pebble = pebble(&cluster, &dir);
+        publish(&cluster, 1, &[]);
+        let url = format!("https://{ADDRESS}:{ACME_PORT}/dir");
+        let [ca, binding] = ["ca.pem", "binding"].map(|name| dir.join(name).display().to_string());
+        let obtain = |cluster: &Cluster, name: &str| {
+            let mut all = vec!["certificates", "order", name, "--directory", &url, "--agree-tos"];
+            all.extend(["--ca-file", &ca, "--eab-id", "ppswitch", "--eab-key-file", &binding]);
+            wait_for("an order", PATIENCE, || (cluster.ctl(&all).0 == 0).then_some(()));
+            wait_for("an active certificate", PATIENCE, || {
+                let rows = cluster.ctl_json(&["certificates", "list"]);
+                let row = rows.as_array()?.iter().find(|row| row["name"] == name)?;
+                (row["state"] == "active").then_some(())
+            });
+        };
+
+        fs::write(&binding, BINDING_KEY).unwrap();
+        let help = Command::new(released.join("ppswctl")).args(["certificates", "--help"]).output();
+        if help.unwrap().status.success() {
+            obtain(&cluster, STS);
+            // With this key, only the stored account can order.
+            fs::write(&binding, "dXNlZCB1cA").unwrap();
+        }
+        for node in 1..=3 {
+            cluster.kill(node);
+            cluster.restart(node);
+            cluster.wait_ready(node);
+        }
+        obtain(&cluster, MX);
+        let log = fs::read_to_string(dir.join("pebble.log")).unwrap();
+        assert_eq!(log.matches("accounts in memory").count(), 1, "{log}");
+    }
 }

@@ -1,7 +1,7 @@
 //! Counts what a message costs a node, so that no change makes it slower unnoticed. `tests/cost.toml` has the budget.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeMap, HashMap},
     path::{Path, PathBuf},
     process::Command,
     thread,
@@ -33,7 +33,7 @@ const PARTS: [&str; 2] = [
     "ppsw_node::deliver::attempt::work::{{closure}}",
 ];
 
-/// Each of these is a single jump, so its instructions are its calls. callgrind's own count of calls includes
+/// The first instruction of each of these counts its calls. callgrind's own count of calls includes
 /// those from outside of `PARTS`.
 const ALLOCATORS: [&str; 3] =
     ["__rustc::__rust_alloc", "__rustc::__rust_alloc_zeroed", "__rustc::__rust_realloc"];
@@ -58,12 +58,17 @@ impl Cost {
         let mut names: HashMap<&str, &str> = HashMap::new();
         let mut cost = Self { instructions: 0.0, allocations: 0.0 };
         let mut lines = text.lines();
-        let mut is_allocator = false;
+        let mut allocator = None;
+        let mut executed: HashMap<&str, BTreeMap<u64, f64>> = HashMap::new();
         while let Some(line) = lines.next() {
             let Some((key, value)) = line.split_once(['=', ':']) else {
-                // A function can have several lines with a position and its own instructions.
-                if is_allocator && let Some((_, count)) = line.split_once(' ') {
-                    cost.allocations += count.parse::<f64>().unwrap();
+                // An instruction can have several lines, each with its address and a count.
+                if let Some(name) = allocator
+                    && let Some((address, count)) = line.split_once(' ')
+                {
+                    let address = u64::from_str_radix(address.trim_start_matches("0x"), 16);
+                    let sum = executed.entry(name).or_default().entry(address.unwrap());
+                    *sum.or_default() += count.parse::<f64>().unwrap();
                 }
                 continue;
             };
@@ -75,7 +80,7 @@ impl Cost {
                     // callgrind adds `'2` to a function that it believes to be running already.
                     let name = name.split_once('\'').map_or(name, |(name, _)| name);
                     if key == "fn" {
-                        is_allocator = ALLOCATORS.contains(&name);
+                        allocator = ALLOCATORS.contains(&name).then_some(name);
                     }
                 }
                 "calls" => {
@@ -86,6 +91,7 @@ impl Cost {
                 _ => {}
             }
         }
+        cost.allocations = executed.values().filter_map(|counts| counts.values().next()).sum();
         assert!(cost.instructions > 0.0 && cost.allocations > 0.0, "{cost:?} in {file:?}");
         cost
     }
@@ -115,6 +121,7 @@ impl Watched {
         let file = format!("--callgrind-out-file={}", out.display());
         let parts = PARTS.map(|part| format!("--toggle-collect={part}"));
         let mut tool = vec!["valgrind", "--tool=callgrind", "--instr-atstart=no", &file];
+        tool.extend(["--dump-instr=yes", "--dump-line=no", "--compress-pos=no"]);
         tool.extend(parts.iter().map(String::as_str));
         cluster.restart_under(1, &tool);
         let http = cluster.node(1).http;
@@ -222,6 +229,7 @@ fn replicated(dir: &Path) -> Cost {
 }
 
 #[test]
+#[ignore = "needs valgrind"]
 fn messages_cost_no_more_than_the_budget() {
     let budget = Path::new(env!("CARGO_MANIFEST_DIR")).join("cost.toml");
     let budget: Table = std::fs::read_to_string(budget).unwrap().parse().unwrap();

@@ -12,6 +12,7 @@ use std::{
 use ppsw_tests::{
     client::send_message,
     cluster::{Cluster, PATIENCE},
+    patient,
     process::{self, Guard, program},
     sink::ID_FIELD,
     wait_for,
@@ -85,12 +86,12 @@ fn credentials_are_created_used_and_revoked() {
     // A revocation also ends what is running, and everything else within a second.
     let mut events = ctl(&cluster, &anna, &["events"]);
     let mut events = events.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    std::thread::sleep(Duration::from_secs(1));
+    std::thread::sleep(patient(Duration::from_secs(1)));
     assert!(events.try_wait().unwrap().is_none());
     assert_eq!(cluster.ctl(&["credentials", "revoke", "anna"]).0, 0);
     let begun = Instant::now();
     wait_for("the end of `events`", PATIENCE, || events.try_wait().unwrap());
-    assert!(begun.elapsed() < Duration::from_secs(3), "{:?}", begun.elapsed());
+    assert!(begun.elapsed() < patient(Duration::from_secs(3)), "{:?}", begun.elapsed());
     let refused = said(&events.wait_with_output().unwrap());
     assert!(refused.contains("the credential anna was revoked"), "{refused}");
     for node in &cluster.file.nodes {

@@ -5,8 +5,9 @@ use std::{fs, path::Path, process::Command, time::Duration};
 use ppsw_tests::{
     client::Client,
     cluster::{Cluster, PATIENCE},
+    find,
     ledger::ARRIVAL,
-    process,
+    patient, process,
     sink::ID_FIELD,
     wait_for,
 };
@@ -28,7 +29,7 @@ fn damage(log: &Path, id: &str) {
     let text = format!("{ID_FIELD}: {id}");
     for file in fs::read_dir(log).unwrap().map(|file| file.unwrap().path()) {
         let mut bytes = fs::read(&file).unwrap();
-        let found = bytes.windows(text.len()).position(|window| window == text.as_bytes());
+        let found = find(&bytes, &text);
         if let Some(at) = found.filter(|_| file.extension().is_some_and(|e| e == "seg")) {
             [at, at + 3, at + 40].iter().for_each(|at| bytes[*at] ^= 1);
             return fs::write(&file, bytes).unwrap();
@@ -51,7 +52,7 @@ fn wrong_bits_everywhere_and_a_lost_log_lose_nothing() {
         send(&cluster, node + 1, id);
     }
     // A wrong end of the log could be a torn write. An idle log confirms its end after a second.
-    std::thread::sleep(Duration::from_secs(2));
+    std::thread::sleep(Duration::from_secs(1) + patient(Duration::from_secs(1)));
     (1..=3).for_each(|node| cluster.kill(node));
     process::signal(cluster.file.sink.pid, Signal::CONT);
 
@@ -60,6 +61,8 @@ fn wrong_bits_everywhere_and_a_lost_log_lose_nothing() {
         damage(&log(node), id);
     }
     fs::remove_dir_all(log(3)).unwrap();
+    // No earlier attempt can still be running, because all nodes are dead.
+    (1..=3).for_each(|node| cluster.configure(node, "takeover_grace = \"1s\""));
     (1..=3).for_each(|node| cluster.restart(node));
 
     let mut maildir = cluster.maildir();
@@ -102,7 +105,7 @@ fn damage_control_entry(log: &Path, index: u64) {
 fn nodes_that_all_wait_for_an_entry_repair_each_other() {
     let mut cluster = Cluster::start();
     // A wrong end of the log could be a torn write. An idle log confirms its end after a second.
-    std::thread::sleep(Duration::from_secs(2));
+    std::thread::sleep(Duration::from_secs(1) + patient(Duration::from_secs(1)));
     (1..=3).for_each(|node| cluster.kill(node));
     for node in 1..=3 {
         damage_control_entry(&cluster.node_dir(node).join("data/log"), 4 + 2 * node);

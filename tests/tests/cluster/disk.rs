@@ -15,7 +15,7 @@ use ppsw_tests::{
     shim::Shim,
     sink::ID_FIELD,
     tmpfs::Tmpfs,
-    wait_for,
+    wait_for, watch_for,
 };
 use rustix::process::Signal;
 
@@ -34,13 +34,6 @@ fn small_disk(cluster: &mut Cluster, node: u64) -> Tmpfs {
     cluster.restart(node);
     cluster.wait_ready(node);
     disk
-}
-
-fn wait_taken(load: &Load, count: usize) {
-    let all = load.taken() + count;
-    wait_for(&format!("{all} messages to be taken"), ARRIVAL, || {
-        (load.taken() >= all).then_some(())
-    });
 }
 
 fn all_arrived(cluster: &Cluster, tally: &Tally) {
@@ -88,12 +81,13 @@ fn runs(cluster: &Cluster, node: u64) -> bool {
 }
 
 #[test]
+#[ignore = "needs root, to mount a tmpfs"]
 fn full_disk_of_one_node_does_not_stop_the_others() {
     let mut cluster = Cluster::start();
     let disk = small_disk(&mut cluster, 2);
     let others = [cluster.node(1).smart, cluster.node(3).smart];
     let load = Load::start(&others, 3, Duration::from_millis(20), RECIPIENTS);
-    wait_taken(&load, 100);
+    load.wait_for_more(100);
     disk.fill(0);
     wait_for("node 2 to say so", PATIENCE, || says_low(&cluster, 2).then_some(()));
     let (_, status) = cluster.ctl(&["status"]);
@@ -116,7 +110,7 @@ fn full_disk_of_one_node_does_not_stop_the_others() {
         send_taken(others[1], &id, M as usize);
         large.push(id);
     }
-    wait_taken(&load, 200);
+    load.wait_for_more(200);
     assert!(runs(&cluster, 2), "node 2 ended");
 
     disk.empty();
@@ -131,6 +125,7 @@ fn full_disk_of_one_node_does_not_stop_the_others() {
 }
 
 #[test]
+#[ignore = "needs root, to mount a tmpfs"]
 fn full_disks_refuse_mail_but_deliver_the_queue() {
     let mut cluster = Cluster::start();
     let disks = [small_disk(&mut cluster, 2), small_disk(&mut cluster, 3)];
@@ -222,7 +217,7 @@ fn broken_disk_ends_the_node_with_a_reason() {
         ("all errno=EROFS", "writing", "Read-only file system"),
     ];
     for (rule, doing, says) in cases {
-        wait_taken(&load, 50);
+        load.wait_for_more(50);
         shim.set(&[rule]);
         assert_eq!(cluster.wait_end(3), Some(EXIT_DISK), "{rule}");
         let line = last_line(&cluster, 3);
@@ -234,7 +229,7 @@ fn broken_disk_ends_the_node_with_a_reason() {
             let leaders = cluster.leaders();
             leaders.iter().all(|(_, leader)| [1, 2].contains(leader)).then_some(())
         });
-        wait_taken(&load, 50);
+        load.wait_for_more(50);
         // On the broken disk, the node fails again at once, with the same reason.
         cluster.restart_with(3, &shim.environment());
         assert_eq!(cluster.wait_end(3), Some(EXIT_DISK), "{rule}, at the start");
@@ -262,9 +257,16 @@ fn slow_disk_does_not_delay_others_or_cause_elections() {
     let shim = shimmed(&mut cluster, 2);
     let others = [cluster.node(1).smart, cluster.node(3).smart];
     let load = Load::start(&others, 3, Duration::from_millis(20), RECIPIENTS);
-    let slow = Load::start(&[cluster.node(2).smart], 2, Duration::from_millis(20), RECIPIENTS);
-    wait_taken(&load, 100);
+    let slow = Load::start_named(
+        "slow",
+        &[cluster.node(2).smart],
+        2,
+        Duration::from_millis(20),
+        RECIPIENTS,
+    );
+    load.wait_for_more(100);
     let before = terms(&cluster);
+    load.hurry_for(Duration::from_secs(15));
     shim.set(&["fdatasync delay_ms=1000 path=.seg"]);
     std::thread::sleep(Duration::from_secs(3));
     let taken = load.taken();
@@ -277,11 +279,11 @@ fn slow_disk_does_not_delay_others_or_cause_elections() {
         assert!(after - before <= 2, "terms {before:?}, then {after:?}");
     }
     assert!(runs(&cluster, 2), "node 2 ended");
-    wait_taken(&slow, 5);
+    slow.wait_for_more(5);
     // The other two nodes have synced every answered message, so nothing is missing without the
     // slow one.
     cluster.kill(2);
-    wait_taken(&load, 50);
+    load.wait_for_more(50);
     shim.clear();
     cluster.restart_with(2, &shim.environment());
     cluster.wait_ready(2);
@@ -327,10 +329,10 @@ fn connections_leave_file_descriptors_for_the_log() {
     let before = newest_segment(&cluster, 2);
     let others = [cluster.node(1).smart, cluster.node(3).smart];
     let mut tally = Tally::default();
-    wait_for("node 2 to have several new segments", 2 * PATIENCE, || {
+    watch_for("node 2 to have several new segments", 2 * PATIENCE, || {
         let n = tally.taken.len();
         let id = format!("much-{n}");
-        send_taken(others[n % 2], &id, M as usize);
+        send_taken(others[n % 2], &id, 4 * M as usize);
         tally.taken.insert(id, std::time::SystemTime::now());
         (newest_segment(&cluster, 2) >= before + 4).then_some(())
     });

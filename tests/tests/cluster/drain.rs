@@ -30,13 +30,9 @@ fn drained_node_leads_nothing_and_no_message_waits() {
         Duration::from_millis(30),
         &["one@example.org", "spqr1@hermes.cam.ac.uk"],
     );
-    let taken = |count: usize| {
-        wait_for(&format!("{count} messages"), Duration::from_secs(120), || {
-            (load.taken() >= count).then_some(())
-        });
-    };
-    taken(200);
+    load.wait_for_more(200);
 
+    load.hurry_for(LATE);
     let start = Instant::now();
     let (code, text) = cluster.ctl(&["drain", "2"]);
     println!("ppswctl drain 2 took {:?}:\n{text}", start.elapsed());
@@ -49,7 +45,7 @@ fn drained_node_leads_nothing_and_no_message_waits() {
         cluster.leaders().iter().all(|(_, leader)| *leader != 0).then_some(())
     });
     assert_eq!(ppsw_tests::cluster::http_status(cluster.node(2).http, "/readyz"), Some(503));
-    taken(load.taken() + 200);
+    load.wait_for_more(200);
 
     let (code, text) = cluster.ctl(&["undrain", "2"]);
     assert_eq!(code, 0, "{text}");
@@ -57,7 +53,7 @@ fn drained_node_leads_nothing_and_no_message_waits() {
         cluster.leaders().contains(&(2, 2)).then_some(())
     });
     cluster.wait_ready(2);
-    taken(load.taken() + 100);
+    load.wait_for_more(100);
 
     let tally = load.stop();
     let mut maildir = cluster.maildir();

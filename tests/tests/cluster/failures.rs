@@ -33,13 +33,6 @@ fn kill_under_load(
     in_flight
 }
 
-/// Waits until this number of messages was accepted under load.
-fn wait_taken(load: &Load, count: usize) {
-    wait_for(&format!("{count} messages to be taken"), Duration::from_secs(300), || {
-        (load.taken() >= count).then_some(())
-    });
-}
-
 #[test]
 fn killed_nodes_lose_no_mail() {
     let mut cluster = Cluster::start();
@@ -48,17 +41,17 @@ fn killed_nodes_lose_no_mail() {
     let load = Load::start(&addresses, 4, Duration::from_millis(30), RECIPIENTS);
     let mut in_flight = HashSet::new();
 
-    wait_taken(&load, 600);
+    load.wait_for_more(600);
     in_flight.extend(kill_under_load(&mut cluster, &load, &mut maildir, 2));
-    wait_taken(&load, load.taken() + 500);
+    load.wait_for_more(500);
     cluster.restart(2);
     cluster.wait_ready(2);
-    wait_taken(&load, load.taken() + 300);
+    load.wait_for_more(300);
     in_flight.extend(kill_under_load(&mut cluster, &load, &mut maildir, 3));
-    wait_taken(&load, load.taken() + 500);
+    load.wait_for_more(500);
     cluster.restart(3);
     cluster.wait_ready(3);
-    wait_taken(&load, 2_000.max(load.taken() + 100));
+    load.wait_for_more(100);
 
     let tally = load.stop();
     let duplicates = all_arrived(&tally, &mut maildir);

@@ -22,13 +22,6 @@ fn stops() -> Vec<u64> {
     given.split(',').map(|stop| stop.trim().parse().unwrap()).collect()
 }
 
-fn wait_taken(load: &Load, more: usize) {
-    let count = load.taken() + more;
-    wait_for(&format!("{count} messages to be taken"), Duration::from_secs(300), || {
-        (load.taken() >= count).then_some(())
-    });
-}
-
 #[test]
 fn stopped_leaders_lose_no_mail() {
     let cluster = Cluster::start();
@@ -37,7 +30,7 @@ fn stopped_leaders_lose_no_mail() {
     let load = Load::start(&addresses, 3, Duration::from_millis(30), RECIPIENTS);
     let mut in_flight = HashSet::new();
     for (seconds, node) in stops().into_iter().zip((1..=3).cycle()) {
-        wait_taken(&load, 150);
+        load.wait_for_more(150);
         let changes = |id| cluster.figure(id, "ppsw_raft_leader_changes_total", "group=");
         in_flight.extend(harm(&load, &mut maildir, || cluster.stop_node(node)));
         let stop = Duration::from_secs(seconds);
@@ -65,7 +58,7 @@ fn stopped_leaders_lose_no_mail() {
             changes(node)
         );
     }
-    wait_taken(&load, 100);
+    load.wait_for_more(100);
     let tally = load.stop();
     let duplicates = all_arrived(&tally, &mut maildir);
     let feared: f64 =
@@ -96,14 +89,17 @@ fn drain_does_not_wait_for_a_stopped_node() {
         Duration::from_millis(30),
         RECIPIENTS,
     );
-    wait_taken(&load, 100);
+    load.wait_for_more(100);
     // Node 3 has answered recently, so it may be chosen to take over.
     cluster.stop_node(3);
     let stopped = SystemTime::now();
     let (code, text) = cluster.ctl(&["drain", "2", "--timeout", "60s", "--force"]);
     println!("drain with a stopped node took {:?}:\n{text}", stopped.elapsed().unwrap());
     assert_eq!(code, 0, "{text}");
-    let leaders = cluster.leaders();
+    // The status learns of a new leader a moment later.
+    let leaders = wait_for("a leader of partition 2", Duration::from_secs(20), || {
+        Some(cluster.leaders()).filter(|leaders| !leaders.contains(&(2, 0)))
+    });
     assert!(leaders.contains(&(2, 1)), "{leaders:?}");
     cluster.continue_node(3);
     wait_for("node 3 to lead its partition again", Duration::from_secs(120), || {

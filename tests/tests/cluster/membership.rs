@@ -53,11 +53,6 @@ fn wait_members(cluster: &Cluster, members: &[u64], voters: usize) {
     });
 }
 
-fn more(load: &Load, count: usize) {
-    let goal = load.taken() + count;
-    wait_for(&format!("{count} more messages"), PATIENCE, || (load.taken() >= goal).then_some(()));
-}
-
 fn remove(cluster: &Cluster, node: u64, force: bool) {
     let id = node.to_string();
     let mut line = vec!["node", "remove", &id, "--reason", "a test", "--timeout", "4m"];
@@ -97,19 +92,19 @@ fn cluster_grows_to_five_and_shrinks_to_one_under_load() {
     let mut cluster = Cluster::start_with(&["--nodes", "1"]);
     let first = [cluster.node(1).smart];
     let load = Load::start(&first, 3, Duration::from_millis(30), RECIPIENTS);
-    more(&load, 50);
+    load.wait_for_more(50);
     for (number, voters) in [(2_u64, 2), (3, 3), (4, 3), (5, 3)] {
         assert_eq!(cluster.join(number), number);
         let members: Vec<u64> = (1..=number).collect();
         wait_members(&cluster, &members, voters);
-        more(&load, 30);
+        load.wait_for_more(30);
     }
     cluster.ctl_json(&["placement", "set", "--voters", "5"]);
     wait_members(&cluster, &[1, 2, 3, 4, 5], 5);
     // Accept messages on nodes that will be removed.
     let others: Vec<_> = [4, 5].map(|id| cluster.node(id).smart).into();
-    let theirs = Load::start(&others, 2, Duration::from_millis(30), RECIPIENTS);
-    more(&theirs, 50);
+    let theirs = Load::start_named("theirs", &others, 2, Duration::from_millis(30), RECIPIENTS);
+    theirs.wait_for_more(50);
     cluster.ctl_json(&["placement", "set", "--voters", "3"]);
     for (leaves, members, voters) in
         [(5_u64, &[1_u64, 2, 3, 4][..], 3), (4, &[1, 2, 3], 3), (3, &[1, 2], 2), (2, &[1], 1)]
@@ -119,7 +114,7 @@ fn cluster_grows_to_five_and_shrinks_to_one_under_load() {
         let log = std::fs::read_to_string(cluster.node_dir(leaves).join("log/process.log"));
         assert!(log.unwrap().contains("was removed from the cluster by"), "says why it ended");
         wait_members(&cluster, members, voters);
-        more(&load, 30);
+        load.wait_for_more(30);
     }
     let told = theirs.stop();
     let mut maildir = cluster.maildir();
@@ -145,18 +140,18 @@ fn dead_machines_are_replaced_under_load() {
     cluster.ctl_json(&["placement", "set", "--replace-after", "10s"]);
     let addresses: Vec<_> = cluster.file.nodes.iter().map(|node| node.smart).collect();
     let load = Load::start(&addresses, 2, Duration::from_millis(30), RECIPIENTS);
-    more(&load, 100);
+    load.wait_for_more(100);
 
     // A node that is away for a while gets its partition back when it returns.
     cluster.kill(2);
     wait_for("node 2 to be away", PATIENCE, || {
         status(&cluster)?["nodes"][1]["away_since"].is_number().then_some(())
     });
-    more(&load, 100);
+    load.wait_for_more(100);
     cluster.restart(2);
     wait_members(&cluster, &[1, 2, 3], 3);
     cluster.wait_ready(2);
-    more(&load, 50);
+    load.wait_for_more(50);
 
     // A node that never returns is replaced by another machine.
     cluster.kill(3);
@@ -173,7 +168,7 @@ fn dead_machines_are_replaced_under_load() {
     });
     remove(&cluster, 3, true);
     wait_members(&cluster, &[1, 2, 4], 3);
-    more(&load, 50);
+    load.wait_for_more(50);
 
     // A node that has lost its log joins again with a new id. The second time, it stops and asks an
     // operator to look.
@@ -189,7 +184,7 @@ fn dead_machines_are_replaced_under_load() {
     wait_members(&cluster, &[1, 4, 5], 3);
     cluster.renumber(2, 5);
     cluster.wait_ready(5);
-    more(&load, 50);
+    load.wait_for_more(50);
 
     let twice = all_arrived(&cluster, load);
     println!("{twice} messages came twice");

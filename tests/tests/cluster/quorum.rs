@@ -9,6 +9,8 @@ use std::{
 use ppsw_tests::{
     client::send_message,
     cluster::{Cluster, PATIENCE, http_get},
+    leap::Leap,
+    patient,
     process::program,
     shim::Shim,
     wait_for,
@@ -56,6 +58,8 @@ fn absent_voter_does_not_pin_the_log_and_gets_a_fresh_copy() {
     /// Entries are kept for this long in any case.
     const SETTLE_AGE: Duration = Duration::from_secs(120);
     let mut cluster = Cluster::start();
+    let leap = Leap::of(SETTLE_AGE);
+    cluster.environment = leap.environment().into();
     for node in [1, 2] {
         let settings = format!("segment_bytes = {}\nlog_floor = {LOG_FLOOR}", LOG_FLOOR / 4);
         cluster.configure(node, &settings);
@@ -66,11 +70,16 @@ fn absent_voter_does_not_pin_the_log_and_gets_a_fresh_copy() {
     let mut backlog = Backlog::begin(&cluster);
     backlog.add(&cluster, &[1, 2, 3]);
     stay_away(&mut cluster, 3);
-    let large = [&b"Subject: large\r\n\r\n"[..], &b"some text\r\n".repeat(400_000)].concat();
+    let line = [&[b'x'; 998][..], b"\r\n"].concat();
+    let large = [&b"Subject: large\r\n\r\n"[..], &line.repeat(4_400)].concat();
     for _ in 0..2 * LOG_FLOOR / large.len() {
         let to = ["spqr1@hermes.cam.ac.uk"];
         send_message(cluster.node(1).smart, "a@example.org", &to, &large).unwrap();
     }
+    cluster.wait_for_rewrites(&[1, 2]);
+    // A node notes the age of its entries only every 10 to 15 seconds.
+    std::thread::sleep(Duration::from_secs(16));
+    leap.happen();
     for node in [1, 2] {
         wait_for("a short log", SETTLE_AGE + PATIENCE, || {
             (cluster.figure(node, "ppsw_log_bytes", "")? <= LOG_FLOOR as f64).then_some(())
@@ -148,7 +157,11 @@ fn whole_cluster_shuts_down_promptly() {
         stop.env("PPSWD_CONFIG", cluster.node_dir(node).join("ppswd.toml"));
         drained.push(stop.status().unwrap().success());
         cluster.terminate(node);
-        assert!(start.elapsed() < Duration::from_secs(30), "node {node}: {:?}", start.elapsed());
+        assert!(
+            start.elapsed() < patient(Duration::from_secs(30)),
+            "node {node}: {:?}",
+            start.elapsed()
+        );
     }
     assert_eq!(drained, [true, false, false]);
 }

@@ -11,6 +11,7 @@ use std::{
 use ppsw_tests::{
     cluster::{Cluster, PATIENCE},
     manual::Procedure,
+    patient,
     process::program,
     tmpfs::Tmpfs,
     wait_for,
@@ -37,7 +38,7 @@ fn copy(from: &Path, to: &Path) {
 /// Copies the data of a running node as it is at one moment.
 fn snapshot(cluster: &Cluster, node: u64) -> PathBuf {
     // An idle log stores its commit position after a second, and the positions of its peers after a few.
-    std::thread::sleep(Duration::from_secs(6));
+    std::thread::sleep(Duration::from_secs(5) + patient(Duration::from_secs(1)));
     let snapshot = cluster.dir().join(format!("snapshot-{node}"));
     cluster.stop_node(node);
     copy(&data(cluster, node), &snapshot);
@@ -218,6 +219,7 @@ fn all_addresses_change_at_once() {
 }
 
 #[test]
+#[ignore = "needs root, to mount a tmpfs"]
 fn node_whose_log_is_a_mount_point_rejoins() {
     let mut cluster = Cluster::start();
     let mut backlog = Backlog::begin(&cluster);

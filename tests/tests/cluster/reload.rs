@@ -1,7 +1,7 @@
 //! A node reloads its policy and certificates after SIGHUP, and says if the policy is not enough.
 
 use std::{
-    net::{SocketAddr, TcpListener},
+    net::{SocketAddr, TcpListener, UdpSocket},
     path::PathBuf,
     process::Command,
     time::Duration,
@@ -20,6 +20,23 @@ use tempfile::TempDir;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
+/// Starts a name server for which no name exists. Without one, each session would wait for the
+/// lookup of its client to time out.
+fn empty_name_server() -> SocketAddr {
+    /// The flags of a recursive answer with NXDOMAIN (RFC 1035 §4.1.1).
+    const FLAGS: [u8; 2] = [0x81, 0x83];
+    let socket = UdpSocket::bind("127.11.7.1:0").unwrap();
+    let address = socket.local_addr().unwrap();
+    std::thread::spawn(move || {
+        let mut packet = [0; 512];
+        while let Ok((length, client)) = socket.recv_from(&mut packet) {
+            packet[2..4].copy_from_slice(&FLAGS);
+            socket.send_to(&packet[..length], client).unwrap();
+        }
+    });
+    address
+}
+
 /// A cluster with a single node.
 struct Node {
     dir: TempDir,
@@ -37,9 +54,10 @@ impl Node {
         // Find free ports.
         let sockets = [(); 3].map(|()| TcpListener::bind("127.11.7.1:0").unwrap());
         let [smtp, control, http] = sockets.map(|socket| socket.local_addr().unwrap());
+        let dns = empty_name_server();
         let config = format!(
             "name = \"node.example\"\ndata = \"data\"\nlog = \"log\"\nconfig = \"config\"\ncertificates = \"certs\"\n\
-             control = \"{control}\"\nhttp = \"{http}\"\ndns = [\"127.11.7.1:9\"]\n\
+             control = \"{control}\"\nhttp = \"{http}\"\ndns = [\"{dns}\"]\n\
              segment_bytes = 8388608\nlog_floor = 33554432\ncheck_spool_space = 0\n\
              [[listener]]\nservice = \"smtp\"\naddress = \"{smtp}\"\n"
         );

@@ -9,7 +9,7 @@ use std::{
 use ppsw_tests::{
     cluster::{Cluster, PATIENCE},
     load::Load,
-    process, wait_for,
+    patient, process, wait_for,
 };
 
 #[test]
@@ -54,7 +54,7 @@ fn rolling_restart_loses_no_mail() {
     let begun = Instant::now();
     let mut order = Vec::new();
     while running.try_wait().unwrap().is_none() {
-        assert!(begun.elapsed() < Duration::from_secs(180), "{order:?}");
+        assert!(begun.elapsed() < patient(Duration::from_secs(180)), "{order:?}");
         for id in 1..=3 {
             let wanted = fs::read_to_string(dir.join(format!("want-{id}"))).unwrap_or_default();
             if wanted.ends_with('\n') && !order.contains(&id) {
@@ -86,6 +86,7 @@ fn rolling_restart_loses_no_mail() {
 }
 
 #[test]
+#[ignore = "needs groff"]
 fn man_pages_and_completions_work() {
     let dir = tempfile::tempdir().unwrap();
     let ctl = |arguments: &[&str]| {

@@ -91,6 +91,7 @@ impl Drop for Slapd {
 }
 
 #[test]
+#[ignore = "needs OpenLDAP"]
 fn tables_follow_their_sources() {
     assert!(Path::new("/usr/sbin/slapd").exists(), "install slapd");
     let mut cluster = Cluster::start();

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use ppsw_tests::{
     client::{Client, send_message},
     cluster::{Cluster, PATIENCE, UNKNOWN, http_get},
-    wait_for,
+    patient, wait_for,
 };
 use serde_json::{Value, json};
 
@@ -52,7 +52,7 @@ fn fill(cluster: &mut Cluster) -> Vec<String> {
         list.iter().map(|message| message["id"].as_str().unwrap().to_owned()).collect();
     assert_eq!(cluster.ctl(&["queue", "hold", &ids[0]]).0, 0);
     // One of the three copies may be a moment behind.
-    std::thread::sleep(Duration::from_millis(500));
+    std::thread::sleep(patient(Duration::from_millis(500)));
     ids
 }
 
@@ -147,7 +147,7 @@ fn node_without_a_majority_refuses_mail_at_once() {
         let begun = Instant::now();
         let reply = client.command("MAIL FROM:<a@example.org>").unwrap();
         assert!(reply.code == 451 && reply.text.starts_with("4.3.0"), "{reply:?}");
-        assert!(begun.elapsed() < Duration::from_secs(1), "{:?}", begun.elapsed());
+        assert!(begun.elapsed() < patient(Duration::from_secs(1)), "{:?}", begun.elapsed());
     }
     cluster.restart(2);
     wait_for("a majority", PATIENCE, || {

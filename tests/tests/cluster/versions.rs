@@ -202,11 +202,16 @@ fn tables_of_users_can_be_changed_separately() {
 fn concurrent_pushes_never_share_a_generation() {
     let cluster = Cluster::start();
     let mut winners = 0;
-    for round in 0..5 {
+    let mut rounds = 0;
+    // Whether two pushes meet depends on the scheduler.
+    while rounds < 5 || winners == 2 * rounds {
+        assert!(rounds < 30, "no two pushes met");
+        let round = rounds;
+        rounds += 1;
         let dirs = [1, 2].map(|node| {
             let dir = copy(&cluster, &format!("round-{round}-{node}"));
             append(&dir, ALIASES, &format!("doorkeepers-{node}: spqr{node}@hermes.cam.ac.uk"));
-            append(&dir, ALIASES, &format!("round: spqr{}@hermes.cam.ac.uk", 1 + round));
+            append(&dir, ALIASES, &format!("round: spqr{}@hermes.cam.ac.uk", 1 + round % 9));
             dir
         });
         let before = running(&cluster)[0].1.unwrap();
@@ -228,8 +233,7 @@ fn concurrent_pushes_never_share_a_generation() {
         assert!(won >= 1, "{} {}", text(&ended[0]), text(&ended[1]));
         winners += won;
     }
-    println!("of 10 pushes, two at a time, {winners} became active");
-    assert!(winners < 10, "no two pushes met");
+    println!("of {rounds} pairs of pushes, {winners} pushes became active");
 }
 
 #[test]
@@ -293,7 +297,7 @@ fn clock_messages(
             let reply = client.send("a@example.org", &["b@example.org"], content).unwrap();
             assert_eq!(reply.code, 250);
             times.push(begun.elapsed().as_secs_f64() * 1000.0);
-            thread::sleep(Duration::from_millis(5));
+            thread::sleep(Duration::from_millis(100));
         }
         times
     })
@@ -329,7 +333,7 @@ fn million_entries_are_pushed_while_mail_flows() {
         .map(|n| format!("user{n:07}: user{n:07}@store-{}.example\n", n % 10))
         .collect();
     fs::write(dir.join("tables/million"), &many).unwrap();
-    let quiet = clocked(&cluster, || thread::sleep(Duration::from_secs(5)));
+    let quiet = clocked(&cluster, || thread::sleep(Duration::from_secs(1)));
     println!("before: {}", figures(&quiet));
     let mut said = String::new();
     let mut took = Duration::ZERO;

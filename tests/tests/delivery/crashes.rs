@@ -8,7 +8,7 @@ use ppsw_tests::{
     cluster::{Cluster, PATIENCE, http_status},
     ledger::all_arrived,
     load::Load,
-    wait_for,
+    patient, wait_for,
 };
 use serde_json::Value;
 
@@ -63,7 +63,6 @@ fn total(cluster: &Cluster, metric: &str, label: &str) -> f64 {
 fn wait_held(cluster: &Cluster, sender: &str, deaths_before: usize) -> String {
     let held = wait_for(&format!("mail of {sender} to be held"), 2 * PATIENCE, || {
         assert!(deaths(cluster) <= deaths_before + 3, "{sender} has caused more than three deaths");
-        std::thread::sleep(Duration::from_millis(400));
         queued(cluster, sender).filter(|message| message["state"] == "held")
     });
     assert!(held["reason"].as_str().unwrap().contains("crash"), "{held}");
@@ -89,8 +88,8 @@ fn message_that_ends_nodes_is_held_and_other_mail_is_delivered() {
     ];
     let mut ids = Vec::new();
     for (sender, recipient) in poisons {
-        let (before, taken) = (deaths(&cluster), load.taken());
-        wait_for("other mail", PATIENCE, || (load.taken() > taken + 20).then_some(()));
+        let before = deaths(&cluster);
+        load.wait_for_more(20);
         // The node may die before its reply.
         let _ = send_message(cluster.node(1).smart, sender, &[recipient], CONTENT);
         let id = wait_held(&cluster, sender, before);
@@ -158,7 +157,7 @@ fn death_of_all_nodes_holds_nothing() {
     for _ in 0..3 {
         let _connection = attempt();
         // So that the attempt has nothing more to compute, and no node sees the end of another.
-        std::thread::sleep(Duration::from_millis(500));
+        std::thread::sleep(patient(Duration::from_millis(500)));
         (1..=3).for_each(|node| cluster.stop_node(node));
         (1..=3).for_each(|node| cluster.kill(node));
         while silent.accept().is_ok() {}

@@ -118,6 +118,7 @@ fn send_protected(server: SocketAddr, from: &str, to: &str) {
 }
 
 #[test]
+#[ignore = "needs root, Postfix, Knot, Unbound and Python"]
 fn records_and_senders_decide_about_tls() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start_with(&["--nodes", "1"]);

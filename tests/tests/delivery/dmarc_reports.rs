@@ -32,6 +32,7 @@ fn send(
 }
 
 #[test]
+#[ignore = "needs Python and dmarc-cat"]
 fn cluster_sends_one_report_and_reads_those_of_others() {
     // All clocks can leap by a day (tests/shim/fast_time.c).
     let dir = tempfile::tempdir().unwrap();

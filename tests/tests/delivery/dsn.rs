@@ -7,6 +7,7 @@ use ppsw_tests::{
 };
 
 #[test]
+#[ignore = "needs Python"]
 fn success_is_reported_if_requested() {
     let cluster = Cluster::start();
     let mut client = Client::connect(cluster.node(2).smart).unwrap();

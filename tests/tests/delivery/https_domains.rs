@@ -9,6 +9,7 @@ use std::{
 use ppsw_tests::{
     client::send_message,
     cluster::{Cluster, PATIENCE},
+    find,
     ledger::ARRIVAL,
     sink::{Filed, field},
     wait_for,
@@ -172,6 +173,7 @@ fn kind(value: &Value) -> &str {
 }
 
 #[test]
+#[ignore = "needs nginx and Python"]
 fn domains_are_fetched_and_managers_learn_about_errors() {
     let mut world = World::start();
     good_files_become_live(&world);
@@ -356,8 +358,8 @@ fn secrets_are_nowhere(world: &World) {
                 continue;
             }
             let bytes = std::fs::read(&path).unwrap();
-            for secret in [PASSWORD.as_bytes(), header.as_bytes()] {
-                let found = bytes.windows(secret.len()).any(|window| window == secret);
+            for secret in [PASSWORD, &header] {
+                let found = find(&bytes, secret).is_some();
                 assert!(!found, "{} has the password in it", path.display());
             }
             files += 1;

@@ -177,7 +177,8 @@ fn limits_hold_for_all_nodes_together() {
 fn untried_messages_show_why_they_wait() {
     const MESSAGES: usize = 15;
     let cluster = Cluster::start_with(&["--nodes", "1"]);
-    let address = hops::address(1, 1, cluster.file.sink.smtp.port());
+    // The hosts of the other test keep their addresses until the process ends.
+    let address = hops::address(1, 3, cluster.file.sink.smtp.port());
     hops::lead(&cluster, &[("full".to_owned(), vec![address.ip()])]);
     // The host has no room for any connection.
     strict_host(address).lock().unwrap().open = CONNECTIONS;

@@ -28,6 +28,7 @@ fn send(cluster: &Cluster, node: u64, id: &str) {
 }
 
 #[test]
+#[ignore = "needs root and Postfix"]
 fn mail_of_a_dead_node_reaches_postfix_once() {
     let mut cluster = Cluster::start();
     let next = address(9, 1, PORT);
@@ -72,6 +73,7 @@ fn rcpt(client: &mut Client, recipient: &str) -> u16 {
 }
 
 #[test]
+#[ignore = "needs root and Postfix"]
 fn routes_in_local_parts_are_refused_as_by_postfix() {
     let cluster = Cluster::start_with(&["--nodes", "1"]);
     let (behind, beside) = (address(9, 2, PORT), address(9, 3, PORT));

@@ -122,6 +122,7 @@ fn campus() -> Campus {
 }
 
 #[test]
+#[ignore = "needs root, Postfix, Exim, Cyrus and Knot"]
 fn node_follows_the_golden_routes() {
     let (campus, cases) = (campus(), cases());
     assert!(cases.len() >= 200);

@@ -10,6 +10,7 @@ use std::{
 
 use ppsw_tests::{
     cluster::{Cluster, PATIENCE, http_status},
+    patient,
     process::Guard,
     wait_for,
 };
@@ -60,7 +61,7 @@ fn repeat_readiness(address: SocketAddr, node: SocketAddr) {
         for stream in listener.incoming() {
             let Ok(mut stream) = stream else { continue };
             let answer = |stream: &mut TcpStream| -> std::io::Result<()> {
-                stream.set_read_timeout(Some(Duration::from_secs(5)))?;
+                stream.set_read_timeout(Some(patient(Duration::from_secs(5))))?;
                 let mut request = [0; 1024];
                 let _ = stream.read(&mut request)?;
                 let code = http_status(node, "/readyz").unwrap_or(503);
@@ -75,6 +76,7 @@ fn repeat_readiness(address: SocketAddr, node: SocketAddr) {
 }
 
 #[test]
+#[ignore = "needs root and BIRD"]
 fn announcement_follows_readiness() {
     let cluster = Cluster::start();
     let dir = tempfile::tempdir().unwrap();

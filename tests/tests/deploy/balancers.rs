@@ -17,6 +17,7 @@ use ppsw_tests::{
     client::{Client, tcp},
     cluster::{Cluster, PATIENCE},
     load::Load,
+    patient,
     process::Guard,
     sink::{Filed, ID_FIELD},
     wait_for,
@@ -25,6 +26,7 @@ use ppsw_tests::{
 use super::{good, text};
 
 #[test]
+#[ignore = "needs root, HAProxy, BIRD, keepalived and Python"]
 fn configuration_files_are_valid() {
     // `-dW` treats warnings as errors.
     for file in ["deploy/haproxy/haproxy.cfg", "deploy/container/haproxy.cfg"] {
@@ -97,7 +99,7 @@ fn haproxy_for(cluster: &Cluster, dir: &Path) -> String {
 /// without one.
 fn greeting(from: [u8; 4], to: SocketAddr) -> String {
     let Ok(mut stream) = tcp(IpAddr::from(from), to) else { return "refused".to_owned() };
-    stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+    stream.set_read_timeout(Some(patient(Duration::from_secs(30)))).unwrap();
     let (mut heard, mut chunk) = (Vec::new(), [0; 512]);
     while !heard.contains(&b'\n') {
         match stream.read(&mut chunk) {
@@ -111,6 +113,7 @@ fn greeting(from: [u8; 4], to: SocketAddr) -> String {
 }
 
 #[test]
+#[ignore = "needs HAProxy"]
 fn haproxy_avoids_nodes_that_drain_or_restart() {
     let mut cluster = Cluster::start();
     let dir = tempfile::tempdir().unwrap();
@@ -173,13 +176,7 @@ fn haproxy_avoids_nodes_that_drain_or_restart() {
             }
         }
     });
-    let more = |count: usize| {
-        let wanted = load.taken() + count;
-        wait_for(&format!("{wanted} messages"), PATIENCE, || {
-            (load.taken() >= wanted).then_some(())
-        });
-    };
-    more(50);
+    load.wait_for_more(50);
     for id in 1..=3 {
         let (code, text) = cluster.ctl(&["drain", &id.to_string()]);
         assert_eq!(code, 0, "{text}");
@@ -192,15 +189,15 @@ fn haproxy_avoids_nodes_that_drain_or_restart() {
             let gone = ["enters drain state", "remains in forced drain mode", "DOWN"];
             last.is_some_and(|line| gone.iter().any(|words| line.contains(words))).then_some(())
         });
-        more(50);
+        load.wait_for_more(50);
         cluster.kill(id);
-        more(50);
+        load.wait_for_more(50);
         cluster.restart(id);
         wait_for("the node to take its place", PATIENCE, || {
             (cluster.ctl(&["undrain", &id.to_string()]).0 == 0).then_some(())
         });
         cluster.wait_ready(id);
-        more(50);
+        load.wait_for_more(50);
     }
     stop.store(true, Ordering::Relaxed);
     prober.join().unwrap();

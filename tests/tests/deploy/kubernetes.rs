@@ -190,6 +190,7 @@ impl Kubernetes {
 }
 
 #[test]
+#[ignore = "needs python3-yaml"]
 fn pods_form_a_cluster_and_recover_from_a_full_stop() {
     let mut kubernetes = Kubernetes::new();
     // Start all pods at once. One creates the cluster, the others wait for a token.

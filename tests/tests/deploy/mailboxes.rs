@@ -115,6 +115,7 @@ fn nginx(dir: &Path, nodes: &[String]) -> Guard {
 }
 
 #[test]
+#[ignore = "needs root, nginx and Dovecot"]
 fn nginx_finds_the_mailboxes() {
     let mut cluster = Cluster::start();
     let dir = tempfile::Builder::new().prefix("ppswitch-mailboxes-").tempdir().unwrap();

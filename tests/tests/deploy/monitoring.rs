@@ -81,11 +81,34 @@ fn alerts() -> BTreeMap<String, String> {
     blocks.map(|block| (block.lines().next().unwrap().to_owned(), block.to_owned())).collect()
 }
 
+/// Runs each test of a file with only the alerts that it names. Otherwise, promtool would evaluate
+/// all alerts in every step of every test.
+fn run_rule_tests(file: &str) {
+    const SEPARATOR: &str = "\n  - name: ";
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("test.yml");
+    let alerts = alerts();
+    let content = text(file);
+    let (head, tests) = content.split_once(SEPARATOR).unwrap();
+    for test in tests.split(SEPARATOR) {
+        let mut rules = "groups:\n  - name: named\n    rules:".to_owned();
+        for (_, block) in alerts.iter().filter(|(alert, _)| test.contains(*alert)) {
+            rules += "\n      - alert: ";
+            // The last alert of a group is followed by the head of the next group.
+            rules += block.split(SEPARATOR).next().unwrap();
+        }
+        std::fs::write(dir.path().join("rules.yml"), rules).unwrap();
+        std::fs::write(&path, [head, SEPARATOR, test].concat()).unwrap();
+        good("promtool", &["test", "rules", path.to_str().unwrap()]);
+    }
+}
+
 #[test]
+#[ignore = "needs promtool"]
 fn alerts_have_tests_and_runbook_entries() {
     println!("{}", good("promtool", &["check", "rules", "deploy/prometheus/rules.yml"]));
     let files = ["deploy/prometheus/rules_test.yml", "deploy/prometheus/rules_slow_test.yml"];
-    println!("{}", good("promtool", &["test", "rules", files[0], files[1]]));
+    files.into_iter().for_each(run_rule_tests);
 
     let alerts = alerts();
     let tests = files.map(text).concat();
@@ -123,6 +146,7 @@ fn alerts_have_tests_and_runbook_entries() {
 }
 
 #[test]
+#[ignore = "needs promtool"]
 fn ordinary_day_fires_no_alert() {
     good("promtool", &["test", "rules", "deploy/prometheus/rules_quiet_test.yml"]);
 }
@@ -209,6 +233,7 @@ fn use_it(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "needs promtool"]
 fn scrape_matches_the_documentation() {
     let cluster = Cluster::start();
     use_it(&cluster);

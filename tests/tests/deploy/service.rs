@@ -65,6 +65,7 @@ fn packaged_files_exist() {
 }
 
 #[test]
+#[ignore = "needs systemd"]
 fn service_is_hardened_and_knows_the_exit_codes() {
     let answer = good(
         "systemd-analyze",

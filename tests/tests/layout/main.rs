@@ -10,6 +10,7 @@
 #![allow(clippy::panic, reason = "a test fails by panicking")]
 
 mod addresses;
+mod crates;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,7 +19,8 @@ use std::{
 };
 
 /// Folders of the crates that follow the rules.
-const CRATES: [&str; 17] = [
+const CRATES: [&str; 18] = [
+    "proto/base",
     "proto",
     "spool",
     "control",

@@ -12,6 +12,7 @@ use std::{
 use ppsw_tests::{
     client::send_message,
     cluster::{Cluster, PATIENCE},
+    patient,
     process::cpu_time,
     sink::field,
     wait_for,
@@ -60,7 +61,7 @@ fn links(cluster: &Cluster) -> Vec<String> {
 /// Uses a link at one of the nodes. The answer comes when all nodes have applied the change.
 fn click(cluster: &Cluster, number: usize, path: &str) {
     let mut stream = TcpStream::connect(cluster.node(number as u64 % 3 + 1).http).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(patient(PATIENCE))).unwrap();
     let fields = "Host: x\r\nConnection: close\r\nContent-Length: 26";
     let request = format!("POST {path} HTTP/1.1\r\n{fields}\r\n\r\nList-Unsubscribe=One-Click");
     stream.write_all(request.as_bytes()).unwrap();

@@ -10,7 +10,7 @@ use ppsw_tests::{
     hops,
     process::program,
     sink::{Filed, field},
-    wait_for,
+    wait_for, watch_for,
 };
 use serde_json::Value;
 
@@ -119,6 +119,7 @@ fn cambridge_lists_work() {
         bounces.iter().map(text).find(|text| text.contains("has been through the list round"))
     });
     let once = BTreeMap::from([(of_spqr(6), 1)]);
+    wait_for("the other member", PATIENCE, || filed(&cluster, "around").pop());
     assert_eq!(counts(&cluster, "around"), once);
 
     a_change_of_the_list_changes_nothing_that_waits(&mut cluster);
@@ -245,7 +246,7 @@ fn list_delivery_survives_its_deliverer() {
     send(cluster.node(1).smart, "many@lists.cam.ac.uk", "to many", 4_200);
     // Use the metric of the node: reading the delivered messages takes longer than the whole
     // delivery.
-    let before = wait_for("the first members", PATIENCE, || {
+    let before = watch_for("the first members", PATIENCE, || {
         let served = cluster.figure(1, "ppsw_delivery_attempts_total", "result=\"delivered\"");
         served.filter(|served| *served > 500.0)
     });

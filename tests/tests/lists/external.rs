@@ -145,6 +145,7 @@ impl Drop for Mailman {
 }
 
 #[test]
+#[ignore = "needs root and Mailman"]
 fn mailman_of_debian_works_on_the_machine_of_one_node() {
     assert!(Path::new("/usr/lib/mailman3/bin/master").exists(), "install mailman3");
     let mut cluster = Cluster::start();
@@ -280,6 +281,7 @@ impl Drop for Sympa {
 }
 
 #[test]
+#[ignore = "needs root and Sympa"]
 fn sympa_of_debian_works_on_the_machine_of_one_node() {
     const LIST: &str = "ppsw-tea@lists.example.org";
     assert!(Path::new(SYMPA).exists(), "install sympa");

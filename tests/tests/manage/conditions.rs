@@ -100,6 +100,7 @@ fn on_terminal(cluster: &Cluster, answer: &str, arguments: &[&str]) -> (i64, Str
 }
 
 #[test]
+#[ignore = "needs Python"]
 fn irreversible_commands_ask_on_a_terminal() {
     let mail = [
         ("a@sink.example.org", "x@example.org"),

@@ -6,7 +6,7 @@ use std::{fs, process::Command};
 use ppsw_tests::{
     client::{Client, send_message},
     cluster::{Cluster, PATIENCE},
-    wait_for,
+    poll, wait_for,
 };
 use serde_json::{Value, json};
 
@@ -25,17 +25,14 @@ fn find(cluster: &Cluster, conditions: &[&str]) -> Vec<Value> {
 fn expect(cluster: &Cluster, conditions: &[&str], states: &[(&str, &str)]) -> Value {
     let expected: Vec<Value> = states.iter().map(|(a, state)| json!([a, state])).collect();
     let mut last = Vec::new();
-    for _ in 0..300 {
+    let found = poll(PATIENCE, || {
         last = find(cluster, conditions);
         let recipients = last.first().and_then(|message| message["recipients"].as_array());
         let shown: Vec<Value> =
             recipients.into_iter().flatten().map(|r| json!([r["address"], r["state"]])).collect();
-        if last.len() == 1 && shown == expected {
-            return last.remove(0);
-        }
-        std::thread::sleep(std::time::Duration::from_millis(200));
-    }
-    panic!("{conditions:?}: expected {expected:?}, found {last:#?}");
+        (last.len() == 1 && shown == expected).then(|| last.remove(0))
+    });
+    found.unwrap_or_else(|| panic!("{conditions:?}: expected {expected:?}, found {last:#?}"))
 }
 
 fn id_of(message: &Value) -> String {

@@ -15,6 +15,7 @@ const PROVIDER: u16 = 8_460;
 const SECRET: &str = "secret-of-the-client";
 
 #[test]
+#[ignore = "needs Chromium and curl"]
 fn managers_change_addresses_in_a_browser() {
     let mut cluster = Cluster::start();
     let dir = tempfile::tempdir().unwrap();

@@ -32,6 +32,7 @@ fn states(cluster: &Cluster) -> BTreeMap<String, String> {
 }
 
 #[test]
+#[ignore = "needs Exim, Perl and Python"]
 fn operators_can_change_queued_messages() {
     let mut cluster = Cluster::start();
     cluster.kill_sink();

@@ -69,6 +69,7 @@ fn ctl(arguments: &[&str], dir: &Path, more: &[&Path]) -> (i32, String) {
 }
 
 #[test]
+#[ignore = "needs root and Exim"]
 fn log_of_exim_shows_mistakes_and_nothing_else() {
     let server = address(9, 1, 2525);
     let store = Exim::start(address(9, 2, 2525), "store.example");

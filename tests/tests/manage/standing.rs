@@ -1,11 +1,11 @@
 //! Standing rules, suspended destinations, and the content of messages, on a real cluster.
 
-use std::process::Command;
+use std::{process::Command, time::Duration};
 
 use ppsw_tests::{
     client::{Client, send_message},
     cluster::{Cluster, PATIENCE},
-    process, wait_for,
+    patient, process, wait_for,
 };
 use serde_json::{Value, json};
 
@@ -20,6 +20,11 @@ fn errors(cluster: &Cluster) -> Vec<String> {
     let list = cluster.ctl_json(&["queue", "list"]);
     let recipients = list.as_array().unwrap().iter().flat_map(|m| m["recipients"].as_array());
     recipients.flatten().map(|r| r["last_error"].as_str().unwrap_or_default().to_owned()).collect()
+}
+
+/// Nothing shows when all nodes follow a change of the standing rules.
+fn wait_for_the_rules() {
+    std::thread::sleep(Duration::from_secs(2) + patient(Duration::from_secs(1)));
 }
 
 #[test]
@@ -187,7 +192,7 @@ fn rules_stand(cluster: &Cluster) {
     assert_eq!(ids, [moved, held, dropped]);
     let (_, table) = cluster.ctl(&["queue", "rules"]);
     assert!(table.contains("--recipient old@example.org --to new@example.org"), "{table}");
-    std::thread::sleep(std::time::Duration::from_secs(3));
+    wait_for_the_rules();
 
     let mut maildir = cluster.maildir();
     for node in 1..=3 {
@@ -214,7 +219,7 @@ fn rules_stand(cluster: &Cluster) {
     // Cancelling a rule does not undo its effects, but it no longer applies to new messages.
     let (code, text) = cluster.ctl(&["queue", "cancel", &moved.to_string(), &held.to_string()]);
     assert_eq!(code, 0, "{text}");
-    std::thread::sleep(std::time::Duration::from_secs(3));
+    wait_for_the_rules();
     send(cluster, 1, "old@example.org", "not moved");
     let (code, text) = cluster.ctl(&["queue", "drop", "--state", "held", "--reason", "the end"]);
     assert!(code == 0 && text.contains("3 messages dropped"), "{text}");

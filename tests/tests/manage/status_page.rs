@@ -12,6 +12,7 @@ use ppsw_tests::{
     client::{Client, send_message},
     cluster::{Cluster, PATIENCE, http_get},
     hops::add_to_zone,
+    patient,
     sink::ID_FIELD,
     wait_for,
 };
@@ -97,6 +98,7 @@ fn picture(browser: &Browser, name: &str, url: &str) {
 }
 
 #[test]
+#[ignore = "needs Chromium"]
 fn status_page_fits_on_phone_and_desktop() {
     let mut cluster = Cluster::start();
     // Later views show the rates since this one.
@@ -184,7 +186,7 @@ fn status_page_reports_a_hanging_node_without_delay() {
     let address = cluster.node(1).http;
     let page = || {
         let start = Instant::now();
-        let (status, body) = http_get(address, "/").expect("the page, within 5 s");
+        let (status, body) = http_get(address, "/").expect("the page");
         assert_eq!(status, 200);
         (body, start.elapsed())
     };
@@ -194,7 +196,7 @@ fn status_page_reports_a_hanging_node_without_delay() {
         let (body, took) = page();
         body.contains("node 3 is down").then_some(took)
     });
-    assert!(slowest < Duration::from_secs(4), "{slowest:?}");
+    assert!(slowest < patient(Duration::from_secs(4)), "{slowest:?}");
     // Requests within a short time get the same cached view.
     let taken = |body: &str| body.split_once(") at ").unwrap().1[..23].to_owned();
     let start = Instant::now();

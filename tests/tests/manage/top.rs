@@ -24,6 +24,7 @@ fn on_terminal(cluster: &Cluster, expected: &str, keys: &str) -> Value {
 }
 
 #[test]
+#[ignore = "needs Python"]
 fn top_shows_the_cluster_and_restores_the_terminal() {
     let cluster = Cluster::start();
     for keys in ["q", "\u{3}"] {

@@ -56,6 +56,7 @@ fn log_in(cluster: &Cluster, node: u64, user: &str, password: &str) -> Option<Cl
 }
 
 #[test]
+#[ignore = "needs Chromium and SpamAssassin"]
 fn user_chooses_forwarding_and_spam_thresholds() {
     let spamd = Filter::spamd();
     let cluster = Cluster::start_with(&["--spamd", &spamd.address]);
@@ -127,6 +128,7 @@ fn user_chooses_forwarding_and_spam_thresholds() {
 }
 
 #[test]
+#[ignore = "needs Chromium and curl"]
 fn printer_sends_until_its_password_is_revoked() {
     let (cluster, user) = (Cluster::start(), Visitor::start());
     sign_in(&cluster, &user, "spqr1", "/manage/me/passwords");
@@ -166,6 +168,7 @@ fn printer_sends_until_its_password_is_revoked() {
 }
 
 #[test]
+#[ignore = "needs Chromium and curl"]
 fn help_desk_finds_mail_locks_a_user_and_creates_a_list() {
     let (cluster, desk) = (Cluster::start(), Visitor::start());
     receive(&cluster, "a@example.org", &[USER, OTHER], "Private", "private").want(250).unwrap();

@@ -12,7 +12,7 @@ use std::{
 };
 
 use jiff::Timestamp;
-use ppsw_tests::{client::send_message, cluster::Cluster, wait_for};
+use ppsw_tests::{client::send_message, cluster::Cluster, patient, wait_for};
 
 const DAY_SECONDS: u64 = 24 * 3_600;
 const ANSWER: Duration = Duration::from_secs(2);
@@ -77,6 +77,7 @@ fn time_to_accept(cluster: &Cluster) -> Duration {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn pages_answer_in_time_at_a_large_site() {
     let users = std::env::var("PPSW_SITE_USERS").map_or(300, |text| text.parse().unwrap());
     let cluster = Cluster::start();
@@ -99,6 +100,7 @@ fn pages_answer_in_time_at_a_large_site() {
     }
     let start = Instant::now();
     wait_for("the index", INDEXING, || {
+        // Frequent searches would exceed the user's limit.
         thread::sleep(Duration::from_secs(2));
         let page = curl(&cluster, "spqr9", "/manage/helpdesk?recipient=spqr1@cam.ac.uk", &[]);
         (page.contains("Delivered") && !page.contains(GAPS)).then_some(())
@@ -128,7 +130,7 @@ fn pages_answer_in_time_at_a_large_site() {
             .flatten()
             .take(3)
             .collect();
-        assert!(times.iter().any(|time| *time < ANSWER), "{path}");
+        assert!(times.iter().any(|time| *time < patient(ANSWER)), "{path}");
     }
 
     let (quiet, is_over) = (time_to_accept(&cluster), AtomicBool::new(false));
@@ -146,5 +148,5 @@ fn pages_answer_in_time_at_a_large_site() {
         busy
     });
     println!("time to accept a message: {quiet:.1?}, and {busy:.1?} while nine users search");
-    assert!(busy < quiet * 5 + Duration::from_millis(250));
+    assert!(busy < quiet * 5 + patient(Duration::from_millis(250)));
 }

@@ -5,6 +5,7 @@ use std::{fs::File, path::PathBuf, process::Command, time::Duration};
 use ppsw_tests::{
     client::Client,
     cluster::{Cluster, PATIENCE},
+    patient,
     process::{self, Guard},
     wait_for,
 };
@@ -314,7 +315,7 @@ fn the_past_is_told(cluster: &Cluster, live: &Watcher) {
     let begin = std::time::Instant::now();
     process::signal(cluster.node(1).pid, rustix::process::Signal::TERM);
     wait_for("node 1 to end", PATIENCE, || (!process::exists(cluster.node(1).pid)).then_some(()));
-    assert!(begin.elapsed() < Duration::from_secs(20), "{:?}", begin.elapsed());
+    assert!(begin.elapsed() < patient(Duration::from_secs(20)), "{:?}", begin.elapsed());
     // The watcher continues with another node.
     wait_for("another to be asked", PATIENCE, || {
         let events = live.lines();

@@ -79,7 +79,7 @@ fn completed(mut policy: String) -> String {
     policy
 }
 
-fn compile(policy: &str, table: &Regex) -> Result<String, String> {
+fn compile(policy: &str, table: &Regex, searched: &Regex) -> Result<String, String> {
     let dir = tempfile::tempdir().unwrap();
     let write = |name: &str, text: &str| {
         let path = dir.path().join(name);
@@ -87,8 +87,6 @@ fn compile(policy: &str, table: &Regex) -> Result<String, String> {
         fs::write(path, text).unwrap();
     };
     write("policy.kdl", policy);
-    let searched = r#"(?:(?:tables|-access|-logins|header-checks)="|sender-(?:relayhosts|transports)="|\bmap "|\{search:[\w-]+:)([\w./ -]+)"#;
-    let searched = Regex::new(searched).unwrap();
     let found = table.captures_iter(policy).chain(searched.captures_iter(policy));
     for name in found.flat_map(|found| found.get(1).unwrap().as_str().split(' ')) {
         write(&if name.contains('/') { name.to_owned() } else { format!("tables/{name}") }, "");
@@ -107,10 +105,12 @@ fn compile(policy: &str, table: &Regex) -> Result<String, String> {
 /// Returns a function that checks a block. Its error is the output of the compiler.
 fn checker() -> impl Fn(&str) -> Result<(), String> {
     let table = Regex::new(r#"(?:\btable "|\{table:)([\w./-]+)[":]"#).unwrap();
+    let searched = r#"(?:(?:tables|-access|-logins|header-checks)="|sender-(?:relayhosts|transports)="|\bmap "|\{search:[\w-]+:)([\w./ -]+)"#;
+    let searched = Regex::new(searched).unwrap();
     move |block| {
         let mut errors = String::new();
         for policy in wrapped(block) {
-            match compile(&completed(policy), &table) {
+            match compile(&completed(policy), &table, &searched) {
                 Ok(_) => return Ok(()),
                 Err(text) => errors += &text,
             }

@@ -6,7 +6,7 @@ use std::{sync::Barrier, thread, time::Duration};
 use ppsw_tests::{
     client::Client,
     cluster::{Cluster, PATIENCE},
-    wait_for,
+    patient, wait_for,
 };
 
 /// Recipients per hour and user.
@@ -121,16 +121,19 @@ fn locks_hold_mail(cluster: &mut Cluster) {
 
     cluster.ctl_json(&["user", "unlock", "spqr1"]);
     wait_for("the mail that waited", PATIENCE, || arrived("waits@example.org").then_some(()));
-    let list = cluster.ctl_json(&["queue", "list"]);
+    let list = wait_for("its delivery to be recorded", PATIENCE, || {
+        Some(cluster.ctl_json(&["queue", "list"])).filter(|list| list.get(1).is_none())
+    });
     assert_eq!(list[0]["recipients"][0]["address"], "held@example.org", "{list}");
     assert_eq!((list[0]["state"].as_str(), list.as_array().unwrap().len()), (Some("held"), 1));
-    log_in(cluster, 3, "spqr1");
+    wait_for("a login", PATIENCE, || try_log_in(cluster, 3, "spqr1").ok());
     let busy = cluster.ctl_json(&["status"])["busy"]["users"].clone();
     assert_eq!(busy[0], serde_json::json!({ "name": "spqr1", "recipients": 2 }));
 }
 
 fn locks_end_by_themselves(cluster: &Cluster) {
-    cluster.ctl_json(&["user", "lock", "spqr3", "--reason", "x", "--for", "4s"]);
+    let time = format!("{}s", patient(Duration::from_secs(4)).as_secs());
+    cluster.ctl_json(&["user", "lock", "spqr3", "--reason", "x", "--for", &time]);
     assert!(try_log_in(cluster, 1, "spqr3").is_err());
     wait_for("the end of the lock", PATIENCE, || try_log_in(cluster, 1, "spqr3").ok());
     assert_eq!(cluster.ctl_json(&["user", "list"]), serde_json::json!([]));

@@ -10,14 +10,14 @@ use std::{
 use ppsw_tests::{
     client::tcp,
     cluster::{Cluster, PATIENCE},
-    wait_for,
+    patient, wait_for,
 };
 
 const BALANCER: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
 /// Sends `bytes`, then reads until the reply contains `enough` or the connection ends.
 fn talk(stream: &mut TcpStream, bytes: &[u8], enough: &str) -> String {
-    stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+    stream.set_read_timeout(Some(patient(Duration::from_secs(30)))).unwrap();
     stream.write_all(bytes).unwrap();
     let (mut heard, mut chunk) = (String::new(), [0; 512]);
     while !heard.contains(enough) {

@@ -9,6 +9,7 @@ use std::{
 use ppsw_tests::{
     bench::{Bare, Content, DOMAIN, Load, Sender, Server, Syncs},
     client::{Client, tcp},
+    patient,
     process::signal,
 };
 use rustix::process::Signal;
@@ -35,7 +36,7 @@ fn bare_answers_after_a_majority_has_the_message() {
 
     let deliver = || {
         let stream = tcp(Ipv4Addr::LOCALHOST.into(), bare.addresses()[0]).unwrap();
-        stream.set_read_timeout(Some(SILENCE)).unwrap();
+        stream.set_read_timeout(Some(patient(SILENCE))).unwrap();
         let mut client = Client::over(stream).unwrap();
         client.ehlo().unwrap();
         client.send("a@example.org", &["b@example.org"], b"Subject: x\r\n\r\nx\r\n")

@@ -18,7 +18,7 @@ use ppsw_tests::{
     campus::{Campus, PASSWORD, PATIENCE, PROXY, Setup},
     client::{Client, Reply, tcp},
     golden::{Case, cases, clauses},
-    wait_for,
+    patient, wait_for,
 };
 use serde_json::Value;
 
@@ -32,6 +32,7 @@ const NICE: IpAddr = IpAddr::V4(Ipv4Addr::new(172, 28, 13, 1));
 const SMARTHOST: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(131, 111, 8, 129)), 25);
 
 #[test]
+#[ignore = "needs root, Postfix, Exim, Cyrus and Knot"]
 fn golden_cases_hold_over_real_sockets() {
     let campus = Campus::start_with(&Setup { change: Some(&try_nothing), ..Setup::default() });
     let cases = cases();
@@ -136,7 +137,7 @@ fn hold(case: &Case) -> Heard {
     let is_busy = |error: &io::Error| {
         ["too busy", "Too many connections"].iter().any(|text| error.to_string().contains(text))
     };
-    let max_wait = Instant::now() + PATIENCE;
+    let max_wait = Instant::now() + patient(PATIENCE);
     loop {
         let start = Instant::now();
         match converse(case) {
@@ -229,7 +230,7 @@ fn raise_load() {
         let text = std::fs::read_to_string("/proc/loadavg").unwrap();
         text.split(' ').next().unwrap().parse().unwrap()
     };
-    let max_wait = Instant::now() + PATIENCE;
+    let max_wait = Instant::now() + patient(PATIENCE);
     while load() < 0.2 {
         assert!(Instant::now() < max_wait, "the load average does not rise");
     }

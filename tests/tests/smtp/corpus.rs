@@ -84,6 +84,7 @@ impl Way {
 }
 
 #[test]
+#[ignore = "needs root, Postfix and Cyrus"]
 fn unusual_messages_arrive_unchanged() {
     let shipped = corpus::shipped();
     assert!(

@@ -13,7 +13,7 @@ use ppsw_tests::{
     client::{Connection, tcp},
     cluster::{Cluster, PATIENCE},
     hops::{Postfix, Service, address},
-    wait_for,
+    patient, wait_for,
 };
 
 /// A client without a name in the DNS.
@@ -69,7 +69,7 @@ fn serve(stream: &TcpStream, heard: &Heard) -> std::io::Result<()> {
 /// Tries to send a message. Returns the replies that refuse, and the codes of the others.
 fn session(server: SocketAddr, number: usize) -> Vec<String> {
     let mut connection = Connection::over(tcp(CLIENT, server).unwrap());
-    connection.set_max_wait(PATIENCE).unwrap();
+    connection.set_max_wait(patient(PATIENCE)).unwrap();
     let mut exchange = |text: &str| {
         connection.send(text.as_bytes()).unwrap();
         let mut lines = std::iter::repeat_with(|| connection.line().unwrap());
@@ -95,6 +95,7 @@ fn session(server: SocketAddr, number: usize) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs root and Postfix"]
 fn policy_services_work_as_with_postfix() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let (service, heard) = (listener.local_addr().unwrap(), Heard::default());

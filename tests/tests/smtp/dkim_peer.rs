@@ -174,6 +174,7 @@ async fn result(message: &Message, dns: &PeerRecord, random: &mut StdRng) -> Dki
 }
 
 #[tokio::test]
+#[ignore = "needs OpenSSL and python3-dkim"]
 async fn generated_messages_verify_in_both_directions() {
     let setting = |name, default| env::var(name).map_or(default, |text| text.parse().unwrap());
     let random = &mut StdRng::seed_from_u64(setting("PPSW_DKIM_SEED", 0));

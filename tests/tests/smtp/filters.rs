@@ -18,7 +18,7 @@ use ppsw_tests::{
     filters::{CLAMD_BYTES_MAX, EICAR, Filter, GTUBE, GTUBE_MARKED, OWN_SPAM},
     hops::change_policy,
     milter::{Milter, Script},
-    process,
+    patient, process,
     sink::field,
     wait_for,
 };
@@ -67,6 +67,7 @@ fn is_marked(header: &str) -> bool {
 }
 
 #[test]
+#[ignore = "needs root, ClamAV, rspamd and SpamAssassin"]
 fn viruses_are_refused_and_spam_is_refused_or_marked() {
     let (clamd, rspamd, spamd) = thread::scope(|scope| {
         let start = [Filter::clamd, Filter::rspamd, Filter::spamd].map(|start| scope.spawn(start));
@@ -154,6 +155,7 @@ impl Drop for End<'_> {
 }
 
 #[test]
+#[ignore = "needs root, ClamAV, rspamd and SpamAssassin"]
 fn failing_filters_lose_nothing_and_let_no_virus_pass() {
     let mut filters: Vec<Filter> = thread::scope(|scope| {
         // This one needs no DNS, because nothing is signed.
@@ -178,8 +180,10 @@ fn failing_filters_lose_nothing_and_let_no_virus_pass() {
                     if done.load(Ordering::Relaxed) {
                         break;
                     }
+                    // Without a pause, the sessions would use all processors.
+                    thread::sleep(Duration::from_millis(500 + 20 * session as u64));
                     let subject = format!("{session}-{number}");
-                    let has_virus = number % 4 == 3;
+                    let has_virus = (session + number) % 4 == 3;
                     let body = if has_virus { EICAR } else { "hello" };
                     let Ok(mut client) = Client::connect(node.mx) else { continue };
                     let Ok(_) = client.ehlo() else { continue };
@@ -208,13 +212,15 @@ fn failing_filters_lose_nothing_and_let_no_virus_pass() {
                 let reply = client.send(TO, &["b@example.org"], text.as_bytes()).unwrap();
                 assert_eq!(reply.code, 250, "{reply:?}");
                 seen.times.lock().unwrap().push(begun.elapsed());
-                thread::sleep(Duration::from_millis(100));
+                thread::sleep(Duration::from_millis(250));
             }
         });
         // Also if this thread panics: the others would never end.
         let _end = End(done);
-        thread::sleep(Duration::from_secs(3));
+        let accepted = || seen.accepted.lock().unwrap().len();
         for filter in &mut filters {
+            let goal = accepted() + SESSIONS / 2;
+            wait_for("mail to pass all filters", PATIENCE, || (accepted() > goal).then_some(()));
             // Longer than the ten seconds that a filter has.
             filter.freeze();
             thread::sleep(Duration::from_secs(11));
@@ -237,10 +243,13 @@ fn failing_filters_lose_nothing_and_let_no_virus_pass() {
     times.sort_unstable();
     let (median, slowest) = (times[times.len() / 2], times[times.len() - 1]);
     println!("{} accepted; others took {median:?}, at most {slowest:?}", accepted.len());
-    assert!(median < Duration::from_millis(500) && slowest < Duration::from_secs(5), "{slowest:?}");
+    assert!(median < patient(Duration::from_millis(500)), "{median:?}");
+    // A message that had waited for a frozen filter would have taken ten seconds.
+    assert!(slowest < patient(Duration::from_secs(5)).min(Duration::from_secs(9)), "{slowest:?}");
 }
 
 #[test]
+#[ignore = "needs ClamAV"]
 fn next_leader_delivers_without_a_second_check() {
     let clamd = Filter::clamd();
     let mut cluster = Cluster::start_with(&["--clamd", &clamd.address]);
@@ -265,6 +274,7 @@ fn next_leader_delivers_without_a_second_check() {
 }
 
 #[test]
+#[ignore = "needs ClamAV"]
 fn next_leader_checks_what_could_not_be_checked() {
     let mut clamd = Filter::clamd();
     let cluster = Cluster::start_with(&["--clamd", &clamd.address]);

@@ -13,6 +13,7 @@ use ppsw_tests::{
     filters::Filter,
     hops::{Postfix, Service, address},
     milter::{Milter, Packet, Script},
+    patient,
     sink::{Filed, field},
     wait_for,
 };
@@ -66,7 +67,7 @@ fn session(server: SocketAddr, commands: &[&str]) -> Vec<u16> {
     // The client of the kit would give up after a greeting that refuses.
     let stream = ppsw_tests::client::tcp(CLIENT, server).unwrap();
     let mut connection = ppsw_tests::client::Connection::over(stream);
-    connection.set_max_wait(PATIENCE).unwrap();
+    connection.set_max_wait(patient(PATIENCE)).unwrap();
     let mut exchange = |bytes: &[u8]| {
         connection.send(bytes).unwrap();
         let mut lines = std::iter::repeat_with(|| connection.line().unwrap());
@@ -205,6 +206,7 @@ fn connect(cluster: &Cluster, from: IpAddr) -> Client {
 }
 
 #[test]
+#[ignore = "needs root and Postfix"]
 fn milters_hear_the_same_as_from_postfix() {
     let cluster = Cluster::start_with(&["--nodes", "1"]);
     let milters = [Milter::start(), Milter::start()];
@@ -273,6 +275,7 @@ fn milters_hear_the_same_as_from_postfix() {
 
 /// Uses the settings of docs/guides/spam-and-viruses.md.
 #[test]
+#[ignore = "needs root, OpenDKIM and OpenDMARC"]
 fn opendkim_signs_exact_bytes_and_opendmarc_trusts_our_results() {
     let cluster = Cluster::start_with(&["--nodes", "1"]);
     let (own, keys) = (IpAddr::from([127, 200, 1, 1]), tempfile::tempdir().unwrap());

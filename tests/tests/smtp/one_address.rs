@@ -111,6 +111,7 @@ fn is_signed(message: &[u8]) -> bool {
 }
 
 #[test]
+#[ignore = "needs root and Dovecot"]
 fn starter_policy_serves_everybody_on_any_listener() {
     let site = Site::start();
     site.add_dkim_key();

@@ -56,6 +56,7 @@ fn check(what: &str, sent: &HashMap<String, Vec<u8>>, look: impl Fn() -> HashMap
 }
 
 #[test]
+#[ignore = "needs root, Postfix and Cyrus"]
 fn peers_keep_messages_unchanged() {
     let specimens = [corpus::shipped(), corpus::generated(LARGEST)].concat();
     let (lmtp, smtp) = ("127.10.0.2:3424".parse().unwrap(), "127.10.0.2:3525".parse().unwrap());

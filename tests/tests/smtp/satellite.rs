@@ -46,6 +46,7 @@ fn configure(dir: &Path, submission: SocketAddr) -> PathBuf {
 }
 
 #[test]
+#[ignore = "needs root and Exim"]
 fn webmail_server_names_the_submitter() {
     let cluster = Cluster::start();
     let config = cluster.dir().join("config/tables/addrparams");

@@ -41,6 +41,7 @@ fn expect(text: &str, wanted: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs root, Postfix, Exim, Cyrus and Knot"]
 fn postfix_and_exim_send_through_the_relay() {
     let campus = Campus::start();
     let outside = |to: &str, id: &str| {

@@ -13,8 +13,8 @@ use std::{
 use ppsw_tests::{
     cluster::PATIENCE,
     hops::{address, wait_for_listener},
-    postfix,
-    process::{GroupGuard, Guard, program},
+    postfix::{self, Master, Setup},
+    process::{Guard, program},
     sink::Maildir,
     wait_for,
 };
@@ -97,20 +97,6 @@ const CALLS: [(&str, &str); 52] = [
 const WRONG: [(&str, &str); 4] = [("", PLAIN), ("-t", PLAIN), ("-z|anna", PLAIN), ("-f", PLAIN)];
 const WRONG_CODES: [Option<i32>; 2] = [Some(75), Some(64)];
 
-const SERVICES: &str = "\
-pickup unix n - n 60 1 pickup
-cleanup unix n - n - 0 cleanup
-qmgr unix n - n 300 1 qmgr
-rewrite unix - - n - - trivial-rewrite
-bounce unix - - n - 0 bounce
-defer unix - - n - 0 bounce
-trace unix - - n - 0 bounce
-proxymap unix - - n - - proxymap
-local unix - n n - - local
-smtp unix - - n - - smtp
-postlog unix-dgram n - n - 1 postlogd
-";
-
 /// The result of a call.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Seen {
@@ -121,6 +107,7 @@ struct Seen {
 }
 
 #[test]
+#[ignore = "needs root and Postfix"]
 fn sendmail_does_what_that_of_postfix_does() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
@@ -238,37 +225,22 @@ fn sink(dir: &Path, name: &str, number: u8) -> (Guard, String) {
 }
 
 /// Starts a Postfix that applies the aliases, and relays all mail, including that of its own users.
-fn start_postfix(dir: &Path, hop: &str) -> GroupGuard {
-    let (etc, here) = (dir.join("etc"), dir.display());
-    let common = postfix::prepare(&dir.join("queue"), &dir.join("data"), "NAME");
+fn start_postfix(dir: &Path, hop: &str) -> Master {
+    let here = dir.display();
     let hop = format!("[{}", hop.replace(':', "]:"));
     let settings = format!(
-        "{common}\
-         maillog_file = {here}/mail.log\n\
-         maillog_file_prefixes = {here}\n\
-         myhostname = host.example\n\
+        "myhostname = host.example\n\
          mydestination = host.example\n\
          alias_maps = hash:{here}/aliases\n\
          alias_database = $alias_maps\n\
          local_recipient_maps =\n\
          forward_path =\n\
          allow_min_user = yes\n\
-         inet_protocols = ipv4\n\
          inet_interfaces = 127.0.0.1\n\
          smtp_dns_support_level = disabled\n\
          relayhost = {hop}\n\
          mailbox_transport = smtp:{hop}\n\
          fallback_transport = smtp:{hop}\n"
     );
-    fs::create_dir_all(&etc).unwrap();
-    for (name, text) in [("main.cf", &*settings), ("master.cf", SERVICES)] {
-        let mut file = fs::File::create(etc.join(name)).unwrap();
-        file.write_all(text.as_bytes()).unwrap();
-        // Postfix waits for a file that has just been changed.
-        file.set_modified(std::time::UNIX_EPOCH).unwrap();
-    }
-    let mut command = postfix::master(&etc, |program| Command::new(program));
-    let master = GroupGuard::spawn(&mut command, &dir.join("master.log"));
-    wait_for("Postfix", PATIENCE, || dir.join("queue/public/postlog").exists().then_some(()));
-    master
+    Setup { settings: &settings, environment: "NAME", ..Setup::default() }.start(dir)
 }

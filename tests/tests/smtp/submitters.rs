@@ -98,6 +98,7 @@ type Program = (&'static str, fn(&Way<'_>) -> (bool, String));
 const PROGRAMS: [Program; 3] = [("msmtp", msmtp), ("swaks", swaks), ("smtplib", smtplib)];
 
 #[test]
+#[ignore = "needs msmtp, swaks and Python"]
 fn common_programs_can_submit_mail() {
     let cluster = Cluster::start();
     let node = cluster.node(1);
@@ -141,6 +142,7 @@ fn common_programs_can_submit_mail() {
 }
 
 #[test]
+#[ignore = "needs msmtp and Dovecot"]
 fn passwords_need_not_be_sent() {
     let cluster = Cluster::start_with(&["--nodes", "1"]);
     let hash = Command::new("doveadm").args(["pw", "-s", "SCRAM-SHA-256", "-p", "secret"]).output();

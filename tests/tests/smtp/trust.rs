@@ -193,6 +193,7 @@ fn check(seen: &Seen, signers: &[&str], sealer: Option<&str>, is_rewritten: bool
 }
 
 #[test]
+#[ignore = "needs python3-dkim"]
 fn each_kind_of_sender_is_signed_sealed_and_rewritten_as_documented() {
     let site = Site::start();
     let (vc, foreign, banker) = ("vc@ours.example", "x@example.net", "a@bank.example");

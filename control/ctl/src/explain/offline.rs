@@ -49,7 +49,7 @@ pub(super) async fn steps<'a, I: Stream<Item = Input> + Unpin>(
     let mut dialogue = Dialogue { session, inputs, message: None, is_closed: false };
     dialogue.session.explanations();
     let banner = dialogue.session.connect().await;
-    let first = dialogue.step(String::new(), &banner);
+    let first = dialogue.step(String::new(), [banner]);
     let rest = stream::unfold(dialogue, |mut dialogue| async move {
         dialogue.next().await.map(|step| (step, dialogue))
     });
@@ -61,9 +61,9 @@ impl<I: Stream<Item = Input> + Unpin> Dialogue<'_, I> {
         while !self.is_closed {
             match (self.inputs.next().await?, &mut self.message) {
                 (Input::Line(line), None) => {
-                    let reply = self.session.command(&line).await;
+                    let (reply, last) = self.session.command(&line).await;
                     self.message = (reply.code() == 354).then(Vec::new);
-                    return Some(self.step(line, &reply));
+                    return Some(self.step(line, [reply].into_iter().chain(last)));
                 }
                 (Input::Line(line), Some(_)) if line == "." => return Some(self.end().await),
                 (Input::Line(line), Some(message)) => {
@@ -87,14 +87,16 @@ impl<I: Stream<Item = Input> + Unpin> Dialogue<'_, I> {
 
     async fn end(&mut self) -> SessionStep {
         let bytes = self.message.take().unwrap_or_default();
-        let reply = self.session.content(&Content { bytes, ..Content::default() }).await;
-        self.step(".".to_owned(), &reply)
+        let replies = self.session.content(&Content { bytes, ..Content::default() }).await;
+        self.step(".".to_owned(), replies.each.into_iter().chain([replies.last]))
     }
 
-    fn step(&mut self, command: String, reply: &Reply) -> SessionStep {
+    fn step(&mut self, command: String, replies: impl IntoIterator<Item = Reply>) -> SessionStep {
         let mut bytes = Vec::new();
-        reply.write(&mut bytes);
-        self.is_closed = reply.closes();
+        for reply in replies {
+            reply.write(&mut bytes);
+            self.is_closed = reply.closes();
+        }
         SessionStep {
             command,
             reply: String::from_utf8_lossy(&bytes).lines().map(str::to_owned).collect(),

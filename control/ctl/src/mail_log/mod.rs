@@ -5,10 +5,8 @@ mod text;
 
 use std::{collections::BTreeSet, time::Duration};
 
-use ppsw_control::{
-    state::{REHEARSAL_LEVEL, require_level},
-    unknown_partitions,
-};
+use ppsw_base::levels::REHEARSAL_LEVEL;
+use ppsw_control::{state::require_level, unknown_partitions};
 use ppsw_proto::control::MailLogQuery;
 use ppsw_search::{Collected, End, Event, MessageHistory};
 use serde_json::{Value, json};

@@ -160,7 +160,7 @@ impl Sides<'_> {
         let own = || recipient.targets().iter().filter(|target| target.copy.is_none());
         let was_dropped = self.logged.handling == Handling::Discarded
             || (!ends.is_empty() && ends.iter().all(|(_, end)| **end == End::Discarded));
-        match (&recipient.fate, self.logged.handling, &self.outcome.held) {
+        match (&recipient.fate, self.logged.handling, &recipient.held) {
             (Fate::Refused(..), ..) => return by_rule(Kind::Refused),
             _ if was_dropped && own().all(is_discarded) => return None,
             // Exim also lists the recipients that it has discarded.
@@ -287,7 +287,7 @@ fn was(logged: &Accepted, ends: &[(Option<&str>, &End)], kind: Kind) -> String {
 pub(super) fn now(recipient: &Recipient, outcome: &Outcome) -> String {
     let targets =
         recipient.targets().iter().chain(outcome.added.iter().flat_map(Recipient::targets));
-    match (&recipient.fate, &outcome.held) {
+    match (&recipient.fate, &recipient.held) {
         (Fate::Refused(_, reply), _) if reply.code() >= 500 => {
             format!("rejected: {}", reply.summary())
         }

@@ -26,7 +26,7 @@ use std::{
     thread,
 };
 
-use ppsw_control::sync::MutexExt as _;
+use ppsw_base::MutexExt as _;
 use ppsw_policy::{
     Configuration,
     offline::{Simulator, Zone},

@@ -2,6 +2,7 @@
 
 use std::{cmp::Reverse, collections::BTreeMap, fmt::Write as _, path::PathBuf};
 
+use ppsw_base::units::counted;
 use ppsw_mail::message::clean;
 use ppsw_policy::offline::Fact;
 use serde_json::{Value, json};
@@ -12,7 +13,6 @@ use super::{
     judge::Judgement,
     record::Place,
 };
-use crate::plural::counted;
 
 /// Causes that are told apart. The changes of further ones are only counted by their kinds.
 const CAUSES_MAX: usize = 500;

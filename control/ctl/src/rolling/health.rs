@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use ppsw_base::units::counted;
 use ppsw_control::state::{Layout, Survival};
 use ppsw_proto::control::{GroupReport, GroupStatus, NodeStatus, StatusReply};
 use ppsw_spool::limits::LEARNER_LAG_MAX;
@@ -74,7 +75,7 @@ fn problem_of_group(group: &GroupStatus, status: &StatusReply) -> Option<String>
     let last = |node: u64| replica(node).and_then(|replica| replica.last_index).unwrap_or(0);
     let behind = |node: u64| last(group.leader).saturating_sub(last(node));
     let late = group.voters.iter().find(|node| behind(**node) > LEARNER_LAG_MAX)?;
-    Some(format!("node {late} lacks {} of {name}", crate::plural::counted(behind(*late), "entry")))
+    Some(format!("node {late} lacks {} of {name}", counted(behind(*late), "entry")))
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Draws the screen of `top`, and keeps its sort order and scroll position.
 
+use ppsw_base::units::counted;
 use ppsw_proto::control::{DomainSummary, GroupStatus, NodeStatus};
 use ratatui::{
     Frame,
@@ -11,7 +12,6 @@ use ratatui::{
 };
 
 use super::snapshot::View;
-use crate::plural::counted;
 
 /// Maximum rows for nodes and for groups; the queue gets the rest of the screen.
 const ROWS_MAX: usize = 12;
@@ -270,10 +270,10 @@ fn framed(table: Table<'_>, title: String) -> Table<'_> {
 mod tests {
     use std::time::Duration;
 
+    use ppsw_base::{Clock as _, SystemClock};
     use ppsw_proto::control::{
         BusySender, BusySenders, Member, NodeReport, QueueSummary, StatusReply, Totals,
     };
-    use ppsw_spool::env::{Clock as _, SystemClock};
     use ratatui::{Terminal, backend::TestBackend};
 
     use super::{

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, fmt::Write as _, time::Instant};
 
+use ppsw_base::units::counted;
 use ppsw_control::unknown_partitions;
 use ppsw_proto::control::{
     BusySender, BusySenders, GroupStatus, NodeStatus, QueueSummary, StatusReply, Totals,
@@ -11,7 +12,6 @@ use serde_json::{Value, json};
 use crate::{
     age::{rfc3339, span},
     names,
-    plural::counted,
 };
 
 /// Senders of each kind to show.

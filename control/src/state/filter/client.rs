@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
-use ppsw_spool::queue::Origin;
+use ppsw_base::Origin;
 
 use super::Pattern;
 

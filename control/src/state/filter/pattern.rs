@@ -1,17 +1,16 @@
 //! Patterns for addresses, domains and hosts.
 
-use ppsw_mail::AddrSpec;
-
-use crate::state::canonical;
+use ppsw_base::Glob;
+use ppsw_mail::{AddrSpec, canonical};
 
 /// A pattern with `*` for any characters. Upper and lower case, and both forms of an international domain, are equal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pattern {
     text: String,
-    /// The parts between the stars, in lower case. A part of a name such as `*bücher*` has no canonical form.
-    given: Vec<String>,
-    /// The parts between the stars, in the form of [`comparable`].
-    parts: Vec<String>,
+    /// The pattern in lower case. A part of a name such as `*bücher*` has no canonical form.
+    given: Glob,
+    /// The pattern in the form of [`comparable`].
+    comparable: Glob,
 }
 
 impl Pattern {
@@ -21,9 +20,8 @@ impl Pattern {
     pub fn new(text: &str) -> Self {
         // `<>` is the usual notation for the null sender.
         let address = if text == "<>" { "" } else { text };
-        let between = |text: &str| text.split('*').map(str::to_owned).collect();
-        let (given, parts) = (between(&address.to_lowercase()), between(&comparable(address)));
-        Self { text: text.to_owned(), given, parts }
+        let given = Glob::new(&address.to_lowercase());
+        Self { text: text.to_owned(), given, comparable: Glob::new(&comparable(address)) }
     }
 
     /// Returns the text of the pattern, for [`Pattern::new`]. Older versions can read it too.
@@ -35,22 +33,9 @@ impl Pattern {
     /// Whether the pattern matches the whole text.
     #[must_use]
     pub fn matches(&self, text: &str) -> bool {
-        fits(&self.parts, &comparable(text))
-            || (!text.is_ascii() && fits(&self.given, &text.to_lowercase()))
+        self.comparable.matches(&comparable(text))
+            || (!text.is_ascii() && self.given.matches(&text.to_lowercase()))
     }
-}
-
-fn fits(parts: &[String], text: &str) -> bool {
-    let Some((first, rest)) = parts.split_first() else { return true };
-    let Some((last, middle)) = rest.split_last() else { return text == *first };
-    let Some(mut left) = text.strip_prefix(first.as_str()) else { return false };
-    for part in middle {
-        match left.find(part.as_str()) {
-            Some(at) => left = &left[at + part.len()..],
-            None => return false,
-        }
-    }
-    left.ends_with(last.as_str())
 }
 
 /// Returns the same text for all spellings of an address, domain, host or pattern.

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use ppsw_base::NodeId;
 use ppsw_proto::control as pb;
-use ppsw_spool::NodeId;
 
 use super::names;
 use crate::state::unknown::node_names;

@@ -11,8 +11,8 @@ use std::{
     fmt,
 };
 
+use ppsw_base::NodeId;
 use ppsw_proto::control as pb;
-use ppsw_spool::NodeId;
 
 pub(super) use self::quorums::voter_sets;
 use self::{members::Members, quorums::Quorums};

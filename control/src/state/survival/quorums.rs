@@ -1,7 +1,7 @@
 //! The sets of voters with which one group can work.
 
+use ppsw_base::NodeId;
 use ppsw_proto::control as pb;
-use ppsw_spool::NodeId;
 
 use super::members::Members;
 

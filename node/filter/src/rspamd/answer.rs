@@ -28,7 +28,7 @@ const REMOVALS_MAX: usize = 1_000;
 
 /// The members that are read even if others are beyond the limits of the parser.
 #[derive(Deserialize)]
-struct Essence {
+struct MinimalReply {
     action: String,
     #[serde(default)]
     score: Value,
@@ -45,18 +45,18 @@ struct Answer<'a> {
 pub(crate) fn read(body: &[u8], name: &str, header: &[u8]) -> Result<FilterResult, Failure> {
     // The answer quotes the message, which may be in any character set.
     let text = String::from_utf8_lossy(body);
-    let essence = serde_json::from_str::<Essence>(&text).ok();
-    let essence = essence.filter(|essence| !essence.action.is_empty());
-    let essence = essence.ok_or_else(|| Failure::answer(body))?;
+    let minimal = serde_json::from_str::<MinimalReply>(&text).ok();
+    let minimal = minimal.filter(|minimal| !minimal.action.is_empty());
+    let minimal = minimal.ok_or_else(|| Failure::answer(body))?;
     let json = serde_json::from_str(&text).unwrap_or_else(|error| {
         tracing::warn!(filter = name, "only the action and the score can be read: {error}");
         Value::Null
     });
-    Ok(Answer { name, header, json }.filter_result(&essence))
+    Ok(Answer { name, header, json }.filter_result(&minimal))
 }
 
 impl Answer<'_> {
-    fn filter_result(&self, Essence { action, score }: &Essence) -> FilterResult {
+    fn filter_result(&self, MinimalReply { action, score }: &MinimalReply) -> FilterResult {
         let points = number(score);
         let score = points.and_then(hundredths);
         let points = points.map_or_else(String::new, |points| format!(", {points} points"));
@@ -115,12 +115,14 @@ impl Answer<'_> {
         names.collect::<Vec<_>>().join(" ")
     }
 
-    /// Returns the fields to remove. Numbers count from 1, negative ones from the end, and 0 means all.
+    /// Returns the fields to remove. Numbers count from 1, negative ones from the end, and 0 means
+    /// all.
     fn removals(&self) -> Vec<Edit> {
         let mut edits = Vec::new();
         for (name, numbers) in self.fields("remove_headers") {
             let numbers: Option<Vec<i64>> = items(numbers).iter().map(Value::as_i64).collect();
-            // If in doubt, all is the safe choice: the fields are removed because they may be forged.
+            // If in doubt, all is the safe choice: the fields are removed because they may be
+            // forged.
             let is_usable = |numbers: &Vec<i64>| {
                 !numbers.contains(&0) && edits.len() + numbers.len() <= REMOVALS_MAX
             };

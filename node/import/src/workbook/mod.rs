@@ -1,4 +1,5 @@
-//! Reads the cells of an Excel workbook (Office Open XML, ECMA-376). Formulas are not run: their last results are used.
+//! Reads the cells of an Excel workbook (Office Open XML, ECMA-376). Formulas are not run: their
+//! last results are used.
 
 pub(crate) mod xml;
 pub(crate) mod zip;
@@ -11,7 +12,7 @@ use jiff::{
 };
 
 use self::{
-    xml::{Attributes, Event, events, unescaped},
+    xml::{Attributes, Event, Reader},
     zip::Archive,
 };
 use crate::{
@@ -20,7 +21,8 @@ use crate::{
     report::{Outcome, Report, quoted},
 };
 
-/// Returns the rows of the first visible sheet that has addresses, and reports the other sheets that have some.
+/// Returns the rows of the first visible sheet that has addresses, and reports the other sheets
+/// that have some.
 pub(crate) fn read(
     file: &[u8],
     rows_max: usize,
@@ -35,18 +37,19 @@ pub(crate) fn read(
             () => "a ZIP archive without a workbook",
         }));
     };
-    let paths = paths(&archive.text("xl/_rels/workbook.xml.rels")?.unwrap_or_default());
-    let is_1904 = elements(&index, "workbookPr").any(|settings| settings.is_set("date1904"));
+    let paths = paths(&archive.text("xl/_rels/workbook.xml.rels")?.unwrap_or_default())?;
+    let is_1904 = Reader::new(&index).find("workbookPr")?.is_some_and(|it| it.is_set("date1904"));
     let mut book = Workbook {
         strings: strings(&archive.text("xl/sharedStrings.xml")?.unwrap_or_default())?,
-        date_styles: date_styles(&archive.text("xl/styles.xml")?.unwrap_or_default()),
+        date_styles: date_styles(&archive.text("xl/styles.xml")?.unwrap_or_default())?,
         epoch: if is_1904 { date(1904, 1, 1) } else { date(1899, 12, 30) },
         cells: 0,
         rows_max,
         archive,
     };
     let mut chosen: Option<(Vec<Row>, bool)> = None;
-    for sheet in elements(&index, "sheet") {
+    let mut sheets = Reader::new(&index);
+    while let Some(sheet) = sheets.find("sheet")? {
         let path = sheet.get("id").and_then(|id| paths.get(&id));
         let content = path.map(|path| book.archive.text(path)).transpose()?.flatten();
         let name = quoted(&sheet.get("name").unwrap_or_default());
@@ -75,21 +78,16 @@ pub(crate) fn read(
     chosen.map(|(rows, _)| rows).ok_or(Unreadable::Damaged("it has no visible sheet"))
 }
 
-fn elements<'a>(document: &'a str, wanted: &'a str) -> impl Iterator<Item = Attributes<'a>> {
-    events(document).filter_map(move |event| match event {
-        Event::Start(name, attributes) if name == wanted => Some(attributes),
-        _ => None,
-    })
-}
-
 /// Returns the paths of the workbook's parts by their ids.
-fn paths(relationships: &str) -> HashMap<String, String> {
-    let path = |relationship: Attributes<'_>| {
-        let target = relationship.get("Target")?;
+fn paths(relationships: &str) -> Result<HashMap<String, String>, Unreadable> {
+    let mut paths = HashMap::new();
+    let mut reader = Reader::new(relationships);
+    while let Some(relationship) = reader.find("Relationship")? {
+        let Some(target) = relationship.get("Target") else { continue };
         let path = target.strip_prefix('/').map_or_else(|| format!("xl/{target}"), str::to_owned);
-        Some((relationship.get("Id")?, path))
-    };
-    elements(relationships, "Relationship").filter_map(path).collect()
+        paths.extend(relationship.get("Id").map(|id| (id, path)));
+    }
+    Ok(paths)
 }
 
 /// Collects the value of a cell or a shared string, which may consist of several runs.
@@ -102,14 +100,13 @@ struct Value {
 }
 
 impl Value {
-    fn add(&mut self, event: Event<'_>) {
+    fn add(&mut self, event: Event<'_, '_>) {
         match event {
             Event::Start("t" | "v", _) => self.is_open = !self.is_phonetic,
             Event::End("t" | "v") => self.is_open = false,
             Event::Start("rPh", _) => self.is_phonetic = true,
             Event::End("rPh") => self.is_phonetic = false,
-            Event::Text(text) if self.is_open => self.text.push_str(&unescaped(text)),
-            Event::Literal(text) if self.is_open => self.text.push_str(text),
+            Event::Text(text) if self.is_open => self.text.push_str(&text),
             _ => {}
         }
     }
@@ -123,8 +120,10 @@ impl Value {
 
 /// Reads the texts to which cells refer by number.
 fn strings(document: &str) -> Result<Vec<String>, Unreadable> {
-    let (mut all, mut value) = (Vec::new(), Value::default());
-    for event in events(document) {
+    let mut all = Vec::new();
+    let mut value = Value::default();
+    let mut reader = Reader::new(document);
+    while let Some(event) = reader.read()? {
         match event {
             Event::End("si") if all.len() == CELLS_MAX => return Err(Unreadable::Cells(CELLS_MAX)),
             Event::End("si") => all.push(value.take()),
@@ -135,23 +134,26 @@ fn strings(document: &str) -> Result<Vec<String>, Unreadable> {
 }
 
 /// Returns for each style whether it shows numbers as dates.
-fn date_styles(document: &str) -> Vec<bool> {
-    let format = |format: Attributes<'_>| {
-        let code = format.get("formatCode")?.to_lowercase();
-        Some((
-            format.number("numFmtId")?,
-            code.contains("yy") || code.contains("mmm") || code.contains("dd"),
-        ))
-    };
-    let own: HashMap<usize, bool> = elements(document, "numFmt").filter_map(format).collect();
-    let styles = events(document).skip_while(|event| !matches!(event, Event::Start("cellXfs", _)));
-    let styles = styles.take_while(|event| *event != Event::End("cellXfs"));
+fn date_styles(document: &str) -> Result<Vec<bool>, Unreadable> {
+    let mut own = HashMap::new();
+    let mut reader = Reader::new(document);
+    while let Some(format) = reader.find("numFmt")? {
+        let code = format.get("formatCode").map(|code| code.to_lowercase());
+        let is_date = code.map(|code| ["yy", "mmm", "dd"].iter().any(|part| code.contains(part)));
+        own.extend(format.number("numFmtId").zip(is_date));
+    }
     let is_date = |id: usize| own.get(&id).copied().unwrap_or(matches!(id, 14..=17 | 22));
-    let style = |event| match event {
-        Event::Start("xf", style) => Some(style.number("numFmtId").is_some_and(is_date)),
-        _ => None,
-    };
-    styles.filter_map(style).collect()
+    let mut styles = Vec::new();
+    let mut reader = Reader::new(document);
+    reader.find("cellXfs")?;
+    while let Some(event) = reader.read()? {
+        match event {
+            Event::Start("xf", style) => styles.push(style.number("numFmtId").is_some_and(is_date)),
+            Event::End("cellXfs") => break,
+            _ => {}
+        }
+    }
+    Ok(styles)
 }
 
 struct Workbook<'a> {
@@ -168,17 +170,24 @@ struct Workbook<'a> {
 impl Workbook<'_> {
     /// Reads a sheet. Also returns whether it hides rows with content.
     fn rows(&mut self, sheet: &str) -> Result<(Vec<Row>, bool), Unreadable> {
-        let (mut rows, mut row, mut value) = (Vec::new(), Row::default(), Value::default());
-        let (mut cell, mut next_column) = (None, 0);
-        let (mut is_hidden, mut hides_rows, mut is_open) = (false, false, false);
-        for event in events(sheet) {
+        let mut rows = Vec::new();
+        let mut row = Row::default();
+        let mut value = Value::default();
+        let mut cell = None;
+        let mut next_column = 0;
+        let mut is_hidden = false;
+        let mut hides_rows = false;
+        let mut is_open = false;
+        let mut reader = Reader::new(sheet);
+        while let Some(event) = reader.read()? {
             match event {
                 Event::Start("sheetData", _) => is_open = true,
                 Event::End("sheetData") => is_open = false,
                 Event::Start("row", attributes) => {
                     row.number =
                         attributes.number("r").unwrap_or_else(|| row.number.saturating_add(1));
-                    (is_hidden, next_column) = (attributes.is_set("hidden"), 0);
+                    is_hidden = attributes.is_set("hidden");
+                    next_column = 0;
                 }
                 Event::End("row") if !row.cells.is_empty() => {
                     if rows.len() == self.rows_max {

@@ -1,80 +1,72 @@
-//! Unpacks the files of a ZIP archive, within one budget for all of them.
+//! Unpacks the files of a ZIP archive with `zip`, within one budget for all of them.
 
-use std::{collections::HashMap, io::Read as _};
+use std::{
+    cell::Cell,
+    collections::HashMap,
+    io::{self, Cursor, Read, Seek, SeekFrom},
+    rc::Rc,
+};
 
-use flate2::{Crc, read::DeflateDecoder};
+use zip::{
+    ZipArchive,
+    read::{ArchiveOffset, Config},
+};
 
 use crate::error::Unreadable;
 
 /// Unpacked content of a workbook. A small archive can claim, or really contain, gigabytes.
 const UNPACKED_MIB_MAX: usize = 64;
 
-const TRUNCATED: Unreadable = Unreadable::Damaged("it is incomplete");
+/// Bytes that may be read to list the files. The library needs many times as much memory for them,
+/// and starts again for each false end record.
+const DIRECTORY_BYTES_MAX: usize = 2 << 20;
 
 pub(crate) struct Archive<'a> {
-    file: &'a [u8],
-    /// The headers in the central directory, by the name of their file in lower case.
-    headers: HashMap<String, &'a [u8]>,
+    files: ZipArchive<Metered<'a>>,
+    /// The indexes of the files, by their names in lower case.
+    indexes: HashMap<String, usize>,
     /// Bytes that may still be unpacked.
     budget: usize,
 }
 
-/// Reads a little-endian number.
-fn number(bytes: &[u8], at: usize, length: usize) -> Result<usize, Unreadable> {
-    let bytes = bytes.get(at..at + length).ok_or(TRUNCATED)?;
-    Ok(bytes.iter().rev().fold(0, |number, byte| (number << 8) | usize::from(*byte)))
-}
-
 impl<'a> Archive<'a> {
     pub(crate) fn open(file: &'a [u8]) -> Result<Self, Unreadable> {
-        let end = file.windows(4).rposition(|mark| mark == b"PK\x05\x06").ok_or(TRUNCATED)?;
-        let mut rest = file.get(number(file, end + 16, 4)?..).ok_or(TRUNCATED)?;
-        let mut headers = HashMap::new();
-        for _ in 0..number(file, end + 10, 2)? {
-            if !rest.starts_with(b"PK\x01\x02") {
-                return Err(TRUNCATED);
-            }
-            let name = rest.get(46..46 + number(rest, 28, 2)?).ok_or(TRUNCATED)?;
-            headers.insert(String::from_utf8_lossy(name).replace('\\', "/").to_lowercase(), rest);
-            let length = 46 + name.len() + number(rest, 30, 2)? + number(rest, 32, 2)?;
-            rest = rest.get(length..).ok_or(TRUNCATED)?;
-        }
-        Ok(Self { file, headers, budget: UNPACKED_MIB_MAX << 20 })
+        let left = Rc::new(Cell::new(DIRECTORY_BYTES_MAX));
+        let metered = Metered { file: Cursor::new(file), left: Rc::clone(&left) };
+        let config = Config { archive_offset: ArchiveOffset::Known(0) };
+        let files = ZipArchive::with_config(config, metered).map_err(|_| match left.get() {
+            0 => Unreadable::Damaged("its list of parts is too long"),
+            _ => Unreadable::Damaged("it is incomplete"),
+        })?;
+        left.set(usize::MAX);
+        let names = files.file_names_raw().map(String::from_utf8_lossy);
+        let indexes = names.map(|name| name.replace('\\', "/").to_lowercase()).zip(0..).collect();
+        Ok(Self { files, indexes, budget: UNPACKED_MIB_MAX << 20 })
     }
 
     /// Returns the name of some file that ends like this.
     pub(crate) fn find(&self, ending: &str) -> Option<String> {
-        self.headers.keys().filter(|name| name.ends_with(ending)).min().cloned()
+        self.indexes.keys().filter(|name| name.ends_with(ending)).min().cloned()
     }
 
     pub(crate) fn has(&self, name: &str) -> bool {
-        self.headers.contains_key(name)
+        self.indexes.contains_key(name)
     }
 
-    /// Unpacks a text file. `None`: the archive does not have it.
+    /// Unpacks a text file. Returns `None` if the archive does not have it.
     pub(crate) fn text(&mut self, name: &str) -> Result<Option<String>, Unreadable> {
-        let Some(header) = self.headers.get(&name.to_lowercase()).copied() else { return Ok(None) };
-        let local = self.file.get(number(header, 42, 4)?..).ok_or(TRUNCATED)?;
-        let start = 30 + number(local, 26, 2)? + number(local, 28, 2)?;
-        let packed = local.get(start..start + number(header, 20, 4)?).ok_or(TRUNCATED)?;
-        let size = number(header, 24, 4)?;
+        let Some(&index) = self.indexes.get(&name.to_lowercase()) else { return Ok(None) };
+        let unusual = |_| Unreadable::Damaged("it is packed in an unusual way");
+        let entry = self.files.by_index_data(index).map_err(unusual)?;
+        let size = entry.size();
         // Packed bytes count too, because many names can point to the same ones.
-        self.spend(size.max(packed.len()))?;
+        let cost = size.max(entry.compressed_size());
+        self.spend(usize::try_from(cost).unwrap_or(usize::MAX))?;
         let mut content = Vec::new();
-        match number(header, 10, 2)? {
-            0 => content.extend_from_slice(packed),
-            8 => {
-                let mut unpacked = DeflateDecoder::new(packed).take(size as u64 + 1);
-                unpacked
-                    .read_to_end(&mut content)
-                    .map_err(|_| Unreadable::Damaged("it cannot be unpacked"))?;
-            }
-            _ => return Err(Unreadable::Damaged("it is packed in an unusual way")),
-        }
-        let mut crc = Crc::new();
-        crc.update(&content);
-        if content.len() != size || crc.sum() as usize != number(header, 16, 4)? {
-            return Err(Unreadable::Damaged("a checksum is wrong"));
+        // The library stops after the claimed size, and verifies the checksum.
+        let unpacked = self.files.by_index(index).map_err(unusual)?.read_to_end(&mut content);
+        if unpacked.is_err() || content.len() as u64 != size {
+            return Err(Unreadable::Damaged("it cannot be unpacked"));
         }
         String::from_utf8(content)
             .map(Some)
@@ -86,5 +78,25 @@ impl<'a> Archive<'a> {
         self.budget =
             self.budget.checked_sub(bytes).ok_or(Unreadable::Unpacked(UNPACKED_MIB_MAX))?;
         Ok(())
+    }
+}
+
+/// A file that ends when a number of bytes have been read, from whichever positions.
+struct Metered<'a> {
+    file: Cursor<&'a [u8]>,
+    left: Rc<Cell<usize>>,
+}
+
+impl Read for Metered<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.file.by_ref().take(self.left.get() as u64).read(buffer)?;
+        self.left.update(|left| left - count);
+        Ok(count)
+    }
+}
+
+impl Seek for Metered<'_> {
+    fn seek(&mut self, position: SeekFrom) -> io::Result<u64> {
+        self.file.seek(position)
     }
 }

@@ -7,10 +7,7 @@
 use std::fmt::Write;
 
 use bytes::Bytes;
-use ppsw_spool::{
-    env::UnixMs,
-    queue::{Envelope, MessageId},
-};
+use ppsw_base::{Envelope, MessageId, UnixMs};
 
 use super::{
     HeaderBuilder, OwnMessage, Status, field_values, header_and_body, plain, rfc5322_date,

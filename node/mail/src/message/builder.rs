@@ -4,10 +4,7 @@
 use std::borrow::Cow;
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use ppsw_spool::{
-    env::UnixMs,
-    queue::{Envelope, MessageId, Origin, Provenance, Recipient},
-};
+use ppsw_base::{Envelope, MessageId, Origin, Provenance, Recipient, UnixMs};
 
 use super::rfc5322_date;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jiff::{Timestamp, tz::TimeZone};
-use ppsw_spool::env::UnixMs;
+use ppsw_base::{UnixMs, units};
 
 /// `2026-11-23T20:00:00.123Z` (RFC 3339).
 #[must_use]
@@ -72,29 +72,15 @@ fn timestamp(time: UnixMs) -> Option<Timestamp> {
     i64::try_from(time.0).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok())
 }
 
-/// Parses a time in the format of Exim's settings, `1w2d3h4m5s`: one or more parts in any order.
+/// Parses a time as Exim writes it: `1h30m`, `5d`, `0s`. Other units are refused, because older
+/// nodes could not load them, and `1M` would be a month.
 pub fn parse_exim_time(text: &str) -> Option<Duration> {
-    let mut total = 0_u64;
-    let mut rest = text;
-    if rest.is_empty() {
+    const UNITS: [char; 5] = ['s', 'm', 'h', 'd', 'w'];
+    let is_number = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
+    if !text.strip_suffix(UNITS)?.split(UNITS).all(is_number) {
         return None;
     }
-    while !rest.is_empty() {
-        let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
-        let number: u64 = rest.get(..digits)?.parse().ok()?;
-        let unit = rest.as_bytes().get(digits)?;
-        let seconds = match unit {
-            b'w' => 7 * 86_400,
-            b'd' => 86_400,
-            b'h' => 3_600,
-            b'm' => 60,
-            b's' => 1,
-            _ => return None,
-        };
-        total = total.checked_add(number.checked_mul(seconds)?)?;
-        rest = rest.get(digits + 1..)?;
-    }
-    Some(Duration::from_secs(total))
+    units::parse_duration(text).ok()
 }
 
 /// Formats a time as Exim does in its logs and settings: `2h15m`, `0s`.

@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use ppsw_spool::queue::MessageId;
+use ppsw_base::MessageId;
 
 use super::{
     authors::Authors,

@@ -4,10 +4,7 @@
 use std::borrow::Cow;
 
 use jiff::{Timestamp, fmt::rfc2822, tz::TimeZone};
-use ppsw_spool::{
-    env::UnixMs,
-    queue::{MessageId, Origin},
-};
+use ppsw_base::{MessageId, Origin, UnixMs};
 
 use super::builder::HeaderBuilder;
 

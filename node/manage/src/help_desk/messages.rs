@@ -1,7 +1,7 @@
 //! Finds messages for the help desk, shows their paths, and retries or releases them.
 
 use axum::{
-    extract::{Path, RawQuery, State},
+    extract::{Path, State},
     response::{IntoResponse as _, Redirect, Response},
 };
 use jiff::{civil::DateTime, tz::TimeZone};
@@ -14,7 +14,7 @@ use super::member::Member;
 use crate::{
     entry::Problem,
     error::PageError,
-    form::{Form, Posted},
+    form::{Form, Posted, UrlQuery},
     pages::{
         self,
         help_desk::Results,
@@ -34,10 +34,9 @@ const FIELD_BYTES_MAX: usize = 1_000;
 pub(crate) async fn search(
     State(site): State<Site>,
     SignedIn(user): SignedIn,
-    RawQuery(query): RawQuery,
+    UrlQuery(form): UrlQuery,
 ) -> Result<Response, PageError> {
     let member = Member::of(&site, &user)?;
-    let form = Form::parse(query.unwrap_or_default().as_bytes());
     let page = |problems: &[Problem], results| {
         pages::help_desk::search(&member.visitor(), &form, problems, results)
     };
@@ -162,7 +161,7 @@ pub(crate) async fn page(
     State(site): State<Site>,
     SignedIn(user): SignedIn,
     Path(id): Path<String>,
-    RawQuery(query): RawQuery,
+    UrlQuery(query): UrlQuery,
 ) -> Result<Response, PageError> {
     let member = Member::of(&site, &user)?;
     if !is_queue_id(&id) {
@@ -175,7 +174,7 @@ pub(crate) async fn page(
         Mail::Refused(_) => None,
     });
     let history = history.ok_or(PageError::NoPage)?;
-    let is_done = Form::parse(query.unwrap_or_default().as_bytes()).has("done");
+    let is_done = query.has("done");
     Ok(pages::help_desk::message(&member.visitor(), &history, is_done, found.is_complete))
 }
 

@@ -1,10 +1,11 @@
 //! Shows a user to the help desk, which can lock them and undo what a thief may have set up.
 
 use axum::{
-    extract::{RawQuery, State},
+    extract::State,
     response::{IntoResponse as _, Redirect, Response},
 };
-use ppsw_control::{Pattern, limits::REASON_BYTES_MAX, state::canonical_user};
+use ppsw_control::{Pattern, limits::REASON_BYTES_MAX};
+use ppsw_mail::canonical_user;
 use ppsw_policy::{
     accounts::{Account, Record},
     files::control,
@@ -14,7 +15,7 @@ use super::member::Member;
 use crate::{
     entry::Problem,
     error::PageError,
-    form::{Form, Posted},
+    form::{Form, Posted, UrlQuery},
     me::forwarding::notices,
     pages::{self, users::Known},
     records,
@@ -51,10 +52,10 @@ impl Named {
 pub(crate) async fn page(
     State(site): State<Site>,
     SignedIn(user): SignedIn,
-    RawQuery(query): RawQuery,
+    UrlQuery(query): UrlQuery,
 ) -> Result<Response, PageError> {
     let member = Member::of(&site, &user)?;
-    Ok(show(&member, &Form::parse(query.unwrap_or_default().as_bytes()), &[]).await)
+    Ok(show(&member, &query, &[]).await)
 }
 
 async fn show(member: &Member<'_>, form: &Form, problems: &[Problem]) -> Response {

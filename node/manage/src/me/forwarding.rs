@@ -1,9 +1,6 @@
 //! Changes where a user's mail goes.
 
-use axum::{
-    extract::{RawQuery, State},
-    response::Response,
-};
+use axum::{extract::State, response::Response};
 use ppsw_mail::AddrSpec;
 use ppsw_policy::{
     AddressPlace,
@@ -17,7 +14,7 @@ use super::{
 use crate::{
     entry::{Problem, one_address},
     error::PageError,
-    form::{Form, Posted},
+    form::{Posted, UrlQuery},
     pages,
     random::random,
     services::Notice,
@@ -140,10 +137,9 @@ fn requested(me: &Me<'_>, link: &str) -> Result<Forwarding, PageError> {
 pub(crate) async fn ask(
     State(site): State<Site>,
     SignedIn(user): SignedIn,
-    RawQuery(query): RawQuery,
+    UrlQuery(query): UrlQuery,
 ) -> Result<Response, PageError> {
     let me = Me::of(&site, &user, &[UserPage::Forwarding]).await?;
-    let query = Form::parse(query.unwrap_or_default().as_bytes());
     let link = query.get("link");
     Ok(pages::settings::confirm(&me.frame(), &requested(&me, link)?, link))
 }

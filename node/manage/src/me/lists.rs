@@ -1,7 +1,7 @@
 //! The lists of which a user is a member.
 
 use axum::{
-    extract::{RawQuery, State},
+    extract::State,
     response::{IntoResponse as _, Redirect, Response},
 };
 use ppsw_lists::{List, Settings};
@@ -12,7 +12,7 @@ use super::visit::Me;
 use crate::{
     document::key,
     error::PageError,
-    form::{Form, Posted},
+    form::{Posted, UrlQuery},
     members::set_member,
     pages::{self, me::Membership},
     services::Actor,
@@ -24,7 +24,7 @@ use crate::{
 pub(crate) async fn page(
     State(site): State<Site>,
     SignedIn(user): SignedIn,
-    RawQuery(query): RawQuery,
+    UrlQuery(query): UrlQuery,
 ) -> Result<Response, PageError> {
     let me = Me::of(&site, &user, &[UserPage::Lists]).await?;
     let (tables, domain) = (me.configuration.tables(), list_domain(&site));
@@ -42,7 +42,7 @@ pub(crate) async fn page(
         }
     }
     all.sort_by_key(|membership| membership.list.name);
-    let has_left = Form::parse(query.unwrap_or_default().as_bytes()).has("left");
+    let has_left = query.has("left");
     Ok(pages::me::lists(&me.frame(), &all, has_left))
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use axum::{
-    extract::{RawQuery, State},
+    extract::State,
     response::{IntoResponse as _, Redirect, Response},
 };
 use futures::future::join_all;
@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     error::PageError,
-    form::{Form, Posted},
+    form::{Posted, UrlQuery},
     pages::{self, me::MailPage, outcome::Row},
     search::{self, WEEK_MS},
     session::SignedIn,
@@ -43,10 +43,9 @@ const HEAD_BYTES: usize = 32 << 10;
 pub(crate) async fn page(
     State(site): State<Site>,
     SignedIn(user): SignedIn,
-    RawQuery(query): RawQuery,
+    UrlQuery(query): UrlQuery,
 ) -> Result<Response, PageError> {
     let me = Me::of(&site, &user, &[UserPage::Mail]).await?;
-    let query = Form::parse(query.unwrap_or_default().as_bytes());
     me.count("search", &SEARCHES).await?;
     let Ok(_turn) = timeout(TURN_TIME, site.user_searches().acquire()).await else {
         return Err(PageError::Unavailable(

@@ -60,6 +60,8 @@ fn sent(events: Vec<Event>) -> Option<Row> {
 }
 
 fn received(mut events: Vec<Event>, party: &Party, forwarding: Option<&str>) -> Option<Row> {
+    // Nodes answer in any order, but the page should always show the same address.
+    events.sort();
     let own = |event: &Event| event.all_addresses().find(|address| party.owns(address)).cloned();
     let address = events.iter().find_map(own)?;
     let is_attempt =
@@ -107,5 +109,23 @@ fn row(history: &MessageHistory) -> Row {
         id: history.id.clone(),
         sender: history.sender.clone(),
         ..Row::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn address_does_not_depend_on_the_order_of_events() {
+        let addresses = vec!["anna@a.example".to_owned(), "anna@store.example".to_owned()];
+        let event = |kind| Event { kind, id: "1vN3kq-000001-02".to_owned(), ..Event::default() };
+        let arrival = Event { recipients: vec![addresses[0].clone()], ..event(Kind::Arrival) };
+        let delivery = Event { address: addresses[1].clone(), ..event(Kind::Delivery) };
+        let party = Party { addresses, ..Party::default() };
+        for events in [vec![arrival.clone(), delivery.clone()], vec![delivery, arrival]] {
+            let row = received(events, &party, None).unwrap();
+            assert_eq!(row.outcomes[0].address, "anna@a.example");
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! Creates and revokes application passwords.
 
 use axum::{
-    extract::{RawQuery, State},
+    extract::State,
     response::{IntoResponse as _, Redirect, Response},
 };
 use ppsw_policy::{
@@ -13,7 +13,7 @@ use super::visit::Me;
 use crate::{
     entry::{Problem, senders},
     error::PageError,
-    form::{Form, Posted},
+    form::{Form, Posted, UrlQuery},
     pages::{self, passwords::PasswordsPage},
     random,
     session::SignedIn,
@@ -33,10 +33,10 @@ const USUAL_RATE: &str = "100";
 pub(crate) async fn page(
     State(site): State<Site>,
     SignedIn(user): SignedIn,
-    RawQuery(query): RawQuery,
+    UrlQuery(query): UrlQuery,
 ) -> Result<Response, PageError> {
     let me = Me::of(&site, &user, &[UserPage::Passwords]).await?;
-    let has_revoked = Form::parse(query.unwrap_or_default().as_bytes()).has("revoked");
+    let has_revoked = query.has("revoked");
     Ok(show(&me, PasswordsPage { has_revoked, ..PasswordsPage::default() }))
 }
 

@@ -1,7 +1,7 @@
 //! A user's first page, with their forwarding and their choices about spam.
 
 use axum::{
-    extract::{RawQuery, State},
+    extract::State,
     response::{IntoResponse as _, Redirect, Response},
 };
 use ppsw_policy::{Protocol, accounts::UserPage};
@@ -10,7 +10,7 @@ use super::visit::Me;
 use crate::{
     entry::Problem,
     error::PageError,
-    form::Form,
+    form::{Form, UrlQuery},
     pages::{self, settings::SettingsPage},
     session::SignedIn,
     site::Site,
@@ -44,10 +44,9 @@ impl Done {
 pub(crate) async fn page(
     State(site): State<Site>,
     SignedIn(user): SignedIn,
-    RawQuery(query): RawQuery,
+    UrlQuery(query): UrlQuery,
 ) -> Result<Response, PageError> {
     let me = Me::of(&site, &user, &UserPage::ALL).await?;
-    let query = Form::parse(query.unwrap_or_default().as_bytes());
     let all = [Done::Forwarding, Done::Asked, Done::Spam].map(Done::words);
     let done = all.into_iter().find(|(word, _)| *word == query.get("done")).map(|(_, text)| text);
     Ok(show(&me, &Form::default(), &[], done))

@@ -2,9 +2,10 @@
 
 use axum::response::Response;
 use maud::{Markup, html};
+use ppsw_base::units::counted;
 use ppsw_proto::control::{DnsFinding, ReportedSource, dns_finding::State};
 
-use super::{Visitor, counted, heading, page};
+use super::{Visitor, heading, page};
 use crate::rights::ManagedObject;
 
 /// Rows of a table. `ppswctl dns reports` shows more.
@@ -26,7 +27,7 @@ pub(crate) fn dns(
             Some(errors) => {
                 div.notice.bad {
                     p {
-                        "The check found " (counted(errors, "error", "errors")) ". Other servers may refuse mail "
+                        "The check found " (counted(errors, "error")) ". Other servers may refuse mail "
                         "until that is repaired. Give this page to whoever looks after the DNS of the domain."
                     }
                 }

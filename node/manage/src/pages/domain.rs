@@ -64,7 +64,7 @@ pub(crate) fn domain(visitor: &Visitor, what: &Domain<'_>) -> Response {
             @if what.fetched_from.is_none() && !is_busy { p { a href="#add" { "Add an address" } } }
             (search(&path, what.search, "Address, target or note"))
             table {
-                caption { (what.paging.caption("address", "addresses")) }
+                caption { (what.paging.caption("address")) }
                 thead {
                     tr {
                         th scope="col" { "Address" } th scope="col" { "Forwards to" } th scope="col" { "Note" }

@@ -71,7 +71,7 @@ pub(crate) fn held(visitor: &Visitor, what: &HeldPage<'_>) -> Response {
         @if !ids.is_empty() || !what.search.is_empty() {
             (search(&path, what.search, "Sender or reason"))
             p {
-                (what.paging.caption("message", "messages")) ", the newest first."
+                (what.paging.caption("message")) ", the newest first."
                 @if what.has_more { " More are waiting, and will appear when these are moderated." }
             }
         } @else if what.is_complete {

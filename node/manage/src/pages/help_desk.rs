@@ -2,11 +2,12 @@
 
 use axum::response::Response;
 use maud::{Markup, html};
+use ppsw_base::units::counted;
 use ppsw_policy::lists::TRANSPORT;
 use ppsw_search::{MessageHistory, State, story::timeline};
 
 use super::{
-    Visitor, counted,
+    Visitor,
     fields::Field,
     outcome::{Fate, Row, gaps, sender},
     page, success, tabs,
@@ -146,7 +147,7 @@ pub(crate) fn message(
                 }
             }
             @if events.len() > LINES_MAX {
-                p { "And " (counted(events.len() - LINES_MAX, "more event", "more events")) ". Search for a recipient to see their result." }
+                p { "And " (counted(events.len() - LINES_MAX, "more event")) ". Search for a recipient to see their result." }
             }
         }
     };

@@ -1,10 +1,11 @@
 //! A line in a table of mail: a message or a refusal, with the fate of its recipients.
 
 use maud::{Markup, html};
+use ppsw_base::units::counted;
 use ppsw_policy::lists::TRANSPORT;
 use ppsw_search::{End, Event, MessageHistory, State};
 
-use super::{counted, time};
+use super::time;
 use crate::search::time_ms;
 
 /// Recipients of one message that a table shows.
@@ -127,7 +128,7 @@ impl Row {
                         @if !matches!(fate, Fate::Delivered | Fate::AtList) && !detail.is_empty() { span.soft { bdi { (shown(detail)) } } }
                     }
                 }
-                @if more > 0 { li.soft { "and " (counted(more, "more recipient", "more recipients")) } }
+                @if more > 0 { li.soft { "and " (counted(more, "more recipient")) } }
             }
         }
     }

@@ -1,8 +1,9 @@
 //! Searches and pages for long tables.
 
 use maud::{Markup, html};
+use ppsw_base::units::counted;
 
-use super::{counted, query};
+use super::query;
 
 /// Entries of a table on one page.
 const TABLE_ROWS: usize = 200;
@@ -38,8 +39,9 @@ impl Paging {
     }
 
     /// Says how many entries there are, and which of them are shown.
-    pub(crate) fn caption(self, one: &str, several: &str) -> String {
-        let (all, end) = (counted(self.found, one, several), self.number * self.size);
+    pub(crate) fn caption(self, noun: &str) -> String {
+        let all = counted(self.found, noun);
+        let end = self.number * self.size;
         match self.last() {
             1 => all,
             _ => format!("{} to {} of {all}", end - self.size + 1, end.min(self.found)),

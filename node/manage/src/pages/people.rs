@@ -2,10 +2,11 @@
 
 use axum::response::Response;
 use maud::{Markup, html};
+use ppsw_base::units::counted;
 use ppsw_lists::membership::{BANS, MEMBERS, Suspended};
 
 use super::{
-    Visitor, counted,
+    Visitor,
     domain::saved,
     fields::Field,
     heading,
@@ -60,7 +61,7 @@ pub(crate) fn people(visitor: &Visitor, what: &People<'_>) -> Response {
                 (visitor.key_field())
                 table {
                     caption {
-                        (what.paging.caption("address", "addresses"))
+                        (what.paging.caption("address"))
                         ". " a href={ (path) ".txt" } { "Export as text" } " or " a href={ (path) ".csv" } { "CSV" }
                     }
                     tbody {
@@ -90,7 +91,9 @@ fn suspended(visitor: &Visitor, members: &[Suspended], path: &str) -> Markup {
             (visitor.key_field())
             table {
                 caption {
-                    (counted(members.len(), "suspended member gets", "suspended members get")) " no mail, because messages to "
+                    (counted(members.len(), "suspended member"))
+                    @if members.len() == 1 { " gets" } @else { " get" }
+                    " no mail, because messages to "
                     @if members.len() == 1 { "that address" } @else { "their addresses" } " have bounced."
                     @if members.len() > SUSPENDED_SHOWN { " The first " (SUSPENDED_SHOWN) " are shown; search for the others." }
                 }

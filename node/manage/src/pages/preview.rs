@@ -2,9 +2,10 @@
 
 use axum::response::Response;
 use maud::{Markup, html};
+use ppsw_base::units::counted;
 use ppsw_import::{Outcome, Report};
 
-use super::{Visitor, counted, heading, page};
+use super::{Visitor, heading, page};
 use crate::{form::Form, history::Changed, rights::ManagedObject};
 
 /// Changed entries that the page lists.
@@ -52,7 +53,7 @@ pub(crate) fn preview(visitor: &Visitor, what: &Preview<'_>) -> Response {
         }
         (remarks(what.report))
         @if what.unchecked > 0 {
-            p.soft { "For " (counted(what.unchecked, "address", "addresses")) ", it was not checked whether mail would arrive." }
+            p.soft { "For " (counted(what.unchecked, "address")) ", it was not checked whether mail would arrive." }
         }
         // Multipart, because percent-encoding could make a large import exceed the limit that its upload has met.
         form method="post" action=(what.action) enctype="multipart/form-data" {
@@ -69,7 +70,7 @@ pub(crate) fn preview(visitor: &Visitor, what: &Preview<'_>) -> Response {
                 div.field {
                     label {
                         input type="checkbox" name="confirm" value="yes" required;
-                        "Yes, remove " (counted(removed, "entry", "entries"))
+                        "Yes, remove " (counted(removed, "entry"))
                     }
                 }
             }
@@ -108,7 +109,7 @@ fn remarks(report: &Report) -> Markup {
 pub(crate) fn differences(changes: &[Changed]) -> Markup {
     html! {
         table {
-            caption { (counted(changes.len(), "change", "changes")) }
+            caption { (counted(changes.len(), "change")) }
             thead { tr { th scope="col" { "Entry" } th scope="col" { "Before" } th scope="col" { "After" } } }
             tbody {
                 @for changed in changes.iter().take(SHOWN) {

@@ -9,17 +9,15 @@ mod record;
 mod spam;
 mod words;
 
-use std::fmt::Write as _;
-
-use ppsw_control::state::canonical_user;
-use ppsw_mail::AddrSpec;
+use data_encoding::HEXLOWER;
+use ppsw_mail::{AddrSpec, canonical, canonical_user};
 use sha2::{Digest as _, Sha256};
 
 pub use password::ApplicationPassword;
 pub use record::{Forwarding, Pending, Record};
 pub use spam::SpamChoices;
 
-use crate::tables::{Tables, canonical, local_part::unquoted};
+use crate::tables::{Tables, local_part::unquoted};
 
 /// The personality in the envelope of a notice that goes to a user's mailbox in spite of their
 /// forwarding.
@@ -88,7 +86,7 @@ impl Account {
     /// Returns the name of the table with the record of this account. It must never change.
     #[must_use]
     pub fn table(&self) -> String {
-        format!("accounts/{}/records", hex(&Sha256::digest(&self.0)[..1]))
+        format!("accounts/{}/records", HEXLOWER.encode(&Sha256::digest(&self.0)[..1]))
     }
 
     /// Returns its key in that table.
@@ -107,15 +105,7 @@ impl Account {
 /// Returns the hash under which a random secret is stored. It is long enough to need no salt.
 #[must_use]
 pub fn secret_hash(secret: &[u8]) -> String {
-    hex(&Sha256::digest(secret))
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        // Writing to a `String` cannot fail.
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
+    HEXLOWER.encode(&Sha256::digest(secret))
 }
 
 #[cfg(test)]

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use ppsw_mail::AddrSpec;
+use ppsw_mail::{AddrSpec, canonical};
 
-use crate::{rate::Rate, tables::canonical};
+use crate::rate::Rate;
 
 const HOUR: Duration = Duration::from_secs(3_600);
 

@@ -1,8 +1,6 @@
 //! A user's choices about spam.
 
-use ppsw_mail::AddrSpec;
-
-use crate::tables::canonical;
+use ppsw_mail::{AddrSpec, canonical};
 
 /// The thresholds are scores in whole points. `None` leaves the decision to the policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

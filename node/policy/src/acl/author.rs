@@ -1,15 +1,15 @@
 //! Decides whether an address in `From` belongs to an authenticated user.
 
-use ppsw_mail::AddrSpec;
+use ppsw_mail::{AddrSpec, canonical, canonical_address};
 
 use super::{
     connection::{Connection, Transaction},
     context::{Request, Verifier},
 };
 use crate::{
-    language::{definitions::Definitions, list::Glob},
+    language::{definitions::Definitions, list::NamePattern},
     rewrite::Rewriting,
-    tables::{canonical, canonical_address, local_part::unquoted},
+    tables::local_part::unquoted,
 };
 
 /// The table that grants users further addresses.
@@ -106,8 +106,8 @@ impl<'a> User<'a> {
         let Some((local, domain)) = AddrSpec::new(author).parts() else { return false };
         let items = line.split([',', ' ', '\t']).filter_map(|item| AddrSpec::new(item).parts());
         items.into_iter().any(|(locals, domains)| {
-            (locals.is_empty() || Glob::new(locals).matches(&local.to_lowercase()))
-                && Glob::new(domains).matches_domain(domain)
+            (locals.is_empty() || NamePattern::new(locals).matches(&local.to_lowercase()))
+                && NamePattern::new(domains).matches_domain(domain)
         })
     }
 }

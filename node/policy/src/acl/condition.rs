@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use kdl::KdlDocument;
-use ppsw_mail::smtp::codes::Enhanced;
+use ppsw_mail::{message::date::parse_exim_time, smtp::codes::Enhanced};
 use regex::Regex;
 
 use super::{
@@ -22,8 +22,8 @@ use crate::{
     language::{
         compiler::Compiler,
         filter::Filter,
-        list::{Glob, Item, Kind, List, Matcher},
-        source::{Setting, duration, flag, load, number, parse_duration, score, size, text},
+        list::{Item, Kind, List, Matcher, NamePattern},
+        source::{Setting, duration, flag, load, number, score, size, text},
         template::{Scope, Template, is_name},
     },
     limits,
@@ -453,7 +453,7 @@ fn group(
 fn rate_over(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
     setting.only(&["per"], &mut compiler.errors);
     let text = setting.text("a rate like \"100/1h\"", &mut compiler.errors)?;
-    let Some(rate) = Rate::parse(text, parse_duration) else {
+    let Some(rate) = Rate::parse(text, parse_exim_time) else {
         compiler.errors.at(setting.span, "expected a rate like \"100/1h\"");
         return None;
     };
@@ -506,7 +506,7 @@ fn callout_word(
     span: miette::SourceSpan,
     compiler: &mut Compiler<'_>,
 ) {
-    let time = |text| parse_duration(text).filter(|time| !time.is_zero());
+    let time = |text| parse_exim_time(text).filter(|time| !time.is_zero());
     match (word, word.split_once('=')) {
         ("use-sender", _) => options.reverse_path = ReversePath::Sender,
         ("use-postmaster", _) => options.reverse_path = ReversePath::Postmaster,
@@ -539,7 +539,7 @@ fn authenticated(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<T
 }
 
 fn any_user() -> List {
-    List { items: vec![Item::new("*", Matcher::Glob(Glob::new("*")))] }
+    List { items: vec![Item::new("*", Matcher::Glob(NamePattern::new("*")))] }
 }
 
 fn services(
@@ -627,7 +627,7 @@ pub(crate) fn verify_words() -> impl Iterator<Item = &'static str> {
 #[cfg(test)]
 pub(crate) fn callout_words() -> impl Iterator<Item = &'static str> {
     let name = |word: &'static str| word.split('=').next().unwrap_or(word);
-    CALLOUT_WORDS.into_iter().map(name).filter(|word| parse_duration(word).is_none())
+    CALLOUT_WORDS.into_iter().map(name).filter(|word| parse_exim_time(word).is_none())
 }
 
 /// Collects the indexes of the ACLs that a condition calls.

@@ -6,8 +6,8 @@ use std::{
     sync::Arc,
 };
 
+use ppsw_base::MessageId;
 use ppsw_mail::message::Authors;
-use ppsw_spool::queue::MessageId;
 
 use super::{access::pending::Pending, check::Checks, guess::Guesses, settings::Settings};
 pub use crate::language::endpoints::Service;

@@ -8,7 +8,7 @@ use crate::{
     acl::condition::Condition,
     language::{
         compiler::Compiler,
-        list::Glob,
+        list::NamePattern,
         source::{Setting, text},
         template::Scope,
     },
@@ -21,7 +21,7 @@ pub(crate) enum Content {
     /// this name, so a sender cannot have added the one that matches.
     Header { name: Box<str>, text: Option<Regex>, single: bool },
     /// The name of an attached file or the type of a part matches.
-    Attachments(Vec<Glob>),
+    Attachments(Vec<NamePattern>),
     /// The parts cannot be told for certain.
     BrokenMime,
 }
@@ -40,7 +40,7 @@ pub(crate) fn compile(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Opt
             let errors = &mut compiler.errors;
             let words = setting.text("names or types such as \"*.exe\"", errors)?;
             let (negated, words) = opposite(words);
-            let globs: Vec<Glob> = words.split_whitespace().map(Glob::new).collect();
+            let globs: Vec<NamePattern> = words.split_whitespace().map(NamePattern::new).collect();
             if globs.is_empty() {
                 errors.at(setting.span, "expected names or types such as \"*.exe\"");
             }
@@ -105,7 +105,7 @@ pub(super) fn regex(
 }
 
 /// Returns the first file or type that matches, for people.
-pub(crate) fn attachment(parts: &Parts, globs: &[Glob]) -> Option<String> {
+pub(crate) fn attachment(parts: &Parts, globs: &[NamePattern]) -> Option<String> {
     let matches = |text: &str| globs.iter().any(|glob| glob.matches(text));
     parts.list.iter().chain(&parts.containers).find_map(|part| {
         let name = part.names.iter().find(|name| matches(name));

@@ -26,7 +26,8 @@ use std::{borrow::Cow, net::IpAddr, time::Duration};
 
 use futures::{FutureExt, future::BoxFuture};
 use ppsw_mail::{
-    AddrSpec,
+    AddrSpec, canonical,
+    message::date::parse_exim_time,
     smtp::codes::{Class, Codes},
 };
 
@@ -46,10 +47,9 @@ use crate::{
         definitions::Definitions,
         list::{List, Subject, World},
         personality::Personality,
-        source::parse_duration,
         template::{Facts, Placeholder, found},
     },
-    tables::{Tables, canonical},
+    tables::Tables,
 };
 
 /// Maximum delay that rules may add to one command, far below the 5 minutes that clients wait (RFC
@@ -315,7 +315,7 @@ impl Evaluation<'_> {
             Step::LockUser(reason) => self.decision.lock_user = Some(reason.fill_reply(self)),
             Step::Delay(delay) => {
                 let text = delay.fill_reply(self);
-                let delay = parse_duration(&text).unwrap_or_default();
+                let delay = parse_exim_time(&text).unwrap_or_default();
                 let sum = self.decision.delay.saturating_add(delay);
                 self.decision.delay = sum.min(POLICY_DELAY_MAX);
             }

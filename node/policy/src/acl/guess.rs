@@ -5,7 +5,7 @@
 
 use std::sync::Mutex;
 
-use ppsw_control::sync::MutexExt as _;
+use ppsw_base::MutexExt as _;
 
 /// Guesses in one evaluation that can be changed. Later ones keep their defaults.
 const GUESSES_MAX: usize = 64;

@@ -5,7 +5,10 @@ use std::{collections::BTreeMap, sync::OnceLock};
 
 use kdl::{KdlDocument, KdlNode};
 use miette::SourceSpan;
-use ppsw_mail::smtp::codes::{Class, Codes};
+use ppsw_mail::{
+    message::date::parse_exim_time,
+    smtp::codes::{Class, Codes},
+};
 
 use super::{
     access::source::{self, Check},
@@ -17,7 +20,7 @@ use crate::{
     language::{
         compiler::{Compiler, NameSpan, negation},
         diagnostic::Place,
-        source::{Setting, flag, parse_duration, place, text},
+        source::{Setting, flag, place, text},
         template::{Scope, Template, is_name},
     },
     rate::Rate,
@@ -411,7 +414,7 @@ fn modifier(
         "delay" => {
             let text = setting.text("a time like \"5s\"", &mut compiler.errors)?;
             let delay = compiler.template(setting.span, text, Scope::Rule)?;
-            if delay.literal().is_some_and(|text| parse_duration(text).is_none()) {
+            if delay.literal().is_some_and(|text| parse_exim_time(text).is_none()) {
                 compiler.errors.at(setting.span, "expected a time like \"5s\" or \"1m\"");
             }
             Some(Step::Delay(delay))

@@ -1,7 +1,7 @@
 //! Counts of what a client does, over the last hour, day and month. Pure: the caller says what time
 //! it is.
 
-use ppsw_spool::env::UnixMs;
+use ppsw_base::UnixMs;
 
 /// Something that a client did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 
 use std::{collections::HashMap, net::IpAddr, time::Duration};
 
-use ppsw_spool::env::UnixMs;
+use ppsw_base::UnixMs;
 use sha2::{Digest, Sha256};
 
 use super::reputation::network_of;

@@ -19,8 +19,7 @@ use std::{
 };
 
 use ipnet::IpNet;
-use ppsw_control::sync::MutexExt as _;
-use ppsw_spool::env::UnixMs;
+use ppsw_base::{MutexExt as _, UnixMs};
 
 pub use counts::{CLIENT_EVENTS, ClientEvent, Counts, History, Period};
 pub use greylist::{Try, TryId};

@@ -3,7 +3,7 @@
 use std::{collections::HashMap, net::IpAddr};
 
 use ipnet::IpNet;
-use ppsw_spool::env::UnixMs;
+use ppsw_base::UnixMs;
 
 use super::counts::{Counts, History, Period};
 

@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use ipnet::IpNet;
-use ppsw_spool::env::UnixMs;
+use ppsw_base::UnixMs;
 
 /// Resets that are kept. Operators type them, so there are few.
 const RESETS_MAX: usize = 256;

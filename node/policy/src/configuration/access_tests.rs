@@ -6,7 +6,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use ppsw_spool::queue::SenderKind;
+use ppsw_base::SenderKind;
 
 use super::{Configuration, EvaluationContext, review::faults_of};
 use crate::{

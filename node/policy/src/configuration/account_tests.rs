@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use ppsw_base::SenderKind;
 use ppsw_mail::message::{Authors, Parts};
-use ppsw_spool::queue::SenderKind;
 
 use super::*;
 use crate::{

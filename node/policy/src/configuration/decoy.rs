@@ -75,7 +75,7 @@ impl Configuration {
 mod tests {
     use std::sync::Arc;
 
-    use ppsw_spool::env::SystemClock;
+    use ppsw_base::SystemClock;
 
     use super::*;
     use crate::{

@@ -1,12 +1,13 @@
 //! Compiles `destination` statements.
 
 use kdl::KdlNode;
+use ppsw_mail::message::date::parse_exim_time;
 
 use crate::{
     destinations::{DEFAULTS, DestinationLimits, DestinationRule, words},
     language::{
         compiler::Compiler,
-        source::{Setting, number, parse_duration, text},
+        source::{Setting, number, text},
     },
     rate::Rate,
 };
@@ -86,7 +87,7 @@ fn rule(node: &KdlNode, defined: &[&str], compiler: &mut Compiler<'_>) -> Option
                 }
             }
             _ => {
-                rule.rate = Rate::parse(text(entry, "a rate", errors)?, parse_duration);
+                rule.rate = Rate::parse(text(entry, "a rate", errors)?, parse_exim_time);
                 if rule.rate.is_none() {
                     errors.at(
                         entry.span(),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ppsw_control::versions::Review;
+use ppsw_base::Review;
 
 use super::Configuration;
 use crate::tables::{Parsed, TableError};

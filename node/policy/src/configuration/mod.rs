@@ -55,11 +55,11 @@ use crate::{
     return_path::ReturnPaths,
     rewrite::{AddressPlace, Rewrites, Rewriting},
     route::{Routes, router::Routing},
-    tables::{TableError, Tables, canonical},
+    tables::{TableError, Tables},
 };
 use callouts::Callouts;
 use compile::Compiled;
-use ppsw_mail::AddrSpec;
+use ppsw_mail::{AddrSpec, canonical};
 use verifier::RouteVerifier;
 
 /// Maximum size of `policy.kdl`, about a hundred times the size of a large policy.
@@ -521,11 +521,6 @@ impl Configuration {
     /// Whether an address has a parameter in `addrparams` with a value other than `no` or similar.
     pub fn says_yes(&self, address: IpAddr, name: &str) -> bool {
         self.definitions.personalities.says_yes(address, name)
-    }
-
-    /// The value of a parameter of an address in `addrparams`, such as `benice` or `mua`.
-    pub fn parameter(&self, address: IpAddr, name: &str) -> Option<&str> {
-        self.definitions.personalities.parameter(address, name)
     }
 
     fn acls(&self) -> Acls<'_> {

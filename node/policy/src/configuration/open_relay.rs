@@ -13,11 +13,12 @@ use super::{
 use crate::{
     acl::{
         condition::Condition,
-        connection::{Connection, STRANGERS, Transaction, unrelated_to},
-        decision::{Stage, Verdict},
+        connection::{Connection, STRANGERS, unrelated_to},
+        decision::Stage,
         rule::{Body, Step},
     },
     language::list::{List, Matcher},
+    offline::Session,
     route::{self, MessageContext, RouteResult, Target, router::Precondition},
 };
 
@@ -183,7 +184,8 @@ impl Configuration {
     /// Tries recipients in our own domains whose local parts name a foreign one. Such mail gets
     /// through if strangers count as relay hosts, or if the policy itself follows the route.
     async fn open_by_local_part(&self, personality: &str) -> Option<OpenRelay> {
-        let (client, [sender, _]) = (ROUTING_STRANGER, SENDERS);
+        let client = ROUTING_STRANGER;
+        let [sender, _] = SENDERS;
         let connection = self.connections_to(personality, client).into_iter().next()?;
         let server = connection.server.ip();
         let context = MessageContext { sender, personality, ..<_>::default() };
@@ -202,7 +204,8 @@ impl Configuration {
                 }
                 let routed = route::explain(self.routes(), &*dns, &context, &recipient, false);
                 if routed.await.0.iter().any(leaves) {
-                    let (personality, sender) = (personality.to_owned(), sender.to_owned());
+                    let personality = personality.to_owned();
+                    let sender = sender.to_owned();
                     let by_local_part = true;
                     return Some(OpenRelay {
                         personality,
@@ -291,8 +294,8 @@ impl Configuration {
         self.admits(connection, sender, recipient).await
     }
 
-    /// Like [`Self::takes`], for a client whose names are given. Its address may happen to be one of
-    /// the site's own, so an unrelated one must succeed too.
+    /// Like [`Self::takes`], for a client whose names are given. Its address may happen to be one
+    /// of the site's own, so an unrelated one must succeed too.
     async fn admits(&self, connection: Connection, sender: &str, recipient: &str) -> bool {
         let mut other = connection.clone();
         other.client.set_ip(unrelated_to(connection.client.ip()));
@@ -305,19 +308,8 @@ impl Configuration {
 
     async fn admits_one(&self, mut connection: Connection, sender: &str, recipient: &str) -> bool {
         let eval_context = everybody_is_good(connection.client.ip());
-        for stage in [Stage::Connect, Stage::Helo, Stage::Mail, Stage::Rcpt] {
-            let transaction = Transaction {
-                sender: if stage >= Stage::Mail { sender.to_owned() } else { String::new() },
-                recipient: (stage == Stage::Rcpt).then(|| recipient.to_owned()),
-                ..Transaction::default()
-            };
-            let decision = self.check(stage, &mut connection, &transaction, &eval_context).await;
-            // A discarded message is not relayed.
-            if decision.verdict != Verdict::Accept {
-                return false;
-            }
-        }
-        true
+        let helo = connection.helo.take().unwrap_or_default();
+        Session::new(self, &eval_context, connection).admits(&helo, sender, recipient).await
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::{path::Path, sync::Arc};
 
-use ppsw_spool::queue::SenderKind;
+use ppsw_base::SenderKind;
 
 use super::*;
 use crate::{

@@ -2,12 +2,11 @@
 
 use std::{collections::BTreeMap, path::Path};
 
-use ppsw_control::versions::{Files, Review};
+use ppsw_base::Review;
 
 use super::Configuration;
 use crate::{
     files::{self, POLICY},
-    passwords,
     tables::TableError,
 };
 
@@ -15,8 +14,8 @@ use crate::{
 const LOGGED_MAX: usize = 20;
 
 /// Returns faults in the policy and tables of a directory that load, but do not work for mail. An
-/// operator cannot push files with such faults, except for password hashes, each of which affects one
-/// user only. If the files do not load, returns nothing: [`Configuration::problems`] reports the errors.
+/// operator cannot push files with such faults. If the files do not load, returns nothing:
+/// [`Configuration::problems`] reports the errors.
 #[must_use]
 pub fn faults(dir: &Path) -> Vec<TableError> {
     files::read_tree(dir).map(|files| faults_of(&files)).unwrap_or_default()
@@ -29,28 +28,32 @@ pub fn faults_of(files: &BTreeMap<String, Vec<u8>>) -> Vec<TableError> {
     let policy = files.get(POLICY).map(|text| configuration.routes().policy_faults(text));
     let mut faults = policy.unwrap_or_default();
     faults.extend(configuration.routes().faults(&|_| true));
-    faults.extend(passwords::faults(configuration.tables()));
     faults.extend(configuration.action_faults(&|_| true));
     faults
 }
 
-/// Checks the files of a version as strictly as `files.review` requires.
+/// Checks the files of a version as strictly as `review` requires. `read_policy` returns the text
+/// of `policy.kdl`.
 ///
 /// # Errors
 /// Returns the faults of new files, each with file, line and a correction.
-pub fn review(configuration: &Configuration, files: &Files) -> Result<(), Vec<String>> {
-    let looked_at = |path: &str| match &files.review {
+pub fn review(
+    configuration: &Configuration,
+    review: &Review,
+    read_policy: impl FnOnce() -> Option<Vec<u8>>,
+) -> Result<(), Vec<String>> {
+    let looked_at = |path: &str| match review {
         Review::New(paths) => paths.contains(path),
         Review::Stored => true,
         Review::Done => false,
     };
-    if files.review == Review::Done {
+    if *review == Review::Done {
         return Ok(());
     }
     let mut faults = Vec::new();
-    let policy = files.paths.iter().find(|(path, _)| path == POLICY && looked_at(path));
-    // Reading cannot fail in practice: the policy was compiled from this file just before.
-    if let Some(Ok(text)) = policy.map(|(_, hash)| files.read(hash)) {
+    if looked_at(POLICY)
+        && let Some(text) = read_policy()
+    {
         faults.extend(configuration.routes().policy_faults(&text));
     }
     faults.extend(configuration.routes().faults(&looked_at));
@@ -58,7 +61,7 @@ pub fn review(configuration: &Configuration, files: &Files) -> Result<(), Vec<St
     if faults.is_empty() {
         return Ok(());
     }
-    if matches!(files.review, Review::New(_)) {
+    if matches!(review, Review::New(_)) {
         return Err(faults.iter().map(ToString::to_string).collect());
     }
     for fault in faults.iter().take(LOGGED_MAX) {

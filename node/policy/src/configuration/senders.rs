@@ -1,6 +1,6 @@
 //! Chooses the sender that the next hop gets, for deliveries and for callouts alike.
 
-use ppsw_mail::AddrSpec;
+use ppsw_mail::{AddrSpec, canonical};
 
 use crate::{
     accounts::{Account, UserPage},
@@ -10,7 +10,6 @@ use crate::{
         list::{List, Subject},
         template::found,
     },
-    tables::canonical,
 };
 
 /// Whether mail of a user gets tagged return paths.

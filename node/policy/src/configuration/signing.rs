@@ -5,11 +5,11 @@ use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
 };
 
+use ppsw_base::{Envelope, SenderKind};
 use ppsw_mail::{
     AddrSpec,
     message::{Authors, FromForm},
 };
-use ppsw_spool::queue::{Envelope, SenderKind};
 
 use super::{
     Configuration,

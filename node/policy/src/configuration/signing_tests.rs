@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ppsw_spool::queue::{Origin, Recipient};
+use ppsw_base::{Origin, Recipient};
 
 use super::*;
 use crate::{Verdict, files::POLICY, route};

@@ -6,7 +6,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use ppsw_spool::env::{Clock as _, SystemClock};
+use ppsw_base::{Clock as _, SystemClock};
 
 use super::{
     EvaluationContext,

@@ -301,7 +301,10 @@ fn example_policy_loads() {
     assert!(submit.role == Role::Submission && submit.normalises_line_ends(false));
     assert_eq!(submit.domain.as_deref(), Some("hermes.cam.ac.uk"));
     assert_eq!(personality("131.111.8.51").acl, "local");
-    assert_eq!(configuration.parameter("131.111.8.51".parse().unwrap(), "mua"), Some("yes"));
+    assert_eq!(
+        configuration.definitions.personalities.parameter("131.111.8.51".parse().unwrap(), "mua"),
+        Some("yes")
+    );
     assert_eq!(configuration.options().errors_reply_to.as_deref(), Some("postmaster@cam.ac.uk"));
     assert!(configuration.is_reserve_host("131.111.1.1".parse().unwrap()));
 }

@@ -5,7 +5,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use ppsw_spool::queue::SenderKind;
+use ppsw_base::SenderKind;
 
 use super::{
     Configuration, EvaluationContext,

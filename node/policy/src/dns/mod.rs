@@ -5,6 +5,7 @@ mod fixed;
 use std::{fmt, net::IpAddr};
 
 use async_trait::async_trait;
+use data_encoding::HEXLOWER;
 use futures::{StreamExt as _, stream};
 
 pub use fixed::FixedDns;
@@ -71,7 +72,7 @@ impl fmt::Display for Tlsa {
     /// As in a zone file.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {} {} ", self.usage, self.selector, self.matching)?;
-        self.data.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        HEXLOWER.encode_write(&self.data, f)
     }
 }
 

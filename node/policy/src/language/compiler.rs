@@ -13,7 +13,7 @@ use super::{
     dead_keys::{Use, Uses},
     diagnostic::Errors,
     filter::Filter,
-    list::{Glob, Item, Kind, List, Matcher},
+    list::{Item, Kind, List, Matcher, NamePattern},
     source::{Setting, flag, text},
     template::{Key, Scope, Template},
 };
@@ -112,7 +112,7 @@ impl<'t> Compiler<'t> {
                     let patterns = child.text("patterns like \"*.example.edu\"", &mut self.errors);
                     items.extend(patterns.unwrap_or_default().split_whitespace().map(|pattern| {
                         let text = format!("helpdesk {pattern}");
-                        Item::new(&text, Matcher::Created(Glob::new(pattern)))
+                        Item::new(&text, Matcher::Created(NamePattern::new(pattern)))
                     }));
                 }
                 other => {
@@ -222,7 +222,7 @@ impl<'t> Compiler<'t> {
     pub(crate) fn words(&mut self, kind: Kind, entry: &KdlEntry, items: &mut Vec<Item>) {
         let Some(all) = text(entry, "a list", &mut self.errors) else { return };
         if all.trim().is_empty() {
-            items.push(Item::new("", Matcher::Glob(Glob::new(""))));
+            items.push(Item::new("", Matcher::Glob(NamePattern::new(""))));
         }
         for word in all.split_whitespace() {
             let (_, plain) = negation(word);
@@ -284,16 +284,16 @@ impl<'t> Compiler<'t> {
                 if net.is_none() && word.contains('/') {
                     self.errors.at(entry.span(), format!("{word:?} is not a network"));
                 }
-                Some(net.map_or_else(|| Matcher::Glob(Glob::new(word)), Matcher::Net))
+                Some(net.map_or_else(|| Matcher::Glob(NamePattern::new(word)), Matcher::Net))
             }
             Kind::Addresses => match AddrSpec::new(word).parts() {
                 Some((local, domain)) => {
-                    Some(Matcher::Address(Glob::new(local), Glob::new(domain)))
+                    Some(Matcher::Address(NamePattern::new(local), NamePattern::new(domain)))
                 }
-                None if word == "*" => Some(Matcher::Glob(Glob::new("*"))),
-                None => Some(Matcher::Address(Glob::new("*"), Glob::new(word))),
+                None if word == "*" => Some(Matcher::Glob(NamePattern::new("*"))),
+                None => Some(Matcher::Address(NamePattern::new("*"), NamePattern::new(word))),
             },
-            Kind::Domains | Kind::LocalParts => Some(Matcher::Glob(Glob::new(word))),
+            Kind::Domains | Kind::LocalParts => Some(Matcher::Glob(NamePattern::new(word))),
         }
     }
 

@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 
+use ppsw_mail::canonical;
+
 use super::{
     definitions::Definitions,
     list::{List, NoFacts, Subject, World, domain_literal},
     options::{OptionLists, Options},
     personality::Personalities,
 };
-use crate::tables::{Conventions, Tables, canonical};
+use crate::tables::{Conventions, Tables};
 
 #[derive(Debug)]
 struct OfPolicy {

@@ -4,7 +4,8 @@
 use std::{borrow::Cow, net::IpAddr};
 
 use ipnet::IpNet;
-use ppsw_mail::AddrSpec;
+use ppsw_base::Glob;
+use ppsw_mail::{AddrSpec, canonical, canonical_address};
 
 use super::{
     personality::Personalities,
@@ -12,10 +13,7 @@ use super::{
 };
 use crate::{
     accounts::ORIGIN,
-    tables::{
-        Expression, Search, Tables, canonical, canonical_address, line::folded,
-        local_part::unquoted,
-    },
+    tables::{Expression, Search, Tables, line::folded, local_part::unquoted},
 };
 
 /// The kind of items in a list.
@@ -51,9 +49,9 @@ impl Item {
 
 #[derive(Clone, Debug)]
 pub(crate) enum Matcher {
-    Glob(Glob),
+    Glob(NamePattern),
     /// Patterns for the local part and the domain of an address.
-    Address(Glob, Glob),
+    Address(NamePattern, NamePattern),
     Net(IpNet),
     /// The named list of the same kind with this index.
     Named(usize),
@@ -67,7 +65,7 @@ pub(crate) enum Matcher {
     Own,
     Placeholder(Template),
     /// The domains that match the pattern, and that the help desk has created.
-    Created(Glob),
+    Created(NamePattern),
 }
 
 /// A value that is searched for in a list.
@@ -142,7 +140,7 @@ impl Matcher {
     /// Whether a local part or address that matches is named, and not only part of a pattern.
     fn is_entry(&self, key: &str, tables: &Tables) -> bool {
         match self {
-            Self::Glob(glob) | Self::Address(glob, _) => glob.parts.len() == 1,
+            Self::Glob(glob) | Self::Address(glob, _) => glob.folded.parts().len() == 1,
             Self::Table { name, .. } => tables.get(name, key).is_some(),
             // A search reports its entry itself.
             Self::Search(_) | Self::Expression(_) | Self::Created(_) => false,
@@ -254,49 +252,37 @@ pub(crate) fn domain_literal(domain: &str) -> Option<IpAddr> {
 
 /// A pattern in lower case, in which `*` matches any text.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Glob {
-    /// The texts between the stars.
-    parts: Box<[Box<str>]>,
+pub(crate) struct NamePattern {
+    folded: Glob,
     /// The pattern for domains, if their canonical form differs.
-    of_domain: Option<Box<Self>>,
+    of_domain: Option<Glob>,
 }
 
-impl Glob {
+impl NamePattern {
     pub(crate) fn new(text: &str) -> Self {
         let folded = folded(text);
-        let plain =
-            |text: &str| Self { parts: text.split('*').map(Into::into).collect(), of_domain: None };
         let domain = canonical(text);
-        let of_domain = (*domain != *folded).then(|| Box::new(plain(&domain)));
-        Self { of_domain, ..plain(&folded) }
+        let of_domain = (*domain != *folded).then(|| Glob::new(&domain));
+        Self { folded: Glob::new(&folded), of_domain }
     }
 
     /// Whether a domain matches. Either may be in Unicode or in ASCII form.
     pub(crate) fn matches_domain(&self, domain: &str) -> bool {
-        self.of_domain.as_deref().unwrap_or(self).matches(&canonical(domain))
+        self.of_domain.as_ref().unwrap_or(&self.folded).matches(&canonical(domain))
     }
 
     /// Returns a text that matches, with `word` for each star.
     pub(crate) fn example(&self, word: &str) -> String {
-        self.parts.join(word)
+        self.folded.parts().join(word)
     }
 
     pub(super) fn is_any(&self) -> bool {
-        self.parts.len() > 1 && self.parts.iter().all(|part| part.is_empty())
+        self.folded.stars() > 0 && self.folded.parts().iter().all(|part| part.is_empty())
     }
 
     /// Whether a text in lower case matches.
     pub(crate) fn matches(&self, text: &str) -> bool {
-        let [first, middle @ .., last] = &*self.parts else {
-            return matches!(&*self.parts, [only] if **only == *text);
-        };
-        let rest = text.strip_prefix(&**first).and_then(|rest| rest.strip_suffix(&**last));
-        let Some(mut rest) = rest else { return false };
-        for part in middle {
-            let Some(at) = rest.find(&**part) else { return false };
-            rest = &rest[at + part.len()..];
-        }
-        true
+        self.folded.matches(text)
     }
 }
 
@@ -324,8 +310,8 @@ mod tests {
 
     fn holds(items: &[&str], domain: &str) -> bool {
         let items = items.iter().map(|text| match text.strip_prefix('!') {
-            Some(glob) => Item::new(text, Matcher::Glob(Glob::new(glob))),
-            None => Item::new(text, Matcher::Glob(Glob::new(text))),
+            Some(glob) => Item::new(text, Matcher::Glob(NamePattern::new(glob))),
+            None => Item::new(text, Matcher::Glob(NamePattern::new(text))),
         });
         let list = List { items: items.collect() };
         let tables = Tables::default();
@@ -363,7 +349,7 @@ mod tests {
             assert!(holds(&[item], domain), "{item} {domain}");
         }
         assert!(!holds(&["bücher.example"], "bucher.example"));
-        assert!(Glob::new("jürgen").matches("jürgen"), "a local part is no domain");
+        assert!(NamePattern::new("jürgen").matches("jürgen"), "a local part is no domain");
     }
 
     #[test]
@@ -375,7 +361,7 @@ mod tests {
             ("a*a", "aa", true),
             ("list-*", "list-x", true),
         ] {
-            assert_eq!(Glob::new(glob).matches(text), matches, "{glob} {text}");
+            assert_eq!(NamePattern::new(glob).matches(text), matches, "{glob} {text}");
         }
     }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kdl::KdlEntry;
-use ppsw_mail::AddrSpec;
+use ppsw_mail::{AddrSpec, canonical};
 
 use super::{
     compiler::Compiler,
@@ -14,7 +14,7 @@ use super::{
     selector::words,
     source::{Setting, duration, flag, load, number, size, text},
 };
-use crate::{accounts::UserPage, destinations::DestinationLimits, tables::canonical};
+use crate::{accounts::UserPage, destinations::DestinationLimits};
 
 /// The options of `policy.kdl` outside of ACLs and routers.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,8 +7,9 @@ use std::{
 };
 
 use foldhash::quality::RandomState;
+use ppsw_base::units::parse_size;
 
-use super::{extensions::Extensions, source::parse_size, template::found};
+use super::{extensions::Extensions, template::found};
 use crate::tables::{TableError, Tables};
 
 /// The table with parameters of server and client addresses.

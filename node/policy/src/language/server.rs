@@ -4,7 +4,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use kdl::KdlNode;
-use ppsw_mail::smtp::address::is_domain;
+use ppsw_mail::{canonical, smtp::address::is_domain};
 
 use super::{
     compiler::{Compiler, NameSpan},
@@ -16,7 +16,6 @@ use super::{
     selector::{self, ELSEWHERE, Selector, words},
     source::{Setting, place, size},
 };
-use crate::tables::canonical;
 
 /// The names of the statements.
 pub(crate) const STATEMENTS: [&str; 2] = [PERSONALITY, "smtp_hide_extensions"];

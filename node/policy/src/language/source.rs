@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use kdl::{KdlDocument, KdlEntry, KdlNode, KdlValue};
 use miette::SourceSpan;
+use ppsw_base::units::parse_size;
+use ppsw_mail::message::date::parse_exim_time;
 
 use super::{
     diagnostic::{Errors, Place},
@@ -191,7 +193,7 @@ pub(crate) fn size(entry: &KdlEntry, errors: &mut Errors) -> Option<u64> {
 }
 
 pub(crate) fn duration(entry: &KdlEntry, errors: &mut Errors) -> Option<Duration> {
-    let duration = entry.value().as_string().and_then(parse_duration);
+    let duration = entry.value().as_string().and_then(parse_exim_time);
     if duration.is_none() {
         errors.at(entry.span(), "expected a time like \"30s\", \"15m\", \"24h\" or \"5d\"");
     }
@@ -267,44 +269,6 @@ pub(crate) fn typographic_quotes(source: &str) -> Vec<(usize, String)> {
     found
 }
 
-/// Parses a size such as `100M`. K, M and G are powers of 1024.
-pub(crate) fn parse_size(text: &str) -> Option<u64> {
-    let (digits, factor) = match text.as_bytes().last()? {
-        b'K' | b'k' => (&text[..text.len() - 1], 1 << 10),
-        b'M' | b'm' => (&text[..text.len() - 1], 1 << 20),
-        b'G' | b'g' => (&text[..text.len() - 1], 1 << 30),
-        _ => (text, 1),
-    };
-    if !digits.bytes().all(|b| b.is_ascii_digit()) {
-        return None;
-    }
-    digits.parse::<u64>().ok()?.checked_mul(factor)
-}
-
-/// Parses a time as Exim writes it: `1h30m`, `5d`, `0s`.
-pub(crate) fn parse_duration(text: &str) -> Option<Duration> {
-    let mut rest = text;
-    let mut seconds = 0_u64;
-    if rest.is_empty() {
-        return None;
-    }
-    while !rest.is_empty() {
-        let end = rest.find(|c: char| !c.is_ascii_digit())?;
-        let number: u64 = rest[..end].parse().ok()?;
-        let factor = match rest.as_bytes()[end] {
-            b's' => 1,
-            b'm' => 60,
-            b'h' => 3_600,
-            b'd' => 86_400,
-            b'w' => 604_800,
-            _ => return None,
-        };
-        seconds = seconds.checked_add(number.checked_mul(factor)?)?;
-        rest = &rest[end + 1..];
-    }
-    Some(Duration::from_secs(seconds))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -326,10 +290,10 @@ mod tests {
         for bad in ["", "M", "1.5M", "-1", "99999999999999999999G", "1MB"] {
             assert_eq!(parse_size(bad), None, "{bad}");
         }
-        assert_eq!(parse_duration("1h30m"), Some(Duration::from_secs(5_400)));
-        assert_eq!(parse_duration("0s"), Some(Duration::ZERO));
+        assert_eq!(parse_exim_time("1h30m"), Some(Duration::from_secs(5_400)));
+        assert_eq!(parse_exim_time("0s"), Some(Duration::ZERO));
         for bad in ["", "5", "h", "5x", "-5s", "99999999999999999w"] {
-            assert_eq!(parse_duration(bad), None, "{bad}");
+            assert_eq!(parse_exim_time(bad), None, "{bad}");
         }
     }
 }

@@ -4,12 +4,12 @@ mod escape;
 pub(crate) mod names;
 mod settings;
 
-use ppsw_mail::AddrSpec;
+use ppsw_mail::{AddrSpec, canonical};
 
 pub use names::{clash, is_routed_for};
-pub use settings::{InvalidSetting, Posting, SETTINGS, SettingError, Settings, Subscription};
-
-use crate::tables::canonical;
+pub use settings::{
+    AutomaticPosts, InvalidSetting, Posting, SETTINGS, SettingError, Settings, Subscription,
+};
 
 /// Name of the transport that gives messages to the node's own list program.
 pub const TRANSPORT: &str = "lists";

@@ -55,7 +55,7 @@ pub fn clash(name: &str, exists: impl Fn(&str) -> bool) -> Option<String> {
 mod tests {
     use std::collections::BTreeMap;
 
-    use ppsw_control::versions::Review;
+    use ppsw_base::Review;
 
     use super::*;
     use crate::{Configuration, faults_of};

@@ -107,6 +107,15 @@ pub struct InvalidSetting {
     pub error: SettingError,
 }
 
+/// The treatment of posts that a program has generated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AutomaticPosts {
+    /// Only those that may be automatic replies need approval.
+    Reports,
+    Hold,
+    Allow,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
     pub posting: Posting,
@@ -121,8 +130,7 @@ pub struct Settings {
     pub replies_to_list: bool,
     /// Maximum message size.
     pub size_kib: u64,
-    /// Posts that a program has generated need approval.
-    pub holds_automatic: bool,
+    pub automatic: AutomaticPosts,
     /// When many posts are held, the moderators get a summary instead of a notice about each.
     pub batches_notices: bool,
 }
@@ -137,7 +145,7 @@ impl Default for Settings {
             footer: String::new(),
             replies_to_list: false,
             size_kib: SIZE_KIB,
-            holds_automatic: true,
+            automatic: AutomaticPosts::Reports,
             batches_notices: true,
         }
     }
@@ -146,9 +154,10 @@ impl Default for Settings {
 impl Settings {
     pub const REPLIES: [(bool, &str, &str); 2] =
         [(false, "author", "The author"), (true, "list", "The list")];
-    pub const AUTOMATIC: [(bool, &str, &str); 2] = [
-        (true, "hold", "Hold them for a moderator"),
-        (false, "allow", "Treat them like other posts"),
+    pub const AUTOMATIC: [(AutomaticPosts, &str, &str); 3] = [
+        (AutomaticPosts::Reports, "reports", "Hold only those that look like automatic replies"),
+        (AutomaticPosts::Hold, "hold", "Hold them for a moderator"),
+        (AutomaticPosts::Allow, "allow", "Treat them like other posts"),
     ];
     pub const NOTICES: [(bool, &str, &str); 2] = [
         (true, "batched", "An hourly summary when many posts are held"),
@@ -174,7 +183,8 @@ impl Settings {
     }
 
     fn read(tables: &Tables, table: &str) -> (Self, Vec<InvalidSetting>) {
-        let (mut settings, mut invalid) = (Self::default(), Vec::new());
+        let mut settings = Self::default();
+        let mut invalid = Vec::new();
         for (key, value, line) in tables.entries(table) {
             if let Err(error) = settings.assign(key, &unescaped(value)) {
                 invalid.push(InvalidSetting { key: key.to_owned(), line, error });
@@ -230,7 +240,7 @@ impl Settings {
             "footer" => self.footer.clone_from(&typed),
             "replies" if value.is_empty() => self.replies_to_list = false,
             "replies" => self.replies_to_list = word(Self::REPLIES, value)?,
-            "automatic" => self.holds_automatic = word(Self::AUTOMATIC, value)?,
+            "automatic" => self.automatic = word(Self::AUTOMATIC, value)?,
             "notices" => self.batches_notices = word(Self::NOTICES, value)?,
             "size" => {
                 let size = value.parse().ok().filter(|size| (1..=SIZE_KIB_MAX).contains(size));
@@ -252,7 +262,7 @@ impl Settings {
             ("footer", escaped(&self.footer)),
             ("replies", text(Self::REPLIES, self.replies_to_list).to_owned()),
             ("size", self.size_kib.to_string()),
-            ("automatic", text(Self::AUTOMATIC, self.holds_automatic).to_owned()),
+            ("automatic", text(Self::AUTOMATIC, self.automatic).to_owned()),
             ("notices", text(Self::NOTICES, self.batches_notices).to_owned()),
         ]
     }
@@ -317,7 +327,8 @@ mod tests {
 
     #[test]
     fn invalid_values_change_nothing() {
-        let (mut settings, long) = (Settings::default(), "x".repeat(1_200));
+        let mut settings = Settings::default();
+        let long = "x".repeat(1_200);
         for (key, value) in [
             ("posting", "nobody"),
             ("prefix", "a\nb"),

@@ -3,6 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use kdl::{KdlEntry, KdlNode};
+use ppsw_mail::canonical;
 
 use super::{
     expectation::{Expectation, Final, Verdict},
@@ -17,7 +18,6 @@ use crate::{
         diagnostic::Errors,
         source::{Setting, number, size, text},
     },
-    tables::canonical,
 };
 
 /// Maximum size of the file.

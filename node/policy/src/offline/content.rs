@@ -19,20 +19,24 @@ pub struct Content {
 /// Answers the questions of rules about a message.
 #[derive(Debug)]
 pub(super) struct OfflineChecks {
-    pub(super) header: Vec<u8>,
+    /// Our `Received` field.
+    trace: String,
+    /// The fields after rewriting and fix-ups.
+    header: Vec<u8>,
     is_header_broken: bool,
     parts: Parts,
     results: Vec<(Check, &'static str)>,
 }
 
 impl OfflineChecks {
-    pub(super) fn of(content: &Content) -> Self {
-        let (header, body) = header_and_body(&content.bytes);
-        let mut scan = MimeScan::with_fields(header);
+    pub(super) fn new(content: &Content, trace: String, header: Vec<u8>) -> Self {
+        let (original, body) = header_and_body(&content.bytes);
+        let mut scan = MimeScan::with_fields(original);
         scan.add(body);
         let end = HeaderScan::default().end(&content.bytes);
         Self {
-            header: header.to_vec(),
+            trace,
+            header,
             is_header_broken: end.is_some_and(|end| end.separator_missing),
             parts: scan.finish(),
             results: content.results.clone(),
@@ -64,7 +68,7 @@ impl Checks for OfflineChecks {
     }
 
     fn raw_header(&self) -> (&[u8], &[u8]) {
-        (&[], &self.header)
+        (self.trace.as_bytes(), &self.header)
     }
 
     fn parts(&self) -> &Parts {
@@ -100,7 +104,9 @@ mod tests {
             ("X-Org: a\r\nbroken line\r\nX-Org: b\r\n\r\n", false),
         ] {
             let content = Content { bytes: message.into(), results: Vec::new() };
-            let checks: Arc<dyn Checks> = Arc::new(OfflineChecks::of(&content));
+            let header = header_and_body(&content.bytes).0.to_vec();
+            let checks: Arc<dyn Checks> =
+                Arc::new(OfflineChecks::new(&content, String::new(), header));
             let transaction = Transaction { checks: Some(checks), ..Transaction::default() };
             let address = "127.0.0.1:25".parse().unwrap();
             let mut connection = Connection::new(address, address, Service::Smtp);

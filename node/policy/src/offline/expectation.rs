@@ -41,16 +41,13 @@ pub(super) struct Expectation {
 }
 
 impl Expectation {
-    /// Returns a sentence for each way in which an outcome differs. `given` are the recipients of the envelope.
+    /// Returns a sentence for each way in which an outcome differs. `given` are the recipients of
+    /// the envelope.
     pub(super) fn failures(&self, given: &[String], outcome: &Outcome) -> Vec<String> {
         let wrong = given.iter().zip(&outcome.recipients);
-        let wrong = wrong.filter(|(_, recipient)| !self.verdict.holds(recipient, outcome));
+        let wrong = wrong.filter(|(_, recipient)| !self.verdict.holds(recipient));
         let said = |(address, recipient)| {
-            format!(
-                "expected {} for {address}, but it is {}",
-                self.verdict,
-                fate(recipient, outcome)
-            )
+            format!("expected {} for {address}, but it is {}", self.verdict, fate(recipient))
         };
         let mut failures: Vec<String> = wrong.map(said).collect();
         if !failures.is_empty() || !matches!(self.verdict, Verdict::Accept | Verdict::Hold) {
@@ -85,7 +82,7 @@ impl Expectation {
 }
 
 impl Verdict {
-    fn holds(&self, recipient: &Recipient, outcome: &Outcome) -> bool {
+    fn holds(&self, recipient: &Recipient) -> bool {
         match (self, &recipient.fate) {
             (Self::Refuse { class, codes, text, stage }, Fate::Refused(at, reply)) => {
                 let summary = reply.summary();
@@ -98,7 +95,7 @@ impl Verdict {
             (Self::Refuse { .. }, _) | (_, Fate::Refused(..)) => false,
             (Self::Discard, _) => is_dropped(recipient),
             (Self::Accept | Self::Hold, _) => {
-                !is_dropped(recipient) && outcome.held.is_some() == (*self == Self::Hold)
+                !is_dropped(recipient) && recipient.held.is_some() == (*self == Self::Hold)
             }
         }
     }
@@ -138,8 +135,8 @@ fn leads_to(to: &Destination, target: &Target, wanted: &str) -> bool {
     to.hosts.iter().flat_map(names).any(|name| name.eq_ignore_ascii_case(wanted))
 }
 
-fn fate(recipient: &Recipient, outcome: &Outcome) -> String {
-    let what = match (&recipient.fate, &outcome.held) {
+fn fate(recipient: &Recipient) -> String {
+    let what = match (&recipient.fate, &recipient.held) {
         (Fate::Refused(stage, reply), _) => {
             format!("refused in {} with \"{}\"", stage.name(), reply.summary())
         }

@@ -1,6 +1,6 @@
 //! Offline evaluation: what a node would do with an envelope, found without a cluster or a network.
 //!
-//! A [`Session`] asks the real rules in the order of a real session, and [`Simulator::run`] then asks
+//! A [`Session`] drives the same transaction as a real session, and [`Simulator::run`] then asks
 //! the real routers. [`Zone`] stands in for the DNS, [`Content`] for the checks of a message, and
 //! [`Guesses`] for everything else. `ppswctl policy test` and `policy replay` use this, and so do
 //! `route` and `session` with `--offline`.

@@ -1,24 +1,24 @@
 //! Sends an envelope through a session and the routers, and says what becomes of each recipient.
 
 use std::{
+    collections::BTreeMap,
     hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
     net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::{Arc, Mutex},
 };
 
 use async_trait::async_trait;
-use ppsw_control::sync::MutexExt as _;
+use ppsw_base::{MutexExt as _, SenderKind};
 use ppsw_mail::smtp::reply::Reply;
-use ppsw_spool::queue::SenderKind;
 
 use super::{
     content::Content,
-    session::{Message, Session},
+    session::Session,
     zone::{OfflineDns, Zone},
 };
 use crate::{
-    Answer, Callouts, ClientCertificate, Configuration, Connection, Edit, EvaluationContext, Place,
-    Question, Service, Stage,
+    Answer, Callouts, ClientCertificate, Configuration, Connection, EvaluationContext, Extension,
+    Place, Question, Service, Stage,
     acl::{
         access::service::{PolicyService, ServiceAnswer},
         guess::{Fact, Guesses},
@@ -28,6 +28,7 @@ use crate::{
     dns::Dns,
     rate::Rates,
     route::{self, MessageContext, Target, TriedRouter},
+    transaction::{Accepted, Disposition, Driver as _, MailTransaction, Part},
 };
 
 /// Stands for our address if the policy names none.
@@ -86,8 +87,15 @@ impl Envelope {
     /// Creates an envelope without addresses.
     #[must_use]
     pub fn new(client: Client) -> Self {
-        let (sender, recipients, content) = Default::default();
-        Self { client, helo: None, sender, recipients, size: None, content, faulty_name: None }
+        Self {
+            client,
+            helo: None,
+            sender: String::new(),
+            recipients: Vec::new(),
+            size: None,
+            content: Content::default(),
+            faulty_name: None,
+        }
     }
 }
 
@@ -100,8 +108,6 @@ pub struct Outcome {
     pub added: Vec<Recipient>,
     /// The sender after rewriting.
     pub sender: String,
-    /// The reason why the message is held.
-    pub held: Option<String>,
     /// Whether the rules look at the content, or change the message.
     pub inspects_content: bool,
     acl: String,
@@ -116,6 +122,8 @@ pub struct Recipient {
     pub fate: Fate,
     /// The rule that has accepted, discarded or refused it.
     pub rule: Option<Place>,
+    /// The reason why the message is held.
+    pub held: Option<String>,
 }
 
 #[derive(Clone, Debug)]
@@ -220,40 +228,85 @@ impl Simulator {
         Session::new(&self.configuration, &self.context, connection)
     }
 
-    /// Returns what a node would do with an envelope.
+    /// Returns what a node would do with an envelope. Like a real client, this sends the message
+    /// again to the recipients that need another transaction.
     pub async fn run(&self, envelope: &Envelope) -> Outcome {
-        let (mut session, mut refusals) = (self.session_for(envelope).await, Vec::new());
+        let mut outcome = Outcome::default();
+        let mut results = BTreeMap::new();
+        loop {
+            let all = 0..envelope.recipients.len();
+            let waiting: Vec<usize> = all.filter(|at| !results.contains_key(at)).collect();
+            if waiting.is_empty() {
+                outcome.recipients = results.into_values().collect();
+                return outcome;
+            }
+            let addresses: Vec<&str> =
+                waiting.iter().map(|at| &*envelope.recipients[*at]).collect();
+            let found = self.attempt(envelope, &addresses, &mut outcome).await;
+            for (number, recipient) in found.into_iter().enumerate() {
+                // The result of the first recipient is final, so the loop ends.
+                if number == 0 || !recipient.is_postponed() {
+                    results.insert(waiting[number], recipient);
+                }
+            }
+        }
+    }
+
+    /// Makes one transaction, and returns a result for each address.
+    async fn attempt(
+        &self,
+        envelope: &Envelope,
+        addresses: &[&str],
+        outcome: &mut Outcome,
+    ) -> Vec<Recipient> {
+        let mut session = self.session_for(envelope).await;
+        outcome.acl.clone_from(&session.dialogue().personality.acl);
+        outcome.inspects_content = self.configuration.inspects_content(&outcome.acl).is_some();
+        let mut recipients: Vec<_> = addresses.iter().map(|to| Recipient::new(to)).collect();
         let size = envelope.size.unwrap_or(envelope.content.bytes.len() as u64);
-        let message = match send(&mut session, envelope, &mut refusals).await {
+        let decided = match send(&mut session, envelope, &mut recipients).await {
             Ok(()) => {
                 session.finish(&envelope.content, size).await.map_err(|reply| (Stage::Data, reply))
             }
             Err(refusal) => Err(refusal),
         };
-        let acl = session.personality().acl;
-        let inspects_content = self.configuration.inspects_content(&acl).is_some();
-        let mut outcome = Outcome { acl, inspects_content, ..Outcome::default() };
-        let (mut accepted, refusal) = match message {
-            Ok(message) => (self.deliver(message, &mut outcome).await.into_iter(), None),
-            Err(refusal) => (Vec::new().into_iter(), Some(refusal)),
+        let mut accepted: Vec<_> =
+            recipients.iter_mut().filter(|to| !matches!(to.fate, Fate::Refused(..))).collect();
+        let (mut mail, parts) = match decided {
+            Ok(decided) => decided,
+            Err((stage, reply)) => {
+                accepted.iter_mut().for_each(|to| to.refuse(stage, &reply));
+                return recipients;
+            }
         };
-        refusals.resize(envelope.recipients.len(), None);
-        let of_each = envelope.recipients.iter().zip(refusals).filter_map(|(address, own)| {
-            let Some((stage, reply)) = own.or_else(|| refusal.clone()) else {
-                return accepted.next();
-            };
-            let rule = reply.rule().map(|rule| Place { line: rule.line, text: rule.text.clone() });
-            Some(Recipient { address: address.clone(), fate: Fate::Refused(stage, reply), rule })
-        });
-        outcome.recipients = of_each.collect();
-        outcome
+        let all = std::mem::take(&mut mail.recipients);
+        for Part { fate, groups } in parts {
+            mail.recipients = mail.groups.members(&all, &groups);
+            let mut members = Vec::new();
+            for (recipient, group) in accepted.iter_mut().zip(mail.groups.of_each()) {
+                if group.is_some_and(|group| groups.contains(&group)) {
+                    members.push(&mut **recipient);
+                }
+            }
+            match fate {
+                Ok(fate) => self.deliver(&session, &mut mail, fate, members, outcome).await,
+                Err(reply) => members.iter_mut().for_each(|to| to.refuse(Stage::Data, &reply)),
+            }
+        }
+        recipients
     }
 
     /// Returns the first refusal of an envelope before its content, with the stage.
     pub async fn refusal(&self, envelope: &Envelope) -> Option<(Stage, Reply)> {
-        let mut refusals = Vec::new();
-        let sent = send(&mut self.session_for(envelope).await, envelope, &mut refusals).await;
-        refusals.into_iter().flatten().next().or_else(|| sent.err())
+        let mut recipients: Vec<_> =
+            envelope.recipients.iter().map(|to| Recipient::new(to)).collect();
+        let sent = send(&mut self.session_for(envelope).await, envelope, &mut recipients).await;
+        for recipient in recipients.into_iter().filter(|to| !to.is_postponed()) {
+            if let Fate::Refused(stage, reply) = recipient.fate {
+                return Some((stage, reply));
+            }
+        }
+        sent.err()
     }
 
     async fn session_for(&self, envelope: &Envelope) -> Session<'_> {
@@ -271,38 +324,48 @@ impl Simulator {
 
     /// Returns the first router that decides about an accepted recipient.
     pub async fn router_of(&self, outcome: &Outcome, address: &str) -> Option<TriedRouter> {
-        let (routes, context) = (self.configuration.routes(), outcome.context());
+        let routes = self.configuration.routes();
+        let context = outcome.context();
         let (_, steps) = route::explain(routes, self.dns(), &context, address, false).await;
         steps.into_iter().next()?.routers.into_iter().find(|router| router.decides)
     }
 
     /// Applies the changes of the envelope that rules want, and routes the recipients.
-    async fn deliver(&self, message: Message, outcome: &mut Outcome) -> Vec<Recipient> {
-        (outcome.sender, outcome.kind) = (message.transaction.sender, message.kind);
-        let (mut redirected, mut added) = (None, Vec::new());
-        for edit in message.edits {
-            match edit {
-                Edit::Hold { reason, .. } => outcome.held = outcome.held.take().or(Some(reason)),
-                Edit::Redirect(address) => (redirected, added) = (Some(address), Vec::new()),
-                Edit::AddRecipient(recipient) => added.push(recipient.address),
-                _ => {}
+    async fn deliver(
+        &self,
+        session: &Session<'_>,
+        mail: &mut MailTransaction,
+        accepted: Accepted,
+        mut members: Vec<&mut Recipient>,
+        outcome: &mut Outcome,
+    ) {
+        for (member, rewritten) in members.iter_mut().zip(&mail.recipients) {
+            member.address.clone_from(&rewritten.address);
+        }
+        let mut disposition = Disposition::default();
+        for edit in accepted.edits {
+            mail.apply(edit, &mut disposition, &self.configuration.options().qualify_domain);
+        }
+        outcome.sender.clone_from(&mail.facts.sender);
+        outcome.kind = Some(mail.kind);
+        if accepted.discard || disposition.discard || mail.is_discarded() {
+            members.iter_mut().for_each(|to| to.rule.clone_from(&session.discarding_rule));
+            return;
+        }
+        for member in &mut members {
+            // A redirection replaces all recipients by one.
+            if !mail.recipients.iter().any(|to| to.address == member.address) {
+                member.address.clone_from(&mail.recipients[0].address);
+            }
+            member.held = disposition.quarantine.as_ref().map(|held| held.reason.clone());
+            member.fate = self.route(outcome, &member.address).await;
+        }
+        for to in &mail.recipients {
+            if !members.iter().any(|member| member.address == to.address) {
+                let fate = self.route(outcome, &to.address).await;
+                outcome.added.push(Recipient { fate, ..Recipient::new(&to.address) });
             }
         }
-        let mut recipients = Vec::new();
-        for accepted in message.recipients {
-            let address = redirected.clone().unwrap_or(accepted.address);
-            let fate = match accepted.is_discarded || message.discarded.is_some() {
-                true => Fate::Discarded,
-                false => self.route(outcome, &address).await,
-            };
-            let rule = message.discarded.clone().filter(|_| !accepted.is_discarded);
-            recipients.push(Recipient { address, fate, rule: rule.or(Some(accepted.rule)) });
-        }
-        for address in added.into_iter().filter(|_| message.discarded.is_none()) {
-            let fate = self.route(outcome, &address).await;
-            outcome.added.push(Recipient { address, fate, rule: None });
-        }
-        recipients
     }
 
     async fn route(&self, outcome: &Outcome, address: &str) -> Fate {
@@ -328,6 +391,22 @@ impl Outcome {
 }
 
 impl Recipient {
+    /// A recipient that is neither refused nor routed later has been discarded.
+    fn new(address: &str) -> Self {
+        Self { address: address.to_owned(), fate: Fate::Discarded, rule: None, held: None }
+    }
+
+    fn refuse(&mut self, stage: Stage, reply: &Reply) {
+        self.rule = reply.rule().map(|rule| Place { line: rule.line, text: rule.text.clone() });
+        self.fate = Fate::Refused(stage, reply.clone());
+    }
+
+    /// Whether the recipient only needs another transaction.
+    fn is_postponed(&self) -> bool {
+        self.rule.is_none()
+            && matches!(&self.fate, Fate::Refused(Stage::Rcpt, reply) if reply.code() == 452)
+    }
+
     #[must_use]
     pub fn targets(&self) -> &[Target] {
         if let Fate::Accepted(targets) = &self.fate { targets } else { &[] }
@@ -345,25 +424,37 @@ impl Recipient {
     }
 }
 
-type Refusal = (Stage, Reply);
-
-/// Plays the client up to `DATA`. `refusals` gets an entry for each `RCPT`.
+/// Plays the client up to `DATA`, and records the answer to each `RCPT`.
 async fn send(
     session: &mut Session<'_>,
     envelope: &Envelope,
-    refusals: &mut Vec<Option<Refusal>>,
-) -> Result<(), Refusal> {
+    recipients: &mut [Recipient],
+) -> Result<(), (Stage, Reply)> {
     let checked = |stage, reply: Reply| if reply.is_error() { Err((stage, reply)) } else { Ok(()) };
     checked(Stage::Connect, session.connect().await)?;
     let helo = envelope.helo.as_deref().unwrap_or(ANY_HELO);
-    checked(Stage::Helo, session.command(&format!("EHLO {helo}")).await)?;
-    let size = envelope.size.map(|size| format!(" SIZE={size}")).unwrap_or_default();
-    checked(Stage::Mail, session.command(&format!("MAIL FROM:<{}>{size}", envelope.sender)).await)?;
-    for recipient in &envelope.recipients {
-        let reply = session.command(&format!("RCPT TO:<{recipient}>")).await;
-        refusals.push(checked(Stage::Rcpt, reply).err());
+    checked(Stage::Helo, session.command(&format!("EHLO {helo}")).await.0)?;
+    let mut line = format!("MAIL FROM:<{}>", envelope.sender);
+    if let Some(size) = envelope.size.filter(|_| !session.dialogue().hides(Extension::Size)) {
+        line.push_str(&format!(" SIZE={size}"));
     }
-    checked(Stage::Predata, session.command("DATA").await)
+    let is_ascii = line.is_ascii() && recipients.iter().all(|to| to.address.is_ascii());
+    if !is_ascii && !session.dialogue().hides(Extension::SmtpUtf8) {
+        line.push_str(" SMTPUTF8");
+    }
+    checked(Stage::Mail, session.command(&line).await.0)?;
+    for recipient in recipients {
+        let (reply, last) = session.command(&format!("RCPT TO:<{}>", recipient.address)).await;
+        recipient.rule = session.rule.take().or_else(|| session.discarding_rule.clone());
+        if reply.is_error() {
+            recipient.refuse(Stage::Rcpt, &reply);
+        }
+        let last = last.unwrap_or(reply);
+        if last.closes() {
+            return Err((Stage::Rcpt, last));
+        }
+    }
+    checked(Stage::Predata, session.command("DATA").await.0)
 }
 
 /// Guesses the answers of other hosts and of policy services. By default, they have no objection.

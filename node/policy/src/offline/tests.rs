@@ -35,8 +35,12 @@ transports { smtp "smtp" }
 
 /// Returns the failures of all cases in a file.
 async fn failures(file: &str) -> Vec<String> {
+    failures_with(RULES, file).await
+}
+
+async fn failures_with(rules: &str, file: &str) -> Vec<String> {
     let files = BTreeMap::from([
-        (POLICY.to_owned(), RULES.into()),
+        (POLICY.to_owned(), rules.into()),
         ("tables/addrparams".to_owned(), "192.0.2.1 name=mx.x.example acl=mx\n".into()),
         (
             "tables/aliases".to_owned(),
@@ -110,6 +114,41 @@ async fn failures_say_what_happens_instead() {
         let found = failures(&format!("{start}\ntest \"t\" {case}")).await;
         assert!(found.iter().any(|text| text.contains(expected)), "{case}: {found:?}");
     }
+}
+
+#[tokio::test]
+async fn each_recipient_is_judged_by_its_own_settings() {
+    let rules = r#"acl "mx" {
+            rcpt {
+                warn local-parts="picky" settings="picky=yes"
+                warn local-parts="wary" settings="wary=yes"
+                drop local-parts="trap"
+                accept hosts="10.0.0.0/8" control="submission"
+                accept
+            }
+            data {
+                require header="Date"
+                deny lookup="{setting:picky}"
+                accept lookup="{setting:wary}" hold="wary"
+                accept
+            }
+        }
+        routers { dnslookup "out" transport="smtp" }
+        transports { smtp "smtp" }"#;
+    // A stranger needs a transaction for each recipient. A submission needs one, and gets a date.
+    for client in [r#"header="Date: today""#, r#"client="10.0.0.1""#] {
+        for (recipients, expected) in [
+            (r#""picky@a.example" "b@a.example""#, "picky@a.example, but it is refused in data"),
+            (r#""b@a.example" "picky@a.example""#, "picky@a.example, but it is refused in data"),
+            (r#""zoë@a.example" "wary@a.example""#, "wary@a.example, but it is held"),
+        ] {
+            let file = format!("test \"t\" {client} {{ to {recipients}; accept }}");
+            let found = failures_with(rules, &file).await;
+            assert!(found.len() == 1 && found[0].contains(expected), "{file}: {found:?}");
+        }
+    }
+    let dropped = r#"test "t" client="10.0.0.1" { to "b@a.example" "trap@a.example"; reject }"#;
+    assert_eq!(failures_with(rules, dropped).await, [] as [&str; 0]);
 }
 
 #[test]

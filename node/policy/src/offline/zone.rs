@@ -7,7 +7,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use ppsw_control::sync::MutexExt as _;
+use ppsw_base::MutexExt as _;
 
 use crate::{
     acl::guess::{Fact, Guesses},

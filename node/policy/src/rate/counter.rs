@@ -7,7 +7,7 @@
 
 use std::time::{Duration, Instant};
 
-use ppsw_spool::NodeId;
+use ppsw_base::NodeId;
 
 use super::Rate;
 

@@ -1,14 +1,14 @@
 use std::collections::BTreeSet;
 
+use ppsw_mail::message::date::parse_exim_time;
 use proptest::prelude::*;
 
 use super::*;
-use crate::language::source::parse_duration;
 
 const MS: Duration = Duration::from_millis(1);
 
 fn rate(text: &str) -> Rate {
-    Rate::parse(text, parse_duration).unwrap()
+    Rate::parse(text, parse_exim_time).unwrap()
 }
 
 /// Nodes that share their limits over a simulated network.
@@ -111,7 +111,7 @@ async fn each_key_has_its_own_counter_for_each_rate() {
 #[test]
 fn invalid_rates_are_refused() {
     for bad in ["", "3", "3/", "0/1h", "-1/1h", "3/0s", "x/1h", "4294967296/1h"] {
-        assert_eq!(Rate::parse(bad, parse_duration), None, "{bad}");
+        assert_eq!(Rate::parse(bad, parse_exim_time), None, "{bad}");
     }
 }
 

@@ -1,8 +1,7 @@
 //! BATV, bounce address tag validation (draft-levine-smtp-batv): `prvs=KDDDSSSSSS=local@domain` is `local@domain` with the
 //! number of a secret, the day on which the tag expires, and a signature.
 
-use std::fmt::Write as _;
-
+use data_encoding::HEXLOWER;
 use ppsw_mail::AddrSpec;
 
 use super::PathSecret;
@@ -58,8 +57,5 @@ pub(super) fn decode(
 
 fn signature(secret: &PathSecret, tag: &str, address: &str) -> String {
     let signed = secret.sign(&format!("{tag}{address}"));
-    signed.as_ref().iter().take(3).fold(String::new(), |mut text, byte| {
-        _ = write!(text, "{byte:02x}");
-        text
-    })
+    HEXLOWER.encode(&signed.as_ref()[..3])
 }

@@ -13,9 +13,8 @@ use std::{
     },
 };
 
-use ppsw_control::sync::RwLockExt as _;
+use ppsw_base::{Clock, RwLockExt as _, SystemClock};
 use ppsw_mail::{AddrSpec, smtp::mailbox_fault};
-use ppsw_spool::env::{Clock, SystemClock};
 use ring::hmac;
 
 /// Longest local part (RFC 5321 §4.5.3.1.1).
@@ -23,9 +22,6 @@ const LOCAL_PART_BYTES_MAX: usize = 64;
 
 /// Longest address in a path, which has angle brackets too (RFC 5321 §4.5.3.1.3).
 const ADDRESS_BYTES_MAX: usize = 254;
-
-/// The feature level from which all nodes decode SRS addresses with an escaped local part.
-pub const ESCAPING_LEVEL: u32 = 6;
 
 const DAY_MS: u64 = 24 * 3_600 * 1_000;
 

@@ -3,7 +3,7 @@ use std::{
     time::Instant,
 };
 
-use ppsw_spool::env::UnixMs;
+use ppsw_base::UnixMs;
 use proptest::prelude::*;
 
 use super::*;

@@ -1,6 +1,8 @@
 //! The rewriting rules `map` and `masquerade`, which work like Postfix's `canonical_maps` and
 //! `masquerade_domains`.
 
+use ppsw_mail::canonical;
+
 use super::Match;
 use crate::{
     language::{
@@ -9,7 +11,7 @@ use crate::{
         mapping::{Mapped, Mapping},
         source::{Setting, flag, text},
     },
-    tables::{Order, canonical, local_part::unquoted},
+    tables::{Order, local_part::unquoted},
 };
 
 /// A rule that finds the new address without a pattern and a replacement.

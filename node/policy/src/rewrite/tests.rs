@@ -155,13 +155,10 @@ proptest! {
         pattern in "[a*ö.]{1,6}",
         text in "[aAbö.]{0,12}",
     ) {
-        let wild = Wild::new(&pattern);
-        let mut found = Vec::new();
-        let matches = wild.matches(&text, Some(&mut found));
-        prop_assert_eq!(matches, wild.matches(&text, None));
-        let glob = crate::language::list::Glob::new(&pattern);
-        prop_assert_eq!(matches, glob.matches(&text.to_ascii_lowercase()));
-        if matches {
+        let glob = Glob::new(&pattern);
+        let found = glob.captures(&text);
+        prop_assert_eq!(found.is_some(), glob.matches(&text.to_ascii_lowercase()));
+        if let Some(found) = found {
             let mut parts = pattern.split('*');
             let mut whole = parts.next().unwrap().to_owned();
             for (part, text) in parts.zip(&found) {

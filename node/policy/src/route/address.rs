@@ -2,7 +2,7 @@
 
 use std::{borrow::Cow, sync::Arc};
 
-use ppsw_mail::AddrSpec;
+use ppsw_mail::{AddrSpec, canonical, canonical_address};
 
 use super::{
     notes::Notes,
@@ -15,7 +15,7 @@ use crate::{
         listing::Listing,
         template::{Facts, Placeholder},
     },
-    tables::{Tables, canonical, canonical_address, local_part::unquoted},
+    tables::{Tables, local_part::unquoted},
 };
 
 /// An address with its history, which determines the routers that it skips.

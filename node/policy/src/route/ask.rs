@@ -2,13 +2,13 @@
 
 use std::{borrow::Cow, collections::HashSet};
 
+use ppsw_base::SenderKind;
 use ppsw_mail::AddrSpec;
-use ppsw_spool::queue::SenderKind;
 
 use super::{
     address::{Address, View},
     destination::{Destination, Host, Program, Protocol, Tls},
-    hosts::{Found, Manner, Search},
+    hosts::{Found, RouteOptions, Search},
     notes::Lookups,
     redirect::{self, Item},
     resolver::AddressResolver,
@@ -112,7 +112,8 @@ impl AddressResolver<'_> {
             }
             Precondition::ListApproved(wanted) => {
                 let is_approved = match view.context.kind {
-                    // Approval is for one list. The managers of another can make any address a member.
+                    // Approval is for one list. The managers of another can make any address a
+                    // member.
                     Some(SenderKind::ListPost) => !view.address.has_changed_local_part(),
                     // A stranger can choose the recipient of a bounce.
                     Some(SenderKind::Notice) => false,
@@ -138,7 +139,8 @@ impl AddressResolver<'_> {
                 view.address.from.is_none() && view.context.kind != Some(SenderKind::Notice)
             }
             Precondition::FromParent(parent) => {
-                let (parent, last) = (parent.fill(view), view.address.parent());
+                let parent = parent.fill(view);
+                let last = view.address.parent();
                 matches!((parent, last), (Some(a), Some(b)) if AddrSpec::new(&a).is_same(b))
             }
         }
@@ -165,7 +167,7 @@ impl AddressResolver<'_> {
                 let Some(route) = route.fill(view).filter(|route| !route.trim().is_empty()) else {
                     return declines("a table has no such entry");
                 };
-                let manner = Manner { randomize: *randomize, not_found: *not_found };
+                let manner = RouteOptions { randomize: *randomize, not_found: *not_found };
                 let search = self.search(view, *transport, ignore_hosts);
                 let found = self.shared(index, router, &route, search.manual(&route, manner)).await;
                 self.found(router, Some(*transport), view, taken, found)
@@ -192,9 +194,10 @@ impl AddressResolver<'_> {
                 self.found(router, None, view, taken, Found::Hosts(Vec::new()))
             }
             Action::Accept { transport: Some(transport) } => {
-                let (none, index) = (List::default(), *transport);
+                let none = List::default();
+                let index = *transport;
                 let transport = &self.routes.routing.transports[index];
-                let manner = Manner { randomize: true, not_found: NotFound::Defer };
+                let manner = RouteOptions { randomize: true, not_found: NotFound::Defer };
                 let found = match &transport.hosts {
                     Some(hosts) => self.search(view, index, &none).manual(hosts, manner).await,
                     None => Found::Hosts(Vec::new()),
@@ -245,9 +248,11 @@ impl AddressResolver<'_> {
         let Action::Redirect { ref to, allow_fail, check_ancestor, .. } = router.action else {
             return declines("it is not a redirection");
         };
-        let (name, routers) = (&router.name, &self.routes.routing.routers);
+        let name = &router.name;
+        let routers = &self.routes.routing.routers;
         let from = view.address.ancestor(taken);
-        let (mut children, mut members) = (Vec::new(), HashSet::new());
+        let mut children = Vec::new();
+        let mut members = HashSet::new();
         for item in data.iter().flat_map(|text| redirect::items(text)) {
             let text = match item {
                 Item::Address(text) => text,

@@ -10,7 +10,7 @@ use futures::FutureExt;
 use ppsw_mail::{AddrSpec, message::Status};
 
 use super::{
-    hosts::{Found, Manner, Search},
+    hosts::{Found, RouteOptions, Search},
     notes::Lookups,
     redirect::{is_plain, items},
     router::{Action, NotFound, Router, Routes, To},
@@ -285,7 +285,7 @@ impl Routes<'_> {
             transport: self.routing.transports.get(*transport)?,
             ignore_hosts,
         };
-        let manner = Manner { randomize: false, not_found: NotFound::Ignore };
+        let manner = RouteOptions { randomize: false, not_found: NotFound::Ignore };
         // The search waits only for the DNS, and `FixedDns` answers at once.
         match search.manual(route, manner).now_or_never()? {
             Found::Later(why) => {

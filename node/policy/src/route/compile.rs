@@ -10,6 +10,7 @@ use std::collections::HashMap;
 
 use kdl::{KdlDocument, KdlNode};
 use miette::SourceSpan;
+use ppsw_mail::canonical;
 
 use self::affixes::affixes;
 use super::{
@@ -19,14 +20,11 @@ use super::{
         To, Transport,
     },
 };
-use crate::{
-    language::{
-        compiler::Compiler,
-        list::{Kind as ListKind, List},
-        source::{Setting, flag, number, place, text},
-        template::{Scope, Template},
-    },
-    tables::canonical,
+use crate::language::{
+    compiler::Compiler,
+    list::{Kind as ListKind, List},
+    source::{Setting, flag, number, place, text},
+    template::{Scope, Template},
 };
 
 /// Maximum for `fraction`: no useful sample is smaller than one message in a million.
@@ -168,7 +166,8 @@ fn transport(node: &KdlNode, compiler: &mut Compiler<'_>) -> Option<Transport> {
         made.command = Some(command::compile(node, compiler)?);
         return Some(made);
     }
-    let (mut said, mut has_port) = (client::Said::default(), false);
+    let mut said = client::TransportOptions::default();
+    let mut has_port = false;
     for setting in Setting::inner(node, &mut compiler.errors) {
         setting.only(&[], &mut compiler.errors);
         match setting.name {
@@ -239,7 +238,8 @@ fn router(
     all: &[Transport],
     compiler: &mut Compiler<'_>,
 ) -> Option<(Router, Option<(String, SourceSpan)>)> {
-    let (kind, span) = (node.name().value(), node.name().span());
+    let kind = node.name().value();
+    let span = node.name().span();
     let own: &[&str] = match kind {
         "redirect" => &REDIRECT,
         "manualroute" => &MANUAL,
@@ -250,7 +250,8 @@ fn router(
             None
         })?,
     };
-    let (name, place) = (compiler.name(node)?.to_owned(), place(node, &compiler.errors));
+    let name = compiler.name(node)?.to_owned();
+    let place = place(node, &compiler.errors);
     let mut router = Router::new(name, place, Action::Accept { transport: None });
     let mut parts = RouterOptions::default();
     let mut written = tabled::Written { kind, span, settings: Vec::new() };
@@ -268,8 +269,8 @@ fn router(
             compiler.errors.unknown(setting.span, &kind, setting.name, known);
         }
     }
-    let (prefixes, suffixes) =
-        (std::mem::take(&mut parts.prefixes), std::mem::take(&mut parts.suffixes));
+    let prefixes = std::mem::take(&mut parts.prefixes);
+    let suffixes = std::mem::take(&mut parts.suffixes);
     if !prefixes.is_empty() || !suffixes.is_empty() {
         router.affix = Some(Affix { prefixes, suffixes, optional: parts.affix_optional });
     }

@@ -1,7 +1,7 @@
 //! The router `forwarding`, which follows the choice that a user has made on their web page.
 
+use ppsw_base::SenderKind;
 use ppsw_mail::AddrSpec;
-use ppsw_spool::queue::SenderKind;
 
 use super::{
     address::{Address, View},

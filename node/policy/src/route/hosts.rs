@@ -51,14 +51,15 @@ pub(super) struct Search<'a> {
 
 /// Options of a manual route.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Manner {
+pub(super) struct RouteOptions {
     pub(super) randomize: bool,
     pub(super) not_found: NotFound,
 }
 
 /// The hosts for one word of a manual route.
 enum Piece {
-    /// Hosts with addresses, sorted by preference, and whether this machine is a backup MX behind them.
+    /// Hosts with addresses, sorted by preference, and whether this machine is a backup MX behind
+    /// them.
     Hosts(Vec<Host>, bool),
     /// The best host is this machine.
     Own,
@@ -74,7 +75,7 @@ const OWN_MX: &str = "5.4.6 lowest numbered MX record points to local host";
 impl Search<'_> {
     /// Finds the hosts of a manual route: `host`, `host:port`, `[IPv6]:port` or `domain/mx`,
     /// separated by blanks or commas.
-    pub(super) async fn manual(&self, route: &str, manner: Manner) -> Found {
+    pub(super) async fn manual(&self, route: &str, manner: RouteOptions) -> Found {
         let words = route.split([' ', '\t', ',']).filter(|word| !word.is_empty());
         let (sources, words): (Vec<&str>, Vec<&str>) =
             words.partition(|word| matches!(*word, "bydns" | "byname"));
@@ -339,7 +340,8 @@ fn shorten(addresses: &mut Vec<IpAddr>, most: usize) {
 
 /// Replaces the preferences of MX records by consecutive numbers from `first`.
 pub(super) fn rank(hosts: &mut [Host], first: u16) {
-    let (mut before, mut rank) = (None, first);
+    let mut before = None;
+    let mut rank = first;
     for host in hosts {
         if before.is_some_and(|before| before != host.preference) {
             rank = rank.saturating_add(1);

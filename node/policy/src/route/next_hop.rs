@@ -10,7 +10,7 @@ use super::{
     address::View,
     ask::{Outcome, Product},
     destination::{Host, Protocol, Tls},
-    hosts::{Found, Manner, Search as HostSearch, rank},
+    hosts::{Found, RouteOptions, Search as HostSearch, rank},
     resolver::AddressResolver,
     router::{DnsLookup, NextHop, NotFound, Router},
     target::RouteResult,
@@ -81,7 +81,7 @@ impl AddressResolver<'_> {
             match (&transport.hosts, hops.is_empty()) {
                 (_, false) => search.hops(&hops, not_found).await,
                 (Some(hosts), true) => {
-                    search.manual(hosts, Manner { randomize: true, not_found }).await
+                    search.manual(hosts, RouteOptions { randomize: true, not_found }).await
                 }
                 (None, true) => search.own_domain(domain, &options.usual).await,
             }
@@ -219,6 +219,6 @@ impl HostSearch<'_> {
     async fn host(&self, host: &str, port: u16) -> Found {
         let route =
             if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
-        self.manual(&route, Manner { randomize: false, not_found: NotFound::Decline }).await
+        self.manual(&route, RouteOptions { randomize: false, not_found: NotFound::Decline }).await
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{net::IpAddr, sync::Mutex};
 
-use ppsw_control::sync::MutexExt as _;
+use ppsw_base::MutexExt as _;
 
 use crate::dns::{Dns, DnsError, Mx};
 

@@ -6,9 +6,8 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use ppsw_control::sync::MutexExt as _;
+use ppsw_base::{MessageId, MutexExt as _};
 use ppsw_mail::message::Status;
-use ppsw_spool::queue::MessageId;
 use sha2::{Digest, Sha256};
 use tokio::sync::{OnceCell, Semaphore};
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use ppsw_spool::queue::SenderKind;
+use ppsw_base::SenderKind;
 
 use super::{MessageContext, Protocol, RouteResult, Target, Tls, Verified, explain, route, verify};
 use crate::{AddressPlace, Configuration, dns::FixedDns, faults_of};

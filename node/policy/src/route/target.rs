@@ -2,8 +2,8 @@
 
 use std::fmt;
 
+use ppsw_base::{Expansion, MessageId, SenderKind};
 use ppsw_mail::message::Status;
-use ppsw_spool::queue::{Expansion, MessageId, SenderKind};
 
 use super::destination::{Destination, Protocol};
 use crate::language::diagnostic::Place;

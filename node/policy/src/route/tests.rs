@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use ppsw_spool::queue::{MessageId, SenderKind};
+use ppsw_base::{MessageId, SenderKind};
 
 use super::*;
 use crate::{

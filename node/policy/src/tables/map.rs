@@ -6,8 +6,7 @@ use std::{borrow::Cow, hash::BuildHasher, net::IpAddr};
 
 use foldhash::quality::RandomState;
 use ipnet::IpNet;
-use ppsw_control::versions::canonical;
-use ppsw_mail::AddrSpec;
+use ppsw_mail::{AddrSpec, canonical};
 use prefix_trie::joint::JointPrefixMap;
 
 use super::line::folded;
@@ -74,7 +73,7 @@ struct Entry {
 
 /// The key of a new entry exists already.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Twice {
+pub(super) struct DuplicateKey {
     /// The line of the existing entry.
     pub(super) first: u32,
     /// One of the two lines has another form of the key.
@@ -173,14 +172,15 @@ pub(super) struct Builder {
 
 impl Builder {
     /// Adds an entry. Returns an error if the key exists already, in any form.
-    pub(super) fn insert(&mut self, key: &str, value: &str, line: u32) -> Result<(), Twice> {
+    pub(super) fn insert(&mut self, key: &str, value: &str, line: u32) -> Result<(), DuplicateKey> {
         let at = self.text.len();
         let form = self.keys.form(key);
         let rewritten = form.len() != key.len()
             || matches!(&form, Cow::Owned(form) if !form.eq_ignore_ascii_case(key));
         self.text.push_str(&form);
         let key = &self.text[at..];
-        let (text, entries) = (&self.text, &self.entries);
+        let text = &self.text;
+        let entries = &self.entries;
         let same = |number: u32| {
             let entry = entries.get(number as usize).and_then(|entry| read(text, entry));
             entry.is_some_and(|entry| entry.key == key)
@@ -191,7 +191,7 @@ impl Builder {
                 let differs = rewritten || first.is_some_and(|entry| entry.rewritten);
                 let first = first.map_or(0, |entry| entry.line);
                 self.text.truncate(at);
-                Err(Twice { first, differs, number })
+                Err(DuplicateKey { first, differs, number })
             }
             Err(slot) => {
                 self.text.push_str(value);
@@ -210,7 +210,7 @@ impl Builder {
     }
 
     /// Replaces the entry that `insert` has reported.
-    pub(super) fn replace(&mut self, twice: Twice, value: &str, line: u32) {
+    pub(super) fn replace(&mut self, twice: DuplicateKey, value: &str, line: u32) {
         let Some(entry) = self.entries.get_mut(twice.number as usize) else { return };
         let key = entry.at as usize..entry.at as usize + usize::from(entry.key_length);
         let at = self.text.len() as u32;
@@ -230,7 +230,8 @@ impl Builder {
             nets: None,
             net_count: 0,
         };
-        let (mut trie, mut net_count) = (JointPrefixMap::new(), 0);
+        let mut trie = JointPrefixMap::new();
+        let mut net_count = 0;
         for (number, entry) in (0_u32..).zip(map.entries()) {
             if let Some(net) = net(entry.key) {
                 trie.insert(net, number);
@@ -307,7 +308,7 @@ mod tests {
         assert_eq!(of(Keys::LocalParts, "A@Bücher.example"), "a@xn--bcher-kva.example");
         // Locked users are found by the same form.
         for user in ["Anna", "jürgen.b.", "A@Bücher.example", "a@b.example.", "É"] {
-            assert_eq!(of(Keys::LocalParts, user), ppsw_control::state::canonical_user(user));
+            assert_eq!(of(Keys::LocalParts, user), ppsw_mail::canonical_user(user));
         }
         let mut builder = Map::builder(Keys::Domains, 3, 100);
         builder.insert("bücher.example", "1", 1).unwrap();

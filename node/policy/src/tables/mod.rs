@@ -14,17 +14,14 @@ mod search;
 mod shards;
 mod tidy;
 
-use std::{borrow::Cow, collections::BTreeMap, net::IpAddr, path::Path, sync::Arc};
+use std::{borrow::Cow, collections::BTreeMap, net::IpAddr, sync::Arc};
 
-use ppsw_control::versions::canonical_path;
+use ppsw_mail::{canonical_address, canonical_path};
 
-use crate::files;
 use line::folded;
 use map::Map;
 use patterns::Patterns;
 use shards::Shards;
-
-pub use ppsw_control::versions::{canonical, canonical_address};
 
 pub use expression::{BadExpression, Expression};
 pub(crate) use search::{Conventions, NULL_SENDER};
@@ -101,20 +98,6 @@ impl<'a> Found<'a> {
 }
 
 impl Tables {
-    /// Loads `tables/`, `patterns/`, `domains/`, `lists/` and `users/` below `dir`. Returns all errors, each
-    /// with file and line.
-    pub fn load(dir: &Path) -> Result<Self, Vec<TableError>> {
-        let files = files::read_tree(dir).map_err(|errors| {
-            let error = |e: files::FileError| TableError {
-                file: e.path.display().to_string(),
-                line: 0,
-                what: e.what,
-            };
-            errors.into_iter().map(error).collect::<Vec<_>>()
-        })?;
-        Self::from_files(&files)
-    }
-
     /// Parses the contents of files. The keys are paths relative to the configuration directory.
     /// Ignores the policy.
     pub fn from_files(files: &BTreeMap<String, Vec<u8>>) -> Result<Self, Vec<TableError>> {
@@ -280,11 +263,6 @@ impl Tables {
     /// Number of entries of a map or lines of a list. 0 if the table does not exist.
     pub fn len(&self, table: &str) -> usize {
         self.table(table).map_or(0, Table::len)
-    }
-
-    /// Whether there are no tables.
-    pub fn is_empty(&self) -> bool {
-        self.names().next().is_none()
     }
 
     fn map(&self, table: &str) -> Option<&Map> {

@@ -1,5 +1,7 @@
 //! Reports the parameters that no part of the translation has read.
 
+use ppsw_base::Glob;
+
 use super::site::Site;
 use crate::{
     read::parameters::{Parameters, Setting, Settings, default_of},
@@ -213,17 +215,11 @@ impl Site<'_> {
 }
 
 fn group(name: &str) -> Option<(Severity, &'static str)> {
-    let has = |patterns: &str| patterns.split_whitespace().any(|pattern| matches(pattern, name));
+    let has = |patterns: &str| {
+        patterns.split_whitespace().any(|pattern| Glob::new(pattern).matches(name))
+    };
     GROUPS
         .iter()
         .find(|(_, patterns, _)| has(patterns))
         .map(|(severity, _, advice)| (*severity, *advice))
-}
-
-fn matches(pattern: &str, name: &str) -> bool {
-    let Some((start, more)) = pattern.split_once('*') else { return pattern == name };
-    let rest = name.strip_prefix(start);
-    rest.is_some_and(|rest| {
-        (0..=rest.len()).filter_map(|at| rest.get(at..)).any(|end| matches(more, end))
-    })
 }

@@ -8,13 +8,10 @@ use ppsw_auth::{
     arc::{self, ChainResult},
     dkim,
 };
+use ppsw_base::{AuthResult, Authentication, UnixMs};
 use ppsw_control::secrets::dkim::SigningKey;
 use ppsw_mail::message::{HeaderScan, LineFolder};
-use ppsw_spool::{
-    env::UnixMs,
-    log::LogError,
-    queue::{AuthResult, Authentication},
-};
+use ppsw_spool::log::LogError;
 use tokio::sync::OnceCell;
 
 use super::KeyRing;

@@ -2,10 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
+use ppsw_base::{Clock as _, SystemClock};
 use ppsw_control::{Plane, secrets::dkim::is_published};
 use ppsw_policy::dns::Dns;
 use ppsw_proto::control::{StartDkimKey, command::Change};
-use ppsw_spool::env::{Clock as _, SystemClock};
 
 use crate::shared::leader::OnLeader;
 

@@ -6,8 +6,8 @@ use ppsw_auth::{
     dmarc::{Dmarc, DmarcResult, Policy},
     spf::{Spf, SpfResult},
 };
+use ppsw_base::AuthResult;
 use ppsw_policy::Finding;
-use ppsw_spool::queue::AuthResult;
 
 /// The result of one check.
 #[derive(Clone, Debug)]

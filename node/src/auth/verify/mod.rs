@@ -18,12 +18,12 @@ use ppsw_auth::{
     Hashes, arc, dkim,
     dmarc::{self, Dmarc, DmarcResult, Policy},
 };
-use ppsw_mail::message::{Authors, FromForm};
-use ppsw_policy::{Check, Finding, dns::Dns, tables::canonical};
-use ppsw_spool::{
-    env::UnixMs,
-    queue::{AuthResult, Authentication},
+use ppsw_base::{AuthResult, Authentication, UnixMs};
+use ppsw_mail::{
+    canonical,
+    message::{Authors, FromForm},
 };
+use ppsw_policy::{Check, Finding, dns::Dns};
 use tokio::sync::OnceCell;
 
 pub(crate) use body::BodyHashes;

@@ -7,10 +7,8 @@ use futures::{
     future::{BoxFuture, Shared},
 };
 use ppsw_auth::spf::{self, Query, Spf, SpfResult};
-use ppsw_policy::{
-    dns::Dns,
-    tables::{canonical, canonical_address},
-};
+use ppsw_mail::{canonical, canonical_address};
+use ppsw_policy::dns::Dns;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Records;

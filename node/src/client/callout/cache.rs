@@ -3,13 +3,13 @@
 use std::{io, path::Path, time::Duration};
 
 use moka::sync::Cache as Bounded;
+use ppsw_base::UnixMs;
 use ppsw_control::Recall;
 use ppsw_mail::AddrSpec;
 use ppsw_proto::control as pb;
-use ppsw_spool::env::UnixMs;
 use serde::{Deserialize, Serialize};
 
-use super::dialogue::Said;
+use super::dialogue::CalloutReply;
 use crate::{shared::cache::Record, sys::files};
 
 /// How long an accepted address is not asked about again. Like the other three times, this is
@@ -55,7 +55,7 @@ pub(super) struct Key {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Entry {
-    said: Said,
+    said: CalloutReply,
     /// Wall clock, in milliseconds.
     until: u64,
 }
@@ -81,13 +81,13 @@ impl Key {
 }
 
 /// How long an answer is kept; `None`: not at all.
-fn time(said: &Said) -> Option<Duration> {
+fn time(said: &CalloutReply) -> Option<Duration> {
     match said {
-        Said::Yes => Some(CALLOUT_ADDRESS_YES_TIME),
-        Said::No(_) => Some(CALLOUT_ADDRESS_NO_TIME),
-        Said::Anything => Some(CALLOUT_DOMAIN_YES_TIME),
-        Said::NotFrom(_) => Some(CALLOUT_DOMAIN_NO_TIME),
-        Said::Later(_) => None,
+        CalloutReply::Yes => Some(CALLOUT_ADDRESS_YES_TIME),
+        CalloutReply::No(_) => Some(CALLOUT_ADDRESS_NO_TIME),
+        CalloutReply::Anything => Some(CALLOUT_DOMAIN_YES_TIME),
+        CalloutReply::NotFrom(_) => Some(CALLOUT_DOMAIN_NO_TIME),
+        CalloutReply::Later(_) => None,
     }
 }
 
@@ -98,23 +98,23 @@ impl Default for Cache {
 }
 
 impl Cache {
-    pub(super) fn get(&self, key: &Key, now: UnixMs) -> Option<Said> {
+    pub(super) fn get(&self, key: &Key, now: UnixMs) -> Option<CalloutReply> {
         [&key.from, &key.domain, &key.address].into_iter().find_map(|name| {
             let entry = self.entries.get(name)?;
             (entry.until > now.0).then_some(entry.said)
         })
     }
 
-    pub(super) fn learn(&self, key: &Key, said: &Said, now: UnixMs) {
+    pub(super) fn learn(&self, key: &Key, said: &CalloutReply, now: UnixMs) {
         let Some(time) = time(said) else { return };
         let mut said = said.clone();
-        if let Said::No(text) | Said::NotFrom(text) = &mut said {
+        if let CalloutReply::No(text) | CalloutReply::NotFrom(text) = &mut said {
             text.truncate(text.floor_char_boundary(CALLOUT_TEXT_BYTES_MAX));
         }
         let name = match said {
-            Said::Anything => &key.domain,
-            Said::NotFrom(_) => &key.from,
-            Said::Yes | Said::No(_) | Said::Later(_) => &key.address,
+            CalloutReply::Anything => &key.domain,
+            CalloutReply::NotFrom(_) => &key.from,
+            CalloutReply::Yes | CalloutReply::No(_) | CalloutReply::Later(_) => &key.address,
         };
         self.entries.insert(name.clone(), Entry { said, until: now.plus(time).0 });
     }
@@ -133,11 +133,14 @@ impl Cache {
                 continue;
             }
             let reason = match entry.said {
-                Said::Yes => "accepted".to_owned(),
-                Said::Anything => "every address is accepted".to_owned(),
-                Said::No(text) | Said::NotFrom(text) | Said::Later(text) => text,
+                CalloutReply::Yes => "accepted".to_owned(),
+                CalloutReply::Anything => "every address is accepted".to_owned(),
+                CalloutReply::No(text)
+                | CalloutReply::NotFrom(text)
+                | CalloutReply::Later(text) => text,
             };
-            let (kind, subject) = ("callout".to_owned(), subject.to_owned());
+            let kind = "callout".to_owned();
+            let subject = subject.to_owned();
             let seconds_left = UnixMs(entry.until).since(now).as_secs();
             found.push(pb::Remembered { kind, subject, reason, seconds_left, node: 0 });
             if recall == Recall::Forget {

@@ -20,7 +20,7 @@ use crate::client::{
 /// file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum Said {
+pub(super) enum CalloutReply {
     /// It accepts the address.
     Yes,
     /// It accepts any local part.
@@ -44,7 +44,7 @@ pub(super) struct Envelope<'a> {
 
 /// Why a session gave no answer about the address.
 #[derive(Debug)]
-pub(super) enum Unsaid {
+pub(super) enum CalloutError {
     /// The session has ended.
     Session(SessionError),
     /// `MAIL` was refused temporarily. If the session was used before, it may have reached the
@@ -56,7 +56,7 @@ pub(super) enum Unsaid {
     Utf8,
 }
 
-impl From<SessionError> for Unsaid {
+impl From<SessionError> for CalloutError {
     fn from(error: SessionError) -> Self {
         match error {
             SessionError::Refused { stage: "MAIL", .. } => Self::Spent(error.to_string()),
@@ -69,16 +69,19 @@ impl From<SessionError> for Unsaid {
 ///
 /// # Errors
 /// The session gave no answer.
-pub(super) async fn ask(session: &mut Session, envelope: &Envelope<'_>) -> Result<Said, Unsaid> {
-    let (mut reverse_path, mut address) =
-        (Cow::Borrowed(envelope.reverse_path), Cow::Borrowed(envelope.address));
+pub(super) async fn ask(
+    session: &mut Session,
+    envelope: &Envelope<'_>,
+) -> Result<CalloutReply, CalloutError> {
+    let mut reverse_path = Cow::Borrowed(envelope.reverse_path);
+    let mut address = Cow::Borrowed(envelope.address);
     let mut parameter = "";
     if !(address.is_ascii() && reverse_path.is_ascii()) {
         if session.extensions.smtputf8 {
             parameter = " SMTPUTF8";
         } else {
-            reverse_path = utf8::ascii(envelope.reverse_path).ok_or(Unsaid::Utf8)?;
-            address = utf8::ascii(envelope.address).ok_or(Unsaid::Utf8)?;
+            reverse_path = utf8::ascii(envelope.reverse_path).ok_or(CalloutError::Utf8)?;
+            address = utf8::ascii(envelope.address).ok_or(CalloutError::Utf8)?;
         }
     }
     session.transactions += 1;
@@ -88,9 +91,9 @@ pub(super) async fn ask(session: &mut Session, envelope: &Envelope<'_>) -> Resul
     if !reply.is_positive() {
         let whole = format!("MAIL FROM:<{reverse_path}> was refused: {}", reply.text());
         return match reply.meaning(Step::Mail).scope {
-            _ if !reply.is_permanent() => Err(Unsaid::Spent(whole)),
-            Scope::Sender => Ok(Said::NotFrom(whole)),
-            _ => Ok(Said::Later(whole)),
+            _ if !reply.is_permanent() => Err(CalloutError::Spent(whole)),
+            Scope::Sender => Ok(CalloutReply::NotFrom(whole)),
+            _ => Ok(CalloutReply::Later(whole)),
         };
     }
     if envelope.random
@@ -98,17 +101,17 @@ pub(super) async fn ask(session: &mut Session, envelope: &Envelope<'_>) -> Resul
     {
         let nobody = format!("RCPT TO:<nobody-{:016x}@{domain}>\r\n", rand::random::<u64>());
         if command(session, "RCPT", &nobody, time).await?.is_positive() {
-            return Ok(Said::Anything);
+            return Ok(CalloutReply::Anything);
         }
     }
     let line = format!("RCPT TO:<{address}>\r\n");
     let reply = command(session, "RCPT", &line, time).await?;
     Ok(if reply.is_positive() {
-        Said::Yes
+        CalloutReply::Yes
     } else if reply.is_permanent() && reply.meaning(Step::Rcpt).scope.is_about_address() {
-        Said::No(reply.text())
+        CalloutReply::No(reply.text())
     } else {
-        Said::Later(reply.text())
+        CalloutReply::Later(reply.text())
     })
 }
 
@@ -122,8 +125,9 @@ async fn command(
     stage: &'static str,
     line: &str,
     limit: Duration,
-) -> Result<Reply, Unsaid> {
+) -> Result<Reply, CalloutError> {
     let reply = timeout(limit, session.command(stage, line)).await;
     let reply = reply.unwrap_or(Err(SessionError::Timeout { stage, limit }))?;
-    failed_tls_demanded(session, stage, &reply).map_or(Ok(reply), |why| Err(Unsaid::Plaintext(why)))
+    failed_tls_demanded(session, stage, &reply)
+        .map_or(Ok(reply), |why| Err(CalloutError::Plaintext(why)))
 }

@@ -16,6 +16,7 @@ use std::{io, path::Path, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use metrics::counter;
+use ppsw_base::Clock;
 use ppsw_control::Recall;
 use ppsw_filter::PolicyServices;
 use ppsw_policy::{
@@ -23,7 +24,6 @@ use ppsw_policy::{
     limits::MESSAGES_PER_CONNECTION_MAX, retry::Cause, route::Destination,
 };
 use ppsw_proto::control as pb;
-use ppsw_spool::env::Clock;
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -44,7 +44,7 @@ use crate::{
     sys::{files, limits::IDLE_CONNECTION_TIME},
 };
 use cache::{Cache, Key};
-use dialogue::{Envelope, Said, Unsaid};
+use dialogue::{CalloutError, CalloutReply, Envelope};
 use permits::Permits;
 
 /// How long callouts avoid a host that one of them could not reach, because a client waits for each
@@ -52,8 +52,8 @@ use permits::Permits;
 const CALLOUT_HOST_DOWN_TIME: Duration = Duration::from_secs(10);
 
 /// Result of asking one host.
-enum Heard {
-    Said(Said),
+enum HostOutcome {
+    Reply(CalloutReply),
     /// It does not accept UTF-8 addresses, so it cannot be asked about this one.
     WithoutUtf8,
     /// This machine has no route to it. The text says why.
@@ -128,7 +128,7 @@ impl Callouts for Caller {
             }
             Err(_) => {
                 let text = format!("no host answered a callout within {} s", maxwait.as_secs());
-                Said::Later(text)
+                CalloutReply::Later(text)
             }
         };
         if !question.options.no_cache {
@@ -202,7 +202,8 @@ impl Caller {
 
     /// Returns the hosts that a delivery would use, or the reason why there are none.
     async fn secured(&self, question: &Question<'_>) -> Result<Box<Destination>, String> {
-        let (address, to) = (question.address.to_owned(), question.destination.clone());
+        let address = question.address.to_owned();
+        let to = question.destination.clone();
         let Some((dns, sts)) = self.sts.clone() else { return Ok(Box::new(to)) };
         // The fetch of a policy must outlive a callout that gives up. Otherwise its result would
         // never be known, and a slow web server would make every callout time out.
@@ -216,22 +217,23 @@ impl Caller {
     ///
     /// # Errors
     /// No host can be asked about UTF-8 addresses. The error is the name of the last one.
-    async fn ask_hosts(&self, question: &Question<'_>) -> Result<Said, String> {
+    async fn ask_hosts(&self, question: &Question<'_>) -> Result<CalloutReply, String> {
         let destination = match self.secured(question).await {
             Ok(destination) => destination,
-            Err(why) => return Ok(Said::Later(why)),
+            Err(why) => return Ok(CalloutReply::Later(why)),
         };
         let question = &Question { destination: &destination, ..*question };
         let up = |host: &Candidate| self.down.is_down(host.address).is_none();
         let hosts = candidates(&destination.hosts, destination.client.ip_family);
         let mut tries = Tries::new(hosts.clone());
-        let (mut last, mut without_utf8) = (None, None);
+        let mut last = None;
+        let mut without_utf8 = None;
         while let Some(host) = tries.next(up) {
             match self.ask_host(question, &host).await {
-                Heard::Said(Said::Later(why)) => last = Some(why),
-                Heard::Said(said) => return Ok(said),
-                Heard::WithoutUtf8 => without_utf8 = Some(host.name),
-                Heard::NoRoute(why) => {
+                HostOutcome::Reply(CalloutReply::Later(why)) => last = Some(why),
+                HostOutcome::Reply(said) => return Ok(said),
+                HostOutcome::WithoutUtf8 => without_utf8 = Some(host.name),
+                HostOutcome::NoRoute(why) => {
                     tries.give_back(&host);
                     last = Some(why);
                 }
@@ -239,12 +241,15 @@ impl Caller {
         }
         match without_utf8 {
             Some(host) if last.is_none() && hosts.iter().all(up) => Err(host),
-            _ => Ok(Said::Later(last.unwrap_or_else(|| "no host could be reached".to_owned()))),
+            _ => Ok(CalloutReply::Later(
+                last.unwrap_or_else(|| "no host could be reached".to_owned()),
+            )),
         }
     }
 
-    async fn ask_host(&self, question: &Question<'_>, host: &Candidate) -> Heard {
-        let later = |why: String| Heard::Said(Said::Later(format!("{}: {why}", host.name)));
+    async fn ask_host(&self, question: &Question<'_>, host: &Candidate) -> HostOutcome {
+        let later =
+            |why: String| HostOutcome::Reply(CalloutReply::Later(format!("{}: {why}", host.name)));
         let _permit = match self.permits.take(host.address.ip(), question.calls_back).await {
             Ok(permit) => permit,
             Err(why) => return later(why.to_owned()),
@@ -265,11 +270,11 @@ impl Caller {
         if let Some(session) = self.pool.take(&line).await {
             let carried = session.transactions;
             match self.converse(session, &envelope).await {
-                Ok(said) => return Heard::Said(said),
-                Err(Unsaid::Utf8) => return Heard::WithoutUtf8,
-                Err(Unsaid::Spent(_)) => limit = Some(carried),
+                Ok(said) => return HostOutcome::Reply(said),
+                Err(CalloutError::Utf8) => return HostOutcome::WithoutUtf8,
+                Err(CalloutError::Spent(_)) => limit = Some(carried),
                 // The host may have closed it while it was idle, and TLS may work in a new session.
-                Err(Unsaid::Session(_) | Unsaid::Plaintext(_)) => {}
+                Err(CalloutError::Session(_) | CalloutError::Plaintext(_)) => {}
             }
         }
         let connect = question.options.connect.unwrap_or(question.options.time);
@@ -284,12 +289,12 @@ impl Caller {
                         if let Some(limit) = limit {
                             self.pool.learn_limit(host.address, limit);
                         }
-                        Heard::Said(said)
+                        HostOutcome::Reply(said)
                     }
-                    Err(Unsaid::Utf8) => Heard::WithoutUtf8,
-                    Err(Unsaid::Spent(why)) => Heard::Said(Said::Later(why)),
-                    Err(Unsaid::Plaintext(why)) => later(why),
-                    Err(Unsaid::Session(error)) => later(error.to_string()),
+                    Err(CalloutError::Utf8) => HostOutcome::WithoutUtf8,
+                    Err(CalloutError::Spent(why)) => HostOutcome::Reply(CalloutReply::Later(why)),
+                    Err(CalloutError::Plaintext(why)) => later(why),
+                    Err(CalloutError::Session(error)) => later(error.to_string()),
                 }
             }
             // A host that refuses the session has said nothing about the address. One that fails
@@ -301,7 +306,7 @@ impl Caller {
                 | SessionError::File(_)),
             )) => later(error.to_string()),
             Ok(Err(error)) if error.cause() == Cause::NoRoute => {
-                Heard::NoRoute(format!("{}: {error}", host.name))
+                HostOutcome::NoRoute(format!("{}: {error}", host.name))
             }
             Ok(Err(error)) => {
                 self.down.mark_down_for(host.address, error.cause(), CALLOUT_HOST_DOWN_TIME);
@@ -318,14 +323,14 @@ impl Caller {
         &self,
         mut session: Session,
         envelope: &Envelope<'_>,
-    ) -> Result<Said, Unsaid> {
+    ) -> Result<CalloutReply, CalloutError> {
         let said = dialogue::ask(&mut session, envelope).await;
         let ended = match &said {
             Ok(_) if !dialogue::reset(&mut session, envelope.time).await => None,
-            Ok(_) | Err(Unsaid::Utf8) => self.pool.put(session, MESSAGES_PER_CONNECTION_MAX),
+            Ok(_) | Err(CalloutError::Utf8) => self.pool.put(session, MESSAGES_PER_CONNECTION_MAX),
             // The host may accept only one connection at a time.
-            Err(Unsaid::Spent(_) | Unsaid::Plaintext(_)) => Some(session),
-            Err(Unsaid::Session(_)) => None,
+            Err(CalloutError::Spent(_) | CalloutError::Plaintext(_)) => Some(session),
+            Err(CalloutError::Session(_)) => None,
         };
         if let Some(session) = ended {
             session.quit().await;
@@ -353,7 +358,7 @@ fn count(answer: &Answer, cached: bool) {
     counter!("ppsw_callouts_total", "result" => result, "cached" => cached).increment(1);
 }
 
-impl Said {
+impl CalloutReply {
     fn answer(self, address: &str) -> Answer {
         match self {
             Self::Yes | Self::Anything => Answer::Yes,

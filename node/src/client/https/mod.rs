@@ -42,6 +42,7 @@ use url::{Host, Position};
 use zeroize::Zeroizing;
 
 use crate::client::connect::{Connector, Stream};
+pub(crate) use send::Call;
 
 /// Maximum number of redirections that are followed, all on one server.
 pub(crate) const FETCH_REDIRECTIONS_MAX: usize = 3;

@@ -18,7 +18,8 @@ use crate::client::traits::{FormAnswer, SendForm};
 #[async_trait]
 impl SendForm for HttpsFetcher {
     async fn send_form(&self, url: &str, form: &str, ca_pem: &str) -> Result<FormAnswer, String> {
-        let (url, deadline) = (Url::parse(url)?, Instant::now() + self.fetch_limits.whole);
+        let url = Url::parse(url)?;
+        let deadline = Instant::now() + self.fetch_limits.whole;
         let fields = [
             (header::CONTENT_TYPE, "application/x-www-form-urlencoded"),
             (header::ACCEPT, "application/json"),
@@ -57,7 +58,8 @@ impl HttpsFetcher {
         content: Bytes,
         ca_pem: &str,
     ) -> Result<Vec<u8>, String> {
-        let (url, deadline) = (Url::parse(url)?, Instant::now() + self.fetch_limits.whole);
+        let url = Url::parse(url)?;
+        let deadline = Instant::now() + self.fetch_limits.whole;
         let answer = async {
             let (_open, response) =
                 self.exchange(method, &url, fields, content, ca_pem, deadline).await?;
@@ -68,25 +70,6 @@ impl HttpsFetcher {
             Ok(Fetched::NotModified) => Err(format!("{url}: no content")),
             Err(error) => Err(format!("{url}: {error}")),
         }
-    }
-
-    /// Sends a request, and returns the whole response, whatever its status.
-    pub(crate) async fn call(
-        &self,
-        method: Method,
-        url: &Url,
-        fields: &[(HeaderName, &str)],
-        content: Bytes,
-        ca_pem: &str,
-    ) -> Result<Response<Vec<u8>>, FetchError> {
-        let deadline = Instant::now() + self.fetch_limits.whole;
-        let (_open, response) =
-            self.exchange(method, url, fields, content, ca_pem, deadline).await?;
-        let (status, headers) = (response.status(), response.headers().clone());
-        let mut whole = Response::new(self.content(response, deadline).await?);
-        *whole.status_mut() = status;
-        *whole.headers_mut() = headers;
-        Ok(whole)
     }
 
     /// Sends a request. The content of the response can be read while the connection exists.
@@ -111,5 +94,40 @@ impl HttpsFetcher {
         let sent = connection.sender.send_request(request);
         let response = self.within(deadline, "answer", sent).await?.map_err(protocol)?;
         Ok((connection, response))
+    }
+}
+
+#[async_trait]
+pub(crate) trait Call: Send + Sync {
+    /// Sends a request, and returns the whole response, whatever its status.
+    async fn call(
+        &self,
+        method: Method,
+        url: &Url,
+        fields: &[(HeaderName, &str)],
+        content: Bytes,
+        ca_pem: &str,
+    ) -> Result<Response<Vec<u8>>, FetchError>;
+}
+
+#[async_trait]
+impl Call for HttpsFetcher {
+    async fn call(
+        &self,
+        method: Method,
+        url: &Url,
+        fields: &[(HeaderName, &str)],
+        content: Bytes,
+        ca_pem: &str,
+    ) -> Result<Response<Vec<u8>>, FetchError> {
+        let deadline = Instant::now() + self.fetch_limits.whole;
+        let (_open, response) =
+            self.exchange(method, url, fields, content, ca_pem, deadline).await?;
+        let status = response.status();
+        let headers = response.headers().clone();
+        let mut whole = Response::new(self.content(response, deadline).await?);
+        *whole.status_mut() = status;
+        *whole.headers_mut() = headers;
+        Ok(whole)
     }
 }

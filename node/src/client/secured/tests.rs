@@ -1,12 +1,12 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use ppsw_base::SystemClock;
 use ppsw_policy::{
     Configuration,
     dns::FixedDns,
     route::{MessageContext, route},
 };
-use ppsw_spool::env::SystemClock;
 
 use super::*;
 use crate::client::https::{Fetch, FetchError, Fetched, Source, Validators};

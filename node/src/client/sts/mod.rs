@@ -14,13 +14,10 @@ use std::{
     time::Duration,
 };
 
-use ppsw_control::{
-    https::{Password, Url},
-    sync::MutexExt as _,
-};
+use ppsw_base::{Clock, MutexExt as _, UnixMs};
+use ppsw_control::https::{Password, Url};
 use ppsw_policy::dns::{Dns, DnsError};
 use ppsw_proto::control as pb;
-use ppsw_spool::env::{Clock, UnixMs};
 use prost::Message as _;
 
 use crate::{

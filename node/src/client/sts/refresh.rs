@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::{StreamExt as _, stream};
-use ppsw_spool::env::UnixMs;
+use ppsw_base::UnixMs;
 use tokio::time::sleep;
 
 use super::{FETCH_PAUSE, Known, Mode, StsPolicies, fetched, policy};

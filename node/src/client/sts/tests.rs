@@ -1,8 +1,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use async_trait::async_trait;
+use ppsw_base::SystemClock;
 use ppsw_policy::dns::{DnsError, FixedDns};
-use ppsw_spool::env::SystemClock;
 
 use super::*;
 use crate::client::https::Validators;

@@ -14,12 +14,11 @@ use std::{
 };
 
 use async_trait::async_trait;
+use ppsw_base::{Clock, MutexExt as _};
 use ppsw_control::{
     PlaneError,
     secrets::grants::{Grants, RefreshToken},
-    sync::MutexExt as _,
 };
-use ppsw_spool::env::Clock;
 use tokio::time::sleep;
 use tracing::warn;
 use zeroize::Zeroizing;

@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use hyper::StatusCode;
-use ppsw_spool::env::{SystemClock, UnixMs};
+use ppsw_base::{SystemClock, UnixMs};
 
 use super::*;
 use crate::client::traits::FormAnswer;

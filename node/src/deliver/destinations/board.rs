@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ppsw_spool::{PartitionId, queue::MessageId};
+use ppsw_base::{MessageId, PartitionId};
 use tokio::sync::Notify;
 
 use super::{

@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use ppsw_spool::queue::MessageId;
+use ppsw_base::MessageId;
 
 /// Names a transaction in all attempts: its message, and a hash of its first address.
 pub(super) type Key = (MessageId, u64);

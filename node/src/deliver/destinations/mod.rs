@@ -24,14 +24,10 @@ use std::{
     time::Instant,
 };
 
-use ppsw_control::sync::MutexExt as _;
+use ppsw_base::{Clock, MessageId, MutexExt as _, PartitionId};
 use ppsw_mail::AddrSpec;
 use ppsw_policy::destinations::DestinationLimits;
-use ppsw_spool::{
-    PartitionId,
-    env::Clock,
-    queue::{MessageId, QueuedMessage},
-};
+use ppsw_spool::queue::QueuedMessage;
 use tokio::{sync::Notify, time::timeout};
 
 use super::plan::{Address, Delivery};

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Instant};
 
 use metrics::counter;
-use ppsw_control::sync::MutexExt as _;
+use ppsw_base::MutexExt as _;
 use ppsw_policy::retry::Cause;
 
 use super::{

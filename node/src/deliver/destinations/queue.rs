@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ppsw_spool::queue::MessageId;
+use ppsw_base::MessageId;
 
 use super::{
     line::Lines,

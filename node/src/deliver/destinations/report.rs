@@ -5,9 +5,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ppsw_control::{Recall, sync::MutexExt as _};
+use ppsw_base::{MessageId, MutexExt as _};
+use ppsw_control::Recall;
 use ppsw_proto::control as pb;
-use ppsw_spool::queue::MessageId;
 
 use super::{
     DestinationQueues,

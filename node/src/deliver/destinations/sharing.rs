@@ -5,9 +5,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ppsw_control::sync::MutexExt as _;
+use ppsw_base::{MutexExt as _, NodeId, UnixMs};
 use ppsw_proto::control as pb;
-use ppsw_spool::{NodeId, env::UnixMs};
 
 use super::{
     DestinationQueues,

@@ -7,10 +7,10 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use futures::{StreamExt as _, stream};
 use ppsw_auth::dmarc::{self, Published};
+use ppsw_base::Clock;
 use ppsw_control::Plane;
 use ppsw_mail::AddrSpec;
 use ppsw_policy::{Configuration, dns::Dns};
-use ppsw_spool::env::Clock;
 use tokio::sync::watch;
 
 use super::{attachment::is_plain, own_mail::OwnMail};

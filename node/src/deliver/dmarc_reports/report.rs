@@ -5,11 +5,8 @@
 use bytes::Bytes;
 use maud::html;
 use ppsw_auth::dmarc::Published;
+use ppsw_base::{Envelope, MessageId, UnixMs};
 use ppsw_mail::{AddrSpec, message::OwnMessage};
-use ppsw_spool::{
-    env::UnixMs,
-    queue::{Envelope, MessageId},
-};
 
 use crate::{auth::verify::Row, deliver::attachment, shared::daily::DAY_MS};
 

@@ -3,8 +3,8 @@
 
 use std::{net::IpAddr, path::PathBuf, sync::Arc};
 
+use ppsw_base::{Envelope, Recipient};
 use ppsw_policy::route::{Auth, ClientOptions, Destination, PasswordMechanism, Protocol, Tls};
-use ppsw_spool::queue::{Envelope, Recipient};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use rustls::{ServerConfig, crypto::ring, pki_types::PrivateKeyDer};
 
@@ -36,7 +36,7 @@ fn setting(server: &Server, tls: Tls, client: ClientOptions) -> Setting {
 async fn sent(server: &Server, tls: Tls, client: ClientOptions, eight_bit: bool) -> String {
     let setting = setting(server, tls, client);
     let recipients = vec![Recipient { address: "a@y".into(), ..Recipient::default() }];
-    let received = ppsw_spool::env::Clock::now(&*setting.clock);
+    let received = ppsw_base::Clock::now(&*setting.clock);
     let sender = "s@x".to_owned();
     let envelope = Envelope { sender, recipients, received, eight_bit, ..Envelope::default() };
     setting.put_envelope(1, envelope);
@@ -157,7 +157,7 @@ async fn messages_leave_from_the_address_of_their_personality() {
     for (number, personality) in (1..).zip(["mx", "smart", "mx"]) {
         let recipients = vec![Recipient { address: "a@y".into(), ..Recipient::default() }];
         let mut envelope = Envelope { recipients, ..Envelope::default() };
-        envelope.received = ppsw_spool::env::Clock::now(&*setting.clock);
+        envelope.received = ppsw_base::Clock::now(&*setting.clock);
         envelope.origin.personality = personality.to_owned();
         setting.put_envelope(number, envelope);
         setting.until("delivered", || setting.queue.is_empty()).await;

@@ -2,12 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
+use ppsw_base::MessageId;
 use ppsw_control::{Verb, Wanted};
 use ppsw_policy::route::Protocol;
-use ppsw_spool::{
-    limits::TAKEOVER_GRACE,
-    queue::{MessageId, MessageState},
-};
+use ppsw_spool::{limits::TAKEOVER_GRACE, queue::MessageState};
 use tokio::sync::Notify;
 
 use super::{

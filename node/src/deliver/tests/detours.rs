@@ -11,8 +11,8 @@ use std::{
 };
 
 use async_trait::async_trait;
+use ppsw_base::NodeId;
 use ppsw_policy::route::{Destination, Host, Protocol};
-use ppsw_spool::NodeId;
 
 use super::{
     dialogue::{BODY, Switch, destination, transmit},

@@ -12,11 +12,12 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use ppsw_base::SystemClock;
 use ppsw_policy::{
     retry::{Cause, RULE_OTHERS, Stage},
     route::{ClientOptions, Destination, Host, Protocol, Tls},
 };
-use ppsw_spool::{env::SystemClock, log::LogError};
+use ppsw_spool::log::LogError;
 use proptest::prelude::*;
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},

@@ -11,6 +11,7 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use ppsw_base::{Clock, Envelope, MessageId, PartitionId, Recipient, UnixMs};
 use ppsw_control::ActiveRules;
 use ppsw_policy::{
     Options,
@@ -19,10 +20,8 @@ use ppsw_policy::{
 };
 use ppsw_proto::otlp::Span;
 use ppsw_spool::{
-    PartitionId,
-    env::{Clock, UnixMs},
     group::Reply,
-    queue::{Envelope, MessageId, Outcome, QueuedMessage, Recipient, Replica, memory::MemoryGroup},
+    queue::{Outcome, QueuedMessage, Replica, memory::MemoryGroup},
 };
 use tokio::sync::mpsc;
 
@@ -226,7 +225,7 @@ impl Setting {
             tokens: Tokens::new(
                 Arc::new(Web),
                 Arc::new(Memory::default()),
-                Arc::new(ppsw_spool::env::SystemClock),
+                Arc::new(ppsw_base::SystemClock),
             ),
             tracer: Tracer::default(),
             lists: Arc::new(crate::lists::Lists::default()),

@@ -8,8 +8,8 @@ use std::{
 };
 
 use async_trait::async_trait;
+use ppsw_base::SystemClock;
 use ppsw_policy::route::{Destination, Host, Protocol};
-use ppsw_spool::env::SystemClock;
 
 use super::{
     dialogue::{BODY, Switch, destination, transmit},

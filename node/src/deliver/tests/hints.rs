@@ -85,7 +85,7 @@ async fn message_is_tried_by_its_rule_until_it_is_given_up() {
         ages.push(age.as_secs() / 60);
         let Some(message) = setting.queue.get(id) else { break };
         let due = message.recipients[0].next_due;
-        let wait = due.since(ppsw_spool::env::Clock::now(&*setting.clock));
+        let wait = due.since(ppsw_base::Clock::now(&*setting.clock));
         setting.later(wait);
         age += wait;
     }

@@ -5,11 +5,9 @@ use std::{
     time::Duration,
 };
 
+use ppsw_base::Expansion;
 use ppsw_policy::route::{ClientOptions, Destination, Program, Protocol, RouteResult, Target, Tls};
-use ppsw_spool::{
-    group::ProposeError,
-    queue::{Expansion, RecipientState},
-};
+use ppsw_spool::{group::ProposeError, queue::RecipientState};
 
 use super::{
     dialogue::destination,

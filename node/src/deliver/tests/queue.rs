@@ -6,11 +6,11 @@ use std::{
 };
 
 use mail_parser::MessageParser;
+use ppsw_base::{Envelope, Recipient, UnixMs};
 use ppsw_policy::route::{Protocol, RouteResult, Target};
 use ppsw_spool::{
-    env::UnixMs,
     group::ProposeError,
-    queue::{Delivered, Envelope, Outcome, Recipient, RecipientState, Verdict},
+    queue::{Delivered, Outcome, RecipientState, Verdict},
 };
 use tokio::sync::Notify;
 

@@ -2,10 +2,11 @@
 
 use std::{sync::Arc, time::Duration};
 
+use ppsw_base::{Envelope, Origin, Recipient};
 use ppsw_control::{ActiveRules, Locks, Verb, Wanted};
 use ppsw_policy::route::Protocol;
 use ppsw_proto::control::{OperateRequest, QueueFilter, QueueVerb, StandingRule, UserLock};
-use ppsw_spool::queue::{Envelope, MessageState, Origin, Recipient, RecipientState};
+use ppsw_spool::queue::{MessageState, RecipientState};
 use tokio::sync::Notify;
 
 use super::{

@@ -10,11 +10,12 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use ppsw_base::SystemClock;
 use ppsw_policy::{
     retry::RULE_OTHERS,
     route::{Destination, Host, Protocol},
 };
-use ppsw_spool::{env::SystemClock, log::LogError};
+use ppsw_spool::log::LogError;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
     time::Instant,

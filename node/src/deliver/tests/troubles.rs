@@ -2,10 +2,10 @@
 
 use std::{collections::VecDeque, net::IpAddr, sync::atomic::Ordering, time::Duration};
 
+use ppsw_base::Clock as _;
 use ppsw_control::{Recall, Verb};
 use ppsw_mail::smtp::scope::Step;
 use ppsw_policy::route::{Destination, Target};
-use ppsw_spool::env::Clock as _;
 
 use super::{
     fake::{Table, deliver_to, id},

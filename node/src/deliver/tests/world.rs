@@ -9,13 +9,13 @@ use std::{
 };
 
 use async_trait::async_trait;
+use ppsw_base::{Envelope, MessageId, Recipient};
 use ppsw_control::{Verb, Wanted};
 use ppsw_mail::smtp::scope::Step;
 use ppsw_policy::{
     Configuration,
     route::{Destination, Host, Protocol},
 };
-use ppsw_spool::queue::{Envelope, MessageId, Recipient};
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader, DuplexStream},
     time::{Instant, sleep},

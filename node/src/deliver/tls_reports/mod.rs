@@ -4,7 +4,7 @@
 mod report;
 mod send;
 
-use ppsw_spool::env::UnixMs;
+use ppsw_base::UnixMs;
 
 use crate::{
     client::tls_failure::{Failure, PolicyFailure},
@@ -51,8 +51,8 @@ impl TlsSessions {
 
 #[cfg(test)]
 mod tests {
+    use ppsw_base::SystemClock;
     use ppsw_proto::control as pb;
-    use ppsw_spool::env::SystemClock;
     use prost::Message as _;
     use rustls::{CertificateError, Error};
 

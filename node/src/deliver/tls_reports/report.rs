@@ -3,13 +3,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use ppsw_base::{Envelope, MessageId, TlsDemand, UnixMs};
 use ppsw_mail::{
     AddrSpec,
     message::{OwnMessage, date::rfc3339},
-};
-use ppsw_spool::{
-    env::UnixMs,
-    queue::{Envelope, MessageId, TlsDemand},
 };
 use serde_json::{Value, json};
 

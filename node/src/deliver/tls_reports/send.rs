@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use ppsw_base::Clock;
 use ppsw_control::Plane;
 use ppsw_policy::{Configuration, dns::Dns};
-use ppsw_spool::env::Clock;
 use tokio::sync::watch;
 
 use super::{

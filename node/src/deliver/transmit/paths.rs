@@ -1,6 +1,8 @@
-//! Tries a host from the addresses of other nodes, if this node cannot connect to it or is blocked by it.
+//! Tries a host from the addresses of other nodes, if this node cannot connect to it or is blocked
+//! by it.
 //!
-//! The other node only carries the bytes. This one speaks SMTP and TLS, so its lease and attempt mark apply as always.
+//! The other node only carries the bytes. This one speaks SMTP and TLS, so its lease and attempt
+//! mark apply as always.
 
 use std::net::IpAddr;
 
@@ -12,7 +14,7 @@ use ppsw_mail::{
 use ppsw_policy::retry::Cause;
 use ppsw_proto::control::NodeFault;
 
-use super::{Heard, Transmission, Transmitter, is_without_route};
+use super::{HostReplies, Transmission, Transmitter, is_without_route};
 use crate::client::{
     connect::{Connector, Exit},
     detours::{Obstacle, Path},
@@ -23,8 +25,9 @@ use crate::client::{
     session::{ConnectionKey, GREETING, SessionError},
 };
 
-impl Heard {
-    /// Returns the obstacle that the recipient at an index has met. After one, the host certainly lacks the message.
+impl HostReplies {
+    /// Returns the obstacle that the recipient at an index has met. After one, the host certainly
+    /// lacks the message.
     fn obstacle(&self, index: usize) -> Option<Obstacle> {
         let step = match self.failure.as_deref() {
             Some((_, error)) if is_unreached(error) => return Some(Obstacle::Unreachable),
@@ -84,14 +87,15 @@ impl Transmitter {
         self.detours.faults(self.clock.instant())
     }
 
-    /// Runs a transaction by the path that worked last, and by the others if that one meets an obstacle.
+    /// Runs a transaction by the path that worked last, and by the others if that one meets an
+    /// obstacle.
     pub(super) async fn transact_by_any_path(
         &self,
         what: &Transmission<'_>,
         host: &Candidate,
         direct: &dyn Connector,
         asked: &[usize],
-    ) -> Heard {
+    ) -> HostReplies {
         let ends = self.ends(what, host);
         let path =
             ends.map_or(Path::Direct, |ends| self.detours.choose(ends, self.clock.instant()));
@@ -119,7 +123,7 @@ impl Transmitter {
         host: &Candidate,
         (ends, tried): (Ends, Path),
         asked: &[usize],
-        heard: &mut Heard,
+        heard: &mut HostReplies,
     ) {
         let hindered = heard.hindered();
         let again: Vec<usize> = hindered.iter().map(|index| asked[*index]).collect();
@@ -169,7 +173,8 @@ impl Transmitter {
         if !met.is_empty() && !met.contains(&first) {
             heard.defer_hindered();
         } else if is_alike {
-            // A refusal for another reason settles these recipients, but says nothing about the next ones.
+            // A refusal for another reason settles these recipients, but says nothing about the
+            // next ones.
             findings.into_iter().for_each(|it| self.detours.confirm(it, self.clock.instant()));
         }
     }
@@ -207,7 +212,7 @@ pub(super) fn is_unreached(error: &SessionError) -> bool {
 }
 
 /// A machine without IPv6 has no fault, as long as the destination also has IPv4.
-fn can_do_without(what: &Transmission<'_>, host: &Candidate, heard: &Heard) -> bool {
+fn can_do_without(what: &Transmission<'_>, host: &Candidate, heard: &HostReplies) -> bool {
     let mut addresses = what.destination.hosts.iter().flat_map(|host| &host.addresses);
     host.address.is_ipv6()
         && heard.answers.iter().any(is_without_route)

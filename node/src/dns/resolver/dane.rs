@@ -4,8 +4,8 @@
 use std::{net::IpAddr, time::Duration};
 
 use hickory_resolver::proto::rr::{Name, RData, RecordType};
+use ppsw_base::{Clock as _, SystemClock};
 use ppsw_policy::dns::{Dane, DnsError, Tlsa};
-use ppsw_spool::env::{Clock as _, SystemClock};
 
 use super::{Care, Found, Missing, Resolver};
 use crate::dns::name;

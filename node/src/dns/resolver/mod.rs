@@ -22,11 +22,11 @@ use hickory_resolver::{
     },
     system_conf::read_system_conf,
 };
+use ppsw_base::{Clock as _, SystemClock};
 use ppsw_policy::{
     dns::{Dane, Dns, DnsError, Mx},
     limits::{HOST_ADDRESSES_MAX, MX_HOSTS_MAX},
 };
-use ppsw_spool::env::{Clock as _, SystemClock};
 use tokio::{sync::Semaphore, time::timeout};
 
 use super::{

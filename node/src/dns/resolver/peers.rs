@@ -16,12 +16,9 @@ use hickory_resolver::{
     },
 };
 use moka::sync::Cache;
-use ppsw_control::{Plane, sync::MutexExt as _};
+use ppsw_base::{Clock as _, MutexExt as _, NodeId, SystemClock};
+use ppsw_control::Plane;
 use ppsw_proto::control::{FaultKind, NodeFault, ResolveRequest};
-use ppsw_spool::{
-    NodeId,
-    env::{Clock as _, SystemClock},
-};
 use tokio::{sync::Semaphore, time::timeout};
 
 use super::{Care, Resolver};

@@ -9,7 +9,7 @@ use hickory_resolver::proto::op::ResponseCode;
 use ppsw_policy::dns::{Dns as _, DnsError, Mx};
 use tokio::time::Instant;
 
-use self::server::{Manner, NameServer};
+use self::server::{Behaviour, NameServer};
 use super::resolver::Resolver;
 
 fn ip(text: &str) -> IpAddr {
@@ -20,15 +20,15 @@ fn mx(preference: u16, host: &str) -> Mx {
     Mx { preference, host: host.to_owned() }
 }
 
-async fn with(manner: Manner) -> (NameServer, Resolver) {
-    let server = NameServer::start(manner).await;
+async fn with(behaviour: Behaviour) -> (NameServer, Resolver) {
+    let server = NameServer::start(behaviour).await;
     let dns = Resolver::new(&[server.address]).unwrap();
     (server, dns)
 }
 
 #[tokio::test]
 async fn answers_of_a_real_name_server_are_parsed() {
-    let (server, dns) = with(Manner::Good).await;
+    let (server, dns) = with(Behaviour::Good).await;
     let found = dns.mx("Example.org").await.unwrap();
     assert_eq!(found, [mx(10, "a.example.org"), mx(20, "b.example.org")]);
     assert_eq!(dns.mx("null.example.org").await.unwrap(), [mx(0, "")]);
@@ -52,7 +52,7 @@ async fn answers_of_a_real_name_server_are_parsed() {
 
 #[tokio::test]
 async fn dane_follows_signed_aliases_and_never_ignores_a_failure() {
-    let (server, dns) = with(Manner::Good).await;
+    let (server, dns) = with(Behaviour::Good).await;
     for (host, base) in [
         ("mx.signed.example", "mx.signed.example"),
         ("to-mx.signed.example", "mx.signed.example"),
@@ -77,7 +77,7 @@ async fn dane_follows_signed_aliases_and_never_ignores_a_failure() {
 
 #[tokio::test]
 async fn aliases_are_followed() {
-    let (_server, dns) = with(Manner::Good).await;
+    let (_server, dns) = with(Behaviour::Good).await;
     for alias in ["alias.example.org", "far.example.org"] {
         assert_eq!(dns.addresses(alias).await.unwrap(), [ip("192.0.2.1")], "{alias}");
     }
@@ -86,7 +86,7 @@ async fn aliases_are_followed() {
 
 #[tokio::test]
 async fn underscores_in_names_are_resolved() {
-    let (_server, dns) = with(Manner::Good).await;
+    let (_server, dns) = with(Behaviour::Good).await;
     assert_eq!(dns.mx("my_dept.example.org").await.unwrap(), [mx(10, "mail_gw.example.org")]);
     let address = ip("192.0.2.2");
     assert_eq!(dns.addresses("mail_gw.example.org").await.unwrap(), [address]);
@@ -96,7 +96,7 @@ async fn underscores_in_names_are_resolved() {
 
 #[tokio::test]
 async fn odd_characters_are_asked_for_and_utf8_becomes_punycode() {
-    let (server, dns) = with(Manner::Good).await;
+    let (server, dns) = with(Behaviour::Good).await;
     assert_eq!(dns.addresses("3/4.example.org").await.unwrap(), [ip("192.0.2.3")]);
     assert_eq!(dns.addresses("Bücher.example.org").await.unwrap(), [ip("192.0.2.4")]);
     assert_eq!(dns.mx("a+b (c).example.org").await, Err(DnsError::NoName));
@@ -106,7 +106,7 @@ async fn odd_characters_are_asked_for_and_utf8_becomes_punycode() {
 
 /// Asks a broken and a good server, in both orders. Returns the durations of the first and the
 /// second question.
-async fn beside(broken: Manner, good: Manner) -> Vec<[Duration; 2]> {
+async fn beside(broken: Behaviour, good: Behaviour) -> Vec<[Duration; 2]> {
     let mut times = Vec::new();
     for broken_first in [true, false] {
         let servers = [NameServer::start(broken).await, NameServer::start(good).await];
@@ -130,7 +130,7 @@ async fn beside(broken: Manner, good: Manner) -> Vec<[Duration; 2]> {
 #[tokio::test]
 async fn refusing_server_does_not_hide_a_good_one() {
     for code in [ResponseCode::Refused, ResponseCode::ServFail] {
-        for [first, second] in beside(Manner::Code(code), Manner::Slow).await {
+        for [first, second] in beside(Behaviour::Code(code), Behaviour::Slow).await {
             assert!(first < Duration::from_secs(1) && second < Duration::from_secs(1), "{code}");
         }
     }
@@ -138,8 +138,8 @@ async fn refusing_server_does_not_hide_a_good_one() {
 
 #[tokio::test(start_paused = true)]
 async fn silent_server_delays_only_one_question() {
-    for broken in [Manner::Silent, Manner::Closed] {
-        for [first, second] in beside(broken, Manner::Slow).await {
+    for broken in [Behaviour::Silent, Behaviour::Closed] {
+        for [first, second] in beside(broken, Behaviour::Slow).await {
             assert!(first < super::servers::DNS_ATTEMPT_TIMEOUT * 2, "{broken:?}: {first:?}");
             assert!(second < Duration::from_secs(1), "{broken:?}: {second:?}");
         }
@@ -148,18 +148,18 @@ async fn silent_server_delays_only_one_question() {
 
 #[tokio::test(start_paused = true)]
 async fn tcp_is_used_when_datagrams_are_lost() {
-    let (_server, dns) = with(Manner::TcpOnly).await;
+    let (_server, dns) = with(Behaviour::TcpOnly).await;
     assert_eq!(dns.addresses("a.example.org").await, Ok(vec![ip("192.0.2.1")]));
     let begun = Instant::now();
     assert_eq!(dns.mx("example.org").await.map(|found| found.len()), Ok(2));
     assert!(begun.elapsed() < Duration::from_secs(1), "{:?}", begun.elapsed());
     // TCP is also used after a server that is completely dead.
-    beside(Manner::Silent, Manner::TcpOnly).await;
+    beside(Behaviour::Silent, Behaviour::TcpOnly).await;
 }
 
 #[tokio::test]
 async fn truncated_answers_are_fetched_by_tcp() {
-    let (_server, dns) = with(Manner::Truncated).await;
+    let (_server, dns) = with(Behaviour::Truncated).await;
     assert_eq!(dns.addresses("a.example.org").await, Ok(vec![ip("192.0.2.1")]));
 }
 
@@ -167,7 +167,7 @@ async fn truncated_answers_are_fetched_by_tcp() {
 async fn unanswered_questions_time_out() {
     let mut servers = Vec::new();
     for _ in 0..4 {
-        servers.push(NameServer::start(Manner::Silent).await);
+        servers.push(NameServer::start(Behaviour::Silent).await);
         let addresses: Vec<_> = servers.iter().map(|server| server.address).collect();
         let dns = Resolver::new(&addresses).unwrap();
         let begun = Instant::now();
@@ -188,7 +188,7 @@ async fn unanswered_questions_time_out() {
 
 #[tokio::test]
 async fn servers_are_asked_for_loopback_addresses() {
-    let (_server, dns) = with(Manner::Good).await;
+    let (_server, dns) = with(Behaviour::Good).await;
     assert_eq!(dns.names(ip("127.200.0.5")).await, Ok(vec!["client.example.org".to_owned()]));
     assert_eq!(dns.names(ip("127.200.128.5")).await, Err(DnsError::NoName));
     assert_eq!(dns.names(ip("::1")).await, Ok(vec!["client6.example.org".to_owned()]));
@@ -197,18 +197,18 @@ async fn servers_are_asked_for_loopback_addresses() {
 
 #[tokio::test]
 async fn localhost_is_resolved_even_if_servers_do_not_know_it() {
-    for manner in [Manner::Good, Manner::Code(ResponseCode::ServFail)] {
-        let (_server, dns) = with(manner).await;
+    for behaviour in [Behaviour::Good, Behaviour::Code(ResponseCode::ServFail)] {
+        let (_server, dns) = with(behaviour).await;
         let own = Ok(vec![ip("::1"), ip("127.0.0.1")]);
-        assert_eq!(dns.addresses("localhost").await, own, "{manner:?}");
+        assert_eq!(dns.addresses("localhost").await, own, "{behaviour:?}");
         assert_eq!(dns.names(ip("127.0.0.1")).await, Ok(vec!["localhost".to_owned()]));
-        assert_eq!(dns.mx("localhost").await, Err(DnsError::NoRecord), "{manner:?}");
+        assert_eq!(dns.mx("localhost").await, Err(DnsError::NoRecord), "{behaviour:?}");
     }
 }
 
 #[tokio::test]
 async fn onion_and_invalid_names_are_never_asked_for() {
-    let (server, dns) = with(Manner::Good).await;
+    let (server, dns) = with(Behaviour::Good).await;
     for name in ["example.onion", "x.invalid"] {
         assert_eq!(dns.mx(name).await, Err(DnsError::NoName), "{name}");
     }
@@ -218,13 +218,13 @@ async fn onion_and_invalid_names_are_never_asked_for() {
 /// Such addresses are only another notation for IPv4 addresses, which a host has in its A records.
 #[tokio::test]
 async fn ipv4_addresses_in_aaaa_records_are_left_out() {
-    let (_server, dns) = with(Manner::Good).await;
+    let (_server, dns) = with(Behaviour::Good).await;
     assert_eq!(dns.addresses("mapped.example.org").await, Ok(vec![ip("2001:db8::1")]));
 }
 
 #[tokio::test]
 async fn many_addresses_of_one_family_do_not_hide_the_other() {
-    let (_server, dns) = with(Manner::Good).await;
+    let (_server, dns) = with(Behaviour::Good).await;
     let found = dns.addresses("many.example.org").await.unwrap();
     assert!(found.contains(&ip("192.0.2.6")), "{found:?}");
     assert!(found.len() <= 2 * ppsw_policy::limits::HOST_ADDRESSES_MAX, "{}", found.len());

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use hickory_resolver::proto::op::ResponseCode;
+use ppsw_base::NodeId;
 use ppsw_policy::dns::{Dns as _, DnsError};
 use ppsw_proto::control::ResolveRequest;
-use ppsw_spool::NodeId;
 
-use super::{Manner, ip, with};
+use super::{Behaviour, ip, with};
 use crate::dns::resolver::{Resolver, peers::Peers};
 
 struct Peer {
@@ -43,8 +43,8 @@ impl Peers for Peer {
 #[tokio::test]
 async fn name_that_another_node_finds_is_not_missing() {
     for code in [ResponseCode::NXDomain, ResponseCode::NoError, ResponseCode::ServFail] {
-        let (_server, dns) = with(Manner::Code(code)).await;
-        dns.compare_with(Arc::new(Peer::new(with(Manner::Good).await.1)));
+        let (_server, dns) = with(Behaviour::Code(code)).await;
+        dns.compare_with(Arc::new(Peer::new(with(Behaviour::Good).await.1)));
         assert_eq!(dns.mx("example.org").await.unwrap().len(), 2, "{code}");
         assert_eq!(dns.addresses("a.example.org").await.unwrap(), [ip("192.0.2.1")]);
         assert_eq!(dns.fault().is_some(), code != ResponseCode::ServFail);
@@ -58,8 +58,8 @@ async fn name_that_another_node_finds_is_not_missing() {
 
 #[tokio::test]
 async fn missing_name_is_confirmed_once_and_dns_lists_never() {
-    let (_server, dns) = with(Manner::Code(ResponseCode::NXDomain)).await;
-    let (server, other) = with(Manner::Good).await;
+    let (_server, dns) = with(Behaviour::Code(ResponseCode::NXDomain)).await;
+    let (server, other) = with(Behaviour::Good).await;
     dns.compare_with(Arc::new(Peer::new(other)));
     for _ in 0..5 {
         assert_eq!(dns.mx("nosuch.example.org").await, Err(DnsError::NoName));
@@ -71,26 +71,26 @@ async fn missing_name_is_confirmed_once_and_dns_lists_never() {
 
 #[tokio::test]
 async fn denial_is_temporary_if_it_is_contradicted_or_doubted() {
-    let broken = Manner::Code(ResponseCode::ServFail);
-    for (manner, knows_better, is_temporary) in
-        [(Manner::Good, false, true), (broken, true, true), (broken, false, false)]
+    let broken = Behaviour::Code(ResponseCode::ServFail);
+    for (behaviour, knows_better, is_temporary) in
+        [(Behaviour::Good, false, true), (broken, true, true), (broken, false, false)]
     {
-        let (_server, dns) = with(Manner::Code(ResponseCode::NXDomain)).await;
+        let (_server, dns) = with(Behaviour::Code(ResponseCode::NXDomain)).await;
         dns.compare_with(Arc::new(Peer {
-            dns: vec![with(manner).await.1],
+            dns: vec![with(behaviour).await.1],
             knows_better,
             may_stand_in: false,
         }));
         let error = dns.mx("example.org").await.unwrap_err();
-        assert_eq!(matches!(error, DnsError::Temporary(_)), is_temporary, "{manner:?}");
+        assert_eq!(matches!(error, DnsError::Temporary(_)), is_temporary, "{behaviour:?}");
     }
 }
 
 #[tokio::test]
 async fn two_nodes_with_the_same_broken_resolver_do_not_confirm_each_other() {
-    let (server, dns) = with(Manner::Code(ResponseCode::NXDomain)).await;
+    let (server, dns) = with(Behaviour::Code(ResponseCode::NXDomain)).await;
     let mut peers = Peer::new(Resolver::new(&[server.address]).unwrap());
-    peers.dns.push(with(Manner::Good).await.1);
+    peers.dns.push(with(Behaviour::Good).await.1);
     dns.compare_with(Arc::new(peers));
     assert_eq!(dns.mx("example.org").await.unwrap().len(), 2);
 }

@@ -23,7 +23,7 @@ use tokio::{
 
 /// How a name server answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Manner {
+pub(super) enum Behaviour {
     /// As it should.
     Good,
     /// As it should, but later than a broken server.
@@ -48,16 +48,16 @@ pub(super) struct NameServer {
 }
 
 impl NameServer {
-    pub(super) async fn start(manner: Manner) -> Self {
+    pub(super) async fn start(behaviour: Behaviour) -> Self {
         let tcp = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = tcp.local_addr().unwrap();
         let udp = UdpSocket::bind(address).await.unwrap();
         let asked = Arc::new(Mutex::new(Vec::new()));
-        let tasks = match manner {
-            Manner::Closed => Vec::new(),
+        let tasks = match behaviour {
+            Behaviour::Closed => Vec::new(),
             _ => vec![
-                tokio::spawn(serve_udp(udp, manner, Arc::clone(&asked))),
-                tokio::spawn(serve_tcp(tcp, manner, Arc::clone(&asked))),
+                tokio::spawn(serve_udp(udp, behaviour, Arc::clone(&asked))),
+                tokio::spawn(serve_tcp(tcp, behaviour, Arc::clone(&asked))),
             ],
         };
         Self { address, tasks, asked }
@@ -73,17 +73,17 @@ impl NameServer {
     }
 }
 
-async fn serve_udp(socket: UdpSocket, manner: Manner, asked: Arc<Mutex<Vec<String>>>) {
+async fn serve_udp(socket: UdpSocket, behaviour: Behaviour, asked: Arc<Mutex<Vec<String>>>) {
     let mut buffer = [0; 4_096];
     while let Ok((length, client)) = socket.recv_from(&mut buffer).await {
-        if matches!(manner, Manner::Silent | Manner::TcpOnly) {
+        if matches!(behaviour, Behaviour::Silent | Behaviour::TcpOnly) {
             continue;
         }
-        if manner == Manner::Slow {
+        if behaviour == Behaviour::Slow {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        let mut answer = reply(&buffer[..length], manner, &asked);
-        if manner == Manner::Truncated {
+        let mut answer = reply(&buffer[..length], behaviour, &asked);
+        if behaviour == Behaviour::Truncated {
             answer.answers.clear();
             answer.metadata.truncation = true;
         }
@@ -91,17 +91,17 @@ async fn serve_udp(socket: UdpSocket, manner: Manner, asked: Arc<Mutex<Vec<Strin
     }
 }
 
-async fn serve_tcp(listener: TcpListener, manner: Manner, asked: Arc<Mutex<Vec<String>>>) {
+async fn serve_tcp(listener: TcpListener, behaviour: Behaviour, asked: Arc<Mutex<Vec<String>>>) {
     while let Ok((mut stream, _)) = listener.accept().await {
         let asked = Arc::clone(&asked);
         tokio::spawn(async move {
             while let Ok(length) = stream.read_u16().await {
                 let mut question = vec![0; length.into()];
                 stream.read_exact(&mut question).await.unwrap();
-                if manner == Manner::Silent {
+                if behaviour == Behaviour::Silent {
                     continue;
                 }
-                let answer = reply(&question, manner, &asked).to_vec().unwrap();
+                let answer = reply(&question, behaviour, &asked).to_vec().unwrap();
                 // Send both in one piece: a second write would wait until the first is
                 // acknowledged.
                 let length = u16::try_from(answer.len()).unwrap().to_be_bytes();
@@ -111,14 +111,14 @@ async fn serve_tcp(listener: TcpListener, manner: Manner, asked: Arc<Mutex<Vec<S
     }
 }
 
-fn reply(question: &[u8], manner: Manner, asked: &Mutex<Vec<String>>) -> Message {
+fn reply(question: &[u8], behaviour: Behaviour, asked: &Mutex<Vec<String>>) -> Message {
     let question = Message::from_vec(question).unwrap();
     let query = question.queries[0].clone();
     let name = query.name().to_ascii().to_ascii_lowercase();
     asked.lock().unwrap().push(format!("{name} {}", query.query_type()));
     let mut answer = Message::response(question.metadata.id, OpCode::Query);
-    let found = match manner {
-        Manner::Code(code) => Err(code),
+    let found = match behaviour {
+        Behaviour::Code(code) => Err(code),
         _ => answers(&name, query.query_type()),
     };
     match found {

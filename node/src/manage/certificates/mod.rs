@@ -1,10 +1,10 @@
 //! The TLS certificates that the cluster owns.
 //!
-//! Every node follows them, and answers the challenges of CAs (`web`). The leader orders them when they are due (`renewal`,
-//! with `acme` and `jws`), and puts new ones into use when the TLSA records accept them (`rollover`).
+//! Every node follows them, and answers the challenges of CAs (`web`). The leader orders them when
+//! they are due (`renewal`, with `acme`), and puts new ones into use when the TLSA records accept
+//! them (`rollover`).
 
 mod acme;
-mod jws;
 mod renewal;
 mod rollover;
 mod web;

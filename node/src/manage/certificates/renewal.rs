@@ -1,17 +1,17 @@
 //! Orders the certificates that are due. One node does this for all.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
+use ppsw_base::{Clock as _, SystemClock};
 use ppsw_control::{
     Plane, PlaneError,
     secrets::certificates::{CertificateStore, Unfit, read},
     state::certificates::{due_with_old_key, order_ms},
 };
 use ppsw_proto::control as pb;
-use ppsw_spool::env::{Clock as _, SystemClock};
 use tokio::time::timeout;
 
-use super::acme::{self, AcmeError};
+use super::acme::{self, AcmeError, ORDER_TIME_MAX};
 use crate::{
     client::https::{FetchLimits, HttpsFetcher},
     shared::leader::OnLeader,
@@ -26,9 +26,6 @@ pub(crate) const FETCH: FetchLimits = FetchLimits {
 
 /// Pause between two looks for certificates that are due.
 const TURN: Duration = Duration::from_secs(1);
-
-/// Time for a whole order. Some CAs take minutes to issue.
-const ORDER_TIME_MAX: Duration = Duration::from_secs(15 * 60);
 
 /// Pause after the first failure. Each further one is four times as long, so that at most five orders fail in the first
 /// hour: Let's Encrypt allows no more.
@@ -55,6 +52,7 @@ enum Failure {
 
 /// Never returns.
 pub(crate) async fn renew(plane: Plane, web: HttpsFetcher) {
+    let web = Arc::new(web);
     let store = plane.certificates();
     let mut job = OnLeader::every(TURN, || plane.leads_control());
     loop {
@@ -82,7 +80,7 @@ fn is_same(one: &pb::AcmeRenewal, other: &pb::AcmeRenewal) -> bool {
 
 async fn attempt(
     store: &CertificateStore,
-    web: &HttpsFetcher,
+    web: &Arc<HttpsFetcher>,
     certificate: &pb::ServerCertificate,
 ) -> Result<(), PlaneError> {
     let (name, Some(sealed)) = (&certificate.name, &certificate.acme) else { return Ok(()) };
@@ -119,7 +117,7 @@ async fn attempt(
 /// as not issued, so it is ordered again as soon as this certificate is in use.
 async fn order(
     store: &CertificateStore,
-    web: &HttpsFetcher,
+    web: &Arc<HttpsFetcher>,
     name: &str,
     sealed: &pb::AcmeRenewal,
     old: Option<&pb::IssuedCertificate>,
@@ -131,10 +129,10 @@ async fn order(
         opened.key = active.filter(|it| it.chain == old.chain).ok_or(Failure::Changed)?.key;
     }
     let settings = opened.settings.as_ref().ok_or(Failure::Changed)?;
-    let chain = timeout(ORDER_TIME_MAX, acme::order(web, settings, &opened)).await;
+    let chain = timeout(ORDER_TIME_MAX, acme::order(web.clone(), settings, &opened)).await;
     let chain = chain.map_err(|_| Failure::Timeout)??;
     let now = SystemClock.now();
-    let mut issued = read(&settings.names, &chain, &opened.key, now.0)?;
+    let mut issued = read(&settings.names, chain.as_bytes(), &opened.key, now.0)?;
     issued.key = old.map_or(&sealed.key, |old| &old.key).clone();
     let stored = store.change(name, |it| {
         let Some(acme) = it.acme.as_mut().filter(|acme| is_same(acme, sealed)) else {

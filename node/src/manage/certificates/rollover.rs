@@ -3,10 +3,10 @@
 use std::{slice, sync::Arc, time::Duration};
 
 use futures::future::join_all;
+use ppsw_base::{Clock as _, SystemClock};
 use ppsw_control::{Plane, PlaneError, listing::rfc3339};
 use ppsw_policy::dns::{Dane, DnsError, Tlsa};
 use ppsw_proto::control as pb;
-use ppsw_spool::env::{Clock as _, SystemClock};
 use rustls::pki_types::{CertificateDer, UnixTime};
 
 use crate::{client::dane, dns::Resolver, shared::leader::OnLeader, smtp::Certificates};

@@ -8,11 +8,11 @@ use axum::{
     http::{HeaderMap, StatusCode, header, uri::Authority},
     routing::get,
 };
+use data_encoding::BASE64URL_NOPAD;
 use ppsw_control::{Plane, secrets::certificates::CertificateStore};
 use ppsw_policy::{Configuration, sts};
+use ring::digest::{SHA256, digest};
 use tokio::sync::watch;
-
-use super::jws::thumbprint;
 
 /// Longest token of a challenge. Usual ones have 43 characters.
 const TOKEN_BYTES_MAX: usize = 256;
@@ -49,6 +49,15 @@ async fn challenge(
     let acme = renewals.find(|it| it.settings.as_ref().is_some_and(|it| it.names.contains(&host)));
     let acme = acme.ok_or(StatusCode::NOT_FOUND)?;
     Ok(format!("{token}.{}", thumbprint(&acme.account_public_key)))
+}
+
+/// Returns the thumbprint (RFC 7638) of an uncompressed point of P-256. The library would need the
+/// private key for this.
+fn thumbprint(public_key: &[u8]) -> String {
+    let [x, y] =
+        [1..33, 33..65].map(|at| BASE64URL_NOPAD.encode(public_key.get(at).unwrap_or(&[])));
+    let text = format!(r#"{{"crv":"P-256","kty":"EC","x":"{x}","y":"{y}"}}"#);
+    BASE64URL_NOPAD.encode(digest(&SHA256, text.as_bytes()).as_ref())
 }
 
 async fn policy(

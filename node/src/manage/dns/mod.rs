@@ -15,8 +15,8 @@ use std::{sync::Arc, time::Duration};
 
 use futures::{FutureExt as _, StreamExt as _, future::join_all, stream};
 use ppsw_control::{Appearances, HookError, Plane};
-use ppsw_mail::smtp::address::is_domain;
-use ppsw_policy::{Configuration, tables::canonical};
+use ppsw_mail::{canonical, smtp::address::is_domain};
+use ppsw_policy::Configuration;
 use ppsw_proto::control as pb;
 use tokio::{sync::watch, time::timeout};
 

@@ -2,8 +2,8 @@
 
 use std::{net::IpAddr, time::Duration};
 
+use ppsw_base::{Clock as _, SystemClock};
 use ppsw_policy::dns::{Dane, Dns, DnsError};
-use ppsw_spool::env::{Clock as _, SystemClock};
 use rustls::{
     client::verify_server_name,
     pki_types::{ServerName, UnixTime},

@@ -18,10 +18,11 @@ mod traits;
 
 use std::{sync::Arc, time::Duration};
 
+use ppsw_base::{Clock, UnixMs};
 use ppsw_control::{https::Url, versions::BlobHash};
-use ppsw_policy::{aliases::Size, dns::Dns, tables::canonical};
+use ppsw_mail::canonical;
+use ppsw_policy::{aliases::Size, dns::Dns};
 use ppsw_proto::control::{self as pb, fetch_domain_reply, record_fetch};
-use ppsw_spool::env::{Clock, UnixMs};
 
 use audit::Audit;
 pub(crate) use notification::{Notification, Writer};

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use ppsw_base::{Clock, MessageId};
 use ppsw_control::{
     Plane, PlaneError,
     https::Password,
@@ -17,7 +18,6 @@ use ppsw_policy::{
     tables::Tables,
 };
 use ppsw_proto::control::{self as pb, command::Change};
-use ppsw_spool::{env::Clock, queue::MessageId};
 use tokio::{sync::watch, time::timeout};
 
 use super::{

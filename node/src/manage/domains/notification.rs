@@ -4,13 +4,10 @@
 use std::fmt::Write as _;
 
 use bytes::Bytes;
+use ppsw_base::{Envelope, MessageId, UnixMs};
 use ppsw_mail::message::{OwnMessage, bounce::wrap, plain, rfc5322_date};
 use ppsw_policy::Options;
 use ppsw_proto::control as pb;
-use ppsw_spool::{
-    env::UnixMs,
-    queue::{Envelope, MessageId},
-};
 
 use super::audit::Audit;
 

@@ -7,8 +7,8 @@ use std::{
     time::Duration,
 };
 
+use ppsw_base::UnixMs;
 use ppsw_proto::control::{self as pb, record_letter::About};
-use ppsw_spool::env::UnixMs;
 use tokio::task::JoinSet;
 
 use super::{

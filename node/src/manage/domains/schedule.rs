@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
+use ppsw_base::UnixMs;
 use ppsw_proto::control as pb;
-use ppsw_spool::env::UnixMs;
 use sha2::{Digest, Sha256};
 
 /// Interval between two notifications about the same problem.

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use ppsw_base::MessageId;
 use ppsw_control::{https::Password, versions::BlobHash};
 use ppsw_policy::{Configuration, aliases::Size};
 use ppsw_proto::control as pb;
-use ppsw_spool::queue::MessageId;
 
 use super::notification::Notification;
 

@@ -7,6 +7,7 @@ mod run;
 use std::{fmt::Write as _, sync::Arc, time::Duration};
 
 use futures::future::join_all;
+use ppsw_base::{Clock, UnixMs};
 use ppsw_control::{
     Plane,
     versions::{Expected, NewContent, NewContents, VersionError},
@@ -14,7 +15,6 @@ use ppsw_control::{
 use ppsw_mail::message::{bounce::wrap, plain};
 use ppsw_policy::Configuration;
 use ppsw_proto::control as pb;
-use ppsw_spool::env::{Clock, UnixMs};
 use tokio::sync::watch;
 
 use crate::{

@@ -6,10 +6,10 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use ppsw_control::{
     Plane,
-    state::canonical_user,
     versions::{NewLines, Stamp, VersionError},
 };
 use ppsw_lists::List;
+use ppsw_mail::canonical_user;
 use ppsw_manage::{Cluster, Decision, Held, SignInError, Waiting, WriteError};
 use ppsw_policy::{
     Configuration,

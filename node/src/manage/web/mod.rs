@@ -13,9 +13,9 @@ use axum::{
     extract::Request,
     middleware::{Next, from_fn},
 };
-use ppsw_control::{Plane, secrets::TokenKeys};
+use ppsw_control::Plane;
 use ppsw_manage::{Provider, ReverseProxy, Settings, Site, UserClaim};
-use ppsw_policy::{Configuration, dns::Dns};
+use ppsw_policy::{Configuration, dns::Dns, tokens::TokenKeys};
 use tokio::sync::watch;
 use zeroize::Zeroizing;
 

@@ -1,6 +1,6 @@
 //! All events that the mail log can contain. `docs/reference/logs.md` explains each event and field.
 
-use ppsw_spool::{env::UnixMs, queue::Envelope};
+use ppsw_base::{Envelope, UnixMs};
 use serde::Serialize;
 
 /// An event with its time, as it is passed to the writer.

@@ -21,12 +21,10 @@ use std::{
 };
 
 use metrics::counter;
+use ppsw_base::{Clock, Envelope, MessageId, UnixMs};
 use ppsw_mail::message::date::{self, Stamps};
 use ppsw_policy::{ClientCertificate, Rewriting};
-use ppsw_spool::{
-    env::{Clock, UnixMs},
-    queue::{Envelope, Import, MessageId},
-};
+use ppsw_spool::queue::Import;
 use tokio::sync::mpsc;
 
 use event::{Arrival, Attempt, Delivery, Event, Operator, Record, Rejection};
@@ -417,7 +415,7 @@ fn attempt(event: &AddressEvent<'_>, next_due: Option<UnixMs>) -> Attempt {
 #[cfg(test)]
 #[allow(clippy::disallowed_methods, reason = "tests look at the files")]
 mod tests {
-    use ppsw_spool::{env::SystemClock, queue::Recipient};
+    use ppsw_base::{Recipient, SystemClock};
 
     use super::*;
 

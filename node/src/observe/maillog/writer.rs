@@ -15,8 +15,8 @@ use std::{
 };
 
 use metrics::counter;
+use ppsw_base::Clock;
 use ppsw_mail::message::date::Stamps;
-use ppsw_spool::env::Clock;
 use tokio::sync::mpsc;
 use tracing::error;
 

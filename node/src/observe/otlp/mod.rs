@@ -11,11 +11,11 @@ mod spans;
 use std::{sync::Arc, time::Duration};
 
 use metrics::counter;
+use ppsw_base::{Clock, UnixMs};
 use ppsw_proto::otlp::{
     AnyValue, ExportMetrics, ExportSpans, KeyValue, Resource, ResourceMetrics, ResourceSpans,
     ScopeMetrics, ScopeSpans, Span, any_value::Value,
 };
-use ppsw_spool::env::{Clock, UnixMs};
 use tokio::{
     sync::mpsc,
     time::{MissedTickBehavior, interval},

@@ -6,11 +6,8 @@
 use std::{net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
+use ppsw_base::{MessageId, Origin, UnixMs};
 use ppsw_proto::otlp::{KeyValue, Link, Span, SpanStatus, span::Kind, span_status::Code};
-use ppsw_spool::{
-    env::UnixMs,
-    queue::{MessageId, Origin},
-};
 use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 

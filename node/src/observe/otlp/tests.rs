@@ -9,11 +9,8 @@ use axum::{
     response::IntoResponse,
 };
 use http_body_util::{BodyExt, Full};
+use ppsw_base::{MessageId, Origin, SystemClock};
 use ppsw_proto::otlp::{metric::Data, span::Kind};
-use ppsw_spool::{
-    env::SystemClock,
-    queue::{MessageId, Origin},
-};
 use prost::Message;
 use tonic::transport::Server;
 

@@ -1,8 +1,8 @@
 //! Tests of the search in the mail log and the message history.
 
-use ppsw_spool::queue::{
-    Delivered, Envelope, MessageChange, Observer, Origin, Outcome, Recipient, Verdict,
-};
+use ppsw_base::{Envelope, MessageId, Origin, Recipient, UnixMs};
+use ppsw_search::{Event, Kind};
+use ppsw_spool::queue::{Delivered, MessageChange, Observer, Outcome, Verdict};
 
 use super::*;
 use crate::observe::{

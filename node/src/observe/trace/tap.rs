@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
+use ppsw_base::{Clock as _, SystemClock};
 use ppsw_proto::control::{self as pb, trace_line::Way};
-use ppsw_spool::env::{Clock as _, SystemClock};
 
 use super::{
     filter::{Direction, Facts, Names},

@@ -12,7 +12,7 @@ use futures::{
     StreamExt,
     stream::{self, BoxStream},
 };
-use ppsw_control::sync::MutexExt as _;
+use ppsw_base::{MutexExt as _, units::format_duration};
 use ppsw_proto::control as pb;
 use tokio::{sync::mpsc, time::sleep};
 
@@ -136,7 +136,7 @@ fn time(asked_ms: u64) -> Result<Duration, String> {
     if asked > TRACE_TIME_MAX {
         return Err(format!(
             "expected --for at most {}, so that a forgotten trace ends",
-            humantime::format_duration(TRACE_TIME_MAX)
+            format_duration(TRACE_TIME_MAX)
         ));
     }
     Ok(asked)

@@ -3,7 +3,7 @@
 use std::{
     future::{Future, poll_fn},
     io,
-    net::{IpAddr, SocketAddr},
+    net::SocketAddr,
     pin::Pin,
     sync::{Arc, Mutex},
     task::{Context, Poll},
@@ -13,15 +13,15 @@ use std::{
 use async_trait::async_trait;
 use bytes::BytesMut;
 use metrics::NoopRecorder;
-use ppsw_control::{DryRun, sync::MutexExt as _};
+use ppsw_base::{Envelope, MessageId, MutexExt as _};
+use ppsw_control::DryRun;
 use ppsw_mail::smtp::{command::chunk_size, reply::Reply};
 use ppsw_policy::{
-    AddressPlace, Answer, Callouts, Configuration, Connection, ContentNeeds, Decision,
-    EvaluationContext, Options, Personality, Question, Rewriting, Signing, Stage, Transaction,
-    rate::Rates, wire,
+    Answer, Callouts, Configuration, Connection, Decision, EvaluationContext, Question, Stage,
+    Transaction, rate::Rates, wire,
 };
 use ppsw_proto::control as pb;
-use ppsw_spool::queue::{AcceptError, Envelope, MessageId, SenderKind};
+use ppsw_spool::queue::AcceptError;
 use tokio::{
     io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, DuplexStream, ReadBuf},
     sync::OwnedSemaphorePermit,
@@ -32,8 +32,8 @@ use crate::{
     client::dot::DotStuffer,
     observe::trace::Tracer,
     smtp::{
-        Activity, Arrival, Arrived, Events, FrontEnd, Incoming, Intake, Peer, Policy, Rejection,
-        Rules, SigningNote, Transport, serve_from,
+        Activity, Arrival, Arrived, Events, FrontEnd, Incoming, Intake, Peer, Rejection, Rules,
+        SigningNote, Transport, serve_from,
     },
 };
 
@@ -72,7 +72,7 @@ pub(super) fn begin(
     let made_up = Arc::new(FrontEnd {
         host_name: front.host_name.clone(),
         cluster_tag: front.cluster_tag.clone(),
-        rules: Arc::new(ExplainedRules(Arc::clone(&explained))),
+        rules: Arc::clone(&explained) as _,
         eval_context,
         keys: front.keys.clone(),
         filters: front.filters.clone(),
@@ -261,18 +261,10 @@ struct Explained {
     notes: Mutex<Vec<String>>,
 }
 
-struct ExplainedRules(Arc<Explained>);
-
-impl Rules for ExplainedRules {
-    fn current(&self) -> Arc<dyn Policy> {
-        Arc::clone(&self.0) as Arc<dyn Policy>
-    }
-}
-
 #[async_trait]
-impl Policy for Explained {
-    fn personality(&self, ends: ppsw_policy::Endpoints) -> Personality {
-        Policy::personality(&*self.configuration, ends)
+impl Rules for Explained {
+    fn current(&self) -> Arc<Configuration> {
+        Arc::clone(&self.configuration)
     }
 
     async fn check(
@@ -290,98 +282,6 @@ impl Policy for Explained {
         // The delay is shown instead of applied.
         decision.delay = Duration::ZERO;
         decision
-    }
-
-    fn inspects_content(&self, acl: &str) -> Option<ContentNeeds> {
-        Policy::inspects_content(&*self.configuration, acl)
-    }
-
-    fn session_milters(
-        &self,
-        stage: Stage,
-        connection: &Connection,
-        eval_context: &EvaluationContext,
-    ) -> Vec<Arc<ppsw_policy::Filter>> {
-        self.configuration.session_milters(stage, connection, eval_context)
-    }
-
-    fn tags(&self, user: &str) -> bool {
-        Policy::tags(&*self.configuration, user)
-    }
-
-    async fn sender_kind(
-        &self,
-        connection: &mut Connection,
-        sender: &str,
-        recipient: &str,
-        eval_context: &EvaluationContext,
-    ) -> SenderKind {
-        self.configuration.sender_kind(connection, sender, recipient, eval_context).await
-    }
-
-    async fn signing(
-        &self,
-        kind: SenderKind,
-        connection: &Connection,
-        transaction: &Transaction,
-        given_sender: &str,
-    ) -> Signing {
-        self.configuration.signing(kind, connection, transaction, given_sender).await
-    }
-
-    fn authenticates_senders(&self, acl: &str) -> bool {
-        self.configuration.authenticates_senders(acl)
-    }
-
-    fn knows_settings(&self, acl: &str) -> bool {
-        Policy::knows_settings(&*self.configuration, acl)
-    }
-
-    fn trusts_sealer(&self, domain: &str) -> bool {
-        Policy::trusts_sealer(&*self.configuration, domain)
-    }
-
-    fn takes_scram(&self) -> bool {
-        Policy::takes_scram(&*self.configuration)
-    }
-    fn scram_decoy(&self, user: &str) -> ppsw_policy::Decoy {
-        self.configuration.scram_decoy(user)
-    }
-
-    fn password_hash(&self, user: &str) -> Option<&str> {
-        Policy::password_hash(&*self.configuration, user)
-    }
-
-    fn options(&self) -> &Options {
-        Policy::options(&*self.configuration)
-    }
-
-    fn is_mua(&self, client: IpAddr) -> bool {
-        Policy::is_mua(&*self.configuration, client)
-    }
-
-    fn asks_certificate(&self, client: IpAddr, name: Option<&str>) -> bool {
-        Policy::asks_certificate(&*self.configuration, client, name)
-    }
-
-    fn rewrite(&self, address: &str, place: AddressPlace) -> Option<Rewriting> {
-        Policy::rewrite(&*self.configuration, address, place)
-    }
-
-    fn rewrites_headers(&self) -> bool {
-        Policy::rewrites_headers(&*self.configuration)
-    }
-
-    fn rewrite_header(
-        &self,
-        header: &[u8],
-        keeps_author: bool,
-    ) -> Option<(Vec<u8>, Vec<Rewriting>)> {
-        Policy::rewrite_header(&*self.configuration, header, keeps_author)
-    }
-
-    fn is_relay_host(&self, client: IpAddr) -> bool {
-        Policy::is_relay_host(&*self.configuration, client)
     }
 }
 

@@ -11,10 +11,10 @@ use std::{
 };
 
 use async_trait::async_trait;
+use ppsw_base::{MutexExt as _, Review};
 use ppsw_control::{
     CompileError, Compiled, Unconfigured,
-    sync::MutexExt as _,
-    versions::{BlobHash, Files, Review},
+    versions::{BlobHash, Files},
 };
 use ppsw_policy::{
     Configuration, POLICY, Problem,
@@ -187,7 +187,11 @@ impl Live {
                 reports.iter().map(|report| in_words(&Problem::of_report(report))).collect(),
             )
         })?;
-        ppsw_policy::review(&configuration, files).map_err(CompileError::Wrong)?;
+        // Reading cannot fail in practice: the policy was compiled from this file just before.
+        let policy = files.paths.iter().find(|(path, _)| path == POLICY);
+        let read_policy = || policy.and_then(|(_, hash)| files.read(hash).ok());
+        ppsw_policy::review(&configuration, &files.review, read_policy)
+            .map_err(CompileError::Wrong)?;
         let mut shared = self.0.known.locked();
         shared.retain(|_, table| table.upgrade().is_some());
         shared.extend(known);

@@ -16,12 +16,9 @@ use std::{
 };
 
 use futures::{TryStreamExt as _, future::join_all};
-use ppsw_control::{Plane, PlaneError, sync::MutexExt as _};
+use ppsw_base::{Clock, MutexExt as _, NodeId, UnixMs};
+use ppsw_control::{Plane, PlaneError};
 use ppsw_proto::control as pb;
-use ppsw_spool::{
-    NodeId,
-    env::{Clock, UnixMs},
-};
 use rand::seq::SliceRandom as _;
 use tokio::time::{sleep, timeout};
 

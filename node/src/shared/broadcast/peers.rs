@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use ppsw_base::{NodeId, UnixMs};
 use ppsw_proto::control as pb;
-use ppsw_spool::{NodeId, env::UnixMs};
 
 /// A node that has been silent for this long counts as unreachable.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(15);

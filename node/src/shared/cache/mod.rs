@@ -7,21 +7,23 @@
 mod released;
 mod store;
 
-use std::{
-    path::PathBuf,
-    sync::{Arc, Mutex},
-    time::Duration,
+use std::{io, path::PathBuf, sync::Arc, time::Duration};
+
+use ppsw_base::Clock;
+use tokio::{
+    sync::{Mutex, oneshot},
+    time::{sleep, timeout},
 };
 
-use ppsw_control::sync::MutexExt as _;
-use ppsw_spool::env::Clock;
-use tokio::time::sleep;
-
 use super::worker::Worker;
+use crate::sys::contain::SLED_THREADS;
 use store::Store;
 
 /// How often the copy is updated. A crash loses what was learned since.
 const SAVE_PERIOD: Duration = Duration::from_secs(300);
+
+/// After this time, the node goes on without waiting for the disk or for sled.
+const JOB_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A key and its value.
 pub(crate) type Record = (Vec<u8>, Vec<u8>);
@@ -30,7 +32,7 @@ pub(crate) type Record = (Vec<u8>, Vec<u8>);
 pub(crate) trait Persistent: Send + Sync {
     /// Name of its records in the store, which never changes.
     fn name(&self) -> &'static str;
-    /// Returns everything that is worth keeping.
+    /// Returns everything that is worth keeping. Keys must be unique, and the order is not kept.
     fn dump(&self, clock: &dyn Clock) -> Vec<Record>;
     /// Takes what [`Self::dump`] returned before a restart. Other versions may have written it, so
     /// unknown records are skipped.
@@ -41,13 +43,8 @@ pub(crate) trait Persistent: Send + Sync {
 #[derive(Clone)]
 pub(crate) struct StateCache {
     worker: Worker,
-    work: Arc<dyn Fn(Job) + Send + Sync>,
-}
-
-#[derive(Clone, Copy)]
-enum Job {
-    Load,
-    Save,
+    dir: PathBuf,
+    store: Arc<Mutex<Store>>,
 }
 
 impl StateCache {
@@ -56,23 +53,13 @@ impl StateCache {
         clock: Arc<dyn Clock>,
         parts: Vec<Arc<dyn Persistent>>,
     ) -> Self {
-        let (path, store) = (dir.display().to_string(), Mutex::new(Store::new(dir)));
-        let work = move |job| {
-            let (what, done) = match job {
-                Job::Load => ("read", store.locked().load(&parts, &*clock)),
-                Job::Save => ("save", store.locked().save(&parts, &*clock)),
-            };
-            match done {
-                Ok(records) => tracing::debug!(records, "{what} the state cache"),
-                Err(error) => tracing::warn!(path, %error, "cannot {what} the state cache"),
-            }
-        };
-        Self { worker: Worker::new("cache"), work: Arc::new(work) }
+        let store = Arc::new(Mutex::new(Store::new(dir.clone(), clock, parts)));
+        Self { worker: Worker::new(SLED_THREADS), dir, store }
     }
 
     /// Reads the copy.
     pub(crate) async fn load(&self) {
-        self.run(Job::Load).await;
+        self.run("read", Store::load).await;
     }
 
     /// Updates the copy periodically. Never returns.
@@ -85,11 +72,45 @@ impl StateCache {
 
     /// Saves everything. A failure only means a colder cache after the next start.
     pub(crate) async fn save(&self) {
-        self.run(Job::Save).await;
+        self.run("save", Store::save).await;
     }
 
-    async fn run(&self, job: Job) {
-        let work = Arc::clone(&self.work);
-        self.worker.run(move || work(job)).await;
+    async fn run(&self, verb: &str, job: fn(&mut Store) -> io::Result<()>) {
+        let work = async {
+            // Locking first keeps jobs from piling up behind one that hangs.
+            let mut store = Arc::clone(&self.store).lock_owned().await;
+            let (answer, answered) = oneshot::channel();
+            self.worker.spawn(move || drop(answer.send(job(&mut store))));
+            answered.await.map_err(|_| io::Error::other("its thread is not running"))?
+        };
+        let path = self.dir.display();
+        match timeout(JOB_TIMEOUT, work).await {
+            Ok(Ok(())) => tracing::debug!("{verb} the state cache"),
+            Ok(Err(error)) => tracing::warn!(%path, %error, "cannot {verb} the state cache"),
+            Err(_) => tracing::warn!(%path, "cannot {verb} the state cache within {JOB_TIMEOUT:?}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ppsw_base::SystemClock;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn hanging_job_holds_up_neither_its_caller_nor_the_shutdown() {
+        let dir = tempfile::tempdir().unwrap();
+        let cache = StateCache::new(dir.path().to_owned(), Arc::new(SystemClock), Vec::new());
+        let start = tokio::time::Instant::now();
+        cache
+            .run("read", |_| {
+                loop {
+                    std::thread::park()
+                }
+            })
+            .await;
+        cache.save().await;
+        assert_eq!(start.elapsed(), 2 * JOB_TIMEOUT);
     }
 }

@@ -1,53 +1,46 @@
-//! Reads the copy that release 0.2.0 kept in sled.
+//! Reads the copy of release 0.3.0, which had a file for each part.
 //!
-//! sled may crash the process when it opens damaged files. So a marker file exists while the
-//! store is open: if a process finds it at startup, an earlier one died with an open store, and
-//! the store is not used.
+//! A file has [`MAGIC`], each key and value behind its length, and the SHA-256 of all that.
 
-use std::{io, path::Path, sync::Arc};
+use std::{io, path::Path};
 
-use ppsw_spool::env::Clock;
+use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 
-use super::{Persistent, Record};
+use super::Record;
 use crate::sys::files;
 
-const STORE: &str = "store";
-const MARK: &str = "open";
+const MAGIC: &[u8] = b"ppswitch learned 1\n";
 
-/// Memory of the open store.
-const CACHE_BYTES: u64 = 8 << 20;
+/// The largest part takes about a tenth of this when it is full.
+const FILE_BYTES_MAX: u64 = 512 << 20;
 
-/// Gives each part its records, and returns their number. `None` if there is no usable store.
-pub(super) fn load(
-    dir: &Path,
-    parts: &[Arc<dyn Persistent>],
-    clock: &dyn Clock,
-) -> Option<io::Result<usize>> {
-    let (path, mark) = (dir.join(STORE), dir.join(MARK));
-    (files::exists(&path) && !files::exists(&mark)).then(|| {
-        files::create_marker(&mark)?;
-        let config = sled::Config::new().path(path).cache_capacity(CACHE_BYTES);
-        let store = config.mode(sled::Mode::LowSpace).flush_every_ms(None).open()?;
-        let mut number = 0;
-        for part in parts {
-            let entries = store.open_tree(part.name())?.iter();
-            let records =
-                entries.map(|entry| entry.map(|(key, value)| (key.to_vec(), value.to_vec())));
-            let records = records.collect::<sled::Result<Vec<Record>>>()?;
-            number += records.len();
-            part.load(records, clock);
-        }
-        drop(store);
-        files::remove(&mark)?;
-        Ok(number)
-    })
+/// Returns the records of a part. There are none if it has no file.
+pub(super) fn read(dir: &Path, part: &str) -> io::Result<Vec<Record>> {
+    let path = dir.join(part).with_extension("records");
+    if !files::exists(&path) {
+        return Ok(Vec::new());
+    }
+    let file = files::read(&path, FILE_BYTES_MAX)?;
+    decode(&file).ok_or_else(|| io::Error::other(format!("{} is damaged", path.display())))
 }
 
-/// Removes the store, once its records are in the new files.
-pub(super) fn remove(dir: &Path) -> io::Result<()> {
-    let (path, mark) = (dir.join(STORE), dir.join(MARK));
-    if files::exists(&path) {
-        files::remove_dir(&path)?;
+/// Removes the file of a part, once its records are in the database.
+pub(super) fn remove(dir: &Path, part: &str) -> io::Result<()> {
+    let path = dir.join(part).with_extension("records");
+    if files::exists(&path) { files::remove(&path) } else { Ok(()) }
+}
+
+fn decode(file: &[u8]) -> Option<Vec<Record>> {
+    let (content, checksum) = file.split_last_chunk::<SHA256_OUTPUT_LEN>()?;
+    if digest(&SHA256, content).as_ref() != checksum {
+        return None;
     }
-    if files::exists(&mark) { files::remove(&mark) } else { Ok(()) }
+    let mut rest = content.strip_prefix(MAGIC)?;
+    let mut field = || {
+        let (length, after) = rest.split_first_chunk()?;
+        let (field, after) = after.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+        rest = after;
+        Some(field.to_vec())
+    };
+    Some(std::iter::from_fn(|| field().zip(field())).collect())
 }

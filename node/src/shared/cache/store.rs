@@ -1,117 +1,188 @@
-//! The copy on disk: a file for each part, which is replaced whole.
+//! The copy on disk: a sled database with a tree for each part. It is opened once, and stays open.
 //!
-//! A file has [`MAGIC`], each key and value behind its length, and the SHA-256 of all that. Nothing
-//! is synced, so a power failure may leave a file that fails its checksum. It is then ignored.
+//! sled may panic on damaged files, and does not recover from a failed write. So a marker file
+//! exists during each use, and only success removes it. A database that is found with the marker is
+//! never read: the next save replaces it. Older releases know the same layout and marker.
 
-use std::{collections::HashMap, io, path::PathBuf, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    io,
+    panic::{AssertUnwindSafe, catch_unwind},
+    path::PathBuf,
+    sync::Arc,
+    thread,
+};
 
-use ppsw_spool::env::Clock;
-use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
+use ppsw_base::Clock;
 
 use super::{Persistent, Record, released};
-use crate::sys::files;
+use crate::sys::{contain::SLED_THREADS, files};
 
-const MAGIC: &[u8] = b"ppswitch learned 1\n";
+const DATABASE: &str = "store";
+const MARKER: &str = "open";
 
-/// The largest part takes about a tenth of this when it is full.
-const FILE_BYTES_MAX: u64 = 512 << 20;
+/// Lookups never reach the database, so it needs hardly any cache.
+const CACHE_BYTES: u64 = 1 << 20;
+
+/// With less free space, the previous copy stays, and the rest of the disk is left to the mail.
+const FREE_BYTES_MIN: u64 = 128 << 20;
+
+/// sled normally takes up to ten times the size of its records, but promises no limit. The database
+/// is replaced if it exceeds this multiple by more than [`SLACK_BYTES`].
+const AMPLIFICATION_MAX: u64 = 16;
+const SLACK_BYTES: u64 = 32 << 20;
 
 pub(super) struct Store {
     dir: PathBuf,
-    /// The checksum of each file that this process has written.
-    written: HashMap<&'static str, Vec<u8>>,
+    clock: Arc<dyn Clock>,
+    parts: Vec<Arc<dyn Persistent>>,
+    database: Database,
 }
 
 impl Store {
-    pub(super) fn new(dir: PathBuf) -> Self {
-        Self { dir, written: HashMap::new() }
+    pub(super) fn new(
+        dir: PathBuf,
+        clock: Arc<dyn Clock>,
+        parts: Vec<Arc<dyn Persistent>>,
+    ) -> Self {
+        let database = Database { path: dir.join(DATABASE), marker: dir.join(MARKER), open: None };
+        Self { dir, clock, parts, database }
     }
 
-    /// Gives each part its records. Returns their number, or the last error.
-    pub(super) fn load(
-        &self,
-        parts: &[Arc<dyn Persistent>],
-        clock: &dyn Clock,
-    ) -> io::Result<usize> {
-        if let Some(loaded) = released::load(&self.dir, parts, clock) {
-            return loaded;
-        }
-        let mut loaded = Ok(0);
-        for part in parts {
-            let path = self.path(&**part);
-            let damaged = || io::Error::other(format!("{} is damaged", path.display()));
-            match files::read(&path, FILE_BYTES_MAX)
-                .and_then(|file| decode(&file).ok_or_else(damaged))
-            {
-                Ok(records) => {
-                    loaded = loaded.map(|number| number + records.len());
-                    part.load(records, clock);
+    /// Gives each part its records.
+    pub(super) fn load(&mut self) -> io::Result<()> {
+        let mut result = Ok(());
+        if files::exists(&self.database.marker) {
+            result = Err(io::Error::other("its last use did not finish, so it will be replaced"));
+        } else if files::exists(&self.database.path) {
+            return self.database.with(|database| {
+                for part in &self.parts {
+                    part.load(read(&database.open_tree(part.name())?)?, &*self.clock);
                 }
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                Err(error) => loaded = Err(error),
+                Ok(())
+            });
+        }
+        for part in &self.parts {
+            match released::read(&self.dir, part.name()) {
+                Ok(records) => part.load(records, &*self.clock),
+                Err(error) => result = Err(error),
             }
         }
-        loaded
+        result
     }
 
-    /// Writes the parts that have changed. Returns the number of all records.
-    pub(super) fn save(
-        &mut self,
-        parts: &[Arc<dyn Persistent>],
-        clock: &dyn Clock,
-    ) -> io::Result<usize> {
-        let mut number = 0;
-        for part in parts {
-            let records = part.dump(clock);
-            number += records.len();
-            let (file, path) = (encode(records), self.path(&**part));
-            let checksum = file[file.len() - SHA256_OUTPUT_LEN..].to_vec();
-            if self.written.get(part.name()) != Some(&checksum) || !files::exists(&path) {
-                files::replace(&path, &file)?;
-                self.written.insert(part.name(), checksum);
-            }
+    /// Writes the records that have changed.
+    pub(super) fn save(&mut self) -> io::Result<()> {
+        if files::exists(&self.database.marker) {
+            self.database.discard()?;
         }
-        released::remove(&self.dir)?;
-        Ok(number)
+        let free = files::free_bytes(&self.dir)?;
+        if free < FREE_BYTES_MIN {
+            return Err(io::Error::other(format!(
+                "it needs {FREE_BYTES_MIN} free bytes, but the disk has {free}; make room there"
+            )));
+        }
+        let is_bloated = self.write()?;
+        if is_bloated {
+            self.database.discard()?;
+            self.write()?;
+        }
+        self.parts.iter().try_for_each(|part| released::remove(&self.dir, part.name()))
     }
 
-    fn path(&self, part: &dyn Persistent) -> PathBuf {
-        self.dir.join(part.name()).with_extension("records")
+    /// Updates all trees. Returns whether the database is too large for its records.
+    fn write(&mut self) -> io::Result<bool> {
+        self.database.with(|database| {
+            let mut bytes = 0;
+            for part in &self.parts {
+                let records = part.dump(&*self.clock);
+                bytes += records.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>();
+                update(&database.open_tree(part.name())?, records)?;
+            }
+            database.flush()?;
+            Ok(database.size_on_disk()? > AMPLIFICATION_MAX * bytes as u64 + SLACK_BYTES)
+        })
     }
 }
 
-fn encode(records: Vec<Record>) -> Vec<u8> {
-    let mut file = MAGIC.to_vec();
-    for field in records.into_iter().flat_map(<[Vec<u8>; 2]>::from) {
-        file.extend((field.len() as u32).to_le_bytes());
-        file.extend(field);
-    }
-    file.extend_from_slice(digest(&SHA256, &file).as_ref());
-    file
+struct Database {
+    path: PathBuf,
+    marker: PathBuf,
+    open: Option<sled::Db>,
 }
 
-fn decode(file: &[u8]) -> Option<Vec<Record>> {
-    let (content, checksum) = file.split_last_chunk::<SHA256_OUTPUT_LEN>()?;
-    let mut rest =
-        content.strip_prefix(MAGIC).filter(|_| digest(&SHA256, content).as_ref() == checksum)?;
-    let mut field = || {
-        let (length, after) = rest.split_first_chunk()?;
-        let (field, after) = after.split_at_checked(u32::from_le_bytes(*length) as usize)?;
-        rest = after;
-        Some(field.to_vec())
-    };
-    Some(std::iter::from_fn(|| field().zip(field())).collect())
+impl Database {
+    /// Uses the database while the marker exists, and turns a panic into an error.
+    fn with<T>(&mut self, work: impl FnOnce(&sled::Db) -> sled::Result<T>) -> io::Result<T> {
+        files::create_marker(&self.marker)?;
+        let caught = catch_unwind(AssertUnwindSafe(|| match &self.open {
+            Some(database) => work(database),
+            None => {
+                let config = sled::Config::new().path(&self.path).cache_capacity(CACHE_BYTES);
+                let database = config.mode(sled::Mode::LowSpace).flush_every_ms(None).open()?;
+                work(self.open.insert(database))
+            }
+        }));
+        let output =
+            caught.map_err(|_| io::Error::other("it will be replaced after a panic"))??;
+        files::remove(&self.marker)?;
+        Ok(output)
+    }
+
+    fn discard(&mut self) -> io::Result<()> {
+        self.close();
+        if files::exists(&self.path) { files::remove_dir(&self.path) } else { Ok(()) }
+    }
+
+    /// Closes the database on another thread, because that can panic or hang after a failed write.
+    fn close(&mut self) {
+        let Some(database) = self.open.take() else { return };
+        let thread = thread::Builder::new().name(SLED_THREADS.to_owned());
+        if let Err(error) = thread.spawn(move || drop(database)) {
+            tracing::warn!(%error, "cannot start a thread to close the state cache");
+        }
+    }
+}
+
+impl Drop for Database {
+    fn drop(&mut self) {
+        self.close();
+    }
+}
+
+fn read(tree: &sled::Tree) -> sled::Result<Vec<Record>> {
+    tree.iter().map(|entry| entry.map(|(key, value)| (key.to_vec(), value.to_vec()))).collect()
+}
+
+/// Makes a tree contain exactly these records. Unchanged ones are not written.
+fn update(tree: &sled::Tree, records: Vec<Record>) -> sled::Result<()> {
+    let count = records.len();
+    let mut unwritten = BTreeMap::from_iter(records);
+    debug_assert_eq!(unwritten.len(), count, "the keys of a part must be unique");
+    for entry in tree {
+        let (key, old) = entry?;
+        match unwritten.remove(&*key) {
+            Some(new) if old == new => continue,
+            Some(new) => tree.insert(key, new)?,
+            None => tree.remove(key)?,
+        };
+    }
+    for (key, value) in unwritten {
+        tree.insert(key, value)?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
+    use std::{path::Path, process::Command, sync::Mutex};
 
-    use ppsw_spool::env::SystemClock;
+    use ppsw_base::SystemClock;
+    use ring::digest::{SHA256, digest};
+    use tempfile::{TempDir, tempdir};
 
     use super::*;
 
-    #[derive(Default)]
     struct Part(Mutex<Vec<Record>>);
 
     impl Persistent for Part {
@@ -130,72 +201,100 @@ mod tests {
         numbers.map(|n| (n.to_be_bytes().to_vec(), vec![n as u8; 20])).collect()
     }
 
-    fn parts(records: Vec<Record>) -> (Arc<Part>, [Arc<dyn Persistent>; 1]) {
-        let part = Arc::new(Part(Mutex::new(records)));
-        (Arc::clone(&part), [part])
+    fn store(dir: &Path) -> Store {
+        Store::new(dir.to_owned(), Arc::new(SystemClock), vec![Arc::new(Part(Mutex::default()))])
     }
 
-    fn read(store: &Store) -> Vec<Record> {
-        let (part, parts) = parts(Vec::new());
-        store.load(&parts, &SystemClock).unwrap();
-        part.dump(&SystemClock)
+    fn save(store: &mut Store, records: Vec<Record>) {
+        store.parts[0].load(records, &SystemClock);
+        store.save().unwrap();
+    }
+
+    /// Copies a directory, because sled keeps the original locked.
+    fn copy(dir: &Path) -> TempDir {
+        let copy = tempdir().unwrap();
+        let status = Command::new("cp").arg("-rT").args([dir, copy.path()]).status();
+        assert!(status.unwrap().success());
+        copy
+    }
+
+    fn after_crash(dir: &Path) -> io::Result<Vec<Record>> {
+        let dir = copy(dir);
+        let mut store = store(dir.path());
+        store.load()?;
+        Ok(store.parts[0].dump(&SystemClock))
     }
 
     #[test]
     fn records_are_kept_changed_and_removed() {
-        let dir = tempfile::tempdir().unwrap();
-        let mut store = Store::new(dir.path().join("learned"));
-        assert_eq!(read(&store), []);
-        let (part, parts) = parts(records(0..25_000));
-        assert_eq!(store.save(&parts, &SystemClock).unwrap(), 25_000);
-        assert_eq!(read(&store), records(0..25_000));
-        let mut changed = records(100..30_000);
+        let dir = tempdir().unwrap();
+        let mut store = store(dir.path());
+        assert_eq!(after_crash(dir.path()).unwrap(), []);
+        save(&mut store, records(0..2_500));
+        assert_eq!(after_crash(dir.path()).unwrap(), records(0..2_500));
+        let mut changed = records(1_000..3_000);
         changed[0].1 = b"new".to_vec();
-        part.load(changed.clone(), &SystemClock);
-        store.save(&parts, &SystemClock).unwrap();
-        assert_eq!(read(&Store::new(dir.path().join("learned"))), changed);
+        save(&mut store, changed.clone());
+        assert_eq!(after_crash(dir.path()).unwrap(), changed);
     }
 
     #[test]
-    fn damaged_file_is_reported_and_replaced() {
-        let dir = tempfile::tempdir().unwrap();
-        let (part, parts) = parts(records(0..10));
-        Store::new(dir.path().to_owned()).save(&parts, &SystemClock).unwrap();
-        let mut store = Store::new(dir.path().to_owned());
-        let mut file = files::read(&store.path(&*part), 1 << 20).unwrap();
-        file[40] ^= 1;
-        files::write(&store.path(&*part), &file).unwrap();
-        assert!(store.load(&parts, &SystemClock).unwrap_err().to_string().ends_with("is damaged"));
-        store.save(&parts, &SystemClock).unwrap();
-        assert_eq!(read(&store), records(0..10));
+    fn damaged_database_is_reported_and_replaced() {
+        let original = tempdir().unwrap();
+        save(&mut store(original.path()), records(0..10));
+        let dir = copy(original.path());
+        files::write(&dir.path().join("store/snap.FFFFFFFFFFFFFFFF"), &[0x55; 100]).unwrap();
+        let mut store = store(dir.path());
+        assert!(store.load().is_err());
+        save(&mut store, records(5..20));
+        assert_eq!(after_crash(dir.path()).unwrap(), records(5..20));
     }
 
     #[test]
-    fn store_of_a_released_version_is_read_unless_it_was_left_open() {
-        for (is_open, expected) in [(false, records(0..10)), (true, Vec::new())] {
-            let dir = tempfile::tempdir().unwrap();
-            let made = sled::Config::new()
-                .path(dir.path().join("made"))
-                .flush_every_ms(None)
-                .open()
-                .unwrap();
-            for (key, value) in records(0..10) {
-                made.open_tree("test").unwrap().insert(key, value).unwrap();
-            }
-            made.flush().unwrap();
-            // A copy, because sled's threads may keep the lock of the original.
-            for name in ["conf", "db"] {
-                let content = files::read(&dir.path().join("made").join(name), 1 << 24).unwrap();
-                files::write(&dir.path().join("store").join(name), &content).unwrap();
-            }
-            if is_open {
-                files::create_marker(&dir.path().join("open")).unwrap();
-            }
-            let mut store = Store::new(dir.path().to_owned());
-            let (_, parts) = parts(read(&store));
-            store.save(&parts, &SystemClock).unwrap();
-            assert!(!files::exists(&dir.path().join("store")));
-            assert_eq!(read(&store), expected);
-        }
+    fn database_is_not_read_between_a_panic_and_the_next_save() {
+        let dir = tempdir().unwrap();
+        let mut store = store(dir.path());
+        save(&mut store, records(0..10));
+        assert!(store.database.with::<()>(|_| panic!("on purpose")).is_err());
+        assert!(after_crash(dir.path()).is_err());
+        store.save().unwrap();
+        assert_eq!(after_crash(dir.path()).unwrap(), records(0..10));
+    }
+
+    #[test]
+    fn bloated_database_is_replaced() {
+        let dir = tempdir().unwrap();
+        let mut store = store(dir.path());
+        save(&mut store, records(0..10));
+        let leaked = dir.path().join("store/blobs/1");
+        files::create(&leaked).unwrap().set_len(2 * SLACK_BYTES).unwrap();
+        store.save().unwrap();
+        assert!(!files::exists(&leaked));
+        assert_eq!(after_crash(dir.path()).unwrap(), records(0..10));
+    }
+
+    #[test]
+    fn database_of_release_0_2_is_read() {
+        let dir = tempdir().unwrap();
+        let database = sled::open(dir.path().join("store")).unwrap();
+        database.open_tree("test").unwrap().insert("k", "v1").unwrap();
+        database.flush().unwrap();
+        assert_eq!(after_crash(dir.path()).unwrap(), [(b"k".to_vec(), b"v1".to_vec())]);
+    }
+
+    #[test]
+    fn files_of_release_0_3_are_checked_and_moved_to_the_database() {
+        let dir = tempdir().unwrap();
+        let path = dir.path().join("test.records");
+        let content: &[u8] = b"ppswitch learned 1\n\x01\0\0\0k\x02\0\0\0v1";
+        files::write(&path, &[content, &[0; 32]].concat()).unwrap();
+        assert!(after_crash(dir.path()).unwrap_err().to_string().ends_with("is damaged"));
+
+        files::write(&path, &[content, digest(&SHA256, content).as_ref()].concat()).unwrap();
+        let mut store = store(dir.path());
+        store.load().unwrap();
+        store.save().unwrap();
+        assert!(!files::exists(&path));
+        assert_eq!(after_crash(dir.path()).unwrap(), [(b"k".to_vec(), b"v1".to_vec())]);
     }
 }

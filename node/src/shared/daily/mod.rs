@@ -11,9 +11,8 @@ use std::{
     time::Duration,
 };
 
-use ppsw_control::sync::MutexExt as _;
+use ppsw_base::{Clock, MutexExt as _, UnixMs};
 use ppsw_proto::control as pb;
-use ppsw_spool::env::{Clock, UnixMs};
 use prost::Message as _;
 
 use super::{

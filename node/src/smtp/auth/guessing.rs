@@ -8,8 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ppsw_control::sync::MutexExt as _;
-use ppsw_spool::env::{Clock, UnixMs};
+use ppsw_base::{Clock, MutexExt as _, UnixMs};
 
 use crate::shared::cache::{Persistent, Record};
 use crate::smtp::admission::host_of;
@@ -107,7 +106,7 @@ impl Persistent for Guessing {
 
 #[cfg(test)]
 mod tests {
-    use ppsw_spool::env::SystemClock;
+    use ppsw_base::SystemClock;
 
     use super::*;
 

@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use ppsw_control::sync::MutexExt as _;
+use ppsw_base::MutexExt as _;
 use ppsw_policy::accounts::ApplicationPassword;
 use tokio_util::sync::CancellationToken;
 

@@ -15,12 +15,14 @@ use std::{net::IpAddr, sync::Arc};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use ppsw_filter::dovecot::{self, Answer};
 use ppsw_mail::smtp::reply::{self, Reply};
-use ppsw_policy::{accounts::ApplicationPassword, passwords::BadHash, tables::line::folded};
+use ppsw_policy::{
+    Configuration, accounts::ApplicationPassword, passwords::BadHash, tables::line::folded,
+};
 use zeroize::Zeroizing;
 
 use scram::{Challenged, First};
 
-use super::{front_end::FrontEnd, rules::Policy};
+use super::front_end::FrontEnd;
 
 /// Longest user name, in octets: RFC 4616 §2 asks for 255.
 const USER_BYTES_MAX: usize = 255;
@@ -238,10 +240,12 @@ impl Credentials {
     pub(super) async fn as_application(
         &self,
         front: &FrontEnd,
-        policy: &dyn Policy,
+        policy: &Configuration,
     ) -> Option<(String, ApplicationPassword)> {
-        let found = policy.application_password(&self.user, &self.password).await;
-        found.filter(|(account, _)| !(front.is_locked)(account) && !(front.is_locked)(&self.user))
+        let password = Box::pin(policy.application_password(&self.user, &self.password)).await?;
+        let account = policy.account(&self.user)?.name().to_owned();
+        let is_locked = (front.is_locked)(&account) || (front.is_locked)(&self.user);
+        (!is_locked).then_some((account, password))
     }
 
     /// Checks the password with `users/passwd`, or with Dovecot if the user has no hash there. For a
@@ -249,7 +253,7 @@ impl Credentials {
     pub(super) async fn verify(
         self,
         front: &FrontEnd,
-        policy: Arc<dyn Policy>,
+        policy: Arc<Configuration>,
         service: &'static str,
         (client, server): (IpAddr, Option<IpAddr>),
     ) -> Answer {
@@ -277,7 +281,7 @@ impl Credentials {
 
     /// Whether the password fits the user's hash. Hashing takes a while, so it runs outside the event
     /// loop, a few at a time.
-    async fn fits_hash(self, front: &FrontEnd, policy: Arc<dyn Policy>) -> bool {
+    async fn fits_hash(self, front: &FrontEnd, policy: Arc<Configuration>) -> bool {
         let Ok(_permit) = front.activity.hashing.acquire().await else { return false };
         let check = move || {
             let hash = policy.password_hash(&self.user);

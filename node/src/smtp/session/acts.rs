@@ -6,8 +6,8 @@ use ppsw_policy::clients::ClientEvent;
 use super::Session;
 
 impl Session {
-    /// Counts an address or a message by the reply that it got. `bad_mail` is what filters have found.
-    /// Temporary refusals do not count, because the client will try again.
+    /// Counts an address or a message by the reply that it got. `bad_mail` is what filters have
+    /// found. Temporary refusals do not count, because the client will try again.
     pub(super) fn count_act(&self, sender: &str, reply: &Reply, bad_mail: Option<ClientEvent>) {
         let act = match (bad_mail, reply.code()) {
             (_, 400..500) => return,
@@ -18,9 +18,10 @@ impl Session {
             (None, _) => ClientEvent::Accepted,
         };
         // The users' own accounts tell more about them than their networks.
-        if self.connection.authenticated.is_none() {
+        if self.dialogue.connection.authenticated.is_none() {
             let domain = AddrSpec::new(sender).domain();
-            let (client, now) = (self.connection.client.ip(), self.front.clock.now());
+            let client = self.dialogue.connection.client.ip();
+            let now = self.front.clock.now();
             self.front.eval_context.clients.count(client, domain, act, now);
         }
     }

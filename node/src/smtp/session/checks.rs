@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use ppsw_control::sync::MutexExt as _;
+use ppsw_base::MutexExt as _;
 use ppsw_filter::{Opinion, unchecked};
 use ppsw_mail::message::{Header, Parts, claimed_server, field, field_texts, verbatim_field};
 use ppsw_policy::{Check, Checks, Edit, Filter, FilterResult, Finding, Protocol};

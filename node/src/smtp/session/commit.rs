@@ -1,38 +1,29 @@
 //! Commits a message: from the changes that rules want to the envelope in the spool.
 
-use std::{
-    borrow::Cow,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use ppsw_control::HOLD_LEVEL;
-use ppsw_mail::{message::Trace, smtp::reply::Reply};
-use ppsw_policy::{
-    AddressPlace, DkimSwitch, Edit, Rewriting, Signing, clients::ClientEvent, tables::canonical,
+use ppsw_base::{
+    Envelope, FilterVerdict, MessageId, Origin, Provenance, SenderKind, TlsDemand, UnixMs,
+    levels::HOLD_LEVEL,
 };
-use ppsw_spool::{
-    env::UnixMs,
-    queue::{Envelope, FilterVerdict, MessageId, Origin, Provenance, SenderKind, TlsDemand},
+use ppsw_mail::{canonical, smtp::reply::Reply};
+use ppsw_policy::{
+    AddressPlace, DkimSwitch, Rewriting, Signing,
+    clients::ClientEvent,
+    transaction::{Accepted, Driver as _, MailTransaction},
 };
 
 use super::{
-    Hello, Session,
-    envelope::Mail,
+    Session,
     inspection::{Changes, Inspection},
     receive::Receiving,
+    srs_reply,
 };
 use crate::{
     auth::provenance::first_author,
-    smtp::{Arrival, SigningNote, content::Failure, user},
+    smtp::{Arrival, SigningNote, content::Failure},
 };
-
-/// The rules accept a message for some recipients.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Accepted {
-    pub(super) edits: Vec<Edit>,
-    pub(super) discard: bool,
-}
 
 impl Session {
     /// Applies the changes that rules want, and commits the message for its recipients.
@@ -45,14 +36,12 @@ impl Session {
     ) -> Result<(), Reply> {
         let mut changes = match inspection {
             Some(inspection) => {
-                let Receiving { mail, rewritten, .. } = &mut *receiving;
-                inspection
-                    .apply(edits, mail, rewritten, &self.policy().options().qualify_domain)
-                    .await
+                let policy = self.policy();
+                inspection.apply(edits, &mut receiving.mail, &policy.options().qualify_domain).await
             }
             None => Changes::default(),
         };
-        if changes.quarantine.is_some() && !(self.front.supports)(HOLD_LEVEL) {
+        if changes.disposition.quarantine.is_some() && !(self.front.supports)(HOLD_LEVEL) {
             tracing::warn!(
                 "a message that must be held is deferred, because not every node is known to support \
                  that: a new cluster learns their versions within seconds; otherwise update the nodes \
@@ -63,14 +52,13 @@ impl Session {
         if let Some(body) = changes.new_body.take() {
             receiving.replace_body(body).await?;
         }
-        let discard = receiving.mail.discard
-            || discard
-            || changes.discard
-            || receiving.mail.recipients.is_empty();
+        let discard = discard || changes.disposition.discard || receiving.mail.is_discarded();
         let (provenance, decision) = self.provenance(receiving, &mut changes).await;
         let kind = provenance.kind;
         let mut envelope = self.envelope(receiving, changes, Some(provenance));
-        self.drop_sender_of_srs_reply(&mut envelope, &mut receiving.rewritten);
+        if receiving.mail.has_unproven_sender(&self.dialogue) {
+            srs_reply::drop_sender(&mut envelope, &mut receiving.mail.rewritten);
+        }
         let size = receiving.content.size + envelope.prepend.len() as u64;
         let mut commit = Duration::ZERO;
         if discard {
@@ -79,23 +67,23 @@ impl Session {
             let begun = self.front.clock.instant();
             receiving.commit(envelope.clone()).await?;
             commit = self.since(begun);
-            let client = self.connection.client.ip();
+            let client = self.dialogue.connection.client.ip();
             self.front.activity.senders.count(self.front.clock.now(), client, &envelope);
         }
         let elapsed = self.since(receiving.since);
-        receiving.rewritten.append(&mut receiving.content.rewritten);
+        receiving.mail.rewritten.append(&mut receiving.content.edited.rewritten);
         let arrival = Arrival {
             id: receiving.id,
             envelope: &envelope,
             size,
-            mechanism: self.mechanism,
+            mechanism: self.dialogue.connection.mechanism,
             elapsed,
             commit,
             discarded: discard,
-            rewritten: &receiving.rewritten,
+            rewritten: &receiving.mail.rewritten,
         };
         self.front.events.arrival(&self.peer(), &arrival);
-        let claimed = receiving.mail.transaction.authors.first_domain().map(canonical);
+        let claimed = receiving.mail.facts.authors.first_domain().map(canonical);
         let domain = claimed.as_deref().unwrap_or_default();
         let has_key = !discard && self.front.keys.cover(domain);
         let note = SigningNote { id: receiving.id, kind, domain, has_key, decision };
@@ -110,11 +98,11 @@ impl Session {
         receiving: &mut Receiving,
         changes: &mut Changes,
     ) -> (Provenance, Signing) {
-        let transaction = &mut receiving.mail.transaction;
+        let transaction = &mut receiving.mail.facts;
         if let Some(authors) = changes.authors.take() {
             transaction.authors = authors;
         }
-        let kind = match (receiving.kind, self.connection.dkim) {
+        let kind = match (receiving.mail.kind, self.dialogue.connection.dkim) {
             (SenderKind::Stranger, Some(DkimSwitch::OnForNamedClient)) => SenderKind::RelayHost,
             (kind, _) => kind,
         };
@@ -122,17 +110,19 @@ impl Session {
             Signing::Stranger
         } else {
             let is_sender = |change: &&Rewriting| change.place == AddressPlace::EnvelopeSender;
-            let rewritten = receiving.rewritten.iter().find(is_sender);
+            let rewritten = receiving.mail.rewritten.iter().find(is_sender);
             let given = rewritten.map_or(&transaction.sender, |change| &change.old);
-            self.policy().signing(kind, &self.connection, transaction, given).await
+            Box::pin(self.policy().signing(kind, &self.dialogue.connection, transaction, given))
+                .await
         };
-        let filters = match receiving.bad_mail {
+        let filters = match receiving.mail.bad_mail {
             Some(ClientEvent::Infected) => FilterVerdict::Malware,
             Some(_) => FilterVerdict::Spam,
-            None if receiving.filtered => FilterVerdict::Clean,
+            None if receiving.mail.filtered => FilterVerdict::Clean,
             None => FilterVerdict::Unchecked,
         };
-        let (author, signs) = (first_author(&transaction.authors), signing.signs());
+        let author = first_author(&transaction.authors);
+        let signs = signing.signs();
         let authentication = changes.authentication.take();
         (Provenance { kind, author, signs, authentication, filters }, signing)
     }
@@ -148,14 +138,14 @@ impl Session {
         provenance: Option<Provenance>,
     ) -> Envelope {
         let Receiving { mail, content, id, .. } = receiving;
-        let origin = self.origin(mail);
+        let origin = mail.origin(&self.dialogue);
         let received = self.front.clock.now();
         let trace = || self.trace(mail, *id, &origin, received).into_bytes();
         let mut prepend = changes.trace.unwrap_or_else(trace);
-        prepend.extend_from_slice(content.added.as_bytes());
+        prepend.extend_from_slice(content.edited.added.as_bytes());
         prepend.extend_from_slice(changes.header.as_bytes());
         Envelope {
-            sender: mail.transaction.sender.clone(),
+            sender: mail.facts.sender.clone(),
             recipients: mail.recipients.clone(),
             received,
             prepend: Bytes::from(prepend),
@@ -166,12 +156,12 @@ impl Session {
             nul_count: content.nul_count,
             return_headers_only: mail.parameters.return_headers_only == Some(true),
             envelope_id: mail.parameters.envelope_id.clone().unwrap_or_default(),
-            message_id_field: content.facts.message_id.clone(),
-            received_count: content.facts.received_count,
-            quarantine: changes.quarantine,
+            message_id_field: content.edited.facts.message_id.clone(),
+            received_count: content.edited.facts.received_count,
+            quarantine: changes.disposition.quarantine,
             tls: if mail.parameters.requires_tls {
                 TlsDemand::Required
-            } else if content.facts.tls_optional {
+            } else if content.edited.facts.tls_optional {
                 TlsDemand::Optional
             } else {
                 TlsDemand::Published
@@ -184,74 +174,11 @@ impl Session {
     /// Returns our `Received` field.
     pub(super) fn trace(
         &self,
-        mail: &Mail,
+        mail: &MailTransaction,
         id: MessageId,
         origin: &Origin,
         received: UnixMs,
     ) -> String {
-        let recipient = match mail.recipients.as_slice() {
-            [only] if mail.discarded == 0 => Some(&*only.address),
-            _ => None,
-        };
-        let trace = Trace {
-            origin: &shown(origin),
-            host_name: &self.front.host_name,
-            service_name: &mail.personality.name,
-            mechanism: self.mechanism,
-            hides_client: self.connection.authenticated.is_some()
-                && self.policy().options().received_hide_users,
-            id,
-            sender: &mail.transaction.sender,
-            recipient,
-            received,
-        };
-        trace.to_field()
-    }
-
-    pub(super) fn origin(&self, mail: &Mail) -> Origin {
-        let connection = &self.connection;
-        let [client, server] = self.ends.clone();
-        let or_empty = |text: &Option<String>| text.clone().unwrap_or_default();
-        // Only the word of an authenticated client counts (RFC 4954 §5).
-        let auth_sender = match &connection.authenticated {
-            Some(_) => or_empty(&mail.parameters.auth),
-            None => String::new(),
-        };
-        Origin {
-            client,
-            client_name: or_empty(&connection.client_name),
-            helo: or_empty(&connection.helo),
-            server,
-            personality: mail.personality.acl.clone(),
-            protocol: self.protocol(mail.parameters.smtputf8),
-            authenticated: or_empty(&connection.authenticated),
-            auth_sender,
-            tls: or_empty(&connection.tls),
-        }
-    }
-
-    /// Returns the protocol for the `Received` field (RFC 3848, RFC 6531 §4.3).
-    fn protocol(&self, smtputf8: bool) -> String {
-        let base = match self.hello {
-            Hello::Helo => return "SMTP".into(),
-            Hello::Ehlo if smtputf8 => "UTF8SMTP",
-            Hello::Ehlo => "ESMTP",
-        };
-        let tls = if self.connection.tls.is_some() { "S" } else { "" };
-        let authenticated = if self.connection.authenticated.is_some() { "A" } else { "" };
-        format!("{base}{tls}{authenticated}")
-    }
-}
-
-/// Returns the origin of a message as its header may contain it: in ASCII.
-fn shown(origin: &Origin) -> Cow<'_, Origin> {
-    let (helo, authenticated) = (user::ascii(&origin.helo), user::ascii(&origin.authenticated));
-    match (&helo, &authenticated) {
-        (Cow::Borrowed(_), Cow::Borrowed(_)) => Cow::Borrowed(origin),
-        _ => Cow::Owned(Origin {
-            helo: helo.into_owned(),
-            authenticated: authenticated.into_owned(),
-            ..origin.clone()
-        }),
+        mail.trace(&self.dialogue, &self.policy(), origin, &self.front.host_name, id, received)
     }
 }

@@ -1,26 +1,26 @@
-//! Describes a session to filters, and reads the ESMTP parameters that they send back.
+//! Describes a session to filters.
 
+use ppsw_base::{MessageId, Recipient};
 use ppsw_filter::Facts;
-use ppsw_mail::smtp::command::{self, Command, MailParameters};
-use ppsw_policy::EnvelopeAddress;
-use ppsw_spool::queue::{MessageId, Recipient};
+use ppsw_mail::smtp::command::MailParameters;
+use ppsw_policy::{EnvelopeAddress, transaction::MailTransaction};
 
-use super::{Session, envelope::Mail};
+use super::Session;
 
 impl Session {
     /// Returns the facts outside a transaction.
     pub(super) fn facts(&self) -> Facts {
-        let connection = &self.connection;
+        let connection = &self.dialogue.connection;
         let user = connection.authenticated.clone();
         Facts {
             host_name: self.front.host_name.clone(),
-            service_name: self.personality.name.clone(),
+            service_name: self.dialogue.personality.name.clone(),
             id: String::new(),
             client: connection.client,
             client_name: connection.client_name.clone(),
             helo: connection.helo.clone().unwrap_or_default(),
             server: connection.server,
-            user: user.map(|user| (user, self.mechanism.unwrap_or("EXTERNAL"))),
+            user: user.map(|user| (user, self.dialogue.connection.mechanism.unwrap_or("EXTERNAL"))),
             tls: connection.tls.clone(),
             certificate: connection.verified_certificate().map(|own| own.subject.clone()),
             sender: EnvelopeAddress::default(),
@@ -28,10 +28,10 @@ impl Session {
         }
     }
 
-    pub(super) fn facts_of_message(&self, mail: &Mail, id: Option<MessageId>) -> Facts {
+    pub(super) fn facts_of_message(&self, mail: &MailTransaction, id: Option<MessageId>) -> Facts {
         Facts {
             id: id.map(|id| id.to_string()).unwrap_or_default(),
-            sender: shown_sender(&mail.transaction.sender, &mail.parameters),
+            sender: shown_sender(&mail.facts.sender, &mail.parameters),
             recipients: mail.recipients.iter().map(shown_recipient).collect(),
             ..self.facts()
         }
@@ -65,47 +65,24 @@ pub(super) fn shown_recipient(recipient: &Recipient) -> EnvelopeAddress {
     EnvelopeAddress { address: recipient.address.clone(), parameters }
 }
 
-/// Applies `RET` and `ENVID`. The other parameters describe the client's transfer, which is over.
-pub(super) fn change_sender_parameters(known: &mut MailParameters, words: &[String]) {
-    for word in words {
-        match command::parse(format!("MAIL FROM:<> {word}").as_bytes(), false) {
-            Ok(Command::Mail { parameters, .. }) if parameters.envelope_id.is_some() => {
-                known.envelope_id = parameters.envelope_id;
-            }
-            Ok(Command::Mail { parameters, .. }) if parameters.return_headers_only.is_some() => {
-                known.return_headers_only = parameters.return_headers_only;
-            }
-            _ => tracing::warn!("a filter's {word:?} is ignored: expected RET or ENVID"),
-        }
-    }
-}
-
-/// Returns a recipient that a filter adds, with its `NOTIFY` and `ORCPT`.
-pub(super) fn new_recipient(address: String, words: &[String]) -> Recipient {
-    let mut recipient = Recipient { address, ..Recipient::default() };
-    for word in words {
-        match command::parse(format!("RCPT TO:<postmaster> {word}").as_bytes(), false) {
-            Ok(Command::Rcpt { parameters, .. }) => {
-                recipient.notify = parameters.notify.unwrap_or(recipient.notify);
-                recipient.original = parameters.original.unwrap_or(recipient.original);
-            }
-            _ => tracing::warn!("a filter's {word:?} is ignored: expected NOTIFY or ORCPT"),
-        }
-    }
-    recipient
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn parameters_of_filters_are_used_if_they_are_valid() {
-        let words = |text: &str| text.split(' ').map(str::to_owned).collect::<Vec<_>>();
-        let added = new_recipient("a@x".to_owned(), &words("notify=NEVER X=1 ORCPT=rfc822;b@x"));
-        assert_eq!(shown_recipient(&added).parameters, words("NOTIFY=NEVER ORCPT=rfc822;b@x"));
-        let mut known = MailParameters { size: Some(7), ..MailParameters::default() };
-        change_sender_parameters(&mut known, &words("SIZE=1 ENVID=e RET=HDRS RET=NONE"));
-        assert_eq!(shown_sender("", &known).parameters, words("SIZE=7 RET=HDRS ENVID=e"));
+    fn parameters_are_shown_as_a_client_would_give_them() {
+        let recipient = Recipient {
+            address: "a@x".into(),
+            notify: "NEVER".into(),
+            original: "rfc822;b@x".into(),
+        };
+        assert_eq!(shown_recipient(&recipient).parameters, ["NOTIFY=NEVER", "ORCPT=rfc822;b@x"]);
+        let known = MailParameters {
+            size: Some(7),
+            return_headers_only: Some(true),
+            envelope_id: Some("e".into()),
+            ..MailParameters::default()
+        };
+        assert_eq!(shown_sender("", &known).parameters, ["SIZE=7", "RET=HDRS", "ENVID=e"]);
     }
 }

@@ -3,18 +3,20 @@
 use std::{sync::Arc, time::Duration};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use ppsw_base::UnixMs;
 use ppsw_filter::{Event, dovecot::Answer};
 use ppsw_mail::{
     message::rfc5322_date,
     smtp::reply::{self, Reply},
 };
-use ppsw_policy::{Extension, Service, Stage, Transaction};
-use ppsw_spool::env::UnixMs;
+use ppsw_policy::{
+    Extension, Service, Stage, Transaction,
+    transaction::{Dialogue, Driver as _},
+};
 use tokio::time::sleep;
 
-use super::{Hello, Session, State, names, refusal};
+use super::{Session, State, names};
 use crate::smtp::{
-    Rejection,
     auth::{
         Credentials, EXTERNAL, Exchange, Offers, Step,
         logins::{Login, Proof},
@@ -36,36 +38,33 @@ impl Session {
     /// Begins the session: TLS if the port requires it, the rules for connections, and the banner.
     pub(super) async fn greet(&mut self) -> Result<State, Lost> {
         let front = self.front.clone();
-        let client = self.connection.client.ip();
+        let client = self.dialogue.connection.client.ip();
         self.expect_rates(&Transaction::default());
-        self.connection.client_name = verified_name(&*front.eval_context.dns, client).await;
+        self.dialogue.connection.client_name =
+            verified_name(&*front.eval_context.dns, client).await;
         if self.tap.is_on() {
-            let text = format!("connected to {}", self.connection.server);
-            self.tap.note(names(&self.connection), &text);
+            let text = format!("connected to {}", self.dialogue.connection.server);
+            self.tap.note(names(&self.dialogue.connection), &text);
         }
-        if self.connection.service == Service::Submissions && self.connection.tls.is_none() {
+        if self.dialogue.connection.service == Service::Submissions
+            && self.dialogue.connection.tls.is_none()
+        {
             let Some(acceptor) = self.acceptor() else {
                 tracing::warn!(
-                    name = self.personality.name,
+                    name = self.dialogue.personality.name,
                     "no certificate for a listener with implicit TLS"
                 );
                 return Ok(State::Closed);
             };
             self.begin_tls(&acceptor).await?;
         }
-        let decision = self.check(Stage::Connect, &Transaction::default()).await;
-        if let Some(reply) = refusal(&decision, 554, 421).map(Reply::closing) {
-            self.note_rejection(&Rejection {
-                stage: "connect",
-                sender: None,
-                recipient: None,
-                reply: &reply,
-            });
-            return self.say(reply, State::Closed).await;
-        }
+        let more = match Dialogue::connect(self).await {
+            Ok(more) => more,
+            Err(reply) => return self.say(reply, State::Closed).await,
+        };
         // A client that talks before the banner does not listen, like the "pump-and-dump" programs
         // of spammers. Submission forgives it.
-        let clear = self.connection.tls.is_none();
+        let clear = self.dialogue.connection.tls.is_none();
         if self.enforces_sync() && clear && self.wire.has_early_input() {
             let text = "SMTP synchronization error: wait for the greeting";
             let reply = Reply::new(554, reply::PROTOCOL, text).closing();
@@ -76,23 +75,23 @@ impl Session {
             self.choose_milters(Stage::Connect).await;
         }
         if let Some(reply) = self.greet_milters(Event::Connect).await {
-            return self.say(reply, State::Fresh).await;
+            return self.say(reply, State::Ready).await;
         }
         let mut banner = self.banner(front.clock.now());
-        if let Some(more) = decision.banner {
+        if let Some(more) = more {
             banner = format!("{banner}\n{more}");
         }
         self.greeted = true;
-        self.say(Reply::plain(220, banner), State::Fresh).await
+        self.say(Reply::plain(220, banner), State::Ready).await
     }
 
     /// Returns the banner, which names the machine and the personality.
     fn banner(&self, now: UnixMs) -> String {
-        let server = self.connection.server;
+        let server = self.dialogue.connection.server;
         format!(
             "{} ({} [{}]:{}) ESMTP ppswitch {} {} {}",
             self.front.host_name,
-            self.personality.name,
+            self.dialogue.personality.name,
             server.ip(),
             server.port(),
             env!("CARGO_PKG_VERSION"),
@@ -102,35 +101,26 @@ impl Session {
     }
 
     /// Handles HELO and EHLO, which also end a transaction (RFC 5321 §4.1.4).
-    pub(super) async fn hello(&mut self, name: &str, hello: Hello) -> Result<State, Lost> {
-        self.look_up_ends();
-        self.connection.forget_message();
-        let before = self.connection.helo.replace(name.to_owned());
-        self.connection.is_esmtp = hello == Hello::Ehlo;
-        let decision = self.check(Stage::Helo, &Transaction::default()).await;
-        if let Some(reply) = refusal(&decision, 550, 450) {
-            self.note_rejection(&Rejection {
-                stage: "helo",
-                sender: None,
-                recipient: None,
-                reply: &reply,
-            });
-            let next = if before.is_some() { State::Ready } else { State::Fresh };
-            self.connection.helo = before;
-            self.connection.is_esmtp = self.hello == Hello::Ehlo;
-            return self.say(reply, next).await;
+    pub(super) async fn hello(&mut self, name: &str, is_esmtp: bool) -> Result<State, Lost> {
+        let has_greeted = self.dialogue.connection.helo.is_some();
+        if let Err(reply) = Dialogue::hello(self, name, is_esmtp).await {
+            return self.say(reply, State::Ready).await;
         }
         if let Some(reply) = self.greet_milters(Event::Helo).await {
             return self.say(reply, State::Closed).await;
         }
-        if before.is_some() {
+        if has_greeted {
             self.end_greeting_of_milters().await;
         }
-        self.hello = hello;
         self.expect_rates(&Transaction::default());
         let text = std::fmt::from_fn(|out| {
-            write!(out, "{} Hello {name} [{}]", self.front.host_name, self.connection.client.ip())?;
-            if hello == Hello::Ehlo { self.write_extensions(out) } else { Ok(()) }
+            write!(
+                out,
+                "{} Hello {name} [{}]",
+                self.front.host_name,
+                self.dialogue.connection.client.ip()
+            )?;
+            if is_esmtp { self.write_extensions(out) } else { Ok(()) }
         })
         .to_string();
         self.say(Reply::plain(250, text), State::Ready).await
@@ -138,62 +128,46 @@ impl Session {
 
     /// Returns the acceptor for TLS with this client, if this personality has a certificate.
     fn acceptor(&self) -> Option<Acceptor> {
-        let connection = &self.connection;
-        let (client, name) = (connection.client.ip(), connection.client_name.as_deref());
+        let connection = &self.dialogue.connection;
+        let client = connection.client.ip().to_canonical();
+        let name = connection.client_name.as_deref();
         let policy = self.policy();
         let usage = || Usage::new(policy.accepts_server_certificate(client, name));
         let ask = policy.asks_certificate(client, name).then(usage);
-        self.front.certificates.acceptor(&self.personality.name, ask)
+        self.front.certificates.acceptor(&self.dialogue.personality.name, ask)
     }
 
     async fn begin_tls(&mut self, acceptor: &Acceptor) -> Result<(), Lost> {
         let negotiated = self.wire.start_tls(acceptor).await?;
         self.note(&format!("TLS: {}", negotiated.description));
-        self.connection.tls = Some(negotiated.description);
-        self.connection.certificate = negotiated.certificate;
+        self.dialogue.connection.tls = Some(negotiated.description);
+        self.dialogue.connection.certificate = negotiated.certificate;
         Ok(())
-    }
-
-    /// Whether the client may name its user.
-    pub(super) fn is_trusted(&self) -> bool {
-        self.policy().is_mua(self.connection.client.ip())
     }
 
     /// Handles STARTTLS (RFC 3207).
     pub(super) async fn starttls(&mut self, state: State) -> Result<State, Lost> {
-        if self.connection.tls.is_some() {
-            return self.out_of_sequence("TLS is already in use", state).await;
-        }
-        if !matches!(state, State::Ready | State::Fresh) {
-            return self.out_of_sequence("STARTTLS is not allowed in a transaction", state).await;
-        }
-        let Some(acceptor) = self.acceptor().filter(|_| !self.hides(Extension::StartTls)) else {
-            let text = "TLS is not available on this address";
-            return self.protocol_error(Reply::new(502, reply::BAD_COMMAND, text), state).await;
+        let acceptor = match self.dialogue.may_start_tls(state.in_transaction(), self.acceptor()) {
+            Ok(acceptor) => acceptor,
+            Err(refusal) => return self.refuse(refusal, state).await,
         };
         if self.wire.has_buffered_input() {
             let text = "Nothing may follow STARTTLS before its reply";
             let reply = Reply::new(554, reply::PROTOCOL, text).closing();
             return self.protocol_error(reply, State::Closed).await;
         }
-        let decision = self.check(Stage::Starttls, &Transaction::default()).await;
-        if let Some(reply) = refusal(&decision, 554, 454) {
-            self.note_refused_command("starttls", &reply);
-            return self.say(reply, state).await;
-        }
-        self.say(Reply::new(220, reply::OK, "Ready to start TLS"), State::Fresh).await?;
+        match Dialogue::start_tls(self).await {
+            Ok(reply) => self.say(reply, State::Ready).await?,
+            Err(reply) => return self.say(reply, state).await,
+        };
         self.begin_tls(&acceptor).await?;
-        // Somebody else may have changed what came in plaintext, so it is forgotten (RFC 3207
-        // §4.2).
-        if self.connection.helo.take().is_some() {
+        if self.dialogue.connection.helo.is_some() {
             self.end_greeting_of_milters().await;
         }
-        (self.connection.authenticated, self.connection.application) = (None, None);
-        self.mechanism = None;
+        self.dialogue.forget_plaintext();
         self.login = None;
         self.wire.hear_until(None);
-        self.connection.forget_message();
-        Ok(State::Fresh)
+        Ok(State::Ready)
     }
 
     /// Handles AUTH (RFC 4954).
@@ -203,34 +177,34 @@ impl Session {
         initial: Option<&str>,
         state: State,
     ) -> Result<State, Lost> {
-        if self.hides(Extension::Auth) {
+        if self.dialogue.hides(Extension::Auth) {
             let reply = Reply::new(502, reply::BAD_COMMAND, "AUTH is not available");
             return self.protocol_error(reply, state).await;
         }
-        let trusted = self.is_trusted();
+        let trusted = self.dialogue.is_trusted(&self.policy());
         let external = trusted && mechanism.eq_ignore_ascii_case(EXTERNAL);
-        if self.connection.tls.is_none() && !external {
+        if self.dialogue.connection.tls.is_none() && !external {
             let text = "Authentication needs TLS: use STARTTLS first";
             return self.protocol_error(Reply::new(538, reply::NEEDS_TLS, text), state).await;
         }
-        match state {
-            State::Ready => {}
-            State::Fresh => return self.out_of_sequence("Say EHLO first", state).await,
-            _ => return self.out_of_sequence("AUTH is not allowed in a transaction", state).await,
+        if self.dialogue.connection.helo.is_none() {
+            return self.out_of_sequence("Say EHLO first", state).await;
         }
-        let (client, now) = (self.connection.client.ip(), self.front.clock.instant());
+        if state.in_transaction() {
+            return self.out_of_sequence("AUTH is not allowed in a transaction", state).await;
+        }
+        let client = self.dialogue.connection.client.ip();
+        let now = self.front.clock.instant();
         // A trusted client speaks for many users, some of whom mistype their passwords.
         if !trusted && self.front.activity.guessing.is_blocked(client, now) {
             metrics::counter!("ppsw_smtp_auth_blocked_total").increment(1);
             let text = "Too many failed authentications from your address, try again later";
             return self.say(Reply::new(454, reply::POLICY_LATER, text), state).await;
         }
-        if self.connection.authenticated.is_some() {
+        if self.dialogue.connection.authenticated.is_some() {
             return self.out_of_sequence("Already authenticated", state).await;
         }
-        let decision = self.check(Stage::Auth, &Transaction::default()).await;
-        if let Some(reply) = refusal(&decision, 535, 454) {
-            self.note_refused_command("auth", &reply);
+        if let Err(reply) = Dialogue::auth(self).await {
             return self.say(reply, State::Ready).await;
         }
         let offers = Offers { external: trusted, scram: self.policy().takes_scram() };
@@ -277,28 +251,29 @@ impl Session {
     ) -> Result<State, Lost> {
         if let Proof::Application(password) = &proof {
             self.front.activity.password_uses.note(password.id(), self.front.clock.now());
-            self.connection.application = Some(Arc::clone(password));
+            self.dialogue.connection.application = Some(Arc::clone(password));
         }
         let (login, revoked) = Login::new(&self.front, user.clone(), proof);
         self.login = Some(login);
         self.wire.hear_until(Some(revoked));
-        self.connection.authenticated = Some(user);
-        self.mechanism = Some(mechanism);
-        self.connection.mechanism = self.mechanism;
+        self.dialogue.connection.authenticated = Some(user);
+        self.dialogue.connection.mechanism = Some(mechanism);
         self.expect_rates(&Transaction::default());
         let reply = Reply::new(235, reply::AUTH_OK, "Authentication succeeded");
         self.say(reply, State::Ready).await
     }
 
     async fn authenticate(&mut self, credentials: Credentials) -> Result<State, Lost> {
-        let (mechanism, user) = (credentials.mechanism, credentials.user.clone());
+        let mechanism = credentials.mechanism;
+        let user = credentials.user.clone();
         let policy = self.policy();
-        if let Some((account, password)) = credentials.as_application(&self.front, &*policy).await {
+        if let Some((account, password)) = credentials.as_application(&self.front, &policy).await {
             return self
                 .authenticated(mechanism, account, Proof::Application(Arc::new(password)))
                 .await;
         }
-        let ends = (self.connection.client.ip(), Some(self.connection.server.ip()));
+        let ends =
+            (self.dialogue.connection.client.ip(), Some(self.dialogue.connection.server.ip()));
         match credentials.verify(&self.front, Arc::clone(&policy), "smtp", ends).await {
             Answer::Right(user) => {
                 let hash = policy.password_hash(&user).map(str::to_owned);
@@ -321,12 +296,13 @@ impl Session {
     ) -> Result<State, Lost> {
         self.front.events.authentication_failed(&self.peer(), mechanism, user);
         metrics::counter!("ppsw_smtp_auth_failures_total").increment(1);
-        self.tally.auth_failures += 1;
-        let (client, now) = (self.connection.client.ip(), self.front.clock.instant());
+        self.auth_failures += 1;
+        let client = self.dialogue.connection.client.ip();
+        let now = self.front.clock.instant();
         self.front.activity.guessing.failed(client, now);
         self.wire.flush().await?;
         sleep(AUTH_FAILURE_DELAY).await;
-        let reply = if self.tally.auth_failures < AUTH_FAILURES_MAX {
+        let reply = if self.auth_failures < AUTH_FAILURES_MAX {
             Reply::new(535, reply::BAD_CREDENTIALS, "Wrong user name or password")
         } else {
             Reply::new(421, reply::POLICY_LATER, "Too many failed authentications").closing()

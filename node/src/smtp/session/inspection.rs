@@ -2,23 +2,16 @@
 
 use std::sync::Arc;
 
-use ppsw_control::sync::MutexExt as _;
-use ppsw_mail::{
-    AddrSpec,
-    message::{Authors, Header, MimeScan, clean},
-    smtp::address::mailbox_fault,
+use async_trait::async_trait;
+use ppsw_base::{Authentication, MessageId, MutexExt as _};
+use ppsw_mail::message::{Authors, Header, MimeScan};
+use ppsw_policy::{
+    Checks, Edit,
+    transaction::{Disposition, Driver as _, Groups, MailTransaction, RecipientFilters},
 };
-use ppsw_policy::{AddressPlace, Checks, Edit, EnvelopeAddress, Rewriting};
-use ppsw_spool::queue::{Authentication, MessageId, Quarantine, Recipient};
 use tokio::sync::Mutex;
 
-use super::{
-    Session,
-    checks::MessageChecks,
-    envelope::{Mail, RECIPIENTS_MAX},
-    facts::{change_sender_parameters, new_recipient},
-    groups::Groups,
-};
+use super::{Session, checks::MessageChecks};
 use crate::{
     auth::verify::{Sender, SenderCheck, Site, SpfCheck},
     shared::daily::{DAY_MS, Subject},
@@ -28,9 +21,6 @@ use crate::{
         new_body::NewBody,
     },
 };
-
-/// Longest reason of a held message. It may come from a filter, and every list repeats it.
-const REASON_CHARS_MAX: usize = 500;
 
 /// A message whose content has arrived.
 pub(super) struct Inspection(Arc<MessageChecks>);
@@ -42,10 +32,7 @@ pub(super) struct Changes {
     pub(super) header: Header,
     /// The fields that take the place of our `Received` field.
     pub(super) trace: Option<Vec<u8>>,
-    pub(super) quarantine: Option<Quarantine>,
-    /// Somebody has to decide about the message.
-    for_people: bool,
-    pub(super) discard: bool,
+    pub(super) disposition: Disposition,
     /// Set if a rule or a filter has changed `From`.
     pub(super) authors: Option<Authors>,
     /// Set if a rule has asked for the results.
@@ -61,8 +48,8 @@ impl Session {
 
     fn sender(&self, address: &str) -> Sender {
         Sender {
-            client: self.connection.client.ip(),
-            helo: self.connection.helo.clone().unwrap_or_default(),
+            client: self.dialogue.connection.client.ip(),
+            helo: self.dialogue.connection.helo.clone().unwrap_or_default(),
             address: address.to_owned(),
         }
     }
@@ -77,7 +64,7 @@ impl Session {
             self.front.dmarc_results.add(Subject {
                 day: self.front.clock.now().0 / DAY_MS,
                 domain: row.author.clone(),
-                host: self.connection.client.ip().to_canonical().to_string(),
+                host: self.dialogue.connection.client.ip().to_canonical().to_string(),
                 dane: false,
                 result: serde_json::to_string(&row.treated(treatment)).unwrap_or_default(),
             });
@@ -87,24 +74,24 @@ impl Session {
     /// Prepares the checks of a message, if its rules need any.
     pub(super) fn inspect(
         &self,
-        mail: &Mail,
+        mail: &MailTransaction,
         content: &mut Content,
         id: MessageId,
         body: Result<Arc<dyn Arrived>, String>,
     ) -> Option<Inspection> {
-        let Inspected { original, fields, is_header_broken, parts, mut filtering } =
+        let Inspected { original, is_header_broken, parts, mut filtering } =
             content.inspected.take()?;
-        let server = mail.personality.name.clone();
+        let server = self.dialogue.personality.name.clone();
         // Not started at MAIL if no rule needed it then. The policy may have changed since.
         let dns = Arc::clone(&self.front.eval_context.dns);
-        let spf = match &mail.spf {
+        let spf = match &self.spf {
             Some(spf) => spf.clone(),
-            None => SpfCheck::when_needed(Arc::clone(&dns), self.sender(&mail.transaction.sender)),
+            None => SpfCheck::when_needed(Arc::clone(&dns), self.sender(&mail.facts.sender)),
         };
-        let header = [std::mem::take(&mut content.added).as_bytes(), &fields].concat();
+        let header = content.edited.take_fields();
         let mut received = String::new();
         if body.is_ok() || filtering.needs_raw_header {
-            received = self.trace(mail, id, &self.origin(mail), self.front.clock.now());
+            received = self.trace(mail, id, &mail.origin(&self.dialogue), self.front.clock.now());
         }
         if let Ok(body) = &body {
             filtering.scan(&[received.as_bytes(), &header].concat(), body);
@@ -156,37 +143,14 @@ impl Inspection {
         self.0.filtering.has_milters()
     }
 
-    /// Names the recipients for which the rules run next.
-    pub(super) fn decide_for(&self, recipients: Vec<usize>) {
-        *self.0.recipients.locked() = recipients;
-    }
-
-    /// Splits a group if milters have treated its members differently. Returns whether they have.
-    pub(super) async fn split(&self, groups: &mut Groups, group: usize) -> bool {
-        let milters = self.0.milters.lock().await;
-        let fate = |number: usize| {
-            let refusals = milters.iter().map(|(_, opinion)| {
-                let refused = opinion.refused.iter().find(|(refused, _)| *refused == number);
-                refused.map(|(_, refusal)| refusal.verdict.name())
-            });
-            refusals.collect::<Vec<_>>()
-        };
-        milters.iter().any(|(_, opinion)| !opinion.refused.is_empty()) && groups.split(group, fate)
-    }
-
     /// Applies changes to the envelope, and returns the others. Addresses without a domain get
     /// `qualify_domain`.
     pub(super) async fn apply(
         &self,
         edits: Vec<Edit>,
-        mail: &mut Mail,
-        rewritten: &[Rewriting],
+        mail: &mut MailTransaction,
         qualify_domain: &str,
     ) -> Changes {
-        let qualified = |address: String| match AddrSpec::new(&address).parts() {
-            None if !address.is_empty() => format!("{address}@{qualify_domain}"),
-            _ => address,
-        };
         let Self(checks) = self;
         let mut changes = Changes { header: checks.header.clone(), ..Changes::default() };
         let changes_author = edits.iter().any(changes_author);
@@ -199,57 +163,8 @@ impl Inspection {
                 Edit::ReplaceBody(filter) => {
                     changes.new_body = Some(checks.filtering.new_bodies.take(&filter).await);
                 }
-                Edit::Hold { reason, score, recheck, is_spam } => {
-                    let is_spam =
-                        is_spam && changes.quarantine.as_ref().is_none_or(|it| it.is_spam);
-                    changes.hold(reason, score, recheck).is_spam = is_spam;
-                }
                 Edit::ReplaceTrace(fields) => changes.trace = Some(fields),
-                Edit::Discard => changes.discard = true,
-                Edit::Sender(EnvelopeAddress { address, parameters }) => {
-                    let address = qualified(address);
-                    if address.is_empty() || changes.is_usable(&address) {
-                        mail.transaction.sender = address;
-                        change_sender_parameters(&mut mail.parameters, &parameters);
-                    }
-                }
-                Edit::Redirect(address) => {
-                    if changes.is_usable(&address) {
-                        mail.recipients = vec![Recipient { address, ..Recipient::default() }];
-                    }
-                }
-                Edit::AddRecipient(EnvelopeAddress { address, parameters }) => {
-                    let address = qualified(address);
-                    let is_new = !mail.recipients.iter().any(|known| known.address == address);
-                    if mail.recipients.len() >= RECIPIENTS_MAX {
-                        changes.hold(
-                            "filters have added too many recipients".to_owned(),
-                            None,
-                            None,
-                        );
-                    } else if is_new && changes.is_usable(&address) {
-                        mail.recipients.push(new_recipient(address, &parameters));
-                    }
-                }
-                Edit::RemoveRecipient(address) => {
-                    let address = qualified(address);
-                    // A milter may have seen the address before it was rewritten.
-                    let change = rewritten.iter().find(|change| {
-                        change.place == AddressPlace::EnvelopeRecipient
-                            && AddrSpec::new(&change.old).is_spelled_like(&address)
-                    });
-                    let address = change.map_or(&address, |change| &change.new);
-                    mail.recipients
-                        .retain(|known| !AddrSpec::new(&known.address).is_spelled_like(address));
-                }
-                // A change of the header, see above.
-                Edit::AddField { .. }
-                | Edit::InsertField { .. }
-                | Edit::ChangeField { .. }
-                | Edit::RemoveField { .. }
-                | Edit::RemoveFields { .. }
-                | Edit::ChangeFields(_)
-                | Edit::AuthenticationResults => {}
+                edit => mail.apply(edit, &mut changes.disposition, qualify_domain),
             }
         }
         changes.authors = changes_author.then(|| Authors::of(changes.header.as_bytes()));
@@ -270,35 +185,23 @@ fn changes_author(edit: &Edit) -> bool {
     }
 }
 
-impl Changes {
-    /// The first reason counts, and the highest score. `recheck` is the filter that can release the
-    /// message later. Without it, people must decide.
-    fn hold(
-        &mut self,
-        reason: String,
-        score: Option<i32>,
-        recheck: Option<String>,
-    ) -> &mut Quarantine {
-        let reason: String = clean(&reason).chars().take(REASON_CHARS_MAX).collect();
-        self.for_people |= recheck.is_none();
-        let quarantine =
-            self.quarantine.get_or_insert_with(|| Quarantine { reason, ..<_>::default() });
-        quarantine.score = quarantine.score.max(score);
-        quarantine.unchecked.extend(recheck);
-        quarantine.unchecked.dedup();
-        if self.for_people {
-            quarantine.unchecked.clear();
-        }
-        quarantine.is_spam = false;
-        quarantine
+#[async_trait]
+impl RecipientFilters for Inspection {
+    fn decide_for(&self, recipients: Vec<usize>) {
+        *self.0.recipients.locked() = recipients;
     }
 
-    /// Checks an address that a rule or a filter wants to use. If it is invalid, people must decide.
-    fn is_usable(&mut self, address: &str) -> bool {
-        let fault = mailbox_fault(address);
-        if let Some(fault) = &fault {
-            self.hold(format!("a rule or filter wants to use {address:?}: {fault}"), None, None);
+    async fn split(&self, groups: &mut Groups, group: usize) {
+        let milters = self.0.milters.lock().await;
+        let fate = |number: usize| {
+            let refusals = milters.iter().map(|(_, opinion)| {
+                let refused = opinion.refused.iter().find(|(refused, _)| *refused == number);
+                refused.map(|(_, refusal)| refusal.verdict.name())
+            });
+            refusals.collect::<Vec<_>>()
+        };
+        if milters.iter().any(|(_, opinion)| !opinion.refused.is_empty()) {
+            groups.split(group, fate);
         }
-        fault.is_none()
     }
 }

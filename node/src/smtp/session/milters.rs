@@ -4,20 +4,21 @@
 
 use std::sync::Arc;
 
+use ppsw_base::{MessageId, Recipient};
 use ppsw_filter::{Event, Facts, Milters};
 use ppsw_mail::smtp::{
     command::MailParameters,
     reply::{self, Reply},
 };
-use ppsw_policy::{Decision, Stage};
-use ppsw_spool::queue::{MessageId, Recipient};
+use ppsw_policy::{
+    Decision, Stage,
+    transaction::{Driver as _, MailTransaction},
+};
 use tokio::{sync::Mutex, time::timeout};
 
 use super::{
     RULES_DEADLINE, Session,
-    envelope::Mail,
     facts::{shown_recipient, shown_sender},
-    refusal,
 };
 use crate::smtp::Rejection;
 
@@ -25,7 +26,8 @@ impl Session {
     /// Finds the milters that apply to this client, as far as it is known in this stage.
     pub(super) async fn choose_milters(&mut self, stage: Stage) {
         let front = &self.front;
-        let chain = self.policy().session_milters(stage, &self.connection, &front.eval_context);
+        let chain =
+            self.policy().session_milters(stage, &self.dialogue.connection, &front.eval_context);
         if self.milters.is_none() && !chain.is_empty() {
             self.milters = Some(Arc::new(Mutex::new(Milters::new(front.filters.clone()))));
         }
@@ -34,9 +36,9 @@ impl Session {
         }
     }
 
-    /// Asks about the connection or a greeting. As in Postfix, the client can go on after a refusal and
-    /// gets it in reply to MAIL, unless it closes the connection. Returns the reply that replaces the
-    /// usual one.
+    /// Asks about the connection or a greeting. As in Postfix, the client can go on after a refusal
+    /// and gets it in reply to MAIL, unless it closes the connection. Returns the reply that
+    /// replaces the usual one.
     pub(super) async fn greet_milters(&mut self, event: Event<'_>) -> Option<Reply> {
         self.milter_refusal = None;
         let facts = self.milters.is_some().then(|| self.facts())?;
@@ -66,11 +68,11 @@ impl Session {
         self.milter_refusal.clone()
     }
 
-    /// `refused` is the reply of the rules, if they have refused the recipient. Some milters want to
-    /// hear of that.
+    /// `refused` is the reply of the rules, if they have refused the recipient. Some milters want
+    /// to hear of that.
     pub(super) async fn ask_milters_about_recipient(
         &mut self,
-        mail: &Mail,
+        mail: &MailTransaction,
         recipient: &Recipient,
         refused: Option<&Reply>,
     ) -> Option<Reply> {
@@ -84,7 +86,7 @@ impl Session {
 
     pub(super) async fn ask_milters_about_data(
         &mut self,
-        mail: &Mail,
+        mail: &MailTransaction,
         id: MessageId,
     ) -> Option<Reply> {
         let facts = self.milters.is_some().then(|| self.facts_of_message(mail, Some(id)))?;
@@ -104,7 +106,7 @@ impl Session {
     }
 
     pub(super) async fn quit_milters(&mut self) {
-        if self.connection.helo.is_some() {
+        if self.dialogue.connection.helo.is_some() {
             self.end_greeting_of_milters().await;
         }
         if let Some(milters) = self.milters.take() {
@@ -124,7 +126,8 @@ impl Session {
         };
         let refused = refused?;
         self.front.events.note(&self.peer(), &refused.why);
-        let (verdict, codes) = (refused.verdict, refused.codes);
-        refusal(&Decision { verdict, codes, ..Decision::default() }, 550, 451)
+        let verdict = refused.verdict;
+        let codes = refused.codes;
+        Decision { verdict, codes, ..Decision::default() }.refusal(550, 451)
     }
 }

@@ -1,9 +1,9 @@
-//! One session: a state machine over a [`Wire`].
+//! One session: a state machine over a [`Wire`], which drives [`ppsw_policy::transaction`].
 //!
 //! `greeting` handles the steps outside transactions (banner, HELO, STARTTLS, AUTH), `envelope`
-//! MAIL and RCPT, and `receive` DATA and BDAT. `decide` runs the rules about whole messages, for which
-//! `inspection` prepares what they need, and `commit` passes the message on to the spool.
-//! `milters` asks milters about the commands.
+//! MAIL and RCPT, and `receive` DATA and BDAT. `decide` carries out the decision about a whole
+//! message, for which `inspection` prepares the checks, and `commit` passes the message on to the
+//! spool. `milters` asks milters about the commands.
 //! This file has the states, the loop, and what all of them use.
 
 mod acts;
@@ -14,7 +14,6 @@ mod envelope;
 mod extensions;
 mod facts;
 mod greeting;
-mod groups;
 mod inspection;
 mod milters;
 mod receive;
@@ -29,25 +28,28 @@ use std::{net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
 use ppsw_mail::smtp::{
     codes::Codes,
-    command::{self, Command, CommandError},
+    command::{self, Command},
     line::Line,
     reply::{self, Reply},
 };
-use ppsw_policy::{Connection, Decision, Personality, Role, Service, Stage, Transaction, Verdict};
+use ppsw_policy::{
+    Connection, Decision, Role, Service, Stage, Transaction, Verdict,
+    transaction::{Dialogue, Driver as _, MailTransaction, Refusal},
+};
 use tokio::time::{sleep, timeout};
 use zeroize::Zeroize;
 
-use self::{envelope::Mail, receive::Receiving, refusal::refusal};
+use self::receive::Receiving;
 use super::{
     auth::Exchange,
     auth::logins::Login,
     events::Peer,
     filtering::SharedMilters,
-    front_end::FrontEnd,
-    rules::Policy,
+    front_end::{FrontEnd, OpenTransaction},
     wire::{Lost, Transport, Wire},
 };
 use crate::{
+    auth::verify::SpfCheck,
     observe::trace::{Direction, Names, Tap},
     sys::contain::{Panicked, Scope, Task, faults},
 };
@@ -61,13 +63,6 @@ const RULES_DEADLINE: Duration = Duration::from_secs(285);
 /// Longest delay that rules may ask for. After a longer one the client gives up (RFC 5321
 /// §4.5.3.2).
 const RULES_DELAY_MAX: Duration = Duration::from_secs(180);
-
-/// Protocol errors (5xx for syntax or sequence) after which a session ends. Honest clients make
-/// none.
-const SESSION_ERRORS_MAX: u32 = 20;
-
-/// Commands in a row that neither begin nor advance a message (NOOP, RSET, HELO, VRFY …).
-const SESSION_IDLE_COMMANDS_MAX: u32 = 100;
 
 /// Both ends of a connection, and the kind of its port.
 #[derive(Clone, Copy, Debug)]
@@ -83,15 +78,12 @@ pub(super) struct Ends {
 
 /// State of a session.
 enum State {
-    /// No HELO yet: the banner was sent, or TLS has just begun and the client must greet again (RFC
-    /// 3207 §4.2).
-    Fresh,
-    /// HELO or EHLO was accepted. No transaction.
+    /// There is no transaction.
     Ready,
     /// AUTH waits for a response, which is the next line.
     Auth(Exchange),
     /// MAIL was accepted, and recipients are collected.
-    Envelope(Box<Mail>),
+    Envelope(Box<MailTransaction>),
     /// `354` was sent, and content arrives until the final dot.
     Data(Box<Receiving>),
     /// BDAT brought content, but not the last chunk yet.
@@ -100,22 +92,10 @@ enum State {
     Closed,
 }
 
-/// The greeting that the client has used.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Hello {
-    /// Basic SMTP: no extensions.
-    Helo,
-    Ehlo,
-}
-
-/// Counters for the limits of a session.
-#[derive(Debug, Default)]
-struct Tally {
-    errors: u32,
-    idle_commands: u32,
-    refused_recipients: u32,
-    auth_failures: u32,
-    messages: u32,
+impl State {
+    fn in_transaction(&self) -> bool {
+        matches!(self, Self::Envelope(_) | Self::Data(_) | Self::Chunks(_))
+    }
 }
 
 /// One session.
@@ -123,15 +103,13 @@ struct Session {
     front: Arc<FrontEnd>,
     wire: Wire,
     tap: Tap,
-    connection: Connection,
-    /// Addresses of client and server, as each envelope contains them.
-    ends: [String; 2],
-    personality: Personality,
-    /// The client is one of our hosts (`smtp_reserve_hosts`).
-    is_relay_host: bool,
+    dialogue: Dialogue,
+    /// Set during a transaction, which a drain waits for.
+    open: Option<OpenTransaction>,
+    /// Started at `MAIL`, if rules may need its result.
+    spf: Option<SpfCheck>,
     /// The client is a balancer that has sent no more than a greeting.
     is_check: bool,
-    hello: Hello,
     /// A rule disabled PIPELINING.
     pipelining_off: bool,
     /// A rule disabled the check that the client waits for replies.
@@ -142,14 +120,12 @@ struct Session {
     greeted: bool,
     /// The client sent QUIT.
     quit: bool,
-    /// SASL mechanism that authenticated the client.
-    mechanism: Option<&'static str>,
     login: Option<Login>,
     /// Set once a milter takes part in the session.
     milters: Option<SharedMilters>,
     /// A milter's last refusal of a sender or recipient, for the commands that follow it.
     milter_refusal: Option<Reply>,
-    tally: Tally,
+    auth_failures: u32,
     /// Verb of the current command: a metric label.
     verb: &'static str,
 }
@@ -182,28 +158,26 @@ async fn serve_connection(
         tap: Tap::new(front.tracer.clone(), Direction::In, connection.client.ip()),
         front,
         wire: Wire::new(stream),
-        ends: [connection.client, connection.server].map(|end| end.to_string()),
-        connection,
-        personality: Personality::default(),
-        is_relay_host: false,
+        dialogue: Dialogue::new(connection),
+        open: None,
+        spf: None,
         is_check,
-        hello: Hello::Helo,
         pipelining_off: false,
         sync_off: false,
         waits: false,
         greeted: false,
         quit: false,
-        mechanism: None,
         login: None,
         milters: None,
         milter_refusal: None,
-        tally: Tally::default(),
+        auth_failures: 0,
         verb: "connect",
     };
     let ended = {
         let run = pin!(timeout(SESSION_TIME_MAX, session.run()));
         Scope::of(Task::Session).catch(run).await
     };
+    session.open = None;
     let last = match ended {
         Ok(Ok(())) => None,
         Ok(Err(_)) => Some(Reply::new(421, reply::TIMED_OUT, "Session has lasted too long")),
@@ -223,22 +197,26 @@ async fn serve_connection(
 
 impl Session {
     async fn run(&mut self) {
-        self.look_up_ends();
+        Dialogue::look_up_ends(self);
         let mut state = match self.greet().await {
             Ok(state) => state,
             Err(lost) => return self.lost(&lost, false).await,
         };
         while !matches!(state, State::Closed) {
-            let in_transaction =
-                matches!(state, State::Envelope(_) | State::Data(_) | State::Chunks(_));
-            state = match self.step(state).await {
+            let in_transaction = state.in_transaction();
+            let next = self.step(state).await;
+            if self.open.is_some() && !next.as_ref().is_ok_and(State::in_transaction) {
+                self.open = None;
+                self.spf = None;
+            }
+            state = match next {
                 Ok(state) => state,
                 Err(lost) => return self.lost(&lost, in_transaction).await,
             };
-            if in_transaction && matches!(state, State::Ready | State::Fresh) {
-                self.connection.forget_message();
+            if in_transaction && matches!(state, State::Ready) {
+                self.dialogue.connection.forget_message();
             }
-            if matches!(state, State::Ready | State::Fresh) {
+            if matches!(state, State::Ready) {
                 self.end_message_of_milters().await;
             }
         }
@@ -249,7 +227,8 @@ impl Session {
 
     async fn step(&mut self, state: State) -> Result<State, Lost> {
         match state {
-            // The work on content needs by far the largest future. Boxed, it is not copied for each command.
+            // The work on content needs by far the largest future. Boxed, it is not copied for each
+            // command.
             State::Data(receiving) => Box::pin(self.data(receiving)).await,
             State::Auth(exchange) => {
                 let strict = self.is_strict();
@@ -262,13 +241,13 @@ impl Session {
                     other => return self.bad_line(&other, State::Ready).await,
                 };
                 if self.tap.is_on() {
-                    self.tap.heard_secret(names(&self.connection));
+                    self.tap.heard_secret(names(&self.dialogue.connection));
                 }
                 let next = self.auth_step(exchange.respond(&line)).await;
                 line.zeroize();
                 next
             }
-            State::Fresh | State::Ready => {
+            State::Ready => {
                 let strict = self.is_strict();
                 let mut draining = self.front.activity.draining.subscribe();
                 let drained = async move { draining.wait_for(|d| *d).await.is_ok() };
@@ -295,32 +274,20 @@ impl Session {
     async fn line(&mut self, line: Line, state: State) -> Result<State, Lost> {
         let Line::Whole(mut line) = line else { return self.bad_line(&line, state).await };
         if self.tap.is_on() {
-            self.tap.heard(names(&self.connection), &line);
+            self.tap.heard(names(&self.dialogue.connection), &line);
         }
         faults::provoke("session", &line);
         self.verb = command::verb(&line);
         self.is_check &= matches!(self.verb, "EHLO" | "HELO" | "QUIT");
-        self.tally.idle_commands += 1;
-        if self.tally.idle_commands > SESSION_IDLE_COMMANDS_MAX {
-            let reply = Reply::new(421, reply::POLICY_LATER, "Too many commands without a message");
-            return self.say(reply.closing(), State::Closed).await;
-        }
-        let bare_addresses = self.personality.takes_bare_addresses(self.is_relay_host);
-        let is_ours = self.is_relay_host || self.connection.authenticated.is_some();
-        let qualifies = match self.verb {
-            "MAIL" => is_ours || self.personality.qualify.senders,
-            "RCPT" => is_ours || self.personality.qualify.recipients,
-            _ => false,
-        };
-        let domain = qualifies.then(|| self.policy().options().qualify_domain.clone());
-        let next = match command::parse_qualifying(&line, bare_addresses, domain.as_deref()) {
+        let verb = self.verb;
+        let next = match Dialogue::parse(self, verb, &line) {
             Ok(command) => {
                 self.waits = self.must_wait(&command);
                 let next = self.command(command, state).await;
                 self.waits = false;
                 next
             }
-            Err(error) => self.bad_command(&error, state).await,
+            Err(refusal) => self.refuse(refusal, state).await,
         };
         if self.verb == "AUTH" {
             line.zeroize();
@@ -330,8 +297,8 @@ impl Session {
 
     async fn command(&mut self, command: Command<'_>, state: State) -> Result<State, Lost> {
         match command {
-            Command::Ehlo(name) => self.hello(name, Hello::Ehlo).await,
-            Command::Helo(name) => self.hello(name, Hello::Helo).await,
+            Command::Ehlo(name) => self.hello(name, true).await,
+            Command::Helo(name) => self.hello(name, false).await,
             Command::StartTls => self.starttls(state).await,
             Command::Auth { mechanism, initial } => self.auth(mechanism, initial, state).await,
             Command::Mail { sender, parameters } => self.mail(sender, parameters, state).await,
@@ -341,28 +308,15 @@ impl Session {
             Command::Data => self.begin_data(state).await,
             Command::Bdat { size, last } => Box::pin(self.bdat(size, last, state)).await,
             Command::Rset => {
-                let next = match state {
-                    State::Chunks(mut receiving) => {
-                        receiving.abort().await;
-                        State::Ready
-                    }
-                    State::Fresh => State::Fresh,
-                    _ => State::Ready,
-                };
-                self.connection.forget_message();
+                if let State::Chunks(mut receiving) = state {
+                    receiving.abort().await;
+                }
                 self.milter_refusal = None;
-                self.say(Reply::new(250, reply::OK, "Reset"), next).await
+                let reply = self.dialogue.reset();
+                self.say(reply, State::Ready).await
             }
-            Command::Noop => self.say(Reply::new(250, reply::OK, "OK"), state).await,
-            Command::Vrfy => {
-                // RFC 5321 §7.3: a site that does not verify addresses answers 252.
-                let text = "Cannot verify, but will take a message and attempt delivery";
-                self.say(Reply::new(252, reply::OK, text), state).await
-            }
-            Command::Help => {
-                let text = "Commands: AUTH BDAT DATA EHLO HELO HELP MAIL NOOP QUIT RCPT RSET \
-                            STARTTLS VRFY\nFor further help, write to postmaster";
-                self.say(Reply::new(214, reply::OK, text), state).await
+            Command::Noop | Command::Vrfy | Command::Help => {
+                self.say(Dialogue::inform(&command), state).await
             }
             Command::Quit => {
                 self.quit = true;
@@ -391,22 +345,27 @@ impl Session {
         self.protocol_error(reply, state).await
     }
 
-    async fn bad_command(&mut self, error: &CommandError, state: State) -> Result<State, Lost> {
-        self.protocol_error(error.reply(), state).await
+    async fn refuse(&mut self, refusal: Refusal, state: State) -> Result<State, Lost> {
+        let next = match refusal {
+            Refusal::Protocol(reply) => return self.protocol_error(reply, state).await,
+            Refusal::Policy(reply) => self.say(reply, state).await?,
+        };
+        match self.dialogue.too_many_refusals() {
+            Some(last) => self.say(last, State::Closed).await,
+            None => Ok(next),
+        }
     }
 
     /// Tells the client that it violated the protocol. After too many such errors, the session
     /// ends.
     async fn protocol_error(&mut self, reply: Reply, state: State) -> Result<State, Lost> {
-        self.tally.errors += 1;
         let reply = self.soften(reply);
         self.front.events.protocol_error(&self.peer(), &reply);
         let next = self.say(reply, state).await?;
-        if matches!(next, State::Closed) || self.tally.errors <= SESSION_ERRORS_MAX {
-            return Ok(next);
+        match self.dialogue.count_error() {
+            Some(last) if !matches!(next, State::Closed) => self.say(last, State::Closed).await,
+            _ => Ok(next),
         }
-        let reply = Reply::new(421, reply::POLICY_LATER, "Too many errors").closing();
-        self.say(reply, State::Closed).await
     }
 
     /// Refuses a command at the wrong time (RFC 5321 §4.1.4).
@@ -440,10 +399,14 @@ impl Session {
     }
 
     /// Runs the rules of a stage, and applies their effects besides the verdict.
-    async fn check(&mut self, stage: Stage, transaction: &Transaction) -> Decision {
-        let policy = self.front.rules.current();
+    async fn run_rules(&mut self, stage: Stage, transaction: &Transaction) -> Decision {
         let front = &self.front;
-        let check = policy.check(stage, &mut self.connection, transaction, &front.eval_context);
+        let check = front.rules.check(
+            stage,
+            &mut self.dialogue.connection,
+            transaction,
+            &front.eval_context,
+        );
         let decision = timeout(RULES_DEADLINE, check).await.unwrap_or_else(|_| Decision {
             verdict: Verdict::Defer("Checks timed out, try again later".into()),
             codes: Codes { reply: None, enhanced: Some(reply::SYSTEM_LATER) },
@@ -456,7 +419,7 @@ impl Session {
             self.front.events.note(&self.peer(), line);
         }
         if let Some((user, reason)) =
-            self.connection.authenticated.as_ref().zip(decision.lock_user.as_ref())
+            self.dialogue.connection.authenticated.as_ref().zip(decision.lock_user.as_ref())
         {
             (self.front.lock_user)(user, reason);
         }
@@ -471,7 +434,11 @@ impl Session {
 
     /// Prepares the rates that rules may count for this client.
     fn expect_rates(&self, transaction: &Transaction) {
-        self.policy().expect_rates(&self.connection, transaction, &self.front.eval_context);
+        self.policy().expect_rates(
+            &self.dialogue.connection,
+            transaction,
+            &self.front.eval_context,
+        );
     }
 
     /// Handles an unexpected end of the input.
@@ -482,7 +449,7 @@ impl Session {
         if !self.is_check {
             self.front.events.connection_lost(&self.peer(), &lost.to_string(), in_transaction);
         }
-        self.tap.end_of_content(names(&self.connection));
+        self.tap.end_of_content(names(&self.dialogue.connection));
         self.note(&lost.to_string());
         let (status, text) = match lost {
             Lost::TimedOut => (reply::TIMED_OUT, "Idle timeout, closing connection"),
@@ -501,30 +468,19 @@ impl Session {
         if self.tap.is_on() {
             let mut bytes = Vec::new();
             reply.write(&mut bytes);
-            self.tap.replied(names(&self.connection), &bytes);
+            self.tap.replied(names(&self.dialogue.connection), &bytes);
         }
     }
 
     /// Adds a note to traces, for events other than commands and replies.
     fn note(&mut self, text: &str) {
         if self.tap.is_on() {
-            self.tap.note(names(&self.connection), text);
+            self.tap.note(names(&self.dialogue.connection), text);
         }
     }
 
     fn peer(&self) -> Peer<'_> {
-        Peer { connection: &self.connection, personality: &self.personality.acl }
-    }
-
-    fn policy(&self) -> Arc<dyn Policy> {
-        self.front.rules.current()
-    }
-
-    /// Looks up server and client in the current configuration.
-    fn look_up_ends(&mut self) {
-        let policy = self.policy();
-        self.personality = policy.personality(self.connection.ends());
-        self.is_relay_host = policy.is_relay_host(self.connection.client.ip());
+        Peer { connection: &self.dialogue.connection, personality: &self.dialogue.personality.acl }
     }
 
     /// Whether the client must not send anything before the reply to this command (RFC 2920 §3.1).
@@ -536,7 +492,7 @@ impl Session {
                 true
             }
             Command::Mail { .. } | Command::Rcpt { .. } | Command::Rset => {
-                self.hello == Hello::Helo || !self.offers_pipelining()
+                !self.dialogue.connection.is_esmtp || !self.offers_pipelining()
             }
             Command::Bdat { .. }
             | Command::Auth { .. }
@@ -548,12 +504,12 @@ impl Session {
 
     /// Whether clients that do not wait for replies are refused. Submission forgives them.
     fn enforces_sync(&self) -> bool {
-        self.personality.role != Role::Submission && !self.sync_off
+        self.dialogue.personality.role != Role::Submission && !self.sync_off
     }
 
     /// Whether bare line ends are refused instead of normalised.
     fn is_strict(&self) -> bool {
-        !self.personality.normalises_line_ends(self.is_relay_host)
+        !self.dialogue.personality.normalises_line_ends(self.dialogue.is_relay_host)
     }
 }
 

@@ -1,20 +1,14 @@
 //! Refusals: their replies, their log, and soft bounce, which makes all of them temporary.
 
+use ppsw_base::Recipient;
 use ppsw_mail::smtp::reply::Reply;
 use ppsw_policy::{
-    Connection, Decision,
+    Connection,
     offline::{Client, Comparison, Envelope},
 };
-use ppsw_spool::queue::Recipient;
 
 use super::Session;
 use crate::smtp::events::Rejection;
-
-/// Returns the reply of a decision that refuses. `code` is for permanent refusals and `later` for
-/// temporary ones, unless the decision has its own code.
-pub(super) fn refusal(decision: &Decision, code: u16, later: u16) -> Option<Reply> {
-    decision.refusal(code, later)
-}
 
 /// Describes a transaction for an offline evaluation.
 fn envelope_of(connection: &Connection, sender: &str, recipient: Option<&str>) -> Envelope {
@@ -47,8 +41,9 @@ impl Session {
         reply.code() >= 500 && self.front.eval_context.facts.soft_bounces()
     }
 
-    /// Makes the refusal of a sender or a recipient temporary, if a push has caused it and its grace period lasts. The
-    /// versions are compared offline, so that no rate is counted twice and no other host is asked.
+    /// Makes the refusal of a sender or a recipient temporary, if a push has caused it and its
+    /// grace period lasts. The versions are compared offline, so that no rate is counted twice and
+    /// no other host is asked.
     #[allow(clippy::needless_pass_by_ref_mut, reason = "sessions are Send, but not Sync")]
     pub(super) async fn spare(
         &mut self,
@@ -59,7 +54,7 @@ impl Session {
         let grace = self.front.rules.grace().filter(|_| reply.code() >= 500);
         let Some((grace, running)) = grace else { return reply };
         let Some(baseline) = &grace.baseline else { return reply };
-        let envelope = envelope_of(&self.connection, sender, recipient);
+        let envelope = envelope_of(&self.dialogue.connection, sender, recipient);
         if Comparison::new(baseline, &running).new_refusal(&envelope).await.is_none() {
             return reply;
         }
@@ -83,10 +78,5 @@ impl Session {
         let reply = self.soften(rejection.reply.clone());
         let rejection = Rejection { reply: &reply, ..*rejection };
         self.front.events.rejected_for(&self.peer(), &rejection, recipients, message_id);
-    }
-
-    /// Reports the refusal of a command that concerns no message.
-    pub(super) fn note_refused_command(&self, stage: &'static str, reply: &Reply) {
-        self.note_rejection(&Rejection { stage, sender: None, recipient: None, reply });
     }
 }

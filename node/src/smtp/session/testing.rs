@@ -3,39 +3,36 @@
 use std::{
     collections::BTreeMap,
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    sync::{Arc, LazyLock, Mutex},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use ppsw_base::{Envelope, MessageId, SystemClock};
 use ppsw_filter::Filters;
 use ppsw_mail::smtp::reply::Reply;
 use ppsw_policy::{
-    AddressPlace, Answer, Callouts, Configuration, Connection, Decision, EvaluationContext,
-    LoadMetrics, Options, POLICY, Personality, Question, Rewriting, Service, Stage, Transaction,
-    Verdict,
+    Answer, Callouts, Configuration, Connection, Decision, EvaluationContext, LoadMetrics, Options,
+    POLICY, Question, Rewriting, Service, Stage, Transaction, Verdict,
     clients::Clients,
     dns::{Dns, DnsError, Mx},
     example,
     rate::Rates,
 };
-use ppsw_spool::{
-    env::SystemClock,
-    queue::{AcceptError, Envelope, MessageId},
-};
+use ppsw_spool::queue::AcceptError;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, DuplexStream},
     task::JoinHandle,
 };
 
-use super::{Ends, serve};
+use super::{Ends, serve, serve_from};
 use crate::{
     auth::sign::Keys,
     observe::trace::Tracer,
     shared::batv::BatvSenders,
     smtp::{
-        Activity, Arrival, Arrived, Certificates, Events, FrontEnd, Incoming, Intake, Peer, Policy,
+        Activity, Arrival, Arrived, Certificates, Events, FrontEnd, Incoming, Intake, Peer,
         Rejection, Rules,
     },
 };
@@ -56,45 +53,7 @@ pub(in crate::smtp) const SECRET: &str =
     "$5$saltstring$C3o4O1TC6aRHF4FI.QSZMXtHbaj2gSXr4sUc/3NcUi.";
 
 pub(in crate::smtp) fn options() -> Options {
-    Options {
-        qualify_domain: "ppsw.example".into(),
-        destinations: Default::default(),
-        recipient_delimiter: String::new(),
-        dovecot_auth: Vec::new(),
-        user_pages: Vec::new(),
-        own_user_domains: Vec::new(),
-        received_hide_users: false,
-        smtp_accept_max: 400,
-        smtp_accept_reserve: 20,
-        smtp_accept_max_per_host: 10,
-        smtp_accept_max_per_relay_host: 200,
-        smtp_load_reserve: None,
-        shed_connections_over: None,
-        shed_queue_over: None,
-        shed_load_over: None,
-        shed_commit_over: None,
-        shed_space_under: None,
-        queue_only_load: None,
-        deliver_queue_load_max: None,
-        remote_sort_domains: Vec::new(),
-        message_size_limit: 1 << 20,
-        bounce_return_size_limit: 10_240,
-        errors_reply_to: None,
-        delay_warning: Duration::from_secs(86_400),
-        ignore_bounce_errors_after: Duration::from_secs(86_400),
-        auto_thaw: Duration::from_secs(28_800),
-        hold_expiry: None,
-        lists_hold_expiry: None,
-        check_spool_space: 0,
-        check_spool_inodes: 0,
-        dkim_personalities: None,
-        srs_domain: None,
-        lists_domain: None,
-        tls_report_sender: None,
-        dmarc_report_sender: None,
-        report_recipients: Vec::new(),
-        allow_domain_literals: true,
-    }
+    configuration("mx", "smtp_accept_max_per_host 10", 10_000).options().clone()
 }
 
 pub(in crate::smtp) fn decision(verdict: Verdict) -> Decision {
@@ -103,38 +62,44 @@ pub(in crate::smtp) fn decision(verdict: Verdict) -> Decision {
 
 type Rule = dyn Fn(Stage, &Connection, &Transaction) -> Decision + Send + Sync;
 
-/// Rewriting rules like those in `deploy/cambridge`.
-static PAPER: LazyLock<Arc<Configuration>> = LazyLock::new(|| {
-    let rules = r#"rewrite {
-        address "*@cam" to="{1}@cam.ac.uk"
-        address "*@*.hermes.cam.ac.uk" to="{1}@hermes.cam.ac.uk" flags="hF"
-    }"#;
-    let files = BTreeMap::from([(POLICY.to_owned(), rules.as_bytes().to_vec())]);
-    Configuration::from_files(&files).unwrap()
-});
-
-/// A policy with one personality, one rule, and the rewriting rules above.
-pub(in crate::smtp) struct TestPolicy {
-    pub(in crate::smtp) personality: Personality,
-    pub(in crate::smtp) options: Options,
-    pub(in crate::smtp) rule: Box<Rule>,
+/// Returns a configuration with one personality, and rewriting rules like those of Cambridge.
+fn configuration(acl: &str, options: &str, size_limit: u64) -> Arc<Configuration> {
+    let policy = format!(
+        r#"qualify_domain "ppsw.example"
+        smtp_reserve_hosts "127.0.0.0/16"
+        tls_try_verify_hosts "{ASKED}"
+        {options}
+        acl "{acl}" {{ rcpt {{ deny }} }}
+        rewrite {{
+            address "*@cam" to="{{1}}@cam.ac.uk"
+            address "*@*.hermes.cam.ac.uk" to="{{1}}@hermes.cam.ac.uk" flags="hF"
+        }}"#
+    );
+    let server =
+        format!("name={acl}.example acl={acl} domain=users.example msgsizelim={size_limit}");
+    let servers = ["127.10.1.1", "127.0.0.1", "192.0.2.1"].map(|ip| format!("{ip} {server}\n"));
+    let files = [
+        (POLICY, policy),
+        ("tables/addrparams", format!("{}{MUA} mua=yes\n", servers.concat())),
+        ("users/passwd", format!("spqr1 {SECRET}\nseán.o'brien {SECRET}\n")),
+        ("users/settings", "spqr1 tag-sender=yes\n".to_owned()),
+    ];
+    let files = files.map(|(path, text)| (path.to_owned(), text.into_bytes()));
+    Configuration::from_files(&files.into()).unwrap()
 }
 
-pub(in crate::smtp) fn personality(acl: &str) -> Personality {
-    Personality {
-        name: format!("{acl}.example"),
-        acl: acl.into(),
-        domain: Some("users.example".into()),
-        size_limit: 10_000,
-        role: ppsw_policy::Role::of_acl(acl),
-        ..Personality::default()
-    }
+type CurrentPolicy = Arc<Mutex<Arc<Configuration>>>;
+
+struct TestRules {
+    policy: CurrentPolicy,
+    /// Decides instead of the ACLs.
+    rule: Option<Box<Rule>>,
 }
 
 #[async_trait]
-impl Policy for TestPolicy {
-    fn personality(&self, _: ppsw_policy::Endpoints) -> Personality {
-        self.personality.clone()
+impl Rules for TestRules {
+    fn current(&self) -> Arc<Configuration> {
+        Arc::clone(&self.policy.lock().unwrap())
     }
 
     async fn check(
@@ -142,59 +107,12 @@ impl Policy for TestPolicy {
         stage: Stage,
         connection: &mut Connection,
         transaction: &Transaction,
-        _: &EvaluationContext,
+        eval_context: &EvaluationContext,
     ) -> Decision {
-        (self.rule)(stage, connection, transaction)
-    }
-
-    fn password_hash(&self, user: &str) -> Option<&str> {
-        matches!(user, "spqr1" | "seán o'brien").then_some(SECRET)
-    }
-
-    fn options(&self) -> &Options {
-        &self.options
-    }
-
-    fn tags(&self, user: &str) -> bool {
-        user == "spqr1"
-    }
-
-    fn is_mua(&self, client: IpAddr) -> bool {
-        client.to_string() == MUA
-    }
-
-    fn asks_certificate(&self, client: IpAddr, _: Option<&str>) -> bool {
-        client.to_string() == ASKED
-    }
-
-    fn rewrite(&self, address: &str, place: AddressPlace) -> Option<Rewriting> {
-        PAPER.rewrite(address, place)
-    }
-
-    fn rewrites_headers(&self) -> bool {
-        PAPER.rewrites_headers()
-    }
-
-    fn rewrite_header(
-        &self,
-        header: &[u8],
-        keeps_author: bool,
-    ) -> Option<(Vec<u8>, Vec<Rewriting>)> {
-        PAPER.rewrite_header(header, keeps_author)
-    }
-
-    fn is_relay_host(&self, client: IpAddr) -> bool {
-        client.to_string().starts_with("127.0.")
-    }
-}
-
-type CurrentPolicy = Arc<Mutex<Arc<dyn Policy>>>;
-
-struct OnePolicy(CurrentPolicy);
-
-impl Rules for OnePolicy {
-    fn current(&self) -> Arc<dyn Policy> {
-        Arc::clone(&self.0.lock().unwrap())
+        match &self.rule {
+            Some(rule) => rule(stage, connection, transaction),
+            None => self.current().check(stage, connection, transaction, eval_context).await,
+        }
     }
 }
 
@@ -365,11 +283,12 @@ impl Bench {
         acl: &str,
         rule: impl Fn(Stage, &Connection, &Transaction) -> Decision + Send + Sync + 'static,
     ) -> Self {
-        Self::of(TestPolicy {
-            personality: personality(acl),
-            options: options(),
-            rule: Box::new(rule),
-        })
+        Self::of(configuration(acl, "", 10_000), Box::new(rule))
+    }
+
+    /// Like [`Self::new`] for `mx`, with further options and another limit for messages.
+    pub(in crate::smtp) fn limited(options: &str, size_limit: u64) -> Self {
+        Self::of(configuration("mx", options, size_limit), Box::new(|_, _, _| Decision::default()))
     }
 
     /// Uses a policy without tables.
@@ -381,16 +300,20 @@ impl Bench {
     pub(in crate::smtp) fn configured_in(policy: &str, dns: impl Dns) -> Self {
         let files = BTreeMap::from([(POLICY.to_owned(), policy.as_bytes().to_vec())]);
         let eval_context = EvaluationContext { dns: Arc::new(dns), ..example::eval_context(0) };
-        Self::by(Configuration::from_files(&files).unwrap(), eval_context)
+        Self::by(Configuration::from_files(&files).unwrap(), None, eval_context)
     }
 
     /// Uses a policy with tables, which are given by path.
     pub(in crate::smtp) fn with_files(files: &[(&str, &str)]) -> Self {
         let files = files.iter().map(|(path, text)| ((*path).to_owned(), text.as_bytes().to_vec()));
-        Self::by(Configuration::from_files(&files.collect()).unwrap(), example::eval_context(0))
+        Self::by(
+            Configuration::from_files(&files.collect()).unwrap(),
+            None,
+            example::eval_context(0),
+        )
     }
 
-    pub(in crate::smtp) fn of(policy: TestPolicy) -> Self {
+    fn of(policy: Arc<Configuration>, rule: Box<Rule>) -> Self {
         let eval_context = EvaluationContext {
             dns: Arc::new(TestDns),
             facts: Arc::new(NoFacts),
@@ -398,10 +321,14 @@ impl Bench {
             rates: Rates::default().into(),
             clients: Clients::default(),
         };
-        Self::by(Arc::new(policy), eval_context)
+        Self::by(policy, Some(rule), eval_context)
     }
 
-    fn by(policy: Arc<dyn Policy>, eval_context: EvaluationContext) -> Self {
+    pub(in crate::smtp) fn by(
+        policy: Arc<Configuration>,
+        rule: Option<Box<Rule>>,
+        eval_context: EvaluationContext,
+    ) -> Self {
         let spool = Arc::new(TestSpool::default());
         let events = Arc::new(TestEvents::default());
         let policy = Arc::new(Mutex::new(policy));
@@ -413,7 +340,7 @@ impl Bench {
         let front = FrontEnd {
             host_name: "ppsw-1.example".into(),
             cluster_tag: "(tag)".into(),
-            rules: Arc::new(OnePolicy(Arc::clone(&policy))),
+            rules: Arc::new(TestRules { policy: Arc::clone(&policy), rule }),
             eval_context,
             keys: Keys::default(),
             filters: Filters::default(),
@@ -454,6 +381,13 @@ impl Bench {
             is_check: false,
         };
         let task = tokio::spawn(serve(Arc::clone(&self.front), Box::new(far), ends));
+        Client { stream: Box::new(near), input: Vec::new(), task }
+    }
+
+    /// Connects as a client that may already use TLS, or have logged in.
+    pub(in crate::smtp) fn connect_as(&self, connection: Connection) -> Client {
+        let (near, far) = tokio::io::duplex(256 * 1024);
+        let task = tokio::spawn(serve_from(Arc::clone(&self.front), Box::new(far), connection));
         Client { stream: Box::new(near), input: Vec::new(), task }
     }
 

@@ -13,8 +13,8 @@ use std::{
     time::Duration,
 };
 
+use ppsw_base::{MessageId, UnixMs};
 use ppsw_proto::control::{self as pb, suspicion::Role};
-use ppsw_spool::{env::UnixMs, queue::MessageId};
 
 /// A message is held when it was tried alone during this number of crashes.
 const CRASHES_MAX: usize = 2;

@@ -15,9 +15,8 @@ use std::{
     },
 };
 
-use ppsw_control::sync::MutexExt as _;
+use ppsw_base::{MessageId, MutexExt as _, UnixMs};
 use ppsw_proto::control::{self as pb, suspicion::Role};
-use ppsw_spool::{env::UnixMs, queue::MessageId};
 use prost::Message as _;
 
 use crate::sys::files;

@@ -16,7 +16,7 @@ mod suspects;
 mod watchdog;
 
 pub use scope::handle_panics;
-pub(crate) use scope::{Panicked, Scope, Task, inherit};
+pub(crate) use scope::{Panicked, SLED_THREADS, Scope, Task, inherit};
 pub(crate) use suspects::Reasons;
 pub use suspects::Suspects;
 pub(crate) use suspects::Work;

@@ -10,7 +10,7 @@ use std::{
 };
 
 use futures::future::BoxFuture;
-use ppsw_spool::queue::MessageId;
+use ppsw_base::MessageId;
 
 use super::{
     journal::Activity,
@@ -21,18 +21,23 @@ use super::{
 /// cannot be trusted, whoever has called the code.
 const VITAL: [&str; 3] = ["spool/src/", "control/src/", "/openraft-"];
 
+/// The names of sled's own threads begin with this, and so do those of ours that call it. They work
+/// only for the state cache, without which a node can run.
+pub(crate) const SLED_THREADS: &str = "sled";
+
 thread_local! {
     /// The scope of the code that this thread is executing.
     static CURRENT: RefCell<Option<Scope>> = const { RefCell::new(None) };
 }
 
-/// The kinds of tasks that work on the input of strangers.
+/// The kinds of tasks that work on the input of strangers, or on files that may be damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Task {
     Session,
     Delivery,
     Recheck,
     Web,
+    Cache,
 }
 
 impl Task {
@@ -42,6 +47,7 @@ impl Task {
             Self::Delivery => "delivery",
             Self::Recheck => "recheck",
             Self::Web => "web",
+            Self::Cache => "cache",
         }
     }
 }
@@ -125,18 +131,21 @@ pub(crate) fn inherit<T: 'static>(mut work: BoxFuture<'static, T>) -> BoxFuture<
     }))
 }
 
-/// Makes every panic abort the process, unless it happens in a [`Scope`] and outside the spool and
-/// the control plane. The other nodes then continue without this one.
+/// Makes every panic abort the process, unless it happens in a [`Scope`] or on one of sled's
+/// threads, and outside the spool and the control plane. The other nodes then continue alone.
 pub fn handle_panics() {
     let print = panic::take_hook();
     panic::set_hook(Box::new(move |panic| {
         let scope = CURRENT.try_with(|scope| scope.try_borrow().ok()?.clone()).ok().flatten();
+        let is_sled = std::thread::current().name().is_some_and(|it| it.starts_with(SLED_THREADS));
+        let scope = scope.or_else(|| is_sled.then(|| Scope::of(Task::Cache)));
         let at = panic.location().filter(|at| !is_vital(at.file()));
         let Some((Scope { task, message }, at)) = scope.zip(at) else {
             print(panic);
             std::process::abort();
         };
-        let (task, id) = (task.label(), message.map(|(id, _)| tracing::field::display(id)));
+        let task = task.label();
+        let id = message.map(|(id, _)| tracing::field::display(id));
         // The text may quote the input, so it is cut and escaped.
         let text: String = panic.payload_as_str().unwrap_or_default().chars().take(300).collect();
         tracing::error!(task, id, %at, ?text, "a panic has ended one task; this is a bug in ppswd");
@@ -152,7 +161,8 @@ fn is_vital(file: &str) -> bool {
 mod tests {
     use std::{os::unix::process::ExitStatusExt as _, pin::pin, process::Command, time::Duration};
 
-    use ppsw_spool::{env::SystemClock, queue::memory::MemoryGroup};
+    use ppsw_base::SystemClock;
+    use ppsw_spool::queue::memory::MemoryGroup;
 
     use super::*;
 
@@ -170,6 +180,10 @@ mod tests {
                 let work =
                     async { tokio::spawn(inherit::<()>(Box::pin(async { panic!() }))).await };
                 session.catch(pin!(work)).await.unwrap().map_err(|_| Panicked)
+            }
+            "sled" => {
+                let thread = std::thread::Builder::new().name("sled-io-3".to_owned());
+                thread.spawn(|| panic!("on purpose")).unwrap().join().map_err(|_| Panicked)
             }
             "spool" => {
                 let (group, queue) = MemoryGroup::with_replica(Arc::new(SystemClock));
@@ -195,7 +209,7 @@ mod tests {
             handle_panics();
             return panic_at(&place).await;
         }
-        let cases = ["task", "blocking", "spawned"].map(|place| (place, true));
+        let cases = ["task", "blocking", "spawned", "sled"].map(|place| (place, true));
         for (place, survives) in cases.into_iter().chain([("spool", false), ("outside", false)]) {
             let mut copy = Command::new(std::env::current_exe().unwrap());
             copy.arg("only_panics_of_contained_code_are_survived").env(PLACE, place);

@@ -7,9 +7,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ppsw_control::{HOLD_LEVEL, Plane, sync::MutexExt as _};
+use ppsw_base::{Clock, MessageId, MutexExt as _, NodeId, levels::HOLD_LEVEL};
+use ppsw_control::Plane;
 use ppsw_proto::control::{self as pb, suspicion::Role};
-use ppsw_spool::{NodeId, env::Clock, queue::MessageId};
 use tokio::{task::spawn_blocking, time::sleep};
 use tracing::{error, warn};
 
@@ -327,7 +327,7 @@ fn report(crash: &Crash) {
 
 #[cfg(test)]
 mod tests {
-    use ppsw_spool::env::SystemClock;
+    use ppsw_base::SystemClock;
 
     use super::*;
 

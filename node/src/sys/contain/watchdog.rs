@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use ppsw_control::sync::MutexExt as _;
+use ppsw_base::MutexExt as _;
 
 use super::faults;
 use crate::sys::files;

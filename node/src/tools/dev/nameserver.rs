@@ -19,7 +19,7 @@ use hickory_server::{
     server::{Request, RequestHandler, ResponseHandler, ResponseInfo},
     zone_handler::MessageResponseBuilder,
 };
-use ppsw_control::sync::MutexExt as _;
+use ppsw_base::MutexExt as _;
 
 use super::{
     listen,

@@ -6,6 +6,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use ppsw_base::units::counted;
+
 use super::plan::{NodeEntry, Plan};
 
 /// Prints a line. Ignores errors, because closed output must not end the cluster.
@@ -89,8 +91,7 @@ See a user's own page, and the help desk as spqr9:
 
 Addresses, process ids and passwords are in {cluster}.
 "#,
-        count =
-            if nodes.len() == 1 { "1 node".to_owned() } else { format!("{} nodes", nodes.len()) },
+        count = counted(nodes.len(), "node"),
     )
 }
 

@@ -13,6 +13,7 @@ use std::{
 };
 
 use clap::{ArgGroup, Args};
+use ppsw_base::{Clock as _, NodeId, SystemClock};
 use ppsw_control::{
     client::{Credentials, Operator},
     identity, kept, listing,
@@ -20,8 +21,7 @@ use ppsw_control::{
     state::ControlMachine,
 };
 use ppsw_spool::{
-    NodeId,
-    env::{Clock as _, SystemClock, SystemDisk},
+    env::SystemDisk,
     log::is_old_copy,
     queue::{Salvage, Salvaged},
 };

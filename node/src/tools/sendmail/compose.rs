@@ -5,11 +5,11 @@ use std::{
     sync::atomic::{AtomicU16, Ordering},
 };
 
+use ppsw_base::{MessageId, UnixMs};
 use ppsw_mail::message::{
     Header, HeaderBuilder, Submitter, field_values, fix_up, header_and_body, listed_addresses,
     qualified_header, rfc5322_date,
 };
-use ppsw_spool::{env::UnixMs, queue::MessageId};
 
 /// Fields that are hidden, or that only the final delivery may write.
 const DROPPED: [&str; 4] = ["Bcc", "Resent-Bcc", "Return-Path", "Content-Length"];

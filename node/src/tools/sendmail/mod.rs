@@ -22,8 +22,8 @@ use std::{
     path::PathBuf,
 };
 
+use ppsw_base::{Clock as _, SystemClock, UnixMs};
 use ppsw_mail::message::{date::rfc3339, listed_addresses, plain};
-use ppsw_spool::env::{Clock as _, SystemClock, UnixMs};
 
 use self::{
     compose::{Author, Message, header_of, named_recipients, read_message},

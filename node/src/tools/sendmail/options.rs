@@ -2,6 +2,8 @@
 
 use std::{fmt::Write as _, path::PathBuf, time::Duration};
 
+use ppsw_base::units::{parse_duration, warn_of_months};
+
 use super::compose::Notifications;
 
 /// Options that take a value, which is the rest of their argument or the next one.
@@ -107,7 +109,7 @@ impl Options {
             self.task = Task::Flush(None);
             return Ok(());
         }
-        let time = humantime::parse_duration(value);
+        let time = parse_duration(value).inspect(|_| warn_of_months(value));
         let time = time.map_err(|_| format!("-q{value}: expected a time like -q10s"))?;
         self.task = Task::Flush(Some(time.max(Duration::from_secs(1))));
         Ok(())

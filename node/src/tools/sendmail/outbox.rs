@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use ppsw_spool::env::{Clock as _, SystemClock, UnixMs};
+use ppsw_base::{Clock as _, SystemClock, UnixMs};
 
 use super::{
     compose::Message,

@@ -1,11 +1,11 @@
 //! Writes the bounce for recipients that no node has accepted. Pure.
 
+use ppsw_base::{Envelope, UnixMs};
 use ppsw_mail::message::{
     Status,
     bounce::{Excerpt, Kind, Report, Reported},
     field_values, header_and_body,
 };
-use ppsw_spool::{env::UnixMs, queue::Envelope};
 
 use super::compose::{Message, new_id};
 

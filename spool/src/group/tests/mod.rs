@@ -26,6 +26,7 @@ use std::{
     time::Duration,
 };
 
+use ppsw_base::SystemClock;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{
@@ -38,7 +39,7 @@ use tonic::transport::{Channel, Endpoint, Server};
 
 use super::*;
 use crate::{
-    env::{Disk, SystemClock, SystemDisk},
+    env::{Disk, SystemDisk},
     limits,
     log::{Log, Options},
 };

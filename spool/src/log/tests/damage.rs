@@ -10,6 +10,7 @@ use std::{
     },
 };
 
+use ppsw_base::{Clock as _, SystemClock};
 use proptest::prelude::*;
 
 use super::{
@@ -19,10 +20,7 @@ use super::{
     settle, wait,
 };
 use crate::{
-    env::{
-        Clock as _, SystemClock,
-        sim::{DiskFault, Lies, SimDisk},
-    },
+    env::sim::{DiskFault, Lies, SimDisk},
     limits::{LOG_FREE_SEGMENTS_MIN, SPACE_POLL},
 };
 

@@ -9,12 +9,11 @@ use std::{
     time::Duration,
 };
 
+use ppsw_base::{Clock as _, SystemClock};
+
 use super::{super::*, entry, model::Model, settle, wait};
 use crate::{
-    env::{
-        Clock as _, SystemClock,
-        sim::{DiskFault, Lies, SimDisk},
-    },
+    env::sim::{DiskFault, Lies, SimDisk},
     limits::LOG_QUEUE_RECORDS_HARD,
 };
 

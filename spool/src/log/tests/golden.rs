@@ -39,7 +39,7 @@ fn fill(log: &Log) {
 /// Writes the files for a new format version. Never replace those that version 1 wrote.
 #[test]
 #[ignore = "writes into the repository"]
-fn write() {
+fn write_by_hand() {
     let dir = tempfile::tempdir().unwrap();
     let log = Log::open(Arc::new(SystemDisk), options(dir.path().to_owned())).unwrap();
     fill(&log);

@@ -17,8 +17,10 @@ mod succession;
 
 use std::sync::mpsc;
 
+use ppsw_base::{Clock as _, SystemClock};
+
 use super::*;
-use crate::env::{Clock as _, SystemClock, SystemDisk};
+use crate::env::SystemDisk;
 
 pub(super) fn entry(term: u64, index: u64, payload: impl Into<Bytes>) -> Entry {
     Entry { position: Position { term, index }, payload: payload.into() }

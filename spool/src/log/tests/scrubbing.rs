@@ -9,6 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use ppsw_base::{Clock, SystemClock, UnixMs};
 use proptest::prelude::*;
 
 use super::{
@@ -21,10 +22,7 @@ use super::{
     entry, wait,
 };
 use crate::env::sim::{Lies, SimDisk};
-use crate::{
-    env::{Clock, SystemClock, UnixMs},
-    limits::{SCRUB_PERIOD, SCRUB_START_SPREAD},
-};
+use crate::limits::{SCRUB_PERIOD, SCRUB_START_SPREAD};
 
 /// A clock that stands still until the test changes it.
 #[derive(Default)]

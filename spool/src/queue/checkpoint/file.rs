@@ -9,11 +9,11 @@ use std::{
 };
 
 use bytes::Bytes;
+use ppsw_base::{NodeId, PartitionId};
 use ppsw_proto::queue as pb;
 use prost::Message as _;
 
 use crate::{
-    NodeId, PartitionId,
     env::{Disk, DiskFile},
     limits::{KEPT_FRAME_BYTES_MAX, KEPT_SYNC_BYTES},
     queue::index::{Index, Kept},

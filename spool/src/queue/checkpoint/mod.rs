@@ -22,6 +22,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use ppsw_base::{MutexExt as _, NodeId, PartitionId};
 use tracing::{info, warn};
 
 use self::{
@@ -29,7 +30,7 @@ use self::{
     writing::{CheckpointWriter, Note, Speed},
 };
 use super::{index::Index, machine::QueueMachine};
-use crate::{NodeId, PartitionId, env::Disk, limits::KEEP_PERIOD, log::Log};
+use crate::{env::Disk, limits::KEEP_PERIOD, log::Log};
 
 /// The local checkpoints of a node. Clones share them. One thread writes them until the last clone
 /// is dropped.
@@ -175,7 +176,7 @@ impl Drop for Inner {
             self.shared.ending.store(true, Ordering::Release);
         }
         self.shared.end.notify_all();
-        let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let thread = self.thread.locked().take();
         // After this, groups and log have no more users here. If the thread panicked, that was
         // reported.
         let _ = thread.map(JoinHandle::join);
@@ -184,12 +185,12 @@ impl Drop for Inner {
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<PartitionId, Arc<Mutex<CheckpointWriter>>>> {
-        self.writers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.writers.locked()
     }
 }
 
 fn lock(writing: &Mutex<CheckpointWriter>) -> MutexGuard<'_, CheckpointWriter> {
-    writing.lock().unwrap_or_else(PoisonError::into_inner)
+    writing.locked()
 }
 
 /// Main function of the writing thread.

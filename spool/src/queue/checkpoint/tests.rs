@@ -2,19 +2,19 @@
 
 use std::sync::atomic::AtomicBool;
 
+use ppsw_base::{Envelope, MessageId, Recipient, SystemClock, UnixMs};
 use proptest::prelude::*;
 use tokio::sync::watch;
 
 use super::*;
 use crate::{
-    env::{Disk as _, SystemClock, SystemDisk, UnixMs},
+    env::{Disk as _, SystemDisk},
     group::{Checkpoint, Machine as _, Position},
     limits::KEPT_GROWTH_MIN,
     queue::{
         entry::{self, BodyBytes},
         ids::Ids,
         index::View,
-        message::{Envelope, MessageId, Recipient},
         observer::{MessageChange, Observer},
     },
 };

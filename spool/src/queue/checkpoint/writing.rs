@@ -11,6 +11,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use ppsw_base::{Clock as _, SystemClock};
 use tracing::{debug, warn};
 
 use super::{
@@ -18,7 +19,6 @@ use super::{
     file::{Owner, Writer},
 };
 use crate::{
-    env::{Clock as _, SystemClock},
     group::Position,
     limits::{KEPT_GROWTH_MIN, KEPT_PIECE_MESSAGES, KEPT_PIECES_MAX},
     queue::machine::QueueMachine,

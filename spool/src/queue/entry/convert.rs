@@ -1,15 +1,16 @@
 //! Conversion between our types and the parts of entries.
 
 use bytes::Bytes;
+use ppsw_base::{Envelope, Expansion, MessageId, Origin, Quarantine, Recipient, TlsDemand, UnixMs};
 use ppsw_proto::queue as pb;
 
 use super::{Record, Tried, cut};
-use crate::{
-    env::UnixMs,
-    queue::message::{
-        Attempt, Created, CreatedBody, Delivered, Envelope, Expand, Expansion, MessageId,
-        MessageState, Origin, Outcome, Quarantine, Recipient, RecipientState, TlsDemand, Verdict,
+use crate::queue::{
+    message::{
+        Attempt, Created, CreatedBody, Delivered, Expand, MessageState, Outcome, RecipientState,
+        Verdict,
     },
+    provenance::{read_provenance, write_provenance},
 };
 
 pub(in crate::queue) fn write_id(id: MessageId) -> pb::MessageId {
@@ -71,7 +72,7 @@ pub(in crate::queue) fn write_envelope(envelope: Envelope) -> pb::Envelope {
             TlsDemand::Optional => pb::TlsDemand::Optional,
         }
         .into(),
-        provenance: envelope.provenance.map(Into::into),
+        provenance: envelope.provenance.map(write_provenance),
     }
 }
 
@@ -109,7 +110,7 @@ pub(in crate::queue) fn read_envelope(envelope: Option<pb::Envelope>) -> Result<
         received_count: envelope.received_count,
         quarantine: envelope.quarantine.map(read_quarantine),
         tls,
-        provenance: envelope.provenance.map(Into::into),
+        provenance: envelope.provenance.map(read_provenance),
     })
 }
 

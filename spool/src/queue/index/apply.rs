@@ -3,17 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use ppsw_base::{Envelope, Expansion, MessageId, Recipient, UnixMs};
 
 use super::{Effects, Handover, Index, Key, Partial, Refusal};
 use crate::{
-    env::UnixMs,
     group::Position,
     limits::CHUNKS_PER_MESSAGE_MAX,
     queue::{
         entry::{Change, NewBody, Record, Rest, Tried, cut},
         message::{
-            Attempt, Body, Created, Envelope, Expand, Expansion, Former, MessageId, MessageState,
-            Outcome, QueuedMessage, Recipient, RecipientState, Verdict,
+            Attempt, Body, Created, Expand, Former, MessageState, Outcome, QueuedMessage,
+            RecipientState, Verdict,
         },
     },
 };

@@ -5,14 +5,13 @@
 
 use std::{collections::BTreeSet, ops::Bound};
 
+use ppsw_base::{MessageId, UnixMs};
+
 use super::{
     Index,
     key::{Due, Key},
 };
-use crate::{
-    env::UnixMs,
-    queue::message::{MessageId, Turn},
-};
+use crate::queue::message::Turn;
 
 /// Counts the backlog. Not replicated: a new leader has to try the messages itself.
 #[derive(Clone, Debug, Default)]

@@ -1,10 +1,9 @@
 //! Message ids and due times in 16 bytes each. With a million messages, keys three times as long
 //! would need noticeably more memory.
 
-use crate::{
-    env::UnixMs,
-    queue::message::{MessageId, Turn},
-};
+use ppsw_base::{MessageId, UnixMs};
+
+use crate::queue::message::Turn;
 
 /// Bits for the second, and for the counter. Both are below 62^6.
 const PART_BITS: u32 = 36;
@@ -95,8 +94,9 @@ impl Due {
 
 #[cfg(test)]
 mod tests {
+    use ppsw_base::NODE_IN_ID_MAX;
+
     use super::*;
-    use crate::limits::NODE_IN_ID_MAX;
 
     const LAST: MessageId = MessageId {
         second: 62_u64.pow(6) - 1,

@@ -2,8 +2,9 @@
 
 use std::ops::Bound;
 
+use ppsw_base::MessageId;
+
 use super::{Index, key::Key};
-use crate::queue::message::MessageId;
 
 /// Reason why a replay needs its first entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use ppsw_base::{MessageId, UnixMs};
 use ppsw_proto::queue as pb;
 use prost::{
     Message as _,
@@ -18,14 +19,13 @@ use prost::{
 
 use super::key::{Due, Key};
 use crate::{
-    env::UnixMs,
     limits::ENTRY_OVERHEAD_BYTES,
     queue::{
         entry::{
             Tried, read_attempts, read_envelope, read_expansion, write_envelope, write_expansion,
             write_progress, write_recipient,
         },
-        message::{Attempt, Body, MessageId, MessageState, Outcome, QueuedMessage, Turn},
+        message::{Attempt, Body, MessageState, Outcome, QueuedMessage, Turn},
     },
 };
 

@@ -2,13 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ppsw_base::{MessageId, UnixMs};
+
 use super::Index;
-use crate::{
-    env::UnixMs,
-    queue::{
-        history::History,
-        message::{Body, MessageId, QueuedMessage},
-    },
+use crate::queue::{
+    history::History,
+    message::{Body, QueuedMessage},
 };
 
 /// The state of a queue that must be equal on all replicas.

@@ -252,8 +252,9 @@ impl Index {
 
 #[cfg(test)]
 mod tests {
+    use ppsw_base::MessageId;
+
     use super::*;
-    use crate::queue::message::MessageId;
 
     #[test]
     fn too_many_changes_are_not_tracked_individually() {

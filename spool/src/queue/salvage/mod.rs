@@ -13,6 +13,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use ppsw_base::{MessageId, PartitionId};
 use prost::Message as _;
 
 use self::merged::Merged;
@@ -20,10 +21,9 @@ use super::{
     entry::{self, Change, NewBody, Part, Unread},
     imports::Imports,
     index::Index,
-    message::{Body, MessageId, QueuedMessage},
+    message::{Body, QueuedMessage},
 };
 use crate::{
-    PartitionId,
     env::Disk,
     group::{GroupId, Machine, Position, dormant::read_checkpoint, proposal_of},
     limits::{ENTRY_BYTES_MAX, INLINE_BODY_BYTES_MAX},

@@ -9,14 +9,14 @@ use std::{
 };
 
 use async_trait::async_trait;
+use ppsw_base::{Clock as _, NodeId, SystemClock};
 use tokio::{net::TcpListener, task::JoinHandle};
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::{Channel, Endpoint};
 
 use super::*;
 use crate::{
-    NodeId,
-    env::{Clock as _, SystemClock, SystemDisk},
+    env::SystemDisk,
     group::{Dial, Groups, PeerChannel, Timing},
     limits::{CHUNK_BYTES_MAX, LOG_SEGMENT_BYTES},
     log::{Log, Options},

@@ -8,12 +8,11 @@ use std::{
     time::Instant,
 };
 
+use ppsw_base::Clock;
+
 use super::*;
 pub(super) use crate::queue::memory::{Mode, NODE};
-use crate::{
-    env::Clock,
-    queue::{ids::Ids, memory::MemoryGroup},
-};
+use crate::queue::{ids::Ids, memory::MemoryGroup};
 
 #[derive(Debug)]
 pub(super) struct StillClock(pub(super) AtomicU64);
@@ -24,7 +23,7 @@ impl Clock for StillClock {
     }
 
     fn instant(&self) -> Instant {
-        crate::env::SystemClock.instant()
+        ppsw_base::SystemClock.instant()
     }
 }
 

@@ -233,7 +233,7 @@ fn line(payload: &Bytes) -> String {
 /// bytes that a released version wrote.
 #[test]
 #[ignore = "writes into the repository"]
-fn write() {
+fn write_by_hand() {
     for (version, entries) in entries_of_versions() {
         fs::write(golden(version), entries.iter().map(line).collect::<String>()).unwrap();
     }

@@ -2,12 +2,13 @@
 
 use std::{sync::atomic::Ordering, time::Duration};
 
+use ppsw_base::Clock as _;
+
 use super::{
     fake::{Mode, NODE, World, world},
     *,
 };
 use crate::{
-    env::Clock as _,
     group::{Leadership, Machine, Reply},
     limits::TAKEOVER_GRACE,
     queue::{

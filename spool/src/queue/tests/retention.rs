@@ -6,6 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use ppsw_base::{Clock, NodeId, PartitionId, SystemClock};
 use tokio::task::{JoinHandle, JoinSet};
 
 use super::{
@@ -13,8 +14,7 @@ use super::{
     *,
 };
 use crate::{
-    NodeId, PartitionId,
-    env::{Clock, Disk, SystemClock, SystemDisk},
+    env::{Disk, SystemDisk},
     group::{Groups, Timing},
     limits::{CHUNK_BYTES_MAX, LOG_FREE_SEGMENTS_MIN},
     log::{Log, Options},

@@ -14,7 +14,11 @@ use super::{
     dkim::{Key, SELECTOR},
     world::{INSIDE, PORT, SITE, STORE},
 };
-use crate::{bench::meter::family, cluster::PATIENCE, process::Guard, stores, wait_for};
+use crate::{
+    cluster::PATIENCE,
+    process::{Guard, family},
+    stores, wait_for,
+};
 
 const OPENDKIM: &str = "/usr/sbin/opendkim";
 const OPENDMARC: &str = "/usr/sbin/opendmarc";

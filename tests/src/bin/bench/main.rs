@@ -26,8 +26,8 @@ use std::{
 use clap::{Parser, ValueEnum};
 use ppsw_tests::{
     bench::{
-        Bare, Content, DOMAIN, Day, Exim, Load, Nodes, OpenSmtpd, Postfix, Run, STEP_MAX, Sender,
-        Server, Syncs, run, smtp_sink, time_for, within,
+        Bare, Command, Content, DOMAIN, Day, Exim, Load, Nodes, OpenSmtpd, Postfix, Run, STEP_MAX,
+        Sender, Server, Syncs, run, smtp_sink, time_for, within,
     },
     process::Guard,
 };
@@ -60,7 +60,10 @@ signature.";
 
 #[derive(Parser)]
 #[command(about = "Compares ppswitch with other mail servers in one run", after_help = DAY_HELP)]
+#[command(args_conflicts_with_subcommands = true)]
 struct Arguments {
+    #[command(subcommand)]
+    command: Option<Command>,
     /// Cases, by the beginning of their names; all of them if there is none
     cases: Vec<String>,
     /// Says which cases there are, and does nothing
@@ -101,6 +104,9 @@ enum Peer {
 
 fn main() {
     let arguments = Arguments::parse();
+    if let Some(command) = arguments.command {
+        return command.run();
+    }
     let wanted = |case: &&Case| {
         let named = arguments.cases.iter().any(|name| case.name.starts_with(name.as_str()));
         named || arguments.cases.is_empty()

@@ -38,6 +38,7 @@ struct Outcome {
 }
 
 #[test]
+#[ignore = "needs root and Postfix"]
 fn imported_policies_decide_as_postfix_does() {
     let own = || Path::new(env!("CARGO_MANIFEST_DIR")).join("postfix");
     let root = env::var_os("PPSW_POSTFIX_SAMPLES").map_or_else(own, PathBuf::from);

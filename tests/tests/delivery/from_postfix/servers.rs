@@ -7,14 +7,12 @@ use std::{
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     process::Command,
-    time::{Duration, SystemTime},
 };
 
 use ppsw_tests::{
     cluster::{Cluster, PATIENCE},
     hops::wait_for_listener,
-    postfix,
-    process::GroupGuard,
+    postfix::{self, Master, Setup},
     wait_for,
 };
 use regex::Regex;
@@ -38,7 +36,7 @@ pub(super) trait Server {
 }
 
 pub(super) struct Postfix {
-    _master: GroupGuard,
+    _master: Master,
     dir: TempDir,
 }
 
@@ -61,7 +59,7 @@ impl Postfix {
         fs::write(original.join("main.cf"), &main_cf).unwrap();
 
         copy(&original, &etc);
-        let (here, moved) = (dir.path().display(), etc.display().to_string());
+        let moved = etc.display().to_string();
         for file in fs::read_dir(&etc).unwrap().map(|entry| entry.unwrap().path()) {
             fs::write(
                 &file,
@@ -69,45 +67,36 @@ impl Postfix {
             )
             .unwrap();
         }
-        let paths = postfix::prepare(&dir.path().join("queue"), &dir.path().join("data"), "");
-        let edit = |name: &str, change: &dyn Fn(String) -> String| {
-            let path = etc.join(name);
-            fs::write(&path, change(fs::read_to_string(&path).unwrap())).unwrap();
-            // Postfix waits for a file that has just been changed.
-            let file = fs::File::options().write(true).open(path).unwrap();
-            file.set_modified(SystemTime::now() - Duration::from_secs(60)).unwrap();
-        };
-        edit("main.cf", &|text| {
-            format!(
-                "{text}\n{}{WITHOUT_DELAYS}inet_interfaces = 127.0.0.1\ninet_protocols = ipv4\n\
-                 proxy_interfaces = {POSTFIX}\n\
-                 maillog_file = {here}/mail.log\nmaillog_file_prefixes = {here}\n",
-                replaced(&paths, "compatibility_level.*", "")
-            )
-        });
+        let settings = format!(
+            "{}\n{WITHOUT_DELAYS}inet_interfaces = 127.0.0.1\nproxy_interfaces = {POSTFIX}\n",
+            fs::read_to_string(etc.join("main.cf")).unwrap()
+        );
+        let services = fs::read_to_string(etc.join("master.cf")).unwrap();
         // The fifth field asks for a chroot.
-        edit("master.cf", &|text| {
-            replaced(&text, r"(?m)^([^#\s]\S*(?:[ \t]+\S+){3}[ \t]+)\S+", "${1}n")
-        });
-        edit("master.cf", &|text| {
-            replaced(&text, r"(?m)^(\w+\s+inet\s)", &format!("{POSTFIX}:$1"))
-        });
-        compile_tables(&etc, &format!("{main_cf}\n{master_cf}"));
+        let services = replaced(&services, r"(?m)^([^#\s]\S*(?:[ \t]+\S+){3}[ \t]+)\S+", "${1}n");
+        let services = replaced(&services, r"(?m)^(\w+\s+inet\s)", &format!("{POSTFIX}:$1"));
+        let setup = Setup {
+            settings: &settings,
+            services: &services,
+            is_complete: true,
+            ..Setup::default()
+        };
 
         fs::write(
             etc.join("resolv.conf"),
             format!("nameserver {}\n", RESOLVER.trim_end_matches(":53")),
         )
         .unwrap();
-        let mut command = postfix::master(&etc, |master| {
+        let master = setup.start_in(dir.path(), |master| {
             let script = r#"mount --bind "$MAIL_CONFIG/resolv.conf" /etc/resolv.conf && exec "$@""#;
             let mut command = Command::new("unshare");
             command.args(["--mount", "sh", "-c", script, "sh"]).arg(master);
             command
         });
-        let log = dir.path().join("mail.log");
-        let server = Self { _master: GroupGuard::spawn(&mut command, &log), dir };
-        wait_for_listener(server.address(false), &log);
+        // Postfix opens its tables when the first client connects.
+        compile_tables(&etc, &format!("{main_cf}\n{master_cf}"));
+        let server = Self { _master: master, dir };
+        wait_for_listener(server.address(false), &server.log());
         server
     }
 

@@ -159,6 +159,7 @@ fn start(faults: &[Fault]) -> (Cluster, Vec<Case>, PostfixSink) {
 }
 
 #[test]
+#[ignore = "needs root, Postfix and Python"]
 fn faulty_servers_cause_neither_loss_nor_duplicates() {
     let (cluster, mut cases, other) = start(&FAULTS);
     let mut client = client(&cluster);
@@ -169,6 +170,7 @@ fn faulty_servers_cause_neither_loss_nor_duplicates() {
 }
 
 #[test]
+#[ignore = "needs root, Postfix and Python"]
 fn servers_that_reply_421_cause_neither_loss_nor_duplicates() {
     let (cluster, cases, other) = start(&THROTTLING);
     let mut client = client(&cluster);
@@ -314,6 +316,7 @@ fn repaired(cluster: &Cluster, cases: Vec<Case>, other: &PostfixSink) {
 
 /// A 5xx reply counts, however much of the message was sent before it arrived.
 #[test]
+#[ignore = "needs root, Postfix and Python"]
 fn refusal_during_the_data_is_final() {
     let cluster = Cluster::start();
     let at = address(1, 100, cluster.file.sink.smtp.port());

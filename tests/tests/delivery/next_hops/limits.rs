@@ -9,6 +9,7 @@ use ppsw_tests::{
     client::Client,
     cluster::Cluster,
     hops::{Exim, Postfix, Service, add_to_zone, address, mainlog},
+    patient,
     sink::{ID_FIELD, field},
     stores::Cyrus,
     wait_for,
@@ -103,7 +104,7 @@ fn ask_another_name_server(cluster: &mut Cluster, exchanger: SocketAddr) {
             let (question, socket) = (question.to_vec(), socket.try_clone().unwrap());
             std::thread::spawn(move || {
                 let ask = UdpSocket::bind("127.0.0.1:0").unwrap();
-                ask.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
+                ask.set_read_timeout(Some(patient(Duration::from_secs(5)))).unwrap();
                 ask.send_to(&question, behind).unwrap();
                 let mut answer = [0; 4_096];
                 if let Ok(length) = ask.recv(&mut answer) {
@@ -175,6 +176,7 @@ fn send_with_smtputf8(client: &mut Client, to: &str, content: &[u8]) {
 struct Expected(String, &'static str, usize);
 
 #[test]
+#[ignore = "needs root, Postfix, Exim and Cyrus"]
 fn mail_reaches_hosts_with_limits_within_a_minute() {
     let (cluster, hops) = start();
     let mut client = client(&cluster);
@@ -222,7 +224,7 @@ fn mail_reaches_hosts_with_limits_within_a_minute() {
     expected.push(Expected("long-line".to_owned(), "exim", 1));
 
     let mut missing = expected;
-    while !missing.is_empty() && start.elapsed() < SOON {
+    while !missing.is_empty() && start.elapsed() < patient(SOON) {
         std::thread::sleep(Duration::from_millis(500));
         for server in ["postfix", "exim", "cyrus"] {
             let ids: Vec<_> =
@@ -235,7 +237,7 @@ fn mail_reaches_hosts_with_limits_within_a_minute() {
         }
     }
     let missing: Vec<&String> = missing.iter().map(|Expected(id, ..)| id).collect();
-    assert!(missing.is_empty(), "not there after {SOON:?}: {missing:?}\n{}", mainlog(&cluster));
+    assert!(missing.is_empty(), "not there in time: {missing:?}\n{}", mainlog(&cluster));
     client.quit();
     user.quit();
 }

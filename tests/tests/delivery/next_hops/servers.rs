@@ -128,6 +128,7 @@ fn start() -> (Cluster, Hops) {
 }
 
 #[test]
+#[ignore = "needs root, Postfix, Exim and OpenSMTPD"]
 fn mail_is_adapted_to_each_server() {
     let (cluster, hops) = start();
     let mut client = client(&cluster);

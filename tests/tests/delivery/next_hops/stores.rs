@@ -93,6 +93,7 @@ fn start() -> (Cluster, Stores) {
 }
 
 #[test]
+#[ignore = "needs root, Cyrus and Dovecot"]
 fn stores_reply_for_each_recipient() {
     let (cluster, stores) = start();
     let mut client = client(&cluster);

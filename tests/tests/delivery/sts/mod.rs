@@ -36,6 +36,7 @@ const CASES: [Case; 7] = [
 ];
 
 #[test]
+#[ignore = "needs root, Postfix and Python"]
 fn domains_decide_which_servers_get_their_mail() {
     let cluster = Cluster::start();
     let web = tempfile::tempdir().unwrap();

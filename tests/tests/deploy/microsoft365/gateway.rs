@@ -106,6 +106,7 @@ fn send(client: &mut Client, to: &[&str], subject: &str, tenants: &[&str]) -> u1
 }
 
 #[test]
+#[ignore = "needs root and Python"]
 fn one_address_serves_the_internet_the_tenant_and_printers() {
     good(program("ppswctl").to_str().unwrap(), &["policy", "check", "deploy/microsoft365"]);
     let gateway = Gateway::start();

@@ -83,6 +83,7 @@ fn requests(microsoft: &Microsoft, grant: &str) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "needs root and Python"]
 fn transports_log_in_and_the_cluster_keeps_refresh_tokens() {
     let mut cluster = Cluster::start();
     let microsoft = Microsoft::start();

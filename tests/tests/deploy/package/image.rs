@@ -48,6 +48,7 @@ impl Buildah {
 }
 
 #[test]
+#[ignore = "needs root and buildah"]
 fn image_builds_and_runs_a_node() {
     let buildah = Buildah(tempfile::tempdir().unwrap());
     let path = |name: &str| buildah.0.path().join(name);

@@ -51,7 +51,7 @@ fn build(dir: &Path, name: &str, options: &[&str]) -> PathBuf {
     let output = Command::new(script)
         .args(["--profile", programs.file_name().unwrap().to_str().unwrap()])
         .args(options)
-        .args(["--fast", "--compress-system", "--output"])
+        .args(["--fast", "--compress-system", "--compress-type=gz", "--output"])
         .arg(&package)
         .env("CARGO_TARGET_DIR", programs.parent().unwrap())
         .output()
@@ -61,6 +61,7 @@ fn build(dir: &Path, name: &str, options: &[&str]) -> PathBuf {
 }
 
 #[test]
+#[ignore = "needs root, cargo-deb and debootstrap"]
 fn package_installs_serves_and_purges_all_but_the_queue() {
     let begun = Instant::now();
     let lap = |what: &str| println!("{what}: {:.1} s", begun.elapsed().as_secs_f64());

@@ -63,6 +63,7 @@ fn address(text: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn list_takes_posts_and_members() {
     let cluster = Cluster::start();
     let member = |name: &str| format!("{name}@example.org");
@@ -180,6 +181,8 @@ fn moderated_list_reaches_everybody_once() {
     let mut maildir = cluster.maildir();
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     wait_for("all members", Duration::from_secs(600), || {
+        // Each member gets a copy of its own, and counting files is cheaper than reading them.
+        fs::read_dir(cluster.file.sink.maildir.join("new")).unwrap().nth(MEMBERS - 1)?.unwrap();
         let is_it =
             |filed: &&Filed| field(&filed.content, "Subject").as_deref() == Some("to everybody");
         counts.clear();
@@ -199,12 +202,11 @@ fn moderated_list_reaches_everybody_once() {
         let content = b"From: <>\r\nSubject: Undelivered\r\n\r\nNo such user.\r\n";
         send_message(cluster.node(2 + n % 2).mx, "", &[&to], content).unwrap();
     }
-    wait_for("the scores", PATIENCE, || {
-        let (_, text) =
-            cluster.ctl(&["tables", "get", "lists/all/bounces", "member49@example.org"]);
-        text.contains("1 ").then_some(())
-    });
-    let (_, text) = cluster.ctl(&["tables", "get", "lists/all/bounces", "member7@example.org"]);
-    assert!(text.contains("1 "), "{text}");
+    for member in ["member49@example.org", "member7@example.org"] {
+        wait_for(&format!("the score of {member}"), PATIENCE, || {
+            let (_, text) = cluster.ctl(&["tables", "get", "lists/all/bounces", member]);
+            text.contains("1 ").then_some(())
+        });
+    }
     cluster.restart(1);
 }

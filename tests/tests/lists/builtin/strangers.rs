@@ -30,6 +30,7 @@ fn strangers_and_robots_are_kept_in_bounds() {
     only_people_confirm_and_approve(&cluster);
     only_failures_are_bounces(&cluster);
     banned_and_surplus_posts_cause_no_notices(&cluster);
+    reports_are_delivered_if_their_sender_may_post(&cluster);
 }
 
 fn at(list: &str, ending: &str) -> String {
@@ -101,6 +102,21 @@ fn replies_are_limited(cluster: &Cluster) {
         count(cluster, to, "")
     });
     assert!(counts.iter().any(|count| (1..=10).contains(count)), "{counts:?}");
+}
+
+fn reports_are_delivered_if_their_sender_may_post(cluster: &Cluster) {
+    let root = "root@example.org";
+    write_list(cluster, "ops", &[root.to_owned()], "posting: members\n");
+    for (sender, mark, subject, copies) in [
+        (root, "auto-generated", "Cron: nightly dump", 1),
+        ("robot@example.org", "auto-generated", "Cron: foreign job", 0),
+        (root, "auto-replied", "Gone fishing", 0),
+        (root, "auto-generated", "Automatic reply: lunch", 0),
+    ] {
+        let header = format!("From: {sender}\r\nAuto-Submitted: {mark}\r\nSubject: {subject}");
+        send_with(cluster, sender, &at("ops", ""), &header);
+        assert_eq!(count(cluster, root, subject), copies, "{subject}");
+    }
 }
 
 fn only_people_confirm_and_approve(cluster: &Cluster) {

@@ -128,6 +128,12 @@ fn policy_check(stage: &mut Stage) {
     let good = stage.config();
     stage.human(0, &["policy", "check", &good], &[": good"]);
     assert_eq!(stage.json(0, &["policy", "check", &good], &[]), serde_json::json!([]));
+    let locked = stage.changed_config("locked");
+    let hashes = "ada x\nbob LOCKED\ncy $6$cut\ndee {CRYPT}NP\n";
+    std::fs::write(format!("{locked}/users/passwd"), hashes).unwrap();
+    let expected = [": good", "warning: ", "\"ada\" can never", "\"bob\"", "\"cy\"", "\"dee\""];
+    stage.human(0, &["policy", "check", &locked], &expected);
+    assert_eq!(stage.json(0, &["policy", "check", &locked], &[]), serde_json::json!([]));
     let wrong = stage.changed_config("wrong");
     std::fs::write(format!("{wrong}/policy.kdl"), "acl \"mx\" { rcpt { acept } }\n").unwrap();
     stage.human(1, &["policy", "check", &wrong], &["policy.kdl:1", "acept", "accept"]);

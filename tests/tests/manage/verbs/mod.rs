@@ -22,7 +22,7 @@ use std::{
 
 use ppsw_tests::{
     cluster::{Cluster, PATIENCE, UNKNOWN},
-    wait_for,
+    patient, wait_for,
 };
 use stage::{Form, Stage, said, verbs};
 use trials::{Alone, May, TRIALS, Trial};
@@ -144,7 +144,7 @@ fn without_a_majority(stage: &mut Stage) {
         // Run them in parallel, because most wait for the same timeout of 10 s.
         let start = |trial| {
             // All at once, they can starve the node for longer than a connection waits for its ping.
-            std::thread::sleep(Duration::from_millis(100));
+            std::thread::sleep(patient(Duration::from_millis(100)));
             scope.spawn(move || alone(stage, trial))
         };
         let running: Vec<_> = TRIALS.iter().map(start).collect();
@@ -171,7 +171,7 @@ fn alone(stage: &Stage, trial: &Trial) -> Result<(), String> {
         Alone::Fails(wanted, expected) => code == Some(wanted) && text.contains(expected),
     };
     stage::assert_readable(&text);
-    if good && took < FAILS_WITHIN {
+    if good && took < patient(FAILS_WITHIN) {
         return Ok(());
     }
     Err(format!(

@@ -5,6 +5,7 @@ use std::{net::SocketAddr, path::PathBuf, time::Duration};
 use ppsw_tests::{
     client::{Client, send_message},
     cluster::{Cluster, PATIENCE},
+    leap::Leap,
     wait_for,
 };
 use serde_json::Value;
@@ -50,6 +51,9 @@ fn verbs_work_while_a_released_version_is_upgraded() {
 fn released_version_shares_rare_entries() {
     let (old, new, third) = (1, 2, 3);
     let mut cluster = Cluster::start_released(&released());
+    // The rest of the time lets each node lead its partition again before it writes the mark.
+    let leap = Leap::of(SETTLE_AGE - Duration::from_secs(25));
+    cluster.environment = leap.environment().into();
     for id in [old, new, third] {
         cluster
             .configure(id, &format!("segment_bytes = {}\nlog_floor = {LOG_FLOOR}", LOG_FLOOR / 4));
@@ -70,15 +74,15 @@ fn released_version_shares_rare_entries() {
     }
 
     // The idle partitions pin the log, first with their message and then with their recent entries.
-    let large = [&b"Subject: large\r\n\r\n"[..], &b"some text\r\n".repeat(400_000)].concat();
+    let line = [&[b'x'; 998][..], b"\r\n"].concat();
+    let large = [&b"Subject: large\r\n\r\n"[..], &line.repeat(4_400)].concat();
     for _ in 0..2 * LOG_FLOOR / large.len() {
         send(third, "large@example.org", &large);
     }
-    for id in [old, new] {
-        wait_for("a rewritten message", PATIENCE, || {
-            (cluster.figure(id, "ppsw_messages_carried_total", "")? >= 1.0).then_some(())
-        });
-    }
+    cluster.wait_for_rewrites(&[old, new]);
+    // A node notes the age of its entries only every 10 to 15 seconds.
+    std::thread::sleep(Duration::from_secs(16));
+    leap.happen();
     for id in [old, new] {
         wait_for("a short log", SETTLE_AGE + PATIENCE, || {
             (cluster.figure(id, "ppsw_log_bytes", "")? <= LOG_FLOOR as f64).then_some(())

@@ -54,6 +54,7 @@ fn delivered(cluster: &Cluster, subject: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs python3-dkim"]
 fn domains_decide_about_mail_in_their_name() {
     let cluster = Cluster::start_with(&["--nodes", "1"]);
     let keys = tempfile::tempdir().unwrap();
@@ -123,6 +124,7 @@ fn domains_decide_about_mail_in_their_name() {
 }
 
 #[test]
+#[ignore = "needs python3-dkim"]
 fn trusted_forwarder_excuses_its_changes() {
     let cluster = Cluster::start_with(&["--nodes", "1"]);
     let keys = tempfile::tempdir().unwrap();
@@ -163,6 +165,7 @@ fn trusted_forwarder_excuses_its_changes() {
 }
 
 #[test]
+#[ignore = "needs root, OpenDKIM and OpenDMARC"]
 fn milters_of_debian_work_unmodified() {
     let cluster = Cluster::start_with(&["--nodes", "1"]);
     let keys = tempfile::tempdir().unwrap();
@@ -245,6 +248,7 @@ const SAMPLE_ZONES: [(&str, &str); 8] = [
 
 /// Python's implementations check 200 messages of Debian's packages, and must come to the same results.
 #[test]
+#[ignore = "needs python3-authheaders and python3-spf"]
 fn other_implementations_agree() {
     let cluster = Cluster::start_with(&["--nodes", "1"]);
     let keys = tempfile::tempdir().unwrap();

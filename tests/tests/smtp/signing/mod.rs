@@ -14,6 +14,7 @@ use ppsw_tests::{
     cluster::{Cluster, PATIENCE},
     dkim::txt,
     filters::Filter,
+    find, poll,
     sink::field,
     wait_for,
 };
@@ -105,6 +106,7 @@ fn messages(node: u64) -> Vec<(String, Vec<u8>)> {
 }
 
 #[test]
+#[ignore = "needs root, OpenDKIM and python3-dkim"]
 fn others_verify_what_each_node_signs() {
     let cluster = Cluster::start();
     let dir = tempfile::tempdir().unwrap();
@@ -138,11 +140,12 @@ fn others_verify_what_each_node_signs() {
             }
         }
     }
+    let mut maildir = cluster.maildir();
     wait_for("all messages", PATIENCE, || {
         let is_signed = |content: &[u8]| {
             field(content, "Subject").is_some_and(|subject| subject.starts_with("signed "))
         };
-        let found = cluster.maildir().messages().filter(|m| is_signed(&m.content)).count();
+        let found = maildir.messages().filter(|m| is_signed(&m.content)).count();
         (found == expected).then_some(())
     });
     let results = verified(&cluster, dir.path(), "signed");
@@ -159,8 +162,7 @@ fn others_verify_what_each_node_signs() {
     let policy = policy.replace("/- require passes=\"virus spam\"", "require passes=\"dkim\"");
     fs::write(&file, policy + &filters).unwrap();
     cluster.apply_config();
-    let delivered: Vec<Vec<u8>> = cluster
-        .maildir()
+    let delivered: Vec<Vec<u8>> = maildir
         .messages()
         .filter(|m| field(&m.content, "Subject").is_some_and(|s| s.starts_with("signed 2")))
         .map(|message| message.content.clone())
@@ -173,10 +175,10 @@ fn others_verify_what_each_node_signs() {
         client.send("x@example.org", &to, &again).unwrap().want(250).unwrap();
     }
     let checked = wait_for("the results of opendkim", PATIENCE, || {
-        let mut maildir = cluster.maildir();
         let again = maildir.messages().filter(|m| field(&m.content, "X-Again").is_some());
         let results = again.map(|message| {
-            let unfolded = String::from_utf8_lossy(&message.content).replace("\r\n\t", " ");
+            let header = &message.content[..find(&message.content, "\r\n\r\n").unwrap() + 2];
+            let unfolded = String::from_utf8_lossy(header).replace("\r\n\t", " ");
             field(unfolded.as_bytes(), "Authentication-Results").unwrap_or_default()
         });
         let results: Vec<String> = results.collect();
@@ -188,6 +190,7 @@ fn others_verify_what_each_node_signs() {
 }
 
 #[test]
+#[ignore = "needs python3-dkim"]
 fn rotation_leaves_no_message_without_a_valid_signature() {
     let cluster = Cluster::start();
     let dir = tempfile::tempdir().unwrap();
@@ -195,6 +198,16 @@ fn rotation_leaves_no_message_without_a_valid_signature() {
     publish(&cluster);
     wait_until_signing(&cluster, "old");
     let ends = AtomicBool::new(false);
+    let mut maildir = cluster.maildir();
+    // A failure is reported below, after the senders have stopped.
+    let mut wait_for_signature = |selector: &str| {
+        let tag = format!("s={selector};");
+        (1..=3).all(|node| {
+            let subject = format!("Subject: rotated {node} ");
+            let is_wanted = |content: &[u8]| find(content, &tag).zip(find(content, &subject));
+            poll(PATIENCE, || maildir.messages().find_map(|m| is_wanted(&m.content))).is_some()
+        })
+    };
     let sent = thread::scope(|threads| {
         let senders: Vec<_> = (1..=3)
             .map(|node| {
@@ -213,13 +226,15 @@ fn rotation_leaves_no_message_without_a_valid_signature() {
                 })
             })
             .collect();
+        let has_old = wait_for_signature("old");
         let new = cluster.ctl_json(&["dkim", "rotate", DOMAIN, "--selector", "new"]);
         assert_eq!(new[0]["state"], "waiting");
         assert!(states(&cluster).contains(&("old".into(), "signing".into())));
         publish(&cluster);
         wait_until_signing(&cluster, "new");
-        thread::sleep(Duration::from_secs(2));
+        let has_new = wait_for_signature("new");
         ends.store(true, Ordering::Relaxed);
+        assert!(has_old && has_new, "a node has not signed with both keys");
         senders.into_iter().map(|sender| sender.join().unwrap()).sum::<usize>()
     });
     assert!(states(&cluster).contains(&("old".into(), "retired".into())));

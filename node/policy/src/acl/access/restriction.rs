@@ -2,7 +2,9 @@
 
 use std::net::IpAddr;
 
-use crate::{language::list::domain_literal, tables::canonical};
+use ppsw_mail::canonical;
+
+use crate::language::list::domain_literal;
 
 /// Longest label and longest name in the DNS (RFC 1035 §2.3.4).
 const LABEL_BYTES_MAX: usize = 63;

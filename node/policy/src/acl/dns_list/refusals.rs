@@ -7,8 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ppsw_control::sync::MutexExt as _;
-use ppsw_spool::env::{Clock as _, SystemClock};
+use ppsw_base::{Clock as _, MutexExt as _, SystemClock};
 
 /// Each list is reported once in this period.
 const PERIOD: Duration = Duration::from_secs(3_600);

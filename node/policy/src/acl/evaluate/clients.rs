@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use ppsw_base::{Clock as _, SystemClock};
 use ppsw_mail::{AddrSpec, smtp::codes::Codes};
-use ppsw_spool::env::{Clock as _, SystemClock};
 
 use super::{Evaluation, Truth};
 use crate::clients::Reputation;

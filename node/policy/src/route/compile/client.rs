@@ -3,7 +3,10 @@
 use std::{path::PathBuf, sync::Arc};
 
 use kdl::KdlNode;
-use ppsw_mail::smtp::address::{DOMAIN_BYTES_MAX, is_domain, is_literal};
+use ppsw_mail::{
+    canonical,
+    smtp::address::{DOMAIN_BYTES_MAX, is_domain, is_literal},
+};
 
 use crate::{
     language::{
@@ -12,7 +15,6 @@ use crate::{
     },
     limits::{MESSAGES_PER_CONNECTION_MAX, RECIPIENTS_PER_TRANSACTION_MAX},
     route::{Auth, CertificateFiles, ClientOptions, IpFamily, PasswordMechanism, Tls},
-    tables::canonical,
 };
 
 /// The port of submission over implicit TLS (RFC 8314 §7.3).
@@ -65,7 +67,7 @@ const FAMILIES: [(&str, IpFamily); 5] = [
 
 /// The options of a transport, before they are checked together.
 #[derive(Debug, Default)]
-pub(super) struct Said {
+pub(super) struct TransportOptions {
     options: ClientOptions,
     mechanism: Option<Mechanism>,
     user: Option<String>,
@@ -76,7 +78,7 @@ pub(super) struct Said {
     key_file: Option<PathBuf>,
 }
 
-impl Said {
+impl TransportOptions {
     /// Sets one of the options in [`WORDS`]. Returns `None` after it has reported an error.
     pub(super) fn set(&mut self, setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<()> {
         let errors = &mut compiler.errors;

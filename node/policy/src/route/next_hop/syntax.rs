@@ -2,10 +2,11 @@
 
 use std::net::IpAddr;
 
+use ppsw_mail::canonical;
+
 use crate::{
     limits,
     route::{destination::Tls, router::Transport},
-    tables::canonical,
 };
 
 /// The reason why a value cannot be used.

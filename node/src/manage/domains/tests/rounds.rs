@@ -11,6 +11,7 @@ use std::{
 };
 
 use async_trait::async_trait;
+use ppsw_base::{Clock, MessageId, SystemClock, UnixMs};
 use ppsw_control::{
     https::Password,
     state::{self, State},
@@ -23,11 +24,7 @@ use ppsw_policy::{
     tables::Tables,
 };
 use ppsw_proto::control::{self as pb, command::Change};
-use ppsw_spool::{
-    env::{Clock, SystemClock, UnixMs},
-    group::Reply,
-    queue::MessageId,
-};
+use ppsw_spool::group::Reply;
 use tokio::sync::Semaphore;
 
 use super::super::{

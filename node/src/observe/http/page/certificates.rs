@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use maud::{Markup, html};
+use ppsw_base::UnixMs;
 use ppsw_control::{ClusterView, expiry};
 use ppsw_proto::control::CertificateInfo;
-use ppsw_spool::env::UnixMs;
 
 use super::words;
 

@@ -1,6 +1,7 @@
 //! Nodes and groups on the status page.
 
 use maud::{Markup, html};
+use ppsw_base::units::format_size;
 use ppsw_control::{ClusterView, kept, state::Survival};
 use ppsw_proto::control::{GroupStatus, NodeStatus, drain_progress::Phase};
 
@@ -62,7 +63,7 @@ fn disk(node: &NodeStatus) -> Markup {
     let disk = node.report.as_ref().and_then(|report| report.disk);
     html! {
         @if let Some(disk) = disk {
-            (words::bytes(disk.free_bytes)) @if disk.low { " " span.chip.warn { "low" } }
+            (format_size(disk.free_bytes)) @if disk.low { " " span.chip.warn { "low" } }
         } @else { "–" }
     }
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use maud::{Markup, html};
+use ppsw_base::units::{counted, format_size};
 use ppsw_control::{ClusterView, slowed::Slowed, unknown_partitions};
 use ppsw_proto::control::{DomainSummary, QueueSummary, StandingRule};
 
@@ -51,7 +52,7 @@ pub(super) fn tiles(view: &ClusterView) -> Markup {
             div { dt { "deferred" } dd #deferred { (words::count(queue.deferred.unwrap_or_default())) } }
             div { dt { "held" } dd { (words::count(queue.held)) } }
             div { dt { "oldest" } dd { (age(queue.oldest_ms, view)) } }
-            div { dt { "size" } dd { (words::bytes(queue.bytes)) } }
+            div { dt { "size" } dd { (format_size(queue.bytes)) } }
             div { dt { "accepted/s" } dd #accepted { (rate(view.rates.map(|rates| rates.accepted))) } }
             div { dt { "delivered/s" } dd #delivered { (rate(view.rates.map(|rates| rates.delivered))) } }
         }
@@ -218,7 +219,7 @@ pub(super) fn rules(view: &ClusterView) -> Markup {
                 // Not shown, because their filters may contain mail addresses.
                 @if !orders.is_empty() {
                     li {
-                        (words::counted(orders.len(), "standing rule", "standing rules"))
+                        (counted(orders.len(), "standing rule"))
                         " for messages: " code { "ppswctl queue rules" }
                     }
                 }

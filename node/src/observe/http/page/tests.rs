@@ -1,10 +1,10 @@
+use ppsw_base::UnixMs;
 use ppsw_control::MailRates;
 use ppsw_proto::control::{
     AgeSummary, BusySender, BusySenders, CertificateInfo, DiskSpace, DomainSummary, Drain,
     DrainProgress, GroupStatus, Member, NodeReport, NodeStatus, OperateRequest, QueueSummary, Shed,
     Shedding, StandingRule, StatusReply, TablesReport, drain_progress::Phase,
 };
-use ppsw_spool::env::UnixMs;
 
 use super::{nodes::PAGE_NODES_MAX, queue::PAGE_DESTINATIONS_MAX, *};
 

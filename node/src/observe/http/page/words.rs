@@ -26,11 +26,6 @@ pub(super) fn more(all: usize, shown: usize) -> Markup {
     html! { @if all > shown { p.note { "and " (all - shown) " more" } } }
 }
 
-/// A number with its noun in the singular or plural.
-pub(super) fn counted(number: usize, one: &str, several: &str) -> String {
-    format!("{number} {}", if number == 1 { one } else { several })
-}
-
 /// Events per second, with two digits or all digits before the point.
 pub(super) fn rate(per_second: f64) -> String {
     match per_second {
@@ -38,25 +33,6 @@ pub(super) fn rate(per_second: f64) -> String {
         ..0.1 => "< 0.1".to_owned(),
         ..10.0 => format!("{per_second:.1}"),
         _ => count(per_second.round() as u64),
-    }
-}
-
-/// Bytes with a binary unit: 5 MiB.
-pub(super) fn bytes(number: u64) -> String {
-    let mut unit = "B";
-    // Precise enough for three digits.
-    let mut value = number as f64;
-    for next in ["KiB", "MiB", "GiB", "TiB", "PiB"] {
-        if value < 1024.0 {
-            break;
-        }
-        value /= 1024.0;
-        unit = next;
-    }
-    if unit == "B" || value >= 100.0 {
-        format!("{value:.0} {unit}")
-    } else {
-        format!("{value:.1} {unit}")
     }
 }
 
@@ -125,7 +101,6 @@ mod tests {
         assert_eq!(count(999), "999");
         assert_eq!(count(1_234_567), "1\u{202f}234\u{202f}567");
         assert_eq!([0.0, 0.02, 2.34, 1_234.5].map(rate), ["0", "< 0.1", "2.3", "1\u{202f}235"]);
-        assert_eq!([bytes(0), bytes(1536), bytes(5 << 30)], ["0 B", "1.5 KiB", "5.0 GiB"]);
         assert_eq!([span(59_999), span(7_260_000)], ["59\u{a0}s", "2\u{a0}h\u{a0}01\u{a0}min"]);
         assert_eq!(round_span(86_400_000), "1 d");
         assert_eq!(clock(0), "1970-01-01 00:00:00 UTC");

@@ -1,6 +1,6 @@
 //! Actions of access tables and header checks that concern a whole message.
 
-use ppsw_spool::queue::Envelope;
+use ppsw_base::Envelope;
 
 use super::super::testing::{Bench, Client};
 

@@ -1,7 +1,7 @@
 //! Commands, their order, and the decisions of the rules.
 
+use ppsw_base::UnixMs;
 use ppsw_policy::{Stage, Verdict};
-use ppsw_spool::env::UnixMs;
 
 use super::super::testing::{Bench, decision};
 

@@ -160,13 +160,7 @@ async fn submission_completes_headers() {
 
 #[tokio::test]
 async fn long_content_reaches_the_spool_in_pieces() {
-    let mut policy = super::super::testing::personality("mx");
-    policy.size_limit = 10 << 20;
-    let bench = Bench::of(super::super::testing::TestPolicy {
-        personality: policy,
-        options: super::super::testing::options(),
-        rule: Box::new(|_, _, _| decision(Verdict::Accept)),
-    });
+    let bench = Bench::limited("", 10 << 20);
     let mut client = bench.hello().await;
     client.begin().await;
     let long_line = "x".repeat(3 << 20);

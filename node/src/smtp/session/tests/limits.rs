@@ -3,13 +3,10 @@
 use std::time::Duration;
 
 use ppsw_mail::smtp::line::COMMAND_LINE_BYTES_MAX;
-use ppsw_policy::{Stage, Verdict};
+use ppsw_policy::{Stage, Verdict, transaction::RECIPIENTS_MAX};
 
 use super::super::testing::{Bench, decision};
-use crate::smtp::{
-    session::envelope::RECIPIENTS_MAX,
-    wire::{COMMAND_TIMEOUT, DATA_BLOCK_TIMEOUT},
-};
+use crate::smtp::wire::{COMMAND_TIMEOUT, DATA_BLOCK_TIMEOUT};
 
 #[tokio::test]
 async fn long_line_is_refused_and_the_next_one_obeyed() {

@@ -8,6 +8,7 @@ mod content;
 mod extensions;
 mod limits;
 mod loose;
+mod offline;
 mod settings;
 mod statuses;
 mod synchronisation;

@@ -19,7 +19,8 @@ async fn over_tls(bench: &Bench) -> Client {
 async fn password_table_decides_about_any_user_name() {
     let bench = Bench::new("submit");
     for (user, reply) in [
-        ("seán o'brien", "235 2.7.0"),
+        ("seán.o'brien", "235 2.7.0"),
+        ("seán o'brien", "535 5.7.8"),
         ("UNIT\\\"seán\" <x>", "535 5.7.8"),
         (&"é".repeat(127), "535 5.7.8"),
         (&"é".repeat(128), "501 5.5.2"),

@@ -10,7 +10,7 @@ use std::{
     },
 };
 
-use ppsw_spool::env::Clock;
+use ppsw_base::Clock;
 
 use crate::{sys::limits::SINK_BUFFER_BYTES, tools::dev::files};
 

@@ -23,7 +23,7 @@ mod session;
 
 use std::{io, net::SocketAddr, path::Path, sync::Arc};
 
-use ppsw_spool::env::SystemClock;
+use ppsw_base::SystemClock;
 use tokio::net::TcpListener;
 
 use super::listen;

@@ -3,7 +3,7 @@
 
 use std::borrow::Cow;
 
-use ppsw_mail::{AddrSpec, canonical};
+use crate::{AddrSpec, canonical};
 
 /// Returns the form in which the names of users are compared: that of the keys in `users/passwd`.
 #[must_use]

@@ -9,14 +9,6 @@
 //! With `--relay`, a node also passes its messages on, and records each delivery in all logs, as a
 //! cluster must if another node is to take over. The command `XQUEUE` asks how many still wait.
 
-#![allow(clippy::disallowed_methods, reason = "a measurement uses the machine as it is")]
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    reason = "a measurement fails by panicking"
-)]
-
 mod relay;
 
 use std::{
@@ -29,7 +21,7 @@ use std::{
     time::Duration,
 };
 
-use clap::Parser;
+use clap::Args;
 use rustix::fs::{FallocateFlags, fallocate};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
@@ -43,7 +35,7 @@ use tokio::{
     },
 };
 
-use crate::relay::{Message, Relay};
+use self::relay::{Message, Relay};
 
 /// The same as in ppswitch.
 const SEGMENT_BYTES: u64 = 64 << 20;
@@ -59,9 +51,8 @@ const RETRY: Duration = Duration::from_millis(20);
 /// The log entry for a delivery, which has room for the number of a message.
 const DELIVERED: [u8; 8] = [0; 8];
 
-#[derive(Parser)]
-#[command(about = "Has mail on the disks of a majority, and does nothing else with it")]
-struct Arguments {
+#[derive(Args)]
+pub struct Arguments {
     /// Number of this node, from 0
     #[arg(long)]
     number: usize,
@@ -143,8 +134,7 @@ impl Taken {
     }
 }
 
-fn main() {
-    let arguments = Arguments::parse();
+pub(super) fn main(arguments: Arguments) {
     let processors = std::thread::available_parallelism().unwrap().get();
     // The same share as in `ppswd dev`.
     let threads = (processors / arguments.links.len()).max(1);

@@ -20,13 +20,13 @@ use tokio::{
 const CONNECTIONS: usize = 20;
 
 /// A message as it is sent: the commands up to `DATA`, and then the content with its final dot.
-pub(crate) struct Message {
-    pub(crate) bytes: Arc<[u8]>,
-    pub(crate) envelope_bytes: usize,
+pub(super) struct Message {
+    pub(super) bytes: Arc<[u8]>,
+    pub(super) envelope_bytes: usize,
 }
 
 /// The messages that wait for the next hop.
-pub(crate) struct Relay {
+pub(super) struct Relay {
     connections: Vec<UnboundedSender<Message>>,
     turn: AtomicUsize,
     queued: Arc<AtomicUsize>,
@@ -34,7 +34,7 @@ pub(crate) struct Relay {
 
 impl Relay {
     /// Starts to deliver. Calls `delivered` after each message.
-    pub(crate) fn start(hop: SocketAddr, delivered: impl Fn() + Clone + Send + 'static) -> Self {
+    pub(super) fn start(hop: SocketAddr, delivered: impl Fn() + Clone + Send + 'static) -> Self {
         let queued = Arc::new(AtomicUsize::new(0));
         let connection = |_| {
             let (sender, messages) = unbounded_channel();
@@ -56,14 +56,14 @@ impl Relay {
         Self { connections, turn: AtomicUsize::new(0), queued }
     }
 
-    pub(crate) fn add(&self, message: Message) {
+    pub(super) fn add(&self, message: Message) {
         self.queued.fetch_add(1, Ordering::Relaxed);
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
         self.connections[turn % CONNECTIONS].send(message).unwrap();
     }
 
     /// Returns the number of messages that the next hop has not accepted yet.
-    pub(crate) fn queued(&self) -> usize {
+    pub(super) fn queued(&self) -> usize {
         self.queued.load(Ordering::Relaxed)
     }
 }

@@ -4,23 +4,24 @@
 //! apply to others, so the rules run once for each group. Recipients that a milter refuses after
 //! the end of the message become a group of their own, too.
 
-use ppsw_policy::Settings;
-use ppsw_spool::queue::Recipient;
+use ppsw_base::Recipient;
+
+use crate::Settings;
 
 /// Groups of one message. Rules run for each, and some may need a copy of the message.
 const GROUPS_MAX: usize = 50;
 
 /// The recipients that were accepted.
 #[derive(Debug, Default)]
-pub(super) struct Groups {
+pub struct Groups {
     settings: Vec<Settings>,
     /// The group of each recipient, in the order of their commands. `None`: it is discarded.
     members: Vec<Option<usize>>,
 }
 
 impl Groups {
-    /// Whether a recipient with these settings can be added. `apart` says whether several groups are
-    /// possible.
+    /// Whether a recipient with these settings can be added. `apart` says whether several groups
+    /// are possible.
     pub(super) fn has_room(&self, settings: &Settings, apart: bool) -> bool {
         self.settings.is_empty()
             || self.settings.contains(settings)
@@ -36,19 +37,19 @@ impl Groups {
         }
     }
 
-    /// Moves the members of a group to a new one if their `fate` is not that of its first member. Returns
-    /// whether there were any.
-    pub(super) fn split<T: PartialEq>(&mut self, group: usize, fate: impl Fn(usize) -> T) -> bool {
-        let (new, mut first, mut moved) = (self.settings.len(), None, false);
+    /// Moves the members of a group to a new one if their `fate` is not that of its first member.
+    pub fn split<T: PartialEq>(&mut self, group: usize, fate: impl Fn(usize) -> T) {
+        let mut first = None;
+        let mut moved = false;
         let kept = self.members.iter_mut().flatten().enumerate();
         for (number, own) in kept.filter(|(_, own)| **own == group) {
             if *first.get_or_insert_with(|| fate(number)) != fate(number) {
-                (*own, moved) = (new, true);
+                *own = self.settings.len();
+                moved = true;
             }
         }
         let settings = self.settings.get(group).filter(|_| moved).cloned();
         self.settings.extend(settings);
-        moved
     }
 
     /// Returns the numbers of a group's members among the recipients that are not discarded.
@@ -61,23 +62,24 @@ impl Groups {
         self.members.push(None);
     }
 
-    /// Returns the settings of all groups: at least one, because rules run for every message.
-    pub(super) fn settings(&self) -> Vec<Settings> {
-        match self.settings.as_slice() {
-            [] => vec![Settings::default()],
-            all => all.to_vec(),
-        }
+    /// Returns the number of groups: at least one, because rules run for every message.
+    pub fn count(&self) -> usize {
+        self.settings.len().max(1)
+    }
+
+    pub(super) fn settings(&self, group: usize) -> Settings {
+        self.settings.get(group).cloned().unwrap_or_default()
     }
 
     /// Returns those of `recipients`, which are all that are not discarded, that belong to one of
     /// these groups.
-    pub(super) fn members(&self, recipients: &[Recipient], groups: &[usize]) -> Vec<Recipient> {
+    pub fn members(&self, recipients: &[Recipient], groups: &[usize]) -> Vec<Recipient> {
         let kept = self.members.iter().flatten().zip(recipients);
         kept.filter(|(group, _)| groups.contains(group)).map(|(_, to)| to.clone()).collect()
     }
 
     /// Returns the group of each recipient, in the order of their commands.
-    pub(super) fn of_each(&self) -> impl Iterator<Item = Option<usize>> {
+    pub(crate) fn of_each(&self) -> impl Iterator<Item = Option<usize>> {
         self.members.iter().copied()
     }
 }

@@ -1,6 +1,7 @@
 //! Takes locks whether or not they are poisoned.
 //!
-//! A node contains the panic of a task and goes on. One panic must not spread to all users of a lock.
+//! A node contains the panic of a task and goes on. One panic must not spread to all users of a
+//! lock.
 
 use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 

@@ -1,0 +1,216 @@
+//! The steps from DATA to the header that the rules see: rewriting, fix-ups and limits.
+
+use std::ops::Deref;
+
+use ppsw_base::{MessageId, SenderKind, UnixMs};
+use ppsw_mail::{
+    message::{
+        Authors, FromForm, HeaderFacts, LineFolder, Submitter, fix_up, rfc5322_date, scan_header,
+    },
+    smtp::reply::{self, Reply},
+};
+
+use super::{Dialogue, Driver, MailTransaction, user};
+use crate::{AddressPlace, Configuration, ContentNeeds, Rewriting, Stage, Verdict};
+
+/// Longest accepted header, which is buffered so that it can be changed. Same as Exim's
+/// `header_maxsize`.
+pub const HEADER_BYTES_MAX: usize = 1024 * 1024;
+
+/// A message with more `Received` fields is in a loop (RFC 5321 §6.3: at least 100; Exim's own
+/// default is 30).
+const RECEIVED_FIELDS_MAX: u32 = 100;
+
+/// A limit for which a message is refused before the rules see it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ExceededLimit {
+    Size,
+    HeaderSize,
+    Hops(u32),
+}
+
+impl ExceededLimit {
+    pub fn of_header(facts: &HeaderFacts) -> Option<Self> {
+        (facts.received_count > RECEIVED_FIELDS_MAX).then_some(Self::Hops(facts.received_count))
+    }
+
+    pub fn reply(self) -> Reply {
+        match self {
+            Self::Size => Reply::new(552, reply::TOO_BIG, "Message exceeds the size limit"),
+            Self::HeaderSize => Reply::new(552, reply::TOO_BIG, "Message header is too long"),
+            Self::Hops(hops) => {
+                let text = format!("Too many hops ({hops} Received fields): mail loop");
+                Reply::new(550, reply::LOOP, text)
+            }
+        }
+    }
+}
+
+impl MailTransaction {
+    /// Refuses content without a recipient (RFC 5321 §3.3). This is a protocol error.
+    pub fn lacks_recipients(&self) -> Option<Reply> {
+        if self.facts.recipients_accepted > 0 {
+            None
+        } else if self.refused {
+            Some(Reply::new(554, reply::BAD_COMMAND, "No valid recipients"))
+        } else {
+            Some(Reply::new(503, reply::BAD_COMMAND, "Recipients must come first"))
+        }
+    }
+
+    /// Decides whether content may follow. A refusal ends the transaction.
+    pub async fn predata(&mut self, driver: &mut impl Driver) -> Result<(), Reply> {
+        let decision = driver.check(Stage::Predata, &self.facts).await;
+        if let Some(reply) = decision.refusal(550, 451) {
+            return Err(reply);
+        }
+        self.discard |= decision.verdict == Verdict::Discard || self.recipients.is_empty();
+        self.submission = decision.submission.or_else(|| self.submission.take());
+        Ok(())
+    }
+
+    /// Returns the reply to DATA that asks for the content.
+    pub fn prompt() -> Reply {
+        Reply::plain(354, "End with a dot on a line by itself")
+    }
+
+    /// Completes the envelope after [`Self::predata`]. Returns the editor for the header, and the
+    /// needs of the rules if they inspect or change the message.
+    pub async fn begin_content<D: Driver>(
+        &mut self,
+        driver: &mut D,
+        id: MessageId,
+        host_name: &str,
+        now: UnixMs,
+    ) -> (HeaderEditor<D::Policy>, Option<ContentNeeds>) {
+        let policy = driver.policy();
+        let (dialogue, context) = driver.dialogue_and_context();
+        let first = self.recipients.first().map_or("", |first| first.address.as_str());
+        let connection = &mut dialogue.connection;
+        // Boxed, so that the future of every command does not grow.
+        self.kind =
+            Box::pin(policy.sender_kind(connection, &self.facts.sender, first, context)).await;
+        self.rewrite_envelope(&policy);
+        self.facts.id = Some(id);
+        self.facts.user_domain = self.submission.as_ref().and_then(|given| given.domain.clone());
+        let fix_up = self.submission.as_ref().map(|submission| FixUp {
+            authenticated: self.author(dialogue, &policy),
+            envelope_sender: self.facts.sender.clone(),
+            sender_retain: submission.sender_retain,
+            id,
+            host_name: host_name.to_owned(),
+            date: rfc5322_date(now),
+        });
+        let needs = policy.inspects_content(&dialogue.personality.acl);
+        let needs =
+            needs.or_else(|| dialogue.connection.pending.has_edits().then(Default::default));
+        let spares_signed = self.kind == SenderKind::Stranger;
+        let keeps_author = spares_signed && needs.as_ref().is_some_and(|needs| needs.sender);
+        let policy = policy.rewrites_headers().then_some(policy);
+        (HeaderEditor { policy, spares_signed, keeps_author, fix_up }, needs)
+    }
+
+    /// As in Exim, the rules have seen the addresses as the client gave them, and everything after
+    /// this sees the new ones.
+    fn rewrite_envelope(&mut self, policy: &Configuration) {
+        let mut rewrite = |address: &mut String, place| {
+            if let Some(rewriting) = policy.rewrite(address, place) {
+                address.clone_from(&rewriting.new);
+                self.rewritten.push(rewriting);
+            }
+        };
+        rewrite(&mut self.facts.sender, AddressPlace::EnvelopeSender);
+        for recipient in &mut self.recipients {
+            rewrite(&mut recipient.address, AddressPlace::EnvelopeRecipient);
+        }
+    }
+
+    /// Returns the authenticated user as an address.
+    fn author(&self, dialogue: &Dialogue, policy: &Configuration) -> Option<String> {
+        let name = dialogue.connection.authenticated.as_deref()?;
+        let domain = self.facts.user_domain.as_deref().or(dialogue.personality.domain.as_deref());
+        let address = user::mailbox(name, domain.unwrap_or(&policy.options().qualify_domain));
+        // Use other characters than ASCII only in a message that needs SMTPUTF8 anyway.
+        let international = self.parameters.smtputf8 && !self.facts.sender.is_ascii();
+        Some(if international { address } else { user::ascii(&address).into_owned() })
+    }
+}
+
+/// Facts that submission fix-ups need.
+#[derive(Debug)]
+pub struct FixUp {
+    /// Authenticated user with domain.
+    pub authenticated: Option<String>,
+    pub envelope_sender: String,
+    pub sender_retain: bool,
+    pub id: MessageId,
+    pub host_name: String,
+    pub date: String,
+}
+
+/// Rewrites and completes a header. It owns its inputs, so that another thread can do the work.
+#[derive(Debug)]
+pub struct HeaderEditor<P> {
+    /// Set if the policy rewrites headers.
+    pub policy: Option<P>,
+    /// Leave a header with a DKIM signature unchanged. We could not sign the message again.
+    pub spares_signed: bool,
+    /// Leave the domain in `From` unchanged, because DMARC is checked for that one. A forger could
+    /// otherwise name a domain without a policy that is rewritten to ours.
+    pub keeps_author: bool,
+    pub fix_up: Option<FixUp>,
+}
+
+/// The result of a [`HeaderEditor`].
+#[derive(Default)]
+pub struct EditedHeader {
+    /// The fields that the fix-ups put before the others.
+    pub added: String,
+    pub fields: Vec<u8>,
+    pub rewritten: Vec<Rewriting>,
+    pub facts: HeaderFacts,
+    /// Set if long lines are folded. It has read the fields, and the body must follow.
+    pub folder: Option<LineFolder>,
+}
+
+impl<P: Deref<Target = Configuration>> HeaderEditor<P> {
+    /// Edits the fields of a message. `facts` are those that [`scan_header`] finds in them.
+    pub fn edit(self, fields: Vec<u8>, facts: HeaderFacts) -> EditedHeader {
+        let mut header = EditedHeader { fields, facts, ..EditedHeader::default() };
+        if let Some(policy) = &self.policy
+            && !(self.spares_signed && header.facts.has_dkim)
+            && let Some(new) = policy.rewrite_header(&header.fields, self.keeps_author)
+        {
+            (header.fields, header.rewritten) = new;
+            header.facts = scan_header(&header.fields);
+        }
+        let Some(fix) = self.fix_up else { return header };
+        let by = Submitter {
+            authenticated: fix.authenticated.as_deref(),
+            envelope_sender: &fix.envelope_sender,
+            sender_retain: fix.sender_retain,
+            id: fix.id,
+            host_name: &fix.host_name,
+            date: &fix.date,
+        };
+        header.added = fix_up(&mut header.fields, &by);
+        if header.facts.authors.form() == FromForm::Missing {
+            header.facts.authors = Authors::of(header.added.as_bytes());
+        }
+        // Folding would break a signature.
+        if !header.facts.signed {
+            let (mut folded, rest) = header.folder.get_or_insert_default().feed(&header.fields);
+            folded.extend_from_slice(rest);
+            header.fields = folded;
+        }
+        header
+    }
+}
+
+impl EditedHeader {
+    /// Takes all fields, as the rules see them.
+    pub fn take_fields(&mut self) -> Vec<u8> {
+        let added = std::mem::take(&mut self.added);
+        [added.as_bytes(), &std::mem::take(&mut self.fields)].concat()
+    }
+}

@@ -1,0 +1,173 @@
+//! Applies the changes of the envelope that rules and filters want.
+
+use ppsw_base::{Quarantine, Recipient};
+use ppsw_mail::{
+    AddrSpec,
+    message::clean,
+    smtp::{
+        address::mailbox_fault,
+        command::{self, Command, MailParameters},
+    },
+};
+
+use super::{MailTransaction, RECIPIENTS_MAX};
+use crate::{AddressPlace, Edit, EnvelopeAddress};
+
+/// Longest reason of a held message. It may come from a filter, and every list repeats it.
+const REASON_CHARS_MAX: usize = 500;
+
+/// Says whether an accepted message is held or discarded.
+#[derive(Debug, Default)]
+pub struct Disposition {
+    pub quarantine: Option<Quarantine>,
+    /// Somebody has to decide about the message.
+    for_people: bool,
+    pub discard: bool,
+}
+
+impl MailTransaction {
+    /// Applies a change of the envelope. Addresses without a domain get `qualify_domain`.
+    pub fn apply(&mut self, edit: Edit, disposition: &mut Disposition, qualify_domain: &str) {
+        let qualified = |address: String| match AddrSpec::new(&address).parts() {
+            None if !address.is_empty() => format!("{address}@{qualify_domain}"),
+            _ => address,
+        };
+        match edit {
+            Edit::Hold { reason, score, recheck, is_spam } => {
+                let is_spam =
+                    is_spam && disposition.quarantine.as_ref().is_none_or(|it| it.is_spam);
+                disposition.hold(reason, score, recheck).is_spam = is_spam;
+            }
+            Edit::Discard => disposition.discard = true,
+            Edit::Sender(EnvelopeAddress { address, parameters }) => {
+                let address = qualified(address);
+                if address.is_empty() || disposition.is_usable(&address) {
+                    self.facts.sender = address;
+                    change_sender_parameters(&mut self.parameters, &parameters);
+                }
+            }
+            Edit::Redirect(address) => {
+                if disposition.is_usable(&address) {
+                    self.recipients = vec![Recipient { address, ..Recipient::default() }];
+                }
+            }
+            Edit::AddRecipient(EnvelopeAddress { address, parameters }) => {
+                let address = qualified(address);
+                let is_new = !self.recipients.iter().any(|known| known.address == address);
+                if self.recipients.len() >= RECIPIENTS_MAX {
+                    disposition.hold(
+                        "filters have added too many recipients".to_owned(),
+                        None,
+                        None,
+                    );
+                } else if is_new && disposition.is_usable(&address) {
+                    self.recipients.push(new_recipient(address, &parameters));
+                }
+            }
+            Edit::RemoveRecipient(address) => {
+                let address = qualified(address);
+                // A milter may have seen the address before it was rewritten.
+                let change = self.rewritten.iter().find(|change| {
+                    change.place == AddressPlace::EnvelopeRecipient
+                        && AddrSpec::new(&change.old).is_spelled_like(&address)
+                });
+                let address = change.map_or(&address, |change| &change.new);
+                self.recipients
+                    .retain(|known| !AddrSpec::new(&known.address).is_spelled_like(address));
+            }
+            // The driver has the content.
+            Edit::ReplaceBody(_)
+            | Edit::ReplaceTrace(_)
+            | Edit::AddField { .. }
+            | Edit::InsertField { .. }
+            | Edit::ChangeField { .. }
+            | Edit::RemoveField { .. }
+            | Edit::RemoveFields { .. }
+            | Edit::ChangeFields(_)
+            | Edit::AuthenticationResults => {}
+        }
+    }
+}
+
+impl Disposition {
+    /// The first reason counts, and the highest score. `recheck` is the filter that can release the
+    /// message later. Without it, people must decide.
+    fn hold(
+        &mut self,
+        reason: String,
+        score: Option<i32>,
+        recheck: Option<String>,
+    ) -> &mut Quarantine {
+        let reason: String = clean(&reason).chars().take(REASON_CHARS_MAX).collect();
+        self.for_people |= recheck.is_none();
+        let quarantine =
+            self.quarantine.get_or_insert_with(|| Quarantine { reason, ..<_>::default() });
+        quarantine.score = quarantine.score.max(score);
+        quarantine.unchecked.extend(recheck);
+        quarantine.unchecked.dedup();
+        if self.for_people {
+            quarantine.unchecked.clear();
+        }
+        quarantine.is_spam = false;
+        quarantine
+    }
+
+    /// Checks an address that a rule or a filter wants. If it is invalid, people must decide.
+    fn is_usable(&mut self, address: &str) -> bool {
+        let fault = mailbox_fault(address);
+        if let Some(fault) = &fault {
+            self.hold(format!("a rule or filter wants to use {address:?}: {fault}"), None, None);
+        }
+        fault.is_none()
+    }
+}
+
+/// Applies `RET` and `ENVID`. The other parameters describe the client's transfer, which is over.
+fn change_sender_parameters(known: &mut MailParameters, words: &[String]) {
+    for word in words {
+        match command::parse(format!("MAIL FROM:<> {word}").as_bytes(), false) {
+            Ok(Command::Mail { parameters, .. }) if parameters.envelope_id.is_some() => {
+                known.envelope_id = parameters.envelope_id;
+            }
+            Ok(Command::Mail { parameters, .. }) if parameters.return_headers_only.is_some() => {
+                known.return_headers_only = parameters.return_headers_only;
+            }
+            _ => tracing::warn!("a filter's {word:?} is ignored: expected RET or ENVID"),
+        }
+    }
+}
+
+/// Returns a recipient that a filter adds, with its `NOTIFY` and `ORCPT`.
+fn new_recipient(address: String, words: &[String]) -> Recipient {
+    let mut recipient = Recipient { address, ..Recipient::default() };
+    for word in words {
+        match command::parse(format!("RCPT TO:<postmaster> {word}").as_bytes(), false) {
+            Ok(Command::Rcpt { parameters, .. }) => {
+                recipient.notify = parameters.notify.unwrap_or(recipient.notify);
+                recipient.original = parameters.original.unwrap_or(recipient.original);
+            }
+            _ => tracing::warn!("a filter's {word:?} is ignored: expected NOTIFY or ORCPT"),
+        }
+    }
+    recipient
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parameters_of_filters_are_used_if_they_are_valid() {
+        let words = |text: &str| text.split(' ').map(str::to_owned).collect::<Vec<_>>();
+        let added = new_recipient("a@x".to_owned(), &words("notify=NEVER X=1 ORCPT=rfc822;b@x"));
+        assert_eq!([added.notify, added.original], ["NEVER", "rfc822;b@x"]);
+        let given = || MailParameters { size: Some(7), ..MailParameters::default() };
+        let mut known = given();
+        change_sender_parameters(&mut known, &words("SIZE=1 ENVID=e RET=HDRS RET=NONE"));
+        let envelope_id = Some("e".to_owned());
+        assert_eq!(
+            known,
+            MailParameters { return_headers_only: Some(true), envelope_id, ..given() }
+        );
+    }
+}

@@ -1,0 +1,219 @@
+//! MAIL and RCPT.
+
+use ppsw_base::{Recipient, SenderKind};
+use ppsw_mail::smtp::{
+    address::Path,
+    command::{CommandError, MailParameters, RcptParameters},
+    reply::{self, Reply},
+};
+
+use super::{
+    Dialogue, Driver, Groups, MailTransaction, Refusal, SESSION_MESSAGES_MAX, dialogue::closing,
+};
+use crate::{AddressPlace, Extension, Service, Settings, Stage, Transaction, Verdict};
+
+/// Recipients of one message: RFC 5321 §4.5.3.1.8 requires at least 100, and one log entry must
+/// hold them all.
+pub const RECIPIENTS_MAX: usize = 1_000;
+
+impl MailTransaction {
+    /// Decides about MAIL. `in_transaction`: the driver has one already.
+    pub async fn begin(
+        driver: &mut impl Driver,
+        in_transaction: bool,
+        sender: Path,
+        parameters: MailParameters,
+    ) -> Result<(Box<Self>, Reply), Refusal> {
+        if driver.dialogue().connection.helo.is_none() {
+            return Err(Refusal::out_of_sequence("Say HELO or EHLO first"));
+        }
+        if in_transaction {
+            return Err(Refusal::out_of_sequence("Sender already given"));
+        }
+        Dialogue::look_up_ends(driver);
+        if driver.dialogue().messages >= SESSION_MESSAGES_MAX {
+            return Err(Refusal::Policy(closing("Too many messages in one session")));
+        }
+        if !are_offered(driver, &parameters) {
+            return Err(Refusal::Protocol(CommandError::UnknownParameter("MAIL").reply()));
+        }
+        let sender = mailbox(sender, parameters.smtputf8)?.unwrap_or_default();
+        let mut mail = Box::new(Self::new(sender, parameters));
+        if let Err(reply) = mail.check_sender(driver).await {
+            driver.rejected(Stage::Mail, Some(&mail.facts.sender), None, &reply);
+            return Err(Refusal::Policy(reply));
+        }
+        driver.dialogue().note_progress();
+        Ok((mail, Reply::new(250, reply::SENDER_OK, "Sender OK")))
+    }
+
+    fn new(sender: String, parameters: MailParameters) -> Self {
+        Self {
+            facts: Transaction {
+                sender,
+                sender_was_bare: parameters.was_bare,
+                size_declared: parameters.size,
+                ..Transaction::default()
+            },
+            parameters,
+            recipients: Vec::new(),
+            groups: Groups::default(),
+            kind: SenderKind::Stranger,
+            rewritten: Vec::new(),
+            bad_mail: None,
+            filtered: false,
+            refused: false,
+            discard: false,
+            submission: None,
+        }
+    }
+
+    /// Returns the reply to a recipient or to content outside a transaction.
+    pub fn missing() -> Reply {
+        Reply::new(503, reply::BAD_COMMAND, "Sender must come first")
+    }
+
+    async fn check_sender(&mut self, driver: &mut impl Driver) -> Result<(), Reply> {
+        let limit = driver.dialogue().personality.size_limit;
+        if self.parameters.size.is_some_and(|size| size > limit) {
+            let text = format!("Message is larger than {limit} bytes");
+            return Err(Reply::new(552, reply::TOO_BIG, text));
+        }
+        driver.admit(&self.facts)?;
+        let decision = driver.check(Stage::Mail, &self.facts).await;
+        if let Some(reply) = driver.review(self, None, decision.refusal(550, 451)).await {
+            return Err(reply);
+        }
+        self.discard = decision.verdict == Verdict::Discard;
+        self.submission = decision.submission;
+        Ok(())
+    }
+
+    /// Decides about RCPT, and keeps the recipient if it is accepted.
+    pub async fn add_recipient(
+        &mut self,
+        driver: &mut impl Driver,
+        path: Path,
+        parameters: RcptParameters,
+    ) -> Result<Reply, Refusal> {
+        let dialogue = driver.dialogue();
+        dialogue.note_progress();
+        let dsn = parameters.notify.is_some() || parameters.original.is_some();
+        if dsn && (!dialogue.connection.is_esmtp || dialogue.hides(Extension::Dsn)) {
+            return Err(Refusal::Protocol(CommandError::UnknownParameter("RCPT").reply()));
+        }
+        let address = mailbox(path, self.parameters.smtputf8)?
+            .unwrap_or_else(|| format!("postmaster@{}", driver.policy().options().qualify_domain));
+        if self.facts.recipients_accepted >= RECIPIENTS_MAX {
+            return Err(postponed("Too many recipients; send the others in another transaction"));
+        }
+        self.facts.recipient = Some(address.clone());
+        self.facts.recipient_was_bare = parameters.was_bare;
+        let decision = driver.check(Stage::Rcpt, &self.facts).await;
+        let checked = self.facts.recipient.take();
+        let refusal = decision.refusal(550, 451);
+        if refusal.is_none() && decision.submission.is_some() {
+            self.submission = decision.submission;
+        }
+        if decision.verdict == Verdict::Discard {
+            self.groups.add_discarded();
+        } else {
+            if refusal.is_none() {
+                self.check_fit(driver, &address, &decision.settings)?;
+            }
+            let recipient = Recipient {
+                address,
+                notify: parameters.notify.unwrap_or_default(),
+                original: parameters.original.unwrap_or_default(),
+            };
+            // The driver comes last, because milters cannot be told that a recipient does not
+            // count.
+            if let Some(reply) = driver.review(self, Some(&recipient), refusal).await {
+                self.refused = true;
+                driver.dialogue().refused_recipients += 1;
+                driver.rejected(Stage::Rcpt, Some(&self.facts.sender), checked.as_deref(), &reply);
+                return Err(Refusal::Policy(reply));
+            }
+            self.groups.add(decision.settings);
+            self.recipients.push(recipient);
+        }
+        self.facts.recipients_accepted += 1;
+        self.facts.last_recipient = checked;
+        Ok(Reply::new(250, reply::RECIPIENT_OK, "Recipient OK"))
+    }
+
+    /// Checks that a recipient can share the transaction with the earlier ones.
+    fn check_fit(
+        &self,
+        driver: &mut impl Driver,
+        address: &str,
+        settings: &Settings,
+    ) -> Result<(), Refusal> {
+        let Some(first) = self.recipients.first() else { return Ok(()) };
+        let policy = driver.policy();
+        let dialogue = driver.dialogue();
+        let is_srs = |address: &str| {
+            let rewriting = policy.rewrite(address, AddressPlace::EnvelopeRecipient);
+            rewriting.is_some_and(|rewriting| rewriting.reverses_srs)
+        };
+        if self.has_unproven_sender(dialogue) && is_srs(&first.address) != is_srs(address) {
+            return Err(postponed("Mail to SRS addresses needs a transaction of its own"));
+        }
+        // Mail programs show 452 as an error.
+        let submits = self.submission.is_some() || dialogue.connection.service != Service::Smtp;
+        if !self.groups.has_room(settings, self.parameters.prdr || submits) {
+            let text = "Recipient has different filter settings; send to it in another transaction";
+            return Err(postponed(text));
+        }
+        Ok(())
+    }
+
+    /// Whether mail to an SRS address must leave without its sender.
+    pub fn has_unproven_sender(&self, dialogue: &Dialogue) -> bool {
+        !self.facts.sender.is_empty() && dialogue.connection.authenticated.is_none()
+    }
+
+    /// Whether the message would be accepted, but delivered to nobody.
+    pub fn is_discarded(&self) -> bool {
+        self.discard || self.recipients.is_empty()
+    }
+}
+
+/// Asks the client to send to a recipient in another transaction (RFC 5321 §4.5.3.1.10).
+fn postponed(text: &'static str) -> Refusal {
+    Refusal::Policy(Reply::new(452, reply::TOO_MANY_RECIPIENTS, text))
+}
+
+/// Whether all parameters belong to extensions that were offered.
+fn are_offered(driver: &mut impl Driver, parameters: &MailParameters) -> bool {
+    if parameters.requires_tls && !driver.supports_requiretls() {
+        return false;
+    }
+    let policy = driver.policy();
+    let dialogue = &*driver.dialogue();
+    let is_esmtp = dialogue.connection.is_esmtp;
+    let offers = |extension| is_esmtp && !dialogue.hides(extension);
+    // AUTH is offered over TLS, and to clients that may name their users.
+    let offers_auth = || {
+        !dialogue.hides(Extension::Auth)
+            && (dialogue.connection.tls.is_some() || dialogue.is_trusted(&policy))
+    };
+    let dsn = parameters.return_headers_only.is_some() || parameters.envelope_id.is_some();
+    (parameters.size.is_none() || offers(Extension::Size))
+        && (parameters.eight_bit.is_none() || offers(Extension::EightBitMime))
+        && (!parameters.smtputf8 || offers(Extension::SmtpUtf8))
+        && (!dsn || offers(Extension::Dsn))
+        && (!parameters.prdr || (is_esmtp && dialogue.offers_prdr(&policy)))
+        && (!parameters.requires_tls || dialogue.offers_requiretls())
+        && (parameters.auth.is_none() || offers_auth())
+}
+
+/// Returns the address in a path. Without SMTPUTF8, it must be ASCII (RFC 6531 §3.5).
+fn mailbox(path: Path, smtputf8: bool) -> Result<Option<String>, Refusal> {
+    let Path::Mailbox(address) = path else { return Ok(None) };
+    if !smtputf8 && !address.is_ascii() {
+        let text = "Address is not ASCII: MAIL needs the SMTPUTF8 parameter";
+        return Err(Refusal::Protocol(Reply::new(553, reply::NEEDS_SMTPUTF8, text)));
+    }
+    Ok(Some(address))
+}

@@ -1,0 +1,117 @@
+//! The envelope of a message.
+
+use bytes::Bytes;
+
+use crate::{Provenance, UnixMs};
+
+/// Origin of a message, for `Received`, logs and policy at delivery.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Origin {
+    /// Client address and port; empty for messages created here (bounces).
+    pub client: String,
+    /// Verified reverse name, empty if none.
+    pub client_name: String,
+    pub helo: String,
+    /// Server address and port that the client connected to.
+    pub server: String,
+    /// Personality: `mx`, `smart`, `submit`, `local`.
+    pub personality: String,
+    /// `SMTP`, `ESMTP`, `ESMTPS`, `ESMTPA`, `ESMTPSA`, `UTF8SMTP…` (RFC 3848, RFC 6531).
+    pub protocol: String,
+    /// Authenticated user, empty if none.
+    pub authenticated: String,
+    /// `AUTH=` of MAIL (RFC 4954), empty if none.
+    pub auth_sender: String,
+    /// TLS version and cipher, empty without TLS.
+    pub tls: String,
+}
+
+/// Data that the SMTP server knows when it accepts a message.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Envelope {
+    /// Reverse-path without brackets; empty for a bounce.
+    pub sender: String,
+    /// Forward-paths, in the order given, with their DSN parameters.
+    pub recipients: Vec<Recipient>,
+    pub origin: Origin,
+    pub received: UnixMs,
+    /// Header fields (whole lines with CRLF) added before the received content: `Received` and
+    /// corrections.
+    pub prepend: Bytes,
+    /// `BODY=8BITMIME` was given, or the content is 8-bit.
+    pub eight_bit: bool,
+    /// `SMTPUTF8` was given.
+    pub smtputf8: bool,
+    /// NUL bytes in the content.
+    pub nul_count: u64,
+    /// `RET=` of MAIL: true for HDRS.
+    pub return_headers_only: bool,
+    /// `ENVID=` of MAIL, as given (xtext).
+    pub envelope_id: String,
+    /// `Message-ID` field's value for the log, cut at 256 bytes; empty if none.
+    pub message_id_field: String,
+    /// Number of `Received` fields in the message.
+    pub received_count: u32,
+    /// The message is held until an operator releases it, or filters have checked it.
+    pub quarantine: Option<Quarantine>,
+    pub tls: TlsDemand,
+    /// `None` if a node of version 0.2.0 or older has accepted or rewritten the message.
+    pub provenance: Option<Provenance>,
+}
+
+/// Demand of the sender for TLS on the way to the recipients (RFC 8689).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum TlsDemand {
+    /// Follow the recipients' domains.
+    #[default]
+    Published,
+    /// Verified TLS everywhere (`REQUIRETLS` of MAIL).
+    Required,
+    /// Delivery, even if TLS fails (the field `TLS-Required: No`).
+    Optional,
+}
+
+/// Why a message is held.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Quarantine {
+    pub reason: String,
+    /// Spam score in hundredths of a point.
+    pub score: Option<i32>,
+    /// Filters that check the message later. If they find nothing, it is released.
+    pub unchecked: Vec<String>,
+    /// It is held for nothing but its spam score, so each recipient may release it.
+    pub is_spam: bool,
+}
+
+/// One forward-path of an envelope.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Recipient {
+    pub address: String,
+    /// `NOTIFY=` as given (`NEVER`, `SUCCESS,FAILURE`), empty if absent.
+    pub notify: String,
+    /// `ORCPT=` as given, empty if absent.
+    pub original: String,
+}
+
+/// One expansion of a recipient into others.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Expansion {
+    /// Index into `QueuedMessage::recipients`.
+    pub recipient: u32,
+    /// The address that was expanded. The recipient is this address or led to it.
+    pub address: String,
+    /// Addresses between the recipient and the expanded address, recipient first. Empty if the
+    /// recipient itself was expanded.
+    pub parents: Vec<String>,
+    /// Sender for the new recipients. `None`: the sender of the message.
+    pub errors_to: Option<String>,
+}
+
+impl Expansion {
+    /// Text in [`Attempt::done`] for a recorded expansion. It is never an address, because these
+    /// contain no spaces outside quotes.
+    #[must_use]
+    pub fn key(address: &str) -> String {
+        format!("{address} expanded")
+    }
+}

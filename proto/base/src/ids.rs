@@ -1,0 +1,110 @@
+//! The ids of nodes, partitions and messages.
+
+use std::{fmt, str::FromStr};
+
+/// A node's number. The control group assigns it, and never reuses it.
+pub type NodeId = u64;
+
+/// A partition's number: that of its home node. Group 0 is the control group.
+pub type PartitionId = u32;
+
+/// The highest node number that fits the two base 62 digits of a message id.
+pub const NODE_IN_ID_MAX: u64 = 62 * 62 - 1;
+
+/// Id of a message: `tttttt-nnnnnn-pp` for second, counter and node, in base 62. Unique in the
+/// cluster and never reused.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct MessageId {
+    /// Seconds since 1970.
+    pub second: u64,
+    /// Below 62^6.
+    pub counter: u64,
+    /// The node that accepted it; below 62^2.
+    pub node: u16,
+}
+
+impl MessageId {
+    /// Whether the numbers fit into the digits of the text form. Entries with other ids are
+    /// refused.
+    #[must_use]
+    pub fn is_writable(&self) -> bool {
+        let six_digits = 62_u64.pow(6);
+        self.second < six_digits
+            && self.counter < six_digits
+            && u64::from(self.node) <= NODE_IN_ID_MAX
+    }
+}
+
+impl fmt::Display for MessageId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut text = *b"000000-000000-00";
+        base62(self.second, &mut text[..6]);
+        base62(self.counter, &mut text[7..13]);
+        base62(u64::from(self.node), &mut text[14..]);
+        // The text contains only digits, letters and hyphens.
+        f.write_str(str::from_utf8(&text).unwrap_or_default())
+    }
+}
+
+impl fmt::Debug for MessageId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+/// The text is not a message id.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0:?} is not a message id; expected the form 1abcDE-000001-02")]
+pub struct BadMessageId(String);
+
+impl FromStr for MessageId {
+    type Err = BadMessageId;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let bad = || BadMessageId(text.chars().take(40).collect());
+        let mut parts = text.split('-');
+        let mut part = |digits: usize| {
+            parts.next().filter(|p| p.len() == digits).and_then(from_base62).ok_or_else(bad)
+        };
+        let second = part(6)?;
+        let counter = part(6)?;
+        let node = part(2)?;
+        if parts.next().is_some() {
+            return Err(bad());
+        }
+        Ok(Self { second, counter, node: u16::try_from(node).map_err(|_| bad())? })
+    }
+}
+
+const DIGITS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
+
+/// Fills `out` with the last digits of `value`.
+fn base62(mut value: u64, out: &mut [u8]) {
+    for slot in out.iter_mut().rev() {
+        // Below 62, so the cast is exact.
+        *slot = DIGITS[(value % 62) as usize];
+        value /= 62;
+    }
+}
+
+fn from_base62(text: &str) -> Option<u64> {
+    text.bytes().try_fold(0_u64, |value, byte| {
+        let digit = DIGITS.iter().position(|d| *d == byte)?;
+        value.checked_mul(62)?.checked_add(digit as u64)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn id_survives_its_text_form_and_sorts_by_time() {
+        let early = MessageId { second: 1_700_000_000, counter: 61, node: 2 };
+        let late = MessageId { second: 1_700_000_000, counter: 62, node: 1 };
+        assert_eq!(early.to_string().parse(), Ok(early));
+        assert!(early < late && early.to_string() < late.to_string());
+        assert!("1abcDE-00000-02".parse::<MessageId>().is_err());
+        assert!("1abcDE-000001-02-".parse::<MessageId>().is_err());
+    }
+}

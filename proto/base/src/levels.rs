@@ -1,0 +1,65 @@
+//! The feature levels. Older nodes do not know the commands, fields and requests of a level, so
+//! these are used only once every member of the cluster supports it.
+
+/// The highest level that this program supports.
+pub const FEATURE_LEVEL: u32 = 7;
+
+/// Imports of messages into partitions.
+pub const IMPORT_LEVEL: u32 = 1;
+/// The commands that record and revoke credentials.
+pub const CREDENTIAL_LEVEL: u32 = 1;
+/// The host names of members.
+pub const NAMES_LEVEL: u32 = 1;
+/// Rate limits that the nodes share.
+pub const RATES_LEVEL: u32 = 1;
+/// Locked users.
+pub const LOCKS_LEVEL: u32 = 1;
+/// The conditions of queue filters that nodes of level 0 would ignore.
+pub const QUEUE_FILTER_LEVEL: u32 = 1;
+
+/// Messages that the policy holds from their acceptance on.
+pub const HOLD_LEVEL: u32 = 2;
+
+/// The exchange of soft state between nodes.
+pub const BROADCAST_LEVEL: u32 = 3;
+
+/// Messages whose sender requires TLS.
+pub const TLS_DEMAND_LEVEL: u32 = 4;
+/// DKIM keys, and the secrets that mark return paths.
+pub const SECRETS_LEVEL: u32 = 4;
+
+/// The user tables that the pages for managers write.
+pub const PAGES_LEVEL: u32 = 5;
+
+/// The records of users, and the search of the mail log for the web pages.
+pub const ACCOUNTS_LEVEL: u32 = 6;
+/// The commands that record and restore backups.
+pub const BACKUP_LEVEL: u32 = 6;
+/// The table `lists/NAME/bans`.
+pub const BANS_LEVEL: u32 = 6;
+/// The command that changes certificates.
+pub const CERTIFICATE_LEVEL: u32 = 6;
+/// Queue entries that create a message of any size from another one, exactly once, and
+/// `OperatePage::searched`.
+pub const DERIVE_LEVEL: u32 = 6;
+/// SRS addresses with an escaped local part.
+pub const ESCAPING_LEVEL: u32 = 6;
+/// The commands that claim and release grants.
+pub const GRANT_LEVEL: u32 = 6;
+/// The journal of edits, the listing of changed tables, and ended logins.
+pub const JOURNAL_LEVEL: u32 = 6;
+/// Pattern tables.
+pub const PATTERNS_LEVEL: u32 = 6;
+/// Soft bounce, dry runs with a directory that was not pushed, and the search for rejected mail.
+pub const REHEARSAL_LEVEL: u32 = 6;
+/// The sites of members, and witnesses.
+pub const SITE_LEVEL: u32 = 6;
+/// Short reply addresses and summaries of mailing lists.
+pub const SUMMARY_LEVEL: u32 = 6;
+
+/// The grace period after a push.
+pub const GRACE_LEVEL: u32 = 7;
+/// Nodes compare their checks, and resolve names and connect for each other.
+pub const HEALING_LEVEL: u32 = 7;
+/// The probes of voters, and the rebuilding of partitions.
+pub const REBUILD_LEVEL: u32 = 7;

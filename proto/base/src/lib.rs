@@ -1,0 +1,21 @@
+//! The plain types and helpers that the other crates share.
+//!
+//! A change here rebuilds everything, so this crate holds only what several others need.
+
+mod clock;
+mod envelope;
+mod glob;
+mod ids;
+pub mod levels;
+mod provenance;
+mod review;
+mod sync;
+pub mod units;
+
+pub use clock::{Clock, SystemClock, UnixMs};
+pub use envelope::{Envelope, Expansion, Origin, Quarantine, Recipient, TlsDemand};
+pub use glob::Glob;
+pub use ids::{MessageId, NODE_IN_ID_MAX, NodeId, PartitionId};
+pub use provenance::{AuthResult, Authentication, FilterVerdict, Provenance, SenderKind};
+pub use review::Review;
+pub use sync::{MutexExt, RwLockExt};

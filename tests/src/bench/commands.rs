@@ -1,0 +1,55 @@
+//! The subcommands of `bench`, which do something other than comparing servers.
+
+mod bare;
+mod dead_domains;
+mod failover;
+mod handover;
+mod large;
+
+use clap::Parser;
+
+#[derive(Parser)]
+#[command(rename_all = "snake_case")]
+pub enum Command {
+    /// Measures how soon other nodes take over from a killed one
+    Failover {
+        #[arg(default_value_t = 10)]
+        kills: usize,
+    },
+    /// Measures how long a drain takes with a long queue
+    Handover {
+        #[arg(default_value_t = 100_000)]
+        messages: usize,
+        #[arg(default_value_t = 10)]
+        drains: usize,
+    },
+    /// Measures how much dead domains slow down the others
+    DeadDomains {
+        #[arg(default_value_t = 100_000)]
+        messages: usize,
+        #[arg(default_value_t = 3)]
+        runs: usize,
+    },
+    /// Measures the control plane of large clusters
+    Large(large::Arguments),
+    /// Runs a node of `--peers bare`, which only stores mail on the disks of a majority
+    Bare(bare::Arguments),
+}
+
+impl Command {
+    pub fn run(self) {
+        match self {
+            Self::Failover { kills } => failover::main(kills),
+            Self::Handover { messages, drains } => handover::main(messages, drains),
+            Self::DeadDomains { messages, runs } => dead_domains::main(messages, runs),
+            Self::Large(arguments) => large::main(arguments),
+            Self::Bare(arguments) => bare::main(arguments),
+        }
+    }
+
+    /// Runs the subcommand `name` with the arguments of this process.
+    pub fn run_as(name: &str) {
+        let words = ["bench".into(), name.into()].into_iter();
+        Self::parse_from(words.chain(std::env::args_os().skip(1))).run();
+    }
+}
