@@ -114,6 +114,9 @@ pub(crate) struct Replay {
     /// Server address for all sessions [default: the one in the log, or else each one of the policy].
     #[arg(long, value_name = "IP")]
     pub(crate) server: Option<IpAddr>,
+    /// Read only the lines of this instance of Postfix, such as `postfix-out`. Can be repeated.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) instance: Vec<String>,
     /// Look up MX records with this machine's resolver, and compare them with the hosts in the log.
     #[arg(long)]
     pub(crate) check_mx: bool,

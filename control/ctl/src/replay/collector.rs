@@ -36,6 +36,10 @@ pub(super) struct Tally {
     pub(super) incomplete: u64,
     pub(super) unreadable: u64,
     pub(super) first_unreadable: Option<Place>,
+    /// Deliveries of all messages, including those that cannot be replayed.
+    pub(super) deliveries: usize,
+    /// The instances of Postfix whose lines were read.
+    pub(super) instances: BTreeSet<String>,
 }
 
 /// A message whose lines are being read.
@@ -51,6 +55,10 @@ pub(super) struct Open {
     pub(super) unseen: Option<Fact>,
     /// Some of its final addresses cannot be known.
     pub(super) has_gaps: bool,
+    /// For a copy that a local alias has caused: the key of the original, and its recipient.
+    original: Option<(String, String)>,
+    /// The keys of such copies that are still open. A copy of a copy counts for the original.
+    copies: BTreeSet<String>,
     place: Place,
     number: u64,
     lines: u64,
@@ -71,6 +79,20 @@ impl Open {
                 self.given_recipients.insert(new.to_owned(), first);
             }
             _ => {}
+        }
+    }
+
+    /// Takes over the deliveries of a forwarded copy.
+    fn absorb(&mut self, copy: Self) {
+        let (_, recipient) = copy.original.unwrap_or_default();
+        self.lines += copy.lines;
+        self.bytes += copy.bytes;
+        self.has_gaps |= copy.has_gaps;
+        if !copy.accepted.is_complete {
+            self.add(&recipient, None, End::Local);
+        }
+        for ((_, address), end) in copy.accepted.deliveries {
+            self.add(&recipient, address.as_deref(), end);
         }
     }
 
@@ -162,35 +184,87 @@ impl<'a> Collector<'a> {
             Box::new(Open { place: self.place, number: self.count, ..Open::default() })
         });
         let bytes = self.line_bytes + if open.lines == 0 { MESSAGE_BYTES } else { DELIVERY_BYTES };
-        (open.lines, open.bytes, self.bytes) =
-            (open.lines + 1, open.bytes + bytes, self.bytes + bytes);
+        open.lines += 1;
+        open.bytes += bytes;
+        self.bytes += bytes;
         open
     }
 
     /// Like [`Self::message`], for the line that names the client. Servers reuse their ids.
     pub(super) fn arrival(&mut self, key: &str, envelope: Envelope, unknown: Facts) -> &mut Open {
-        let is_taken =
-            |open: &Open| open.envelope.is_some() || !open.accepted.deliveries.is_empty();
+        let is_taken = |open: &Open| {
+            open.envelope.is_some()
+                || open.original.is_some()
+                || !open.copies.is_empty()
+                || !open.accepted.deliveries.is_empty()
+        };
         if self.open.get(key).is_some_and(|open| is_taken(open)) {
             self.close(key);
         }
         let open = self.message(key);
-        (open.envelope, open.unknown) = (Some(envelope), unknown);
+        open.envelope = Some(envelope);
+        open.unknown = unknown;
         open
     }
 
     /// Counts the line that says that a message has left the queue.
     pub(super) fn complete(&mut self, key: &str) {
-        self.message(key).accepted.is_complete = true;
-        self.close(key);
+        let open = self.message(key);
+        open.accepted.is_complete = true;
+        if open.copies.is_empty() {
+            self.close(key);
+        }
+    }
+
+    /// Counts the line that says that the mail for a recipient continues as the message `copy`.
+    pub(super) fn forwarded(&mut self, key: &str, recipient: &str, copy: &str) {
+        let open = self.message(copy);
+        let is_new = open.envelope.is_none() && open.original.is_none() && open.copies.is_empty();
+        let Some(open) = self.open.get_mut(key) else { return };
+        if !is_new || key == copy {
+            return open.add(recipient, None, End::Local);
+        }
+        let link = open.original.clone().unwrap_or_else(|| (key.to_owned(), recipient.to_owned()));
+        if let Some(original) = self.open.get_mut(&link.0) {
+            original.copies.insert(copy.to_owned());
+        }
+        if let Some(copy) = self.open.get_mut(copy) {
+            copy.original = Some(link);
+        }
+    }
+
+    fn remove(&mut self, key: &str) -> Option<Box<Open>> {
+        let open = self.open.remove(key)?;
+        self.by_age.remove(&open.number);
+        self.bytes -= open.bytes;
+        Some(open)
     }
 
     /// Passes a message on as far as it is known.
     pub(super) fn close(&mut self, key: &str) {
-        let Some(open) = self.open.remove(key) else { return };
-        self.by_age.remove(&open.number);
-        self.bytes -= open.bytes;
-        let Open { envelope, unknown, mut accepted, place, lines, unseen, .. } = *open;
+        let Some(mut open) = self.remove(key) else { return };
+        if let Some((original_key, _)) = open.original.clone()
+            && let Some(original) = self.open.get_mut(&original_key)
+        {
+            self.bytes += open.bytes;
+            original.absorb(*open);
+            original.copies.remove(key);
+            if original.accepted.is_complete && original.copies.is_empty() {
+                self.close(&original_key);
+            }
+            return;
+        }
+        for key in std::mem::take(&mut open.copies) {
+            if let Some(copy) = self.remove(&key) {
+                open.absorb(*copy);
+            }
+        }
+        self.pass_on(*open);
+    }
+
+    fn pass_on(&mut self, open: Open) {
+        self.tally.deliveries += open.accepted.deliveries.len();
+        let Open { envelope, unknown, mut accepted, place, lines, unseen, .. } = open;
         let mut envelope = match (envelope, unseen) {
             (Some(_), Some(fact)) => {
                 self.tally.used += lines;

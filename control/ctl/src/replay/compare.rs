@@ -1,6 +1,9 @@
 //! Compares what became of an accepted message with what a policy would do.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+};
 
 use ppsw_mail::AddrSpec;
 use ppsw_policy::{
@@ -71,6 +74,7 @@ pub(super) struct ByMx {
     pub(super) domain: String,
     /// The host in the log.
     pub(super) host: String,
+    pub(super) host_address: Option<IpAddr>,
     pub(super) recipient: String,
 }
 
@@ -129,7 +133,7 @@ pub(super) fn compare(envelope: &Envelope, logged: &Accepted, outcome: &Outcome)
         let ends = ends.get(&key(address)).map_or(&[][..], Vec::as_slice);
         let mut by_mx = Vec::new();
         let Some((kind, cause)) = sides.difference(recipient, ends, &mut by_mx) else {
-            let of = |(domain, host)| ByMx { domain, host, recipient: address.clone() };
+            let of = |used| ByMx { recipient: address.clone(), ..used };
             comparison.by_mx.extend(by_mx.into_iter().map(of));
             continue;
         };
@@ -154,7 +158,7 @@ impl Sides<'_> {
         &self,
         recipient: &Recipient,
         ends: &[(Option<&str>, &End)],
-        by_mx: &mut Vec<(String, String)>,
+        by_mx: &mut Vec<ByMx>,
     ) -> Option<Difference> {
         let by_rule = |kind| Some((kind, Some(recipient.cause())));
         let own = || recipient.targets().iter().filter(|target| target.copy.is_none());
@@ -223,11 +227,7 @@ fn is_lost(end: &End) -> bool {
 }
 
 /// Compares both ends of one final address.
-fn end_difference(
-    end: &End,
-    target: &Target,
-    by_mx: &mut Vec<(String, String)>,
-) -> Option<Difference> {
+fn end_difference(end: &End, target: &Target, by_mx: &mut Vec<ByMx>) -> Option<Difference> {
     let to = match (&target.result, end) {
         (_, End::Discarded | End::Local) if is_discarded(target) => return None,
         _ if is_discarded(target) => return Some((Kind::Discarded, None)),
@@ -248,7 +248,12 @@ fn end_difference(
             };
             on_port().any(is_it)
                 || on_port().find_map(assumed_mx).is_some_and(|domain| {
-                    by_mx.push((domain.to_owned(), name.clone()));
+                    by_mx.push(ByMx {
+                        domain: domain.to_owned(),
+                        host: name.clone(),
+                        host_address: *address,
+                        recipient: target.address.clone(),
+                    });
                     true
                 })
         }

@@ -38,6 +38,8 @@ const PATHS: [Fact; 4] = [Fact::User, Fact::Tls, Fact::Helo, Fact::ClientName];
 #[derive(Debug, Default)]
 pub(super) struct Judgement {
     pub(super) recipients: usize,
+    /// The logged deliveries that were compared.
+    pub(super) deliveries: usize,
     /// The envelope, in words. Only set if the report may need it.
     pub(super) origin: String,
     pub(super) comparison: Comparison,
@@ -65,7 +67,10 @@ pub(super) async fn judge(simulator: &Simulator, record: Record) -> Judgement {
         Err(refused) => of_refusal(simulator, &mut envelope, unknown, refused).await,
     };
     let origin = if comparison.is_empty() { String::new() } else { origin(&envelope) };
-    Judgement { recipients: envelope.recipients.len(), origin, comparison, depends_on }
+    let logged = result.iter().flat_map(|accepted| accepted.deliveries.keys());
+    let deliveries =
+        logged.filter(|(_, address)| address.is_some() && depends_on.is_none()).count();
+    Judgement { recipients: envelope.recipients.len(), deliveries, origin, comparison, depends_on }
 }
 
 async fn of_message(

@@ -9,6 +9,7 @@ mod compare;
 mod events;
 mod exim;
 mod files;
+mod journal;
 mod judge;
 mod line;
 mod mx;
@@ -43,12 +44,12 @@ const BATCH: usize = 64;
 
 /// Exit code 1 if anything would change.
 pub(crate) async fn replay(options: &Replay, as_json: bool) -> Result<ExitCode, Failure> {
-    let (configuration, zone) =
-        (offline::configuration(&options.dir)?, offline::zone(&options.dir)?);
+    let configuration = offline::configuration(&options.dir)?;
+    let zone = offline::zone(&options.dir)?;
     let logs = files::oldest_first(&options.logs);
     let report = Report::new(&logs, options.examples.into());
     let mut report = evaluate(&configuration, &zone, report, |each| {
-        let mut parser = Parser::new(Collector::new(options.server, each));
+        let mut parser = Parser::new(Collector::new(options.server, each), &options.instance);
         for (number, path) in logs.iter().enumerate() {
             files::read(path, |line, text| parser.line((number, line), text)).map_err(|error| {
                 Failure::Usage(format!("cannot read {}: {error}", path.display()))
@@ -64,6 +65,8 @@ pub(crate) async fn replay(options: &Replay, as_json: bool) -> Result<ExitCode, 
     }
     if options.check_mx {
         mx::check(&mut report).await?;
+    } else {
+        mx::check_offline(&mut report, &Simulator::new(configuration, zone)).await;
     }
     if as_json {
         say!("{}", report.to_json());

@@ -1,9 +1,14 @@
-//! `--check-mx`: compares the hosts in the logs with the MX records by which a policy would route.
+//! Compares the hosts in the logs with the MX records by which a policy would route.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::{IpAddr, Ipv4Addr},
+};
 
 use futures::{StreamExt as _, stream};
 use hickory_resolver::{Resolver, proto::rr::RData};
+use ppsw_mail::AddrSpec;
+use ppsw_policy::offline::{Client, Envelope, Simulator};
 
 use super::{
     compare::{Change, Kind},
@@ -14,6 +19,48 @@ use crate::Failure;
 /// Lookups at the same time.
 const LOOKUPS_MAX: usize = 32;
 
+/// A simulated client from the Internet.
+const STRANGER: IpAddr = IpAddr::V4(Ipv4Addr::new(9, 9, 9, 9));
+
+/// Reports the hosts that MX records are unlikely to name, without asking the DNS.
+pub(super) async fn check_offline(report: &mut Report, simulator: &Simulator) {
+    for ((domain, host), used) in std::mem::take(&mut report.by_mx) {
+        let is_private = used.host_address.is_some_and(|address| match address {
+            IpAddr::V4(address) => address.is_private(),
+            IpAddr::V6(address) => address.is_unique_local(),
+        });
+        let cause = if host.parse::<IpAddr>().is_ok() {
+            format!("the policy uses MX records, and these cannot name the address {host}")
+        } else if is_private && is_inbound(simulator, &domain, &used.recipient).await {
+            format!(
+                "the policy uses the MX records of its own domain instead of the internal host \
+                 {host}; if your DNS names that host, confirm it with --check-mx"
+            )
+        } else {
+            continue;
+        };
+        let change = Change {
+            kind: Kind::NextHop,
+            cause,
+            recipient: used.recipient,
+            was: format!("it went to {host}"),
+            now: format!("it goes to the MX hosts of {domain}"),
+            routed: None,
+        };
+        report.mx_unchecked -= used.count;
+        report.add_change(used.place, &used.origin, &change, used.count);
+    }
+}
+
+/// Whether the policy takes mail for a recipient in this domain from anybody.
+async fn is_inbound(simulator: &Simulator, domain: &str, recipient: &str) -> bool {
+    let envelope =
+        Envelope { recipients: vec![recipient.to_owned()], ..Envelope::new(Client::new(STRANGER)) };
+    AddrSpec::new(recipient).domain().eq_ignore_ascii_case(domain)
+        && simulator.refusal(&envelope).await.is_none()
+}
+
+/// Asks this machine's resolver, for `--check-mx`.
 pub(super) async fn check(report: &mut Report) -> Result<(), Failure> {
     let resolver = Resolver::builder_tokio().and_then(|builder| builder.build());
     let resolver = resolver.map_err(|error| {
@@ -46,7 +93,7 @@ pub(super) async fn compare(report: &mut Report, hosts: impl AsyncFn(&str) -> Op
     let found: BTreeMap<&str, Option<Vec<String>>> =
         lookups.buffer_unordered(LOOKUPS_MAX).collect().await;
     report.has_checked_mx = true;
-    for ((domain, host), MxUse { count, place, origin, recipient }) in &pairs {
+    for ((domain, host), MxUse { count, place, origin, recipient, .. }) in &pairs {
         let Some(Some(names)) = found.get(domain.as_str()) else { continue };
         report.mx_unchecked -= count;
         if names.contains(host) {

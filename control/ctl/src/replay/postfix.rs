@@ -99,7 +99,12 @@ impl Postfix {
             _ if text == "removed" => collector.complete(&key()),
             _ if text.starts_with("to=<") => {
                 let (recipient, address, end) = delivery(daemon, text)?;
-                collector.message(&key()).add(recipient, address, end);
+                match forwarded_as(text).filter(|_| daemon == "local") {
+                    Some(copy) => {
+                        collector.forwarded(&key(), recipient, &[line.host, copy].join(" "))
+                    }
+                    None => collector.message(&key()).add(recipient, address, end),
+                }
             }
             _ if text.starts_with("from=<") && daemon.ends_with("qmgr") => {
                 let (sender, rest) = bracketed(text, "from=")?;
@@ -278,7 +283,7 @@ fn delivery<'a>(daemon: &str, text: &'a str) -> Option<(&'a str, Option<&'a str>
         Some((Host { name, address: address @ Some(_), port }, _)) => {
             End::Host { name: name.to_owned(), address, port }
         }
-        // local(8) has expanded an alias or a `.forward` file, and has made a new message of it.
+        // local(8) does not log the addresses to which an alias or a `.forward` file has led.
         _ if daemon == "local" => return Some((recipient, None, End::Local)),
         _ if daemon == "discard" => End::Discarded,
         _ if daemon == "error" && status == "bounced" => End::Unroutable,
@@ -287,6 +292,12 @@ fn delivery<'a>(daemon: &str, text: &'a str) -> Option<(&'a str, Option<&'a str>
         _ => End::Waiting,
     };
     Some((recipient, Some(address), end))
+}
+
+/// Returns the id of the message that local(8) has made for the remote targets of an alias.
+fn forwarded_as(text: &str) -> Option<&str> {
+    let (_, id) = text.strip_suffix(')')?.rsplit_once(", status=sent (forwarded as ")?;
+    is_id(id).then_some(id)
 }
 
 fn client(text: &str) -> Option<(Client, &str)> {

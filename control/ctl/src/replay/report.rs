@@ -1,6 +1,6 @@
 //! Adds up the changes by their causes, and prints them.
 
-use std::{cmp::Reverse, collections::BTreeMap, fmt::Write as _, path::PathBuf};
+use std::{cmp::Reverse, collections::BTreeMap, fmt::Write as _, net::IpAddr, path::PathBuf};
 
 use ppsw_base::units::counted;
 use ppsw_mail::message::clean;
@@ -30,6 +30,7 @@ pub(super) struct Report {
     files: Vec<String>,
     examples_max: usize,
     recipients: usize,
+    deliveries: usize,
     groups: BTreeMap<(Kind, String), Group>,
     not_compared: BTreeMap<Fact, usize>,
     /// By domain and logged host.
@@ -43,6 +44,7 @@ pub(super) struct Report {
 #[derive(Debug)]
 pub(super) struct MxUse {
     pub(super) count: usize,
+    pub(super) host_address: Option<IpAddr>,
     pub(super) place: Place,
     pub(super) origin: String,
     pub(super) recipient: String,
@@ -69,19 +71,21 @@ impl Report {
     }
 
     pub(super) fn add(&mut self, place: Place, judgement: Judgement) {
-        let Judgement { recipients, origin, comparison, depends_on } = judgement;
+        let Judgement { recipients, deliveries, origin, comparison, depends_on } = judgement;
         self.recipients += recipients;
+        self.deliveries += deliveries;
         if let Some(fact) = depends_on {
             *self.not_compared.entry(fact).or_default() += recipients;
         }
         for change in &comparison.changes {
             self.add_change(place, &origin, change, 1);
         }
-        for ByMx { domain, host, recipient } in comparison.by_mx {
+        for ByMx { domain, host, host_address, recipient } in comparison.by_mx {
             self.mx_unchecked += 1;
             let key = (domain, host);
             if self.by_mx.len() < MX_PAIRS_MAX || self.by_mx.contains_key(&key) {
-                let first = || MxUse { count: 0, place, origin: origin.clone(), recipient };
+                let first =
+                    || MxUse { count: 0, host_address, place, origin: origin.clone(), recipient };
                 self.by_mx.entry(key).or_insert_with(first).count += 1;
             }
         }
@@ -138,6 +142,13 @@ impl Report {
             0 => writeln!(text, "No change for {all}."),
             changed => writeln!(text, "Of {all}, {changed} would be treated differently."),
         };
+        let _ = writeln!(
+            text,
+            "Compared {} of {}; {} could not be compared.",
+            self.deliveries,
+            counted(self.tally.deliveries, "delivery"),
+            self.deliveries_not_compared()
+        );
         for (fact, count) in &self.not_compared {
             let _ = writeln!(
                 text,
@@ -154,12 +165,21 @@ impl Report {
             let deliveries = counted(self.mx_unchecked, "delivery");
             let _ = writeln!(text, "Not compared: the hosts of {deliveries} by MX records; {why}.");
         }
+        if self.tally.instances.len() > 1 {
+            let names = Vec::from_iter(self.tally.instances.iter().map(String::as_str)).join(", ");
+            let names = printable(&names);
+            let _ = writeln!(text, "The logs mix the instances {names}; --instance selects one.");
+        }
         text + &self.lines()
+    }
+
+    fn deliveries_not_compared(&self) -> usize {
+        self.tally.deliveries.saturating_sub(self.deliveries)
     }
 
     /// Says how many lines were used, and why the others were not.
     pub(super) fn lines(&self) -> String {
-        let Tally { used, unrelated, incomplete, unreadable, first_unreadable } = self.tally;
+        let Tally { used, unrelated, incomplete, unreadable, first_unreadable, .. } = self.tally;
         let first = first_unreadable.map(|place| format!(" (first: {})", self.shown(place)));
         format!(
             "{}: {used} used, {unrelated} without an envelope, {incomplete} of local or incomplete messages, {unreadable} not understood{}.",
@@ -181,10 +201,11 @@ impl Report {
                 "examples": Value::from_iter(examples),
             })
         });
-        let Tally { used, unrelated, incomplete, unreadable, first_unreadable } = self.tally;
+        let Tally { used, unrelated, incomplete, unreadable, first_unreadable, .. } = self.tally;
         let not_compared = self.not_compared.iter().map(|(fact, count)| (words(*fact).0, *count));
         json!({
             "recipients": self.recipients,
+            "deliveries": { "compared": self.deliveries, "not_compared": self.deliveries_not_compared() },
             "changed": self.changed(),
             "changes": Value::from_iter(changes),
             "not_compared": Value::from_iter(not_compared),

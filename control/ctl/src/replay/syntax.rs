@@ -19,10 +19,7 @@ impl<'a> Syslog<'a> {
         if line.starts_with('<')
             && line.split_once('>').is_some_and(|(_, rest)| rest.starts_with("1 "))
         {
-            // RFC 5424, without structured data.
-            let mut words = line.splitn(8, ' ').skip(2);
-            let (host, program, process) = (words.next()?, words.next()?, words.next()?);
-            return Some(Self { host, program, process, text: words.nth(2)?.trim_start() });
+            return Self::of_rfc_5424(line);
         }
         let (header, text) =
             line.split_once(": ").or_else(|| Some((line.strip_suffix(':')?, "")))?;
@@ -38,6 +35,20 @@ impl<'a> Syslog<'a> {
             .and_then(|rest| rest.split_once("] "))
             .map_or(text, |(_, text)| text);
         is_header.then_some(Self { host, program, process, text })
+    }
+
+    fn of_rfc_5424(line: &'a str) -> Option<Self> {
+        let mut words = line.splitn(7, ' ').skip(2);
+        let host = words.next()?;
+        let program = words.next()?;
+        let process = words.next()?;
+        let rest = words.nth(1)?;
+        // The structured data is `-`, or a row of elements in brackets.
+        let mut text = rest.strip_prefix('-').unwrap_or(rest);
+        while text.starts_with('[') {
+            text = split_unquoted(text, b']').1?;
+        }
+        Some(Self { host, program, process, text: text.trim_start_matches([' ', '\u{feff}']) })
     }
 }
 

@@ -78,8 +78,8 @@ Dec  6 10:00:02 mx exim[9]: 2026-12-06 10:00:02 1vN3kq-00000000001-02ab Complete
 2026-12-06 10:00:04 1vN3kq-000002-02 H=(x) [192.0.2.7] F=<> rejected after DATA: virus
 "#;
 
-/// Replays a log against the policy, in whose files the first text of `mistake` is replaced by the second.
-fn replayed(log: &str, mistake: (&str, &str)) -> Report {
+/// Returns the policy, in whose files the first text of `mistake` is replaced by the second.
+fn policy(mistake: (&str, &str)) -> Arc<Configuration> {
     let files = [
         ("policy.kdl", RULES),
         ("tables/addrparams", "192.0.2.1 name=mx.x.example acl=mx\n"),
@@ -89,10 +89,18 @@ fn replayed(log: &str, mistake: (&str, &str)) -> Report {
     assert!(files.iter().any(|(_, text)| text.contains(mistake.0)), "{mistake:?}");
     let files = files
         .map(|(path, text)| (path.to_owned(), text.replacen(mistake.0, mistake.1, 1).into_bytes()));
-    let configuration = Configuration::from_files(&BTreeMap::from(files)).unwrap();
+    Configuration::from_files(&BTreeMap::from(files)).unwrap()
+}
+
+fn replayed(log: &str, mistake: (&str, &str)) -> Report {
+    replayed_for(&[], log, mistake)
+}
+
+fn replayed_for(instances: &[String], log: &str, mistake: (&str, &str)) -> Report {
+    let configuration = policy(mistake);
     let report =
         evaluate(&configuration, &Arc::default(), Report::new(&["log".into()], 3), |each| {
-            let mut parser = Parser::new(Collector::new(None, each));
+            let mut parser = Parser::new(Collector::new(None, each), instances);
             (1..).zip(log.lines()).for_each(|(number, line)| parser.line((0, number), Some(line)));
             Ok(parser.finish())
         });
@@ -179,4 +187,86 @@ async fn damaged_lines_are_counted() {
         }
     }
     assert!(replayed(&log, NO_MISTAKE).tally.unreadable > 0);
+}
+
+/// A local alias that leads to a remote address and to another local alias.
+const FORWARDED: [(&str, &str); 10] = [
+    ("smtpd", "AAAAA1: client=unknown[10.0.0.7]"),
+    ("qmgr", "AAAAA1: from=<eve@home.example>, size=400, nrcpt=1 (queue active)"),
+    ("local", "AAAAA1: to=<team@x.example>, relay=local, status=sent (forwarded as AAAAA2)"),
+    ("qmgr", "AAAAA1: removed"),
+    ("smtp", "AAAAA2: to=<b@home.example>, relay=mx.home.example[192.0.2.9]:25, status=sent (ok)"),
+    ("smtp", "AAAAA3: to=<a@home.example>, relay=mx.home.example[192.0.2.9]:25, status=sent (ok)"),
+    ("local", "AAAAA2: to=<anna@x.example>, relay=local, status=sent (forwarded as AAAAA3)"),
+    ("qmgr", "AAAAA2: removed"),
+    ("qmgr", "AAAAA3: removed"),
+    ("local", "AAAAA4: to=<root@x.example>, relay=local, status=sent (delivered to mailbox)"),
+];
+
+fn syslog(daemon: &str, text: &str) -> String {
+    format!("Dec  6 10:00:00 mx postfix/{daemon}[7]: {text}")
+}
+
+fn log_of(lines: &[(&str, &str)], form: fn(&str, &str) -> String) -> String {
+    lines.iter().map(|(daemon, text)| form(daemon, text) + "\n").collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn local_aliases_are_followed_in_all_forms_of_the_log() {
+    fn journal(daemon: &str, text: &Value) -> String {
+        json!({ "SYSLOG_IDENTIFIER": format!("postfix/{daemon}"), "MESSAGE": text }).to_string()
+    }
+    let forms: [fn(&str, &str) -> String; 5] = [
+        syslog,
+        |daemon, text| format!("<22>1 - mx postfix/{daemon} 7 - - {text}"),
+        |daemon, text| format!(r#"<22>1 - mx postfix/{daemon} 7 - [a b="c \] d"][e] {text}"#),
+        |daemon, text| journal(daemon, &json!(text)),
+        |daemon, text| journal(daemon, &json!(text.as_bytes())),
+    ];
+    for form in forms {
+        let log = log_of(&FORWARDED, form);
+        let report = replayed(&log, NO_MISTAKE).to_json();
+        assert_eq!(report["changed"], 0, "{report:#}");
+        assert_eq!(report["deliveries"], json!({ "compared": 2, "not_compared": 1 }), "{log}");
+        for wrong in ["c@home.example", "a@home.example, c@home.example"] {
+            assert_eq!(replayed(&log, ("a@home.example", wrong)).changed(), 1, "{wrong}");
+        }
+    }
+    for end in 0..FORWARDED.len() {
+        let log = log_of(&FORWARDED[..end], syslog) + "\n\n";
+        assert_eq!(replayed(&log, NO_MISTAKE).changed(), 0, "{log}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn one_instance_can_be_selected() {
+    let first = log_of(&FORWARDED, syslog);
+    let log = first.replace("postfix/", "postfix-out/").replace("b@home", "c@home") + &first;
+    let both = replayed(&log, NO_MISTAKE);
+    assert_eq!(both.changed(), 1);
+    assert!(both.to_text().contains("instances postfix, postfix-out;"));
+    for (name, changed) in [("postfix", 0), ("postfix-out", 1)] {
+        let report = replayed_for(&[name.to_owned()], &log, NO_MISTAKE).to_json();
+        assert_eq!(report["recipients"], 1);
+        assert_eq!(report["changed"], changed);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn lost_route_is_found_without_the_dns() {
+    let mistake = (r#"require verify="helo""#, r#"accept domains="ours.example""#);
+    let simulator = Simulator::new(policy(mistake), Arc::default());
+    for (domain, relay, changed) in [
+        ("ours.example", "store.ours.example[10.0.0.9]", 1),
+        ("ours.example", "primary.ours.example[192.0.2.9]", 0),
+        ("far.example", "192.0.2.9[192.0.2.9]", 1),
+        ("far.example", "mx.far.example[10.0.0.9]", 0),
+    ] {
+        let sent = format!("AAAAA1: to=<a@{domain}>, relay={relay}:25, status=sent (ok)");
+        let log = log_of(&[FORWARDED[0], FORWARDED[1], ("smtp", &sent)], syslog);
+        let mut report = replayed(&log, mistake);
+        mx::check_offline(&mut report, &simulator).await;
+        assert_eq!(report.changed(), changed, "{relay}");
+        assert_eq!(report.mx_unchecked, 1 - changed);
+    }
 }
