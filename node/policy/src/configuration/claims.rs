@@ -28,6 +28,9 @@ const ENTRIES_MAX: usize = 24;
 /// Examples that are tried from the conditions of rules, for each kind of key.
 const EXAMPLES_MAX: usize = 8;
 
+/// A pattern such as `*.com` opens the relay without matching any reserved domain.
+const PUBLIC_TOP_LEVELS: [&str; 3] = ["com", "net", "org"];
+
 /// The words of a stranger. `None` stands for something that no table lists.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Claim {
@@ -39,7 +42,7 @@ pub(super) struct Claim {
 }
 
 impl Configuration {
-    /// Returns the claims that are worth trying. Their recipients are in the domain `foreign`.
+    /// Returns the claims that are worth trying. Local parts are tried in the domain `foreign`.
     pub(super) fn claims(&self, foreign: &str) -> Vec<Claim> {
         let mut claims = vec![Claim::default()];
         if !self.accepting_keys(Key::Client).is_empty() {
@@ -66,6 +69,10 @@ impl Configuration {
             let recipient = Some(format!("{key}{foreign}"));
             let with = |claim: &Claim| Claim { recipient: recipient.clone(), ..claim.clone() };
             claims.extend(for_strangers.iter().map(with));
+        }
+        for top_level in PUBLIC_TOP_LEVELS {
+            let recipient = Some(format!("victim@ppswitch-relay-test.{top_level}"));
+            claims.push(Claim { recipient, ..Claim::default() });
         }
         claims.remove(0);
         claims

@@ -348,6 +348,8 @@ mod tests {
             (r#"accept service="submissions""#, vec!["mx"]),
             (r#"accept domains="relay-test.example""#, vec!["mx"]),
             (r#"accept domains="ours.example""#, vec![]),
+            (r#"accept domains="*.com""#, vec!["mx"]),
+            (r#"accept domains="*.example.com""#, vec![]),
             (r#"accept authenticated="*""#, vec![]),
             (r#"accept hosts="10.0.0.0/8""#, vec![]),
             ("discard", vec![]),
