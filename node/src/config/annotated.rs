@@ -62,6 +62,13 @@ every = "1h"
 ldif_key = "uid"
 ldif_value = "mailHost"
 
+[[table_source]]
+table = "virtual"
+command = ["/usr/bin/psql", "--dbname=mail", "--command", "COPY aliases (address, target) TO STDOUT"]
+every = "5m"
+entries = ["{1} {2}"]
+key_domains = ["example.org"]
+
 [manage]
 address = "192.0.2.1:443"
 url = "https://mail.example.org"
@@ -112,6 +119,8 @@ struct Section {
     settings: Vec<Setting>,
     /// Further examples of the same section.
     more: Vec<Table>,
+    /// The settings that only further examples have, because they conflict with the first.
+    alternatives: Table,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -193,7 +202,8 @@ impl Section {
         let heading = if self.form == Form::List { "#" } else { "" }.to_owned() + &self.heading();
         let hash = if self.form == Form::RequiredList { "" } else { "#" };
         line(text, &heading);
-        for setting in &self.settings {
+        let is_alternative = |setting: &Setting| self.alternatives.contains_key(setting.name);
+        for setting in self.settings.iter().filter(|setting| !is_alternative(setting)) {
             comment(text, setting.text);
             if self.form == Form::Table && setting.kind == Kind::Optional {
                 text.push_str(OPTIONAL);
@@ -204,6 +214,9 @@ impl Section {
             line(text, &format!("\n{heading}"));
             for setting in &self.settings {
                 if let Some(value) = table.get(setting.name) {
+                    if is_alternative(setting) {
+                        comment(text, setting.text);
+                    }
                     line(text, &format!("{hash}{} = {value}", setting.name));
                 }
             }
@@ -244,7 +257,10 @@ fn all() -> Result<(Vec<Setting>, Vec<Section>), toml::de::Error> {
         let one = example.get(name).and_then(Value::as_table);
         let mut tables: Vec<Table> =
             tables.filter_map(Value::as_table).chain(one).cloned().collect();
-        let first = if tables.is_empty() { Table::new() } else { tables.remove(0) };
+        let mut first = if tables.is_empty() { Table::new() } else { tables.remove(0) };
+        let mut alternatives: Table = tables.iter().flat_map(Table::clone).collect();
+        alternatives.retain(|name, _| !first.contains_key(name));
+        first.extend(alternatives.clone());
         let settings = match name {
             "listener" => settings::<ListenerConfig>(&first, &Table::new()),
             "source" => settings::<SourceConfig>(&first, &Table::new()),
@@ -252,7 +268,7 @@ fn all() -> Result<(Vec<Setting>, Vec<Section>), toml::de::Error> {
             "manage" => settings::<ManageConfig>(&first, &defaults::<ManageConfig>(&first)?),
             _ => settings::<HttpsConfig>(&first, &defaults::<HttpsConfig>(&first)?),
         };
-        sections.push(Section { name, text, form, settings, more: tables });
+        sections.push(Section { name, text, form, settings, more: tables, alternatives });
     }
     Ok((rest, sections))
 }

@@ -25,6 +25,11 @@ pub struct TableSourceConfig {
     pub ldif_key: Option<String>,
     /// LDIF attribute that holds the values. Not needed for lists.
     pub ldif_value: Option<String>,
+    /// Instead of `ldif_key`: templates of a key and a value, which are filled in for each record. `{mail}` is an attribute
+    /// of LDIF, and `{1}` is a column of tab-separated rows.
+    pub entries: Option<Vec<String>>,
+    /// With `entries`: keep only the keys that are addresses in these domains.
+    pub key_domains: Option<Vec<String>>,
 }
 }
 
@@ -40,6 +45,12 @@ impl TableSourceConfig {
         }
         if self.ldif_value.is_some() && self.ldif_key.is_none() {
             return expected("`ldif_key` with `ldif_value`");
+        }
+        if self.entries.is_some() && self.ldif_key.is_some() {
+            return expected("either `entries` or `ldif_key`, not both");
+        }
+        if self.key_domains.is_some() && self.entries.is_none() {
+            return expected("`entries` with `key_domains`");
         }
         Ok(())
     }

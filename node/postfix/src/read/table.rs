@@ -56,13 +56,15 @@ pub(crate) enum NoTable {
     File(#[from] Unreadable),
     #[error("tables of the type {0} have no source file")]
     Type(String),
+    #[error("{0}")]
+    Query(String),
 }
 
 impl NoTable {
     pub(crate) fn advice(&self) -> &'static str {
         match self {
             Self::File(_) => "Copy the source file into the directory, and import again.",
-            Self::Type(_) => {
+            Self::Type(_) | Self::Query(_) => {
                 "Export its entries to a file, name that as texthash:FILE, and import again; \
                  `table_source` can keep it current (docs/guides/ldap.md)."
             }

@@ -1,6 +1,7 @@
 //! Writes a policy that decides as Postfix does. Each file translates one group of parameters.
 
 mod content;
+mod directories;
 mod dns_lists;
 mod leftovers;
 mod lists;

@@ -1,6 +1,7 @@
 //! Translates lookup tables line by line.
 
 use super::{
+    directories,
     output::{TableLines, table_name},
     site::{Role, Site},
 };
@@ -57,6 +58,11 @@ impl Site<'_> {
         let roles = shared.into_iter().filter(|_| role == Role::Members).chain([role]);
         if let Some(name) = roles.filter_map(|role| self.tables.get(&(spec.clone(), role))).next() {
             return Ok(name.clone());
+        }
+        if directories::TYPES.contains(&kind) {
+            let name = self.directory_table(kind, source, role, origin)?;
+            self.tables.insert((spec, role), name.clone());
+            return Ok(name);
         }
         let syntax = if role == Role::LocalAliases { Syntax::Aliases } else { Syntax::Map };
         let table = table::load(&spec, syntax, origin, self.directory, self.report)?;
@@ -193,7 +199,9 @@ pub(super) fn missing(parameter: &str, spec: &str, error: &NoTable) -> String {
         NoTable::Type(kind) if type_and_name(spec).1.contains(['{', '=']) => {
             format!("{parameter}: {kind}:{{…}} was not translated: {error}")
         }
-        NoTable::Type(_) => format!("{parameter}: {spec} was not translated: {error}"),
+        NoTable::Type(_) | NoTable::Query(_) => {
+            format!("{parameter}: {spec} was not translated: {error}")
+        }
     }
 }
 

@@ -21,7 +21,7 @@ pub(super) struct Skipped {
 }
 
 impl Skipped {
-    fn add(&mut self, entry: &str, expected: &str, found: &str) {
+    pub(super) fn add(&mut self, entry: &str, expected: &str, found: &str) {
         self.count += 1;
         if self.examples.len() < EXAMPLES_MAX {
             let text = format!("{entry}: expected {expected}, found {found:?}");
@@ -40,23 +40,16 @@ pub(super) fn table(
     key: &str,
     value: Option<&str>,
 ) -> Result<(String, Skipped), String> {
-    let text = text.replace("\r\n", "\n");
-    // A line that begins with a space continues the one before it.
-    let text = text.replace("\n ", "");
-    let (mut lines, mut skipped) = (Vec::new(), Skipped::default());
-    let (mut has_entries, mut has_keys) = (false, false);
-    for entry in text.split("\n\n") {
-        let attributes = entry.lines().filter(|line| !line.starts_with('#'));
-        let attributes: Vec<_> = attributes.filter_map(|line| line.split_once(':')).collect();
-        if let Some(result) = failure(&attributes) {
-            return Err(format!("expected a complete search, found the result {result:?}"));
-        }
-        let name = attributes.iter().find(|(attribute, _)| attribute.eq_ignore_ascii_case("dn"));
+    let mut lines = Vec::new();
+    let mut skipped = Skipped::default();
+    let mut has_entries = false;
+    let mut has_keys = false;
+    for_each_entry(text, |name, attributes| {
         has_entries |= name.is_some();
-        let name = name.map_or("", |(_, name)| name.trim());
-        let keys = values_of(&attributes, key, name, &mut skipped)?;
+        let name = name.unwrap_or_default();
+        let keys = values_of(attributes, key, name, &mut skipped)?;
         let values =
-            value.map(|value| values_of(&attributes, value, name, &mut skipped)).transpose()?;
+            value.map(|value| values_of(attributes, value, name, &mut skipped)).transpose()?;
         for key in keys {
             if !is_key(&key) {
                 skipped.add(name, "a short key without blanks, `:` or a leading `#`", &key);
@@ -69,7 +62,8 @@ pub(super) fn table(
                 Some(values) => lines.push(format!("{key}: {}", values.join(", "))),
             }
         }
-    }
+        Ok(())
+    })?;
     if has_entries && lines.is_empty() {
         let (setting, attribute) =
             value.filter(|_| has_keys).map_or(("ldif_key", key), |value| ("ldif_value", value));
@@ -83,6 +77,26 @@ pub(super) fn table(
     Ok((distinct(lines).into_iter().map(|line| line + "\n").collect(), skipped))
 }
 
+/// Passes on the name and the attributes of each entry.
+pub(super) fn for_each_entry(
+    text: &str,
+    mut each: impl FnMut(Option<&str>, &[(&str, &str)]) -> Result<(), String>,
+) -> Result<(), String> {
+    let text = text.replace("\r\n", "\n");
+    // A line that begins with a space continues the one before it.
+    let text = text.replace("\n ", "");
+    for entry in text.split("\n\n") {
+        let attributes = entry.lines().filter(|line| !line.starts_with('#'));
+        let attributes: Vec<_> = attributes.filter_map(|line| line.split_once(':')).collect();
+        if let Some(result) = failure(&attributes) {
+            return Err(format!("expected a complete search, found the result {result:?}"));
+        }
+        let name = attributes.iter().find(|(attribute, _)| attribute.eq_ignore_ascii_case("dn"));
+        each(name.map(|(_, name)| name.trim()), &attributes)?;
+    }
+    Ok(())
+}
+
 /// Returns the result of a search that has failed. `ldapsearch` prints it unless it has the option `-L`.
 fn failure<'a>(attributes: &[(&str, &'a str)]) -> Option<&'a str> {
     let results = attributes.iter().filter(|(name, _)| *name == "result");
@@ -92,7 +106,7 @@ fn failure<'a>(attributes: &[(&str, &'a str)]) -> Option<&'a str> {
     })
 }
 
-fn is_key(text: &str) -> bool {
+pub(super) fn is_key(text: &str) -> bool {
     (1..=TABLE_KEY_BYTES_MAX).contains(&text.len())
         && !text.starts_with('#')
         && !text.contains(|c: char| c == ':' || c.is_whitespace())
@@ -106,7 +120,7 @@ fn distinct(mut texts: Vec<String>) -> Vec<String> {
 }
 
 /// Returns all values of one attribute of an entry.
-fn values_of(
+pub(super) fn values_of(
     attributes: &[(&str, &str)],
     wanted: &str,
     entry: &str,

@@ -3,6 +3,7 @@
 
 mod ldif;
 mod run;
+mod templates;
 
 use std::{fmt::Write as _, sync::Arc, time::Duration};
 
@@ -75,19 +76,18 @@ impl Sources {
             return Ok(());
         }
         let output = run::output(&source.command).await?;
-        let content = match &source.ldif_key {
-            Some(key) => {
-                let (key, value) = (key.clone(), source.ldif_value.clone());
-                let (content, ldif::Skipped { count, examples }) =
-                    blocking::run(move || ldif::table(&output, &key, value.as_deref())).await?;
-                if count > 0 {
-                    let (table, examples) = (&source.table, examples.join("; "));
-                    tracing::warn!(table, count, examples, "values of a table source are skipped");
-                }
-                content
-            }
-            None => output,
-        };
+        let settings = source.clone();
+        let (content, ldif::Skipped { count, examples }) =
+            blocking::run(move || to_table(&settings, output)).await?;
+        if count > 0 {
+            let examples = examples.join("; ");
+            tracing::warn!(
+                table = source.table,
+                count,
+                examples,
+                "values of a table source are skipped"
+            );
+        }
         if content.trim().is_empty() {
             return Err("the command has printed no entries".to_owned());
         }
@@ -138,5 +138,13 @@ impl Sources {
         let host_name = &*self.host_name;
         let write = |id, now| notification.to_message(&Writer { options, host_name, id, now });
         self.own.send(write).await.map(drop)
+    }
+}
+
+fn to_table(source: &TableSourceConfig, output: String) -> Result<(String, ldif::Skipped), String> {
+    match (&source.entries, &source.ldif_key) {
+        (Some(entries), _) => templates::table(&output, entries, source.key_domains.as_deref()),
+        (None, Some(key)) => ldif::table(&output, key, source.ldif_value.as_deref()),
+        (None, None) => Ok((output, ldif::Skipped::default())),
     }
 }

@@ -12,7 +12,7 @@ use tokio::{
 const RUN_TIME: Duration = Duration::from_secs(600);
 
 /// Largest table: one with a million users has about 50 MiB.
-const OUTPUT_BYTES_MAX: u64 = 256 << 20;
+pub(super) const OUTPUT_BYTES_MAX: u64 = 256 << 20;
 
 /// Error messages that are shown.
 const ERRORS_BYTES_MAX: u64 = 2_000;

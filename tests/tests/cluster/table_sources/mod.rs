@@ -1,5 +1,7 @@
 //! Tables that come from an LDAP server and from a command.
 
+mod imported;
+
 use std::{
     fs,
     net::TcpStream,

@@ -1,0 +1,125 @@
+//! Turns the settings of ldap_table(5) into a call of `ldapsearch`.
+
+use super::query::{
+    DEPTH_MAX, Export, Match, Part, QUERY_BYTES_MAX, Settings, any_of, not_ordinary,
+};
+use crate::read::text::words;
+
+const KNOWN: &str = "server_host server_port search_base query_filter result_attribute scope bind \
+    bind_dn bind_pw version timeout debuglevel dereference size_limit recursion_limit cache \
+    chase_referrals start_tls tls_require_cert tls_ca_cert_file tls_ca_cert_dir tls_cert tls_key";
+
+/// Settings of TLS, and their names in ldap.conf(5).
+const TLS_FILES: [(&str, &str); 4] = [
+    ("tls_ca_cert_file", "TLS_CACERT"),
+    ("tls_ca_cert_dir", "TLS_CACERTDIR"),
+    ("tls_cert", "TLS_CERT"),
+    ("tls_key", "TLS_KEY"),
+];
+
+const PASSWORD_FILE: &str = "/etc/ppswd/ldap.password";
+
+pub(super) fn export(settings: &Settings) -> Result<Export, String> {
+    settings.allow_only(KNOWN)?;
+    if settings.get("bind") == Some("sasl") || settings.is_on("chase_referrals") {
+        return Err("it logs in with SASL or follows referrals".to_owned());
+    }
+    let base = settings.get("search_base").unwrap_or_default();
+    let filter = settings.get("query_filter").unwrap_or("(mailacceptinggeneralid=%s)");
+    if base.contains('%') || filter.len() > QUERY_BYTES_MAX {
+        return Err(not_ordinary());
+    }
+    let filter = if filter.starts_with('(') { filter.to_owned() } else { format!("({filter})") };
+    let mut matches = Vec::new();
+    let conditions = without_key(&filter, 0, &mut matches).ok_or_else(not_ordinary)?;
+    let results = words(settings.get("result_attribute").unwrap_or("maildrop"));
+    let results: Vec<String> = results.into_iter().map(str::to_owned).collect();
+    if !results.iter().all(|name| is_attribute(name)) {
+        return Err(not_ordinary());
+    }
+    let mut command = connection(settings);
+    let mut password_advice = String::new();
+    if let Some(name) =
+        settings.get("bind_dn").filter(|_| !matches!(settings.get("bind"), Some("no" | "none")))
+    {
+        command.extend(["-D", name, "-y", PASSWORD_FILE].map(str::to_owned));
+        password_advice = format!(" Write bind_pw into {PASSWORD_FILE}, without a line end.");
+    }
+    let scope = settings.get("scope").unwrap_or("sub");
+    let aliases = match settings.get("dereference") {
+        Some("1") => "search",
+        Some("2") => "find",
+        Some("3") => "always",
+        _ => "never",
+    };
+    command.extend(["-b", base, "-s", scope, "-a", aliases].map(str::to_owned));
+    command.push(format!("(&{conditions}{})", has_any(&results)));
+    command.extend(matches.iter().flat_map(|(_, fields)| fields).chain(&results).cloned());
+    Ok(Export { command, matches, results, password_advice })
+}
+
+fn connection(settings: &Settings) -> Vec<String> {
+    let port = settings.get("server_port").unwrap_or("389");
+    let url = |host: &str| match host {
+        _ if host.contains("://") => host.to_owned(),
+        _ if host.contains(':') => format!("ldap://{host}"),
+        _ => format!("ldap://{host}:{port}"),
+    };
+    let hosts = words(settings.get("server_host").unwrap_or("localhost"));
+    let urls = Vec::from_iter(hosts.into_iter().map(url)).join(" ");
+    let start = ["/usr/bin/ldapsearch", "-x", "-LLL", "-E", "pr=500/noprompt", "-H", &urls];
+    let mut command = start.map(str::to_owned).to_vec();
+    command.extend(settings.is_on("start_tls").then(|| "-ZZ".to_owned()));
+    for (setting, option) in TLS_FILES {
+        if let Some(path) = settings.get(setting) {
+            command.extend(["-o".to_owned(), format!("{option}={path}")]);
+        }
+    }
+    command
+}
+
+/// Moves the comparisons with the key into `matches`, and returns the conditions that remain.
+fn without_key(filter: &str, depth: usize, matches: &mut Vec<Match>) -> Option<String> {
+    if !filter.contains('%') {
+        return Some(filter.to_owned());
+    }
+    if let Some(all) = operands(filter, "(&").filter(|_| depth < DEPTH_MAX) {
+        return all.into_iter().map(|one| without_key(one, depth + 1, matches)).collect();
+    }
+    let found = comparison(filter, depth)?;
+    let condition = has_any(&found.1);
+    matches.push(found);
+    Some(condition)
+}
+
+fn comparison(filter: &str, depth: usize) -> Option<Match> {
+    if let Some(any) = operands(filter, "(|").filter(|_| depth < DEPTH_MAX) {
+        return any_of(any.into_iter().map(|one| comparison(one, depth + 1)));
+    }
+    let (name, mut value) = filter.strip_prefix('(')?.strip_suffix(')')?.split_once('=')?;
+    // A table source removes the kind of address from these attributes of Active Directory.
+    if ["proxyaddresses", "targetaddress"].contains(&&*name.to_lowercase()) {
+        value = value.strip_prefix("smtp:").or_else(|| value.strip_prefix("SMTP:"))?;
+    }
+    is_attribute(name).then_some((Part::of(value)?, vec![name.to_owned()]))
+}
+
+/// Splits a filter that begins with `start`. In values, parentheses are escaped (RFC 4515).
+fn operands<'a>(filter: &'a str, start: &str) -> Option<Vec<&'a str>> {
+    let inner = filter.strip_prefix(start)?.strip_suffix(')')?.trim();
+    let mut depth = 0;
+    let pieces = inner.split_inclusive(|c| {
+        depth += i32::from(c == '(') - i32::from(c == ')');
+        c == ')' && depth == 0
+    });
+    Some(pieces.map(str::trim).collect())
+}
+
+fn has_any(attributes: &[String]) -> String {
+    format!("(|({}=*))", attributes.join("=*)("))
+}
+
+fn is_attribute(name: &str) -> bool {
+    name.starts_with(char::is_alphabetic)
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
+}

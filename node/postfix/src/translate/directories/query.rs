@@ -1,0 +1,144 @@
+//! The parts that queries of LDAP and of SQL have in common.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::read::text::{assignment, logical_lines, words};
+
+/// Limits of a query, which keep its analysis short.
+pub(super) const QUERY_BYTES_MAX: usize = 3_000;
+pub(super) const DEPTH_MAX: usize = 20;
+
+/// The file that describes a table.
+pub(super) struct Settings(BTreeMap<String, String>);
+
+impl Settings {
+    pub(super) fn read(text: &str) -> Self {
+        let lines = logical_lines(text);
+        let pairs = lines
+            .iter()
+            .filter(|line| !line.is_comment())
+            .filter_map(|line| assignment(&line.text));
+        Self(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+    }
+
+    pub(super) fn get(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(String::as_str).filter(|value| !value.is_empty())
+    }
+
+    pub(super) fn is_on(&self, name: &str) -> bool {
+        self.get(name).is_some_and(|value| ["yes", "true"].contains(&&*value.to_lowercase()))
+    }
+
+    pub(super) fn result_format(&self) -> &str {
+        self.get("result_format").or_else(|| self.get("result_filter")).unwrap_or("%s")
+    }
+
+    /// Fails for a setting that is not among the known ones, because it might change the result.
+    pub(super) fn allow_only(&self, known: &str) -> Result<(), String> {
+        let common = ["domain", "result_format", "result_filter", "expansion_limit"];
+        let known: Vec<&str> = words(known).into_iter().chain(common).collect();
+        let mut names = self.0.keys().filter(|name| self.get(name).is_some());
+        match names.find(|name| !known.contains(&name.as_str())) {
+            Some(name) => Err(format!("its setting {name} has no equivalent")),
+            None => Ok(()),
+        }
+    }
+}
+
+/// The part of the key with which a field is compared.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Part {
+    Whole,
+    Local,
+    Domain,
+}
+
+impl Part {
+    pub(super) fn of(text: &str) -> Option<Self> {
+        match text {
+            "%s" | "%u@%d" => Some(Self::Whole),
+            "%u" => Some(Self::Local),
+            "%d" => Some(Self::Domain),
+            _ => None,
+        }
+    }
+}
+
+/// A part of the key must be equal to one of these fields.
+pub(super) type Match = (Part, Vec<String>);
+
+/// Combines the alternatives of an "or".
+pub(super) fn any_of(alternatives: impl Iterator<Item = Option<Match>>) -> Option<Match> {
+    let alternatives: Vec<Match> = alternatives.collect::<Option<_>>()?;
+    let part = alternatives.first()?.0;
+    let is_same = alternatives.iter().all(|(other, _)| *other == part);
+    is_same.then(|| (part, alternatives.into_iter().flat_map(|(_, fields)| fields).collect()))
+}
+
+/// A command that lists all records of a table.
+pub(super) struct Export {
+    pub(super) command: Vec<String>,
+    /// A key finds a record if all of these hold.
+    pub(super) matches: Vec<Match>,
+    /// The fields that are returned.
+    pub(super) results: Vec<String>,
+    /// A sentence about the password, which is never copied, or nothing.
+    pub(super) password_advice: String,
+}
+
+impl Export {
+    /// Writes the settings of the `[[table_source]]`. In `format`, `%s` stands for a result.
+    pub(super) fn section(&self, settings: &Settings, format: &str) -> Result<String, String> {
+        let domains = words(settings.get("domain").unwrap_or_default());
+        if domains.iter().any(|domain| domain.contains([':', '/', '!', '{', '}'])) {
+            return Err("its setting domain is not a plain list".to_owned());
+        }
+        if format.replacen("%s", "", 1).contains(['%', '{', '}']) {
+            return Err("its result_format has more than one %s, or another placeholder".to_owned());
+        }
+        let mut entries = BTreeSet::new();
+        for key in self.keys(&domains)? {
+            for result in &self.results {
+                entries.insert(format!("{key} {}", format.replace("%s", &format!("{{{result}}}"))));
+            }
+        }
+        let mut section = toml::Table::new();
+        section.insert("command".to_owned(), self.command.clone().into());
+        section.insert("entries".to_owned(), Vec::from_iter(entries).into());
+        if !domains.is_empty() {
+            section.insert("key_domains".to_owned(), domains.into());
+        }
+        toml::to_string_pretty(&section).map_err(|error| error.to_string())
+    }
+
+    /// Returns the templates of the keys.
+    fn keys(&self, domains: &[&str]) -> Result<Vec<String>, String> {
+        let mut matches = self.matches.clone();
+        matches.sort();
+        match matches.as_slice() {
+            [(Part::Whole, fields)] => {
+                Ok(fields.iter().map(|field| format!("{{{field}}}")).collect())
+            }
+            [(Part::Local, locals), (Part::Domain, fields)] => Ok(fields
+                .iter()
+                .flat_map(|field| addresses(locals, &format!("{{{field}}}")))
+                .collect()),
+            [(Part::Local, _)] if domains.is_empty() => Err(
+                "its query finds a user in every domain, because the file has no setting domain"
+                    .to_owned(),
+            ),
+            [(Part::Local, locals)] => {
+                Ok(domains.iter().flat_map(|domain| addresses(locals, domain)).collect())
+            }
+            _ => Err(not_ordinary()),
+        }
+    }
+}
+
+fn addresses(locals: &[String], domain: &str) -> Vec<String> {
+    locals.iter().map(|local| format!("{{{local}}}@{domain}")).collect()
+}
+
+pub(super) fn not_ordinary() -> String {
+    "its query does more than compare fields with %s, or with %u and %d".to_owned()
+}
