@@ -1,5 +1,7 @@
 //! The promises of three replicas in normal operation, and when nodes stop.
 
+use ppsw_kit::patient;
+
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -84,7 +86,7 @@ async fn proposals_time_out_without_a_majority_and_succeed_with_one() {
     let began = tokio::time::Instant::now();
     let late = cluster.group(1).propose(Bytes::from_static(b"late"), SECOND).await;
     assert!(matches!(late, Err(ProposeError::Timeout(_))), "{late:?}");
-    assert!(began.elapsed() < 2 * SECOND, "{:?}", began.elapsed());
+    assert!(began.elapsed() < patient(2 * SECOND), "{:?}", began.elapsed());
     until("no lease", || !cluster.group(1).has_lease()).await;
 
     cluster.start(3).await;

@@ -1,6 +1,7 @@
 //! Tests with cut connections, nodes that stop at a bad moment, disks that fail, and invalid
 //! requests.
 
+use ppsw_kit::patient;
 use ppsw_proto::raft::{self as wire, raft_client::RaftClient};
 
 use super::{
@@ -125,7 +126,7 @@ async fn transfer_to_a_node_that_has_just_died_is_aborted() {
     let began = tokio::time::Instant::now();
     let moved = cluster.group(1).transfer(2, 10 * SECOND).await;
     assert!(matches!(moved, Err(ChangeError::Unfit { node: 2, .. })), "{moved:?}");
-    assert!(began.elapsed() < 2 * limits::TRANSFER_STUCK, "{:?}", began.elapsed());
+    assert!(began.elapsed() < patient(2 * limits::TRANSFER_STUCK), "{:?}", began.elapsed());
     assert!(!cluster.group(1).has_lease());
     until("3 leads", || cluster.group(3).has_lease()).await;
     cluster.say(3, "two").await.unwrap();

@@ -27,6 +27,7 @@ use std::{
 };
 
 use ppsw_base::SystemClock;
+use ppsw_kit::patient;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{
@@ -424,11 +425,12 @@ async fn say(group: &Group, text: &str) -> Result<Reply, ProposeError> {
 }
 
 async fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    for _ in 0..2000 {
+    let limit = patient(20 * SECOND);
+    for _ in 0..limit.as_millis() / 10 {
         if condition() {
             return;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    panic!("after 20 s still not: {what}");
+    panic!("after {limit:?} still not: {what}");
 }

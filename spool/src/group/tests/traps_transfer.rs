@@ -1,6 +1,7 @@
 //! If the chosen successor cannot take over, another voter must lead within a second. Also measures
 //! what a transfer costs.
 
+use ppsw_kit::patient;
 use tokio::time::Instant;
 
 use super::{
@@ -55,7 +56,7 @@ async fn transfer_to_a_node_with_a_slow_disk_moves_to_another_node() {
             tokio::time::sleep(Duration::from_millis(700)).await;
         }
         let began = Instant::now();
-        let moved = cluster.group(1).transfer(2, 10 * SECOND).await;
+        let moved = cluster.group(1).transfer(2, patient(10 * SECOND)).await;
         let answered = began.elapsed();
         let mut leader = None;
         until("somebody leads", || {
@@ -67,8 +68,8 @@ async fn transfer_to_a_node_with_a_slow_disk_moves_to_another_node() {
         // If the transfer was refused at once, the leader kept its lease. The limits are doubled for a
         // busy machine.
         let refused = matches!(moved, Err(ChangeError::Unfit { .. })) && leader == Some(1);
-        assert!(refused || answered < 2 * SECOND, "{moved:?} after {answered:?}");
-        assert!(began.elapsed() < 4 * SECOND, "{:?}", began.elapsed());
+        assert!(refused || answered < patient(2 * SECOND), "{moved:?} after {answered:?}");
+        assert!(began.elapsed() < patient(4 * SECOND), "{:?}", began.elapsed());
         ends.store(true, Ordering::Relaxed);
         for talker in talkers {
             talker.await.unwrap();
@@ -92,13 +93,13 @@ async fn failed_transfer_ends_with_an_election() {
     // The successor never hears that it should take over, and there is no other.
     cluster.net.cut(1, 2);
     let began = Instant::now();
-    let moved = cluster.group(1).transfer(2, 10 * SECOND).await;
+    let moved = cluster.group(1).transfer(2, patient(10 * SECOND)).await;
     println!("{moved:?} after {:?}", began.elapsed());
     until("somebody leads", || !cluster.holders().is_empty()).await;
     let took = began.elapsed();
     println!("node {:?} leads after {took:?}", cluster.holders());
     // The length of a lease and a random timeout, doubled for a busy machine.
-    assert!(took < 4 * SECOND, "{took:?}");
+    assert!(took < patient(4 * SECOND), "{took:?}");
     cluster.net.heal();
     let leader = cluster.leader().await;
     cluster.say(leader, "two").await.unwrap();

@@ -10,6 +10,7 @@ use std::{
 };
 
 use ppsw_base::{Clock as _, SystemClock};
+use ppsw_kit::patient;
 
 use super::{super::*, entry, model::Model, settle, wait};
 use crate::{
@@ -57,7 +58,7 @@ fn filled() -> (SimDisk, Log) {
 fn until(what: &str, mut question: impl FnMut() -> bool) {
     let start = SystemClock.instant();
     while !question() {
-        assert!(SystemClock.instant() - start < PATIENCE, "{what}");
+        assert!(SystemClock.instant() - start < patient(PATIENCE), "{what}");
         std::thread::sleep(Duration::from_millis(5));
     }
 }
@@ -129,7 +130,7 @@ fn full_disk_keeps_a_reserve_for_records_that_free_space() {
     // A purge still fits. It frees a segment for the next entry.
     wait(|done| log.purge(1, position(next - 1), done)).unwrap();
     let told = append_later(&log, next, 1500);
-    told.recv_timeout(PATIENCE).unwrap().unwrap();
+    told.recv_timeout(patient(PATIENCE)).unwrap().unwrap();
     until("the log not to be short", || !log.space().short && log.takes_entries());
     drop(log);
     let log = open(&disk.next_life()).unwrap();
@@ -143,7 +144,7 @@ fn log_without_space_waits_and_recovers_by_itself() {
     assert!(told.recv_timeout(Duration::from_millis(300)).is_err(), "acknowledged without space");
     assert!(log.space().short);
     disk.limit(4 * SEGMENT);
-    told.recv_timeout(PATIENCE).unwrap().unwrap();
+    told.recv_timeout(patient(PATIENCE)).unwrap().unwrap();
     drop(log);
 
     // Closing the log while it waits fails the queued entries, and keeps the acknowledged ones.
@@ -177,8 +178,8 @@ fn append_without_asking_for_room_blocks_while_the_queue_is_full() {
     until("the queue to be full", || log.inner.shared.lock().crowded);
     assert!(ended.try_recv().is_err(), "more than the bound was taken");
     disk.limit(4 * SEGMENT);
-    ended.recv_timeout(PATIENCE).unwrap();
-    told.recv_timeout(PATIENCE).unwrap().unwrap();
+    ended.recv_timeout(patient(PATIENCE)).unwrap();
+    told.recv_timeout(patient(PATIENCE)).unwrap().unwrap();
     thread.join().unwrap();
 }
 

@@ -10,6 +10,7 @@ use std::{
 };
 
 use ppsw_base::{Clock, SystemClock, UnixMs};
+use ppsw_kit::patient;
 use proptest::prelude::*;
 
 use super::{
@@ -205,7 +206,7 @@ fn scrub_starts_on_request_and_its_date_survives() {
     log.scrub_now();
     let begun = SystemClock.instant();
     while log.scrub_status().completed.is_none() {
-        assert!(begun.elapsed() < Duration::from_secs(60));
+        assert!(begun.elapsed() < patient(Duration::from_secs(60)));
         std::thread::sleep(Duration::from_millis(10));
     }
     assert_eq!(log.scrub_status().completed, Some(day.now()));

@@ -10,6 +10,7 @@ use std::{
 
 use async_trait::async_trait;
 use ppsw_base::{Clock as _, NodeId, SystemClock};
+use ppsw_kit::patient;
 use tokio::{net::TcpListener, task::JoinHandle};
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::{Channel, Endpoint};
@@ -123,7 +124,7 @@ pub(super) async fn serve(node: NodeId, groups: &Groups, dial: &Loopback) -> Joi
 }
 
 pub(super) async fn wait(mut until: impl FnMut() -> bool) {
-    let waited = tokio::time::timeout(PATIENCE, async {
+    let waited = tokio::time::timeout(patient(PATIENCE), async {
         while !until() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }

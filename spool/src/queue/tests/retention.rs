@@ -7,6 +7,7 @@ use std::{
 };
 
 use ppsw_base::{Clock, NodeId, PartitionId, SystemClock};
+use ppsw_kit::patient;
 use tokio::task::{JoinHandle, JoinSet};
 
 use super::{
@@ -149,7 +150,7 @@ async fn queue(partition: &Partition) -> Vec<(QueuedMessage, Vec<u8>)> {
 
 /// Waits until a replica, which may still replay its log, has this queue.
 async fn until_queue(partition: &Partition, expected: &[(QueuedMessage, Vec<u8>)]) {
-    let deadline = SystemClock.instant() + PATIENCE;
+    let deadline = SystemClock.instant() + patient(PATIENCE);
     loop {
         // Other messages may leave the queue before their bytes are read.
         let ids = partition.messages().map(|message| message.id);
@@ -187,7 +188,7 @@ async fn traffic(node: &Node, id: PartitionId, bytes: u64) {
 
 /// Waits until the log of every node is short. Reports what pins it if it stays long.
 async fn until_short(nodes: &[Node]) {
-    let deadline = SystemClock.instant() + 3 * PATIENCE;
+    let deadline = SystemClock.instant() + patient(3 * PATIENCE);
     while let Some(long) = nodes.iter().find(|node| node.log_bytes() > FLOOR + SLACK) {
         assert!(
             SystemClock.instant() < deadline,
@@ -294,7 +295,7 @@ async fn idle_partitions_do_not_pin_the_log() {
     assert_eq!(before[0].0.id, kept);
     // Surplus free files are deleted. One more may be there: a spare for a moment without free files.
     let few = (LOG_FREE_SEGMENTS_MIN as u64 + 1) * SEGMENT;
-    let deadline = SystemClock.instant() + 2 * PATIENCE;
+    let deadline = SystemClock.instant() + patient(2 * PATIENCE);
     while let Some(long) = nodes.iter().find(|node| node.file_bytes() > FLOOR + SLACK + few) {
         let late = SystemClock.instant() > deadline;
         assert!(!late, "node {}: {} bytes", long.number, long.file_bytes());
