@@ -66,7 +66,8 @@ async fn message_of_another_cluster_is_imported_once() {
             messages: vec![former],
             diverged: false,
         };
-        operator.admin().find_imported(request).await.ok().map(tonic::Response::into_inner)
+        let found = operator.admin().find_imported(request).await.ok()?.into_inner();
+        found.silent.is_empty().then_some(found)
     };
     // The nodes report their versions, and leaders get their leases, soon after the start.
     let found = until("all partitions to answer", async || find(FORMER).await).await;
