@@ -20,9 +20,6 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// The other gauges are updated every so many times: as often as Prometheus reads them by default.
 const LONG_INTERVAL: u32 = 15;
 
-/// Messages that are read to find the oldest one that is not held. This takes about a tenth of a second.
-const SEARCH_MAX: usize = 100_000;
-
 /// Kinds of certificates.
 const CERTIFICATES: [&str; 7] = ["node", "ca", "credential", "smtp", "acme", "clients", "domain"];
 
@@ -150,21 +147,12 @@ fn tell_ages(context: &Context) {
     }
 }
 
-/// Returns when the oldest message of a state was received. If the search ends before one is found, returns the time
-/// of the last message that was read: those of this state are newer.
+/// Returns when the oldest message of a state was received.
 fn oldest(partition: &Partition, state: MessageState) -> Option<u64> {
-    if state == MessageState::Held {
-        // The index lists these, however many others came before them.
-        return partition.held().next().map(|message| message.envelope.received.0);
+    match state {
+        MessageState::Held => partition.held().next().map(|message| message.envelope.received.0),
+        MessageState::Queued => partition.oldest_queued().map(|received| received.0),
     }
-    let mut last = None;
-    for message in partition.messages().take(SEARCH_MAX) {
-        last = Some(message.envelope.received.0);
-        if message.state == state {
-            break;
-        }
-    }
-    last
 }
 
 #[cfg(test)]

@@ -1,15 +1,18 @@
 //! The operators' commands that the web pages offer to users and to the help desk.
 
 use futures::stream::BoxStream;
-use ppsw_base::levels::ACCOUNTS_LEVEL;
+use ppsw_base::levels::{ACCOUNTS_LEVEL, QUARANTINE_LEVEL};
+use ppsw_base::people::{Entry, Moment};
 use ppsw_proto::control as pb;
 use tonic::Status;
 
 use super::Plane;
 use crate::{
     error::PlaneError,
-    serve::{held, search, users},
+    hooks::Compiled,
+    serve::{held, quarantine, search, users},
     state::operate::Wanted,
+    versions::{VersionError, people},
 };
 
 impl Plane {
@@ -25,6 +28,14 @@ impl Plane {
         search::everywhere(&self.context, query).await.map_err(refused)
     }
 
+    /// Finds held spam on all nodes. Also returns whether the whole queue was searched.
+    pub async fn quarantine(&self, request: &pb::QuarantineRequest) -> (pb::QuarantineReply, bool) {
+        match self.context.last_state().require_level(QUARANTINE_LEVEL) {
+            Ok(()) => quarantine::everywhere(&self.context, request).await,
+            Err(_) => quarantine::in_replicas(&self.context, request).await,
+        }
+    }
+
     /// Applies a verb to a queued message, or to one of its recipients. Returns false if that is not in the queue.
     ///
     /// # Errors
@@ -38,6 +49,26 @@ impl Plane {
         self.context.last_state().require_level(ACCOUNTS_LEVEL).map_err(PlaneError::Refused)?;
         let filter = pb::QueueFilter { ids: vec![id], recipient, ..pb::QueueFilter::default() };
         held::apply(&self.context, filter, wanted).await.map_err(PlaneError::Refused)
+    }
+
+    /// Stores the entries that an operation on people computes from the running configuration.
+    ///
+    /// # Errors
+    /// The operation refuses, some node is too old, or there is no majority.
+    pub async fn change_people(
+        &self,
+        by: &str,
+        reason: &str,
+        operation: impl Fn(&dyn Compiled, Moment) -> Result<Vec<Entry>, String> + Send + Sync + 'static,
+    ) -> Result<(), VersionError> {
+        people::change(&self.context, by, reason, operation).await
+    }
+
+    /// Returns the lock of a user, under whichever of their names it was made.
+    #[must_use]
+    pub fn lock_of(&self, user: &str) -> Option<pb::UserLock> {
+        let synonyms = || users::synonyms(&self.context, user);
+        self.active_rules().locks.of_person(user, synonyms, self.context.now()).cloned()
     }
 
     /// Locks a user until somebody unlocks them.

@@ -26,7 +26,8 @@ pub(crate) async fn list(
         state: Some("held".to_owned()),
         ..pb::QueueFilter::default()
     };
-    let request = pb::QueueRequest { filter: Some(filter), ..pb::QueueRequest::default() };
+    let request =
+        pb::QueueRequest { filter: Some(filter), for_review: true, ..pb::QueueRequest::default() };
     let mut found = Vec::new();
     for node in nodes(context) {
         let mut pages = queue_of(context, node, request.clone());

@@ -16,6 +16,7 @@ mod membership;
 mod node;
 mod operate;
 mod pages;
+pub(crate) mod quarantine;
 pub(crate) mod queue;
 pub(crate) mod rates;
 mod read_ahead;

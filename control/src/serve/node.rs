@@ -6,7 +6,7 @@ use futures::{StreamExt, stream::BoxStream};
 use ppsw_proto::control::{self as pb, node_server::Node};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{destination, join, log, membership, operate, queue, standing, watch};
+use super::{destination, join, log, membership, operate, quarantine, queue, standing, watch};
 use crate::{
     context::Context,
     hooks::Recall,
@@ -120,6 +120,13 @@ impl Node for Service {
         request: Request<pb::QueueRequest>,
     ) -> Result<Response<pb::QueueSummary>, Status> {
         queue::summary_here(&self.0, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn quarantine(
+        &self,
+        request: Request<pb::QuarantineRequest>,
+    ) -> Result<Response<pb::QuarantineReply>, Status> {
+        Ok(Response::new(quarantine::here(&self.0, request.get_ref()).await))
     }
 
     type OperateStream = BoxStream<'static, Result<pb::OperatePage, Status>>;

@@ -75,9 +75,14 @@ pub(super) fn here(
     // Without the lease, a newer leader may have messages that this node has not seen.
     let searched = led.iter().filter(|partition| partition.may_deliver()).map(|p| p.id()).collect();
     let last = pb::OperatePage { searched, ..pb::OperatePage::default() };
+    let ids = filter.ids();
     let matching = stream::iter(led)
-        .flat_map(|partition| {
-            let messages = scan(partition.messages());
+        .flat_map(move |partition| {
+            let named: Vec<_> = ids.iter().filter_map(|id| partition.get(*id)).collect();
+            let messages = match ids.is_empty() {
+                true => scan(partition.messages()).boxed(),
+                false => stream::iter(named).boxed(),
+            };
             messages.map(move |message| (partition.clone(), message))
         })
         .filter_map(move |(partition, message)| {

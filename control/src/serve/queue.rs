@@ -52,13 +52,17 @@ struct Source {
     messages: Box<dyn Iterator<Item = Arc<QueuedMessage>> + Send>,
 }
 
-/// Returns the partitions that this node leads, or only these `replicas`, which have no leader.
-async fn sources(context: &Context, replicas: &[PartitionId]) -> Vec<Source> {
+/// Returns the partitions that this node leads, or only the requested replicas, which have no leader.
+async fn sources(context: &Context, request: &pb::QueueRequest) -> Vec<Source> {
+    let replicas = &request.replicas;
     if replicas.is_empty() {
         let led = context.led().into_iter().map(|partition| Source {
             partition: partition.id(),
             unconfirmed: !partition.group().is_led(),
-            messages: Box::new(partition.messages()),
+            messages: match request.for_review {
+                true => Box::new(partition.for_review()),
+                false => Box::new(partition.messages()),
+            },
         });
         return led.collect();
     }
@@ -100,10 +104,10 @@ pub(crate) async fn pages_here(
     context: &Context,
     request: pb::QueueRequest,
 ) -> Result<impl Stream<Item = pb::QueuePage> + Send + use<>, Status> {
-    let filter = context.filter(request.filter)?;
+    let filter = context.filter(request.filter.clone())?;
     let (node, now, locks) = (context.node, context.now(), context.state().locks.clone());
     let (hooks, why_waiting) = (Arc::clone(&context.hooks), context.hooks.why_waiting());
-    let items = stream::iter(sources(context, &request.replicas).await)
+    let items = stream::iter(sources(context, &request).await)
         .flat_map(|Source { partition, unconfirmed, messages }| {
             scan(messages).map(move |message| (partition, unconfirmed, message))
         })
@@ -138,9 +142,9 @@ pub(crate) async fn summary_here(
     context: &Context,
     request: pb::QueueRequest,
 ) -> Result<pb::QueueSummary, Status> {
-    let filter = context.filter(request.filter)?;
+    let filter = context.filter(request.filter.clone())?;
     let mut sum = Summary::new(context.now(), context.state().locks.clone());
-    for Source { unconfirmed, messages, .. } in sources(context, &request.replicas).await {
+    for Source { unconfirmed, messages, .. } in sources(context, &request).await {
         let mut matching = scan(messages).filter(|message| ready(filter.matches(message))).boxed();
         while let Some(message) = matching.next().await {
             sum.add(&message);

@@ -103,6 +103,11 @@ impl Filter {
         Self { locks, ..self }
     }
 
+    /// Returns the ids to which the filter is limited. Empty: any message may match.
+    pub(crate) fn ids(&self) -> Vec<MessageId> {
+        self.ids.iter().copied().collect()
+    }
+
     pub(crate) fn matches(&self, message: &QueuedMessage) -> bool {
         let envelope = &message.envelope;
         (self.ids.is_empty() || self.ids.contains(&message.id))

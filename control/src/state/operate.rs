@@ -43,6 +43,8 @@ pub enum Verb {
     Reject { explanation: String },
     /// Returns a message that has been held for too long.
     Expire,
+    /// Drops spam that has been held for too long. Its sender is probably forged.
+    ExpireSilently,
 }
 
 impl Wanted {
@@ -93,7 +95,7 @@ impl Verb {
             Self::Hold => "held",
             Self::Release | Self::ReleaseCopy => "released",
             Self::Bounce | Self::Reject { .. } | Self::Expire => "bounced",
-            Self::Drop => "dropped",
+            Self::Drop | Self::ExpireSilently => "dropped",
             Self::Redirect { .. } => "redirected",
         }
     }
@@ -107,7 +109,7 @@ impl Verb {
             Self::Release => pb::QueueVerb::Release,
             Self::ReleaseCopy => pb::QueueVerb::ReleaseCopy,
             Self::Bounce | Self::Reject { .. } | Self::Expire => pb::QueueVerb::Bounce,
-            Self::Drop => pb::QueueVerb::Drop,
+            Self::Drop | Self::ExpireSilently => pb::QueueVerb::Drop,
             Self::Redirect { to } => return (pb::QueueVerb::Redirect, to.clone()),
         };
         (verb, String::new())

@@ -79,8 +79,13 @@ pub struct Quarantine {
     pub score: Option<i32>,
     /// Filters that check the message later. If they find nothing, it is released.
     pub unchecked: Vec<String>,
-    /// It is held for nothing but its spam score, so each recipient may release it.
+    /// It is held only for its spam score or by its recipients' choices, so each may release it.
     pub is_spam: bool,
+}
+
+impl Quarantine {
+    /// Begins the reason of a message that would have been refused if it had no other recipients.
+    pub const UNWANTED: &str = "not wanted: ";
 }
 
 /// One forward-path of an envelope.

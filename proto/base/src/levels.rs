@@ -57,9 +57,17 @@ pub const SITE_LEVEL: u32 = 6;
 /// Short reply addresses and summaries of mailing lists.
 pub const SUMMARY_LEVEL: u32 = 6;
 
+/// The expiry and the networks of application passwords and API tokens.
+pub const EXPIRY_LEVEL: u32 = 7;
 /// The grace period after a push.
 pub const GRACE_LEVEL: u32 = 7;
 /// Nodes compare their checks, and resolve names and connect for each other.
 pub const HEALING_LEVEL: u32 = 7;
+/// The listing of held spam by its recipients.
+pub const QUARANTINE_LEVEL: u32 = 7;
+/// The history of who has held an address, and the records of its later owners.
+pub const PEOPLE_LEVEL: u32 = 7;
 /// The probes of voters, and the rebuilding of partitions.
 pub const REBUILD_LEVEL: u32 = 7;
+/// Messages that have come back from a content filter.
+pub const REINJECTION_LEVEL: u32 = 7;

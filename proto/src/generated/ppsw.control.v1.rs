@@ -737,6 +737,9 @@ pub struct Party {
     /// The personalities that serve only the site's own hosts, where a sender's address counts without a login.
     #[prost(string, repeated, tag = "3")]
     pub personalities: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The characters that begin a suffix instead of `+`. Older nodes ignore this.
+    #[prost(string, optional, tag = "4")]
+    pub delimiters: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// A page without anything shows that the search goes on.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3029,6 +3032,52 @@ pub struct QueueRequest {
     /// Between nodes: the unconfirmed messages of these replicas, and nothing else.
     #[prost(uint32, repeated, tag = "51")]
     pub replicas: ::prost::alloc::vec::Vec<u32>,
+    /// Between nodes: only held messages are wanted, without the spam of strangers. Older nodes ignore this.
+    #[prost(bool, tag = "52")]
+    pub for_review: bool,
+}
+/// Addresses and their prefixes are in lower case.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QuarantineRequest {
+    /// Asks for the addresses that begin with one of these, and for which spam is held.
+    #[prost(string, repeated, tag = "1")]
+    pub prefixes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Asks for the newest messages that are held as spam for these addresses.
+    #[prost(string, repeated, tag = "2")]
+    pub addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Asks for this message, with all recipients for which it is held as spam.
+    #[prost(string, optional, tag = "3")]
+    pub id: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct QuarantineReply {
+    #[prost(string, repeated, tag = "1")]
+    pub addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "2")]
+    pub messages: ::prost::alloc::vec::Vec<HeldSpam>,
+    /// The partitions that were searched by their leader.
+    #[prost(uint32, repeated, tag = "3")]
+    pub searched: ::prost::alloc::vec::Vec<u32>,
+    /// A limit has cut the reply short.
+    #[prost(bool, tag = "4")]
+    pub more: bool,
+}
+/// A message in the quarantine of one recipient.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HeldSpam {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub recipient: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub received_ms: u64,
+    #[prost(string, tag = "4")]
+    pub sender: ::prost::alloc::string::String,
+    /// The first address in From, if it is readable.
+    #[prost(string, tag = "5")]
+    pub author: ::prost::alloc::string::String,
+    #[prost(string, tag = "6")]
+    pub reason: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct QueuePage {
@@ -3287,12 +3336,70 @@ pub struct UnlockUserRequest {
     #[prost(string, tag = "1")]
     pub user: ::prost::alloc::string::String,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ShowUserRequest {
+    /// Any login name or address of the person.
+    #[prost(string, tag = "1")]
+    pub user: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ShowUserReply {
+    /// The object that `ppswctl user show --json` prints.
+    #[prost(string, tag = "1")]
+    pub json: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangeUserRequest {
+    #[prost(string, tag = "1")]
+    pub reason: ::prost::alloc::string::String,
+    /// Only reports what would be done.
+    #[prost(bool, tag = "6")]
+    pub dry_run: bool,
+    #[prost(oneof = "change_user_request::Change", tags = "2, 3, 4, 5")]
+    pub change: ::core::option::Option<change_user_request::Change>,
+}
+/// Nested message and enum types in `ChangeUserRequest`.
+pub mod change_user_request {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Change {
+        #[prost(message, tag = "2")]
+        Rename(super::RenameUser),
+        /// The name of the user to remove.
+        #[prost(string, tag = "3")]
+        Remove(::prost::alloc::string::String),
+        /// The name whose previous owner gets their choices and rights back.
+        #[prost(string, tag = "4")]
+        Restore(::prost::alloc::string::String),
+        /// The same for all names that have vanished since this time, and exist again.
+        #[prost(uint64, tag = "5")]
+        RestoreSinceMs(u64),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RenameUser {
+    #[prost(string, tag = "1")]
+    pub old_name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub new_name: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangeUserReply {
+    /// One sentence for each change.
+    #[prost(string, repeated, tag = "1")]
+    pub changed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// One sentence for each thing that is left to the administrator.
+    #[prost(string, repeated, tag = "2")]
+    pub remaining: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListLocksRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListLocksReply {
     #[prost(message, repeated, tag = "1")]
     pub locks: ::prost::alloc::vec::Vec<UserLock>,
+    /// One sentence for each stored record whose owner is ambiguous.
+    #[prost(string, repeated, tag = "2")]
+    pub unclear_records: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListClientsRequest {
@@ -5487,6 +5594,31 @@ pub mod node_client {
                 .insert(GrpcMethod::new("ppsw.control.v1.Node", "Summarise"));
             self.inner.unary(req, path, codec).await
         }
+        /// Finds held spam by its recipients. From feature level 7 on.
+        pub async fn quarantine(
+            &mut self,
+            request: impl tonic::IntoRequest<super::QuarantineRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::QuarantineReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ppsw.control.v1.Node/Quarantine",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ppsw.control.v1.Node", "Quarantine"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Does something with messages of the partitions that this node leads.
         pub async fn operate(
             &mut self,
@@ -6150,6 +6282,11 @@ pub mod node_server {
             &self,
             request: tonic::Request<super::QueueRequest>,
         ) -> std::result::Result<tonic::Response<super::QueueSummary>, tonic::Status>;
+        /// Finds held spam by its recipients. From feature level 7 on.
+        async fn quarantine(
+            &self,
+            request: tonic::Request<super::QuarantineRequest>,
+        ) -> std::result::Result<tonic::Response<super::QuarantineReply>, tonic::Status>;
         /// Server streaming response type for the Operate method.
         type OperateStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::OperatePage, tonic::Status>,
@@ -6913,6 +7050,49 @@ pub mod node_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SummariseSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ppsw.control.v1.Node/Quarantine" => {
+                    #[allow(non_camel_case_types)]
+                    struct QuarantineSvc<T: Node>(pub Arc<T>);
+                    impl<T: Node> tonic::server::UnaryService<super::QuarantineRequest>
+                    for QuarantineSvc<T> {
+                        type Response = super::QuarantineReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::QuarantineRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Node>::quarantine(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = QuarantineSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -8297,6 +8477,51 @@ pub mod admin_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("ppsw.control.v1.Admin", "UnlockUser"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn show_user(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ShowUserRequest>,
+        ) -> std::result::Result<tonic::Response<super::ShowUserReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ppsw.control.v1.Admin/ShowUser",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ppsw.control.v1.Admin", "ShowUser"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn change_user(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ChangeUserRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeUserReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ppsw.control.v1.Admin/ChangeUser",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ppsw.control.v1.Admin", "ChangeUser"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn list_locks(
@@ -9698,6 +9923,14 @@ pub mod admin_server {
             &self,
             request: tonic::Request<super::UnlockUserRequest>,
         ) -> std::result::Result<tonic::Response<super::UserLock>, tonic::Status>;
+        async fn show_user(
+            &self,
+            request: tonic::Request<super::ShowUserRequest>,
+        ) -> std::result::Result<tonic::Response<super::ShowUserReply>, tonic::Status>;
+        async fn change_user(
+            &self,
+            request: tonic::Request<super::ChangeUserRequest>,
+        ) -> std::result::Result<tonic::Response<super::ChangeUserReply>, tonic::Status>;
         async fn list_locks(
             &self,
             request: tonic::Request<super::ListLocksRequest>,
@@ -10398,6 +10631,92 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = UnlockUserSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ppsw.control.v1.Admin/ShowUser" => {
+                    #[allow(non_camel_case_types)]
+                    struct ShowUserSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::ShowUserRequest>
+                    for ShowUserSvc<T> {
+                        type Response = super::ShowUserReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ShowUserRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::show_user(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ShowUserSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ppsw.control.v1.Admin/ChangeUser" => {
+                    #[allow(non_camel_case_types)]
+                    struct ChangeUserSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::ChangeUserRequest>
+                    for ChangeUserSvc<T> {
+                        type Response = super::ChangeUserReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ChangeUserRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::change_user(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ChangeUserSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

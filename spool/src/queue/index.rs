@@ -5,6 +5,7 @@
 
 mod apply;
 mod backlog;
+mod holds;
 mod key;
 mod needed;
 mod pins;
@@ -19,8 +20,10 @@ use std::{
     sync::Arc,
 };
 
+pub use self::holds::quarantine_key;
 use self::{
     backlog::Backlog,
+    holds::Holds,
     key::Due,
     pins::Pins,
     slot::{Head, Slot},
@@ -65,6 +68,7 @@ pub(super) struct Index {
     live: u64,
     /// Messages on hold.
     held: BTreeSet<Key>,
+    holds: Holds,
     /// Highest id seen from each node.
     highest: BTreeMap<u16, MessageId>,
     handover: Option<Handover>,
@@ -113,6 +117,8 @@ pub struct Summary {
     pub queued: usize,
     /// Number of messages on hold.
     pub held: usize,
+    /// Number of those that are not the spam of strangers.
+    pub for_review: usize,
     /// Number of messages that are being received.
     pub uploads: usize,
     /// Total size of all messages.
@@ -260,6 +266,7 @@ impl Index {
         Summary {
             queued: self.messages.len() - self.held.len(),
             held: self.held.len(),
+            for_review: self.holds.for_review.len(),
             uploads: self.partials.len(),
             bytes: self.bytes,
             oldest: None,
@@ -368,6 +375,7 @@ impl Index {
         self.bytes += head.size;
         self.live += slot.weight(head);
         self.enter(key, head);
+        self.holds.enter(key, head, &slot);
         self.pins.add(head.pin);
         self.changed.note(key);
         if head.tried.begun {
@@ -384,6 +392,7 @@ impl Index {
         self.changed.note(key);
         self.live -= slot.weight(&head);
         self.leave(key, &head);
+        self.holds.leave(key, &head, &slot);
         self.begun.remove(&key);
         self.pins.remove(head.pin);
     }
@@ -463,8 +472,11 @@ impl Index {
         }
         let slot = Slot::new(&head, message);
         self.live += slot.weight(&head);
-        if let Some(old_slot) = self.messages.insert(key, slot) {
-            self.live -= old_slot.weight(old);
+        if let Some(stored) = self.messages.get_mut(&key) {
+            self.live -= stored.weight(old);
+            self.holds.leave(key, old, stored);
+            self.holds.enter(key, &head, &slot);
+            *stored = slot;
         }
         false
     }

@@ -3,7 +3,7 @@
 use std::{any::Any, collections::BTreeSet, fmt, sync::Arc};
 
 use bytes::Bytes;
-use ppsw_base::{Envelope, Expansion, MessageId, Recipient, UnixMs};
+use ppsw_base::{Envelope, Expansion, MessageId, Recipient, SenderKind, UnixMs};
 
 use crate::limits::EXPAND_PART_BYTES;
 
@@ -262,6 +262,19 @@ impl Delivered {
 }
 
 impl QueuedMessage {
+    /// Whether the message is in the quarantine of its recipients, who may release it.
+    #[must_use]
+    pub fn is_held_as_spam(&self) -> bool {
+        self.state == MessageState::Held
+            && self.envelope.quarantine.as_ref().is_some_and(|it| it.is_spam)
+    }
+
+    /// Whether the message is known to come from neither a user nor a host of this site.
+    #[must_use]
+    pub fn is_from_stranger(&self) -> bool {
+        self.envelope.provenance.as_ref().is_some_and(|it| it.kind == SenderKind::Stranger)
+    }
+
     /// Returns the expansion that created the recipient number `recipient`.
     #[must_use]
     pub fn expansion_of(&self, recipient: u32) -> Option<&Expansion> {

@@ -40,7 +40,7 @@ pub use checkpoint::Checkpoints;
 pub use derive::Draft;
 pub use entry::DERIVE_VERSION;
 pub use import::Import;
-pub use index::Summary;
+pub use index::{Summary, quarantine_key};
 pub use machine::accepted_total;
 pub use message::{
     Attempt, Body, Created, Delivered, Expand, Former, MessageState, Outcome, QueuedMessage,

@@ -125,6 +125,28 @@ impl Replica {
         index::all(move |after| replica.machine.lock().index.held(after, LIST_PAGE_MESSAGES))
     }
 
+    /// Like [`Self::held`], without the spam of strangers.
+    pub fn for_review(self: &Arc<Self>) -> impl Iterator<Item = Arc<QueuedMessage>> + Send + use<> {
+        let replica = Arc::clone(self);
+        index::all(move |after| replica.machine.lock().index.for_review(after, LIST_PAGE_MESSAGES))
+    }
+
+    /// Returns up to `limit` addresses with a prefix for which spam is held, in the form of
+    /// [`super::quarantine_key`].
+    pub fn spam_recipients(&self, prefix: &str, limit: usize) -> Vec<String> {
+        self.machine.lock().index.spam_recipients(prefix, limit)
+    }
+
+    /// Returns the newest messages that are held as spam for one of these addresses.
+    pub fn spam_for(&self, address: &str, limit: usize) -> Vec<MessageId> {
+        self.machine.lock().index.spam_for(address, limit)
+    }
+
+    /// Returns when the oldest message that is not held was received.
+    pub fn oldest_queued(&self) -> Option<UnixMs> {
+        self.machine.lock().index.oldest_queued()
+    }
+
     /// Collects [`Self::messages`].
     pub fn list(self: &Arc<Self>) -> Vec<Arc<QueuedMessage>> {
         self.messages().collect()

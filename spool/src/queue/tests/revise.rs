@@ -129,6 +129,21 @@ async fn acceptance_needs_all_chunks() {
 }
 
 #[tokio::test]
+async fn held_spam_is_found_by_its_current_recipients() {
+    let world = world();
+    let id = accept(&world, 1, 1);
+    world.fake.append(entry::judge(id, &Quarantine { is_spam: true, ..Quarantine::default() }));
+    world.fake.append(entry::edit(id, 0, "Anna+x@example.net", UnixMs(0)));
+    assert_eq!(world.replica.spam_recipients("", 9), ["anna+x@example.net"]);
+    assert!(world.replica.spam_recipients("anna@", 9).is_empty());
+    assert_eq!(world.replica.spam_for("anna+x@example.net", 9), [id]);
+    assert_eq!(world.replica.oldest_queued(), None);
+    world.fake.append(entry::release(id, None));
+    assert!(world.replica.spam_recipients("", 9).is_empty());
+    assert_eq!(world.replica.oldest_queued(), Some(UnixMs(1_000_000)));
+}
+
+#[tokio::test]
 async fn operators_hold_release_redirect_and_expand() {
     let world = world();
     let id = accept(&world, 1, 1);

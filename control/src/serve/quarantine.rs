@@ -1,0 +1,136 @@
+//! Lists held spam by its recipients. The work does not depend on the mail of other people.
+
+use std::cmp::Reverse;
+
+use futures::{StreamExt as _, stream::FuturesUnordered};
+use ppsw_base::{MessageId, NodeId};
+use ppsw_proto::control as pb;
+use ppsw_spool::queue::{Partition, QueuedMessage, quarantine_key};
+use tokio::{task::yield_now, time::timeout};
+
+use crate::{context::Context, limits};
+
+/// Addresses, and messages, that one node reports.
+const LISTED_MAX: usize = 2_000;
+
+/// Recipients that are decoded before other tasks may run.
+const RECIPIENTS_AT_ONCE: usize = 1_000;
+
+/// Asks all nodes at once. Also returns whether every partition was searched.
+pub(crate) async fn everywhere(
+    context: &Context,
+    request: &pb::QuarantineRequest,
+) -> (pb::QuarantineReply, bool) {
+    let state = context.last_state();
+    let mut replies = FuturesUnordered::new();
+    for node in state.members.keys() {
+        replies.push(at(context, *node, request));
+    }
+    let mut all = pb::QuarantineReply::default();
+    while let Some(reply) = replies.next().await {
+        let Some(reply) = reply else { continue };
+        all.addresses.extend(reply.addresses);
+        all.messages.extend(reply.messages);
+        all.searched.extend(reply.searched);
+        all.more |= reply.more;
+        // A node that is down delays nobody once others lead its partitions.
+        if state.partitions.keys().all(|partition| all.searched.contains(partition)) {
+            return (all, true);
+        }
+    }
+    (all, false)
+}
+
+async fn at(
+    context: &Context,
+    node: NodeId,
+    request: &pb::QuarantineRequest,
+) -> Option<pb::QuarantineReply> {
+    if node == context.node {
+        return Some(here(context, request).await);
+    }
+    let mut client = context.dialer.node(node)?;
+    let reply = timeout(limits::QUEUE_TIMEOUT, client.quarantine(request.clone())).await;
+    Some(reply.ok()?.ok()?.into_inner())
+}
+
+/// Searches the partitions that this node leads.
+pub(super) async fn here(
+    context: &Context,
+    request: &pb::QuarantineRequest,
+) -> pb::QuarantineReply {
+    let mut led = context.led();
+    // Without the lease, a newer leader may have messages that this node has not seen.
+    led.retain(|partition| partition.may_deliver());
+    search(&led, request).await
+}
+
+/// Like [`everywhere`], while older nodes cannot be asked: searches the replicas of this node.
+pub(crate) async fn in_replicas(
+    context: &Context,
+    request: &pb::QuarantineRequest,
+) -> (pb::QuarantineReply, bool) {
+    let mut replicas = context.spool.partitions();
+    replicas.retain(|partition| partition.group().is_led());
+    let reply = search(&replicas, request).await;
+    let is_complete = context.last_state().partitions.keys().all(|id| reply.searched.contains(id));
+    (reply, is_complete)
+}
+
+async fn search(partitions: &[Partition], request: &pb::QuarantineRequest) -> pb::QuarantineReply {
+    let mut reply = pb::QuarantineReply::default();
+    let id: Option<MessageId> = request.id.as_ref().and_then(|id| id.parse().ok());
+    let mut found: Vec<(MessageId, &Partition, &str)> = Vec::new();
+    for partition in partitions {
+        reply.searched.push(partition.id());
+        if let Some(message) = id.and_then(|id| partition.get(id)) {
+            reply.messages.extend(items(&message, None));
+        }
+        for address in &request.addresses {
+            for id in partition.spam_for(address, LISTED_MAX) {
+                found.push((id, partition, address));
+            }
+        }
+    }
+    for prefix in &request.prefixes {
+        for partition in partitions {
+            let room = LISTED_MAX - reply.addresses.len();
+            reply.addresses.extend(partition.spam_recipients(prefix, room));
+        }
+    }
+    reply.more = found.len().max(reply.addresses.len()) >= LISTED_MAX;
+    found.sort_unstable_by_key(|(id, ..)| Reverse(*id));
+    found.truncate(LISTED_MAX);
+    let mut decoded = 0;
+    for (id, partition, address) in found {
+        let Some(message) = partition.get(id) else { continue };
+        reply.messages.extend(items(&message, Some(address)).pop());
+        decoded += message.recipients.len();
+        if decoded >= RECIPIENTS_AT_ONCE {
+            decoded = 0;
+            yield_now().await;
+        }
+    }
+    reply
+}
+
+/// Describes a message for each recipient in whose quarantine it is, or `only` for one address.
+fn items(message: &QueuedMessage, only: Option<&str>) -> Vec<pb::HeldSpam> {
+    let envelope = &message.envelope;
+    let Some(hold) = envelope.quarantine.as_ref().filter(|_| message.is_held_as_spam()) else {
+        return Vec::new();
+    };
+    let item = |recipient: &String| pb::HeldSpam {
+        id: message.id.to_string(),
+        recipient: recipient.clone(),
+        received_ms: envelope.received.0,
+        sender: envelope.sender.clone(),
+        author: envelope.provenance.as_ref().map(|it| it.author.clone()).unwrap_or_default(),
+        reason: hold.reason.clone(),
+    };
+    let open = message.recipients.iter().filter(|attempt| attempt.is_open());
+    open.map(|attempt| &attempt.recipient.address)
+        .filter(|address| only.is_none_or(|only| quarantine_key(address) == only))
+        .map(item)
+        .collect()
+}

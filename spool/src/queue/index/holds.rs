@@ -1,0 +1,94 @@
+//! Finds held messages without reading the others. A quarantine can be much larger than the rest
+//! of the queue. This is derived from the messages, so checkpoints do not contain it.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Bound,
+    sync::Arc,
+};
+
+use ppsw_base::{MessageId, UnixMs};
+
+use super::{
+    Index, Key,
+    slot::{Head, Slot},
+};
+use crate::queue::message::QueuedMessage;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Holds {
+    /// Held spam, by the [`quarantine_key`] of each open recipient.
+    spam: BTreeMap<String, BTreeSet<Key>>,
+    /// All held messages except the spam of strangers.
+    pub(super) for_review: BTreeSet<Key>,
+}
+
+/// Returns the form of an address under which its held spam is found.
+#[must_use]
+pub fn quarantine_key(address: &str) -> String {
+    address.to_lowercase()
+}
+
+/// Decodes a message only if it is held, so that other mail costs nothing.
+fn held(key: Key, head: &Head, slot: &Slot) -> Option<QueuedMessage> {
+    head.held.then(|| slot.open(key.id()))?.map(|(_, message)| message)
+}
+
+fn addresses(message: &QueuedMessage) -> impl Iterator<Item = String> {
+    let open = message.recipients.iter().filter(|it| it.is_open() && message.is_held_as_spam());
+    open.map(|attempt| quarantine_key(&attempt.recipient.address))
+}
+
+impl Holds {
+    pub(super) fn enter(&mut self, key: Key, head: &Head, slot: &Slot) {
+        let Some(message) = held(key, head, slot) else { return };
+        if !(message.is_held_as_spam() && message.is_from_stranger()) {
+            self.for_review.insert(key);
+        }
+        for address in addresses(&message) {
+            self.spam.entry(address).or_default().insert(key);
+        }
+    }
+
+    pub(super) fn leave(&mut self, key: Key, head: &Head, slot: &Slot) {
+        let Some(message) = held(key, head, slot) else { return };
+        self.for_review.remove(&key);
+        for address in addresses(&message) {
+            let Some(keys) = self.spam.get_mut(&address) else { continue };
+            keys.remove(&key);
+            if keys.is_empty() {
+                self.spam.remove(&address);
+            }
+        }
+    }
+}
+
+impl Index {
+    /// Like [`Self::held`], without the spam of strangers.
+    pub(in crate::queue) fn for_review(
+        &self,
+        after: Option<MessageId>,
+        limit: usize,
+    ) -> Vec<Arc<QueuedMessage>> {
+        let from = after.and_then(Key::of).map_or(Bound::Unbounded, Bound::Excluded);
+        let keys = self.holds.for_review.range((from, Bound::Unbounded)).take(limit);
+        keys.filter_map(|key| self.get(key.id())).collect()
+    }
+
+    pub(in crate::queue) fn spam_recipients(&self, prefix: &str, limit: usize) -> Vec<String> {
+        let found = self.holds.spam.range(prefix.to_owned()..).map(|(address, _)| address);
+        found.take_while(|address| address.starts_with(prefix)).take(limit).cloned().collect()
+    }
+
+    pub(in crate::queue) fn spam_for(&self, address: &str, limit: usize) -> Vec<MessageId> {
+        let keys = self.holds.spam.get(address).into_iter().flatten();
+        keys.rev().take(limit).map(|key| key.id()).collect()
+    }
+
+    pub(in crate::queue) fn oldest_queued(&self) -> Option<UnixMs> {
+        // Both are sorted, so the first difference is the first message that is not held.
+        let mut held = self.held.iter();
+        let key = self.messages.keys().find(|key| held.next() != Some(*key))?;
+        self.get(key.id()).map(|message| message.envelope.received)
+    }
+}
