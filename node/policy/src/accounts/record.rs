@@ -3,6 +3,7 @@
 use super::{
     password::ApplicationPassword,
     spam::SpamChoices,
+    validity::Validity,
     words::{escaped, unescaped},
 };
 
@@ -10,8 +11,12 @@ use super::{
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Record {
     pub forwarding: Option<Forwarding>,
+    /// The id of the colleague to whom mail is forwarded, unless they were the first at that address.
+    pub deputy: Option<String>,
     pub pending: Option<Pending>,
     pub spam: SpamChoices,
+    /// The user gets a daily list of the new mail in their quarantine.
+    pub wants_digest: bool,
     /// Whether the user's mail gets tagged return paths. `None`: `users/settings` decides.
     pub tags_sender: Option<bool>,
     pub passwords: Vec<ApplicationPassword>,
@@ -62,13 +67,19 @@ impl Record {
                 let (hash, until_ms) = (next()?, next()?.parse().ok()?);
                 self.pending = Some(Pending { forwarding, hash, until_ms });
             }
+            "deputy" => self.deputy = Some(next()?),
             "junk" => self.spam.junk = Some(next()?.parse().ok()?),
             "hold" => self.spam.hold = Some(next()?.parse().ok()?),
             "reject" => self.spam.reject = Some(next()?.parse().ok()?),
             "accept" => self.spam.accepted.extend(values),
             "refuse" => self.spam.refused.extend(values),
+            "digest" => self.wants_digest = next()? == YES,
             "tag-sender" => self.tags_sender = Some(next()? == YES),
-            "password" => self.passwords.push(ApplicationPassword {
+            "password" | LIMITED_PASSWORD => self.passwords.push(ApplicationPassword {
+                validity: match name {
+                    LIMITED_PASSWORD => Validity::read(&next()?)?,
+                    _ => Validity::default(),
+                },
                 hash: next()?,
                 name: next()?,
                 created_ms: next()?.parse().ok()?,
@@ -91,6 +102,7 @@ impl Record {
         };
         if let Some(Forwarding { address, keeps_copy }) = &self.forwarding {
             add("forward", &[address.clone(), flag(*keeps_copy)]);
+            add("deputy", self.deputy.as_slice());
         }
         if let Some(Pending { forwarding, hash, until_ms }) = &self.pending {
             let (address, keeps_copy) = (forwarding.address.clone(), flag(forwarding.keeps_copy));
@@ -101,6 +113,7 @@ impl Record {
         }
         add("accept", &self.spam.accepted);
         add("refuse", &self.spam.refused);
+        add("digest", self.wants_digest.then(|| flag(true)).as_slice());
         add("tag-sender", self.tags_sender.map(flag).as_slice());
         for password in &self.passwords {
             let fixed = [
@@ -110,12 +123,17 @@ impl Record {
                 password.recipients_per_hour.to_string(),
                 flag(password.needs_entry),
             ];
-            add("password", &[&fixed[..], &password.senders].concat());
+            let limits = password.validity.is_limited().then(|| password.validity.to_string());
+            let name = if limits.is_some() { LIMITED_PASSWORD } else { "password" };
+            add(name, &[limits.as_slice(), &fixed, &password.senders].concat());
         }
         words.extend(self.unknown.iter().cloned());
         words.join(" ")
     }
 }
+
+/// Versions that would ignore the limits do not know this word, so they refuse the password.
+const LIMITED_PASSWORD: &str = "limited-password";
 
 const YES: &str = "yes";
 
@@ -146,7 +164,7 @@ mod tests {
     proptest::proptest! {
         #[test]
         fn texts_of_users_survive_a_table(name in "[a-zé:#%.]{1,8}", text in ".{0,20}") {
-            let account = Account::of_user(&name, &[]).unwrap();
+            let account = Account::of_record(&name);
             let password = ApplicationPassword { name: text, ..ApplicationPassword::default() };
             let record = Record { passwords: vec![password], ..Record::default() };
             let line = format!("{}: {}\n", account.key(), record.to_value());

@@ -20,6 +20,15 @@ impl SpamChoices {
         [("junk", self.junk), ("hold", self.hold), ("reject", self.reject)]
     }
 
+    /// Returns choices that treat these senders as before, and name no others.
+    pub(crate) fn about(&self, senders: &[&str]) -> Self {
+        let those = |test: fn(&Self, &str) -> bool| -> Vec<String> {
+            let matching = senders.iter().filter(|sender| test(self, sender));
+            matching.map(|sender| AddrSpec::new(sender).key()).collect()
+        };
+        Self { accepted: those(Self::accepts), refused: those(Self::refuses), ..*self }
+    }
+
     /// Whether a sender is accepted. If both lists have an entry, the more specific one counts.
     pub(crate) fn accepts(&self, sender: &str) -> bool {
         best_match(&self.accepted, sender) > best_match(&self.refused, sender)

@@ -9,7 +9,10 @@ use std::{
 use ppsw_base::MessageId;
 use ppsw_mail::message::Authors;
 
-use super::{access::pending::Pending, check::Checks, guess::Guesses, settings::Settings};
+use super::{
+    access::pending::Pending, check::Checks, guess::Guesses, settings::Settings,
+    tolerance::Strictness,
+};
 pub use crate::language::endpoints::Service;
 use crate::{accounts::ApplicationPassword, language::endpoints::Endpoints, rewrite::Rewriting};
 
@@ -55,6 +58,8 @@ pub struct Connection {
     /// The client has greeted with `EHLO`.
     pub is_esmtp: bool,
     pub authenticated: Option<String>,
+    /// The usual login of that user, if it is another one. Rates count under this name.
+    pub usual_login: Option<Box<str>>,
     /// The application password that the user has logged in with, whose limits apply.
     pub application: Option<Arc<ApplicationPassword>>,
     /// The SASL mechanism with which the client has authenticated.
@@ -75,12 +80,28 @@ pub struct Connection {
     pub dkim: Option<DkimSwitch>,
     /// The actions that `check` rules have left for later stages.
     pub pending: Pending,
+    pub strictness: Strictness,
 }
 
 /// Variables with this prefix belong to a message, as in Exim.
 const MESSAGE_VARIABLE: &str = "acl_m";
 
 impl Connection {
+    /// Puts the usual login into the key of a rate, so that all names of a user share one count.
+    pub(crate) fn rate_key(&self, mut key: String) -> String {
+        let (Some(usual), Some(user)) = (&self.usual_login, &self.authenticated) else {
+            return key;
+        };
+        let is_name = |c: char| c.is_alphanumeric() || "@.".contains(c);
+        let mut places = key.match_indices(user.as_str()).map(|(at, _)| at..at + user.len());
+        let word = places
+            .find(|it| !key[..it.start].ends_with(is_name) && !key[it.end..].starts_with(is_name));
+        if let Some(word) = word {
+            key.replace_range(word, usual);
+        }
+        key
+    }
+
     /// Creates a connection of which only the addresses are known.
     pub fn new(client: SocketAddr, server: SocketAddr, service: Service) -> Self {
         Self {
@@ -92,6 +113,7 @@ impl Connection {
             helo: None,
             is_esmtp: false,
             authenticated: None,
+            usual_login: None,
             application: None,
             mechanism: None,
             tls: None,
@@ -102,6 +124,7 @@ impl Connection {
             is_relay_host: false,
             dkim: None,
             pending: Pending::default(),
+            strictness: Strictness::default(),
         }
     }
 
@@ -163,4 +186,6 @@ pub struct Transaction {
     pub user_domain: Option<String>,
     /// Checks of the content (`data` only).
     pub checks: Option<Arc<dyn Checks>>,
+    /// Set if the rules run several times for this message (`data` only).
+    pub earlier: Option<Arc<super::repeated::EarlierRuns>>,
 }

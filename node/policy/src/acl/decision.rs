@@ -8,7 +8,7 @@ use ppsw_mail::smtp::{
 };
 
 use super::{field_change::FieldChange, settings::Settings};
-use crate::{clients::ClientEvent, language::diagnostic::Place};
+use crate::{clients::ClientEvent, language::diagnostic::Place, rate::Charge, rewrite::RuleSet};
 
 /// The point of a session at which rules run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -88,12 +88,16 @@ pub struct Decision {
     pub delay: Duration,
     /// Complete the header as for a submitted message.
     pub submission: Option<Submission>,
+    /// The rules that rewrite the sender and the header (`mail` only).
+    pub rewriting: RuleSet,
     /// Accept commands that the client sends without waiting for our replies.
     pub enforce_sync_off: bool,
     /// Do not offer PIPELINING on this connection.
     pub pipelining_off: bool,
     /// Text of the rule that accepted the connection. It is added to the banner.
     pub banner: Option<String>,
+    /// The counts that may be refunded if the recipient or the message is not accepted.
+    pub charges: Vec<Charge>,
     /// Lines for the log.
     pub log: Vec<String>,
     /// The reason for which the authenticated user, if there is one, must be locked.
@@ -104,6 +108,10 @@ pub struct Decision {
     pub bad_mail: Option<ClientEvent>,
     /// A filter has checked the message (`data` only).
     pub filtered: bool,
+    /// The highest spam score, in hundredths of a point (`data` only).
+    pub score: Option<i32>,
+    /// A filter has found a virus, or may have (`data` only).
+    pub suspects_virus: bool,
 }
 
 /// An address with the parameters of its `MAIL` or `RCPT` command, such as `NOTIFY=NEVER`.
@@ -216,14 +224,18 @@ impl Default for Decision {
             settings: Settings::default(),
             delay: Duration::ZERO,
             submission: None,
+            rewriting: RuleSet::default(),
             enforce_sync_off: false,
             pipelining_off: false,
             banner: None,
+            charges: Vec::new(),
             log: Vec::new(),
             edits: Vec::new(),
             bad_mail: None,
             lock_user: None,
             filtered: false,
+            score: None,
+            suspects_virus: false,
         }
     }
 }

@@ -18,8 +18,8 @@ mod verify;
 mod why;
 
 pub(crate) use expect::expect_rates;
-pub use inspect::ContentNeeds;
-pub(crate) use inspect::{host_lists, inspects_content, knows_settings, switches_dkim};
+pub use inspect::{ContentNeeds, PartReader};
+pub(crate) use inspect::{host_lists, inspects_content, knows_settings, rules, switches_dkim};
 pub(crate) use milters::session_milters;
 
 use std::{borrow::Cow, net::IpAddr, time::Duration};
@@ -49,6 +49,7 @@ use crate::{
         personality::Personality,
         template::{Facts, Placeholder, found},
     },
+    rate::Rate,
     tables::Tables,
 };
 
@@ -187,6 +188,11 @@ async fn decide(
         verdict = Box::pin(evaluation.personal_verdict()).await;
     }
     let mut decision = evaluation.decision;
+    decision.score = evaluation.score;
+    decision.suspects_virus = evaluation.suspects_virus;
+    if let Some(earlier) = &transaction.earlier {
+        decision.delay = earlier.remaining(decision.delay);
+    }
     if !matches!(verdict, Verdict::Accept | Verdict::Discard) {
         decision.codes = evaluation.codes;
     }
@@ -348,6 +354,10 @@ impl Evaluation<'_> {
                 self.edit(Edit::AuthenticationResults);
             }
             Step::Control(Control::Dkim(on)) => self.switch_dkim(rule, step, *on),
+            Step::Control(Control::Rewrite(set)) => self.decision.rewriting = set.clone(),
+            Step::Control(Control::Strict(withdrawn)) => {
+                withdrawn.iter().for_each(|it| self.connection.strictness.withdraw(*it));
+            }
             Step::Control(Control::EnforceSyncOff) => self.decision.enforce_sync_off = true,
             Step::Control(Control::PipeliningOff) => self.decision.pipelining_off = true,
             Step::Control(Control::Submission { sender_retain, domain }) => {
@@ -412,8 +422,8 @@ impl Evaluation<'_> {
             }
             Condition::RateOver(rate, key) => {
                 // If a part of the key is unknown, nothing is counted.
-                let over = match key.fill(self) {
-                    Some(key) => self.context.rates.is_over(*rate, &key).await,
+                let over = match key.fill(self).map(|key| self.connection.rate_key(key)) {
+                    Some(key) => self.is_over_once(*rate, key).await,
                     None => false,
                 };
                 if over {
@@ -446,6 +456,30 @@ impl Evaluation<'_> {
             }
             plain => Truth::of(self.plain(plain)),
         }
+    }
+
+    /// Counts an event, unless it exceeds the rate.
+    async fn is_over(&mut self, rate: Rate, key: &str) -> bool {
+        let Some(charge) = self.context.rates.charge(rate, key).await else { return true };
+        // A rate that follows a failed check is meant to count the failures.
+        let is_quota = self.reason.is_none() && self.decision.bad_mail.is_none();
+        if is_quota && (Stage::Mail..=Stage::Data).contains(&self.stage) {
+            self.decision.charges.push(charge);
+        }
+        false
+    }
+
+    /// Counts an event, unless an earlier run for the same message has done so.
+    async fn is_over_once(&mut self, rate: Rate, key: String) -> bool {
+        let earlier = self.transaction.earlier.as_deref();
+        if let Some(was_over) = earlier.and_then(|it| it.was_over(rate, &key)) {
+            return was_over;
+        }
+        let is_over = self.is_over(rate, &key).await;
+        if let Some(earlier) = earlier {
+            earlier.note_rate(rate, key, is_over);
+        }
+        is_over
     }
 
     /// Evaluates conditions until one has the result `decisive`.
@@ -495,7 +529,11 @@ impl Evaluation<'_> {
                 own.names.iter().any(|name| self.holds(list, Subject::Domain(name)))
             }),
             Condition::LoadOver(n) => self.context.facts.load().is_some_and(|load| load > *n),
-            Condition::SizeOver(n) => self.transaction.size_declared.is_some_and(|size| size > *n),
+            Condition::SizeOver(n) => self
+                .transaction
+                .size
+                .or(self.transaction.size_declared)
+                .is_some_and(|size| size > *n),
             Condition::RecipientsOver(n) => self.transaction.recipients_accepted as u64 > *n,
             Condition::Lookup(template) => template.fill(self).is_some_and(|text| found(&text)),
             Condition::HasLines(name) => name.fill(self).is_some_and(|name| {

@@ -18,5 +18,7 @@ pub(crate) mod field_change;
 pub(crate) mod filter;
 pub(crate) mod guess;
 pub(crate) mod reach;
+mod repeated;
 pub(crate) mod rule;
 pub(crate) mod settings;
+pub(crate) mod tolerance;

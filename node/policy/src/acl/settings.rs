@@ -7,7 +7,10 @@ use crate::accounts::SpamChoices;
 /// The settings of a recipient.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
-    by_name: BTreeMap<String, String>,
+    /// The values from the policy.
+    pub(crate) by_name: BTreeMap<String, String>,
+    /// The thresholds among the choices, which replace those values.
+    chosen: Vec<(&'static str, String)>,
     /// The choices on the recipient's own web page, if there are any.
     pub(crate) choices: Option<Arc<SpamChoices>>,
 }
@@ -26,19 +29,27 @@ impl Settings {
                 settings.insert(name.to_ascii_lowercase(), value.unwrap_or_default().to_owned());
             }
         }
-        Self { by_name: settings, choices: None }
+        Self { by_name: settings, ..Self::default() }
     }
 
     /// Adds the user's own choices, which replace the values from the policy.
     pub(crate) fn choose(&mut self, choices: SpamChoices) {
         for (name, score) in choices.thresholds() {
-            self.by_name.extend(score.map(|score| (name.to_owned(), score.to_string())));
+            self.chosen.extend(score.map(|score| (name, score.to_string())));
         }
         self.choices = Some(Arc::new(choices));
     }
 
+    /// Drops the entries of the sender lists that concern none of these senders, so that users
+    /// whose lists make no difference to a message have equal settings.
+    pub(crate) fn narrow(&mut self, senders: &[&str]) {
+        let narrowed = self.choices.take().map(|choices| choices.about(senders));
+        self.choices = narrowed.filter(|it| *it != SpamChoices::default()).map(Arc::new);
+    }
+
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
-        self.by_name.get(name).map(String::as_str)
+        let chosen = self.chosen.iter().find(|(known, _)| *known == name).map(|(_, value)| value);
+        chosen.or_else(|| self.by_name.get(name)).map(String::as_str)
     }
 }
 

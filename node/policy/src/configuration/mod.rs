@@ -7,18 +7,26 @@ pub(crate) mod callouts;
 mod claims;
 pub(crate) mod compile;
 pub(crate) mod decoy;
+pub(crate) mod delivery;
 mod destinations;
 mod edited;
+mod grants;
+mod identity;
 pub(crate) mod open_relay;
+pub(crate) mod outgoing;
+mod people;
 mod personalities;
 mod published;
+mod quarantine;
 mod recipient;
 pub(crate) mod review;
 mod senders;
 mod service;
 pub(crate) mod signing;
 pub(crate) mod simulated;
+pub(crate) mod spam_limits;
 mod trust;
+mod turnover;
 mod verifier;
 
 use std::{
@@ -53,13 +61,13 @@ use crate::{
     rate::Rates,
     retry::{DeliveryError, RetryRule, rules::RetryRules},
     return_path::ReturnPaths,
-    rewrite::{AddressPlace, Rewrites, Rewriting},
+    rewrite::{AddressPlace, Rewrites, Rewriting, RuleSet},
     route::{Routes, router::Routing},
     tables::{TableError, Tables},
 };
 use callouts::Callouts;
 use compile::Compiled;
-use ppsw_mail::{AddrSpec, canonical};
+use ppsw_mail::{AddrSpec, canonical, message::AddressField};
 use verifier::RouteVerifier;
 
 /// Maximum size of `policy.kdl`, about a hundred times the size of a large policy.
@@ -186,6 +194,7 @@ impl Configuration {
             option_lists: option_lists.into(),
             lists: lists.into(),
             return_paths,
+            has_records: OnceLock::new(),
             takes_scram: OnceLock::new(),
             local_is_private,
             scram_models: Arc::default(),
@@ -232,6 +241,11 @@ impl Configuration {
                 doubts.chain(open.iter().map(|relay| Problem::plain(relay.to_string()))).collect()
             }
         }
+    }
+
+    /// Returns warnings about valid entries that may match more than their author expects.
+    pub fn surprising_entries(&self) -> Vec<TableError> {
+        self.table_uses.wide_wildcards(self.tables())
     }
 
     /// Runs the rules of the connection's personality for one stage.
@@ -363,9 +377,19 @@ impl Configuration {
         self.rewrites.apply(&self.definitions, address, place)
     }
 
-    /// Whether any rewriting rule applies to headers.
-    pub fn rewrites_headers(&self) -> bool {
-        self.rewrites.are_for_headers()
+    /// Like [`Self::rewrite`], with the rules of any block.
+    pub fn rewrite_with(
+        &self,
+        set: &RuleSet,
+        address: &str,
+        place: AddressPlace,
+    ) -> Option<Rewriting> {
+        self.rewrites.apply_set(set, &self.definitions, address, place)
+    }
+
+    /// Whether any rule of a block applies to headers.
+    pub fn rewrites_headers(&self, set: &RuleSet) -> bool {
+        self.rewrites.are_for_headers(set)
     }
 
     /// Rewrites the addresses in a header block, which must not include the body. Returns the new
@@ -373,10 +397,21 @@ impl Configuration {
     /// `keeps_author`: no address in `From` moves to another domain.
     pub fn rewrite_header(
         &self,
+        set: &RuleSet,
         header: &[u8],
         keeps_author: bool,
     ) -> Option<(Vec<u8>, Vec<Rewriting>)> {
-        self.rewrites.apply_to_header(&self.definitions, header, keeps_author)
+        let domain = |address: &str| AddrSpec::new(address).domain().to_lowercase();
+        let is_allowed = |change: &Rewriting| {
+            !keeps_author
+                || change.place != AddressPlace::Header(AddressField::From)
+                || domain(&change.old) == domain(&change.new)
+        };
+        // An author without a domain would get ours after DMARC has found nothing to check.
+        let qualified = if keeps_author { None } else { self.rewrites.qualified(set, header) };
+        let header = qualified.as_deref().unwrap_or(header);
+        let rewritten = self.rewrites.apply_to_header(set, &self.definitions, header, is_allowed);
+        rewritten.or_else(|| Some((qualified?, Vec::new())))
     }
 
     /// The retry rule for an address after a delivery error. `None`: the policy defines no retry
@@ -418,7 +453,7 @@ impl Configuration {
                 any |= is_scram(hash);
                 is_scram(hash) || hash.starts_with(['*', '!'])
             });
-            all && any && self.options().dovecot_auth.is_empty()
+            all && any && !self.options().has_login_server()
         })
     }
 
@@ -431,6 +466,14 @@ impl Configuration {
     pub fn is_reserve_host(&self, client: IpAddr) -> bool {
         let list = &self.definitions.option_lists.reserve_hosts;
         self.definitions.holds(list, Subject::Host(client, None, None))
+    }
+
+    /// Whether the client may send a password: over TLS, or from `auth_plaintext_hosts`.
+    pub fn takes_password(&self, connection: &Connection) -> bool {
+        let list = &self.definitions.option_lists.plaintext_hosts;
+        let name = connection.client_name.as_deref();
+        let client = Subject::Host(connection.client.ip(), name, Some(connection.server.ip()));
+        connection.tls.is_some() || self.definitions.holds(list, client)
     }
 
     /// Whether the server requests a certificate from this client (`tls_try_verify_hosts`). `name`
@@ -470,13 +513,13 @@ impl Configuration {
     /// Whether mail of a user gets tagged return paths (`tag-sender` in `users/settings`).
     #[must_use]
     pub fn tags(&self, user: &str) -> bool {
-        senders::tags(&self.definitions, user)
+        senders::tags(self.routes(), user)
     }
 
     /// Returns the key in `users/settings` by which a submitted message gets a tagged return path.
     #[must_use]
     pub fn tagging_user<'a>(&self, sender: &'a str, user: &'a str) -> Option<&'a str> {
-        senders::tagging_user(&self.definitions, sender, user)
+        senders::tagging_user(self.routes(), sender, user)
     }
 
     /// Returns the sender that the next hop gets, if it is another one. `user`: who submitted the
@@ -489,7 +532,7 @@ impl Configuration {
         recipient: &str,
         forwarded: bool,
     ) -> Option<String> {
-        senders::tagged(&self.definitions, sender, user, recipient, forwarded)
+        senders::tagged(self.routes(), sender, user, recipient, forwarded)
     }
 
     /// Whether the owner of an address may post to lists for staff (`lists_staff`).
@@ -529,6 +572,7 @@ impl Configuration {
 
     fn verifier<'a>(&'a self, eval_context: &'a EvaluationContext) -> RouteVerifier<'a> {
         RouteVerifier {
+            trust: Some((self, eval_context)),
             routes: self.routes(),
             dns: &*eval_context.dns,
             callouts: &*eval_context.callouts,

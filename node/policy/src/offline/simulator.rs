@@ -280,7 +280,7 @@ impl Simulator {
             }
         };
         let all = std::mem::take(&mut mail.recipients);
-        for Part { fate, groups } in parts {
+        for Part { fate, groups, .. } in parts {
             mail.recipients = mail.groups.members(&all, &groups);
             let mut members = Vec::new();
             for (recipient, group) in accepted.iter_mut().zip(mail.groups.of_each()) {

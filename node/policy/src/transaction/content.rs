@@ -5,13 +5,17 @@ use std::ops::Deref;
 use ppsw_base::{MessageId, SenderKind, UnixMs};
 use ppsw_mail::{
     message::{
-        Authors, FromForm, HeaderFacts, LineFolder, Submitter, fix_up, rfc5322_date, scan_header,
+        Authors, FromForm, Header, HeaderFacts, LineFolder, RawField, Submitter, TICKET_FIELD,
+        fields, fix_up, name_and_value, rfc5322_date, scan_header,
     },
     smtp::reply::{self, Reply},
 };
 
 use super::{Dialogue, Driver, MailTransaction, user};
-use crate::{AddressPlace, Configuration, ContentNeeds, Rewriting, Stage, Verdict};
+use crate::{
+    AddressPlace, Configuration, ContentNeeds, Options, Rewriting, RuleSet, Stage, Verdict,
+    configuration::outgoing::SignedNames,
+};
 
 /// Longest accepted header, which is buffered so that it can be changed. Same as Exim's
 /// `header_maxsize`.
@@ -90,7 +94,13 @@ impl MailTransaction {
         // Boxed, so that the future of every command does not grow.
         self.kind =
             Box::pin(policy.sender_kind(connection, &self.facts.sender, first, context)).await;
-        self.rewrite_envelope(&policy);
+        // A filter's own address earns no trust, and its mail was rewritten when it first arrived.
+        let is_reinjection = dialogue.personality.is_reinjection;
+        if is_reinjection {
+            self.kind = SenderKind::Stranger;
+        } else {
+            self.rewrite_envelope(&policy);
+        }
         self.facts.id = Some(id);
         self.facts.user_domain = self.submission.as_ref().and_then(|given| given.domain.clone());
         let fix_up = self.submission.as_ref().map(|submission| FixUp {
@@ -102,26 +112,27 @@ impl MailTransaction {
             date: rfc5322_date(now),
         });
         let needs = policy.inspects_content(&dialogue.personality.acl);
-        let needs =
-            needs.or_else(|| dialogue.connection.pending.has_edits().then(Default::default));
+        let may_change = dialogue.connection.pending.has_edits() || self.groups.differ_by_choices();
+        let needs = needs.or_else(|| may_change.then(Default::default));
         let spares_signed = self.kind == SenderKind::Stranger;
         let keeps_author = spares_signed && needs.as_ref().is_some_and(|needs| needs.sender);
-        let policy = policy.rewrites_headers().then_some(policy);
+        let policy = (!is_reinjection).then(|| (policy, self.rewriting.clone()));
         (HeaderEditor { policy, spares_signed, keeps_author, fix_up }, needs)
     }
 
     /// As in Exim, the rules have seen the addresses as the client gave them, and everything after
     /// this sees the new ones.
     fn rewrite_envelope(&mut self, policy: &Configuration) {
-        let mut rewrite = |address: &mut String, place| {
-            if let Some(rewriting) = policy.rewrite(address, place) {
+        let mut rewrite = |set: &RuleSet, address: &mut String, place| {
+            if let Some(rewriting) = policy.rewrite_with(set, address, place) {
                 address.clone_from(&rewriting.new);
                 self.rewritten.push(rewriting);
             }
         };
-        rewrite(&mut self.facts.sender, AddressPlace::EnvelopeSender);
+        rewrite(&self.rewriting, &mut self.facts.sender, AddressPlace::EnvelopeSender);
+        // The recipients were verified with the general rules.
         for recipient in &mut self.recipients {
-            rewrite(&mut recipient.address, AddressPlace::EnvelopeRecipient);
+            rewrite(&RuleSet::default(), &mut recipient.address, AddressPlace::EnvelopeRecipient);
         }
     }
 
@@ -151,8 +162,8 @@ pub struct FixUp {
 /// Rewrites and completes a header. It owns its inputs, so that another thread can do the work.
 #[derive(Debug)]
 pub struct HeaderEditor<P> {
-    /// Set if the policy rewrites headers.
-    pub policy: Option<P>,
+    /// Without it, no field is removed or rewritten.
+    pub policy: Option<(P, RuleSet)>,
     /// Leave a header with a DKIM signature unchanged. We could not sign the message again.
     pub spares_signed: bool,
     /// Leave the domain in `From` unchanged, because DMARC is checked for that one. A forger could
@@ -169,6 +180,8 @@ pub struct EditedHeader {
     pub fields: Vec<u8>,
     pub rewritten: Vec<Rewriting>,
     pub facts: HeaderFacts,
+    /// The value of the first [`TICKET_FIELD`]. All such fields are removed.
+    pub ticket: Option<String>,
     /// Set if long lines are folded. It has read the fields, and the body must follow.
     pub folder: Option<LineFolder>,
 }
@@ -177,9 +190,17 @@ impl<P: Deref<Target = Configuration>> HeaderEditor<P> {
     /// Edits the fields of a message. `facts` are those that [`scan_header`] finds in them.
     pub fn edit(self, fields: Vec<u8>, facts: HeaderFacts) -> EditedHeader {
         let mut header = EditedHeader { fields, facts, ..EditedHeader::default() };
-        if let Some(policy) = &self.policy
+        if header.facts.has_ticket {
+            header.take_ticket();
+        }
+        if let Some((policy, _)) = &self.policy {
+            let is_submitted = !self.spares_signed || self.fix_up.is_some();
+            drop_fields(&mut header.fields, policy.options(), is_submitted);
+        }
+        if let Some((policy, set)) = &self.policy
+            && policy.rewrites_headers(set)
             && !(self.spares_signed && header.facts.has_dkim)
-            && let Some(new) = policy.rewrite_header(&header.fields, self.keeps_author)
+            && let Some(new) = policy.rewrite_header(set, &header.fields, self.keeps_author)
         {
             (header.fields, header.rewritten) = new;
             header.facts = scan_header(&header.fields);
@@ -188,7 +209,9 @@ impl<P: Deref<Target = Configuration>> HeaderEditor<P> {
         let by = Submitter {
             authenticated: fix.authenticated.as_deref(),
             envelope_sender: &fix.envelope_sender,
-            sender_retain: fix.sender_retain,
+            // Without a user to name instead, removing the field is not worth breaking a signature.
+            sender_retain: fix.sender_retain
+                || fix.authenticated.is_none() && header.facts.has_dkim,
             id: fix.id,
             host_name: &fix.host_name,
             date: &fix.date,
@@ -207,7 +230,40 @@ impl<P: Deref<Target = Configuration>> HeaderEditor<P> {
     }
 }
 
+/// Applies `drop_headers` and `submission_drop_headers`. A field that a DKIM signature covers
+/// stays, unless it would disclose the blind copies of our own client.
+fn drop_fields(header: &mut Vec<u8>, options: &Options, is_submitted: bool) {
+    let more: &[String] = if is_submitted { &options.submission_drop_headers } else { &[] };
+    if options.drop_headers.is_empty() && more.is_empty() {
+        return;
+    }
+    let listed_name = |field: &RawField<'_>| {
+        let (name, _) = name_and_value(field.bytes)?;
+        let mut names = options.drop_headers.iter().chain(more);
+        names.find(|listed| listed.as_bytes().eq_ignore_ascii_case(name))
+    };
+    if fields(header).all(|field| listed_name(&field).is_none()) {
+        return;
+    }
+    let signed = SignedNames::of(header);
+    let stays = |name: &String| {
+        let is_blind = ["Bcc", "Resent-Bcc"].iter().any(|blind| blind.eq_ignore_ascii_case(name));
+        signed.covers(name.as_bytes()) && !(is_submitted && is_blind)
+    };
+    let kept = fields(header).filter(|field| listed_name(field).is_none_or(stays));
+    *header = kept.map(|field| field.bytes).collect::<Vec<_>>().concat();
+}
+
 impl EditedHeader {
+    fn take_ticket(&mut self) {
+        let mut header = Header::new(std::mem::take(&mut self.fields));
+        header.remove(TICKET_FIELD, |value| {
+            self.ticket.get_or_insert_with(|| String::from_utf8_lossy(value).into_owned());
+            true
+        });
+        self.fields = header.into_bytes();
+    }
+
     /// Takes all fields, as the rules see them.
     pub fn take_fields(&mut self) -> Vec<u8> {
         let added = std::mem::take(&mut self.added);

@@ -3,14 +3,17 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use ppsw_base::MessageId;
+use ppsw_base::{MessageId, Quarantine};
 use ppsw_mail::{
     message::AddressField,
     smtp::reply::{self, Reply},
 };
 
 use super::{Driver, EditedHeader, Groups, MailTransaction};
-use crate::{AddressPlace, Checks, Edit, Stage, Verdict};
+use crate::{AddressPlace, Checks, Edit, Stage, Verdict, clients::ClientEvent};
+
+/// Authors that are compared with the sender lists of several recipients.
+const AUTHORS_MAX: usize = 16;
 
 /// The rules accept a message for some recipients.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -25,6 +28,15 @@ pub struct Part {
     /// `Err`: refused.
     pub fate: Result<Accepted, Reply>,
     pub groups: Vec<usize>,
+    /// The finding for these recipients, whose thresholds may differ from those of the others.
+    pub bad_mail: Option<ClientEvent>,
+}
+
+/// A group that refuses a message for good.
+struct Unwanted {
+    group: usize,
+    score: Option<i32>,
+    suspects_virus: bool,
 }
 
 /// The replies to a message.
@@ -48,6 +60,8 @@ pub trait RecipientFilters: Sync {
     fn decide_for(&self, recipients: Vec<usize>);
     /// Splits a group if the filters have treated its members differently.
     async fn split(&self, groups: &mut Groups, group: usize);
+    /// Whether a filter has refused the recipients for which the rules have just run.
+    async fn has_refused(&self) -> bool;
 }
 
 impl MailTransaction {
@@ -66,6 +80,15 @@ impl MailTransaction {
         self.facts.authors = std::mem::take(&mut header.facts.authors);
         self.facts.size = Some(size);
         self.facts.checks = checks;
+        let by_choices = self.groups.differ_by_choices();
+        if by_choices {
+            let authors = self.facts.authors.addresses().iter().take(AUTHORS_MAX);
+            let senders: Vec<&str> =
+                authors.chain([&self.facts.sender]).map(String::as_str).collect();
+            self.groups.join(&senders);
+            self.facts.earlier = Some(Arc::default());
+        }
+        let mut unwanted = Vec::new();
         let may_repeat = self.groups.count() > 1 || filters.is_some();
         let variables = may_repeat.then(|| driver.dialogue().connection.variables.clone());
         let mut parts: Vec<Part> = Vec::new();
@@ -80,26 +103,71 @@ impl MailTransaction {
             }
             self.facts.settings = self.groups.settings(group);
             let decision = driver.check(Stage::Data, &self.facts).await;
+            // A client with PRDR can be told of each refusal.
+            let mut may_hold = by_choices && !self.parameters.prdr;
             if let Some(filters) = filters {
                 filters.split(&mut self.groups, group).await;
+                may_hold = may_hold && !filters.has_refused().await;
             }
-            self.bad_mail = self.bad_mail.or(decision.bad_mail);
+            if self.bad_mail != Some(ClientEvent::Infected) {
+                self.bad_mail = decision.bad_mail.or(self.bad_mail);
+            }
             self.filtered |= decision.filtered;
+            let refusal = decision.refusal(550, 451);
+            if may_hold && refusal.as_ref().is_some_and(|reply| reply.code() >= 500) {
+                unwanted.push(Unwanted {
+                    group,
+                    score: decision.score,
+                    suspects_virus: decision.suspects_virus,
+                });
+            }
             let (_, context) = driver.dialogue_and_context();
             let discard = decision.verdict == Verdict::Discard;
-            let fate = match decision.refusal(550, 451) {
+            let fate = match refusal {
                 // Softened here, because a permanent refusal for some recipients causes a bounce.
                 Some(reply) if context.facts.soft_bounces() => Err(reply.softened()),
                 Some(reply) => Err(reply),
                 None => Ok(Accepted { edits: decision.edits, discard }),
             };
-            match parts.iter_mut().find(|part| part.fate == fate) {
-                Some(part) => part.groups.push(group),
-                None => parts.push(Part { fate, groups: vec![group] }),
-            }
+            parts.push(Part { fate, groups: vec![group], bad_mail: decision.bad_mail });
             group += 1;
         }
-        parts
+        let held: Vec<_> = unwanted
+            .iter()
+            .filter_map(|it| Some((it.group, self.quarantined(it, &parts)?)))
+            .collect();
+        for (group, accepted) in held {
+            parts[group].fate = Ok(accepted);
+        }
+        if self.bad_mail == Some(ClientEvent::Infected) {
+            parts.iter_mut().for_each(|part| part.bad_mail = self.bad_mail);
+        }
+        joined(parts)
+    }
+
+    /// Turns a refusal into a hold, if others accept the message only because their choices differ.
+    /// `parts` has one entry for each group.
+    ///
+    /// The rules after the refusal have not run for this group, and may include a virus scanner.
+    /// So the held copy gets the changes and holds of a group for which they have run.
+    fn quarantined(&self, unwanted: &Unwanted, parts: &[Part]) -> Option<Accepted> {
+        let refusal = parts[unwanted.group].fate.as_ref().err()?;
+        let diverts = |edit: &Edit| matches!(edit, Edit::Discard | Edit::Redirect(_));
+        let is_diverted = |it: &Accepted| it.discard || it.edits.iter().any(diverts);
+        let model = (0..parts.len())
+            .filter(|other| self.groups.differ_only_by_choices(unwanted.group, *other))
+            .filter_map(|other| parts[other].fate.as_ref().ok())
+            .min_by_key(|accepted| (is_diverted(accepted), accepted.edits.len()))?;
+        let mut edits = model.edits.clone();
+        edits.retain(|edit| !diverts(edit) && !matches!(edit, Edit::AddRecipient(_)));
+        edits.push(Edit::Hold {
+            reason: format!("{}{}", Quarantine::UNWANTED, refusal.text()),
+            score: unwanted.score,
+            recheck: None,
+            // A refusal must not give a user mail that the rules keep from everybody else.
+            is_spam: !unwanted.suspects_virus && !is_diverted(model),
+        });
+        Some(Accepted { edits, discard: false })
     }
 
     /// Returns the reply if the client can be told only one result, and no part may be accepted:
@@ -130,4 +198,22 @@ impl MailTransaction {
         }
         FinalReplies { each, last: last.clone() }
     }
+}
+
+/// Joins the parts that have the same result.
+fn joined(parts: Vec<Part>) -> Vec<Part> {
+    if parts.len() == 1 {
+        return parts;
+    }
+    let mut joined: Vec<Part> = Vec::new();
+    for part in parts {
+        let is_same = |it: &&mut Part| {
+            it.fate == part.fate && (it.fate.is_err() || it.bad_mail == part.bad_mail)
+        };
+        match joined.iter_mut().find(is_same) {
+            Some(known) => known.groups.extend(part.groups),
+            None => joined.push(part),
+        }
+    }
+    joined
 }

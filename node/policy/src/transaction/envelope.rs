@@ -1,16 +1,22 @@
 //! MAIL and RCPT.
 
 use ppsw_base::{Recipient, SenderKind};
-use ppsw_mail::smtp::{
-    address::Path,
-    command::{CommandError, MailParameters, RcptParameters},
-    reply::{self, Reply},
+use ppsw_mail::{
+    AddrSpec,
+    smtp::{
+        address::Path,
+        command::{CommandError, MailParameters, RcptParameters},
+        reply::{self, Reply},
+    },
 };
 
 use super::{
     Dialogue, Driver, Groups, MailTransaction, Refusal, SESSION_MESSAGES_MAX, dialogue::closing,
 };
-use crate::{AddressPlace, Extension, Service, Settings, Stage, Transaction, Verdict};
+use crate::{
+    AddressPlace, Extension, Service, Settings, Stage, Transaction, Verdict,
+    language::list::domain_literal,
+};
 
 /// Recipients of one message: RFC 5321 §4.5.3.1.8 requires at least 100, and one log entry must
 /// hold them all.
@@ -24,15 +30,20 @@ impl MailTransaction {
         sender: Path,
         parameters: MailParameters,
     ) -> Result<(Box<Self>, Reply), Refusal> {
-        if driver.dialogue().connection.helo.is_none() {
-            return Err(Refusal::out_of_sequence("Say HELO or EHLO first"));
+        let dialogue = driver.dialogue();
+        if dialogue.connection.helo.is_none() || dialogue.has_odd_name {
+            // Boxed, so that the future of every command does not grow.
+            Box::pin(Dialogue::excuse_greeting(driver)).await?;
         }
         if in_transaction {
             return Err(Refusal::out_of_sequence("Sender already given"));
         }
         Dialogue::look_up_ends(driver);
         if driver.dialogue().messages >= SESSION_MESSAGES_MAX {
-            return Err(Refusal::Policy(closing("Too many messages in one session")));
+            let reply = closing("Too many messages in one session");
+            let sender = if let Path::Mailbox(address) = &sender { address.as_str() } else { "" };
+            driver.rejected(Stage::Mail, Some(sender), None, &reply);
+            return Err(Refusal::Policy(reply));
         }
         if !are_offered(driver, &parameters) {
             return Err(Refusal::Protocol(CommandError::UnknownParameter("MAIL").reply()));
@@ -65,6 +76,7 @@ impl MailTransaction {
             refused: false,
             discard: false,
             submission: None,
+            rewriting: <_>::default(),
         }
     }
 
@@ -86,6 +98,7 @@ impl MailTransaction {
         }
         self.discard = decision.verdict == Verdict::Discard;
         self.submission = decision.submission;
+        self.rewriting = decision.rewriting;
         Ok(())
     }
 
@@ -102,13 +115,17 @@ impl MailTransaction {
         if dsn && (!dialogue.connection.is_esmtp || dialogue.hides(Extension::Dsn)) {
             return Err(Refusal::Protocol(CommandError::UnknownParameter("RCPT").reply()));
         }
-        let address = mailbox(path, self.parameters.smtputf8)?
+        let given = mailbox(path, self.parameters.smtputf8)?;
+        let is_literal = given.as_ref().is_some_and(|given| is_own_postmaster(driver, given));
+        let address = given
+            .filter(|_| !is_literal)
             .unwrap_or_else(|| format!("postmaster@{}", driver.policy().options().qualify_domain));
         if self.facts.recipients_accepted >= RECIPIENTS_MAX {
-            return Err(postponed("Too many recipients; send the others in another transaction"));
+            let text = "Too many recipients; send the others in another transaction";
+            return Err(self.postpone(driver, &address, text));
         }
         self.facts.recipient = Some(address.clone());
-        self.facts.recipient_was_bare = parameters.was_bare;
+        self.facts.recipient_was_bare = parameters.was_bare || is_literal;
         let decision = driver.check(Stage::Rcpt, &self.facts).await;
         let checked = self.facts.recipient.take();
         let refusal = decision.refusal(550, 451);
@@ -157,15 +174,23 @@ impl MailTransaction {
             rewriting.is_some_and(|rewriting| rewriting.reverses_srs)
         };
         if self.has_unproven_sender(dialogue) && is_srs(&first.address) != is_srs(address) {
-            return Err(postponed("Mail to SRS addresses needs a transaction of its own"));
+            let text = "Mail to SRS addresses needs a transaction of its own";
+            return Err(self.postpone(driver, address, text));
         }
         // Mail programs show 452 as an error.
         let submits = self.submission.is_some() || dialogue.connection.service != Service::Smtp;
         if !self.groups.has_room(settings, self.parameters.prdr || submits) {
             let text = "Recipient has different filter settings; send to it in another transaction";
-            return Err(postponed(text));
+            return Err(self.postpone(driver, address, text));
         }
         Ok(())
+    }
+
+    /// Asks the client to send to a recipient in another transaction (RFC 5321 §4.5.3.1.10).
+    fn postpone(&self, driver: &impl Driver, address: &str, text: &'static str) -> Refusal {
+        let reply = Reply::new(452, reply::TOO_MANY_RECIPIENTS, text);
+        driver.rejected(Stage::Rcpt, Some(&self.facts.sender), Some(address), &reply);
+        Refusal::Policy(reply)
     }
 
     /// Whether mail to an SRS address must leave without its sender.
@@ -179,9 +204,14 @@ impl MailTransaction {
     }
 }
 
-/// Asks the client to send to a recipient in another transaction (RFC 5321 §4.5.3.1.10).
-fn postponed(text: &'static str) -> Refusal {
-    Refusal::Policy(Reply::new(452, reply::TOO_MANY_RECIPIENTS, text))
+/// Whether a recipient is the postmaster at the server's own IP address, and so means
+/// `<postmaster>`. A policy whose routers name that address decides for itself.
+fn is_own_postmaster(driver: &mut impl Driver, recipient: &str) -> bool {
+    let address = AddrSpec::new(recipient);
+    recipient.ends_with(']')
+        && address.local().eq_ignore_ascii_case("postmaster")
+        && domain_literal(address.domain()) == Some(driver.dialogue().connection.server.ip())
+        && !driver.policy().routes().names_domain(address.domain())
 }
 
 /// Whether all parameters belong to extensions that were offered.
@@ -193,10 +223,10 @@ fn are_offered(driver: &mut impl Driver, parameters: &MailParameters) -> bool {
     let dialogue = &*driver.dialogue();
     let is_esmtp = dialogue.connection.is_esmtp;
     let offers = |extension| is_esmtp && !dialogue.hides(extension);
-    // AUTH is offered over TLS, and to clients that may name their users.
+    // AUTH is offered for passwords, and to clients that may name their users.
     let offers_auth = || {
         !dialogue.hides(Extension::Auth)
-            && (dialogue.connection.tls.is_some() || dialogue.is_trusted(&policy))
+            && (policy.takes_password(&dialogue.connection) || dialogue.is_trusted(&policy))
     };
     let dsn = parameters.return_headers_only.is_some() || parameters.envelope_id.is_some();
     (parameters.size.is_none() || offers(Extension::Size))

@@ -4,11 +4,13 @@
 //! apply to others, so the rules run once for each group. Recipients that a milter refuses after
 //! the end of the message become a group of their own, too.
 
+use std::collections::BTreeSet;
+
 use ppsw_base::Recipient;
 
 use crate::Settings;
 
-/// Groups of one message. Rules run for each, and some may need a copy of the message.
+/// Different settings from the policy in one message. Each may need a copy of the message.
 const GROUPS_MAX: usize = 50;
 
 /// The recipients that were accepted.
@@ -20,12 +22,36 @@ pub struct Groups {
 }
 
 impl Groups {
-    /// Whether a recipient with these settings can be added. `apart` says whether several groups
-    /// are possible.
+    /// Whether a recipient with these settings can be added. `apart` says whether the values from
+    /// the policy may differ. Users' own choices always may.
     pub(super) fn has_room(&self, settings: &Settings, apart: bool) -> bool {
+        let known = || self.settings.iter().map(|it| &it.by_name);
         self.settings.is_empty()
-            || self.settings.contains(settings)
-            || apart && self.settings.len() < GROUPS_MAX
+            || known().any(|it| *it == settings.by_name)
+            || apart && known().collect::<BTreeSet<_>>().len() < GROUPS_MAX
+    }
+
+    /// Whether users' choices may give the message different fates.
+    pub(super) fn differ_by_choices(&self) -> bool {
+        self.settings.len() > 1 && self.settings.iter().any(|it| it.choices.is_some())
+    }
+
+    /// Whether the policy gives two groups the same settings, but their members choose differently.
+    pub(super) fn differ_only_by_choices(&self, one: usize, other: usize) -> bool {
+        let both = self.settings.get(one).zip(self.settings.get(other));
+        both.is_some_and(|(one, other)| one.by_name == other.by_name && one != other)
+    }
+
+    /// Joins the groups whose choices are the same for a message from these senders.
+    pub(super) fn join(&mut self, senders: &[&str]) {
+        let mut old = std::mem::take(self);
+        old.settings.iter_mut().for_each(|settings| settings.narrow(senders));
+        for member in old.of_each() {
+            match member {
+                Some(group) => self.add(old.settings(group)),
+                None => self.add_discarded(),
+            }
+        }
     }
 
     /// Adds the next recipient.

@@ -48,16 +48,24 @@ impl Session {
     ) -> Result<FinalReplies, Reply> {
         let Receiving { mail, content, id, .. } = &mut *receiving;
         let body = content.body_for_filters().await;
+        // A header that the rules may change is not in the spool yet.
+        let size = content.size + content.edited.fields.len() as u64;
         let inspection = self.inspect(mail, content, *id, body);
         let checks = inspection.as_ref().map(Inspection::checks);
         let milters = inspection.as_ref().filter(|it| it.has_milters()).map(|it| it as _);
-        let mut parts = mail.decide(self, &mut content.edited, content.size, checks, milters).await;
+        let mut parts = mail.decide(self, &mut content.edited, size, checks, milters).await;
         if let Some((inspection, treatment)) = inspection.as_ref().zip(treatment(&parts)) {
             self.count_for_reports(inspection, treatment);
         }
         if parts.len() > 1 {
+            let recipients = mail.recipients.clone();
+            let bad_mail = mail.bad_mail;
             // Boxed, so that this rare case does not enlarge the future of every message.
-            return Box::pin(self.accept_parts(receiving, inspection.as_ref(), parts)).await;
+            let result = Box::pin(self.accept_parts(receiving, inspection.as_ref(), parts)).await;
+            // The log and the client's reputation concern the whole message.
+            receiving.mail.recipients = recipients;
+            receiving.mail.bad_mail = bad_mail;
+            return result;
         }
         let fate = parts.pop().map_or_else(|| Ok(Accepted::default()), |part| part.fate);
         self.accept(receiving, inspection.as_ref(), fate?).await?;
@@ -86,7 +94,8 @@ impl Session {
         let sender = receiving.mail.facts.sender.clone();
         let mut replies =
             vec![MailTransaction::stored(receiving.id); receiving.mail.groups.count()];
-        for Part { fate, groups } in parts {
+        for Part { fate, groups, bad_mail } in parts {
+            receiving.mail.bad_mail = bad_mail;
             receiving.mail.recipients = receiving.mail.groups.members(&recipients, &groups);
             receiving.mail.facts.sender.clone_from(&sender);
             let result = match fate {
@@ -94,7 +103,11 @@ impl Session {
                     if let Some(copy) = copies.next() {
                         receiving.replace_body(Ok(copy)).await?;
                     }
-                    self.accept(receiving, inspection, accepted).await
+                    let stored = self.accept(receiving, inspection, accepted).await;
+                    if let (Err(reply), true) = (&stored, individual) {
+                        self.reject_content(receiving, reply);
+                    }
+                    stored
                 }
                 Err(reply) => {
                     self.reject_content(receiving, &reply);

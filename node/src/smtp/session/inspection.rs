@@ -191,6 +191,13 @@ impl RecipientFilters for Inspection {
         *self.0.recipients.locked() = recipients;
     }
 
+    async fn has_refused(&self) -> bool {
+        let milters = self.0.milters.lock().await;
+        let first = self.0.recipients.locked().first().copied();
+        let mut refused = milters.iter().flat_map(|(_, opinion)| &opinion.refused);
+        refused.any(|(number, _)| Some(*number) == first)
+    }
+
     async fn split(&self, groups: &mut Groups, group: usize) {
         let milters = self.0.milters.lock().await;
         let fate = |number: usize| {

@@ -3,12 +3,14 @@
 mod actions;
 mod auth;
 mod certificate;
+mod choices;
 mod commands;
 mod content;
 mod extensions;
 mod limits;
 mod loose;
 mod offline;
+mod own_clients;
 mod settings;
 mod statuses;
 mod synchronisation;

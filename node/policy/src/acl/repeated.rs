@@ -1,0 +1,34 @@
+//! Lets a message count once, although the rules run for each group of its recipients. Otherwise
+//! users' choices could make a single message exceed a rate, or a client's timeout, on every try.
+
+use std::{collections::HashMap, sync::Mutex, time::Duration};
+
+use ppsw_base::MutexExt as _;
+
+use crate::rate::Rate;
+
+/// The effects of the earlier runs for the same message.
+#[derive(Debug, Default)]
+pub struct EarlierRuns {
+    is_over: Mutex<HashMap<(Rate, String), bool>>,
+    delay: Mutex<Duration>,
+}
+
+impl EarlierRuns {
+    /// Returns whether a rate was exceeded, if the message has been counted for it.
+    pub(crate) fn was_over(&self, rate: Rate, key: &str) -> Option<bool> {
+        self.is_over.locked().get(&(rate, key.to_owned())).copied()
+    }
+
+    pub(crate) fn note_rate(&self, rate: Rate, key: String, is_over: bool) {
+        self.is_over.locked().insert((rate, key), is_over);
+    }
+
+    /// Returns the part of a delay that the client has not had yet.
+    pub(crate) fn remaining(&self, wanted: Duration) -> Duration {
+        let mut waited = self.delay.locked();
+        let rest = wanted.saturating_sub(*waited);
+        *waited += rest;
+        rest
+    }
+}

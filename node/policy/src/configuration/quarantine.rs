@@ -1,0 +1,26 @@
+//! Says whether users see their held spam, and for how long it is kept.
+
+use std::time::Duration;
+
+use ppsw_base::Quarantine;
+
+use super::Configuration;
+use crate::accounts::UserPage;
+
+/// Mail that its recipients refuse must not fill the spool of a site without `hold_expiry`.
+const UNWANTED_EXPIRY: Duration = Duration::from_secs(30 * 24 * 3_600);
+
+impl Configuration {
+    /// Whether users have a page for their held spam.
+    #[must_use]
+    pub fn offers_quarantine(&self) -> bool {
+        self.offers(UserPage::Mail) || self.offers(UserPage::Spam)
+    }
+
+    /// Returns the age at which a message expires that is held for this reason.
+    #[must_use]
+    pub fn hold_expiry(&self, reason: &str) -> Option<Duration> {
+        let default = reason.starts_with(Quarantine::UNWANTED).then_some(UNWANTED_EXPIRY);
+        self.options().hold_expiry.or(default)
+    }
+}
