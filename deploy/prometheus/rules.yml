@@ -512,7 +512,12 @@ groups:
           runbook_url: https://ppswitch.example/docs/runbook.md#ppswmailold
       - alert: PpswHeldForgotten
         # While a partition changes hands, nobody counts its messages: that must not begin the two days anew.
-        expr: sum(max_over_time(ppsw_queue_messages{state="held"}[10m])) > 0
+        # Nodes before 0.4.0 do not tell spam in quarantine from other held mail.
+        expr: |
+          sum(
+            max_over_time(ppsw_queue_awaiting_review[10m])
+            or on (instance) max_over_time(ppsw_queue_messages{state="held"}[10m])
+          ) > 0
         for: 2d
         labels:
           severity: info

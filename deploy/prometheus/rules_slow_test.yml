@@ -25,6 +25,17 @@ tests:
         eval_time: 49h
         exp_samples:
           - { labels: 'ALERTS{alertname="PpswHeldForgotten",alertstate="firing",severity="info"}', value: 1 }
+  - name: "PpswHeldForgotten: spam in quarantine does not count"
+    interval: 5m
+    input_series:
+      - { series: 'ppsw_queue_messages{instance="a",state="held"}', values: 9x20 }
+      - { series: 'ppsw_queue_awaiting_review{instance="a"}', values: 0x10 1x10 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertname="PpswHeldForgotten"}', eval_time: 30m, exp_samples: [] }
+      - expr: 'ALERTS{alertname="PpswHeldForgotten"}'
+        eval_time: 90m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="PpswHeldForgotten",alertstate="pending",severity="info"}', value: 1 }
   - name: "PpswDnsWrong: the error must survive a second check"
     interval: 5m
     input_series:

@@ -8,6 +8,7 @@
 mod batch;
 mod body;
 mod cluster;
+mod digest;
 mod document;
 mod domains;
 mod draft;
@@ -28,11 +29,14 @@ mod me;
 mod members;
 mod oidc;
 mod oidc_claims;
+mod organisation;
 mod pages;
 mod people;
 mod person;
+mod quarantine;
 mod random;
 mod records;
+mod reminders;
 mod review;
 mod rights;
 mod scripts;
@@ -44,16 +48,21 @@ mod sign_in;
 mod site;
 mod subjects;
 mod subscribe;
+mod tokens;
+mod typed;
 mod undo;
 mod upload;
+mod users;
+mod validity;
 mod warnings;
 
 use axum::{
-    Router,
+    Router, middleware,
     routing::{get, post},
 };
 
-pub use cluster::{Cluster, Decision, Held, SignInError, Waiting, WriteError};
+pub use cluster::{Cluster, Decision, Held, Operation, SignInError, Waiting, WriteError};
+pub use digest::send_digests;
 pub use expiry::remove_expired;
 pub use history::trim as trim_history;
 pub use members::{count_bounces, set_member};
@@ -61,6 +70,7 @@ pub use oidc::{Provider, Web};
 pub use oidc_claims::UserClaim;
 pub use services::{Actor, Notice, Searched, Services, Unavailable};
 pub use site::{Client, ReverseProxy, Settings, Site, SiteDeps};
+pub use users::{abridged, change_user, show_user};
 
 /// Returns the pages.
 pub fn router(site: Site) -> Router {
@@ -97,7 +107,10 @@ pub fn router(site: Site) -> Router {
             get(me::forwarding::ask).post(me::forwarding::confirm),
         )
         .route("/manage/me/spam", post(me::spam::change))
-        .route("/manage/me/mail", get(me::mail::page).post(me::mail::release))
+        .route("/manage/me/mail", get(me::mail::page).post(me::quarantine::decide))
+        .route("/manage/me/quarantine", get(me::quarantine::page).post(me::quarantine::decide))
+        .route("/manage/me/quarantine/{id}", get(me::quarantine::preview))
+        .route("/manage/me/digest", post(me::quarantine::choose_digest))
         .route("/manage/me/lists", get(me::lists::page).post(me::lists::leave))
         .route("/manage/me/passwords", get(me::passwords::page).post(me::passwords::change))
         .route("/manage/helpdesk", get(help_desk::messages::search))
@@ -115,6 +128,7 @@ pub fn router(site: Site) -> Router {
         .merge(body::MEDIUM.limit(personal))
         .merge(body::LARGE.limit(signed_in))
         .fallback(|| async { error::PageError::NoPage })
+        .layer(middleware::from_fn_with_state(site.clone(), organisation::provide))
         .with_state(site)
 }
 

@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use ppsw_proto::control::MailLogQuery;
 use ppsw_search::{Event, Kind};
 
-use crate::{error::PageError, site::Site};
+use crate::{error::PageError, services::Searched, site::Site};
 
 /// The period that the index covers.
 pub(crate) const WEEK_MS: u64 = 7 * 24 * 3_600 * 1_000;
@@ -29,7 +29,7 @@ pub(crate) struct Found {
 
 impl Mail {
     /// Returns the time of reception in milliseconds since 1970.
-    fn time_ms(&self) -> u64 {
+    pub(crate) fn time_ms(&self) -> u64 {
         let event = match self {
             Self::Accepted(events) => {
                 events.iter().min_by_key(|it| (it.kind != Kind::Arrival, &it.time))
@@ -46,9 +46,21 @@ pub(crate) fn time_ms(text: &str) -> u64 {
 }
 
 pub(crate) async fn find(site: &Site, query: MailLogQuery) -> Result<Found, PageError> {
-    let until_ms = query.until_ms;
-    let query = MailLogQuery { limit: SHOWN as u32, rejected: query.ids.is_empty(), ..query };
-    let searched = site.cluster.search(query).await?;
+    find_any(site, vec![query]).await
+}
+
+/// Finds the mail that matches any of these queries, which are about the same period.
+pub(crate) async fn find_any(site: &Site, queries: Vec<MailLogQuery>) -> Result<Found, PageError> {
+    let until_ms = queries.first().map_or(0, |query| query.until_ms);
+    let mut searched = Searched { is_complete: true, ..Searched::default() };
+    for query in queries {
+        let query = MailLogQuery { limit: SHOWN as u32, rejected: query.ids.is_empty(), ..query };
+        let part = site.cluster.search(query).await?;
+        searched.events.messages.extend(part.events.messages);
+        searched.events.rejections.extend(part.events.rejections);
+        searched.more |= part.more;
+        searched.is_complete &= part.is_complete;
+    }
     let mut refusals = searched.events.rejections;
     // While a log is being compressed, it is there twice.
     refusals.sort();

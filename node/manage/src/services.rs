@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 use ppsw_control::Wanted;
 use ppsw_policy::rate::Rate;
-use ppsw_proto::control::{MailLogQuery, UserLock};
+use ppsw_proto::control::{MailLogQuery, QuarantineReply, QuarantineRequest, UserLock};
 use ppsw_search::Collected;
 
 /// The mail log, the queue and the locks of the cluster.
@@ -11,6 +11,8 @@ use ppsw_search::Collected;
 pub trait Services: Send + Sync {
     /// Searches the mail logs of all nodes.
     async fn search(&self, query: MailLogQuery) -> Result<Searched, Unavailable>;
+    /// Finds held spam. Also returns whether the whole queue was searched.
+    async fn quarantine(&self, request: QuarantineRequest) -> (QuarantineReply, bool);
     /// Applies a verb to a queued message, or to one of its recipients. Returns false if that is not in the queue.
     async fn operate(
         &self,
@@ -18,7 +20,10 @@ pub trait Services: Send + Sync {
         recipient: Option<&str>,
         wanted: &Wanted,
     ) -> Result<bool, Unavailable>;
-    fn lock_of(&self, user: &str) -> Option<UserLock>;
+    /// Whether all members have a feature level.
+    fn supports(&self, level: u32) -> bool;
+    /// Returns the locks that have not ended.
+    fn locks(&self) -> Vec<UserLock>;
     async fn lock(&self, user: &str, by: &str, reason: &str) -> Result<(), Unavailable>;
     async fn unlock(&self, user: &str, by: &str) -> Result<(), Unavailable>;
     /// Returns when the notice is in the queue.

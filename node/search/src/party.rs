@@ -12,8 +12,10 @@ use crate::{
 pub struct Party {
     /// Their names for SMTP AUTH, in the form of [`AddrSpec::key`].
     pub users: Vec<String>,
-    /// In the same form. Each also stands for its forms with a `+` suffix.
+    /// In the same form. Each also stands for its forms with a suffix.
     pub addresses: Vec<String>,
+    /// The characters that begin a suffix. `None`: `+`.
+    pub delimiters: Option<String>,
     /// The personalities that serve only the site's own hosts.
     pub personalities: Vec<String>,
 }
@@ -23,8 +25,10 @@ impl Party {
     pub fn owns(&self, address: &str) -> bool {
         let key = AddrSpec::new(address).key();
         let Some((local, domain)) = AddrSpec::new(&key).parts() else { return false };
-        let base = local.split_once('+').map(|(base, _)| format!("{base}@{domain}"));
-        self.addresses.iter().any(|own| *own == key || Some(own) == base.as_ref())
+        let delimiters = self.delimiters.as_deref().unwrap_or("+");
+        let mut ends = local.match_indices(|c| delimiters.contains(c));
+        self.addresses.contains(&key)
+            || ends.any(|(end, _)| self.addresses.contains(&format!("{}@{domain}", &local[..end])))
     }
 
     /// Whether an event names this person as a recipient.
@@ -68,10 +72,12 @@ mod tests {
             users: one("anna"),
             addresses: one("anna@a.example"),
             personalities: one("smart"),
+            delimiters: Some("+-".to_owned()),
         };
         for (user, personality, sender, is_hers) in [
             ("Anna", "submit", "office@a.example", true),
             ("", "smart", "Anna+x@a.example", true),
+            ("", "smart", "anna-x@a.example", true),
             ("", "mx", "anna@a.example", false),
             ("ben", "smart", "anna@a.example", false),
             ("", "smart", "hanna@a.example", false),

@@ -3,7 +3,7 @@
 //! Lines are not parsed for this, which would take ten times as long. So a line may have more
 //! tokens than it should, and a search must test each line that it gets.
 
-use memchr::{memchr, memchr_iter, memmem};
+use memchr::{memchr_iter, memchr3, memmem};
 
 use crate::event::Id;
 
@@ -12,7 +12,7 @@ use crate::event::Id;
 pub struct Token(u32);
 
 impl Token {
-    /// Returns the token of an address in all its spellings, and with any `+` suffix.
+    /// Returns the token of an address in all its spellings, and with any suffix after `+`, `-` or `_`.
     #[must_use]
     pub fn address(address: &str) -> Option<Self> {
         let address = address.as_bytes();
@@ -142,7 +142,7 @@ fn plain_start(text: &[u8]) -> &[u8] {
 fn around(text: &[u8], at: usize) -> [Token; 2] {
     let start = text[..at].iter().rposition(|byte| !is_plain(*byte) || *byte == b'@');
     let local = &text[start.map_or(0, |start| start + 1)..at];
-    let local = &local[..memchr(b'+', local).unwrap_or(local.len())];
+    let local = &local[..memchr3(b'+', b'-', b'_', local).unwrap_or(local.len())];
     let rest = &text[at + 1..];
     let end = rest.iter().position(|byte| !is_plain(*byte) || *byte == b'@');
     let domain = &rest[..end.unwrap_or(rest.len())];
@@ -170,6 +170,7 @@ mod tests {
     fn lines_have_the_tokens_of_all_spellings() {
         for (logged, asked) in [
             ("Anna+shop@A.example.", "anna@a.example"),
+            ("anna-shop@a.example", "anna@a.example"),
             ("anna@Bücher.example", "anna@xn--bcher-kva.example"),
             ("SEÁN@a.example", "seán@a.example"),
             ("\"a b@c\\\\\"@a.example", "\"a b@c\\\\\"@a.example"),

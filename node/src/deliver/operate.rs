@@ -58,7 +58,13 @@ impl Deliverer {
         }
         match &wanted.verb {
             Verb::Hold if held => return Err("it is already held".to_owned()),
-            Verb::Release | Verb::ReleaseCopy | Verb::Reject { .. } | Verb::Expire if !held => {
+            Verb::Release
+            | Verb::ReleaseCopy
+            | Verb::Reject { .. }
+            | Verb::Expire
+            | Verb::ExpireSilently
+                if !held =>
+            {
                 return Err("it is not held".to_owned());
             }
             Verb::Retry if held => return Err("it is held; use `release`".to_owned()),
@@ -74,7 +80,11 @@ impl Deliverer {
             Verb::Redirect { to } => {
                 return redirect(context, replica, &message, recipients, to, wanted).await;
             }
-            Verb::Bounce | Verb::Drop | Verb::Reject { .. } | Verb::Expire => {
+            Verb::Bounce
+            | Verb::Drop
+            | Verb::Reject { .. }
+            | Verb::Expire
+            | Verb::ExpireSilently => {
                 give_up(context, replica, &message, recipients, wanted).await?;
                 if replica.get(id).is_none() {
                     self.shared.containment().forgive(id);

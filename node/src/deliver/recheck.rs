@@ -60,7 +60,7 @@ impl Rechecker {
 
     /// Checks all messages of a partition, until a filter is not available.
     async fn round(&self, partition: &Partition) {
-        let waiting = partition.held().filter(|message| !unchecked(message).is_empty());
+        let waiting = partition.for_review().filter(|message| !unchecked(message).is_empty());
         let checked = stream::iter(waiting)
             .map(|message| async move { self.recheck(partition, &message).await })
             .buffer_unordered(CHECKED_AT_ONCE);

@@ -47,7 +47,7 @@ pub(super) async fn obey(
         Verb::Redirect { to } => {
             redirect(context, replica, message, &recipients, to, &wanted).await
         }
-        Verb::Bounce | Verb::Drop | Verb::Reject { .. } | Verb::Expire => {
+        Verb::Bounce | Verb::Drop | Verb::Reject { .. } | Verb::Expire | Verb::ExpireSilently => {
             give_up(context, replica, message, &recipients, &wanted).await
         }
         Verb::Hold => {
@@ -147,7 +147,7 @@ pub(super) async fn follow_suspensions(context: &DeliveryContext) {
         let active_rules = (context.parts.active_rules)();
         let locked = active_rules.locks.users(now);
         let ended: Vec<String> =
-            context.locked().extract_if(.., |user| !locked.contains(user)).collect();
+            context.locked().extract_if(.., |user| context.lock_of(user).is_none()).collect();
         // Another node may have deferred the mail, and this one may lead it by the end.
         context.locked().extend(locked);
         pending.extend(ended.into_iter().map(|user| Resumption::new(Cause::Lock(user))));

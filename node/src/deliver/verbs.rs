@@ -76,6 +76,7 @@ pub(super) async fn give_up(
         Verb::Bounce => (true, CANCELLED),
         Verb::Reject { .. } => (true, "a moderator has rejected the message"),
         Verb::Expire => (true, "the message was held, and nobody released it in time"),
+        Verb::ExpireSilently => (false, "expired in the quarantine"),
         _ => (false, "dropped by an administrator"),
     };
     let results: Vec<Judged> =

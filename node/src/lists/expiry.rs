@@ -1,9 +1,10 @@
-//! Returns mail that has been held for too long. The node that leads a message does it.
+//! Returns or drops mail that has been held for too long. The node that leads a message does it.
 
 use std::{sync::Arc, time::Duration};
 
 use futures::{StreamExt as _, stream};
-use ppsw_base::{Clock, MessageId, UnixMs};
+use metrics::{describe_gauge, gauge};
+use ppsw_base::{Clock, FilterVerdict, MessageId, Quarantine, UnixMs};
 use ppsw_control::{Plane, Verb, Wanted};
 use ppsw_policy::{Configuration, Options};
 use ppsw_spool::queue::{Partition, QueuedMessage};
@@ -28,17 +29,22 @@ pub(crate) struct Expiry {
 impl Expiry {
     /// Never returns.
     pub(crate) async fn run(self) {
+        describe_gauge!(
+            "ppsw_queue_awaiting_review",
+            "Held messages that are not in a quarantine, in the partitions that this node leads."
+        );
+        let awaiting = gauge!("ppsw_queue_awaiting_review");
         let mut searched = self.clock.instant();
         loop {
             // In short steps, because a new policy may shorten the period.
             sleep(PERIOD_MIN).await;
             let configuration = Arc::clone(&self.configuration.borrow());
+            awaiting.set(self.awaiting_review(&configuration) as f64);
             let Options { hold_expiry, lists_hold_expiry, .. } = configuration.options();
-            let Some(shortest) = hold_expiry.iter().chain(lists_hold_expiry).min() else {
-                continue;
-            };
+            let tenths = hold_expiry.iter().chain(lists_hold_expiry).map(|expiry| *expiry / 10);
+            let period = tenths.fold(PERIOD_MAX, Duration::min);
             let waited = self.clock.instant().saturating_duration_since(searched);
-            if waited < (*shortest / 10).min(PERIOD_MAX) {
+            if waited < period {
                 continue;
             }
             if self.plane.active_rules().soft_bounce_until(self.clock.now()).is_some() {
@@ -53,35 +59,64 @@ impl Expiry {
         }
     }
 
+    /// Counts the held messages about which somebody other than their recipients must decide.
+    fn awaiting_review(&self, configuration: &Configuration) -> usize {
+        let has_quarantine =
+            configuration.offers_quarantine() || configuration.options().hold_expiry.is_some();
+        let led = self.plane.spool().partitions().into_iter().filter(|it| it.group().leads());
+        let summaries = led.map(|partition| partition.summary());
+        summaries.map(|it| if has_quarantine { it.for_review } else { it.held }).sum()
+    }
+
     async fn round(&self, partition: &Partition, configuration: Arc<Configuration>) {
-        let (held, now) = (partition.held(), self.clock.now());
-        let expired: Vec<(MessageId, &str)> = blocking::run(move || {
-            let expired = |message: Arc<QueuedMessage>| {
-                expired_by(&message, configuration.options(), now)
-                    .map(|option| (message.id, option))
-            };
-            held.filter_map(expired).collect()
+        let held = partition.held();
+        let now = self.clock.now();
+        let expired: Vec<(MessageId, Wanted)> = blocking::run(move || {
+            held.filter_map(|it| Some((it.id, expiry(&it, &configuration, now)?))).collect()
         })
         .await;
-        let expire = async |(id, option)| {
+        let expire = async |(id, wanted): (MessageId, Wanted)| {
             let Some(message) = partition.get(id) else { return };
             let recipients: Vec<u32> = (0_u32..).take(message.recipients.len()).collect();
-            let reason = format!("held for longer than {option} allows");
-            let wanted = Wanted { verb: Verb::Expire, by: "ppswd".to_owned(), reason };
             if let Err(why) = self.deliverer.operate(partition, id, &recipients, &wanted).await {
                 // The message stays, and the next round finds it again.
-                tracing::warn!(%id, "cannot return a message whose hold has expired: {why}");
+                tracing::warn!(%id, "cannot remove a message whose hold has expired: {why}");
             }
         };
         stream::iter(expired).for_each_concurrent(RETURNED_AT_ONCE, expire).await;
     }
 }
 
-/// Returns the name of the option by which a held message has expired, if it has.
-fn expired_by(message: &QueuedMessage, options: &Options, now: UnixMs) -> Option<&'static str> {
+/// Returns the end of a held message, if it has expired.
+fn expiry(message: &QueuedMessage, configuration: &Configuration, now: UnixMs) -> Option<Wanted> {
+    let reason = message.envelope.quarantine.as_ref().map_or("", |hold| &hold.reason);
     let (expiry, option) = match is_held_by_list(message) {
-        true => (options.lists_hold_expiry?, "lists_hold_expiry"),
-        false => (options.hold_expiry?, "hold_expiry"),
+        true => (configuration.options().lists_hold_expiry?, "lists_hold_expiry"),
+        false => (configuration.hold_expiry(reason)?, "hold_expiry"),
     };
-    (now.since(message.envelope.received) >= expiry).then_some(option)
+    (now.since(message.envelope.received) >= expiry).then(|| Wanted {
+        verb: if is_backscatter(message, configuration) {
+            Verb::ExpireSilently
+        } else {
+            Verb::Expire
+        },
+        by: "ppswd".to_owned(),
+        reason: format!("held for longer than {option} allows"),
+    })
+}
+
+/// Whether a bounce would probably go to a forged sender (RFC 5321 §6.2). The site's own senders
+/// must learn that their outgoing mail has never left.
+fn is_backscatter(message: &QueuedMessage, configuration: &Configuration) -> bool {
+    let envelope = &message.envelope;
+    let Some(hold) = &envelope.quarantine else { return false };
+    if message.is_from_stranger() {
+        let is_bad =
+            envelope.provenance.as_ref().is_some_and(|it| it.filters >= FilterVerdict::Spam);
+        return hold.is_spam || is_bad || hold.reason.starts_with(Quarantine::UNWANTED);
+    }
+    let mut open = message.recipients.iter().filter(|attempt| attempt.is_open());
+    hold.is_spam
+        && configuration.offers_quarantine()
+        && open.all(|attempt| configuration.owner_of(&attempt.recipient.address).is_some())
 }

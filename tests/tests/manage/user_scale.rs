@@ -55,7 +55,7 @@ fn write_week(cluster: &Cluster, node: u64, users: u64) {
 }
 
 /// Fetches a page of node 1 with a user's cookies. `arguments` may post a form.
-fn curl(cluster: &Cluster, user: &str, path: &str, arguments: &[&str]) -> String {
+pub(crate) fn curl(cluster: &Cluster, user: &str, path: &str, arguments: &[&str]) -> String {
     let mut curl = Command::new("curl");
     let cookies = cluster.dir().join(format!("{user}.cookies"));
     curl.args(["-s", "-b"]).arg(&cookies).arg("-c").arg(&cookies).args(arguments);
@@ -76,11 +76,8 @@ fn time_to_accept(cluster: &Cluster) -> Duration {
     times[times.len() / 2]
 }
 
-#[test]
-#[ignore = "needs curl"]
-fn pages_answer_in_time_at_a_large_site() {
-    let users = std::env::var("PPSW_SITE_USERS").map_or(300, |text| text.parse().unwrap());
-    let cluster = Cluster::start();
+/// Writes the tables for the users from `spqr1` on.
+pub(crate) fn add_users(cluster: &Cluster, users: u64) {
     for (table, line) in [
         ("cyrus", "spqrN cyrus-1.csi.private.cam.ac.uk\n"),
         ("cam_aliases", "spqrN spqrN@hermes.cam.ac.uk\n"),
@@ -91,6 +88,14 @@ fn pages_answer_in_time_at_a_large_site() {
         let others = old.lines().filter(|line| !line.starts_with("spqr"));
         std::fs::write(path, others.fold(text, |text, line| text + line + "\n")).unwrap();
     }
+}
+
+#[test]
+#[ignore = "needs curl"]
+fn pages_answer_in_time_at_a_large_site() {
+    let users = std::env::var("PPSW_SITE_USERS").map_or(300, |text| text.parse().unwrap());
+    let cluster = Cluster::start();
+    add_users(&cluster, users);
     cluster.apply_config();
     (1..=3).for_each(|node| write_week(&cluster, node, users));
     let names: Vec<String> = (1..=9).map(|n| format!("spqr{n}")).collect();

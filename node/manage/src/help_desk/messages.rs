@@ -1,20 +1,23 @@
 //! Finds messages for the help desk, shows their paths, and retries or releases them.
 
+use std::collections::BTreeSet;
+
 use axum::{
     extract::{Path, State},
     response::{IntoResponse as _, Redirect, Response},
 };
-use jiff::{civil::DateTime, tz::TimeZone};
+use jiff::civil::DateTime;
 use ppsw_control::{Pattern, Verb, Wanted};
 use ppsw_mail::AddrSpec;
 use ppsw_proto::control::{MailLogQuery, Party};
 use ppsw_search::{Id, MessageHistory, Recipient};
 
-use super::member::Member;
+use super::{member::Member, term};
 use crate::{
     entry::Problem,
     error::PageError,
     form::{Form, Posted, UrlQuery},
+    organisation,
     pages::{
         self,
         help_desk::Results,
@@ -31,6 +34,9 @@ const FIELDS: [&str; 5] = ["sender", "recipient", "message_id", "since", "until"
 /// Longest text in one of them.
 const FIELD_BYTES_MAX: usize = 1_000;
 
+/// The queries of one search. A name needs one for each address that it stands for.
+const QUERIES_MAX: usize = 16;
+
 pub(crate) async fn search(
     State(site): State<Site>,
     SignedIn(user): SignedIn,
@@ -43,32 +49,53 @@ pub(crate) async fn search(
     if form.fields().next().is_none() {
         return Ok(page(&[], None));
     }
-    let query = match read(&form, site.cluster.now_ms()) {
-        Ok(query) => query,
-        Err(problems) => return Ok(page(&problems, None)),
-    };
+    let mut problems = Vec::new();
+    let senders = patterns(&site, &form, "sender", Pattern::sender, &mut problems).await;
+    let recipients = patterns(&site, &form, "recipient", Pattern::recipient, &mut problems).await;
+    let query = read(&form, site.cluster.now_ms(), &mut problems);
+    if !problems.is_empty() {
+        return Ok(page(&problems, None));
+    }
     let mut fields = FIELDS.map(|field| (field, form.get(field).trim())).to_vec();
     fields.retain(|(_, text)| !text.is_empty());
     let terms: String = fields.iter().map(|(field, text)| format!(" {field}={text:?}")).collect();
     member.log(&format!("searched all mail{terms}"));
-    let Found { mail, older_ms, is_complete } = find(&site, query).await?;
-    let recipient = Pattern::recipient(form.get("recipient")).ok();
-    let rows: Vec<Row> =
-        mail.into_iter().filter_map(|mail| row(mail, recipient.as_ref())).collect();
+    let Found { mail, older_ms, is_complete } = find(&site, query, &senders, &recipients).await?;
+    let rows: Vec<Row> = mail.into_iter().filter_map(|mail| row(mail, &recipients)).collect();
     let older = older_ms.map(|ms| format!("?before={ms}&{}", pages::query(&fields)));
     Ok(page(&[], Some(Results { rows: &rows, older, is_complete })))
 }
 
-fn read(form: &Form, now_ms: u64) -> Result<MailLogQuery, Vec<Problem>> {
-    let mut problems = Vec::new();
+/// Reads the sender or the recipient. An empty field gives no patterns.
+async fn patterns(
+    site: &Site,
+    form: &Form,
+    field: &'static str,
+    parse: fn(&str) -> Result<Pattern, String>,
+    problems: &mut Vec<Problem>,
+) -> Vec<Pattern> {
+    let text = form.get(field).trim();
+    if text.is_empty() {
+        return Vec::new();
+    }
+    if text.len() <= FIELD_BYTES_MAX
+        && let Some(patterns) = term::read(&site.cluster.configuration(), text, parse).await
+    {
+        return patterns;
+    }
+    problems
+        .push(Problem::new(field, "enter one name, address or domain, such as anna@example.org"));
+    Vec::new()
+}
+
+/// Reads the other fields.
+fn read(form: &Form, now_ms: u64, problems: &mut Vec<Problem>) -> MailLogQuery {
     let mut field = |name: &'static str, read: &dyn Fn(&str) -> Result<String, String>| {
         let text = Some(form.get(name).trim()).filter(|text| !text.is_empty())?;
         let too_long = || Err(format!("expected at most {FIELD_BYTES_MAX} bytes"));
         let value = if text.len() > FIELD_BYTES_MAX { too_long() } else { read(text) };
         value.map_err(|why| problems.push(Problem::new(name, why))).ok()
     };
-    let sender = field("sender", &|text| Ok(Pattern::sender(text)?.text().to_owned()));
-    let recipient = field("recipient", &|text| Ok(Pattern::recipient(text)?.text().to_owned()));
     let mut message_id = field("message_id", &|text| Ok(without_field_name(text).to_owned()));
     let [since, until] =
         ["since", "until"].map(|name| field(name, &moment).map(|time| time_ms(&time)));
@@ -85,9 +112,7 @@ fn read(form: &Form, now_ms: u64) -> Result<MailLogQuery, Vec<Problem>> {
     }
     let ids = Vec::from_iter(message_id.take_if(|text| is_queue_id(text)));
     let since_ms = since.unwrap_or(if ids.is_empty() { usual } else { 0 });
-    let query =
-        MailLogQuery { sender, recipient, message_id, ids, since_ms, until_ms, ..<_>::default() };
-    if problems.is_empty() { Ok(query) } else { Err(problems) }
+    MailLogQuery { message_id, ids, since_ms, until_ms, ..<_>::default() }
 }
 
 /// People copy the whole line from a header.
@@ -104,36 +129,76 @@ fn is_queue_id(text: &str) -> bool {
 
 /// Converts a time of the form into that of events.
 fn moment(text: &str) -> Result<String, String> {
-    let time = text.parse::<DateTime>().and_then(|time| TimeZone::UTC.to_timestamp(time));
+    let time =
+        text.parse::<DateTime>().and_then(|time| organisation::current().zone.to_timestamp(time));
     time.map(|time| time.to_string())
         .map_err(|_| "expected a time like 2027-01-31 14:00".to_owned())
 }
 
+/// Finds the mail from any of the senders to any of the recipients.
+async fn find(
+    site: &Site,
+    query: MailLogQuery,
+    senders: &[Pattern],
+    recipients: &[Pattern],
+) -> Result<Found, PageError> {
+    let mut queries = Vec::new();
+    for recipient in alternatives(recipients) {
+        let query = with_index(site, MailLogQuery { recipient, ..query.clone() }).await;
+        for sender in alternatives(senders) {
+            let query = MailLogQuery { sender, ..query.clone() };
+            if !queries.contains(&query) {
+                queries.push(query);
+            }
+        }
+    }
+    let has_all = queries.len() <= QUERIES_MAX;
+    queries.truncate(QUERIES_MAX);
+    let found = search::find_any(site, queries).await?;
+    Ok(Found { is_complete: found.is_complete && has_all, ..found })
+}
+
+/// Returns the values for a condition of a query, with one too many if they do not all fit.
+fn alternatives(patterns: &[Pattern]) -> Vec<Option<String>> {
+    if patterns.is_empty() {
+        return vec![None];
+    }
+    patterns.iter().take(QUERIES_MAX + 1).map(|it| Some(it.text().to_owned())).collect()
+}
+
 /// Uses the index if that covers the period, and otherwise reads the whole logs.
-async fn find(site: &Site, query: MailLogQuery) -> Result<Found, PageError> {
+async fn with_index(site: &Site, query: MailLogQuery) -> MailLogQuery {
     let received = query.ids.first().and_then(|id| Id::new(id)?.received_ms());
     // The query was made a moment ago.
     let quick = received.unwrap_or(query.since_ms) + WEEK_MS + 60_000 >= site.cluster.now_ms();
     let mut query = MailLogQuery { quick, ..query };
     // The mail of a user may have come to another of their addresses, or to one with a suffix.
+    // An alias such as postmaster@ does not stand for all the mail of its owner.
     let configuration = site.cluster.configuration();
-    let recipient = query.recipient.as_ref().filter(|address| quick && !address.contains('+'));
-    if let Some(account) = recipient.and_then(|address| configuration.owner_of(address)) {
-        let known = configuration.addresses_of(&account).await;
+    let recipient =
+        query.recipient.as_ref().filter(|address| quick && !address.contains(['+', '*']));
+    if let Some(account) = recipient.and_then(|address| configuration.account(address)) {
+        let mut known = configuration.addresses_of(&account).await;
+        known.extend(configuration.aliases_of(&account));
         let addresses = known.iter().chain(&query.recipient).map(|it| AddrSpec::new(it).key());
-        query.party = Some(Party { addresses: addresses.collect(), ..Party::default() });
+        let addresses: BTreeSet<String> = addresses.collect();
+        query.party = Some(Party {
+            addresses: Vec::from_iter(addresses),
+            delimiters: Some(configuration.delimiters().to_owned()),
+            ..Party::default()
+        });
         query.recipient = None;
     }
-    search::find(site, query).await
+    query
 }
 
 /// Lists the recipients that were searched for first.
-fn row(mail: Mail, wanted: Option<&Pattern>) -> Option<Row> {
+fn row(mail: Mail, wanted: &[Pattern]) -> Option<Row> {
     let history = match mail {
         Mail::Refused(event) => return Some(Row::of_refusal(&event)),
         Mail::Accepted(events) => MessageHistory::new(events)?,
     };
-    let is_wanted = |address: &str| wanted.is_some_and(|pattern| pattern.matches(address));
+    let is_wanted = |address: &str| wanted.iter().any(|pattern| pattern.matches(address));
     let outcome = |recipient: &Recipient| {
         let led = recipient
             .led_to
@@ -168,7 +233,8 @@ pub(crate) async fn page(
         return Err(PageError::NoPage);
     }
     member.log(&format!("looked at the message {id}"));
-    let found = find(&site, MailLogQuery { ids: vec![id], ..MailLogQuery::default() }).await?;
+    let by_id = MailLogQuery { ids: vec![id], ..MailLogQuery::default() };
+    let found = find(&site, by_id, &[], &[]).await?;
     let history = found.mail.into_iter().find_map(|mail| match mail {
         Mail::Accepted(events) => MessageHistory::new(events),
         Mail::Refused(_) => None,

@@ -1,14 +1,8 @@
-//! A user's mail of the last week, and the release of what is held as spam.
+//! A user's mail of the last week.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
-use axum::{
-    extract::State,
-    response::{IntoResponse as _, Redirect, Response},
-};
-use futures::future::join_all;
-use ppsw_control::{Verb, Wanted};
-use ppsw_lists::Received;
+use axum::{extract::State, response::Response};
 use ppsw_mail::AddrSpec;
 use ppsw_policy::accounts::UserPage;
 use ppsw_proto::control::{self as pb, MailLogQuery};
@@ -21,11 +15,13 @@ use super::{
 };
 use crate::{
     error::PageError,
-    form::{Posted, UrlQuery},
-    pages::{self, me::MailPage, outcome::Row},
-    search::{self, WEEK_MS},
+    form::{Form, UrlQuery},
+    pages::{self, me::MailPage},
+    quarantine::all_addresses,
+    search::{self, Found, Mail, WEEK_MS},
     session::SignedIn,
     site::Site,
+    typed,
 };
 
 const SEARCHES: Limit =
@@ -34,11 +30,11 @@ const SEARCHES: Limit =
 /// Time that a search waits for those of other users.
 const TURN_TIME: Duration = Duration::from_secs(1);
 
-/// Time to read the subjects of held messages. The page is useful without them.
-const SUBJECT_TIME: Duration = Duration::from_millis(400);
+/// Messages of the quarantine that are shown above the log.
+const HELD_SHOWN: usize = 3;
 
-/// Bytes of a held message in which its author and its subject are looked for.
-const HEAD_BYTES: usize = 32 << 10;
+/// Characters of the search field that count.
+const SEARCH_CHARS_MAX: usize = 200;
 
 pub(crate) async fn page(
     State(site): State<Site>,
@@ -47,82 +43,80 @@ pub(crate) async fn page(
 ) -> Result<Response, PageError> {
     let me = Me::of(&site, &user, &[UserPage::Mail]).await?;
     me.count("search", &SEARCHES).await?;
-    let Ok(_turn) = timeout(TURN_TIME, site.user_searches().acquire()).await else {
-        return Err(PageError::Unavailable(
-            "Many people are searching their mail. Try again in a moment.".to_owned(),
-        ));
-    };
-    let (party, since_ms) = (party(&me), site.cluster.now_ms().saturating_sub(WEEK_MS));
-    let Party { users, addresses, personalities } = party.clone();
-    let found = search::find(
-        &site,
-        MailLogQuery {
-            quick: true,
-            party: Some(pb::Party { users, addresses, personalities }),
-            since_ms,
-            until_ms: query
-                .get("until")
-                .parse()
-                .map_or(0, |ms: u64| ms.clamp(since_ms, since_ms + 2 * WEEK_MS)),
-            ..MailLogQuery::default()
-        },
-    );
-    let found = found.await?;
+    let party = party(&me).await;
+    let found = find(&me, party.clone(), &query).await?;
     let forwarding = me.record().forwarding.map(|forwarding| forwarding.address);
-    let rows =
-        found.mail.into_iter().flat_map(|mail| own_mail::rows(mail, &party, forwarding.as_deref()));
-    let mut rows: Vec<Row> = rows.collect();
-    let held = rows.iter_mut().filter(|row| !row.releasable.is_empty());
-    // What has arrived by then is shown.
-    let _ = timeout(SUBJECT_TIME, join_all(held.map(|row| add_subject(&site, row)))).await;
+    let mut rows = Vec::new();
+    for mail in found.mail {
+        let party = party_at_arrival(&me, &party, &mail);
+        rows.extend(own_mail::rows(mail, &party, forwarding.as_deref()));
+    }
+    let held = me.quarantine().list_for(&party.addresses).await;
+    let is_first_page = query.get("q").is_empty() && !query.has("until");
+    let newest = held.messages.chunks(HELD_SHOWN).next().filter(|_| is_first_page);
+    let subjects = me.quarantine().subjects(newest.unwrap_or_default()).await;
     let page = MailPage {
         rows: &rows,
         older_ms: found.older_ms,
         is_complete: found.is_complete,
-        has_released: query.has("released"),
+        search: query.get("q"),
+        held: &held,
+        subjects: &subjects,
     };
     Ok(pages::me::mail(&me.frame(), &page))
 }
 
-fn party(me: &Me<'_>) -> Party {
+async fn find(me: &Me<'_>, party: Party, form: &Form) -> Result<Found, PageError> {
+    let Ok(_turn) = timeout(TURN_TIME, me.site.user_searches().acquire()).await else {
+        return Err(PageError::Unavailable(
+            "Many people are searching their mail. Try again in a moment.".to_owned(),
+        ));
+    };
+    let week_ago = me.site.cluster.now_ms().saturating_sub(WEEK_MS);
+    let since_ms = week_ago.max(me.configuration.first_day(&me.account));
+    let until_ms =
+        form.get("until").parse().map_or(0, |ms: u64| ms.clamp(since_ms, since_ms + 2 * WEEK_MS));
+    let sender: String = typed::bare(form.get("q")).chars().take(SEARCH_CHARS_MAX).collect();
+    let Party { users, addresses, personalities, delimiters } = party;
+    let query = MailLogQuery {
+        quick: true,
+        party: Some(pb::Party { users, addresses, personalities, delimiters }),
+        sender: (!sender.is_empty()).then(|| format!("*{}*", sender.replace(' ', "*"))),
+        since_ms,
+        until_ms,
+        ..MailLogQuery::default()
+    };
+    search::find(me.site, query).await
+}
+
+/// Describes all mail that may be the user's.
+async fn party(me: &Me<'_>) -> Party {
+    let addresses = all_addresses(&me.configuration, &me.account).await;
     let keys = |texts: &[String]| texts.iter().map(|text| AddrSpec::new(text).key()).collect();
     Party {
         users: keys(&me.configuration.login_names(&me.account)),
-        addresses: keys(&me.addresses),
+        addresses: keys(&addresses),
+        delimiters: Some(me.configuration.delimiters().to_owned()),
         personalities: me.configuration.inside_acls(),
     }
 }
 
-async fn add_subject(site: &Site, row: &mut Row) {
-    if let Some(head) = site.cluster.held_content(&row.id, HEAD_BYTES).await {
-        let Received { authors, subject, .. } = Received::read(&head);
-        row.content = Some((authors.first().cloned().unwrap_or_default(), subject));
-    }
-}
-
-/// The leader of the message checks that it is held as spam, and for this address.
-pub(crate) async fn release(
-    State(site): State<Site>,
-    Posted { user, form }: Posted,
-) -> Result<Response, PageError> {
-    let me = Me::of(&site, &user, &[UserPage::Mail]).await?;
-    me.count_change().await?;
-    let (party, mut is_released) = (party(&me), false);
-    let wanted = Wanted {
-        verb: Verb::ReleaseCopy,
-        by: user.name.clone(),
-        reason: "wanted by its recipient".to_owned(),
+/// Returns exactly the names and addresses in a message that were the user's when it arrived.
+/// Names change hands, and what looks like a suffix may be another person's mailbox.
+fn party_at_arrival(me: &Me<'_>, party: &Party, mail: &Mail) -> Party {
+    let events = match mail {
+        Mail::Accepted(events) => events.as_slice(),
+        Mail::Refused(event) => std::slice::from_ref(&**event),
     };
-    for address in
-        form.all("address").take(me.addresses.len()).filter(|address| party.owns(address))
-    {
-        is_released |= site.cluster.operate(form.get("id"), Some(address), &wanted).await?;
+    let arrival_ms = mail.time_ms();
+    let was_own = |address: &str| me.configuration.owned_at(&me.account, address, arrival_ms);
+    let named: BTreeSet<&String> =
+        events.iter().flat_map(|event| event.all_addresses().chain(&event.sender)).collect();
+    let own = named.into_iter().filter(|address| party.owns(address) && was_own(address));
+    Party {
+        users: if was_own(me.account.address()) { party.users.clone() } else { Vec::new() },
+        addresses: own.map(|address| AddrSpec::new(address).key()).collect(),
+        delimiters: Some(String::new()),
+        personalities: party.personalities.clone(),
     }
-    if !is_released {
-        return Err(PageError::Form(
-            "This message is not held for you. It may have been released already, or have expired."
-                .to_owned(),
-        ));
-    }
-    Ok(Redirect::to("/manage/me/mail?released").into_response())
 }

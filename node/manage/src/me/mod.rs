@@ -5,6 +5,7 @@ pub(crate) mod lists;
 pub(crate) mod mail;
 mod own_mail;
 pub(crate) mod passwords;
+pub(crate) mod quarantine;
 mod settings;
 pub(crate) mod spam;
 mod visit;

@@ -86,21 +86,17 @@ fn received(mut events: Vec<Event>, party: &Party, forwarding: Option<&str>) -> 
             && forwarding.is_some_and(|to| AddrSpec::new(to).is_same(&event.address))
     };
     let is_released = |event: &Event| event.verb == "released" && party.receives(event);
+    let was_spam = history.events.iter().any(|event| event.held_as_spam);
+    let is_dropped = |event: &Event| event.verb == "dropped" && party.receives(event);
     let fate = match end.state {
+        State::Bounced if was_spam && history.events.iter().any(is_dropped) => Fate::Deleted,
         State::Delivered if history.events.iter().any(is_forwarded) => Fate::Forwarded,
         State::Delivered if history.events.iter().any(is_released) => Fate::Released,
         _ => Fate::of(&history, end),
     };
     let is_told = is_known && matches!(fate, Fate::Deferred | Fate::Bounced);
     let detail = if is_told { end.reply.clone() } else { String::new() };
-    // Several of the user's addresses may wait.
-    let held = history
-        .recipients
-        .iter()
-        .filter(|it| fate == Fate::HeldAsSpam && it.end.state == State::Held);
-    let releasable =
-        held.map(|it| it.address.clone()).filter(|address| party.owns(address)).collect();
-    Some(Row { outcomes: vec![Outcome { address, fate, detail }], releasable, ..row(&history) })
+    Some(Row { outcomes: vec![Outcome { address, fate, detail }], ..row(&history) })
 }
 
 fn row(history: &MessageHistory) -> Row {

@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// Entries in each of the two lists of senders.
-const SENDERS_MAX: usize = 200;
+pub(super) const SENDERS_MAX: usize = 200;
 
 /// The highest threshold in points. Only test messages get more.
 const THRESHOLD_MAX: i32 = 100;
@@ -27,7 +27,7 @@ pub(crate) async fn change(
     let me = Me::of(&site, &user, &[UserPage::Spam]).await?;
     let choices = match read(&form) {
         Ok(choices) => SpamChoices { hold: choices.hold.filter(|_| may_hold(&me)), ..choices },
-        Err(problems) => return Ok(settings::show(&me, &form, &problems, None)),
+        Err(problems) => return Ok(settings::show(&me, &form, &problems, None).await),
     };
     me.count_change().await?;
     // An untouched box leaves the decision to the administrators.

@@ -2,14 +2,17 @@
 
 use axum::response::Response;
 use maud::{Markup, html};
+use ppsw_base::units::counted;
 use ppsw_lists::List;
+use ppsw_mail::AddrSpec;
 use ppsw_policy::{Configuration, accounts::UserPage};
 
 use super::{
     Visitor,
     outcome::{Row, gaps, sender},
-    page, success, tabs,
+    page, paging, quarantine, query, success, tabs,
 };
+use crate::quarantine::Listing;
 
 /// The facts that all pages of a user show.
 pub(crate) struct Frame<'a> {
@@ -27,8 +30,11 @@ impl Frame<'_> {
             (UserPage::Passwords, ("Application passwords", "/passwords")),
         ];
         let offered = others.into_iter().filter(|(page, _)| self.configuration.offers(*page));
-        let links: Vec<_> =
-            [("Settings", "")].into_iter().chain(offered.map(|(_, link)| link)).collect();
+        let mut links = vec![("Settings", "")];
+        links.extend(
+            self.configuration.offers_quarantine().then_some(("Quarantine", "/quarantine")),
+        );
+        links.extend(offered.map(|(_, link)| link));
         let title = self.addresses.first().map_or("", String::as_str);
         page(
             here,
@@ -43,17 +49,29 @@ pub(crate) struct MailPage<'a> {
     /// The end of the period for the next page.
     pub(crate) older_ms: Option<u64>,
     pub(crate) is_complete: bool,
-    pub(crate) has_released: bool,
+    pub(crate) search: &'a str,
+    pub(crate) held: &'a Listing,
+    /// The subjects of the held messages that are shown.
+    pub(crate) subjects: &'a [String],
 }
 
 pub(crate) fn mail(frame: &Frame<'_>, what: &MailPage<'_>) -> Response {
     let body = html! {
-        (success(what.has_released.then_some("The message is on its way to you.")))
-        (gaps(what.is_complete))
+        (gaps(what.is_complete && what.held.is_complete))
+        @if !what.subjects.is_empty() {
+            section {
+                h2 { "Held as spam" }
+                (quarantine::table(frame, "The newest", &what.held.messages, what.subjects))
+                p { a href=(quarantine::PATH) { (counted(what.held.messages.len(), "message")) " in your quarantine" } }
+            }
+        }
         section {
             h2 { "Mail of the last seven days" }
-            @if what.rows.is_empty() {
-                p { "No mail was sent to you or by you." }
+            (paging::search("/manage/me/mail", what.search, "Sender or domain"))
+            @if what.rows.is_empty() && !what.search.is_empty() {
+                p { "No mail from this sender was found." }
+            } @else if what.rows.is_empty() {
+                p { "Nothing was sent to you or by you in this time." }
             } @else {
                 table {
                     thead { tr { th scope="col" { "Time" } th scope="col" { "From" } th scope="col" { "What became of it" } } }
@@ -62,40 +80,44 @@ pub(crate) fn mail(frame: &Frame<'_>, what: &MailPage<'_>) -> Response {
                             tr {
                                 td.when { (row.when()) }
                                 td data-label="From" { (origin(row)) }
-                                td { (row.outcomes(|detail| detail)) (release(frame, row)) }
+                                td { (row.outcomes(without_codes)) }
                             }
                         }
                     }
                 }
             }
-            @if let Some(ms) = what.older_ms { p.pages { a href={ "/manage/me/mail?until=" (ms) } { "Older mail" } } }
-            p.soft { "The sender is the address for bounces, which can differ from the one that your mail program shows." }
+            @if let Some(ms) = what.older_ms { p.pages { a href={ "/manage/me/mail?" (query(&[("q", what.search), ("until", &ms.to_string())])) } { "Older mail" } } }
+            p.soft { "Newsletters may appear under the name of the service that sends them." }
         }
     };
     frame.page("My mail", body)
 }
 
 fn origin(row: &Row) -> Markup {
+    let (local, domain) = AddrSpec::new(&row.sender).parts_or("");
+    // Return paths for VERP, SRS and BATV mean nothing to people.
+    let is_generated = local.contains('=') || local.contains("bounce") || local.len() > 40;
     html! {
-        @if row.is_sent { strong { "You" } span.soft { bdi { (row.sender) } } } @else { (sender(&row.sender)) }
-        @if let Some((author, subject)) = &row.content {
-            @if !author.is_empty() && *author != row.sender { span.soft { "Claims to be " bdi { (author) } } }
-            span.soft { "Subject: " bdi { (subject) } }
+        @if row.is_sent {
+            strong { "You" } span.soft { bdi { (row.sender) } }
+        } @else if is_generated {
+            details { summary { bdi { (domain) } } bdi { (row.sender) } }
+        } @else {
+            (sender(&row.sender))
         }
     }
 }
 
-fn release(frame: &Frame<'_>, row: &Row) -> Markup {
-    html! {
-        @if !row.releasable.is_empty() {
-            form method="post" action="/manage/me/mail" {
-                (frame.visitor.key_field())
-                input type="hidden" name="id" value=(row.id);
-                @for address in &row.releasable { input type="hidden" name="address" value=(address); }
-                button.quiet aria-label={ "Release the message from " (row.sender) " of " (row.when()) } { "Release" }
-            }
-        }
-    }
+/// Returns the words of an SMTP reply, without the command before it and without its codes.
+fn without_codes(reply: &str) -> &str {
+    let is_reply = |text: &&str| {
+        matches!(text.as_bytes(), [b'4' | b'5', b'0'..=b'9', b'0'..=b'9', b' ' | b'-', ..])
+    };
+    let later = reply.match_indices(": ").map(|(at, _)| &reply[at + 2..]);
+    let Some(found) = [reply].into_iter().chain(later).find(is_reply) else { return reply };
+    let text = &found[4..];
+    let is_status = |word: &str| word.starts_with(['4', '5']) && word.split('.').count() == 3;
+    text.split_once(' ').filter(|(word, _)| is_status(word)).map_or(text, |(_, words)| words)
 }
 
 pub(crate) struct Membership<'a> {
@@ -137,4 +159,16 @@ pub(crate) fn lists(frame: &Frame<'_>, all: &[Membership<'_>], has_left: bool) -
         }
     };
     frame.page("My lists", body)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replies_are_shown_without_their_codes() {
+        for reply in ["552 Box full", "after RCPT TO:<a@b>: 452 4.2.2 Box full", "Box full"] {
+            assert_eq!(without_codes(reply), "Box full");
+        }
+    }
 }

@@ -1,6 +1,7 @@
 //! The pages as HTML. maud escapes every text.
 
 pub(crate) mod create;
+pub(crate) mod delivery;
 pub(crate) mod dns;
 pub(crate) mod domain;
 mod fields;
@@ -16,11 +17,13 @@ pub(crate) mod paging;
 pub(crate) mod passwords;
 pub(crate) mod people;
 pub(crate) mod preview;
+pub(crate) mod quarantine;
 pub(crate) mod scripts;
 pub(crate) mod settings;
 pub(crate) mod sign_in;
 pub(crate) mod subscribe;
 pub(crate) mod users;
+mod validity;
 
 use std::sync::LazyLock;
 
@@ -29,12 +32,12 @@ use axum::{
     response::{Html, IntoResponse, Response},
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use jiff::Timestamp;
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 use ppsw_policy::accounts::UserPage;
 use sha2::{Digest as _, Sha256};
 
 use crate::{
+    organisation,
     rights::{Kind, ManagedObject},
     session::User,
     site::Site,
@@ -85,6 +88,7 @@ impl Visitor {
 
 /// Puts a page around its content.
 pub(crate) fn page(title: &str, visitor: Option<&Visitor>, content: Markup) -> Response {
+    let name = organisation::name();
     let page = html! {
         (DOCTYPE)
         html lang="en" {
@@ -92,13 +96,13 @@ pub(crate) fn page(title: &str, visitor: Option<&Visitor>, content: Markup) -> R
                 meta charset="utf-8";
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 meta name="robots" content="noindex";
-                title { (title) " · Mail domains and lists" }
+                title { (title) " · " (name) }
                 style { (PreEscaped(STYLE)) }
             }
             body {
                 a.skip href="#content" { "Skip to content" }
                 header {
-                    a.home href="/manage" { "Mail domains and lists" }
+                    a.home href="/manage" { bdi { (name) } }
                     @if let Some(visitor) = visitor {
                         @if visitor.has_own_pages { a href="/manage/me" { "My account" } }
                         @if visitor.is_help_desk { a href="/manage/helpdesk" { "Help desk" } }
@@ -152,7 +156,7 @@ pub(crate) fn heading(subject: &ManagedObject, title: &str, here: &str) -> Marku
 /// A heading, with links to the pages below `base`. `links` has their names and the rest of their paths.
 fn tabs(title: &str, base: &str, links: &[(&str, &str)], here: &str) -> Markup {
     html! {
-        h1 { bdi { (title) } }
+        h1 { (address(title)) }
         nav aria-label="Pages" {
             ul {
                 @for (name, path) in links {
@@ -161,6 +165,11 @@ fn tabs(title: &str, base: &str, links: &[(&str, &str)], here: &str) -> Markup {
             }
         }
     }
+}
+
+/// Shows an address so that a narrow screen breaks it between its parts.
+fn address(text: &str) -> Markup {
+    html! { bdi { @for part in text.split_inclusive(['@', '.']) { (part) wbr; } } }
 }
 
 /// Tells the user that something has worked.
@@ -174,8 +183,7 @@ pub(crate) fn query(fields: &[(&str, &str)]) -> String {
     url::form_urlencoded::Serializer::new(String::new()).extend_pairs(filled).finish()
 }
 
-/// Date and time in UTC.
+/// Formats a date and time in the organisation's time zone.
 pub(crate) fn time(unix_ms: u64) -> String {
-    let time = i64::try_from(unix_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
-    time.map(|time| time.strftime("%Y-%m-%d %H:%M UTC").to_string()).unwrap_or_default()
+    organisation::current().time(unix_ms)
 }

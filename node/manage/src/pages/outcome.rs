@@ -21,10 +21,6 @@ pub(crate) struct Row {
     /// The user has sent it.
     pub(crate) is_sent: bool,
     pub(crate) outcomes: Vec<Outcome>,
-    /// The user's addresses for which it is held as spam.
-    pub(crate) releasable: Vec<String>,
-    /// The author and the subject of such a message.
-    pub(crate) content: Option<(String, String)>,
 }
 
 #[derive(Debug)]
@@ -42,6 +38,8 @@ pub(crate) enum Fate {
     Held,
     HeldAsSpam,
     Released,
+    /// It was held as spam, and has been deleted or has expired.
+    Deleted,
     Deferred,
     Bounced,
     Delivered,
@@ -79,6 +77,7 @@ impl Fate {
             Self::Held => ("warn", "Held for review"),
             Self::HeldAsSpam => ("warn", "Held as spam"),
             Self::Released => ("good", "Released"),
+            Self::Deleted => ("bad", "Deleted from quarantine"),
             Self::Deferred => ("warn", "Delayed"),
             Self::Bounced => ("bad", "Not delivered"),
             Self::Delivered => ("good", "Delivered"),

@@ -2,7 +2,7 @@
 
 use ppsw_control::Wanted;
 use ppsw_policy::rate::Rate;
-use ppsw_proto::control::{MailLogQuery, UserLock};
+use ppsw_proto::control::{HeldSpam, MailLogQuery, QuarantineReply, QuarantineRequest, UserLock};
 
 use super::*;
 
@@ -10,19 +10,34 @@ use super::*;
 pub(super) struct State {
     /// Every search finds all of these lines, so the pages alone must hide what is not the user's.
     pub(super) mail_log: String,
+    /// Every request finds all of these, too.
+    pub(super) quarantine: Vec<HeldSpam>,
+    pub(super) lacks_leader: bool,
     pub(super) locks: BTreeMap<String, UserLock>,
     pub(super) notices: Vec<Notice>,
     pub(super) operations: Vec<String>,
+    pub(super) queries: Vec<MailLogQuery>,
     pub(super) audit: Vec<String>,
     pub(super) cannot_send: bool,
+    pub(super) has_old_member: bool,
+    pub(super) days_passed: u64,
 }
 
 #[async_trait]
 impl Services for Memory {
-    async fn search(&self, _: MailLogQuery) -> Result<Searched, Unavailable> {
+    async fn search(&self, query: MailLogQuery) -> Result<Searched, Unavailable> {
+        self.services.lock().unwrap().queries.push(query);
         let mut searched = Searched { is_complete: true, ..Searched::default() };
         searched.events.add(self.services.lock().unwrap().mail_log.as_bytes());
         Ok(searched)
+    }
+
+    async fn quarantine(&self, request: QuarantineRequest) -> (QuarantineReply, bool) {
+        let state = self.services.lock().unwrap();
+        let mut messages = state.quarantine.clone();
+        messages.retain(|it| request.id.as_ref().is_none_or(|id| *id == it.id));
+        let addresses = messages.iter().map(|it| it.recipient.clone()).collect();
+        (QuarantineReply { addresses, messages, ..<_>::default() }, !state.lacks_leader)
     }
 
     async fn operate(
@@ -36,12 +51,21 @@ impl Services for Memory {
         Ok(true)
     }
 
-    fn lock_of(&self, user: &str) -> Option<UserLock> {
-        self.services.lock().unwrap().locks.get(user).cloned()
+    fn supports(&self, _: u32) -> bool {
+        !self.services.lock().unwrap().has_old_member
+    }
+
+    fn locks(&self) -> Vec<UserLock> {
+        self.services.lock().unwrap().locks.values().cloned().collect()
     }
 
     async fn lock(&self, user: &str, by: &str, reason: &str) -> Result<(), Unavailable> {
-        let lock = UserLock { by: by.to_owned(), reason: reason.to_owned(), ..UserLock::default() };
+        let lock = UserLock {
+            user: user.to_owned(),
+            by: by.to_owned(),
+            reason: reason.to_owned(),
+            ..UserLock::default()
+        };
         self.services.lock().unwrap().locks.insert(user.to_owned(), lock);
         Ok(())
     }

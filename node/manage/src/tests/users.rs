@@ -2,9 +2,13 @@
 
 use std::sync::MutexGuard;
 
+use ppsw_proto::control::HeldSpam;
 use serde_json::json;
 
 use super::{services::State, *};
+
+mod descriptions;
+mod lifecycle;
 
 const POLICY: &str = r#"
     qualify_domain "u.example"
@@ -232,4 +236,59 @@ async fn pages_exist_only_if_they_are_offered() {
     assert_eq!(world.memory.text("lists/punting/members"), "");
     let guest = world.visit("guest").await.get("/manage/me").await;
     assert!(guest.text.contains("but guest has none"), "{}", guest.text);
+}
+
+impl World {
+    fn hold_spam(&self, id: &str, recipient: &str, hours_ago: u64) {
+        let message = HeldSpam {
+            id: id.to_owned(),
+            recipient: recipient.to_owned(),
+            received_ms: self.memory.now_ms() - hours_ago * 3_600_000,
+            author: format!("{id}@shop.example"),
+            ..HeldSpam::default()
+        };
+        self.services().quarantine.push(message);
+    }
+}
+
+#[tokio::test]
+async fn held_spam_stays_in_reach_of_its_owner_only() {
+    const PAGE: &str = "/manage/me/quarantine";
+    let world = World::with_users();
+    world.hold_spam("old", "uma@u.example", 29 * 24);
+    for name in ["vic", "uma"] {
+        let visit = world.visit(name).await;
+        for path in [&format!("{PAGE}?id=old&action=release"), "/manage/me/mail"] {
+            assert_eq!(visit.get(path).await.text.contains("old@shop"), name == "uma", "{path}");
+        }
+        assert!(!visit.get(&format!("{PAGE}?q=bank.example")).await.text.contains("old@shop"));
+        visit.post(PAGE, &[("id", "old"), ("action", "delete")]).await;
+    }
+    assert_eq!(world.services().operations, ["uma: Drop old uma@u.example"]);
+    world.services().lacks_leader = true;
+    let page = world.visit("vic").await.get(PAGE).await.text;
+    assert!(page.contains("may be missing") && !page.contains("No mail is held"), "{page}");
+}
+
+#[tokio::test]
+async fn digest_names_each_message_once_to_those_who_want_it() {
+    let world = World::with_users();
+    world.visit("uma").await.post("/manage/me/digest", &[("digest", "yes")]).await;
+    world.hold_spam("night", "uma@u.example", 5);
+    world.hold_spam("morning", "uma@u.example", 0);
+    world.hold_spam("other", "vic@u.example", 5);
+    world.services().cannot_send = true;
+    send_digests(&world.site).await;
+    world.services().cannot_send = false;
+    for day in [0, 0, 1, 1, 2] {
+        world.services().days_passed = day;
+        send_digests(&world.site).await;
+    }
+    let notices = world.services().notices.clone();
+    assert_eq!(notices.len(), 2, "{notices:?}");
+    for (notice, author) in notices.iter().zip(["night@", "morning@"]) {
+        assert_eq!(notice.to, "uma@u.example");
+        assert_eq!(notice.subject, "1 new message in your quarantine");
+        assert!(notice.text.contains(author) && notice.text.contains("/manage/me/quarantine\n"));
+    }
 }

@@ -13,9 +13,9 @@ use axum::{
     extract::Request,
     middleware::{Next, from_fn},
 };
-use ppsw_control::Plane;
+use ppsw_control::{Compiled, Plane};
 use ppsw_manage::{Provider, ReverseProxy, Settings, Site, UserClaim};
-use ppsw_policy::{Configuration, dns::Dns, tokens::TokenKeys};
+use ppsw_policy::{Configuration, Service, dns::Dns, tokens::TokenKeys};
 use tokio::sync::watch;
 use zeroize::Zeroizing;
 
@@ -45,6 +45,7 @@ pub(crate) struct WebDeps {
     pub(crate) plane: Plane,
     pub(crate) front: Arc<FrontEnd>,
     pub(crate) configuration: watch::Receiver<Arc<Configuration>>,
+    pub(crate) configuration_of: fn(&dyn Compiled) -> Option<Arc<Configuration>>,
     pub(crate) keys: TokenKeys,
     pub(crate) lists: Lists,
     pub(crate) own_mail: OwnMail,
@@ -57,7 +58,7 @@ pub(crate) struct Pages {
 }
 
 impl Pages {
-    /// Removes expired addresses and bounce scores while this node leads the control group. Never returns.
+    /// Sends digests, and removes what has expired, while this node leads the control group. Never returns.
     pub(crate) fn upkeep(&self, plane: Plane) -> impl Future<Output = ()> + use<> {
         let site = self.site.clone();
         async move {
@@ -66,6 +67,8 @@ impl Pages {
             });
             loop {
                 job.turn().await;
+                let sender = site.clone();
+                blocking::drive(async move { ppsw_manage::send_digests(&sender).await }).await;
                 let site = site.clone();
                 blocking::drive(async move { ppsw_manage::remove_expired(&site).await }).await;
             }
@@ -79,7 +82,7 @@ impl Pages {
 /// A file with a secret cannot be read, or TLS cannot be set up.
 pub(crate) fn pages(config: &NodeConfig, parts: WebDeps) -> io::Result<Pages> {
     let manage = &config.manage;
-    let WebDeps { plane, front, configuration, keys, lists, own_mail } = parts;
+    let WebDeps { plane, front, configuration, configuration_of, keys, lists, own_mail } = parts;
     let dns = Arc::clone(&front.eval_context.dns);
     let provider = provider(manage, Arc::clone(&dns))?;
     let reverse_proxy = match (&manage.front_field, &manage.front_key_file) {
@@ -98,11 +101,16 @@ pub(crate) fn pages(config: &NodeConfig, parts: WebDeps) -> io::Result<Pages> {
         needs_key: manage.address != Some(config.http),
         ports: Ports { imap: manage.imap_port, pop: manage.pop_port },
     };
-    let settings = Settings { url: manage.url.clone().unwrap_or_default(), reverse_proxy };
+    let settings = Settings {
+        url: manage.url.clone().unwrap_or_default(),
+        reverse_proxy,
+        ports: submission_ports(config),
+    };
     let node = Node {
         plane,
         front,
         configuration,
+        configuration_of,
         dns,
         lists,
         own_mail,
@@ -128,6 +136,25 @@ fn user_domains(settings: &[String], configuration: &Configuration) -> Vec<Strin
         .chain(configuration.submission_domains())
         .chain([options.qualify_domain.clone()])
         .collect()
+}
+
+/// Returns the ports for mail programs. A load balancer is assumed to use the standard ones.
+fn submission_ports(config: &NodeConfig) -> Vec<(u16, Service)> {
+    let has_submission = config.listener.iter().any(|it| it.service != Service::Smtp);
+    let mut ports = Vec::new();
+    for listener in &config.listener {
+        let port = match listener.service {
+            Service::Smtp if has_submission => continue,
+            _ if listener.proxy_from.is_empty() => listener.address.port(),
+            Service::Smtp => 25,
+            Service::Submission => 587,
+            Service::Submissions => 465,
+        };
+        ports.push((port, listener.service));
+    }
+    ports.sort_by_key(|(port, _)| *port);
+    ports.dedup();
+    ports
 }
 
 fn provider(manage: &ManageConfig, dns: Arc<dyn Dns>) -> io::Result<Option<Provider>> {

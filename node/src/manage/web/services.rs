@@ -37,6 +37,10 @@ impl Services for Node {
         timeout(SEARCH_TIME, search).await.unwrap_or_else(|_| Err(too_long()))
     }
 
+    async fn quarantine(&self, request: pb::QuarantineRequest) -> (pb::QuarantineReply, bool) {
+        self.plane.quarantine(&request).await
+    }
+
     async fn operate(
         &self,
         id: &str,
@@ -47,8 +51,12 @@ impl Services for Node {
         operated.await.map_err(unavailable)
     }
 
-    fn lock_of(&self, user: &str) -> Option<pb::UserLock> {
-        self.plane.active_rules().locks.of(user, self.front.clock.now()).cloned()
+    fn supports(&self, level: u32) -> bool {
+        self.plane.supports(level)
+    }
+
+    fn locks(&self) -> Vec<pb::UserLock> {
+        self.plane.active_rules().locks.all(self.front.clock.now()).cloned().collect()
     }
 
     async fn lock(&self, user: &str, by: &str, reason: &str) -> Result<(), Unavailable> {

@@ -103,8 +103,8 @@ fn refusals(request: &pb::MailLogQuery, all: Arc<Conditions>) -> Query {
 /// Returns a query for the messages and refusals of which a single event matches all conditions.
 fn for_web_page(request: &pb::MailLogQuery, all: Arc<Conditions>) -> Query {
     let party = request.party.clone().map(|party| {
-        let pb::Party { users, addresses, personalities } = party;
-        Party { users, addresses, personalities }
+        let pb::Party { users, addresses, personalities, delimiters } = party;
+        Party { users, addresses, personalities, delimiters }
     });
     let (tokens, needle) = match (&party, request.ids.as_slice()) {
         (Some(party), _) => (party.tokens(), None),

@@ -1,0 +1,157 @@
+//! Tells users once a day about the new mail in their quarantine, if they have asked for that.
+
+use std::ops::Range;
+
+use ppsw_base::{levels::QUARANTINE_LEVEL, units::counted};
+use ppsw_control::versions::NewLines;
+use ppsw_policy::{
+    Configuration,
+    tables::line::{self, Kind},
+};
+
+use crate::{
+    document::Document,
+    error::PageError,
+    pages::quarantine::PATH,
+    quarantine::{Quarantine, author},
+    services::Notice,
+    site::Site,
+};
+
+/// The hour at which a day's digests are due, in the organisation's time zone.
+const HOUR: i8 = 7;
+
+const DAY_MS: u64 = 24 * 3_600 * 1_000;
+
+/// The replicated table with the [`Progress`], from which a new leader continues.
+const TABLE: &str = "accounts/digests/records";
+const KEY: &str = "progress";
+
+/// Digests after which the progress is saved. A crash repeats at most so many.
+const BATCH: usize = 100;
+
+/// Messages that a digest names.
+const NAMED_MAX: usize = 20;
+
+struct Progress {
+    /// The times of arrival that the latest digests cover.
+    period: Range<u64>,
+    /// The key of the first account that may still lack its digest.
+    next: Option<String>,
+}
+
+/// Sends the digests that are due. One node should call this now and then.
+pub async fn send_digests(site: &Site) {
+    if let Err(error) = send_all(site).await {
+        tracing::warn!(%error, "cannot send all quarantine digests; the rest will follow");
+    }
+}
+
+async fn send_all(site: &Site) -> Result<(), PageError> {
+    let configuration = site.cluster.configuration();
+    if !configuration.offers_quarantine() || !site.cluster.supports(QUARANTINE_LEVEL) {
+        return Ok(());
+    }
+    let Some(due) = last_due(&configuration, site.cluster.now_ms()) else { return Ok(()) };
+    let saved = table(site).await?.get(KEY).and_then(|it| Progress::read(line::split(it).1));
+    let Progress { period, next } = match saved {
+        Some(saved) if saved.next.is_some() => saved,
+        Some(saved) if saved.period.end >= due => return Ok(()),
+        Some(saved) => Progress { period: saved.period.end..due, next: None },
+        None => Progress { period: due.saturating_sub(DAY_MS)..due, next: None },
+    };
+    let mut accounts = configuration.accounts_with("digest=yes");
+    if accounts.is_empty() && next.is_none() {
+        return Ok(());
+    }
+    accounts.retain(|account| Some(account.key()) >= next);
+    accounts.sort_by_cached_key(|account| account.key());
+    // Nothing is sent unless the progress can be saved, or each call would send it again.
+    let mut unsaved = BATCH;
+    for account in &accounts {
+        let progress = Progress { period: period.clone(), next: Some(account.key()) };
+        if unsaved >= BATCH {
+            progress.save(site).await?;
+            unsaved = 0;
+        }
+        match send(&Quarantine { site, configuration: &configuration, account }, &period).await {
+            Ok(is_sent) => unsaved += usize::from(is_sent),
+            Err(error) => {
+                progress.save(site).await?;
+                return Err(error);
+            }
+        }
+    }
+    Progress { period, next: None }.save(site).await
+}
+
+/// Returns the latest time at which digests became due.
+fn last_due(configuration: &Configuration, now_ms: u64) -> Option<u64> {
+    let now = configuration.options().organisation.local(now_ms);
+    let day = if now.hour() < HOUR { now.date().yesterday().ok()? } else { now.date() };
+    let due = now.time_zone().to_timestamp(day.at(HOUR, 0, 0, 0)).ok()?;
+    due.as_millisecond().try_into().ok()
+}
+
+/// Returns whether there was anything to tell.
+async fn send(quarantine: &Quarantine<'_>, period: &Range<u64>) -> Result<bool, PageError> {
+    let Quarantine { site, configuration, account } = quarantine;
+    // The digest of a locked user might follow a thief's forwarding.
+    if site.cluster.is_locked(account.name()) {
+        return Ok(false);
+    }
+    let mut listing = quarantine.list().await;
+    if !listing.is_complete {
+        return Err(PageError::Unavailable("a partition has no leader".to_owned()));
+    }
+    listing.messages.retain(|message| period.contains(&message.received_ms));
+    let Some(named) = listing.messages.chunks(NAMED_MAX).next() else { return Ok(false) };
+    let mut text = format!(
+        "{} has held back mail for you that looks like spam, or that you refuse.\n\
+         You can read, release or delete it, and turn off this digest, at\n\n{}{PATH}\n\n\
+         The senders wrote the following lines. Do not trust links in them.\n",
+        configuration.options().organisation_name(),
+        site.settings.url,
+    );
+    for (message, subject) in named.iter().zip(quarantine.subjects(named).await) {
+        text += &format!("\n  From: {}\n  Subject: {subject}\n", author(message));
+    }
+    let count = listing.messages.len();
+    if count > NAMED_MAX {
+        text += &format!("\nThe page lists {}.\n", counted(count - NAMED_MAX, "more message"));
+    }
+    let subject = format!("{} in your quarantine", counted(count, "new message"));
+    let to = account.address().to_owned();
+    site.cluster.notify(&Notice { to, subject, text, is_for_mailbox: false }).await?;
+    Ok(true)
+}
+
+async fn table(site: &Site) -> Result<Document, PageError> {
+    let text = site.cluster.read(TABLE).await.map_err(PageError::Unavailable)?;
+    Ok(Document::parse(Kind::Map, &String::from_utf8_lossy(&text.unwrap_or_default())))
+}
+
+impl Progress {
+    fn read(value: &str) -> Option<Self> {
+        let mut words = value.split_whitespace();
+        let start = words.next()?.parse().ok()?;
+        let end = words.next()?.parse().ok()?;
+        Some(Self { period: start..end, next: words.next().map(str::to_owned) })
+    }
+
+    async fn save(&self, site: &Site) -> Result<(), PageError> {
+        let seen = site.cluster.stamp();
+        let old = table(site).await?;
+        let next = self.next.as_deref().unwrap_or_default();
+        let line = format!("{KEY}: {} {} {next}", self.period.start, self.period.end);
+        let mut new = old.clone();
+        new.set(KEY, Some(line.trim_end()));
+        let edit = old.edit(&new, TABLE.to_owned());
+        if edit.lines.is_empty() {
+            return Ok(());
+        }
+        let reason = "noted the progress of the quarantine digests".to_owned();
+        let lines = NewLines { tables: vec![edit], seen, by: "ppswd".to_owned(), reason };
+        Ok(site.cluster.write(lines).await?)
+    }
+}
