@@ -5,7 +5,7 @@
 //! with a [`FilterResult`](ppsw_policy::FilterResult). [`Milters`] follows a whole SMTP session. A slow
 //! filter slows down only the client whose message it checks, and a slow client slows down nobody.
 //!
-//! [`dovecot`] uses the same kinds of sockets to check passwords.
+//! [`dovecot`] and [`saslauthd`] use the same kinds of sockets to check passwords.
 
 mod chunks;
 mod clamd;
@@ -18,6 +18,7 @@ pub mod fuzzing;
 mod milter;
 mod policy_service;
 mod rspamd;
+pub mod saslauthd;
 mod scan;
 mod server;
 mod spamd;
