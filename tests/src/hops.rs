@@ -1,10 +1,12 @@
 //! Next hops: real mail servers of several kinds on loopback addresses, to which a cluster
 //! delivers.
 
+mod amavis;
 mod dovecot;
 mod exim;
 mod opensmtpd;
 mod postfix;
+mod saslauthd;
 mod tap;
 
 use std::{
@@ -19,10 +21,12 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 pub use self::{
+    amavis::Amavis,
     dovecot::Dovecot,
     exim::Exim,
     opensmtpd::{OpenSmtpd, RESOLVER as OPENSMTPD_RESOLVER, package as opensmtpd_package},
     postfix::{Postfix, Service, make_certificate},
+    saslauthd::Saslauthd,
     tap::{Tap, Turn},
 };
 use crate::{

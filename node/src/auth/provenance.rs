@@ -21,6 +21,13 @@ pub(crate) fn kind_of(envelope: &Envelope) -> SenderKind {
     }
 }
 
+/// Whether a message must pass the content filter, if there is one. A list's post did so on its way
+/// to the list.
+pub(crate) fn awaits_filter(envelope: &Envelope) -> bool {
+    !matches!(kind_of(envelope), SenderKind::ListPost | SenderKind::Notice)
+        && envelope.provenance.as_ref().is_none_or(|known| !known.is_reinjected)
+}
+
 /// Infers the provenance of a message that has none, by the policy that is active now.
 pub(crate) async fn inferred(
     configuration: &Configuration,

@@ -12,7 +12,7 @@ use ppsw_proto::control::Egress;
 use rustix::io::Errno;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
-    net::{TcpSocket, TcpStream},
+    net::{TcpSocket, TcpStream, UnixStream},
 };
 
 /// A byte stream to a server.
@@ -131,6 +131,11 @@ impl TcpConnector {
         stream.set_nodelay(true)?;
         Ok(stream)
     }
+}
+
+/// Connects to a Unix socket. This fails at once if the server's backlog is full.
+pub(super) async fn connect_to_socket(path: &str) -> io::Result<Box<dyn Stream>> {
+    Ok(Box::new(UnixStream::connect(path).await?))
 }
 
 /// Asks the kernel whether there is a route to `to`. Sends nothing: to connect a UDP socket only

@@ -235,6 +235,16 @@ impl Run<'_> {
     /// Does everything before the final dot. Returns false if all answers are known and nothing
     /// more must be sent.
     async fn prepare(&mut self, body: &mut dyn BodySource) -> Result<bool, SessionError> {
+        if let Some(client) = &self.mail.xforward {
+            let stage = "XFORWARD";
+            for command in client.commands(self.session.extensions.xforward) {
+                let reply = self.session.command(stage, &command).await?;
+                // The filter would take this node for the client, and might trust the message.
+                if !reply.is_positive() {
+                    return Err(SessionError::Refused { stage, reply });
+                }
+            }
+        }
         if self.chunking {
             // With `BDAT`, no command announces the data (RFC 3030), so all replies to the envelope
             // come first. Servers with `CHUNKING` but without pipelining get `DATA`.

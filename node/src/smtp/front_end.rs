@@ -32,7 +32,7 @@ use super::{
 use crate::{
     auth::sign::Keys,
     observe::trace::Tracer,
-    shared::{batv::BatvSenders, cache::Persistent, password_uses::PasswordUses},
+    shared::{batv::BatvSenders, cache::Persistent, password_uses::PasswordUses, tickets::Tickets},
 };
 
 /// Passwords hashed at the same time on a node. Each takes a few ms of CPU, and cores must be left
@@ -83,6 +83,10 @@ impl FrontEnd {
     /// Percentage of new sessions of a personality to refuse, because of `ppswctl shed` or because
     /// this node is overloaded.
     pub(super) fn shed_percent(&self, personality: &Personality, options: &Options) -> u8 {
+        // A long queue could never shrink if the filter could not return its mail.
+        if personality.is_reinjection {
+            return 0;
+        }
         let level = self.pressure(options);
         level.percent(personality.role).max(self.eval_context.facts.shed_percent(&personality.acl))
     }
@@ -113,6 +117,7 @@ pub struct Activity {
     pub(super) hashing: Semaphore,
     pub(super) guessing: Arc<Guessing>,
     pub(super) logins: Logins,
+    pub(super) tickets: Tickets,
     pub(crate) password_uses: PasswordUses,
     /// The number of recipients of each sender.
     pub(crate) senders: Senders,
@@ -132,6 +137,7 @@ impl Default for Activity {
             hashing: Semaphore::new(AUTH_CONCURRENT_MAX),
             guessing: Arc::default(),
             logins: Logins::default(),
+            tickets: Tickets::default(),
             password_uses: PasswordUses::default(),
             senders: Senders::default(),
             unnamed: Arc::new(Semaphore::new(PROXY_HEADERS_PENDING_MAX)),
@@ -144,6 +150,10 @@ impl Default for Activity {
 }
 
 impl Activity {
+    pub(crate) fn new(tickets: Tickets) -> Self {
+        Self { tickets, ..Self::default() }
+    }
+
     /// With `true`, new connections get `421 4.3.2`. Sessions between two messages get it, too, and
     /// others after their message.
     pub fn drain(&self, draining: bool) {

@@ -64,6 +64,8 @@ pub struct Provenance {
     /// `None` if no rule has asked for any of the results.
     pub authentication: Option<Authentication>,
     pub filters: FilterVerdict,
+    /// The message has come back from a content filter, so it does not go there again.
+    pub is_reinjected: bool,
 }
 
 impl SenderKind {

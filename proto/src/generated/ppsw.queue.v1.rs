@@ -353,6 +353,9 @@ pub struct Provenance {
     pub authentication: ::core::option::Option<Authentication>,
     #[prost(enumeration = "FilterVerdict", tag = "5")]
     pub filters: i32,
+    /// The message has come back from a content filter, so it does not go there again.
+    #[prost(bool, tag = "6")]
+    pub is_reinjected: bool,
 }
 /// The results of sender authentication that this cluster has computed.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -41,7 +41,7 @@ twins!(write_auth, read_auth, AuthResult: None, Pass, Fail, SoftFail, Neutral, T
 twins!(write_verdict, read_verdict, FilterVerdict: Unchecked, Clean, Spam, Malware);
 
 pub(super) fn write_provenance(provenance: Provenance) -> pb::Provenance {
-    let Provenance { kind, author, signs, authentication, filters } = provenance;
+    let Provenance { kind, author, signs, authentication, filters, is_reinjected } = provenance;
     let authentication = authentication.map(|found| pb::Authentication {
         spf: write_auth(found.spf),
         dkim: write_auth(found.dkim),
@@ -50,7 +50,7 @@ pub(super) fn write_provenance(provenance: Provenance) -> pb::Provenance {
         results: found.results,
     });
     let filters = write_verdict(filters);
-    pb::Provenance { kind: write_kind(kind), author, signs, authentication, filters }
+    pb::Provenance { kind: write_kind(kind), author, signs, authentication, filters, is_reinjected }
 }
 
 pub(super) fn read_provenance(stored: pb::Provenance) -> Provenance {
@@ -63,7 +63,8 @@ pub(super) fn read_provenance(stored: pb::Provenance) -> Provenance {
         arc: read_auth(found.arc()),
         results: found.results,
     });
-    Provenance { kind, author: stored.author, signs: stored.signs, authentication, filters }
+    let pb::Provenance { author, signs, is_reinjected, .. } = stored;
+    Provenance { kind, author, signs, authentication, filters, is_reinjected }
 }
 
 #[cfg(test)]
@@ -84,6 +85,7 @@ mod tests {
                 results: "mx".to_owned(),
             }),
             filters: FilterVerdict::Spam,
+            is_reinjected: false,
         };
         let bytes = b"\x08\x02\x12\x03a@b\x18\x01\x22\x0c\x08\x03\x10\x01\x18\x06\x20\x02\x2a\x02mx\x28\x02";
         assert_eq!(decode_provenance(bytes).unwrap(), provenance);

@@ -57,6 +57,11 @@ impl Dovecot {
         [path.display().to_string(), SocketAddr::new(self.address, AUTH_PORT).to_string()]
     }
 
+    /// Returns the path of the Unix socket for LMTP.
+    pub fn lmtp_socket(&self) -> String {
+        self.dir.path().join("run/lmtp").display().to_string()
+    }
+
     /// Sets the users, with the sizes of their mailboxes in bytes. 0 means any size.
     pub fn set_users(&self, users: &[(&str, u64)]) {
         let mut text = String::new();

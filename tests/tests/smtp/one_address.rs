@@ -1,5 +1,7 @@
 //! The starter policy on a real node, without `addrparams`, and with logins through a real Dovecot.
 
+mod mailbox_server;
+
 use std::{
     fs,
     net::{IpAddr, Ipv4Addr, SocketAddr},

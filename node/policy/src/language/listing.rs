@@ -11,7 +11,7 @@ use crate::tables::local_part::unquoted;
 
 /// Whether another server may read the local part of an address as a route. Quotes and backslashes
 /// make no difference, because servers remove them first.
-pub(crate) fn has_route(address: &str) -> bool {
+pub fn has_route(address: &str) -> bool {
     let local = AddrSpec::new(address).local();
     local.bytes().any(|byte| matches!(byte, b'%' | b'!' | b'@'))
 }

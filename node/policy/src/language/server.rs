@@ -22,7 +22,7 @@ pub(crate) const STATEMENTS: [&str; 2] = [PERSONALITY, "smtp_hide_extensions"];
 const PERSONALITY: &str = "personality";
 
 /// The settings of a personality besides its selector.
-const SETTINGS: [&str; 5] = ["name", "role", "domain", "size-limit", "qualify"];
+const SETTINGS: [&str; 6] = ["name", "role", "domain", "size-limit", "qualify", "reinjection"];
 
 /// Maximum number of these statements. They are tried for each SMTP command.
 const STATEMENTS_MAX: usize = 64;
@@ -173,7 +173,14 @@ impl Server {
                 None => Qualify { senders: is_for_own_hosts, recipients: is_for_own_hosts },
             },
             hidden: Extensions::default(),
+            is_reinjection: get("reinjection").is_some_and(|setting| setting.flag(errors)),
         };
+        if personality.is_reinjection && (selector.hosts.is_none() || personality.is_local()) {
+            let what = "reinjection needs `hosts`, and another ACL than \"local\"";
+            let help =
+                "its mail is not filtered, so admit only the filter, as in hosts=\"127.0.0.1\"";
+            errors.help(node.span_of_name(), what, help);
+        }
         // A selector with errors matches too much, and would hide the statements after it.
         if errors.len() > errors_before {
             return;

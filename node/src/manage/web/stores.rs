@@ -98,7 +98,9 @@ impl Stores {
         let mut why = NoStore::Never("This account has no mailbox".to_owned());
         for target in targets {
             match target.result {
-                RouteResult::Deliver(to) if to.protocol == Protocol::Lmtp => {
+                RouteResult::Deliver(to)
+                    if to.protocol == Protocol::Lmtp && to.client.socket.is_none() =>
+                {
                     let mut hosts = to.hosts.iter().flat_map(|host| &host.addresses);
                     if let Some(address) = hosts.next() {
                         return Ok(*address);

@@ -18,7 +18,7 @@ use super::{
     Session,
     inspection::{Changes, Inspection},
     receive::Receiving,
-    srs_reply,
+    reinjection, srs_reply,
 };
 use crate::{
     auth::provenance::first_author,
@@ -34,6 +34,7 @@ impl Session {
         inspection: Option<&Inspection>,
         Accepted { edits, discard }: Accepted,
     ) -> Result<(), Reply> {
+        let original = self.original_of(receiving)?;
         let mut changes = match inspection {
             Some(inspection) => {
                 let policy = self.policy();
@@ -56,6 +57,9 @@ impl Session {
         let (provenance, decision) = self.provenance(receiving, &mut changes).await;
         let kind = provenance.kind;
         let mut envelope = self.envelope(receiving, changes, Some(provenance));
+        if let Some(original) = &original {
+            reinjection::restore(&mut envelope, original, &receiving.mail.facts.authors);
+        }
         if receiving.mail.has_unproven_sender(&self.dialogue) {
             srs_reply::drop_sender(&mut envelope, &mut receiving.mail.rewritten);
         }
@@ -68,8 +72,11 @@ impl Session {
             receiving.commit(envelope.clone()).await?;
             commit = self.since(begun);
             let client = self.dialogue.connection.client.ip();
-            self.front.activity.senders.count(self.front.clock.now(), client, &envelope);
+            if original.is_none() {
+                self.front.activity.senders.count(self.front.clock.now(), client, &envelope);
+            }
         }
+        self.charges.clear();
         let elapsed = self.since(receiving.since);
         receiving.mail.rewritten.append(&mut receiving.content.edited.rewritten);
         let arrival = Arrival {
@@ -83,6 +90,10 @@ impl Session {
             rewritten: &receiving.mail.rewritten,
         };
         self.front.events.arrival(&self.peer(), &arrival);
+        // The decision about the signature was made and logged at the first arrival.
+        if original.is_some() {
+            return Ok(());
+        }
         let claimed = receiving.mail.facts.authors.first_domain().map(canonical);
         let domain = claimed.as_deref().unwrap_or_default();
         let has_key = !discard && self.front.keys.cover(domain);
@@ -103,6 +114,7 @@ impl Session {
             transaction.authors = authors;
         }
         let kind = match (receiving.mail.kind, self.dialogue.connection.dkim) {
+            _ if self.dialogue.personality.is_reinjection => SenderKind::Stranger,
             (SenderKind::Stranger, Some(DkimSwitch::OnForNamedClient)) => SenderKind::RelayHost,
             (kind, _) => kind,
         };
@@ -123,8 +135,9 @@ impl Session {
         };
         let author = first_author(&transaction.authors);
         let signs = signing.signs();
+        let is_reinjected = self.dialogue.personality.is_reinjection;
         let authentication = changes.authentication.take();
-        (Provenance { kind, author, signs, authentication, filters }, signing)
+        (Provenance { kind, author, signs, authentication, filters, is_reinjected }, signing)
     }
 
     fn since(&self, then: Instant) -> Duration {

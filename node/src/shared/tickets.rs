@@ -1,0 +1,111 @@
+//! The messages that this node has at a content filter right now.
+//!
+//! Each carries a random ticket in its header, by which it gets its provenance back when it
+//! returns. A ticket ends with the transaction that has taken it to the filter, so a copy in a
+//! bounce or a quarantine is worthless. A crash loses nothing: the original is still in the queue.
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex},
+};
+
+use ppsw_base::{Envelope, MutexExt as _, Origin, Provenance, TlsDemand};
+use ppsw_mail::{AddrSpec, message::TICKET_FIELD};
+
+/// The facts about a message that SMTP cannot carry through a filter.
+#[derive(Debug)]
+pub(crate) struct Original {
+    pub(crate) origin: Origin,
+    pub(crate) provenance: Provenance,
+    pub(crate) tls: TlsDemand,
+    sender: String,
+    recipients: Vec<String>,
+}
+
+impl Original {
+    /// Describes a message for those recipients that go to the filter together.
+    pub(crate) fn new(envelope: &Envelope, recipients: Vec<String>) -> Self {
+        Self {
+            origin: envelope.origin.clone(),
+            provenance: envelope.provenance.clone().unwrap_or_default(),
+            tls: envelope.tls,
+            sender: envelope.sender.clone(),
+            recipients,
+        }
+    }
+
+    pub(crate) fn is_for(&self, address: &str) -> bool {
+        self.recipients.iter().any(|known| AddrSpec::new(known).is_same(address))
+    }
+
+    pub(crate) fn is_from(&self, address: &str) -> bool {
+        AddrSpec::new(&self.sender).is_same(address)
+    }
+}
+
+/// The valid tickets. There is at most one for each running transaction.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Tickets(Arc<Mutex<HashMap<u128, Arc<Original>>>>);
+
+/// The ticket comes from another node, which alone knows the message.
+#[derive(Debug)]
+pub(crate) struct OtherNode;
+
+impl Tickets {
+    pub(crate) fn issue(&self, original: Original) -> Ticket<'_> {
+        let number = rand::random();
+        self.0.locked().insert(number, Arc::new(original));
+        Ticket { tickets: self, number }
+    }
+
+    /// Looks up the value of a field that has arrived at `node`. `None` if it is not valid now.
+    pub(crate) fn find(&self, value: &str, node: &str) -> Result<Option<Arc<Original>>, OtherNode> {
+        let mut words = value.split_whitespace();
+        let number = words.next().and_then(|word| u128::from_str_radix(word, 16).ok());
+        if words.next().is_some_and(|issuer| issuer != node) {
+            return Err(OtherNode);
+        }
+        Ok(number.and_then(|number| self.0.locked().get(&number).cloned()))
+    }
+
+    pub(crate) fn any(&self, test: impl Fn(&Original) -> bool) -> bool {
+        self.0.locked().values().any(|original| test(original))
+    }
+}
+
+/// A ticket that is valid until it is dropped. A filter may return several copies with it.
+pub(crate) struct Ticket<'a> {
+    tickets: &'a Tickets,
+    number: u128,
+}
+
+impl Ticket<'_> {
+    pub(crate) fn field(&self, node: &str) -> String {
+        format!("{TICKET_FIELD}: {:032x} {node}\r\n", self.number)
+    }
+}
+
+impl Drop for Ticket<'_> {
+    fn drop(&mut self) {
+        self.tickets.0.locked().remove(&self.number);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ticket_is_valid_on_one_node_during_one_transaction() {
+        let tickets = Tickets::default();
+        let ticket = tickets.issue(Original::new(&Envelope::default(), vec!["a@x".to_owned()]));
+        let field = ticket.field("one");
+        let value = &field[TICKET_FIELD.len() + 1..];
+        let original = tickets.find(value, "one").unwrap().unwrap();
+        assert!(original.is_for("a@x") && !original.is_for("b@x"));
+        assert!(tickets.find(value, "two").is_err());
+        assert!(tickets.find("0 one", "one").unwrap().is_none());
+        drop(ticket);
+        assert!(tickets.find(value, "one").unwrap().is_none());
+    }
+}

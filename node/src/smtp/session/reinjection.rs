@@ -1,0 +1,120 @@
+//! Mail that a content filter returns. It has the rights of its original, and none of the filter.
+
+use std::sync::Arc;
+
+use ppsw_base::{Envelope, Provenance, levels::REINJECTION_LEVEL};
+use ppsw_mail::{
+    AddrSpec,
+    message::{Authors, FromForm},
+    smtp::reply::{self, Reply},
+};
+use ppsw_policy::{route::has_route, transaction::Driver as _};
+
+use super::{Session, receive::Receiving};
+use crate::shared::tickets::{Original, OtherNode};
+
+const NO_RELAYING: &str = "A content filter may relay only to the recipients of a message that this \
+                           node is passing to it, and must keep the field Ppswitch-Ticket";
+
+impl Session {
+    /// Refuses a recipient that no ticket could allow. The ticket itself comes with the content.
+    pub(super) fn refusal_of_reinjected(&self, to: &str) -> Option<Reply> {
+        let is_possible = !self.dialogue.personality.is_reinjection
+            || self.is_in_own_domain(to)
+            || self.front.activity.tickets.any(|it| it.is_for(to) || it.is_from(to));
+        (!is_possible).then(|| deferral(NO_RELAYING))
+    }
+
+    /// Returns the original of a message that comes back. `None` for all other mail, including the
+    /// filter's own.
+    pub(super) fn original_of(
+        &self,
+        receiving: &Receiving,
+    ) -> Result<Option<Arc<Original>>, Reply> {
+        let tickets = &self.front.activity.tickets;
+        let ticket = receiving.content.edited.ticket.as_deref();
+        let found = ticket.map_or(Ok(None), |it| tickets.find(it, &self.front.host_name));
+        if !self.dialogue.personality.is_reinjection {
+            let text = "A content filter must return mail to a personality with reinjection";
+            return if matches!(found, Ok(Some(_))) { Err(deferral(text)) } else { Ok(None) };
+        }
+        if !(self.front.supports)(REINJECTION_LEVEL) {
+            return Err(deferral("Content filters need release 0.4.0 or newer on all nodes"));
+        }
+        let original = found.map_err(|OtherNode| {
+            deferral("A content filter must return mail to the node that has sent it")
+        })?;
+        let is_bounce = receiving.mail.facts.sender.is_empty();
+        let is_allowed = |to: &str| match &original {
+            _ if self.is_in_own_domain(to) => true,
+            Some(original) => original.is_for(to),
+            None => is_bounce && tickets.any(|it| it.is_from(to)),
+        };
+        if !receiving.mail.recipients.iter().all(|to| is_allowed(&to.address)) {
+            return Err(deferral(NO_RELAYING));
+        }
+        Ok(original)
+    }
+
+    fn is_in_own_domain(&self, address: &str) -> bool {
+        !has_route(address)
+            && self.policy().knows_domain(&AddrSpec::new(address).canonical_domain())
+    }
+}
+
+/// The filter passes the reply on, so the original waits in the queue until the fault is corrected.
+fn deferral(text: &'static str) -> Reply {
+    Reply::new(451, reply::POLICY_LATER, text)
+}
+
+/// Gives a message the provenance of its original. `authors` are those that it has now.
+pub(super) fn restore(envelope: &mut Envelope, original: &Original, authors: &Authors) {
+    let new = envelope.provenance.take().unwrap_or_default();
+    let old = &original.provenance;
+    envelope.provenance = Some(Provenance {
+        kind: old.kind,
+        signs: old.signs && new.author == old.author && authors.form() == FromForm::Valid,
+        // The results of DMARC say nothing about another author.
+        authentication: old.authentication.clone().filter(|_| new.author == old.author),
+        filters: old.filters.max(new.filters),
+        ..new
+    });
+    envelope.origin.clone_from(&original.origin);
+    envelope.tls = original.tls;
+}
+
+#[cfg(test)]
+mod tests {
+    use ppsw_base::{FilterVerdict, SenderKind, TlsDemand};
+
+    use super::*;
+    use crate::auth::provenance::first_author;
+
+    #[test]
+    fn only_the_original_author_is_signed_for() {
+        let provenance = Some(Provenance {
+            kind: SenderKind::User,
+            author: "anna@a.example".to_owned(),
+            signs: true,
+            filters: FilterVerdict::Spam,
+            ..Provenance::default()
+        });
+        let sent = Envelope { provenance, tls: TlsDemand::Required, ..Envelope::default() };
+        let original = Original::new(&sent, Vec::new());
+        for (header, signs) in [
+            ("From: Anna <anna@a.example>\r\n", true),
+            ("From: ben@a.example\r\n", false),
+            ("From: anna@a.example\r\nFrom: ben@a.example\r\n", false),
+        ] {
+            let authors = Authors::of(header.as_bytes());
+            let provenance = Some(Provenance { author: first_author(&authors), ..<_>::default() });
+            let mut returned = Envelope { provenance, ..Envelope::default() };
+            restore(&mut returned, &original, &authors);
+            assert_eq!(returned.tls, TlsDemand::Required);
+            let found = returned.provenance.unwrap();
+            assert_eq!(found.signs, signs, "{header}");
+            assert_eq!(found.kind, SenderKind::User);
+            assert_eq!(found.filters, FilterVerdict::Spam);
+        }
+    }
+}
