@@ -1,0 +1,185 @@
+//! Translates `content_filter`, and the service to which the filter returns its mail.
+
+use super::{
+    output::{comment, commented, property, quoted},
+    site::{Site, cite},
+    transports::Target,
+};
+use crate::read::{cidr, master::Service, parameters::Parameters};
+
+const PROXY_FILTER: &str = "smtpd_proxy_filter";
+const XFORWARD_HOSTS: &str = "smtpd_authorized_xforward_hosts";
+const OVERRIDES: &str = "receive_override_options";
+
+/// The port to which amavisd-new and most other filters return mail.
+const USUAL_PORT: u16 = 10_025;
+
+/// A service to which a filter may return mail.
+#[derive(Clone, Copy)]
+struct Reinjection<'a> {
+    service: &'a Service,
+    parameters: Parameters<'a>,
+    port: u16,
+    is_on_loopback: bool,
+}
+
+/// Returns the parameter that names the filter of a service, and its `transport:nexthop`.
+fn filter_of(parameters: Parameters<'_>) -> Option<(&'static str, String)> {
+    let after_queue = parameters.text("content_filter");
+    let proxy = parameters.text(PROXY_FILTER);
+    if proxy.is_empty() {
+        (!after_queue.is_empty()).then_some(("content_filter", after_queue))
+    } else {
+        Some((PROXY_FILTER, format!("smtp:{proxy}")))
+    }
+}
+
+impl<'a> Site<'a> {
+    /// Returns the services that look as if they were meant for a filter, the likeliest first.
+    fn reinjections(&self) -> Vec<Reinjection<'a>> {
+        let all: &'a [Service] = self.services;
+        let servers = all.iter().filter(|service| service.program == "smtpd");
+        if servers.clone().all(|it| filter_of(self.main.with(&it.overrides)).is_none()) {
+            return Vec::new();
+        }
+        let describe = |service: &'a Service| {
+            let (host, port) = service.name.rsplit_once(':').unwrap_or(("", &service.name));
+            let port = port.parse::<u16>().ok().filter(|port| ![25, 465, 587].contains(port))?;
+            let is_on_loopback = ["localhost", "ip6-localhost", "ipv6-localhost"].contains(&host)
+                || cidr::network(host).is_some_and(|net| net.addr().is_loopback());
+            let parameters = self.main.with(&service.overrides);
+            let is_likely =
+                is_on_loopback || port == USUAL_PORT || parameters.is_set(XFORWARD_HOSTS);
+            is_likely.then_some(Reinjection { service, parameters, port, is_on_loopback })
+        };
+        let mut found: Vec<_> = servers.filter_map(describe).collect();
+        found.sort_by_key(|it| it.port != USUAL_PORT);
+        found
+    }
+
+    fn reinjection(&self) -> Option<Reinjection<'a>> {
+        self.reinjections().into_iter().find(|it| filter_of(it.parameters).is_none())
+    }
+
+    /// Returns the additional settings of the personality for a port.
+    pub(super) fn reinjection_settings(&mut self, port: u16) -> String {
+        let Some(back) = self.reinjection().filter(|it| it.port == port) else {
+            return String::new();
+        };
+        let parameters = back.parameters;
+        let origin = &back.service.origin;
+        parameters.text(XFORWARD_HOSTS);
+        let what = format!("the service {} takes mail back from the filter", back.service.name);
+        let advice = "That mail keeps the rights of its first client. The filter's own messages, except \
+                      for bounces, reach only your domains (docs/guides/spam-and-viruses.md).";
+        self.report.note(origin, &what, advice);
+        for other in self.reinjections().iter().filter(|other| other.port != port) {
+            let what =
+                format!("a filter may also return mail to the service {}", other.service.name);
+            let advice = "If so, that mail waits until you add `reinjection` to its personality. \
+                          A message passes only one filter.";
+            self.report.attention(&other.service.origin, &what, advice);
+        }
+        if !parameters.has_word(OVERRIDES, "no_milters")
+            && !parameters.words("smtpd_milters").is_empty()
+        {
+            let what = "milters take the filter for the client, and may sign the mail of strangers";
+            let advice = "Add no_milters to receive_override_options, and let ppswitch sign.";
+            self.report.attention(origin, what, advice);
+        }
+        let hosts = if back.is_on_loopback { None } else { self.mynetworks(parameters) };
+        property("hosts", hosts.as_deref().unwrap_or("127.0.0.0/8 ::1")) + " reinjection=#true"
+    }
+
+    /// Reports on the filter of a service, before any ACL is written. Returns a comment for its ACL:
+    /// routers choose the filter by the ACL, so services with different ones must not share that.
+    pub(super) fn review_filter(&mut self, parameters: Parameters<'a>) -> Option<String> {
+        let filter = filter_of(parameters);
+        let back = self.reinjection();
+        let skips_aliases = |it: Parameters<'_>| it.has_word(OVERRIDES, "no_address_mappings");
+        let origin = parameters.origin(OVERRIDES);
+        let is_mapped_in_other_pass = back.is_some_and(|back| match filter {
+            Some(_) => !skips_aliases(back.parameters),
+            None => back.parameters.origin(OVERRIDES) == origin,
+        });
+        if skips_aliases(parameters) && !is_mapped_in_other_pass {
+            let what = "receive_override_options: no_address_mappings has no equivalent";
+            let advice = "Aliases and rewriting apply to all mail. Restrict their routers with `personality` if they must not.";
+            self.report.attention(&origin, what, advice);
+        }
+        let (name, value) = filter?;
+        let origin = parameters.origin(name);
+        if self.filter_route(parameters).is_none() {
+            let what = format!("{name} names no SMTP or LMTP server");
+            let advice = "Use the filter as a milter, or call spamd, clamd or rspamd directly (docs/guides/spam-and-viruses.md).";
+            self.report.blocker(&origin, &what, advice);
+        } else if back.is_none() {
+            let what =
+                format!("{name} is set, but no service without a filter takes the mail back");
+            let advice = "Add one such as 127.0.0.1:10025 to master.cf, and import again.";
+            self.report.blocker(&origin, &what, advice);
+        } else if name == PROXY_FILTER {
+            let what = "smtpd_proxy_filter now runs after the message is accepted, so its refusals become bounces";
+            let advice = "Let the filter tag or discard spam, or use it as a milter.";
+            self.report.attention(&origin, what, advice);
+        } else {
+            let what =
+                format!("the filter {value} gets XFORWARD, and recipients before aliases apply");
+            let advice = "Each node must reach it, and get its own mail back from it.";
+            self.report.note(&origin, &what, advice);
+        }
+        Some(comment(&format!("The filter {value} gets this mail after it is accepted.")))
+    }
+
+    /// Defines the transport to the filter of a service, and returns the options of its router.
+    fn filter_route(&mut self, parameters: Parameters<'_>) -> Option<String> {
+        let (name, value) = filter_of(parameters)?;
+        let (agent, written_hop) = value.split_once(':')?;
+        let agent = self.agent(agent).filter(|it| matches!(&*it.program, "smtp" | "lmtp"))?;
+        self.main.with(&agent.overrides).text(&format!("{}_send_xforward_command", agent.program));
+        let Target::Transport(transport, hop) = self.target_of(&value, &parameters.origin(name))
+        else {
+            return None;
+        };
+        // Names such as `localhost` have no MX records.
+        let hop = match hop.trim_start_matches("inet:").split_once(':') {
+            Some((host, port)) if !host.contains(['.', '[']) => format!("[{host}]:{port}"),
+            _ => hop,
+        };
+        if hop.starts_with('[') || hop.starts_with("127.") {
+            // These only keep Postfix from looking for MX records.
+            let client = self.main.with(&agent.overrides);
+            let names = ["disable_dns_lookups", "smtp_dns_support_level"];
+            for name in names.into_iter().filter(|name| !self.main.is_set(name)) {
+                client.text(name);
+            }
+        }
+        let options = property("transport", &transport) + &property("relayhost", &hop);
+        (!written_hop.is_empty()).then_some(options)
+    }
+
+    /// Sends the mail of an ACL through the filter of its service.
+    pub(super) fn filter_router(&mut self, parameters: Parameters<'_>, acl: &str) {
+        let Some(((name, _), route)) = filter_of(parameters).zip(self.filter_route(parameters))
+        else {
+            return;
+        };
+        let start = format!("nexthop {}", quoted(&format!("filter_{acl}")));
+        if !self.out.routers.iter().any(|router| router.contains(&start)) {
+            let router =
+                format!("{start} content-filter=#true{}{route}", property("personality", acl));
+            self.out.routers.insert(0, commented(&cite(parameters, name), &router));
+        }
+    }
+
+    /// Filters the mail of programs on the node, which Postfix gets from its service `pickup`.
+    pub(super) fn filter_local_mail(&mut self) {
+        let all: &'a [Service] = self.services;
+        let pickup = all.iter().find(|service| service.program == "pickup");
+        let parameters = pickup.map_or(self.main, |service| self.main.with(&service.overrides));
+        if !parameters.text("content_filter").is_empty() {
+            self.review_filter(parameters);
+            self.filter_router(parameters, "local");
+        }
+    }
+}
