@@ -111,7 +111,7 @@ impl Checks for Checked {
 
     fn parts(&self) -> &Parts {
         static NONE: Parts =
-            Parts { list: Vec::new(), containers: Vec::new(), fault: None, fields: None };
+            Parts { list: Vec::new(), containers: Vec::new(), fault: None, excerpts: None };
         &NONE
     }
 

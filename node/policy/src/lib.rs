@@ -48,18 +48,22 @@ pub use acl::{
     connection::{ClientCertificate, Connection, DkimSwitch, Service, Transaction},
     context::LoadMetrics,
     decision::{Decision, Edit, EnvelopeAddress, Stage, Submission, Verdict},
-    evaluate::ContentNeeds,
+    evaluate::{ContentNeeds, PartReader},
     explanation::{AskedCondition, Explanation, TriedRule},
     field_change::{FieldChange, FieldPattern},
     settings::Settings,
+    tolerance::{Strictness, Tolerance},
 };
 pub use configuration::{
     Configuration, EvaluationContext,
     callouts::{Answer, Callouts, Question},
     decoy::Decoy,
+    delivery::{AddressRoute, Delivery, Destinations},
     open_relay::OpenRelay,
+    outgoing::ChangedHeader,
     review::{faults, faults_of, review},
     signing::Signing,
+    spam_limits::{Scoring, SiteLimit, SpamLimits},
 };
 pub use files::POLICY;
 pub use language::{
@@ -68,6 +72,7 @@ pub use language::{
     extensions::{Extension, Extensions},
     filter::{Fallback, Filter, Protocol, check_server},
     options::Options,
+    organisation::Organisation,
     personality::{Personality, Qualify, Role},
 };
-pub use rewrite::{AddressPlace, Rewriting};
+pub use rewrite::{AddressPlace, Rewriting, RuleSet};

@@ -9,30 +9,34 @@ use miette::SourceSpan;
 use ppsw_base::Glob;
 use ppsw_mail::{
     AddrSpec, canonical,
-    message::{AddressField, Replacement, replace_addresses},
-    smtp::mailbox_fault,
+    message::{AddressField, Replacement, qualified_header, replace_addresses, replace_bare_names},
+    smtp::{address::is_domain, mailbox_fault},
 };
 use regex::Regex;
 
 use self::maps::Replacer;
+pub use crate::language::rule_set::RuleSet;
 use crate::{
     language::{
         compiler::Compiler,
         definitions::Definitions,
         diagnostic::Place,
         list::{Kind, List, Subject},
-        source::{Setting, place, text},
+        source::{Setting, flag, place, text},
         template::{Facts, Placeholder, Scope, Template},
     },
     return_path::{ReturnPaths, TagKind},
     tables::{Search, Tables},
 };
 
-/// Maximum number of rewriting rules. Each is tried for each address of each message.
+/// Maximum number of rules in a block. Each is tried for each address of each message.
 const REWRITE_RULES_MAX: usize = 64;
 
 /// Maximum number of times that a rule with the flag `R` is applied to its own result, as in Exim.
 const REWRITE_REPEATS_MAX: usize = 10;
+
+/// Longest header whose addresses get a domain. Every second byte could be an address.
+const QUALIFIED_BYTES_MAX: usize = 128 * 1024;
 
 /// The position of an address in a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,11 +63,15 @@ pub struct Rewriting {
 /// The rewriting rules of a policy.
 #[derive(Debug, Default)]
 pub(crate) struct Rewrites {
+    /// The rules of all blocks, beginning with the one without a name.
     rules: Vec<Rule>,
+    /// The domains for the addresses in a header that have none.
+    qualify: Vec<(RuleSet, String)>,
 }
 
 #[derive(Debug)]
 struct Rule {
+    set: RuleSet,
     place: Place,
     pattern: Pattern,
     /// `None`: a match does not change the address.
@@ -93,12 +101,15 @@ struct Flags {
     whole: bool,
 }
 
+/// The bits of all positions in a header.
+const HEADER: u8 = 0b1111_1100;
+
 /// Flags that select positions, with their bits.
 const PLACES: [(char, u8); 10] = [
     ('E', 0b11),
     ('F', 0b01),
     ('T', 0b10),
-    ('h', 0b1111_1100),
+    ('h', HEADER),
     ('f', 1 << 2),
     ('s', 1 << 3),
     ('r', 1 << 4),
@@ -139,9 +150,20 @@ impl fmt::Display for AddressPlace {
 }
 
 impl Rewrites {
-    /// Applies the rules to an address. `None`: it does not change.
+    /// Applies the block without a name to an address. `None`: it does not change.
     pub(crate) fn apply(
         &self,
+        definitions: &Definitions,
+        address: &str,
+        place: AddressPlace,
+    ) -> Option<Rewriting> {
+        self.apply_set(&RuleSet::default(), definitions, address, place)
+    }
+
+    /// Like [`Self::apply`], for any block.
+    pub(crate) fn apply_set(
+        &self,
+        set: &RuleSet,
         definitions: &Definitions,
         address: &str,
         place: AddressPlace,
@@ -150,6 +172,7 @@ impl Rewrites {
         let mut current = Cow::Borrowed(address);
         let (mut last, mut whole, mut reverses_srs) = (None, false, false);
         if place == AddressPlace::EnvelopeRecipient
+            && set.0.is_none()
             && let Some(restored) = definitions.restore(address)
         {
             current = Cow::Owned(restored);
@@ -158,7 +181,7 @@ impl Rewrites {
             reverses_srs = ReturnPaths::tag_kind(address, srs_domain) == Some(TagKind::Srs);
         }
         for (number, rule) in rules.iter().enumerate() {
-            if rule.flags.places & place.bit() == 0 {
+            if rule.flags.places & place.bit() == 0 || rule.set != *set {
                 continue;
             }
             let mut matched = false;
@@ -181,29 +204,53 @@ impl Rewrites {
         Some(Rewriting { place, old, new, rule, whole, reverses_srs })
     }
 
-    /// Whether any rule applies to headers.
-    pub(crate) fn are_for_headers(&self) -> bool {
-        self.rules.iter().any(|rule| rule.flags.places & 0b1111_1100 != 0)
+    /// Whether any rule of a block applies to headers.
+    pub(crate) fn are_for_headers(&self, set: &RuleSet) -> bool {
+        self.qualify.iter().any(|(own, _)| own == set)
+            || self.rules.iter().any(|rule| rule.flags.places & HEADER != 0 && rule.set == *set)
+    }
+
+    /// Applies the rule `qualify` of a block to a header. `None`: nothing changes.
+    pub(crate) fn qualified(&self, set: &RuleSet, header: &[u8]) -> Option<Vec<u8>> {
+        let (_, domain) = self.qualify.iter().find(|(own, _)| own == set)?;
+        completed(header, || qualified_header(header, domain))
+    }
+
+    /// Looks up the addresses without a domain in those maps of a block that apply to the whole
+    /// header. `None`: nothing changes.
+    pub(crate) fn mapped_names(
+        &self,
+        set: &RuleSet,
+        definitions: &Definitions,
+        header: &[u8],
+    ) -> Option<Vec<u8>> {
+        let applies = |rule: &&Rule| rule.set == *set && rule.flags.places & HEADER == HEADER;
+        let mapped = |name: &str| {
+            let found =
+                Match { definitions, address: name, local: name, domain: "", wild: Vec::new() };
+            self.rules.iter().filter(applies).find_map(|rule| match &rule.pattern {
+                Pattern::Replacer(map @ Replacer::Map(_)) => {
+                    map.apply(&found).filter(|new| is_good(new, name))
+                }
+                _ => None,
+            })
+        };
+        completed(header, || replace_bare_names(header, mapped))
     }
 
     /// Rewrites the addresses in a header block, which must not include the body. Returns the new
     /// header and the changes, or `None` if nothing changes.
     pub(crate) fn apply_to_header(
         &self,
+        set: &RuleSet,
         definitions: &Definitions,
         header: &[u8],
-        keeps_author: bool,
+        mut is_allowed: impl FnMut(&Rewriting) -> bool,
     ) -> Option<(Vec<u8>, Vec<Rewriting>)> {
         let mut done = Vec::new();
         let new = replace_addresses(header, |field, address| {
-            let rewriting = self.apply(definitions, address, AddressPlace::Header(field))?;
-            let domain = |address: &str| AddrSpec::new(address).domain().to_lowercase();
-            if keeps_author
-                && field == AddressField::From
-                && domain(address) != domain(&rewriting.new)
-            {
-                return None;
-            }
+            let rewriting = self.apply_set(set, definitions, address, AddressPlace::Header(field));
+            let rewriting = rewriting.filter(&mut is_allowed)?;
             let replacement =
                 Replacement { address: rewriting.new.clone(), whole: rewriting.whole };
             done.push(rewriting);
@@ -225,6 +272,12 @@ impl Rewrites {
         let rule = number.checked_sub(1).and_then(|at| self.rules.get(at));
         rule.map(|rule| rule.place.clone()).unwrap_or_default()
     }
+}
+
+/// Returns the header that `complete` makes, if it differs and both are within the limit.
+fn completed(header: &[u8], complete: impl FnOnce() -> Vec<u8>) -> Option<Vec<u8>> {
+    let new = (header.len() <= QUALIFIED_BYTES_MAX).then(complete)?;
+    (new.len() <= QUALIFIED_BYTES_MAX && new != header).then_some(new)
 }
 
 /// Whether `new` may replace `old`: it must be a valid address, and must not require SMTPUTF8 if
@@ -310,11 +363,31 @@ impl Facts for Match<'_> {
     }
 }
 
-/// Compiles the block `rewrite`.
-pub(crate) fn compile(node: Option<&KdlNode>, compiler: &mut Compiler<'_>) -> Rewrites {
-    let Some(node) = node else { return Rewrites::default() };
+/// Compiles the `rewrite` blocks. Rules and transports can refer to them afterwards.
+pub(crate) fn compile(
+    unnamed: Option<&KdlNode>,
+    named: &[&KdlNode],
+    compiler: &mut Compiler<'_>,
+) -> Rewrites {
+    let mut rewrites = Rewrites::default();
+    if let Some(node) = unnamed {
+        block(node, &RuleSet::default(), &mut rewrites, compiler);
+    }
+    for node in named {
+        let Some(name) = compiler.name(node) else { continue };
+        if compiler.rewrite_names.iter().any(|known| known == name) {
+            compiler.errors.at(node.name().span(), format!("rewrite {name:?} is defined twice"));
+        }
+        compiler.rewrite_names.push(name.to_owned());
+        block(node, &RuleSet(Some(name.into())), &mut rewrites, compiler);
+    }
+    rewrites
+}
+
+fn block(node: &KdlNode, set: &RuleSet, rewrites: &mut Rewrites, compiler: &mut Compiler<'_>) {
     let children = node.children().map_or(&[][..], KdlDocument::nodes);
-    if children.is_empty() || !node.entries().is_empty() {
+    // An empty block with a name exempts a client from rewriting.
+    if children.is_empty() && set.0.is_none() || node.entries().len() > 1 {
         let what = "expected rewrite { address \"PATTERN\" to=\"ADDRESS\" flags=\"…\" }";
         compiler.errors.at(node.name().span(), what);
     }
@@ -322,12 +395,29 @@ pub(crate) fn compile(node: Option<&KdlNode>, compiler: &mut Compiler<'_>) -> Re
         let what = format!("expected at most {REWRITE_RULES_MAX} rewriting rules");
         compiler.errors.at(node.name().span(), what);
     }
-    Rewrites { rules: children.iter().filter_map(|node| rule(node, compiler)).collect() }
+    for child in children {
+        if child.name().value() != "qualify" {
+            rewrites.rules.extend(rule(child, set, compiler));
+            continue;
+        }
+        let setting = Setting::node(child);
+        setting.only(&[], &mut compiler.errors);
+        let Some(domain) = setting.text("a domain", &mut compiler.errors) else { continue };
+        let domain = canonical(domain).into_owned();
+        if !is_domain(&domain) {
+            compiler.errors.at(setting.span, format!("expected a domain, but found {domain:?}"));
+        }
+        if rewrites.qualify.iter().any(|(own, _)| own == set) {
+            compiler.errors.at(setting.span, "a block can have only one qualify");
+        }
+        rewrites.qualify.push((set.clone(), domain));
+    }
 }
 
 /// The words of the `rewrite` block.
 #[cfg(test)]
-pub(crate) const WORDS: [&str; 6] = ["rewrite", "address", "to", "flags", "map", "masquerade"];
+pub(crate) const WORDS: [&str; 7] =
+    ["rewrite", "address", "to", "flags", "map", "masquerade", "qualify"];
 
 /// The letters of all flags.
 #[cfg(test)]
@@ -335,14 +425,14 @@ pub(crate) fn flag_letters() -> impl Iterator<Item = char> {
     PLACES.into_iter().map(|(letter, _)| letter).chain(['q', 'R', 'w'])
 }
 
-fn rule(node: &KdlNode, compiler: &mut Compiler<'_>) -> Option<Rule> {
+fn rule(node: &KdlNode, set: &RuleSet, compiler: &mut Compiler<'_>) -> Option<Rule> {
     let setting = Setting::node(node);
     let (pattern, to) = match setting.name {
         "address" => address_rule(&setting, compiler)?,
         "map" => (Pattern::Replacer(maps::map(&setting, compiler)?), None),
         "masquerade" => (Pattern::Replacer(maps::masquerade(&setting, compiler)?), None),
         other => {
-            let known = ["address", "map", "masquerade"];
+            let known = ["address", "map", "masquerade", "qualify"];
             compiler.errors.unknown(setting.span, "kind of rewriting rule", other, known);
             return None;
         }
@@ -354,9 +444,10 @@ fn rule(node: &KdlNode, compiler: &mut Compiler<'_>) -> Option<Rule> {
         }
         None => Flags::default(),
     };
-    flags.repeat |= setting.name == "map";
+    flags.repeat |= setting.name == "map"
+        && setting.option("repeat").is_none_or(|entry| flag(entry, &mut compiler.errors));
     flags.places = if flags.places == 0 { u8::MAX } else { flags.places };
-    Some(Rule { place: place(node, &compiler.errors), pattern, to, flags })
+    Some(Rule { set: set.clone(), place: place(node, &compiler.errors), pattern, to, flags })
 }
 
 fn address_rule(

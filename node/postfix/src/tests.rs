@@ -1,6 +1,13 @@
 //! Tests of what is reported. `tests/tests/delivery/from_postfix` compares the behaviour with Postfix.
 
+mod content;
+mod servers;
+
+mod promises;
+
 use std::io;
+
+use futures::executor::block_on;
 
 use super::*;
 
@@ -24,9 +31,7 @@ impl Directory for Fixed<'_> {
 /// Imports the lines of `main.cf` that follow [`BASE`], from line 5 on. The result must be a valid
 /// policy, and no open relay.
 fn imported(lines: &str, files: &[(&str, &str)]) -> Imported {
-    let main_cf = format!("{BASE}{lines}\n");
-    let directory = Fixed([&[("main.cf", main_cf.as_str())], files].concat());
-    let imported = futures::executor::block_on(import(&directory)).unwrap();
+    let imported = imported_with(lines, files, false);
     let is_error = |finding: &Finding| finding.what.starts_with("the imported policy");
     assert!(
         !imported.findings.iter().any(is_error),
@@ -34,6 +39,19 @@ fn imported(lines: &str, files: &[(&str, &str)]) -> Imported {
         imported.findings,
         text(&imported, "policy.kdl")
     );
+    imported
+}
+
+/// Like [`imported`], but the translation itself may have errors.
+fn imported_with(lines: &str, files: &[(&str, &str)], no_local_mailboxes: bool) -> Imported {
+    let main_cf = format!("{BASE}{lines}\n");
+    let directory = Fixed([&[("main.cf", main_cf.as_str())], files].concat());
+    let choices = Choices { no_local_mailboxes, node_directory: "/node" };
+    let imported = block_on(import(&directory, choices)).unwrap();
+    let mut pushed = imported.files.clone();
+    pushed.retain(|path, _| path != REPORT && !path.starts_with('.'));
+    let (faults, _) = block_on(review::check(&pushed));
+    assert!(faults.is_empty(), "{faults:?}");
     imported
 }
 
@@ -55,7 +73,7 @@ fn settings_without_influence_on_mail_need_no_attention() {
     );
     assert!(result.is_complete(), "{:#?}", result.findings);
     let noted: Vec<_> = result.findings.iter().map(|finding| finding.origin.to_string()).collect();
-    assert_eq!(noted, ["main.cf:5", "main.cf:7", "main.cf:9", "master.cf"]);
+    assert_eq!(noted, ["main.cf", "main.cf:5", "main.cf:7", "main.cf:9", "master.cf"]);
 }
 
 #[test]
@@ -114,7 +132,7 @@ fn bad_table_lines_are_reported_and_let_nothing_through() {
     let tables = [
         ("a", "x.example FILTER smtp:[f]\nlonely\ny.example OK\n.z.example REJECT\n"),
         ("b", "/^a@/ OK\n/^(.)\\1@/ REJECT\n"),
-        ("t", "x.example smtp:[no..host\ny.example lmtp:unix:private/lmtp\n"),
+        ("t", "x.example smtp:[no..host\ny.example virtual:\n"),
     ];
     let result = imported(lines, &tables);
     assert_eq!(open(&result), ["a:1", "a:2", "b:2", "t:1", "t:2"], "{:#?}", result.findings);
@@ -156,9 +174,12 @@ fn passwords_stay_out_of_the_policy() {
             "relayhost = [out.example]:587\nsmtp_sasl_auth_enable = yes\nsmtp_sasl_password_maps = {maps}"
         );
         let result = imported(&lines, &[("sasl_passwd", "[out.example]:587 relay:secret\n")]);
-        assert!(text(&result, "policy.kdl").contains("auth-credentials-file="));
+        assert!(
+            text(&result, "policy.kdl").contains("auth-credentials-file=\"/node/sasl_passwd\"")
+        );
         assert!(result.files.keys().all(|path| !text(&result, path).contains("secret")));
-        assert_eq!(result.is_complete(), maps.starts_with("hash"), "{:#?}", result.findings);
+        assert!(result.node_files["sasl_passwd"].ends_with(b" relay:secret\n"));
+        assert!(result.is_complete(), "{:#?}", result.findings);
     }
 }
 
@@ -187,6 +208,7 @@ smtpd_discard_ehlo_keyword_address_maps = cidr:{ {192.0.2.1 chunking}, {192.0.2.
 smtpd_recipient_restrictions = check_policy_service inet:127.0.0.1:10023, warn_if_reject reject_unlisted_recipient,
   reject_unverified_recipient, reject_unlisted_sender, sleep 1
 always_add_missing_headers = yes
+smtp_tls_CApath = /etc/ssl/certs
 relay_destination_rate_delay = 2s";
     let result = imported(lines, &[("master.cf", master_cf)]);
     assert!(result.is_complete(), "{:#?}", result.findings);
@@ -195,11 +217,33 @@ relay_destination_rate_delay = 2s";
         "personality \"port_10025\" ports=10025",
         "service=\"submissions\"",
         "dovecot_auth \"imap.a.example:12345\"",
-        "dnslists=\"bl.example=127.0.0.2,127.0.0.3*2 wl.example*-1\" threshold=1",
+        "dnslists=\"bl.example=127.0.0.[2..3]*2 wl.example*-1\" threshold=1",
         "server=\"/run/spam.sock\" unavailable=\"accept\"",
         "hosts=\"!192.0.2.1 192.0.2.0/24\"",
         "rate=\"1/2s\"",
     ] {
         assert!(policy.contains(expected), "{expected} is not in {policy}");
+    }
+}
+
+#[test]
+fn repairs_and_strictness_follow_the_parameters() {
+    let logins = "smtpd_sasl_auth_enable = yes\nsmtpd_sasl_type = dovecot\nsmtpd_sasl_path = inet:a.example:1";
+    for (lines, statement, is_present) in [
+        ("", r#"drop_headers "bcc content-length resent-bcc return-path""#, true),
+        ("message_drop_headers = return-path", r#"submission_drop_headers """#, true),
+        ("", r#"long-lines="fold""#, true),
+        ("smtp_line_length_limit = 0", "long-lines", false),
+        ("smtpd_forbid_bare_newline = normalize", "about=", false),
+        ("smtpd_forbid_bare_newline = reject", r#""!+mynetworks" control="strict""#, true),
+        ("smtpd_helo_required = yes", r#"about="helo""#, true),
+        ("smtpd_data_restrictions = reject_unauth_pipelining", r#"about="sync""#, true),
+        ("smtpd_data_restrictions = warn_if_reject reject_unauth_pipelining", "about=", false),
+        (logins, r#"auth_plaintext_hosts "+mynetworks""#, true),
+        (&format!("{logins}\nsmtpd_tls_auth_only = yes"), "auth_plaintext_hosts", false),
+    ] {
+        let result = imported(lines, &[]);
+        assert!(result.is_complete(), "{lines}: {:#?}", result.findings);
+        assert_eq!(text(&result, "policy.kdl").contains(statement), is_present, "{lines}");
     }
 }

@@ -5,13 +5,15 @@ use std::time::Duration;
 use ppsw_base::UnixMs;
 use ppsw_policy::retry::Cause;
 
-use super::{hosts::Candidate, tls::Encryption};
+use super::{hosts::Candidate, tls::Encryption, xforward::Xforward};
 
 /// Everything about a message except its content.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Mail {
     /// Reverse-path, empty for `<>`.
     pub(crate) sender: String,
+    /// The reverse-path before the transport has rewritten it, which chooses the login.
+    pub(crate) original_sender: Option<String>,
     pub(crate) size: u64,
     pub(crate) eight_bit: bool,
     /// The client declared `SMTPUTF8`. Each transaction finds out whether it is needed.
@@ -20,6 +22,8 @@ pub(crate) struct Mail {
     pub(crate) strip_nul: bool,
     pub(crate) return_headers_only: bool,
     pub(crate) envelope_id: String,
+    /// Set for a content filter.
+    pub(crate) xforward: Option<Box<Xforward>>,
 }
 
 /// Whether the next server must demand TLS in turn (RFC 8689).

@@ -5,13 +5,13 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use bytes::Bytes;
-use ppsw_base::TlsDemand;
+use ppsw_base::{SenderKind, TlsDemand};
 use ppsw_mail::AddrSpec;
 use ppsw_policy::route::Protocol;
 use ppsw_spool::queue::{QueuedMessage, Replica};
 
 use super::{
+    changed::{Editor, Head},
     context::DeliveryContext,
     destinations::{Permit, Position, Request},
     lease::Lease,
@@ -24,9 +24,14 @@ use super::{
     transmit::Transmission,
     waiting::Patience,
 };
-use crate::client::{
-    envelope::{Mail, RecipientResult, RequireTls, Sent},
-    traits::Fence,
+use crate::{
+    auth::provenance::kind_of,
+    client::{
+        envelope::{Mail, RecipientResult, RequireTls, Sent},
+        traits::Fence,
+        xforward::Xforward,
+    },
+    shared::tickets::Original,
 };
 
 /// Result of one transaction.
@@ -62,20 +67,28 @@ pub(super) async fn run(
     };
     let Some(permit) = entered else { return DeliveryResult::Waiting };
     let _running = patience.running();
-    let fields = tokio::select! {
-        fields = signatures.of(context, replica, message, routing, delivery) => fields,
+    let head = tokio::select! {
+        head = signatures.of(context, replica, message, routing, delivery) => head,
         () = fence.broken() => return fenced(delivery),
     };
     if !fence.holds() {
         return fenced(delivery);
     }
-    let fields = match fields {
-        Ok(fields) => context.parts.loops.marked(message, delivery, fields),
+    let mut head = match head {
+        Ok(Head { fields, replaced }) => {
+            Head { fields: context.parts.loops.marked(message, delivery, fields), replaced }
+        }
         Err(error) => return unsent(delivery, &RecipientResult::Unread(error.to_string())),
     };
+    let _ticket = destination.client.is_content_filter.then(|| {
+        let recipients = delivery.addresses.iter().map(|it| it.rcpt.address.clone()).collect();
+        let ticket = context.parts.tickets.issue(Original::new(&message.envelope, recipients));
+        head.fields = ticket.field(&context.parts.name).into();
+        ticket
+    });
     let mut sent = match &destination.program {
         Some(program) => {
-            let body = Signed::new(&fields, replica, message);
+            let body = Signed::new(&head, replica, message);
             pipe(context, body, message, delivery, program, &fence).await
         }
         None if destination.protocol == Protocol::List => {
@@ -86,7 +99,7 @@ pub(super) async fn run(
             let lease = fence;
             let fence =
                 PartialOutcomes { lease, context, replica, message, routing, delivery, recorded };
-            transmission(context, &fence, (&permit, is_own), &fields).await
+            transmission(context, &fence, (&permit, is_own), &head).await
         }
     };
     permit.teach(&mut sent);
@@ -106,30 +119,36 @@ async fn transmission(
     context: &DeliveryContext,
     fence: &PartialOutcomes<'_>,
     (permit, is_own): (&Permit<'_>, bool),
-    fields: &Bytes,
+    head: &Head,
 ) -> Vec<Sent> {
     let PartialOutcomes { replica, message, routing, delivery, .. } = *fence;
     let envelope = &message.envelope;
     // Notification options apply only to the sender who chose them (RFC 3461 §5.2.7.3).
     let keeps = delivery.addresses.iter().all(|address| address.return_path == envelope.sender);
-    let mail = Mail {
+    let mut mail = Mail {
+        original_sender: None,
+        xforward: delivery.destination.client.is_content_filter.then(|| {
+            let is_trusted = kind_of(envelope) != SenderKind::Stranger;
+            Box::new(Xforward::new(&envelope.origin, message.id.to_string(), is_trusted))
+        }),
         sender: delivery.return_path.clone(),
-        size: message.size + fields.len() as u64,
+        size: (message.size + head.fields.len() as u64).saturating_sub(head.replaced as u64),
         eight_bit: envelope.eight_bit,
         smtputf8: envelope.smtputf8,
-        require_tls: match (envelope.tls, delivery.destination.protocol) {
-            (TlsDemand::Required, Protocol::Smtp) if envelope.sender.is_empty() => {
-                RequireTls::IfOffered
-            }
-            (TlsDemand::Required, Protocol::Smtp) => RequireTls::Always,
+        require_tls: match (envelope.tls, delivery.destination.obeys_requiretls()) {
+            (TlsDemand::Required, true) if envelope.sender.is_empty() => RequireTls::IfOffered,
+            (TlsDemand::Required, true) => RequireTls::Always,
             _ => RequireTls::No,
         },
         strip_nul: delivery.destination.strip_nul && envelope.nul_count > 0,
         return_headers_only: keeps && envelope.return_headers_only,
         envelope_id: if keeps { envelope.envelope_id.clone() } else { String::new() },
     };
-    let recipients: Vec<_> = delivery.addresses.iter().map(|a| a.rcpt.clone()).collect();
-    let first = recipients.first().map_or("", |to| to.address.as_str());
+    let mut recipients: Vec<_> = delivery.addresses.iter().map(|a| a.rcpt.clone()).collect();
+    if let Some(editor) = Editor::of(routing, delivery) {
+        editor.envelope(&mut mail, &mut recipients);
+    }
+    let first = delivery.addresses.first().map_or("", |to| to.rcpt.address.as_str());
     let retry = |error| routing.retry(first, &error);
     let transmission = Transmission {
         destination: &delivery.destination,
@@ -140,7 +159,7 @@ async fn transmission(
         retry: &retry,
         mail: &mail,
         recipients: &recipients,
-        body: &|| Box::new(Signed::new(fields, replica, message)),
+        body: &|| Box::new(Signed::new(head, replica, message)),
         fence,
     };
     let mut transmit = pin!(context.transmitter.transmit(&transmission));

@@ -20,6 +20,7 @@
 mod attachment;
 mod attempt;
 mod calls;
+mod changed;
 mod contained;
 mod context;
 mod delivery;
@@ -27,6 +28,7 @@ pub(crate) mod derived;
 mod destinations;
 pub(crate) mod dmarc_reports;
 mod grace;
+mod journal;
 mod learned;
 mod lease;
 mod list;
@@ -55,6 +57,7 @@ mod turns;
 mod user;
 mod verbs;
 mod waiting;
+mod widened;
 
 pub use context::{ActiveRulesSource, ConfirmedClock, DeliveryDeps, Programs};
 pub(crate) use destinations::Pacing;

@@ -4,9 +4,12 @@
 use std::{borrow::Cow, sync::Arc};
 
 use async_trait::async_trait;
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use ppsw_base::{Provenance, SenderKind};
-use ppsw_mail::{AddrSpec, canonical, message::Authors};
+use ppsw_mail::{
+    AddrSpec, canonical,
+    message::{Authors, FromForm},
+};
 use ppsw_policy::route::Protocol;
 use ppsw_spool::{
     log::LogError,
@@ -15,13 +18,16 @@ use ppsw_spool::{
 use tokio::sync::OnceCell;
 
 use super::{
+    changed::{Editor, Head, NewHeader},
     context::DeliveryContext,
+    journal,
     plan::{Address, Delivery},
     traits::Routing,
+    widened::Widened,
 };
 use crate::{
     auth::{
-        provenance::{kind_of, signing_domain},
+        provenance::{first_author, kind_of, signing_domain},
         sign::{Form, SharedHash, Signer, read_header, sign},
     },
     client::traits::BodySource,
@@ -35,10 +41,15 @@ pub(super) struct Signatures {
     by_forwarder: [OnceCell<Bytes>; Form::COUNT],
     /// For the signatures that differ between deliveries, such as those for the members of a list.
     hash: SharedHash,
+    widened: Widened,
 }
 
 impl Signatures {
-    /// Returns the signature fields for a delivery. Empty if the message is not signed.
+    pub(super) fn new(widened: Widened) -> Self {
+        Self { widened, ..Self::default() }
+    }
+
+    /// Returns the signatures for a delivery, followed by the header if its transport changes that.
     pub(super) async fn of(
         &self,
         context: &DeliveryContext,
@@ -46,6 +57,33 @@ impl Signatures {
         message: &QueuedMessage,
         routing: &dyn Routing,
         delivery: &Delivery,
+    ) -> Result<Head, LogError> {
+        // A filter may change the message, so it is signed when it has come back.
+        if delivery.destination.client.is_content_filter {
+            return Ok(Head::default());
+        }
+        let header = match Editor::widening(routing, delivery, &self.widened) {
+            // Boxed, so that other mail does not pay for the size of this future.
+            Some(editor) => Box::pin(editor.header(replica, message)).await?,
+            None => NewHeader::default(),
+        };
+        let fields = self.fields(context, replica, message, routing, delivery, &header).await?;
+        let head = header.head.after(fields);
+        if delivery.destination.client.names_envelope {
+            return Ok(head.after(journal::envelope_fields(&message.envelope)));
+        }
+        Ok(head)
+    }
+
+    /// Returns the signature fields for a delivery. Empty if the message is not signed.
+    async fn fields(
+        &self,
+        context: &DeliveryContext,
+        replica: &Arc<Replica>,
+        message: &QueuedMessage,
+        routing: &dyn Routing,
+        delivery: &Delivery,
+        header: &NewHeader,
     ) -> Result<Bytes, LogError> {
         let to = &delivery.destination;
         let form = Form {
@@ -53,22 +91,34 @@ impl Signatures {
             fold_long_lines: to.client.fold_long_lines && to.program.is_none(),
         };
         if kind_of(&message.envelope) == SenderKind::ListPost {
-            return for_member(context, replica, message, delivery, form, &self.hash).await;
+            return for_member(context, replica, message, delivery, &header.head, form, &self.hash)
+                .await;
         }
         let ring = context.parts.keys.current().await;
         if ring.is_empty() {
             return Ok(Bytes::new());
         }
-        let provenance = provenance(replica, message, routing).await?;
+        let mut provenance = provenance(replica, message, routing).await?;
+        if let Some(authors) = &header.authors {
+            // The policy has chosen the new author, who is signed for if the old one would be.
+            let provenance = provenance.to_mut();
+            provenance.author = first_author(authors);
+            provenance.signs &= authors.form() == FromForm::Valid;
+        }
+        // A signature of a changed header is valid only for this delivery.
+        let own = (header.head.replaced > 0).then(OnceCell::new);
         let make = async |signer: Signer<'_>| {
-            let mut body = BodyReader::new(Arc::clone(replica), message);
+            let mut body = Signed::new(&header.head, replica, message);
             sign(&ring, signer, &mut body, form, &self.hash, context.parts.clock.now()).await
         };
         let slot = form.index();
         let is_ours = |domain: &&str| routing.signs_for(domain) && !ring.of(domain).is_empty();
         if let Some(domain) = signing_domain(&provenance).map(canonical).as_deref().filter(is_ours)
         {
-            let signature = self.by_author[slot].get_or_try_init(|| make(Signer::Dkim(domain)));
+            let signature = own
+                .as_ref()
+                .unwrap_or(&self.by_author[slot])
+                .get_or_try_init(|| make(Signer::Dkim(domain)));
             return signature.await.cloned();
         }
         let found = provenance.authentication.as_ref().filter(|found| !found.results.is_empty());
@@ -76,7 +126,11 @@ impl Signatures {
             (Some(found), Some(domain), _) => make(Signer::Arc(domain, found)).await,
             (Some(found), None, Some(domain)) if is_forwarded(message, delivery) => {
                 let seal = || make(Signer::Arc(domain, found));
-                self.by_forwarder[slot].get_or_try_init(seal).await.cloned()
+                own.as_ref()
+                    .unwrap_or(&self.by_forwarder[slot])
+                    .get_or_try_init(seal)
+                    .await
+                    .cloned()
             }
             _ => Ok(Bytes::new()),
         }
@@ -111,6 +165,7 @@ async fn for_member(
     replica: &Arc<Replica>,
     message: &QueuedMessage,
     delivery: &Delivery,
+    head: &Head,
     form: Form,
     hash: &SharedHash,
 ) -> Result<Bytes, LogError> {
@@ -124,30 +179,38 @@ async fn for_member(
     let list = message.envelope.recipients.first().map_or("", |list| list.address.as_str());
     let domain = AddrSpec::new(list).canonical_domain();
     let (ring, now) = (context.parts.keys.current().await, context.parts.clock.now());
-    let mut body = Signed::new(&fields, replica, message);
+    let mut body = Signed::new(&head.clone().after(fields.clone()), replica, message);
     let signature = sign(&ring, Signer::Dkim(&domain), &mut body, form, hash, now).await?;
     Ok(if signature.is_empty() { fields } else { [signature, fields].concat().into() })
 }
 
-/// A message after its signature fields.
+/// A message as it is sent, beginning with its signature fields.
 pub(super) struct Signed {
-    pub(super) fields: Option<Bytes>,
-    pub(super) body: BodyReader,
+    /// The fields that are still to be returned, and the bytes that are still to be skipped.
+    head: Head,
+    body: BodyReader,
 }
 
 impl Signed {
-    pub(super) fn new(fields: &Bytes, replica: &Arc<Replica>, message: &QueuedMessage) -> Self {
-        let body = BodyReader::new(Arc::clone(replica), message);
-        Self { fields: Some(fields.clone()).filter(|fields| !fields.is_empty()), body }
+    pub(super) fn new(head: &Head, replica: &Arc<Replica>, message: &QueuedMessage) -> Self {
+        Self { head: head.clone(), body: BodyReader::new(Arc::clone(replica), message) }
     }
 }
 
 #[async_trait]
 impl BodySource for Signed {
     async fn next(&mut self) -> Result<Option<Bytes>, LogError> {
-        match self.fields.take() {
-            Some(fields) => Ok(Some(fields)),
-            None => self.body.next().await,
+        if !self.head.fields.is_empty() {
+            return Ok(Some(std::mem::take(&mut self.head.fields)));
         }
+        while let Some(mut bytes) = self.body.next().await? {
+            let skipped = self.head.replaced.min(bytes.len());
+            self.head.replaced -= skipped;
+            bytes.advance(skipped);
+            if !bytes.is_empty() {
+                return Ok(Some(bytes));
+            }
+        }
+        Ok(None)
     }
 }

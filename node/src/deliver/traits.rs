@@ -60,6 +60,10 @@ pub trait Routing: Send + Sync + 'static {
         None
     }
     fn options(&self) -> &Options;
+    /// Returns the configuration that has the rules and tables of the transports.
+    fn configuration(&self) -> Option<Arc<Configuration>> {
+        None
+    }
     /// Returns the retry rule for an address and a delivery error.
     fn retry(&self, address: &str, error: &DeliveryError) -> RetryRule;
     /// Returns the sender that the next hop gets, if it is another one. See
@@ -312,7 +316,8 @@ impl Router for ConfiguredRouter {
 impl Routing for Configured {
     async fn route(&self, message: &QueuedMessage, numbers: &[u32]) -> Vec<Vec<Target>> {
         let envelope = &message.envelope;
-        let context = context_of(message);
+        let awaits_filter = provenance::awaits_filter(envelope);
+        let context = MessageContext { awaits_filter, ..context_of(message) };
         let recipients = recipients_of(message, numbers);
         let routes = self.configuration.routes();
         let mut routed = route_recipients(routes, &*self.dns, &context, &recipients).await;
@@ -339,6 +344,9 @@ impl Routing for Configured {
         let changed = changed_targets(baseline, &self.configuration, &context, &recipients).await;
         let keys = Some(changed.iter().map(Target::key).collect());
         (!changed.is_empty()).then_some(Spared { grace, keys })
+    }
+    fn configuration(&self) -> Option<Arc<Configuration>> {
+        Some(Arc::clone(&self.configuration))
     }
     fn options(&self) -> &Options {
         self.configuration.options()
@@ -389,6 +397,7 @@ pub(crate) fn context_of(message: &QueuedMessage) -> MessageContext<'_> {
         personality: &envelope.origin.personality,
         kind: Some(provenance::kind_of(envelope)),
         is_spam: envelope.provenance.as_ref().is_some_and(|it| it.filters >= FilterVerdict::Spam),
+        awaits_filter: false,
     }
 }
 

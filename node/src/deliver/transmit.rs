@@ -372,11 +372,11 @@ impl Transmitter {
             }
         };
         let from = source.map(|source| source.address);
-        let mut line =
-            match ConnectionKey::new(what.destination, candidate, from, &what.mail.sender) {
-                Ok(line) => line,
-                Err(error) => return HostReplies::unopened(&error.into(), recipients.len()),
-            };
+        let sender = what.mail.original_sender.as_ref().unwrap_or(&what.mail.sender);
+        let mut line = match ConnectionKey::new(what.destination, candidate, from, sender) {
+            Ok(line) => line,
+            Err(error) => return HostReplies::unopened(&error.into(), recipients.len()),
+        };
         if let Path::Through(node) = path {
             line.exit = what.egress(candidate).map(|egress| Box::new(Exit { node, egress }));
         }

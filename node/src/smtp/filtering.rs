@@ -5,17 +5,13 @@
 use std::sync::Arc;
 
 use ppsw_filter::{Facts, Filters, Message, Milters, Opinion, Scan, unchecked};
-use ppsw_mail::message::MimeScan;
-use ppsw_policy::{ContentNeeds, Filter, FilterResult, Protocol};
+use ppsw_policy::{ContentNeeds, Filter, FilterResult, PartReader, Protocol};
 use tokio::sync::Mutex;
 
 use super::{intake::Arrived, new_body::NewMessages};
 
 /// The milters of a session. The session and the checks of its message take turns to use them.
 pub(super) type SharedMilters = Arc<Mutex<Milters>>;
-
-/// Begins to read the parts of the message that has this header.
-pub(super) type PartReader = fn(&[u8]) -> MimeScan;
 
 /// The filters of one message.
 #[derive(Debug)]
@@ -24,8 +20,7 @@ pub(super) struct Filtering {
     /// Set if milters have taken part in the session.
     milters: Option<SharedMilters>,
     wanted: Vec<Arc<Filter>>,
-    /// Whether rules ask for the types and names of the message's parts.
-    needs_parts: bool,
+    part_reader: Option<PartReader>,
     /// Whether rules check each field as it is written.
     pub(super) needs_raw_header: bool,
     facts: Arc<Facts>,
@@ -42,15 +37,14 @@ impl Filtering {
         facts: Facts,
         new_bodies: Arc<NewMessages>,
     ) -> Self {
-        let ContentNeeds {
-            filters: wanted, parts: needs_parts, raw_header: needs_raw_header, ..
-        } = needs;
+        let part_reader = needs.part_reader();
+        let ContentNeeds { filters: wanted, raw_header: needs_raw_header, .. } = needs;
         let facts = Arc::new(facts);
         Self {
             filters,
             milters,
             wanted,
-            needs_parts,
+            part_reader,
             needs_raw_header,
             facts,
             new_bodies,
@@ -60,8 +54,7 @@ impl Filtering {
 
     /// Returns the function that begins to read the parts of the message, if rules need them.
     pub(super) fn part_reader(&self) -> Option<PartReader> {
-        let reader = if self.needs_raw_header { MimeScan::with_fields } else { MimeScan::new };
-        self.needs_parts.then_some(reader)
+        self.part_reader
     }
 
     /// Whether rules may ask a filter.

@@ -77,6 +77,31 @@ pub fn qualified_header(header: &[u8], domain: &str) -> Vec<u8> {
     out
 }
 
+/// Calls `replace` for each address of a header that has no domain, and returns the new header.
+pub fn replace_bare_names(header: &[u8], replace: impl Fn(&str) -> Option<String>) -> Vec<u8> {
+    let mut out = Vec::with_capacity(header.len());
+    let mut copied = 0;
+    for field in fields(header) {
+        let Some(colon) = memchr::memchr(b':', field.bytes) else { continue };
+        if !has_addresses(field.bytes[..colon].trim_ascii_end()) {
+            continue;
+        }
+        let start = field.range.start + colon + 1;
+        for Listed { words, .. } in split(&header[start..field.range.end]) {
+            let Some((first, last)) = words.first().zip(words.last()) else { continue };
+            let range = start + first.1.start..start + last.1.end;
+            let name = str::from_utf8(&header[range.clone()]).ok();
+            if let Some(new) = name.filter(|_| is_dotted(&words, true)).and_then(&replace) {
+                out.extend_from_slice(&header[copied..range.start]);
+                out.extend_from_slice(new.as_bytes());
+                copied = range.end;
+            }
+        }
+    }
+    out.extend_from_slice(&header[copied..]);
+    out
+}
+
 fn has_addresses(name: &[u8]) -> bool {
     let name = match name.split_at_checked("Resent-".len()) {
         Some((prefix, rest)) if prefix.eq_ignore_ascii_case(b"Resent-") => rest,

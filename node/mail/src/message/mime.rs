@@ -6,6 +6,7 @@
 //! levels, so time is linear.
 
 use super::{
+    excerpts::{Excerpts, Section},
     file_names::{self, NAMES_MAX},
     reader::{fields, name_and_value},
     transfer::{Encoding, LineDecoder},
@@ -23,9 +24,6 @@ const DEPTH_MAX: usize = 100;
 
 /// Longest header of a part.
 const HEADER_BYTES_MAX: usize = 64 * 1024;
-
-/// Fields of all parts that are kept: enough for a digest of some hundred messages.
-const FIELDS_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Longest line that can be a boundary: two hyphens, 70 characters (RFC 2046 §5.1.1), and some more for
 /// programs that use longer ones.
@@ -75,34 +73,19 @@ pub struct Parts {
     /// Why there may be more parts than the list has. Mail programs may find files where a filter sees
     /// none.
     pub fault: Option<&'static str>,
-    /// Set by [`MimeScan::with_fields`].
-    pub fields: Option<PartFields>,
-}
-
-/// The header fields of all parts and attached messages.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PartFields {
-    pub text: Vec<u8>,
-    /// Some fields are missing, because a limit was reached.
-    pub is_incomplete: bool,
+    /// Set by [`MimeScan::with_fields`] and [`MimeScan::with_bodies`].
+    pub excerpts: Option<Excerpts>,
 }
 
 impl Parts {
     /// Notes that a limit has kept a header, or a piece of one, from being read.
     fn reach_limit(&mut self, fault: &'static str) {
         self.fault.get_or_insert(fault);
-        self.fields.iter_mut().for_each(|fields| fields.is_incomplete = true);
+        self.excerpts.iter_mut().for_each(|excerpts| excerpts.is_incomplete = true);
     }
 
-    fn keep_fields(&mut self, header: &[u8]) {
-        let Some(fields) = &mut self.fields else { return };
-        if fields.text.len() + header.len() > FIELDS_BYTES_MAX {
-            fields.is_incomplete = true;
-            return;
-        }
-        // A blank at the start would continue the last field of the part before.
-        fields.text.extend_from_slice(header.trim_ascii());
-        fields.text.extend_from_slice(if header.is_empty() { b"" } else { b"\r\n" });
+    fn wants_lines(&self) -> bool {
+        self.excerpts.as_ref().is_some_and(Excerpts::wants_lines)
     }
 }
 
@@ -117,6 +100,8 @@ struct Level {
     encoded_depth: usize,
     /// The innermost is a digest, whose parts are messages by default (RFC 2046 §5.1.5).
     is_digest: bool,
+    /// The innermost is a message.
+    is_message: bool,
 }
 
 /// Reads a message in pieces. Memory holds the header of one part.
@@ -165,7 +150,17 @@ impl MimeScan {
     /// Like [`Self::new`], but also keeps the fields of the parts.
     #[must_use]
     pub fn with_fields(header: &[u8]) -> Self {
-        let parts = Parts { fields: Some(PartFields::default()), ..Parts::default() };
+        Self::with_excerpts(header, Excerpts::default())
+    }
+
+    /// Like [`Self::with_fields`], but also keeps the beginning of each body.
+    #[must_use]
+    pub fn with_bodies(header: &[u8]) -> Self {
+        Self::with_excerpts(header, Excerpts::with_bodies())
+    }
+
+    fn with_excerpts(header: &[u8], excerpts: Excerpts) -> Self {
+        let parts = Parts { excerpts: Some(excerpts), ..Parts::default() };
         let mut scan = Self { parts, ..Self::default() };
         scan.begin(header);
         scan
@@ -178,7 +173,8 @@ impl MimeScan {
             let (line, rest) = bytes.split_at(end);
             bytes = rest;
             self.offset += line.len();
-            let needs_all = self.header.is_some() || self.encoded.is_some();
+            let needs_all =
+                self.header.is_some() || self.encoded.is_some() || self.parts.wants_lines();
             let max = if needs_all { HEADER_BYTES_MAX + 1 } else { LINE_BYTES_MAX };
             let kept = &line[..line.len().min(max.saturating_sub(self.line.len()))];
             if !line.ends_with(b"\n") {
@@ -206,7 +202,7 @@ impl MimeScan {
     /// Whether further lines can add to the parts.
     fn expects_more(&self) -> bool {
         let is_open = self.header.is_some() || self.encoded.is_some() || self.is_text;
-        !self.is_full && (is_open || !self.boundaries.is_empty())
+        !self.is_full && (is_open || !self.boundaries.is_empty() || self.parts.wants_lines())
     }
 
     fn end(&mut self) {
@@ -230,6 +226,7 @@ impl MimeScan {
     /// Takes a line, perhaps cut.
     fn take(&mut self, line: &[u8]) {
         if line.starts_with(b"--") && self.boundary(line.trim_ascii_end()) {
+            self.parts.excerpts.iter_mut().for_each(|excerpts| excerpts.add_boundary(line));
             return;
         }
         let Some(header) = &mut self.header else { return self.take_body(line) };
@@ -246,6 +243,7 @@ impl MimeScan {
     }
 
     fn take_body(&mut self, line: &[u8]) {
+        self.parts.excerpts.iter_mut().for_each(|excerpts| excerpts.add_line(line));
         if let Some((decoder, inner)) = self.encoded.as_deref_mut() {
             match decoder.decode(line).filter(|_| line.len() <= HEADER_BYTES_MAX) {
                 Some(bytes) => inner.add(&bytes),
@@ -288,8 +286,12 @@ impl MimeScan {
             self.is_full = true;
             return;
         }
-        if self.headers > 1 {
-            self.parts.keep_fields(header);
+        if self.headers > 1
+            && let Some(excerpts) = &mut self.parts.excerpts
+        {
+            let section =
+                if self.level.is_message { Section::NestedHeader } else { Section::PartHeader };
+            excerpts.add_header(section, header);
         }
         let Fields { kind, is_attachment, encoding, names } = self.read(header);
         let body = Body {
@@ -322,6 +324,7 @@ impl MimeScan {
         }
         self.level.depth += 1;
         self.level.is_digest = !is_message && kind.sub == "digest";
+        self.level.is_message = is_message;
         self.level.is_enclosed |= is_message;
         if is_decoded {
             let inner = Self {

@@ -8,6 +8,7 @@ mod builder;
 mod clean;
 pub mod date;
 mod edit;
+mod excerpts;
 mod file_names;
 mod fixups;
 mod fold;
@@ -21,16 +22,17 @@ mod transfer;
 mod values;
 mod xtext;
 
-pub use address_list::{listed_addresses, qualified_header};
+pub use address_list::{listed_addresses, qualified_header, replace_bare_names};
 pub use addresses::{AddressField, Replacement, replace_addresses};
 pub use authors::{Authors, FromForm};
 pub use builder::{HeaderBuilder, OwnMessage, copied_field, local_origin, plain, tagged_subject};
 pub use clean::clean;
 pub use edit::{claimed_server, field, verbatim_field};
-pub use fixups::{HeaderFacts, Submitter, fix_up, scan_header};
+pub use excerpts::{EXCERPT_BODY_BYTES, Excerpts, Section};
+pub use fixups::{HeaderFacts, Submitter, TICKET_FIELD, UNSENT_FIELDS, fix_up, scan_header};
 pub use fold::LineFolder;
 pub use header::Header;
-pub use mime::{MimeScan, Part, PartFields, Parts};
+pub use mime::{MimeScan, Part, Parts};
 pub use reader::{
     HeaderEnd, HeaderScan, RawField, field_values, fields, header_and_body, name_and_value,
 };

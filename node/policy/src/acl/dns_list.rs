@@ -2,7 +2,10 @@
 
 mod refusals;
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::{
+    net::{IpAddr, Ipv4Addr},
+    ops::RangeInclusive,
+};
 
 use crate::language::{
     compiler::Compiler,
@@ -17,15 +20,28 @@ const DNS_LISTS_MAX: usize = 16;
 #[derive(Debug)]
 pub(crate) struct DnsList {
     pub(crate) zone: Box<str>,
-    /// The name to look up. `None`: the address of the client.
-    pub(crate) subject: Option<Template>,
+    pub(crate) subject: Subject,
     /// Selects the answers that count.
     pub(crate) filter: Filter,
     /// Counts towards the threshold.
     pub(crate) weight: i32,
 }
 
+/// The name that is looked up in a list.
+#[derive(Debug)]
+pub(crate) enum Subject {
+    /// The address of the client.
+    Client,
+    /// The client's PTR name, even if that does not resolve to its address.
+    ReverseName,
+    Text(Template),
+}
+
 impl DnsList {
+    pub(crate) const fn is_of_addresses(&self) -> bool {
+        matches!(self.subject, Subject::Client)
+    }
+
     /// Whether the answers list the subject. Counts and logs a refusal to answer.
     pub(crate) fn is_listing(&self, answers: &[IpAddr]) -> bool {
         let answers = answers.iter().filter_map(|answer| match answer {
@@ -54,15 +70,36 @@ pub(crate) enum Filter {
     AreNot(Vec<Ipv4Addr>),
     /// `&`: the answer has all bits of one of these.
     Bits(Vec<Ipv4Addr>),
+    /// `=` with brackets: each byte of the answer is in one of its ranges.
+    Pattern([Vec<RangeInclusive<u8>>; 4]),
 }
 
 impl Filter {
+    /// Parses Postfix's notation for answers, such as `127.0.[0..255].[2;4..7]`.
+    pub(crate) fn of_pattern(text: &str) -> Option<Self> {
+        let range = |text: &str| {
+            let (first, last) = text.split_once('-').unwrap_or((text, text));
+            Some(first.parse::<u8>().ok()?..=last.parse().ok()?).filter(|range| !range.is_empty())
+        };
+        let ranges = |part: &str| {
+            let inner = part.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+            inner.unwrap_or(part).split(';').map(range).collect::<Option<Vec<_>>>()
+        };
+        let parts: Vec<_> =
+            text.replace("..", "-").split('.').map(ranges).collect::<Option<_>>()?;
+        parts.try_into().ok().map(Self::Pattern)
+    }
+
     fn counts(&self, answer: Ipv4Addr) -> bool {
         let is_listing = answer.is_loopback() && !refusals::is_refusal(answer);
         match self {
             Self::All => is_listing,
             Self::Are(named) => named.contains(&answer),
             Self::AreNot(named) => is_listing && !named.contains(&answer),
+            Self::Pattern(parts) => parts
+                .iter()
+                .zip(answer.octets())
+                .all(|(ranges, byte)| ranges.iter().any(|range| range.contains(&byte))),
             Self::Bits(masks) => {
                 let has = |mask: &Ipv4Addr| *mask & answer == *mask;
                 is_listing && masks.iter().any(has)
@@ -99,8 +136,9 @@ pub(crate) fn compile(
                 None => (word, None),
             };
             let subject = match subject {
-                Some(subject) => Some(compiler.template(entry.span(), subject, Scope::Rule)?),
-                None => None,
+                Some("{reverse_name}") => Subject::ReverseName,
+                Some(text) => Subject::Text(compiler.template(entry.span(), text, Scope::Rule)?),
+                None => Subject::Client,
             };
             let end = head.find(['=', '!', '&']).unwrap_or(head.len());
             let (zone, filter) = head.split_at(end);
@@ -126,6 +164,10 @@ fn filter_of(text: &str, span: miette::SourceSpan, compiler: &mut Compiler<'_>) 
         [("!=", Filter::AreNot), ("=", Filter::Are), ("&", Filter::Bits)];
     if text.is_empty() {
         return Filter::All;
+    }
+    let pattern = text.strip_prefix('=').filter(|pattern| pattern.contains('['));
+    if let Some(filter) = pattern.and_then(Filter::of_pattern) {
+        return filter;
     }
     let known = KINDS.iter().find_map(|(sign, kind)| Some((text.strip_prefix(sign)?, kind)));
     let Some((addresses, kind)) = known else {

@@ -15,6 +15,7 @@ use super::{
     condition::{self, CONDITIONS, Condition},
     decision::{STAGES, Stage},
     field_change::FieldPattern,
+    tolerance::Tolerance,
 };
 use crate::{
     language::{
@@ -24,6 +25,7 @@ use crate::{
         template::{Scope, Template, is_name},
     },
     rate::Rate,
+    rewrite::RuleSet,
 };
 
 /// A compiled `acl` block.
@@ -121,11 +123,14 @@ pub(crate) enum Control {
         sender_retain: bool,
         domain: Option<Template>,
     },
+    Strict(Vec<Tolerance>),
     EnforceSyncOff,
     PipeliningOff,
     AuthenticationResults,
     /// Switches signing on or off.
     Dkim(bool),
+    /// Chooses the rules for the sender and the header.
+    Rewrite(RuleSet),
 }
 
 impl Acl {
@@ -197,13 +202,15 @@ const MODIFIERS: [&str; 15] = [
 ];
 
 /// Values of the modifier `control`.
-pub(crate) const CONTROLS: [&str; 6] = [
+pub(crate) const CONTROLS: [&str; 8] = [
+    "strict",
     "submission",
     "enforce-sync off",
     "pipelining off",
     "authentication-results",
     "dkim on",
     "dkim off",
+    "client-rewriting",
 ];
 
 /// Modifiers that change a message.
@@ -477,7 +484,7 @@ fn control(
     compiler: &mut Compiler<'_>,
 ) -> Option<Control> {
     let word = setting.text("what to switch", &mut compiler.errors)?;
-    if word != "submission" {
+    if !matches!(word, "submission" | "client-rewriting" | "strict") {
         setting.only(&[], &mut compiler.errors);
     }
     match word {
@@ -492,6 +499,20 @@ fn control(
             });
             Some(Control::Submission { sender_retain, domain })
         }
+        "client-rewriting" => {
+            setting.only(&["rules"], &mut compiler.errors);
+            if stage != Some(Stage::Mail) {
+                compiler
+                    .errors
+                    .at(setting.span, format!("{word:?} is valid only in the mail stage"));
+            }
+            let Some(entry) = setting.option("rules") else {
+                compiler.errors.at(setting.span, "expected rules=\"NAME\": a rewrite block");
+                return None;
+            };
+            RuleSet::compile(entry, compiler).map(Control::Rewrite)
+        }
+        "strict" => strict(setting, compiler),
         "enforce-sync off" => Some(Control::EnforceSyncOff),
         "pipelining off" => Some(Control::PipeliningOff),
         "authentication-results" => {
@@ -514,6 +535,25 @@ fn control(
             None
         }
     }
+}
+
+/// Compiles `control="strict" about="helo sync"`.
+fn strict(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Control> {
+    let errors = &mut compiler.errors;
+    setting.only(&["about"], errors);
+    let Some(entry) = setting.option("about") else {
+        return Some(Control::Strict(Tolerance::WORDS.map(|(_, tolerance)| tolerance).into()));
+    };
+    let mut withdrawn = Vec::new();
+    for word in text(entry, "words like \"helo sync\"", errors)?.split_whitespace() {
+        match Tolerance::WORDS.iter().find(|(known, _)| *known == word) {
+            Some((_, tolerance)) => withdrawn.push(*tolerance),
+            None => {
+                errors.unknown(entry.span(), "tolerance", word, Tolerance::WORDS.map(|it| it.0))
+            }
+        }
+    }
+    Some(Control::Strict(withdrawn))
 }
 
 /// Splits off the `!` of a negated value.

@@ -70,6 +70,8 @@ fn world() -> EvaluationContext {
         .with_address("mx.good.example", "10.7.0.1".parse().unwrap())
         .with_mx("null.example", 0, "")
         .with_pointer("10.0.0.2".parse().unwrap(), "forged.example")
+        .with_address("2.0.0.10.bl.example", "127.0.0.3".parse().unwrap())
+        .with_address("forged.example.bl.example", "127.0.0.2".parse().unwrap())
         .broken("broken.example");
     EvaluationContext { dns: Arc::new(dns), ..example::eval_context(0) }
 }
@@ -168,6 +170,23 @@ async fn single_checks_decide_as_in_postfix() {
         (r#"sender-logins="owners" mismatch="authenticated""#, "10.0.0.1 h a@x b@z => 250"),
         (r#"login-access="t""#, "10.0.0.1 h a@x b@z ann => 450\n10.0.0.1 h a@x b@z => 250"),
         (r#"sender-mx-access="t""#, "10.0.0.1 h a@good.example b@z => 554"),
+        (
+            r#"recipient-mx-access="t""#,
+            "10.0.0.1 h a@x b@good.example => 554 5.7.1 <b@good.example>: Recipient
+             10.0.0.1 h a@good.example b@z => 250",
+        ),
+        (
+            r#"action="reject_rbl_client bl.example=127.0.[0..9].[3;5], defer""#,
+            "10.0.0.2 h a@x b@z => 554 5.7.1\n10.0.0.1 h a@x b@z => 450",
+        ),
+        (r#"action="reject_rbl_client bl.example=127.0.0.2""#, "10.0.0.2 h a@x b@z => 250"),
+        (r#"action="reject_rhsbl_client bl.example""#, "10.0.0.2 h a@x b@z => 250"),
+        (r#"action="reject_rhsbl_reverse_client bl.example""#, "10.0.0.2 h a@x b@z => 554"),
+        (r#"action="reject_rhsbl_sender bl.example""#, "10.0.0.1 h a@forged.example b@z => 554"),
+        (
+            r#"dnslists="bl.example=127.0.0.[1..2]/{reverse_name}" action="reject""#,
+            "10.0.0.2 h a@x b@z => 554\n10.0.0.1 h a@x b@z => 250",
+        ),
         (r#"reverse-client-access="t""#, "10.0.0.2 h a@x b@z => 450\n10.0.0.1 h a@x b@z => 250"),
         (r#"action="reject_unknown_client_hostname""#, "10.0.0.2 h a@x b@z => 450 4.7.25"),
         (
@@ -308,6 +327,9 @@ async fn mistakes_are_reported() {
         ("check", "needs one source"),
         (r#"deny action="OK""#, "only with the verb check"),
         (r#"check action="reject_non_fqdn_sendr""#, "unknown action"),
+        (r#"check action="reject_rbl_client""#, "expected a DNS list"),
+        (r#"warn control="client-rewriting" rules="x""#, "only in the mail stage"),
+        (r#"warn control="client-rewriting" rules="x""#, "unknown rewrite block"),
         (r#"check action="local""#, "calls itself"),
         (r#"check policy-service="private/policy""#, "expected HOST:PORT"),
     ] {

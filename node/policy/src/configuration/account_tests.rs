@@ -48,7 +48,7 @@ fn site(records: &[(&str, &str)], tables: &[(&str, &str)]) -> Arc<Configuration>
     let fixed =
         fixed.iter().chain(tables).map(|(path, text)| ((*path).to_owned(), (*text).to_owned()));
     let record = |(user, value): &(&str, &str)| {
-        (Account::of_user(user, &[]).unwrap().table(), format!("{user}: {value}\n"))
+        (Account::of_record(user).table(), format!("{user}: {value}\n"))
     };
     let files = fixed.chain(records.iter().map(record));
     Configuration::from_files(&files.map(|(path, text)| (path, text.into_bytes())).collect())
@@ -94,7 +94,7 @@ async fn mail_follows_the_forwarding_of_users_who_exist() {
             && site.leads_to("office@a.example", &anna).await
     );
     assert!(!site.leads_to("carl@home.example", &anna).await);
-    assert!(site.addresses_of(&site.account("gone").unwrap()).await.is_empty());
+    assert_eq!(site.account("gone"), None);
 }
 
 #[tokio::test]
@@ -146,7 +146,7 @@ impl Checks for Message {
 
     fn parts(&self) -> &Parts {
         static NONE: Parts =
-            Parts { list: Vec::new(), containers: Vec::new(), fault: None, fields: None };
+            Parts { list: Vec::new(), containers: Vec::new(), fault: None, excerpts: None };
         &NONE
     }
 
@@ -288,6 +288,15 @@ async fn application_password_ends_with_its_user() {
         let found = site.application_password(user, b"secret").await;
         assert_eq!(found.is_some(), works, "{user} {needs_entry} {passwd}");
     }
+}
+
+#[test]
+fn names_of_a_user_share_a_rate() {
+    let mut client = connection(Service::Submission);
+    client.authenticated = Some("an".to_owned());
+    client.usual_login = Some("an@a.example".into());
+    assert_eq!(client.rate_key("plan an".to_owned()), "plan an@a.example");
+    assert_eq!(client.rate_key("an.example".to_owned()), "an.example");
 }
 
 #[test]

@@ -9,7 +9,7 @@ use crate::{
             action::{Action, BadAction, Effect, names},
             header_action::HeaderAction,
             restriction::Restriction,
-            source::{Key, Source, lone_code},
+            source::{Source, lone_code},
         },
         condition::Condition,
         rule::{Acl, Body, Rule, Step, Test, Verb},
@@ -17,7 +17,7 @@ use crate::{
     files::POLICY,
     language::diagnostic::Problem,
     limits::CONFIGURATION_ERRORS_MAX,
-    tables::TableError,
+    tables::{Search, TableError},
 };
 
 /// First words by which a table of actions is recognized. `OK` is also the usual value in plain
@@ -34,22 +34,48 @@ const TELLING_WORDS: [&str; 9] = [
     "BCC",
 ];
 
+/// The purpose of a table, which determines its valid actions.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Access { may_permit: bool },
+    Header,
+    Body,
+}
+
 impl Configuration {
+    fn action_tables(&self) -> Vec<(Purpose, &Search)> {
+        let mut found = Vec::new();
+        for check in self.acls.iter().flat_map(Acl::rules).filter_map(|rule| rule.check.as_deref())
+        {
+            match &check.source {
+                Source::Table(key, search) => {
+                    found.push((Purpose::Access { may_permit: key.may_permit() }, search));
+                }
+                Source::Content(tables) => {
+                    let headers = tables.primary.iter().chain(&tables.mime).chain(&tables.nested);
+                    found.extend(headers.map(|search| (Purpose::Header, search)));
+                    found.extend(tables.body.iter().map(|search| (Purpose::Body, search)));
+                }
+                Source::MilterFields(search) => found.push((Purpose::Header, search)),
+                Source::SenderLogins(..) | Source::Service(_) | Source::Action(_) => {}
+            }
+        }
+        let changes = self.routing.transports.iter().filter_map(|one| one.client.changes.as_ref());
+        let searches = changes.filter_map(|changes| changes.header_checks.as_ref());
+        found.extend(searches.map(|search| (Purpose::Header, search)));
+        found
+    }
+
     /// Finds the entries whose actions cannot be carried out. `looked_at` selects files by path; with
     /// the policy, it selects all tables.
     pub(super) fn action_faults(&self, looked_at: &dyn Fn(&str) -> bool) -> Vec<TableError> {
-        let (mut found, mut done) = (Vec::new(), Vec::new());
-        for check in self.acls.iter().flat_map(Acl::rules).filter_map(|rule| rule.check.as_deref())
-        {
-            let (key, search) = match &check.source {
-                Source::Table(key, search) => (Some(*key), search),
-                Source::HeaderChecks { search, .. } => (None, search),
-                Source::SenderLogins(..) | Source::Service(_) | Source::Action(_) => continue,
-            };
+        let mut found = Vec::new();
+        let mut done = Vec::new();
+        for (purpose, search) in self.action_tables() {
             for table in &search.tables {
                 let file =
                     if table.contains('/') { table.to_string() } else { format!("tables/{table}") };
-                let usage = (table, key.map(Key::may_permit));
+                let usage = (table, purpose);
                 if done.contains(&usage) || !looked_at(&file) && !looked_at(POLICY) {
                     continue;
                 }
@@ -57,7 +83,7 @@ impl Configuration {
                 let is_patterns = self.tables().is_patterns(table);
                 let faults = self.tables().values(table).filter_map(|(_, value, line)| {
                     let has_groups = is_patterns && value.contains('$');
-                    let what = self.action_fault(value, key, has_groups)?;
+                    let what = self.action_fault(value, purpose, has_groups)?;
                     Some(TableError { file: file.clone(), line, what })
                 });
                 found.extend(faults.take(CONFIGURATION_ERRORS_MAX.saturating_sub(found.len())));
@@ -66,17 +92,21 @@ impl Configuration {
         found
     }
 
-    /// Checks an action for an access table with this `key`, or else for a header field.
+    /// Checks an action in a table with this purpose.
     /// `has_groups`: a pattern fills in parts of it, so only its keyword is known now.
-    fn action_fault(&self, value: &str, key: Option<Key>, has_groups: bool) -> Option<String> {
-        let effect = match key {
-            None => match HeaderAction::parse(value) {
+    fn action_fault(&self, value: &str, purpose: Purpose, has_groups: bool) -> Option<String> {
+        let effect = match purpose {
+            Purpose::Body => match HeaderAction::parse_for_body(value) {
                 Ok(HeaderAction::Effect(effect)) => Ok(effect),
                 other => Err(other.err()?),
             },
-            Some(key) => match Action::parse(value) {
+            Purpose::Header => match HeaderAction::parse(value) {
+                Ok(HeaderAction::Effect(effect)) => Ok(effect),
+                other => Err(other.err()?),
+            },
+            Purpose::Access { may_permit } => match Action::parse(value) {
                 Ok(Action::Effect(effect)) => Ok(effect),
-                Ok(Action::Permit) if !key.may_permit() => {
+                Ok(Action::Permit) if !may_permit => {
                     let what = "this table must not accept, because the client controls the DNS \
                                 records that are looked up in it; write DUNNO";
                     return Some(what.to_owned());
@@ -94,7 +124,11 @@ impl Configuration {
             Ok(Effect::Redirect(address) | Effect::Bcc(address)) if !has_groups => {
                 mailbox_fault(address).map(|fault| format!("{address:?} is no address: {fault}"))
             }
-            Err(BadAction::Address(_) | BadAction::Field(_)) if has_groups => None,
+            Err(BadAction::Address(_) | BadAction::Field(_) | BadAction::DnsList(_))
+                if has_groups =>
+            {
+                None
+            }
             other => other.err().map(|bad| bad.to_string()),
         }
     }

@@ -48,7 +48,6 @@ const LOCAL: &str = r#"
 acl "local" {
     rcpt {
         require hosts="@[]" message="No SMTP service for unauthorized users"
-        require verify="sender"
         require verify="recipient"
         accept
     }
@@ -126,6 +125,7 @@ fn statements(document: &KdlDocument, compiler: &mut Compiler<'_>) -> Compiled {
     let (mut options, mut option_lists) = (Options::default(), OptionLists::default());
     let (mut routers, mut transports, mut rewrites, mut retry) = (None, None, None, None);
     let mut filters = None;
+    let mut named_rewrites = Vec::new();
     let mut destinations = Vec::new();
     let mut of_server = Vec::new();
     for node in rest {
@@ -133,6 +133,7 @@ fn statements(document: &KdlDocument, compiler: &mut Compiler<'_>) -> Compiled {
             "routers" => once(&mut routers, node, &mut compiler.errors),
             "transports" => once(&mut transports, node, &mut compiler.errors),
             "filters" => once(&mut filters, node, &mut compiler.errors),
+            "rewrite" if !node.entries().is_empty() => named_rewrites.push(node),
             "rewrite" => once(&mut rewrites, node, &mut compiler.errors),
             "retry" => once(&mut retry, node, &mut compiler.errors),
             "destination" => destinations.push(node),
@@ -158,8 +159,8 @@ fn statements(document: &KdlDocument, compiler: &mut Compiler<'_>) -> Compiled {
     }
     let server = Server::compile(&of_server, &lists, options.message_size_limit, compiler);
     compiler.filters = filter::compile(filters, compiler);
+    let rewrites = rewrite::compile(rewrites, &named_rewrites, compiler);
     let mut acls: Vec<Acl> = acls.iter().map(|node| rule::compile_acl(node, compiler)).collect();
-    let rewrites = rewrite::compile(rewrites, compiler);
     let retry = rules::compile(retry, compiler);
     options.destinations = super::destinations::compile(&destinations, transports, compiler);
     let routing = route::compile::compile(routers, transports, compiler);

@@ -100,7 +100,7 @@ impl Configuration {
             },
             _ => &[],
         });
-        let of_addresses = lists.filter(|list| list.subject.is_none() && list.weight > 0);
+        let of_addresses = lists.filter(|list| list.is_of_addresses() && list.weight > 0);
         of_addresses.map(|list| list.zone.to_string()).collect()
     }
 }

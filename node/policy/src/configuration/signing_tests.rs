@@ -54,7 +54,7 @@ async fn send(policy: &Configuration, who: &str, sender: &str, from: &str) -> (V
     let (eval_context, to) = (everybody_is_good(client), "postmaster@ours.example");
     let header = format!("From: {from}\r\n").into_bytes();
     let (header, rewritten_authors) =
-        policy.rewrite_header(&header, false).unwrap_or((header, vec![]));
+        policy.rewrite_header(&<_>::default(), &header, false).unwrap_or((header, vec![]));
     let transaction = Transaction {
         sender: sender.to_owned(),
         recipient: Some(to.to_owned()),
@@ -270,7 +270,7 @@ async fn rewriting_neither_locks_users_out_nor_helps_forgers() {
     assert_eq!(sent, (Verdict::Accept, Signing::UsersAddress(Ownership::Own)));
     assert_ne!(send(&policy, "ben", "", "anna@ours.example").await.0, Verdict::Accept);
     let header = b"From: anna@ours.example\r\nTo: anna@ours.example\r\n";
-    let (kept, done) = policy.rewrite_header(header, true).unwrap();
+    let (kept, done) = policy.rewrite_header(&<_>::default(), header, true).unwrap();
     assert_eq!(kept, b"From: anna@ours.example\r\nTo: Anna.Lee@hosted.example\r\n");
     assert_eq!(done.len(), 1);
 }

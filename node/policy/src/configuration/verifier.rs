@@ -5,20 +5,23 @@ use ppsw_mail::AddrSpec;
 
 use super::simulated::Good;
 use super::{
+    Configuration, EvaluationContext,
     callouts::{Answer, Callouts, Question},
     senders,
 };
 use crate::{
+    accounts::{Account, Record},
     acl::{
         access::service::{PolicyService, ServiceAnswer},
         callout::{CalloutOptions, ReversePath},
+        connection::Connection,
         context::{Request, Verification, Verifier},
     },
     dns::Dns,
     language::list::Subject,
     rewrite::AddressPlace,
     route::{
-        self, MessageContext, Reached, Routes, Verified,
+        self, MessageContext, Purpose, Reached, Routes, Verified,
         router::{Action, Precondition, Router},
     },
 };
@@ -28,12 +31,19 @@ pub(super) struct RouteVerifier<'a> {
     pub(super) routes: Routes<'a>,
     pub(super) dns: &'a dyn Dns,
     pub(super) callouts: &'a dyn Callouts,
+    /// `None` in a simulation, which must not start another one.
+    pub(super) trust: Option<(&'a Configuration, &'a EvaluationContext)>,
 }
 
 #[async_trait]
 impl Verifier for RouteVerifier<'_> {
     async fn ask_service(&self, service: &PolicyService, request: &str) -> ServiceAnswer {
         self.callouts.ask_service(service, request).await
+    }
+
+    async fn is_own_client(&self, connection: &Connection, sender: &str) -> bool {
+        let Some((configuration, eval_context)) = self.trust else { return false };
+        configuration.is_own_client(connection, Some(sender), eval_context).await
     }
 
     async fn verify(
@@ -45,14 +55,16 @@ impl Verifier for RouteVerifier<'_> {
         let sender = if request.is_sender { "" } else { request.sender };
         let context = MessageContext { sender, personality: request.personality, ..<_>::default() };
         let address = self.rewritten(request);
-        match (
-            route::verify_for(self.routes, self.dns, &context, &address, callout.is_some()).await,
-            callout,
-        ) {
+        let purpose = Purpose { calls_out: callout.is_some(), is_sender: request.is_sender };
+        match (route::verify_for(self.routes, self.dns, &context, &address, purpose).await, callout)
+        {
             (Verified::Yes(Some(to)), Some(options)) => self.call_out(request, &to, options).await,
             (Verified::Yes(_), _) => Verification::Yes,
             (Verified::No(why), _) => Verification::No { why, by_host: false },
-            (Verified::Later(why), _) => Verification::Later(why),
+            (Verified::Unresolved(why), _) if callout.is_none_or(|options| options.defer_ok) => {
+                Verification::Unresolved(why)
+            }
+            (Verified::Later(why) | Verified::Unresolved(why), _) => Verification::Later(why),
         }
     }
 
@@ -65,6 +77,18 @@ impl Verifier for RouteVerifier<'_> {
             let mut path = target.parents.iter().chain([&target.address]);
             path.any(|address| AddrSpec::new(address).is_spelled_like(mailbox))
         })
+    }
+
+    fn owner_of(&self, name: &str) -> Option<Account> {
+        self.routes.owner_of(name)
+    }
+
+    fn record_at(&self, address: &str) -> Option<Record> {
+        self.routes.record_at(address)
+    }
+
+    fn may_use(&self, user: &str, grant: &str) -> bool {
+        self.routes.may_use(user, grant)
     }
 
     fn domain_in_dns(&self, request: &Request<'_>) -> Option<String> {
@@ -120,7 +144,7 @@ impl RouteVerifier<'_> {
             return errors_to.clone();
         }
         let tagged =
-            senders::tagged(definitions, &sender, request.user, &to.address, to.redirected);
+            senders::tagged(self.routes, &sender, request.user, &to.address, to.redirected);
         tagged.unwrap_or(sender)
     }
 
@@ -142,8 +166,16 @@ impl RouteVerifier<'_> {
                 format!("postmaster@{}", self.routes.definitions.options.qualify_domain)
             }
         };
-        let reverse_path = &*reverse_path;
-        let (address, destination) = (&*to.address, &*to.destination);
+        let destination = &*to.destination;
+        // The host is asked about the addresses that a delivery would give it.
+        let sent = |address: &str, place| {
+            let set = destination.client.changes.as_ref()?.rewriting.as_ref()?;
+            Some(self.routes.rewrites.apply_set(set, self.routes.definitions, address, place)?.new)
+        };
+        let reverse_path =
+            &*sent(&reverse_path, AddressPlace::EnvelopeSender).unwrap_or(reverse_path);
+        let address = sent(&to.address, AddressPlace::EnvelopeRecipient);
+        let address = address.as_deref().unwrap_or(&to.address);
         let calls_back = request.is_sender;
         let question = Question { address, destination, reverse_path, calls_back, options };
         match self.callouts.ask(question).await {

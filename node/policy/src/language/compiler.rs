@@ -24,6 +24,8 @@ pub(crate) struct Compiler<'t> {
     pub(crate) errors: Errors,
     pub(crate) tables: &'t Tables,
     pub(crate) acl_names: HashMap<String, usize>,
+    /// The names of the `rewrite` blocks that have one.
+    pub(crate) rewrite_names: Vec<String>,
     pub(crate) filters: Vec<Arc<Filter>>,
     pub(crate) table_uses: Uses,
     list_names: HashMap<(Kind, String), usize>,
@@ -43,6 +45,7 @@ impl<'t> Compiler<'t> {
             errors,
             tables,
             acl_names: HashMap::new(),
+            rewrite_names: Vec::new(),
             filters: Vec::new(),
             table_uses: Uses::default(),
             list_names: HashMap::new(),
@@ -185,6 +188,16 @@ impl<'t> Compiler<'t> {
                 self.errors
                     .at(span, format!("{name:?} is a list table; expected a map or patterns"));
             }
+        }
+        Some(search)
+    }
+
+    /// Compiles a search of tables that must all consist of patterns.
+    pub(crate) fn patterns(&mut self, names: &str, span: SourceSpan) -> Option<Search> {
+        let search = self.search(Order::Exact, names, span)?;
+        for table in search.tables.iter().filter(|table| !self.tables.is_patterns(table)) {
+            let what = format!("expected a table of patterns, but {table:?} has plain keys");
+            self.errors.help(span, what, "move the file into the directory patterns/");
         }
         Some(search)
     }

@@ -25,10 +25,12 @@ pub(crate) struct Setting<'a> {
 
 /// Properties that belong to the property before them instead of the node, as in
 /// `verify="recipient" callout="defer-ok"`.
-const OPTIONS: [(&str, &[&str]); 11] = [
+const OPTIONS: [(&str, &[&str]); 13] = [
+    ("about", &["control"]),
     ("callout", &["verify"]),
     ("sender-retain", &["control"]),
     ("domain", &["control"]),
+    ("rules", &["control"]),
     ("per", &["rate-over"]),
     ("threshold", &["dnslists"]),
     ("timeout", &["policy-service"]),
@@ -45,6 +47,7 @@ const OPTIONS: [(&str, &[&str]); 11] = [
             "sender-access",
             "sender-mx-access",
             "recipient-access",
+            "recipient-mx-access",
         ],
     ),
 ];

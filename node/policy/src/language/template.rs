@@ -131,6 +131,12 @@ pub(crate) struct BadTemplate {
     pub(crate) unknown: Option<(String, Vec<&'static str>)>,
 }
 
+impl From<Placeholder> for Template {
+    fn from(placeholder: Placeholder) -> Self {
+        Self { pieces: Box::new([Piece::Placeholder(placeholder)]) }
+    }
+}
+
 impl Template {
     pub(crate) fn parse(text: &str, scope: Scope) -> Result<Self, BadTemplate> {
         let mut parser = Parser { rest: text, scope };
@@ -143,6 +149,14 @@ impl Template {
         match &*self.pieces {
             [] => Some(""),
             [Piece::Text(text)] => Some(text),
+            _ => None,
+        }
+    }
+
+    /// Returns the name of the personal setting that the whole text stands for.
+    pub(crate) fn setting(&self) -> Option<&str> {
+        match &*self.pieces {
+            [Piece::Setting(name)] => Some(name),
             _ => None,
         }
     }

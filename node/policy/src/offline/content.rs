@@ -5,7 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use ppsw_mail::message::{HeaderScan, MimeScan, Parts, field_texts, header_and_body};
 
-use crate::{Check, Checks, Edit, Filter, FilterResult, Finding};
+use crate::{Check, Checks, ContentNeeds, Edit, Filter, FilterResult, Finding};
 
 /// A message. No filter is asked about it: all of them find it clean.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -29,9 +29,15 @@ pub(super) struct OfflineChecks {
 }
 
 impl OfflineChecks {
-    pub(super) fn new(content: &Content, trace: String, header: Vec<u8>) -> Self {
+    pub(super) fn new(
+        content: &Content,
+        trace: String,
+        header: Vec<u8>,
+        needs: &ContentNeeds,
+    ) -> Self {
         let (original, body) = header_and_body(&content.bytes);
-        let mut scan = MimeScan::with_fields(original);
+        let begin = needs.part_reader().unwrap_or(MimeScan::new);
+        let mut scan = begin(original);
         scan.add(body);
         let end = HeaderScan::default().end(&content.bytes);
         Self {
@@ -105,8 +111,12 @@ mod tests {
         ] {
             let content = Content { bytes: message.into(), results: Vec::new() };
             let header = header_and_body(&content.bytes).0.to_vec();
-            let checks: Arc<dyn Checks> =
-                Arc::new(OfflineChecks::new(&content, String::new(), header));
+            let checks: Arc<dyn Checks> = Arc::new(OfflineChecks::new(
+                &content,
+                String::new(),
+                header,
+                &ContentNeeds::default(),
+            ));
             let transaction = Transaction { checks: Some(checks), ..Transaction::default() };
             let address = "127.0.0.1:25".parse().unwrap();
             let mut connection = Connection::new(address, address, Service::Smtp);

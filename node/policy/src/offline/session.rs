@@ -130,7 +130,7 @@ impl<'a> Session<'a> {
         let verb = command::verb(line);
         let in_transaction = self.mail.is_some();
         let missing = || Refusal::Protocol(MailTransaction::missing());
-        match Dialogue::parse(self, verb, line)? {
+        match Dialogue::parse(self, verb, line).await? {
             Command::Ehlo(name) | Command::Helo(name) => {
                 self.mail = None;
                 let greeted = Dialogue::hello(self, name, verb == "EHLO").await;
@@ -175,7 +175,9 @@ impl<'a> Session<'a> {
                 Ok(self.dialogue.reset())
             }
             Command::Quit => Ok(Reply::new(221, reply::OK, "Closing connection").closing()),
-            other @ (Command::Noop | Command::Help | Command::Vrfy) => Ok(Dialogue::inform(&other)),
+            other @ (Command::Noop | Command::Help | Command::Vrfy | Command::Xforward) => {
+                Ok(Dialogue::inform(&other))
+            }
             Command::Auth { .. } | Command::Bdat { .. } => {
                 let text = "This command is not simulated offline: use --auth, or DATA";
                 Err(Refusal::Policy(Reply::new(502, reply::BAD_COMMAND, text)))
@@ -232,11 +234,11 @@ impl<'a> Session<'a> {
         if let Some(limit) = ExceededLimit::of_header(&header.facts) {
             return Err(limit);
         }
-        let checks = needs.map(|_| {
+        let checks = needs.map(|needs| {
             let origin = mail.origin(&self.dialogue);
             let trace =
                 mail.trace(&self.dialogue, self.configuration, &origin, &host_name, ID, now);
-            Arc::new(OfflineChecks::new(content, trace, header.take_fields())) as _
+            Arc::new(OfflineChecks::new(content, trace, header.take_fields(), &needs)) as _
         });
         Ok(mail.decide(self, &mut header, size, checks, None).await)
     }

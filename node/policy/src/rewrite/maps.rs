@@ -52,7 +52,7 @@ impl Replacer {
 }
 
 pub(super) fn map(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Replacer> {
-    setting.only(&["keep-suffix", "flags"], &mut compiler.errors);
+    setting.only(&["keep-suffix", "repeat", "flags"], &mut compiler.errors);
     let names = setting.text("the names of tables", &mut compiler.errors)?;
     let search = compiler.search(Order::Address, names, setting.span)?;
     let keeps_suffix =

@@ -53,7 +53,7 @@ fn addresses_are_rewritten_by_position() {
     let rewriting = paper.rewrite("x@green.hermes.cam.ac.uk", header).unwrap();
     assert_eq!((rewriting.rule, rewriting.whole), (2, false));
     assert_eq!(paper.routes().rewrites.place_of(2).line, 5);
-    assert!(paper.rewrites_headers());
+    assert!(paper.rewrites_headers(&RuleSet::default()));
 }
 
 #[test]
@@ -117,7 +117,8 @@ fn headers_are_rewritten_by_their_flags() {
     );
     let header =
         b"From: A <a@cam>\r\nTo: B <b@cam>, The Boss <secret@cam> (x)\r\nReply-To: c@cam\r\n";
-    let (new, done) = configuration.unwrap().rewrite_header(header, false).unwrap();
+    let (new, done) =
+        configuration.unwrap().rewrite_header(&RuleSet::default(), header, false).unwrap();
     let expected =
         "From: A <a@cam.ac.uk>\r\nTo: B <b@cam>, hidden@cam\r\nReply-To: c@cam.ac.uk\r\n";
     assert_eq!(String::from_utf8(new).unwrap(), expected);

@@ -2,9 +2,14 @@
 
 use std::{net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
 
+use sha2::{Digest as _, Sha256};
+
+use super::certificate_names::{CertificateName, NamePatterns};
 use crate::{
     dns::Dane,
+    language::rule_set::RuleSet,
     limits::{MESSAGES_PER_CONNECTION_MAX, RECIPIENTS_PER_TRANSACTION_MAX},
+    tables::Search,
 };
 
 /// The protocol of a transport.
@@ -33,6 +38,33 @@ pub struct Host {
     pub demands: Demands,
 }
 
+impl Host {
+    /// Returns the name that led to this host for the mail of `domain`. Unlike the target of an MX
+    /// record, it cannot be forged.
+    pub(super) fn next_hop<'a>(&'a self, domain: &'a str) -> &'a str {
+        let own = if self.mx { domain } else { &self.name };
+        self.demands.gateway.as_deref().unwrap_or(own)
+    }
+
+    pub(super) fn require_names(&mut self, patterns: &NamePatterns, domain: &str) {
+        self.demands.names = Some(Arc::new(patterns.names(&self.name, self.next_hop(domain))));
+    }
+
+    /// Describes a Unix socket. Outages and limits are tracked by address, so it gets a loopback
+    /// address of its own, with the port 0, at which no server can listen.
+    pub(super) fn of_socket(path: &str) -> Self {
+        let hash = Sha256::digest(path);
+        Self {
+            name: path.to_owned(),
+            addresses: vec![IpAddr::from([127, hash[0], hash[1], hash[2]])],
+            port: 0,
+            preference: 0,
+            mx: false,
+            demands: Demands::default(),
+        }
+    }
+}
+
 /// The demands that a domain has published for TLS with one of its hosts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Demands {
@@ -41,6 +73,8 @@ pub struct Demands {
     pub gateway: Option<String>,
     pub dane: Dane,
     pub sts: Sts,
+    /// The names that [`Tls::Verify`] accepts instead of the host's. They come from our own policy.
+    pub names: Option<Arc<Vec<CertificateName>>>,
 }
 
 /// The effect of an MTA-STS policy on a host.
@@ -107,6 +141,8 @@ pub enum Tls {
 pub struct ClientOptions {
     /// CA certificates (PEM) for [`Tls::Verify`]. Default: the CAs of the public web.
     pub tls_ca_file: Option<PathBuf>,
+    /// The source of [`Demands::names`].
+    pub tls_match: Option<Arc<NamePatterns>>,
     /// Maximum number of messages over one connection.
     pub connection_max_messages: u32,
     /// Maximum number of recipients of a transaction. RFC 5321 §4.5.3.1.8 requires every server to
@@ -119,6 +155,8 @@ pub struct ClientOptions {
     pub chunking: bool,
     /// Break lines that are too long for SMTP ([`ppsw_mail::message::LineFolder`]).
     pub fold_long_lines: bool,
+    /// This is a journal copy, whose header names the envelope. No other mail shares its transaction.
+    pub names_envelope: bool,
     pub auth: Option<Auth>,
     /// Connect from the machine of this node, to its loopback address.
     pub via: Option<String>,
@@ -133,6 +171,18 @@ pub struct ClientOptions {
     /// Begin with the TLS handshake instead of using STARTTLS (RFC 8314 §3.3).
     pub implicit_tls: bool,
     pub ip_family: IpFamily,
+    /// The path of a Unix socket that takes the place of all hosts.
+    pub socket: Option<Arc<str>>,
+    /// The server returns the mail to this node.
+    pub is_content_filter: bool,
+    pub changes: Option<Arc<Changes>>,
+}
+
+/// The changes that a transport makes to the copy of a message that it sends.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Changes {
+    pub(crate) rewriting: Option<RuleSet>,
+    pub(crate) header_checks: Option<Search>,
 }
 
 /// A certificate chain and its private key, in PEM files on each node.
@@ -198,11 +248,13 @@ impl Default for ClientOptions {
     fn default() -> Self {
         Self {
             tls_ca_file: None,
+            tls_match: None,
             connection_max_messages: MESSAGES_PER_CONNECTION_MAX,
             max_recipients: RECIPIENTS_PER_TRANSACTION_MAX,
             eight_bit_strict: false,
             chunking: false,
             fold_long_lines: false,
+            names_envelope: false,
             auth: None,
             via: None,
             arc_seal: None,
@@ -211,6 +263,9 @@ impl Default for ClientOptions {
             certificate: None,
             implicit_tls: false,
             ip_family: IpFamily::Any,
+            socket: None,
+            is_content_filter: false,
+            changes: None,
         }
     }
 }
@@ -234,10 +289,42 @@ pub struct Destination {
 }
 
 impl Destination {
+    /// Whether a sender's demand for TLS applies to this hop (RFC 8689).
+    #[must_use]
+    pub fn obeys_requiretls(&self) -> bool {
+        let mut addresses = self.hosts.iter().flat_map(|host| &host.addresses);
+        let is_local_filter = self.client.is_content_filter && addresses.all(IpAddr::is_loopback);
+        self.protocol == Protocol::Smtp && !is_local_filter
+    }
+
     /// Returns the most preferred host, whatever order the DNS gave. `None` for a program.
     #[must_use]
     pub fn best_host(&self) -> Option<&Host> {
         let best = self.hosts.iter().min_by_key(|host| (host.preference, &host.name, host.port));
         best.filter(|_| matches!(self.protocol, Protocol::Smtp | Protocol::Lmtp))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{CertificateName::*, *};
+
+    #[test]
+    fn next_hop_is_never_the_target_of_an_mx_record() {
+        let patterns = NamePatterns::parse("nexthop:dot-nexthop").unwrap();
+        for (mx, gateway, expected) in [
+            (true, None, "to.example"),
+            (true, Some("gateway.example"), "gateway.example"),
+            (false, None, "host.example"),
+        ] {
+            let mut host = Host { mx, ..Host::of_socket("host.example") };
+            host.demands.gateway = gateway.map(str::to_owned);
+            host.require_names(&patterns, "to.example");
+            let names = host.demands.names.unwrap();
+            assert_eq!(*names, [Exact(expected.to_owned()), Below(expected.to_owned())]);
+        }
+        for text in ["", ".", "a..example"] {
+            assert!(NamePatterns::parse(text).is_err(), "{text}");
+        }
     }
 }

@@ -4,26 +4,31 @@
 mod address;
 mod aliases;
 mod ask;
+mod certificate_names;
 pub(crate) mod check;
 mod check_values;
 pub(crate) mod compile;
 pub(crate) mod destination;
 pub(crate) mod forwarding;
 mod hosts;
+pub(crate) mod mailbox;
 mod next_hop;
 mod notes;
 mod onward;
 pub mod own;
+mod owner;
 mod reason;
 pub mod redirect;
 mod resolver;
 pub(crate) mod router;
 mod target;
 mod trace;
+mod trail;
 
+pub use certificate_names::{CertificateName, NamePatterns};
 pub use destination::{
-    Auth, CertificateFiles, ClientOptions, Demands, Destination, Host, IpFamily, PasswordMechanism,
-    Program, Protocol, Sts, Tls,
+    Auth, CertificateFiles, Changes, ClientOptions, Demands, Destination, Host, IpFamily,
+    PasswordMechanism, Program, Protocol, Sts, Tls,
 };
 pub(crate) use onward::{Onward, onward};
 pub use router::Routes;
@@ -32,6 +37,7 @@ pub use target::{
 };
 
 use crate::dns::Dns;
+pub use crate::language::listing::has_route;
 
 /// Follows an address to all its final addresses. The result is never empty, has no duplicates and
 /// is bounded by `limits`.
@@ -91,19 +97,28 @@ pub async fn verify(
     context: &MessageContext<'_>,
     address: &str,
 ) -> Verified {
-    verify_for(routes, dns, context, address, false).await
+    verify_for(routes, dns, context, address, Purpose::default()).await
 }
 
-/// Like [`verify`]. `calls_out`: the caller needs the hosts, whatever `verify-targets` says.
+/// The reason for a verification.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Purpose {
+    /// The caller needs the hosts, whatever `verify-targets` says.
+    pub(crate) calls_out: bool,
+    pub(crate) is_sender: bool,
+}
+
+/// Like [`verify`], for a rule.
 pub(crate) async fn verify_for(
     routes: Routes<'_>,
     dns: &dyn Dns,
     context: &MessageContext<'_>,
     address: &str,
-    calls_out: bool,
+    purpose: Purpose,
 ) -> Verified {
     let mut resolver = resolver::AddressResolver::new(routes, dns, context).verifying(true);
-    resolver.calls_out = calls_out;
+    resolver.calls_out = purpose.calls_out;
+    resolver.is_sender = purpose.is_sender;
     resolver.verify(address).await
 }
 

@@ -13,7 +13,7 @@ use super::{
 pub(crate) const NULL_SENDER: &str = "<>";
 
 /// The form of the keys that match subdomains.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Parents {
     /// `example.com`
     Bare,
@@ -22,7 +22,7 @@ pub enum Parents {
 }
 
 /// The keys that a search tries, here for `user+suffix@domain`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Order {
     /// Only the whole key.
     Exact,
@@ -60,7 +60,7 @@ impl Order {
 }
 
 /// A sequence of tables, and the order of the keys. Each key is tried in all tables before the next.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Search {
     pub order: Order,
     pub tables: Box<[Box<str>]>,

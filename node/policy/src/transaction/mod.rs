@@ -12,6 +12,7 @@ mod dialogue;
 mod edits;
 mod envelope;
 mod groups;
+mod tolerance;
 mod trace;
 mod user;
 
@@ -32,7 +33,7 @@ pub use self::{
     groups::Groups,
 };
 use crate::{
-    Configuration, Decision, EvaluationContext, Rewriting, Stage, Submission, Transaction,
+    Configuration, Decision, EvaluationContext, Rewriting, RuleSet, Stage, Submission, Transaction,
     clients::ClientEvent,
 };
 
@@ -115,4 +116,6 @@ pub struct MailTransaction {
     discard: bool,
     /// Set if a rule wants the header to be completed.
     submission: Option<Submission>,
+    /// The rules that rewrite the sender and the header.
+    rewriting: RuleSet,
 }

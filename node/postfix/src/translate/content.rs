@@ -1,11 +1,15 @@
 //! Translates the checks of a message's content, and the addresses of helper servers.
 
+use std::collections::BTreeSet;
+
 use super::{
     output::{Kind, commented, duration, property},
-    site::{Role, Site, cite},
+    session::Stages,
+    site::{Site, cite},
 };
 use crate::{
     read::{
+        master::Service,
         parameters::{Parameters, seconds},
         text::{assignment, unbraced, words},
     },
@@ -18,85 +22,83 @@ const FILTER_TIMEOUT_MAX: u64 = 120;
 impl<'a> Site<'a> {
     /// Returns the rules of a service for the stage `data`.
     pub(super) fn content_rules(&mut self, parameters: Parameters<'a>) -> Vec<String> {
-        for name in ["content_filter", "smtpd_proxy_filter"] {
-            if !parameters.text(name).is_empty() {
-                let what =
-                    format!("{name} passes mail through another server, which has no equivalent");
-                let advice = "Use the filter as a milter, or call clamd and rspamd directly (docs/guides/spam-and-viruses.md).";
-                self.report.blocker(&parameters.origin(name), &what, advice);
-            }
-        }
         let is_off = |option| parameters.has_word("receive_override_options", option);
-        if is_off("no_address_mappings") {
-            let what = "receive_override_options: no_address_mappings has no equivalent";
-            let advice = "Aliases and rewriting apply to all mail. Restrict their routers with `personality` if they must not.";
-            self.report.attention(&parameters.origin("receive_override_options"), what, advice);
-        }
-        let mut rules = Vec::new();
-        if !is_off("no_header_body_checks") {
-            let cleanup = self.agent(&parameters.text("cleanup_service_name"));
-            rules.extend(self.header_checks(
-                cleanup.map_or(self.main, |cleanup| self.main.with(&cleanup.overrides)),
-            ));
-        }
-        let milters = if is_off("no_milters") { String::new() } else { self.milters(parameters) };
+        let mut rules = Vec::from_iter(self.content_checks(parameters));
+        let milters = if is_off("no_milters") {
+            String::new()
+        } else {
+            self.milters(parameters, "smtpd_milters")
+        };
+        let of_milters = self.milter_header_checks(parameters);
         if !milters.is_empty() {
             rules.push(commented(
                 &cite(parameters, "smtpd_milters"),
                 &format!("require{}", property("passes", &milters)),
             ));
+            rules.extend(of_milters);
         }
-        let name = "smtp_header_checks";
-        let tables = self.tables_of(self.main, name, Role::HeaderChecks);
-        if !tables.is_empty() {
-            let what = "smtp_header_checks now apply when a message arrives";
-            self.report.note(
-                &self.main.origin(name),
-                what,
-                "They also change mail that is delivered by LMTP or to programs.",
-            );
-            rules.push(commented(
-                &cite(self.main, name),
-                &format!("check{} part-headers=#false", property("header-checks", &tables)),
-            ));
-        }
+        rules.extend(self.review_filter(parameters));
+        self.service_answers();
         rules
     }
 
-    fn header_checks(&mut self, parameters: Parameters<'_>) -> Vec<String> {
-        let names = ["header_checks", "mime_header_checks", "nested_header_checks"];
-        let [own, mime, nested] =
-            names.map(|name| self.tables_of(parameters, name, Role::HeaderChecks));
-        let mut rules = Vec::new();
-        if !own.is_empty() {
-            let parts = if mime == own || nested == own { "" } else { " part-headers=#false" };
-            rules.push(commented(
-                &cite(parameters, names[0]),
-                &format!("check{}{parts}", property("header-checks", &own)),
-            ));
+    /// Lets `non_smtpd_milters` see the mail of programs on the nodes.
+    pub(super) fn local_milters(&mut self) {
+        let name = "non_smtpd_milters";
+        let all: &'a [Service] = self.services;
+        let pickup = all.iter().find(|service| service.program == "pickup");
+        let pickup = pickup.map_or(self.main, |service| self.main.with(&service.overrides));
+        let milters = self.milters(self.cleanup_of(pickup), name);
+        if milters.is_empty() || pickup.has_word("receive_override_options", "no_milters") {
+            return;
         }
-        for (name, tables, known) in [(names[1], &mime, &own), (names[2], &nested, &mime)] {
-            if !tables.is_empty() && tables != known && *tables != own {
-                let what = format!("{name} now apply to all header fields");
-                self.report.note(
-                    &parameters.origin(name),
-                    &what,
-                    "Check that their patterns name the fields that they mean.",
-                );
-                rules.push(commented(
-                    &cite(parameters, name),
-                    &format!("check{}", property("header-checks", tables)),
-                ));
+        let mut stages = Stages::default();
+        stages.add("rcpt", r#"require hosts="@[]""#.to_owned());
+        stages.add("rcpt", r#"require verify="recipient""#.to_owned());
+        stages.add("data", format!("require{}", property("passes", &milters)));
+        self.out.define(Kind::Service, "local", &cite(self.main, name), &stages.block(&[]));
+    }
+
+    /// Returns the macros that the milters of a service get besides the usual ones.
+    fn macros(&self, parameters: Parameters<'_>) -> String {
+        let mut macros = BTreeSet::new();
+        let name = parameters.text("milter_macro_daemon_name");
+        if name.contains(char::is_whitespace) {
+            self.report.attention(
+                &parameters.origin("milter_macro_daemon_name"),
+                "milter_macro_daemon_name has several words",
+                "Choose one word, and import again.",
+            );
+        } else if name != parameters.text("myhostname") {
+            macros.insert(format!("daemon_name={name}"));
+        }
+        for step in ["connect", "helo", "mail", "rcpt", "data", "end_of_header", "end_of_data"] {
+            let list = format!("milter_{step}_macros");
+            for word in parameters.words(&list) {
+                match word.trim_matches(['{', '}']) {
+                    name @ ("client_name" | "client_port" | "client_ptr" | "client_resolve") => {
+                        macros.insert(name.to_owned());
+                    }
+                    "client_connections" | "cert_issuer" if parameters.is_set(&list) => {
+                        self.report.attention(
+                            &parameters.origin(&list),
+                            &format!("milters do not get the macro {word}"),
+                            "Check whether they need it.",
+                        );
+                    }
+                    // The others are always sent, or have no value in Postfix.
+                    _ => {}
+                }
             }
         }
-        rules
+        Vec::from_iter(macros).join(" ")
     }
 
     /// Defines the milters of a service, and returns their names.
-    fn milters(&mut self, parameters: Parameters<'_>) -> String {
-        let origin = parameters.origin("smtpd_milters");
+    fn milters(&mut self, parameters: Parameters<'_>, list: &str) -> String {
+        let origin = parameters.origin(list);
         let mut names = Vec::new();
-        for milter in parameters.words("smtpd_milters") {
+        for milter in parameters.words(list) {
             let found = words(unbraced(&milter));
             let setting = |name: &str| {
                 let general = parameters.text(&format!("milter_{name}"));
@@ -114,13 +116,9 @@ impl<'a> Site<'a> {
             let server = self.server(found.first().unwrap_or(&""), &origin);
             let options = property("server", &server)
                 + &property("unavailable", unavailable)
+                + &property("macros", &self.macros(parameters))
                 + &property("timeout", &timeout.unwrap_or_default());
-            names.push(self.out.define(
-                Kind::Milter,
-                "milter",
-                &cite(parameters, "smtpd_milters"),
-                &options,
-            ));
+            names.push(self.out.define(Kind::Milter, "milter", &cite(parameters, list), &options));
         }
         names.join(" ")
     }
@@ -130,6 +128,8 @@ impl<'a> Site<'a> {
         let (server, is_local) = if let Some(server) = address.strip_prefix("inet:") {
             let server = if server.starts_with('[') && server.contains('.') {
                 server.replace(['[', ']'], "")
+            } else if server.parse::<u16>().is_ok() {
+                format!("localhost:{server}")
             } else {
                 server.to_owned()
             };

@@ -1,20 +1,29 @@
 //! Writes a policy that decides as Postfix does. Each file translates one group of parameters.
 
+mod catalogue;
+mod checks;
 mod content;
+mod content_filter;
 mod directories;
 mod dns_lists;
 mod leftovers;
 mod lists;
 mod local;
+mod logins;
+mod node_files;
 mod options;
 mod output;
+mod passwords;
 mod restrictions;
 mod rewriting;
 mod routers;
 mod services;
 mod session;
 mod site;
+mod srs;
 mod tables;
+mod tls;
+mod tolerance;
 mod transports;
 mod values;
 
@@ -23,21 +32,22 @@ use std::io::ErrorKind;
 pub(crate) use self::site::{Corrections, Relaying};
 use self::{output::Output, site::Site};
 use crate::{
+    choices::Choices,
     read::{
         master,
         parameters::{Parameters, Settings},
-        source::{self, Directory},
+        source::{self, Tree, Unreadable},
     },
     report::{Origin, Report},
 };
 
 pub(crate) fn translate(
-    main_cf: &str,
-    directory: &dyn Directory,
+    directory: &Tree<'_>,
+    choices: Choices<'_>,
     corrections: &Corrections,
     report: &Report,
-) -> Output {
-    let settings = Settings::of_main_cf(main_cf, report);
+) -> Result<Output, Unreadable> {
+    let settings = Settings::of_main_cf(&source::open(directory, "main.cf")?.text, report);
     let master_cf = source::open(directory, "master.cf");
     if let Err(error) = &master_cf {
         let (origin, what) = (Origin::new("master.cf", 0), error.to_string());
@@ -52,12 +62,15 @@ pub(crate) fn translate(
     let text = master_cf.as_ref().map_or(master::STOCK, |file| file.text.as_str());
     let services = master::services("master.cf", text, report);
     let main = Parameters::new(&settings, report);
-    let mut site = Site::new(main, &services, master_cf.is_ok(), directory, corrections, report);
+    let mut site =
+        Site::new(main, &services, master_cf.is_ok(), directory, choices, corrections, report);
     site.options();
+    site.dropped_fields();
     site.address_classes();
+    site.srs();
     site.rewriting();
     site.routers();
     site.services();
     site.leftovers(&settings);
-    site.out
+    Ok(site.out)
 }

@@ -24,6 +24,7 @@ pub(super) enum Kind {
     /// An ACL with stages.
     Service,
     Acl,
+    Rewrite,
     Smtp,
     Lmtp,
     Pipe,
@@ -37,6 +38,7 @@ impl Kind {
             Self::LocalParts => "local-parts",
             Self::Milter => "milter",
             Self::Service | Self::Acl => "acl",
+            Self::Rewrite => "rewrite",
             Self::Smtp => "smtp",
             Self::Lmtp => "lmtp",
             Self::Pipe => "pipe",
@@ -65,6 +67,7 @@ pub(crate) struct Output {
     pub(super) rewriting: Vec<String>,
     pub(super) routers: Vec<String>,
     pub(super) retry: Vec<String>,
+    pub(crate) node_files: BTreeMap<String, Vec<u8>>,
     pub(super) tables: BTreeMap<String, TableLines>,
 }
 
@@ -128,6 +131,7 @@ impl Output {
             wrapped("filters", &self.statements(&[Kind::Milter])),
             self.statements(&[Kind::Service, Kind::Acl]).join("\n\n"),
             wrapped("rewrite", &self.rewriting),
+            self.statements(&[Kind::Rewrite]).join("\n\n"),
             wrapped("routers", &self.routers),
             wrapped("transports", &self.statements(&[Kind::Smtp, Kind::Lmtp, Kind::Pipe])),
             wrapped("retry", &self.retry),
@@ -151,7 +155,7 @@ pub(super) fn table_name(path: &str) -> &str {
     path.strip_prefix("tables/").unwrap_or(path)
 }
 
-fn unused(stem: &str, extension: &str, is_taken: impl Fn(&str) -> bool) -> String {
+pub(super) fn unused(stem: &str, extension: &str, is_taken: impl Fn(&str) -> bool) -> String {
     let numbered = (2..).map(|number: u32| format!("{stem}_{number}{extension}"));
     let mut names = std::iter::once(format!("{stem}{extension}")).chain(numbered);
     names.find(|name| !is_taken(name)).unwrap_or_default()

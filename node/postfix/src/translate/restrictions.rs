@@ -5,6 +5,7 @@ use super::{
     routers::search,
     site::{Role, Site, UNFINISHED, cite},
     tables::missing,
+    tolerance::strict,
 };
 use crate::{
     read::{
@@ -25,7 +26,7 @@ pub(super) enum Step {
 }
 
 /// The restrictions that look something up in an access table, with their keywords in the policy.
-const ACCESS: [(&str, &str, Step); 7] = [
+const ACCESS: [(&str, &str, Step); 8] = [
     ("check_client_access", "client-access", Step::Connect),
     ("check_reverse_client_hostname_access", "reverse-client-access", Step::Connect),
     ("check_helo_access", "helo-access", Step::Helo),
@@ -33,6 +34,7 @@ const ACCESS: [(&str, &str, Step); 7] = [
     ("check_sender_access", "sender-access", Step::Mail),
     ("check_sender_mx_access", "sender-mx-access", Step::Mail),
     ("check_recipient_access", "recipient-access", Step::Rcpt),
+    ("check_recipient_mx_access", "recipient-mx-access", Step::Rcpt),
 ];
 
 /// The restrictions that the policy knows by name, with the parameter for their reply code.
@@ -61,12 +63,21 @@ const DNS_LISTS: [(&str, &str, Step); 9] = [
     ("reject_rbl", "", Step::Connect),
     ("reject_rbl_client", "", Step::Connect),
     ("reject_rhsbl_client", "/{client_name}", Step::Connect),
-    ("reject_rhsbl_reverse_client", "/{client_name}", Step::Connect),
+    ("reject_rhsbl_reverse_client", "/{reverse_name}", Step::Connect),
     ("reject_rhsbl_helo", "/{helo}", Step::Helo),
     ("reject_rhsbl_sender", "/{sender_domain}", Step::Mail),
     ("reject_rhsbl_recipient", "/{domain}", Step::Rcpt),
     ("permit_dnswl_client", "", Step::Connect),
     ("permit_rhswl_client", "/{client_name}", Step::Connect),
+];
+
+/// The usual answers of policy services that depend on the site, so that they are not built in.
+const SERVICE_ANSWERS: [&str; 5] = [
+    "permit_mynetworks",
+    "permit_auth_destination",
+    "reject_unauth_destination",
+    "reject_unverified_recipient",
+    "reject_unverified_sender",
 ];
 
 const LOGIN_MISMATCHES: [(&str, &str); 4] = [
@@ -119,6 +130,10 @@ impl Site<'_> {
             if warns {
                 word = rest.next().unwrap_or(word);
             }
+            if warns && word.eq_ignore_ascii_case("reject_unauth_pipelining") {
+                rules.push(comment("Trusted clients that do not wait for replies are not logged."));
+                continue;
+            }
             let (name, argument) = if word.contains(':') {
                 (context.implied.to_owned(), word)
             } else {
@@ -165,7 +180,11 @@ impl Site<'_> {
                 return Some(self.too_early(name, context));
             }
             let dotted =
-                if self.matches_subdomains("smtpd_access_maps") { "" } else { " dotted=#true" };
+                if self.matches_subdomains("smtpd_access_maps") || name == "check_sasl_access" {
+                    ""
+                } else {
+                    " dotted=#true"
+                };
             let code = context.code("access_map_reject_code");
             let table = self.access_table(argument, Role::Access, name, origin);
             return Some(vec![table.map_or_else(
@@ -177,15 +196,9 @@ impl Site<'_> {
             if !context.knows(*step) {
                 return Some(self.too_early(name, context));
             }
-            let list = property("dnslists", &(literal(&self.dns_list(argument, origin)) + subject));
+            let list = property("dnslists", &(literal(argument) + subject));
             if name.starts_with("reject") {
-                let text = "Service unavailable; blocked using {dnslist}";
-                return Some(vec![refusal(
-                    parameters.number("maps_rbl_reject_code"),
-                    "7.1",
-                    &list,
-                    text,
-                )]);
+                return Some(vec![self.listed_refusal(parameters, argument, &list)]);
             }
             // Postfix does not let a DNS list permit relaying.
             let destination = if context.step == Step::Rcpt {
@@ -264,17 +277,19 @@ impl Site<'_> {
             "reject_unverified_recipient" | "reject_unverified_sender" => {
                 let address = name.trim_start_matches("reject_unverified_");
                 let code = parameters.number(&format!("unverified_{address}_reject_code"));
+                // A site sets this to keep the replies of its inner servers to itself.
+                let reason =
+                    literal(&parameters.text(&format!("unverified_{address}_reject_reason")));
+                let reason = if reason.is_empty() { "{reason}" } else { &reason };
                 let status = if address == "sender" { "1.7" } else { "1.1" };
                 refusal(
                     code,
                     status,
                     &format!(" verify=\"!{address}\" callout=\"\""),
-                    "Undeliverable address: {reason}",
+                    &format!("Undeliverable address: {reason}"),
                 )
             }
-            "reject_unauth_pipelining" => {
-                comment("reject_unauth_pipelining needs no rule: ppswitch always enforces it.")
-            }
+            "reject_unauth_pipelining" => strict("", "sync"),
             "sleep" => format!("warn delay=\"{}\"", duration(argument.parse().ok()?)),
             _ => return None,
         };
@@ -336,7 +351,8 @@ impl Site<'_> {
         })
     }
 
-    fn policy_service(&self, argument: &str, context: Context<'_>) -> String {
+    fn policy_service(&mut self, argument: &str, context: Context<'_>) -> String {
+        self.has_policy_service = true;
         let parameters = context.parameters;
         let found = words(unbraced(argument));
         let setting = |name: &str| {
@@ -353,6 +369,30 @@ impl Site<'_> {
             + &property("default-action", &action.unwrap_or_default())
             + &property("context", &setting("policy_context"));
         format!("check{}{options}", property("policy-service", &server))
+    }
+
+    /// Defines the ACLs that a policy service may name in its answers.
+    pub(super) fn service_answers(&mut self) {
+        if !self.has_policy_service {
+            return;
+        }
+        let name = "smtpd_restriction_classes";
+        let origin = self.main.origin(name);
+        let context =
+            Context { parameters: self.main, name, origin: &origin, step: Step::Rcpt, implied: "" };
+        for class in self.main.words(name) {
+            if let Some(acl) = self.restriction_class(&class, context).filter(|acl| *acl != class) {
+                let what = format!("the restriction class {class} is now called {acl}");
+                self.report.attention(
+                    &origin,
+                    &what,
+                    "Rename the ACL if a policy service names it.",
+                );
+            }
+        }
+        for answer in SERVICE_ANSWERS {
+            self.open_acl(answer, "A policy service may answer with this name.", answer, context);
+        }
     }
 
     /// Returns the name of the ACL for a restriction class, if there is such a class.

@@ -1,9 +1,15 @@
-//! Translates canonical maps and masquerading.
+//! Translates canonical maps, masquerading and generic maps.
 
 use super::{
-    output::{comment, commented, literal, property, quoted},
+    output::{Kind, block, commented, literal, property, quoted},
+    session::Stages,
     site::{Role, Site, cite},
+    tables::missing,
 };
+use crate::read::{parameters::Parameters, table::type_and_name};
+
+const LOCAL_CLIENTS: &str = "local_header_rewrite_clients";
+const REMOTE_DOMAIN: &str = "remote_header_rewrite_domain";
 
 /// The classes of addresses, with the flags of a rewriting rule for each.
 const CLASSES: [(&str, &str); 4] = [
@@ -13,73 +19,244 @@ const CLASSES: [(&str, &str); 4] = [
     ("header_recipient", "tcb"),
 ];
 
+/// The addresses that a block of rules is for.
+#[derive(Clone, Copy)]
+struct Scope {
+    sender: bool,
+    recipients: bool,
+    header: Option<Client>,
+}
+
+/// The kind of client, which determines the domains that complete the addresses in a header.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Client {
+    Local,
+    Remote,
+}
+
+impl Scope {
+    const RECIPIENTS: Self = Self { sender: false, recipients: true, header: None };
+
+    const fn of_client(header: Option<Client>) -> Self {
+        Self { sender: true, recipients: false, header }
+    }
+
+    /// Returns the flags for those of the selected classes that are in this scope.
+    fn flags(self, is_selected: impl Fn(&str) -> bool) -> String {
+        let applies = |(class, _): &(&str, &str)| {
+            is_selected(class)
+                && match *class {
+                    "envelope_sender" => self.sender,
+                    "envelope_recipient" => self.recipients,
+                    _ => self.header.is_some(),
+                }
+        };
+        CLASSES.into_iter().filter(applies).map(|(_, flags)| flags).collect()
+    }
+}
+
 impl Site<'_> {
+    /// Writes the rules for all recipients, and for the mail of clients that are not local.
     pub(super) fn rewriting(&mut self) {
+        let scope = Scope { recipients: true, ..self.remote_scope() };
+        self.out.rewriting = self.rewriting_rules(self.main, scope);
+        let tables = ["recipient_canonical_maps", "canonical_maps"]
+            .map(|name| self.tables_of(self.main, name, Role::Plain));
+        self.canonical_recipients = tables.join(" ").trim().to_owned();
+    }
+
+    /// Adds the rules that choose how the mail of the clients of an SMTP server is rewritten and
+    /// completed.
+    pub(super) fn client_rewriting(&mut self, server: Parameters<'_>, stages: &mut Stages) {
+        if !server.yes("smtpd_sasl_authenticated_header") && server.yes("smtpd_sasl_auth_enable") {
+            self.hide_users();
+        }
+        let cleanup = self.cleanup_of(server);
+        let service = "cleanup_service_name";
+        if self.rewriting_rules(cleanup, Scope::RECIPIENTS)
+            != self.rewriting_rules(self.main, Scope::RECIPIENTS)
+        {
+            let what = "the cleanup service rewrites recipients in its own way";
+            let advice = "The rules of main.cf apply to all recipients. Use a router with `personality` for the others.";
+            self.report.attention(&server.origin(service), what, advice);
+        }
+        let remote = self.remote_scope();
+        let rules = self.rewriting_rules(cleanup, remote);
+        if rules != self.rewriting_rules(self.main, remote) {
+            let name = self.out.define(
+                Kind::Rewrite,
+                &server.text(service),
+                &cite(server, service),
+                &block(&rules),
+            );
+            stages.add("mail", format!("warn control=\"client-rewriting\" rules=\"{name}\""));
+        }
+        let completes = r#"control="submission" sender-retain=#true"#;
+        if cleanup.yes("always_add_missing_headers") || remote.header.is_some() {
+            let name =
+                if remote.header.is_some() { REMOTE_DOMAIN } else { "always_add_missing_headers" };
+            let comment =
+                format!("{}: adds a missing Date, From or Message-ID.", cite(cleanup, name));
+            stages.add("mail", commented(&comment, &format!("warn {completes}")));
+        }
+        let rules = block(&self.rewriting_rules(cleanup, Scope::of_client(Some(Client::Local))));
+        for condition in self.local_clients(server) {
+            let cited = cite(server, LOCAL_CLIENTS);
+            let name = self.out.define(Kind::Rewrite, "local_clients", &cited, &rules);
+            let rule = format!(
+                "warn{condition} {completes} {{ control \"client-rewriting\" rules=\"{name}\"; }}"
+            );
+            stages.add(
+                "mail",
+                commented(&format!("{cited}: completes and rewrites the header."), &rule),
+            );
+        }
+    }
+
+    /// Returns the options of a transport for its generic maps and its header checks.
+    pub(super) fn transport_changes(
+        &mut self,
+        parameters: Parameters<'_>,
+        protocol: &str,
+    ) -> String {
+        let name = format!("{protocol}_header_checks");
+        let checks = property("header-checks", &self.header_tables(parameters, &name));
+        let spared =
+            |name: &str| format!("{name} do not change fields that a DKIM signature covers");
+        if !checks.is_empty() {
+            self.report.note(
+                &parameters.origin(&name),
+                &spared(&name),
+                "Postfix breaks the signature.",
+            );
+        }
+        let name = format!("{protocol}_generic_maps");
+        let tables = self.tables_of(parameters, &name, Role::Plain);
+        if tables.is_empty() {
+            return checks;
+        }
+        if self.main.text("smtpd_milters").is_empty() {
+            self.report.note(
+                &parameters.origin(&name),
+                &spared(&name),
+                "Postfix breaks the signature.",
+            );
+        } else {
+            let advice = "If a milter signs mail whose From is in these tables, let ppswitch sign it instead (docs/reference/signing.md).";
+            self.report.attention(&parameters.origin(&name), &spared(&name), advice);
+        }
+        let rule = format!("map {} repeat=#false{}", quoted(&tables), self.keep_suffix("generic"));
+        let name =
+            self.out.define(Kind::Rewrite, "generic", &cite(parameters, &name), &block(&[rule]));
+        checks + &property("rewrite", &name)
+    }
+
+    fn remote_scope(&self) -> Scope {
+        Scope::of_client((!self.main.text(REMOTE_DOMAIN).is_empty()).then_some(Client::Remote))
+    }
+
+    /// Returns the condition for each kind of client whose header Postfix rewrites.
+    fn local_clients(&mut self, server: Parameters<'_>) -> Vec<String> {
+        let origin = server.origin(LOCAL_CLIENTS);
+        let mut conditions = Vec::new();
+        for word in server.words(LOCAL_CLIENTS) {
+            match word.to_ascii_lowercase().as_str() {
+                "check_address_map" => {}
+                "permit_inet_interfaces" => conditions.push(property("hosts", "@[]")),
+                "permit_mynetworks" => conditions
+                    .extend(self.mynetworks(server).map(|hosts| property("hosts", &hosts))),
+                "permit_sasl_authenticated" => conditions.push(property("authenticated", "*")),
+                "permit_tls_all_clientcerts" => conditions.push(property("verify", "certificate")),
+                _ if !word.contains(':') => {
+                    let what = format!("{LOCAL_CLIENTS}: {word} has no equivalent");
+                    let advice =
+                        "Add a rule with `control=\"client-rewriting\"` for these clients.";
+                    self.report.attention(&origin, &what, advice);
+                }
+                _ if type_and_name(&word).0 == "static" => return vec![String::new()],
+                _ => match self.table(&word, Role::Hosts, LOCAL_CLIENTS, &origin) {
+                    Ok(table) => conditions
+                        .push(property("lookup", &format!("{{search:exact:{table}:{{client}}}}"))),
+                    Err(error) => self.report.blocker(
+                        &origin,
+                        &missing(LOCAL_CLIENTS, &word, &error),
+                        error.advice(),
+                    ),
+                },
+            }
+        }
+        conditions
+    }
+
+    fn rewriting_rules(&mut self, cleanup: Parameters<'_>, scope: Scope) -> Vec<String> {
+        let mut rules = self.standard_form(scope);
+        rules.extend(self.canonical_rules(cleanup, scope));
+        let domains = cleanup.words("masquerade_domains").join(" ");
+        let flags = scope.flags(|class| cleanup.has_word("masquerade_classes", class));
+        let except = self.local_parts("masquerade_exceptions").unwrap_or_default();
+        if !domains.is_empty() && !flags.is_empty() {
+            let options = property("except", &except) + &property("flags", &flags);
+            let rule = format!("masquerade {}{options}", quoted(&domains));
+            rules.push(commented(&cite(cleanup, "masquerade_domains"), &rule));
+        }
+        rules
+    }
+
+    /// Returns the rules that give addresses the form `user@fully.qualified.domain`.
+    fn standard_form(&self, scope: Scope) -> Vec<String> {
         let main = self.main;
-        if main.yes("append_dot_mydomain") {
-            let to = format!("{{1}}@{{2}}.{}", literal(&main.text("mydomain")));
-            let rule = format!(r##"address #"^(.+)@([^.@\[]+)$"# to={} flags="E""##, quoted(&to));
-            self.out.rewriting.push(commented(&cite(main, "append_dot_mydomain"), &rule));
+        let is_remote = scope.header == Some(Client::Remote);
+        let mut rules = Vec::new();
+        if main.yes("append_at_myorigin") && scope.header.is_some() {
+            let domain = if is_remote { main.text(REMOTE_DOMAIN) } else { self.myorigin.clone() };
+            rules.push(commented(
+                &cite(main, "append_at_myorigin"),
+                &format!("qualify {}", quoted(&domain)),
+            ));
+        }
+        for (name, for_remote) in [("mydomain", false), (REMOTE_DOMAIN, true)] {
+            let flags =
+                scope.flags(|class| (is_remote && class.starts_with("header")) == for_remote);
+            if main.yes("append_dot_mydomain") && !flags.is_empty() {
+                let to = quoted(&format!("{{1}}@{{2}}.{}", literal(&main.text(name))));
+                let rule = format!(r##"address #"^(.+)@([^.@\[]+)$"# to={to} flags="{flags}""##);
+                rules.push(commented(&cite(main, "append_dot_mydomain"), &rule));
+            }
         }
         // The relay restrictions see the original address, and refuse it from strangers.
         for (name, route, to) in
             [("allow_percent_hack", '%', "{1}@{2}"), ("swap_bangpath", '!', "{2}@{1}")]
         {
             if main.yes(name)
+                && scope.recipients
                 && let Some(local) = &self.classes.local
             {
                 let rule = format!("address \"*{route}*@{local}\" to=\"{to}\" flags=\"T\"");
-                self.out.rewriting.push(commented(&cite(main, name), &rule));
+                rules.push(commented(&cite(main, name), &rule));
             }
         }
+        rules
+    }
+
+    fn canonical_rules(&mut self, cleanup: Parameters<'_>, scope: Scope) -> Vec<String> {
         let suffix = self.keep_suffix("canonical");
-        let mut recipients = Vec::new();
+        let mut rules = Vec::new();
         for prefix in ["sender_", "recipient_", ""] {
             let name = format!("{prefix}canonical_maps");
-            let tables = self.tables_of(main, &name, Role::Plain);
-            let flags = self.flags(&format!("{prefix}canonical_classes"));
+            let tables = self.tables_of(cleanup, &name, Role::Plain);
+            let classes = format!("{prefix}canonical_classes");
+            let flags = scope.flags(|class| cleanup.has_word(&classes, class));
             if !tables.is_empty() && !flags.is_empty() {
                 let rule = format!("map {}{}{suffix}", quoted(&tables), property("flags", &flags));
-                self.out.rewriting.push(commented(&cite(main, &name), &rule));
+                rules.push(commented(&cite(cleanup, &name), &rule));
             }
-            recipients.extend((prefix != "sender_" && !tables.is_empty()).then_some(tables));
         }
-        self.canonical_recipients = recipients.join(" ");
-
-        let domains = main.words("masquerade_domains").join(" ");
-        let flags = self.flags("masquerade_classes");
-        let except = self.local_parts("masquerade_exceptions").unwrap_or_default();
-        if !domains.is_empty() && !flags.is_empty() {
-            let options = property("except", &except) + &property("flags", &flags);
-            let rule = format!("masquerade {}{options}", quoted(&domains));
-            self.out.rewriting.push(commented(&cite(main, "masquerade_domains"), &rule));
-        }
-        if !self.out.rewriting.is_empty() && !self.rewrites_headers() {
-            let clients = cite(main, "local_header_rewrite_clients");
-            self.out.rewriting.push(comment(&format!(
-                "{clients} names no other machine, so headers stay as they are."
-            )));
-        }
+        rules
     }
 
     /// Returns the option that keeps an extension from being passed on, if Postfix does not pass it on.
     pub(super) fn keep_suffix(&self, feature: &str) -> &'static str {
         let keeps = self.main.has_word("propagate_unmatched_extensions", feature);
         if keeps { "" } else { " keep-suffix=#false" }
-    }
-
-    /// Whether Postfix rewrites the header of mail from any other machine.
-    fn rewrites_headers(&self) -> bool {
-        let clients = self.main.words("local_header_rewrite_clients");
-        let is_remote = !self.main.text("remote_header_rewrite_domain").is_empty();
-        is_remote || clients.iter().any(|client| client != "permit_inet_interfaces")
-    }
-
-    fn flags(&self, parameter: &str) -> String {
-        let headers = self.rewrites_headers();
-        let applies = |(class, _): &(&str, &str)| {
-            self.main.has_word(parameter, class) && (headers || class.starts_with("envelope"))
-        };
-        CLASSES.into_iter().filter(applies).map(|(_, flags)| flags).collect()
     }
 }

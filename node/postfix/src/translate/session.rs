@@ -78,7 +78,7 @@ impl Site<'_> {
                 ),
             );
         }
-        self.logins(parameters);
+        self.login_server(parameters);
         for (stage, event) in [
             ("connect", "connection"),
             ("auth", "auth"),
@@ -110,81 +110,9 @@ impl Site<'_> {
                 ),
             );
         }
-        let clients = "local_header_rewrite_clients";
-        let always = self.main.yes("always_add_missing_headers")
-            || parameters.has_word(clients, "static:all");
-        let trusted = parameters
-            .has_word(clients, "permit_mynetworks")
-            .then(|| self.mynetworks(parameters))
-            .flatten();
-        let users = parameters
-            .has_word(clients, "permit_sasl_authenticated")
-            .then(|| r#" authenticated="*""#.to_owned());
-        let conditions = if always {
-            vec![String::new()]
-        } else {
-            trusted.map(|hosts| property("hosts", &hosts)).into_iter().chain(users).collect()
-        };
-        for condition in conditions {
-            let name = if self.main.is_set("always_add_missing_headers") {
-                "always_add_missing_headers"
-            } else {
-                clients
-            };
-            let rule = format!("warn{condition} control=\"submission\" sender-retain=#true");
-            stages.add(
-                "mail",
-                commented(
-                    &format!(
-                        "{}: adds a missing Date, From or Message-ID.",
-                        cite(parameters, name)
-                    ),
-                    &rule,
-                ),
-            );
-        }
-    }
-
-    fn logins(&mut self, parameters: Parameters<'_>) {
-        let (kind, path) = (parameters.text("smtpd_sasl_type"), parameters.text("smtpd_sasl_path"));
-        if !parameters.yes("smtpd_sasl_auth_enable") {
-            return;
-        }
-        let origin = parameters.origin("smtpd_sasl_auth_enable");
-        if kind == "dovecot" {
-            let server = self.server(&path, &parameters.origin("smtpd_sasl_path"));
-            let statement = format!("dovecot_auth {}", quoted(&server));
-            match self.out.options.iter().find(|option| option.contains("\ndovecot_auth ")) {
-                None => self
-                    .out
-                    .options
-                    .push(commented(&cite(parameters, "smtpd_sasl_path"), &statement)),
-                Some(first) if first.ends_with(&statement) => {}
-                Some(_) => {
-                    let what = "the services check logins with different servers";
-                    self.report.attention(
-                        &origin,
-                        what,
-                        "All use the first one now. Merge their users.",
-                    );
-                }
-            }
-        } else {
-            let what = "smtpd_sasl_auth_enable: logins are checked by Cyrus SASL, which ppswitch does not use";
-            let advice =
-                "Nobody can log in until you add `dovecot_auth`, or the table users/passwd.";
-            self.report.attention(&origin, what, advice);
-        }
-        if !parameters.yes("smtpd_tls_auth_only")
-            && parameters.text("smtpd_tls_security_level") != "encrypt"
-        {
-            let what = "ppswitch offers AUTH only over TLS";
-            self.report.note(
-                &origin,
-                what,
-                "Check that no client sends its password in plaintext.",
-            );
-        }
+        self.strictness(parameters, stages);
+        self.plaintext_logins(parameters);
+        self.client_rewriting(parameters, stages);
     }
 
     /// Hides the EHLO keywords that a server does not offer.

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::output::{EntryId, Kind, Output, block};
 use crate::{
-    read::{master::Service, parameters::Parameters, source::Directory},
+    choices::Choices,
+    read::{master::Service, parameters::Parameters, source::Tree},
     report::{Origin, Report},
 };
 
@@ -67,7 +68,8 @@ pub(super) struct Site<'a> {
     pub(super) main: Parameters<'a>,
     pub(super) services: &'a [Service],
     pub(super) has_master_cf: bool,
-    pub(super) directory: &'a dyn Directory,
+    pub(super) directory: &'a Tree<'a>,
+    pub(super) choices: Choices<'a>,
     pub(super) corrections: &'a Corrections,
     pub(super) report: &'a Report,
     pub(super) out: Output,
@@ -80,6 +82,8 @@ pub(super) struct Site<'a> {
     pub(super) tables: BTreeMap<(String, Role), String>,
     /// Names of the ACLs of restriction classes. `None` while the class is being translated.
     pub(super) restriction_classes: BTreeMap<String, Option<String>>,
+    /// Whether any restriction so far asks a policy service.
+    pub(super) has_policy_service: bool,
     /// The tables that rewrite recipients, separated by spaces.
     pub(super) canonical_recipients: String,
     /// Local parts that aliases lead to, with a line that names each.
@@ -97,7 +101,8 @@ impl<'a> Site<'a> {
         main: Parameters<'a>,
         services: &'a [Service],
         has_master_cf: bool,
-        directory: &'a dyn Directory,
+        directory: &'a Tree<'a>,
+        choices: Choices<'a>,
         corrections: &'a Corrections,
         report: &'a Report,
     ) -> Self {
@@ -106,6 +111,7 @@ impl<'a> Site<'a> {
             services,
             has_master_cf,
             directory,
+            choices,
             corrections,
             report,
             out: Output::default(),
@@ -115,6 +121,7 @@ impl<'a> Site<'a> {
             transports: BTreeMap::new(),
             tables: BTreeMap::new(),
             restriction_classes: BTreeMap::new(),
+            has_policy_service: false,
             canonical_recipients: String::new(),
             local_targets: BTreeMap::new(),
             alias_keys: BTreeSet::new(),

@@ -8,19 +8,14 @@ use super::{
 };
 use crate::{
     read::{
-        master::Service,
-        parameters::Parameters,
-        source,
-        table::{Entry, Key, type_and_name},
+        master::{Service, port_number},
+        table::{Entry, Key},
     },
     report::Origin,
 };
 
 /// Maximum number of recipients of a transaction.
 const RECIPIENTS_MAX: u64 = 100;
-
-/// The files in which systems keep the public CAs.
-const PUBLIC_CAS: [&str; 3] = ["ca-certificates.crt", "ca-bundle.crt", "cert.pem"];
 
 /// The macros of pipe(8), with their placeholders.
 const MACROS: [(&str, &str); 7] = [
@@ -100,22 +95,22 @@ impl<'a> Site<'a> {
             None => "",
         };
         let text = || if hop.is_empty() { "Address is undeliverable" } else { hop }.to_owned();
-        let is_socket = hop.starts_with("unix:");
         let (what, advice) = match (program, service) {
             ("error", _) if name == "retry" => return Target::Defer(text()),
             ("error", _) => return Target::Fail(text()),
             ("retry", _) => return Target::Defer(text()),
             ("discard", _) => return Target::Discard,
             ("local", _) => return Target::Local,
-            ("smtp" | "lmtp", _) if !is_socket => {
+            ("smtp" | "lmtp", _) => {
                 let kind = if program == "smtp" { Kind::Smtp } else { Kind::Lmtp };
+                if hop.starts_with("unix:") {
+                    let socket = self.server(hop, origin);
+                    let transport = self.client_at(kind, name, service, &socket);
+                    return Target::Transport(transport, String::new());
+                }
                 return Target::Transport(self.client(kind, name, service), hop.to_owned());
             }
             ("pipe", Some(service)) => return self.pipe(service, hop),
-            ("smtp" | "lmtp", _) => (
-                format!("{value} is a Unix socket, which only one machine can reach"),
-                "Let the server listen on TCP, write lmtp:inet:HOST:PORT, and import again.",
-            ),
             ("virtual", _) => (
                 "ppswitch does not write to mailboxes, as the transport virtual does".to_owned(),
                 "Name an LMTP server such as Dovecot as lmtp:inet:HOST:PORT, and import again.",
@@ -136,21 +131,34 @@ impl<'a> Site<'a> {
         name: &str,
         service: Option<&'a Service>,
     ) -> String {
-        if let Some(known) = self.transports.get(name) {
+        self.client_at(kind, name, service, "")
+    }
+
+    /// Like [`Self::client`]. Each Unix socket gets a transport of its own.
+    fn client_at(
+        &mut self,
+        kind: Kind,
+        name: &str,
+        service: Option<&'a Service>,
+        socket: &str,
+    ) -> String {
+        let key = format!("{name}{socket}");
+        if let Some(known) = self.transports.get(&key) {
             return known.clone();
         }
         let parameters = service.map_or(self.main, |service| self.main.with(&service.overrides));
         let protocol = if kind == Kind::Smtp { "smtp" } else { "lmtp" };
         let text = |suffix: &str| parameters.text(&format!("{protocol}_{suffix}"));
         let mut options = self.tls(parameters, protocol);
-        let port = text("tcp_port").parse::<u16>().ok();
-        let is_implicit = protocol == "smtp" && parameters.yes("smtp_tls_wrappermode");
+        let port = port_number(&text("tcp_port")).filter(|port| kind == Kind::Lmtp || *port != 25);
+        let is_implicit = parameters.yes(&format!("{protocol}_tls_wrappermode"));
         options.extend(is_implicit.then(|| " tls-implicit=#true".to_owned()));
         options
             .extend(port.or_else(|| is_implicit.then_some(25)).map(|port| format!(" port={port}")));
-        if kind == Kind::Smtp {
-            options.push(property("helo-name", &text("helo_name")));
-        }
+        options.push(property(
+            "helo-name",
+            &text(if kind == Kind::Smtp { "helo_name" } else { "lhlo_name" }),
+        ));
         let protocols = parameters.text("inet_protocols");
         let family = match (protocols.as_str(), text("address_preference").as_str()) {
             (only @ ("ipv4" | "ipv6"), _) => only.to_owned(),
@@ -158,6 +166,8 @@ impl<'a> Site<'a> {
             _ => String::new(),
         };
         options.push(property("ip-family", &family));
+        options.push(self.transport_changes(parameters, protocol));
+        options.push(self.long_lines(parameters, protocol));
         options.extend(self.login(parameters, protocol));
         let limits = [
             format!("{name}_destination_recipient_limit"),
@@ -170,8 +180,11 @@ impl<'a> Site<'a> {
         }
         let comment =
             service.filter(|_| self.has_master_cf).map(|service| service.origin.to_string());
-        let defined = self.out.define(kind, name, &comment.unwrap_or_default(), &options.concat());
-        self.transports.insert(name.to_owned(), defined.clone());
+        options.push(property("socket", socket));
+        let wanted = if socket.is_empty() { name.to_owned() } else { format!("{name}_socket") };
+        let defined =
+            self.out.define(kind, &wanted, &comment.unwrap_or_default(), &options.concat());
+        self.transports.insert(key, defined.clone());
         self.pacing(name, &defined);
         defined
     }
@@ -194,114 +207,6 @@ impl<'a> Site<'a> {
         let cited: Vec<_> = limit.iter().chain(&delay).map(|name| cite(main, name)).collect();
         let statement = format!("destination \"{transport}\" transports=\"{transport}\" {options}");
         self.out.options.push(commented(&cited.join(", "), &statement));
-    }
-
-    fn tls(&self, parameters: Parameters<'_>, protocol: &str) -> Vec<String> {
-        let name = |suffix: &str| format!("{protocol}_{suffix}");
-        let text = |suffix: &str| parameters.text(&name(suffix));
-        let (level, enforced) = (text("tls_security_level"), text("enforce_tls") == "yes");
-        let needs_tls = text("sasl_auth_enable") == "yes";
-        text("use_tls");
-        let level = match level.as_str() {
-            "" if enforced => "verify",
-            "none" if !needs_tls => "never",
-            "" | "none" | "may" | "dane" => "may",
-            "encrypt" => "must",
-            "verify" | "secure" => "verify",
-            other => {
-                let what = format!("{} = {other} has no equivalent", name("tls_security_level"));
-                let advice = "The certificate must now be valid for the name of the host. Check that it is, or use `tls-ca-file`.";
-                self.report.attention(
-                    &parameters.origin(&name("tls_security_level")),
-                    &what,
-                    advice,
-                );
-                "verify"
-            }
-        };
-        let mut options = vec![property("tls", level)];
-        let mut file = |option: &str, suffix: &str, path: &str| {
-            let path = source::absolute(self.directory, path);
-            let what = format!("{} is read from {path}", name(suffix));
-            let advice = "Put the file there on each node, readable by ppswd.";
-            self.report.note(&parameters.origin(&name(suffix)), &what, advice);
-            options.push(property(option, &path));
-        };
-        if level == "verify" {
-            let cas = text("tls_CAfile");
-            if !cas.is_empty() && !PUBLIC_CAS.contains(&source::last_name(&cas)) {
-                file("tls-ca-file", "tls_CAfile", &cas);
-            }
-        }
-        let chain = parameters.words(&name("tls_chain_files"));
-        let pair = |certificate: &'static str, key: &'static str| {
-            (certificate, text(certificate), key, text(key))
-        };
-        let pairs = [
-            // Each key comes before its certificates.
-            (
-                "tls_chain_files",
-                chain
-                    .get(1)
-                    .filter(|_| chain.len() == 2)
-                    .or_else(|| chain.first())
-                    .cloned()
-                    .unwrap_or_default(),
-                "tls_chain_files",
-                chain.first().cloned().unwrap_or_default(),
-            ),
-            pair("tls_cert_file", "tls_key_file"),
-            pair("tls_eccert_file", "tls_eckey_file"),
-        ];
-        let own = pairs.iter().find(|(_, certificate, ..)| !certificate.is_empty());
-        if let Some((of_certificate, certificate, of_key, key)) = own.filter(|_| level != "never") {
-            file("tls-certificate-file", of_certificate, certificate);
-            if !key.is_empty() && key != certificate {
-                file("tls-key-file", of_key, key);
-            }
-        }
-        options
-    }
-
-    /// Returns the options for logins at next hops. The passwords stay in their file.
-    fn login(&self, parameters: Parameters<'_>, protocol: &str) -> Option<String> {
-        let name = |suffix: &str| format!("{protocol}_{suffix}");
-        let maps = name("sasl_password_maps");
-        let (specs, origin) = (parameters.words(&maps), parameters.origin(&maps));
-        let by_sender = parameters.text(&name("sender_dependent_authentication")) == "yes";
-        if parameters.text(&name("sasl_auth_enable")) != "yes" {
-            return None;
-        }
-        let path = match specs.iter().map(|spec| type_and_name(spec)).collect::<Vec<_>>()[..] {
-            [("hash" | "btree" | "lmdb" | "cdb" | "dbm" | "texthash", path)] => {
-                let path = source::absolute(self.directory, path);
-                let what = format!("{maps}: the passwords stay in {path}, outside the policy");
-                let advice = "Put the file there on each node, readable only by ppswd. Hosts must offer TLS for a login.";
-                if source::open(self.directory, &path).is_ok() {
-                    self.report.note(&origin, &what, advice);
-                } else {
-                    self.report.attention(
-                        &origin,
-                        &format!("{what}, but that file cannot be read"),
-                        advice,
-                    );
-                }
-                path
-            }
-            _ => {
-                let path = "/etc/ppswd/sasl_passwd";
-                let what = format!("{maps} is not a single text file");
-                let advice = format!(
-                    "Mail waits until each node has {path} with lines of the form `HOST USER:PASSWORD`."
-                );
-                self.report.attention(&origin, &what, &advice);
-                path.to_owned()
-            }
-        };
-        let only_login = parameters.words(&name("sasl_mechanism_filter")) == ["login"];
-        let options = property("auth", if only_login { "login" } else { "plain" })
-            + &property("auth-credentials-file", &path);
-        Some(options + if by_sender { " auth-by-sender=#true" } else { "" })
     }
 
     fn pipe(&mut self, service: &Service, hop: &str) -> Target {

@@ -62,6 +62,9 @@ pub(super) fn generate(folder: &Path, zone: &str, count: u64, seed: u64) -> Vec<
             1..9 => words.address(random),
             _ => SENDER.to_owned(),
         };
+        // The guide lists this sender among the known differences.
+        let is_daemon = sender.to_lowercase().starts_with("mailer-daemon");
+        let sender = if is_daemon { String::new() } else { sender };
         let recipients = (0..1 + usize::from(random.random_ratio(1, 8)))
             .map(|_| words.address(random))
             .collect();

@@ -1,5 +1,7 @@
 //! Mail that a cluster signs, as dkimpy and Debian's opendkim see it.
 
+mod changed;
+
 use std::{
     fs,
     path::Path,

@@ -5,7 +5,7 @@ use ppsw_mail::{
     smtp::codes::{Class, Codes, Enhanced},
 };
 
-use super::restriction::Restriction;
+use super::restriction::{Restriction, dns_list};
 
 /// An action, which borrows from its text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,6 +73,10 @@ pub(crate) enum BadAction {
          INFO, PASS or DUNNO, but found {0:?}"
     )]
     NotForHeaders(String),
+    #[error("the body cannot be changed, so expected no IGNORE, STRIP, REPLACE or PREPEND")]
+    NotForBodies,
+    #[error("expected a DNS list like bl.example or bl.example=127.0.0.[2..4], but found {0:?}")]
+    DnsList(String),
 }
 
 /// A complete reply that refuses.
@@ -128,7 +132,13 @@ impl<'a> Action<'a> {
             // Programs for POP before SMTP write the time of the login.
             _ if is_number && rest.is_empty() => Self::Permit,
             (_, Some(code)) => Self::Reply(code, Wording::parse(rest)),
-            _ => Self::Restrictions(text),
+            _ => {
+                let mut lists = items(text).filter(|(name, _)| asks_dns_list(name));
+                if let Some((_, bad)) = lists.find(|(_, list)| dns_list(list).is_none()) {
+                    return Err(BadAction::DnsList(bad.to_owned()));
+                }
+                Self::Restrictions(text)
+            }
         })
     }
 
@@ -190,9 +200,24 @@ pub(super) fn first_word(text: &str) -> (&str, &str) {
     (word, rest.trim_start())
 }
 
-/// Splits a list whose items are separated by commas or blanks.
+/// Splits a list whose items are separated by commas or blanks. Each name comes with its argument,
+/// which is empty unless it is a restriction that takes one.
+pub(crate) fn items(list: &str) -> impl Iterator<Item = (&str, &str)> {
+    let mut words = list.split([',', ' ', '\t']).filter(|name| !name.is_empty());
+    std::iter::from_fn(move || {
+        let name = words.next()?;
+        let argument = if asks_dns_list(name) { words.next() } else { None };
+        Some((name, argument.unwrap_or_default()))
+    })
+}
+
+/// Returns the names of [`items`].
 pub(crate) fn names(list: &str) -> impl Iterator<Item = &str> {
-    list.split([',', ' ', '\t']).filter(|name| !name.is_empty())
+    items(list).map(|(name, _)| name)
+}
+
+fn asks_dns_list(name: &str) -> bool {
+    matches!(Restriction::named(name), Some(Restriction::Listed(_)))
 }
 
 #[cfg(test)]

@@ -1,6 +1,21 @@
 //! The actions in tables for `header-checks` (Postfix's header_checks(5)).
 
+use ppsw_mail::message::{name_and_value, verbatim_field};
+
 use super::action::{BadAction, Effect, Field, Wording, first_word};
+
+/// The fields that belong to the class `mime` in every header.
+const MIME_FIELDS: [&str; 6] = [
+    "Content-Description",
+    "Content-Disposition",
+    "Content-ID",
+    "Content-Transfer-Encoding",
+    "Content-Type",
+    "MIME-Version",
+];
+
+/// Characters of a field that the log quotes.
+const QUOTED_CHARS_MAX: usize = 200;
 
 /// The action for a header field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,4 +54,45 @@ impl<'a> HeaderAction<'a> {
             _ => return Err(BadAction::NotForHeaders(word.to_owned())),
         })
     }
+
+    /// Returns the fields that take the place of `field`, if the action changes it.
+    pub(crate) fn replacement(self, field: &[u8]) -> Option<Vec<u8>> {
+        let bytes = |new: Field<'_>| verbatim_field(new.name, new.value.as_bytes());
+        match self {
+            Self::Ignore | Self::Strip(_) => Some(Vec::new()),
+            Self::Replace(new) => Some(bytes(new)),
+            Self::Prepend(new) => Some([&bytes(new), field].concat()),
+            Self::Dunno | Self::Pass | Self::Reject(_) | Self::Effect(_) => None,
+        }
+    }
+
+    /// Parses an action for a line of the body, which is stored before the rules run.
+    pub(crate) fn parse_for_body(text: &'a str) -> Result<Self, BadAction> {
+        match Self::parse(text) {
+            Ok(Self::Ignore | Self::Strip(_) | Self::Replace(_) | Self::Prepend(_))
+            | Err(BadAction::Field(_)) => Err(BadAction::NotForBodies),
+            other => other,
+        }
+    }
+}
+
+pub(crate) fn is_mime_field(field: &[u8]) -> bool {
+    name_and_value(field).is_some_and(|(name, _)| {
+        MIME_FIELDS.iter().any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
+    })
+}
+
+/// Returns a field as patterns see it: with LF between its lines, and no blank before the colon.
+pub(crate) fn as_key(field: &[u8]) -> String {
+    let text = String::from_utf8_lossy(field).replace("\r\n", "\n");
+    let text = text.strip_suffix('\n').unwrap_or(&text);
+    match text.split_once(':') {
+        Some((name, value)) => format!("{}:{value}", name.trim_end()),
+        None => text.to_owned(),
+    }
+}
+
+/// Returns the beginning of a key as one line, for the log.
+pub(crate) fn quoted(key: &str) -> String {
+    key.chars().take(QUOTED_CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }

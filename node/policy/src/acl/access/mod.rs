@@ -2,6 +2,7 @@
 //! Postfix's access tables, header checks and policy delegation do.
 
 pub(crate) mod action;
+pub(crate) mod content_tables;
 pub(crate) mod header_action;
 pub(crate) mod pending;
 pub(crate) mod restriction;

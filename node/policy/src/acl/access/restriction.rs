@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use ppsw_mail::canonical;
 
-use crate::language::list::domain_literal;
+use crate::{acl::dns_list::Filter, language::list::domain_literal};
 
 /// Longest label and longest name in the DNS (RFC 1035 §2.3.4).
 const LABEL_BYTES_MAX: usize = 63;
@@ -28,6 +28,18 @@ pub(crate) enum Restriction {
     UnknownHelo,
     NonFqdn(Party),
     UnknownDomain(Party),
+    /// Asks the DNS list that the next word names.
+    Listed(Listed),
+}
+
+/// The fact that a restriction looks up in a DNS list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Listed {
+    Address,
+    Name,
+    ReverseName,
+    Helo,
+    Domain(Party),
 }
 
 /// One of the addresses of an envelope.
@@ -38,7 +50,7 @@ pub(crate) enum Party {
 }
 
 /// Restrictions by name, including the names that they had before Postfix 2.3.
-pub(crate) const RESTRICTIONS: [(&str, Restriction); 21] = [
+pub(crate) const RESTRICTIONS: [(&str, Restriction); 27] = [
     ("permit", Restriction::Permit),
     ("reject", Restriction::Reject),
     ("defer", Restriction::Defer),
@@ -60,6 +72,12 @@ pub(crate) const RESTRICTIONS: [(&str, Restriction); 21] = [
     ("reject_non_fqdn_recipient", Restriction::NonFqdn(Party::Recipient)),
     ("reject_unknown_sender_domain", Restriction::UnknownDomain(Party::Sender)),
     ("reject_unknown_recipient_domain", Restriction::UnknownDomain(Party::Recipient)),
+    ("reject_rbl_client", Restriction::Listed(Listed::Address)),
+    ("reject_rhsbl_client", Restriction::Listed(Listed::Name)),
+    ("reject_rhsbl_reverse_client", Restriction::Listed(Listed::ReverseName)),
+    ("reject_rhsbl_helo", Restriction::Listed(Listed::Helo)),
+    ("reject_rhsbl_sender", Restriction::Listed(Listed::Domain(Party::Sender))),
+    ("reject_rhsbl_recipient", Restriction::Listed(Listed::Domain(Party::Recipient))),
 ];
 
 impl Restriction {
@@ -67,6 +85,15 @@ impl Restriction {
         let found = RESTRICTIONS.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
         found.map(|(_, restriction)| *restriction)
     }
+}
+
+/// Splits `zone` or `zone=answers`, the argument of a restriction that asks a DNS list.
+pub(crate) fn dns_list(text: &str) -> Option<(&str, Filter)> {
+    let (zone, filter) = match text.split_once('=') {
+        Some((zone, answers)) => (zone, Filter::of_pattern(answers)?),
+        None => (text, Filter::All),
+    };
+    is_fqdn(zone).then_some((zone, filter))
 }
 
 /// Whether a HELO name is a host name, an address literal or a bare IP address.

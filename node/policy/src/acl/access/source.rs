@@ -7,6 +7,7 @@ use miette::SourceSpan;
 
 use super::{
     action::{Action, names},
+    content_tables::{self, ContentTables},
     restriction::{Party, RESTRICTIONS, Restriction},
     service::PolicyService,
 };
@@ -44,7 +45,7 @@ impl Check {
             Source::Table(key, _) => key.may_permit(),
             Source::Service(_) => true,
             Source::Action(action) => Action::parse(action).is_ok_and(Action::may_accept),
-            Source::SenderLogins(..) | Source::HeaderChecks { .. } => false,
+            Source::SenderLogins(..) | Source::Content(_) | Source::MilterFields(_) => false,
         }
     }
 }
@@ -56,10 +57,9 @@ pub(crate) enum Source {
     SenderLogins(Search, Mismatch),
     Service(PolicyService),
     Action(Box<str>),
-    HeaderChecks {
-        search: Search,
-        reads_parts: bool,
-    },
+    Content(ContentTables),
+    /// The tables are for the fields that filters have added or changed.
+    MilterFields(Search),
 }
 
 /// The fact that an access table is searched for.
@@ -69,14 +69,15 @@ pub(crate) enum Key {
     ReverseClient,
     Helo,
     Address(Party),
-    SenderMx,
+    /// The mail hosts of the domain of an address.
+    Mx(Party),
     Login,
 }
 
 impl Key {
     /// Whether an entry may accept. It must not if anybody can publish its key in the DNS.
     pub(crate) const fn may_permit(self) -> bool {
-        !matches!(self, Self::ReverseClient | Self::SenderMx)
+        !matches!(self, Self::ReverseClient | Self::Mx(_))
     }
 }
 
@@ -101,18 +102,23 @@ const MISMATCHES: [(&str, Mismatch); 4] = [
 ];
 
 /// The settings that only `check` rules have. All but the last are sources.
-pub(crate) const WORDS: [&str; 12] = [
+pub(crate) const WORDS: [&str; 17] = [
     "client-access",
     "reverse-client-access",
     "helo-access",
     "sender-access",
     "sender-mx-access",
     "recipient-access",
+    "recipient-mx-access",
     "login-access",
     "sender-logins",
     "policy-service",
     "action",
     "header-checks",
+    "mime-header-checks",
+    "nested-header-checks",
+    "body-checks",
+    "milter-header-checks",
     WARN_ONLY,
 ];
 
@@ -137,14 +143,19 @@ pub(crate) fn compile(
     let (switches, sources): (Vec<_>, Vec<_>) =
         settings.iter().partition(|setting| setting.name == WARN_ONLY);
     let warns_only = switches.last().is_some_and(|switch| switch.flag(&mut compiler.errors));
-    let [setting] = sources.as_slice() else {
+    let is_content = sources.iter().all(|setting| content_tables::WORDS.contains(&setting.name));
+    let Some(setting) = sources.first().filter(|_| is_content || sources.len() == 1) else {
         let what = format!("a check rule needs one source of actions, but has {}", sources.len());
         let help = "write one rule for each table, policy-service or action, such as \
                     check sender-access=\"TABLE\"";
         compiler.errors.help(span, what, help);
         return None;
     };
-    let source = source(setting, compiler)?;
+    let source = if is_content {
+        Source::Content(ContentTables::compile(&sources, compiler))
+    } else {
+        source(setting, compiler)?
+    };
     if let Some(needed) = stage.and_then(|stage| lacks(&source, stage)) {
         let what = format!("{:?} needs {needed}, which this stage does not have", setting.name);
         compiler.errors.at(setting.span, what);
@@ -159,7 +170,8 @@ fn source(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Source> 
         "reverse-client-access" => (Key::ReverseClient, Order::Host),
         "helo-access" => (Key::Helo, Order::Domain),
         "sender-access" => (Key::Address(Party::Sender), Order::Access),
-        "sender-mx-access" => (Key::SenderMx, Order::Host),
+        "sender-mx-access" => (Key::Mx(Party::Sender), Order::Host),
+        "recipient-mx-access" => (Key::Mx(Party::Recipient), Order::Host),
         "recipient-access" => (Key::Address(Party::Recipient), Order::Access),
         "login-access" => (Key::Login, |_| Order::Exact),
         "sender-logins" => {
@@ -170,7 +182,11 @@ fn source(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Source> 
                 mismatch,
             ));
         }
-        "header-checks" => return header_checks(setting, compiler),
+        "milter-header-checks" => {
+            setting.only(&[], &mut compiler.errors);
+            let names = setting.text("the names of tables", &mut compiler.errors)?;
+            return compiler.patterns(names, setting.span).map(Source::MilterFields);
+        }
         "policy-service" => return service(setting, compiler).map(Source::Service),
         _ => {
             setting.only(&[], &mut compiler.errors);
@@ -198,18 +214,6 @@ fn mismatch(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Mismat
         compiler.errors.unknown(entry.span(), "kind of mismatch", word, known);
     }
     found.map(|(_, mismatch)| mismatch)
-}
-
-fn header_checks(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Source> {
-    setting.only(&["part-headers"], &mut compiler.errors);
-    let option = setting.option("part-headers");
-    let reads_parts = option.is_none_or(|entry| flag(entry, &mut compiler.errors));
-    let search = search(setting, Order::Exact, compiler)?;
-    for table in search.tables.iter().filter(|table| !compiler.tables.is_patterns(table)) {
-        let what = format!("expected a table of patterns, but {table:?} has plain keys");
-        compiler.errors.help(setting.span, what, "move the file into the directory patterns/");
-    }
-    Some(Source::HeaderChecks { search, reads_parts })
 }
 
 fn service(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<PolicyService> {
@@ -280,11 +284,13 @@ fn lacks(source: &Source, stage: Stage) -> Option<&'static str> {
     };
     let needs_helo = (stage == Stage::Connect).then_some("a HELO name");
     match source {
-        Source::Table(Key::Address(party), _) => needs_party(*party),
-        Source::Table(Key::SenderMx, _) | Source::SenderLogins(..) => needs_party(Party::Sender),
+        Source::Table(Key::Address(party) | Key::Mx(party), _) => needs_party(*party),
+        Source::SenderLogins(..) => needs_party(Party::Sender),
         Source::Table(Key::Helo, _) => needs_helo,
         Source::Table(Key::Login, _) => (stage < Stage::Mail).then_some("a login"),
-        Source::HeaderChecks { .. } => (stage != Stage::Data).then_some("a message"),
+        Source::Content(_) | Source::MilterFields(_) => {
+            (stage != Stage::Data).then_some("a message")
+        }
         Source::Action(action) => {
             let Ok(Action::Restrictions(list)) = Action::parse(action) else { return None };
             names(list).filter_map(Restriction::named).find_map(|restriction| match restriction {
@@ -317,7 +323,7 @@ fn classes(source: &Source, compiler: &Compiler<'_>) -> Vec<usize> {
         }
         Source::Action(action) => add(action),
         Source::Service(service) => add(&service.default_action),
-        Source::SenderLogins(..) | Source::HeaderChecks { .. } => {}
+        Source::SenderLogins(..) | Source::Content(_) | Source::MilterFields(_) => {}
     }
     found.into_iter().collect()
 }

@@ -33,9 +33,8 @@ impl Evaluation<'_> {
         let verdict = match &check.source {
             Source::Table(key, search) => self.access(rule, *key, search).await,
             Source::SenderLogins(search, mismatch) => self.sender_login(rule, search, *mismatch),
-            Source::HeaderChecks { search, reads_parts } => {
-                self.header_checks(rule, search, *reads_parts).await
-            }
+            Source::Content(tables) => self.content_checks(rule, tables).await,
+            Source::MilterFields(search) => self.milter_header_checks(rule, search).await,
             Source::Service(service) => match self.ask_service(service).await {
                 Some(action) => self.act(rule, &action, self.latest_fact()).await,
                 None => None,
@@ -98,7 +97,7 @@ impl Evaluation<'_> {
             Key::Helo => one(self.connection.helo.as_deref()),
             Key::Address(party) => one(self.party(party)),
             Key::Login => one(self.connection.authenticated.as_deref()),
-            Key::SenderMx => self.sender_hosts().await,
+            Key::Mx(party) => self.mail_hosts(party).await,
         }
     }
 
@@ -112,16 +111,16 @@ impl Evaluation<'_> {
         Ok(name.trim_end_matches('.').to_ascii_lowercase())
     }
 
-    /// Returns the name of each mail host of the sender, followed by its addresses.
-    async fn sender_hosts(&self) -> Vec<String> {
-        let sender = AddrSpec::new(self.party(Party::Sender).unwrap_or_default());
-        if let Some(address) = domain_literal(sender.domain()) {
+    /// Returns the name of each mail host of a party, followed by its addresses.
+    async fn mail_hosts(&self, party: Party) -> Vec<String> {
+        let mailbox = AddrSpec::new(self.party(party).unwrap_or_default());
+        if let Some(address) = domain_literal(mailbox.domain()) {
             return vec![address.to_string()];
         }
-        if sender.domain().is_empty() || self.context.is_simulation {
+        if mailbox.domain().is_empty() || self.context.is_simulation {
             return Vec::new();
         }
-        let (domain, dns) = (sender.canonical_domain(), self.context.dns);
+        let (domain, dns) = (mailbox.canonical_domain(), self.context.dns);
         let hosts = match dns.mx(&domain).await {
             Ok(hosts) => hosts.into_iter().map(|mx| mx.host).collect(),
             Err(DnsError::NoRecord) => vec![domain.into_owned()],

@@ -6,7 +6,7 @@ use super::{Evaluation, POLICY_LOG_LINES_MAX};
 use crate::{
     acl::{
         access::{
-            action::{Action, BadAction, Effect, Refusal, Wording, names},
+            action::{Action, BadAction, Effect, Refusal, Wording, items},
             pending::add_edit,
             restriction::{Party, Restriction},
             source::Key,
@@ -62,9 +62,9 @@ impl Evaluation<'_> {
     }
 
     async fn restrictions(&mut self, rule: &Rule, list: &str, about: Key) -> Option<Verdict> {
-        for name in names(list) {
+        for (name, argument) in items(list) {
             let verdict = match (Restriction::named(name), self.acls.get(name)) {
-                (Some(restriction), _) => self.restrict(rule, restriction, about).await,
+                (Some(restriction), _) => self.restrict(rule, restriction, argument, about).await,
                 (None, Some(acl)) => self.class(acl).await,
                 (None, None) => {
                     Some(self.misconfigured(&BadAction::Unknown(name.to_owned()).to_string()))
@@ -195,10 +195,10 @@ impl Evaluation<'_> {
                 (format!("{name}[{}]", connection.client.ip().to_canonical()), "Client host")
             }
             Key::Helo => (own(connection.helo.as_deref()), "Helo command"),
-            Key::Address(Party::Sender) | Key::SenderMx => {
+            Key::Address(Party::Sender) | Key::Mx(Party::Sender) => {
                 (self.transaction.sender.clone(), "Sender address")
             }
-            Key::Address(Party::Recipient) => {
+            Key::Address(Party::Recipient) | Key::Mx(Party::Recipient) => {
                 (own(self.party(Party::Recipient)), "Recipient address")
             }
             Key::Login => (own(connection.authenticated.as_deref()), "SASL login name"),

@@ -33,6 +33,8 @@ pub(super) struct Checking {
     pub(super) hangs_up: bool,
     /// Refusals are only logged.
     pub(super) warns_only: bool,
+    /// The number of header fields and lines that were looked up.
+    pub(super) lookups: usize,
     calls: u32,
 }
 

@@ -1,9 +1,9 @@
-//! Looks up each header field of a message in the tables of `header-checks`.
+//! Looks up the header fields and the lines of a message in tables of patterns.
 
 use std::collections::HashMap;
 
 use ppsw_mail::{
-    message::{fields, verbatim_field},
+    message::{Section, fields, verbatim_field},
     smtp::codes::{Class, Codes},
 };
 use tokio::task::yield_now;
@@ -12,8 +12,9 @@ use super::Evaluation;
 use crate::{
     acl::{
         access::{
-            action::{Effect, Field, Refusal},
-            header_action::HeaderAction,
+            action::{Effect, Refusal},
+            content_tables::ContentTables,
+            header_action::{HeaderAction, as_key, quoted},
         },
         decision::{Edit, Verdict},
         field_change::FieldChange,
@@ -22,20 +23,14 @@ use crate::{
     tables::Search,
 };
 
-/// Fields that are checked before other sessions get their turn. Real messages have fewer.
-const FIELDS_AT_ONCE: usize = 100;
+/// Fields or lines that are checked before other sessions get their turn.
+const LOOKUPS_AT_ONCE: usize = 100;
 
-/// Characters of a field that the log quotes.
-const QUOTED_CHARS_MAX: usize = 200;
-
-/// The part of a message that a field is in.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Origin {
-    /// Our own `Received` field.
-    Trace,
-    Header,
-    /// The header of a MIME part or an attached message, which is stored already.
-    Body,
+/// A text that is looked up.
+#[derive(Clone, Copy)]
+enum Item<'a> {
+    Field(&'a [u8]),
+    Line(&'a [u8]),
 }
 
 /// The result of the action for one field.
@@ -48,38 +43,26 @@ enum Outcome {
 }
 
 impl Evaluation<'_> {
-    pub(super) async fn header_checks(
+    pub(super) async fn content_checks(
         &mut self,
         rule: &Rule,
-        search: &Search,
-        reads_parts: bool,
+        tables: &ContentTables,
     ) -> Option<Verdict> {
         // An auxiliary ACL may run in a stage without a message.
         let checks = self.transaction.checks.clone()?;
-        let parts = checks.parts().fields.as_ref().filter(|_| reads_parts);
         let (trace, header) = checks.raw_header();
-        let of_parts = parts.map_or(&[][..], |parts| &parts.text);
-        let tables = &self.acls.definitions.tables;
-        let (mut changes, mut ended) = (HashMap::new(), None);
-        let headers = [(Origin::Trace, trace), (Origin::Header, header), (Origin::Body, of_parts)];
-        'headers: for (origin, header) in headers {
-            for (number, field) in (1..).zip(fields(header)) {
-                if number % FIELDS_AT_ONCE == 0 {
-                    yield_now().await;
-                }
-                let text = as_key(field.bytes);
-                let Some(hit) = tables.search(search, &text) else { continue };
-                let (table, found) = (hit.table, &hit.found);
-                self.note(|| {
-                    format!("{table}, line {}: {} {}", found.line, found.key, found.value)
-                });
-                match (self.act_on_field(rule, &found.value, field.bytes, &text), origin) {
-                    (Outcome::Keep, _) | (Outcome::Change(_), Origin::Body) => {}
-                    (Outcome::Change(new), Origin::Trace) => self.edit(Edit::ReplaceTrace(new)),
-                    (Outcome::Change(new), Origin::Header) => {
+        let mut changes = HashMap::new();
+        let mut ended = None;
+        'headers: for (is_trace, header) in [(true, trace), (false, header)] {
+            for field in fields(header) {
+                let Some(search) = tables.of(None, field.bytes) else { continue };
+                match self.look_up(rule, search, Item::Field(field.bytes)).await {
+                    Outcome::Keep => {}
+                    Outcome::Change(new) if is_trace => self.edit(Edit::ReplaceTrace(new)),
+                    Outcome::Change(new) => {
                         changes.insert(field.bytes.to_vec(), new);
                     }
-                    (Outcome::End(verdict), _) => {
+                    Outcome::End(verdict) => {
                         ended = Some(verdict);
                         break 'headers;
                     }
@@ -89,17 +72,80 @@ impl Evaluation<'_> {
         if !changes.is_empty() {
             self.edit(Edit::ChangeFields(FieldChange::Exact(changes)));
         }
-        if ended.is_none() && parts.is_some_and(|parts| parts.is_incomplete) {
+        if let Some(verdict) = ended {
+            return verdict;
+        }
+        let excerpts = checks.parts().excerpts.as_ref().filter(|_| tables.reads_parts())?;
+        for (section, text) in &excerpts.list {
+            for item in items(*section, text) {
+                let (Item::Field(bytes) | Item::Line(bytes)) = item;
+                let Some(search) = tables.of(Some(*section), bytes) else { continue };
+                // The body is stored already, so changes do not apply.
+                if let Outcome::End(verdict) = self.look_up(rule, search, item).await {
+                    return verdict;
+                }
+            }
+        }
+        if excerpts.is_incomplete {
             return self.effect(Effect::Hold(""), "too many MIME parts for the header checks");
         }
-        ended.flatten()
+        None
     }
 
-    fn act_on_field(&mut self, rule: &Rule, action: &str, field: &[u8], text: &str) -> Outcome {
-        let quoted: String = text.chars().take(QUOTED_CHARS_MAX).collect();
-        let cause = format!("header {}", quoted.replace('\n', " "));
-        let bytes = |new: Field<'_>| verbatim_field(new.name, new.value.as_bytes());
-        match HeaderAction::parse(action) {
+    /// Looks up the fields that filters have added or changed so far. A field that the message came
+    /// with is not among them, whatever it says.
+    pub(super) async fn milter_header_checks(
+        &mut self,
+        rule: &Rule,
+        search: &Search,
+    ) -> Option<Verdict> {
+        let written: Vec<_> = self.decision.edits.iter().filter_map(written_field).collect();
+        let mut changes = HashMap::new();
+        let mut verdict = None;
+        for field in written {
+            match self.look_up(rule, search, Item::Field(&field)).await {
+                Outcome::Keep => {}
+                Outcome::Change(new) => {
+                    changes.insert(field, new);
+                }
+                Outcome::End(end) => {
+                    verdict = end;
+                    break;
+                }
+            }
+        }
+        for edit in std::mem::take(&mut self.decision.edits) {
+            match written_field(&edit).and_then(|field| changes.get(&field)) {
+                Some(new) => self.decision.edits.extend(redone(&edit, new)),
+                None => self.decision.edits.push(edit),
+            }
+        }
+        verdict
+    }
+
+    async fn look_up(&mut self, rule: &Rule, search: &Search, item: Item<'_>) -> Outcome {
+        self.checking.lookups += 1;
+        if self.checking.lookups.is_multiple_of(LOOKUPS_AT_ONCE) {
+            yield_now().await;
+        }
+        let key = match item {
+            Item::Field(field) => as_key(field).into(),
+            Item::Line(line) => String::from_utf8_lossy(line),
+        };
+        let tables = &self.acls.definitions.tables;
+        let Some(hit) = tables.search(search, &key) else { return Outcome::Keep };
+        let found = &hit.found;
+        self.note(|| format!("{}, line {}: {} {}", hit.table, found.line, found.key, found.value));
+        self.act_on_item(rule, &found.value, item, &key)
+    }
+
+    fn act_on_item(&mut self, rule: &Rule, action: &str, item: Item<'_>, key: &str) -> Outcome {
+        let (kind, bytes, action) = match item {
+            Item::Field(field) => ("header", field, HeaderAction::parse(action)),
+            Item::Line(line) => ("body", line, HeaderAction::parse_for_body(action)),
+        };
+        let cause = format!("{kind} {}", quoted(key));
+        match action {
             Ok(HeaderAction::Dunno) => Outcome::Keep,
             Ok(HeaderAction::Pass) => Outcome::End(None),
             Ok(HeaderAction::Reject(wording)) => {
@@ -116,13 +162,12 @@ impl Evaluation<'_> {
                 None if !matches!(effect, Effect::Redirect(_)) => Outcome::Keep,
                 verdict => Outcome::End(verdict),
             },
-            Ok(HeaderAction::Ignore) => Outcome::Change(Vec::new()),
-            Ok(HeaderAction::Strip(note)) => {
-                self.effect(Effect::Log(note), &format!("STRIP for {cause}"));
-                Outcome::Change(Vec::new())
+            Ok(change) => {
+                if let HeaderAction::Strip(note) = change {
+                    self.effect(Effect::Log(note), &format!("STRIP for {cause}"));
+                }
+                change.replacement(bytes).map_or(Outcome::Keep, Outcome::Change)
             }
-            Ok(HeaderAction::Replace(new)) => Outcome::Change(bytes(new)),
-            Ok(HeaderAction::Prepend(new)) => Outcome::Change([&bytes(new), field].concat()),
             // The text of the message is part of the action, so a retry would fail in the same way.
             Err(bad) => {
                 self.log(&format!("invalid action for {cause}: {bad}"));
@@ -132,12 +177,43 @@ impl Evaluation<'_> {
     }
 }
 
-/// Returns a field as patterns see it: with LF between its lines, and no blank before the colon.
-fn as_key(field: &[u8]) -> String {
-    let text = String::from_utf8_lossy(field).replace("\r\n", "\n");
-    let text = text.strip_suffix('\n').unwrap_or(&text);
-    match text.split_once(':') {
-        Some((name, value)) => format!("{}:{value}", name.trim_end()),
-        None => text.to_owned(),
+fn items(section: Section, text: &[u8]) -> Vec<Item<'_>> {
+    match section {
+        Section::Body => text.split(|byte| *byte == b'\n').map(Item::Line).collect(),
+        _ => fields(text).map(|field| Item::Field(field.bytes)).collect(),
     }
+}
+
+/// Returns the field that an edit of a filter writes.
+fn written_field(edit: &Edit) -> Option<Vec<u8>> {
+    match edit {
+        Edit::InsertField { name, value, .. }
+        | Edit::ChangeField { name, value: Some(value), .. } => Some(verbatim_field(name, value)),
+        _ => None,
+    }
+}
+
+/// Returns the edits that write other fields in the place of the one that `edit` writes.
+fn redone(edit: &Edit, new: &[u8]) -> Vec<Edit> {
+    let mut edits = Vec::new();
+    for field in fields(new) {
+        let mut halves = field.bytes.trim_ascii_end().splitn(2, |byte| *byte == b':');
+        let name = String::from_utf8_lossy(halves.next().unwrap_or_default()).into_owned();
+        let value = halves.next().unwrap_or_default().to_vec();
+        let mut at = usize::MAX;
+        match edit {
+            Edit::InsertField { at: first, .. } => at = first.saturating_add(edits.len()),
+            Edit::ChangeField { name: old, number, .. } if field.range.end == new.len() => {
+                let number = *number;
+                if old.eq_ignore_ascii_case(&name) {
+                    edits.push(Edit::ChangeField { name, number, value: Some(value) });
+                    continue;
+                }
+                edits.push(Edit::ChangeField { name: old.clone(), number, value: None });
+            }
+            _ => {}
+        }
+        edits.push(Edit::InsertField { at, name, value });
+    }
+    edits
 }

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use ppsw_mail::message::MimeScan;
+
 use super::{Acls, Evaluation, Truth};
 use crate::{
     acl::{
@@ -169,9 +171,10 @@ pub(crate) fn inspects_content(acls: Acls<'_>, acl: &str) -> Option<ContentNeeds
     for check in rules.iter().filter_map(|rule| rule.check.as_deref()) {
         // Any action may change the message.
         wanted.content = true;
-        if let Source::HeaderChecks { reads_parts, .. } = check.source {
+        if let Source::Content(tables) = &check.source {
             wanted.needs.raw_header = true;
-            wanted.needs.parts |= reads_parts;
+            wanted.needs.parts |= tables.reads_parts();
+            wanted.needs.body |= tables.body.is_some();
         }
     }
     // An accepted sender counts only if the message is not forged.
@@ -216,7 +219,7 @@ fn steps<'a>(acls: Acls<'a>, acl: &str, stage: Stage) -> impl Iterator<Item = &'
 }
 
 /// Returns all rules that may run in a stage, also in auxiliary ACLs.
-fn rules<'a>(acls: Acls<'a>, acl: &str, stage: Stage) -> Vec<&'a Rule> {
+pub(crate) fn rules<'a>(acls: Acls<'a>, acl: &str, stage: Stage) -> Vec<&'a Rule> {
     let Some(Body::Stages(stages)) = acls.get(acl).map(|acl| &acl.body) else { return Vec::new() };
     let (mut called, mut seen) = (Vec::new(), vec![false; acls.list.len()]);
     let mut rules: Vec<&Rule> = stages.get(&stage).into_iter().flatten().collect();
@@ -247,8 +250,26 @@ pub struct ContentNeeds {
     pub parts: bool,
     /// Its fields as they are written, with our `Received` field. With `parts`, also those of its parts.
     pub raw_header: bool,
+    /// The first lines of the body of each part.
+    pub body: bool,
     /// The results of SPF, DKIM or DMARC.
     pub sender: bool,
+}
+
+/// Begins to read the parts of the message that has this header.
+pub type PartReader = fn(&[u8]) -> MimeScan;
+
+impl ContentNeeds {
+    /// Returns the function that begins to read the parts of a message, if rules need them.
+    #[must_use]
+    pub fn part_reader(&self) -> Option<PartReader> {
+        let reader: PartReader = match (self.body, self.raw_header) {
+            (true, _) => MimeScan::with_bodies,
+            (false, true) => MimeScan::with_fields,
+            (false, false) => MimeScan::new,
+        };
+        self.parts.then_some(reader)
+    }
 }
 
 #[derive(Default)]

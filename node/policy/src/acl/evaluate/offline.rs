@@ -89,7 +89,7 @@ impl Evaluation<'_> {
                 .choose(Fact::Helo, subject, &["DUNNO", "OK"])
                 .map(|action| (*action).to_owned()),
             Key::ReverseClient if self.connection.client_name.is_some() => None,
-            Key::ReverseClient | Key::SenderMx if guesses.differs(Fact::Dns, subject) => {
+            Key::ReverseClient | Key::Mx(_) if guesses.differs(Fact::Dns, subject) => {
                 let tables = &self.acls.definitions.tables;
                 let entries = search.tables.iter().flat_map(|table| tables.values(table));
                 let actions: BTreeSet<&str> =

@@ -7,14 +7,15 @@ use crate::{
     acl::{
         access::{
             action::Refusal,
-            restriction::{Party, Restriction, is_fqdn, is_valid_helo},
+            restriction::{Listed, Party, Restriction, dns_list, is_fqdn, is_valid_helo},
             source::Key,
         },
         decision::{Stage, Verdict},
+        dns_list::{DnsList, Subject},
         rule::Rule,
     },
     dns::DnsError,
-    language::list::domain_literal,
+    language::{list::domain_literal, template::Placeholder},
 };
 
 /// The answer of the DNS about a name that should receive mail.
@@ -32,6 +33,7 @@ impl Evaluation<'_> {
         &mut self,
         rule: &Rule,
         restriction: Restriction,
+        argument: &str,
         about: Key,
     ) -> Option<Verdict> {
         let refusal = |reply, status, text| Refusal::new(reply, status, self.rejected(about, text));
@@ -71,9 +73,33 @@ impl Evaluation<'_> {
                 Some(refusal) => refusal,
                 None => return self.unknown_helo(rule).await,
             },
+            Restriction::Listed(fact) => Box::pin(self.blocked(fact, argument)).await?,
             Restriction::UnknownDomain(party) => return self.unknown_domain(rule, party).await,
         };
         self.reject(rule, refusal.with(rule.codes))
+    }
+
+    /// Returns the refusal if a DNS list has an entry for a fact.
+    async fn blocked(&mut self, fact: Listed, list: &str) -> Option<Refusal> {
+        let (zone, filter) = dns_list(list)?;
+        let text = |placeholder: Placeholder| Subject::Text(placeholder.into());
+        let (subject, about) = match fact {
+            Listed::Address => (Subject::Client, Key::Client),
+            Listed::Name => (text(Placeholder::ClientName), Key::Client),
+            Listed::ReverseName => (Subject::ReverseName, Key::Client),
+            Listed::Helo => (text(Placeholder::Helo), Key::Helo),
+            Listed::Domain(party @ Party::Sender) => {
+                (text(Placeholder::SenderDomain), Key::Address(party))
+            }
+            Listed::Domain(party) => (text(Placeholder::Domain), Key::Address(party)),
+        };
+        let list = DnsList { zone: zone.into(), subject, filter, weight: 1 };
+        if self.dns_lists(&[list], 1).await != Truth::Yes {
+            return None;
+        }
+        // The name of the zone may contain the key of a subscription, so only the log gets it.
+        self.log(&format!("listed at {zone}"));
+        Some(Refusal::new(554, "5.7.1", self.rejected(about, "Blocked by a DNS list")))
     }
 
     fn helo_fault(&self, restriction: Restriction) -> Option<Refusal> {

@@ -9,7 +9,8 @@ use super::{
         callout::CalloutOptions,
         condition::Verify,
         context::{Request, Verification},
-        dns_list::DnsList,
+        dns_list::{DnsList, Subject},
+        tolerance::Tolerance,
     },
     Evaluation, Truth,
 };
@@ -56,10 +57,16 @@ impl Evaluation<'_> {
         callout: Option<&CalloutOptions>,
     ) -> (Truth, bool) {
         let verification = self.context.verifier.verify(&self.request(is_sender), callout).await;
+        let is_queued = matches!(verification, Verification::Unresolved(_))
+            && self.connection.strictness.allows(Tolerance::Dns)
+            && self.context.verifier.is_own_client(self.connection, &self.transaction.sender).await;
         let (truth, reason, by_host) = match verification {
+            Verification::Unresolved(_) if is_queued => (Truth::Yes, None, false),
             Verification::Yes => (Truth::Yes, None, false),
             Verification::No { why, by_host } => (Truth::No, Some(why), by_host),
-            Verification::Later(why) => (Truth::Later, Some(why), false),
+            Verification::Later(why) | Verification::Unresolved(why) => {
+                (Truth::Later, Some(why), false)
+            }
         };
         self.reason = reason;
         (truth, by_host)
@@ -124,11 +131,18 @@ impl Evaluation<'_> {
     /// weight is named. A list that does not answer lists nobody.
     pub(super) async fn dns_lists(&mut self, lists: &[DnsList], threshold: i32) -> Truth {
         let client = self.connection.client.ip();
+        let mut reverse_name = None;
+        if lists.iter().any(|list| matches!(list.subject, Subject::ReverseName)) {
+            reverse_name = Box::pin(self.reverse_name()).await.ok();
+        }
         let questions: Vec<Option<String>> = lists
             .iter()
             .map(|list| match &list.subject {
-                None => Some(format!("{}.{}", reversed(client), list.zone)),
-                Some(subject) => subject
+                Subject::Client => Some(format!("{}.{}", reversed(client), list.zone)),
+                Subject::ReverseName => {
+                    reverse_name.as_ref().map(|name| format!("{name}.{}", list.zone))
+                }
+                Subject::Text(subject) => subject
                     .fill(self)
                     .filter(|subject| !subject.is_empty() && !subject.starts_with('['))
                     .map(|subject| format!("{subject}.{}", list.zone)),

@@ -89,6 +89,10 @@ impl Evaluation<'_> {
             }
             Step::Control(Control::Dkim(true)) => "control dkim on".to_owned(),
             Step::Control(Control::Dkim(false)) => "control dkim off".to_owned(),
+            Step::Control(Control::Rewrite(set)) => {
+                format!("control client-rewriting {:?}", set.name())
+            }
+            Step::Control(Control::Strict(_)) => "control strict".to_owned(),
             Step::Control(Control::EnforceSyncOff) => "control enforce-sync off".to_owned(),
             Step::Control(Control::PipeliningOff) => "control pipelining off".to_owned(),
             Step::Control(Control::Submission { .. }) => "control submission".to_owned(),
@@ -162,9 +166,11 @@ impl Evaluation<'_> {
                 Some(load) => format!("the load is {}.{:02}", load / 100, load % 100),
                 None => "the load is not known".to_owned(),
             },
-            Condition::SizeOver(_) => match self.transaction.size_declared {
-                Some(size) => format!("{size} bytes are announced"),
-                None => "no size is announced".to_owned(),
+            Condition::SizeOver(_) => match (self.transaction.size, self.transaction.size_declared)
+            {
+                (Some(size), _) => format!("the message has {size} bytes"),
+                (None, Some(size)) => format!("{size} bytes are announced"),
+                (None, None) => "no size is announced".to_owned(),
             },
             Condition::RecipientsOver(_) => {
                 format!("{} were accepted", self.transaction.recipients_accepted)

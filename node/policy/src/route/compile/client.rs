@@ -14,13 +14,17 @@ use crate::{
         source::{Setting, number},
     },
     limits::{MESSAGES_PER_CONNECTION_MAX, RECIPIENTS_PER_TRANSACTION_MAX},
-    route::{Auth, CertificateFiles, ClientOptions, IpFamily, PasswordMechanism, Tls},
+    rewrite::RuleSet,
+    route::{
+        Auth, CertificateFiles, Changes, ClientOptions, IpFamily, NamePatterns, PasswordMechanism,
+        Tls,
+    },
 };
 
 /// The port of submission over implicit TLS (RFC 8314 §7.3).
 pub(super) const IMPLICIT_TLS_PORT: u16 = 465;
 
-pub(super) const WORDS: [&str; 19] = [
+pub(super) const WORDS: [&str; 23] = [
     "arc-seal",
     "auth",
     "auth-by-sender",
@@ -30,15 +34,19 @@ pub(super) const WORDS: [&str; 19] = [
     "chunking",
     "connection-max-messages",
     "eight-bit",
+    "header-checks",
     "helo-name",
     "ip-family",
     "long-lines",
     "max-recipients",
+    "rewrite",
+    "socket",
     "source",
     "tls-ca-file",
     "tls-certificate-file",
     "tls-implicit",
     "tls-key-file",
+    "tls-match",
     "via",
 ];
 
@@ -105,6 +113,14 @@ impl TransportOptions {
                 let domain = setting.text("a domain that has a DKIM key", errors)?;
                 self.options.arc_seal = Some(canonical(domain).into_owned());
             }
+            "rewrite" => {
+                let entry = setting.value("the name of a rewrite block", errors)?;
+                self.changes().rewriting = Some(RuleSet::compile(entry, compiler)?);
+            }
+            "header-checks" => {
+                let names = setting.text("the names of tables", errors)?;
+                self.changes().header_checks = Some(compiler.patterns(names, setting.span)?);
+            }
             "chunking" => self.options.chunking = setting.flag(errors),
             "eight-bit" => match setting.text("send or bounce", errors)? {
                 "send" => self.options.eight_bit_strict = false,
@@ -132,6 +148,7 @@ impl TransportOptions {
                 }
                 self.options.helo_name = Some(name.to_owned());
             }
+            "socket" => self.options.socket = path(setting, compiler)?.to_str().map(Arc::from),
             "source" => {
                 self.options.source = Some(setting.text("the name of a source", errors)?.to_owned())
             }
@@ -152,10 +169,18 @@ impl TransportOptions {
             "via" => {
                 self.options.via = Some(setting.text("the name of a node", errors)?.to_owned())
             }
+            "tls-match" => match NamePatterns::parse(setting.text("names", errors)?) {
+                Ok(patterns) => self.options.tls_match = Some(Arc::new(patterns)),
+                Err(error) => errors.at(setting.span, error.to_string()),
+            },
             "tls-ca-file" => self.options.tls_ca_file = Some(path(setting, compiler)?),
             _ => {}
         }
         Some(())
+    }
+
+    fn changes(&mut self) -> &mut Changes {
+        Arc::make_mut(self.options.changes.get_or_insert_default())
     }
 
     /// Checks all options together. Returns `None` after it has reported an error.
@@ -181,11 +206,18 @@ impl TransportOptions {
             (None, Some(_)) => return Err("tls-key-file needs tls-certificate-file"),
             (None, None) => None,
         };
+        let needs_host = self.options.via.is_some() || self.options.source.is_some();
+        if self.options.socket.is_some() && (needs_host || tls == Tls::Verify) {
+            return Err("socket excludes via, source and tls=\"verify\"; use a TCP port for those");
+        }
         if self.options.implicit_tls && tls < Tls::Must {
             return Err("tls-implicit needs tls=\"must\" or tls=\"verify\"");
         }
         if self.options.tls_ca_file.is_some() && tls != Tls::Verify {
             return Err("tls-ca-file is for tls=\"verify\"");
+        }
+        if self.options.tls_match.is_some() && tls != Tls::Verify {
+            return Err("tls-match is for tls=\"verify\"");
         }
         Ok(ClientOptions { auth, certificate, ..self.options })
     }
@@ -298,6 +330,8 @@ mod tests {
     fn options_that_cannot_work_are_refused() {
         for (options, expected) in [
             ("tls-implicit=#true", "tls-implicit needs"),
+            (r#"socket="private/lmtp""#, "absolute path"),
+            (r#"socket="/run/lmtp" via="first""#, "socket excludes"),
             (r#"tls-key-file="/k""#, "needs tls-certificate-file"),
             (r#"tls="never" tls-certificate-file="/c""#, "has no effect"),
             (r#"tls-certificate-file="c""#, "absolute path"),

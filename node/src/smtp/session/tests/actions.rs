@@ -131,3 +131,74 @@ async fn header_checks_decide_and_edit() {
                  Content-Type: text/plain;\n name=a.exe\n\nMZ\n--b--";
     with(parts, "550 5.7.1 No programs").await;
 }
+
+#[tokio::test]
+async fn each_class_of_content_has_its_own_tables() {
+    let policy = r#"acl "local" {
+        rcpt { accept; }
+        data {
+            check header-checks="patterns/header" nested-header-checks="" body-checks="patterns/body"
+            accept
+        }
+    }"#;
+    let body = "/^buy (\\w+)$/ REJECT No $1\n/^X-Part/ DISCARD\n";
+    let bench = Bench::with_files(&[
+        ("policy.kdl", policy),
+        ("patterns/header", HEADER_CHECKS),
+        ("patterns/body", body),
+    ]);
+    let mut client = bench.hello().await;
+    let mut with =
+        async |content: &str, reply| send((&bench, &mut client), "b", content, reply).await;
+    let parts =
+        |text: &str| format!("Content-Type: multipart/mixed; boundary=b\n\n--b\n{text}\n--b--");
+    let attached = |text: &str| parts(&format!("Content-Type: message/rfc822\n\n{text}"));
+    assert!(with(&attached("Subject: drop\nX-Part: 1\n\ntext"), "250").await.is_some());
+    assert!(with(&parts("Subject: drop\n\ntext"), "250").await.is_none());
+    with(&attached("Content-Type: a/b; name=c.exe\n\nMZ"), "550 5.7.1 No programs").await;
+    with(&attached("Subject: x\n\nbuy pills"), "550 5.7.1 No pills").await;
+    with("Content-Type: text/html\n\nbuy gold", "550 5.7.1 No gold").await;
+    with(&parts("buy gold"), "550").await;
+    assert!(with("X-Pass: 1\n\nbuy gold", "250").await.is_some());
+    let long = format!("{}\n", "x".repeat(99)).repeat(512);
+    assert!(with(&format!("A: b\n\n{long}buy gold"), "250").await.unwrap().quarantine.is_none());
+    with(&format!("A: b\n\n{}buy gold", &long[2..]), "550").await;
+    with(&parts(&format!("\n{long}--b\n\nbuy gold")), "550").await;
+    let many = parts(&format!("\n{long}--b\n").repeat(83));
+    assert!(with(&many, "250").await.unwrap().quarantine.is_some());
+}
+
+#[tokio::test]
+async fn rules_choose_the_rewriting_for_one_message() {
+    let policy = r#"
+        rewrite { address "*@y.org" to="{1}@general.org" flags="T"; }
+        rewrite "own" { qualify "x.org"; address "*@*.org" to="{1}@own.org"; }
+        acl "local" {
+            mail {
+                accept var="seen"
+                accept control="client-rewriting" rules="own" { set "seen" "yes"; }
+            }
+            rcpt { accept; }
+            data { accept remove-header="X"; }
+        }"#;
+    let bench = Bench::with_files(&[("policy.kdl", policy)]);
+    let mut client = bench.hello().await;
+    for (sender, author) in [("a@own.org", "root@own.org"), ("a@x.org", "root")] {
+        let sent = send((&bench, &mut client), "b", "From: root (Cron)\n", "250").await.unwrap();
+        assert_eq!(sent.sender, sender);
+        assert_eq!(recipients(&sent), ["b@general.org"]);
+        assert!(header(&sent).ends_with(&format!("From: {author} (Cron)\n")), "{}", header(&sent));
+    }
+}
+
+#[tokio::test]
+async fn size_includes_a_header_that_rules_may_change() {
+    let policy = r#"acl "local" {
+        rcpt { accept; }
+        data { deny size-over=11; accept remove-header="X"; }
+    }"#;
+    let bench = Bench::with_files(&[("policy.kdl", policy)]);
+    let mut client = bench.hello().await;
+    assert!(send((&bench, &mut client), "b", "A: b\n\nc", "250").await.is_some());
+    assert!(send((&bench, &mut client), "b", "A: bb\n\nc", "55").await.is_none());
+}

@@ -1,0 +1,135 @@
+//! Translates header checks and body checks.
+
+use ppsw_mail::message::EXCERPT_BODY_BYTES;
+
+use super::{
+    output::{commented, property, quoted},
+    site::{Role, Site, cite},
+};
+use crate::read::parameters::Parameters;
+
+/// The actions that change a field.
+const EDITS: [&str; 4] = ["ignore", "strip", "replace", "prepend"];
+
+impl<'a> Site<'a> {
+    /// Returns the parameters of the cleanup service that an SMTP server uses.
+    pub(super) fn cleanup_of(&self, server: Parameters<'_>) -> Parameters<'a> {
+        let service = self.agent(&server.text("cleanup_service_name"));
+        service.map_or(self.main, |service| self.main.with(&service.overrides))
+    }
+
+    /// Returns the rule that checks the content of the messages of an SMTP server.
+    pub(super) fn content_checks(&mut self, server: Parameters<'_>) -> Option<String> {
+        if server.has_word("receive_override_options", "no_header_body_checks") {
+            return None;
+        }
+        let cleanup = self.cleanup_of(server);
+        let primary = self.header_tables(cleanup, "header_checks");
+        let mut options = property("header-checks", &primary);
+        let mut cited = Vec::from_iter((!primary.is_empty()).then_some("header_checks"));
+        for name in ["mime_header_checks", "nested_header_checks"] {
+            let tables = self.tables_of(cleanup, name, Role::HeaderChecks);
+            self.report_edits_of_parts(cleanup, name, &tables, tables != primary);
+            if tables != primary {
+                options += &format!(" {}={}", name.replace('_', "-"), quoted(&tables));
+                cited.push(name);
+            }
+        }
+        let body = self.tables_of(cleanup, "body_checks", Role::HeaderChecks);
+        let limit = cleanup.number("body_checks_size_limit");
+        if !body.is_empty() {
+            options += &property("body-checks", &body);
+            cited.push("body_checks");
+            if limit != EXCERPT_BODY_BYTES as u64 {
+                let what = format!("body_checks_size_limit is always {EXCERPT_BODY_BYTES} here");
+                let advice =
+                    "Remove the setting if that will do, or search the body with a milter.";
+                self.report.attention(&cleanup.origin("body_checks_size_limit"), &what, advice);
+            }
+        }
+        let rules = self.lowered_rules(&format!("{primary} {body}"));
+        if rules.iter().any(|rule| has_action(rule, "pass"))
+            && !server.text("smtpd_milters").is_empty()
+        {
+            let what = "the action PASS does not exempt a message from the milters here";
+            let advice = "If it should, put an `accept` rule with `header` before the milters.";
+            self.report.attention(&server.origin("smtpd_milters"), what, advice);
+        }
+        let cited: Vec<_> = cited.into_iter().map(|name| cite(cleanup, name)).collect();
+        (!options.is_empty()).then(|| commented(&cited.join(", "), &format!("check{options}")))
+    }
+
+    /// Returns the rule that checks the fields which the milters of an SMTP server have added.
+    pub(super) fn milter_header_checks(&mut self, server: Parameters<'_>) -> Option<String> {
+        let name = "milter_header_checks";
+        let cleanup = self.cleanup_of(server);
+        let tables = self.tables_of(cleanup, name, Role::HeaderChecks);
+        let rule = format!("check{}", property("milter-header-checks", &tables));
+        (!tables.is_empty()).then(|| commented(&cite(cleanup, name), &rule))
+    }
+
+    /// Translates tables that also see our own `Received` field, and returns their names.
+    pub(super) fn header_tables(&mut self, parameters: Parameters<'_>, name: &str) -> String {
+        let tables = self.tables_of(parameters, name, Role::HeaderChecks);
+        let program = format!("({}", self.main.text("mail_name").to_lowercase());
+        let mut rules = self.lowered_rules(&tables);
+        rules.retain(|rule| rule.contains("received:"));
+        let hides_users = rules.iter().any(|rule| rule.contains("authenticated sender"));
+        if hides_users {
+            self.hide_users();
+        }
+        if hides_users || rules.iter().any(|rule| rule.contains(&program)) {
+            let what = format!("{name}: a pattern expects the Received field that Postfix writes");
+            let advice =
+                "ppswitch words that field differently. Adapt the pattern in the imported table.";
+            self.report.attention(&parameters.origin(name), &what, advice);
+        }
+        tables
+    }
+
+    /// Keeps the names of users out of our `Received` field.
+    pub(super) fn hide_users(&mut self) {
+        self.option("smtpd_sasl_authenticated_header", "received_hide_users #true");
+    }
+
+    /// Reports actions that would change a header within the body. `is_special`: the tables are not
+    /// merely those for the header of the message.
+    fn report_edits_of_parts(
+        &self,
+        cleanup: Parameters<'_>,
+        name: &str,
+        tables: &str,
+        is_special: bool,
+    ) {
+        let mut edits = self.lowered_rules(tables);
+        edits.retain(|rule| EDITS.iter().any(|edit| has_action(rule, edit)));
+        if edits.is_empty() {
+            return;
+        }
+        let name = if is_special { name } else { "header_checks" };
+        let origin = cleanup.origin(name);
+        let what =
+            format!("{name}: the fields of MIME parts and attached messages are not changed");
+        let is_for_parts = |rule: &String| rule.contains("content-") || rule.contains("name=");
+        if is_special || edits.iter().any(is_for_parts) {
+            self.report.attention(&origin, &what, "Use REJECT or HOLD for them, or a milter.");
+        } else {
+            self.report.note(
+                &origin,
+                &what,
+                "The header of the message itself is changed as before.",
+            );
+        }
+    }
+
+    /// Returns the lines of translated tables in lower case, without the comments.
+    fn lowered_rules(&self, tables: &str) -> Vec<String> {
+        let lines = tables.split(' ').filter_map(|table| self.out.tables.get(table)).flatten();
+        lines.map(|(line, _)| line.to_lowercase()).filter(|line| !line.starts_with('#')).collect()
+    }
+}
+
+/// Whether a line of a translated table has this action. Two spaces precede each value.
+fn has_action(rule: &str, action: &str) -> bool {
+    rule.split("  ").skip(1).any(|value| value.split_whitespace().next() == Some(action))
+}
