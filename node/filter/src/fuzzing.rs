@@ -52,7 +52,10 @@ pub fn filter_answer(data: &[u8]) {
             _ => {
                 let (header, body) = (chunks.header(), &Bytes::from_static(b"\r\nx\r\n"));
                 let message = Message { header, body, new_bodies: &Ignored };
-                milter::Link::negotiate(connection).await?.content(&filter, &facts(), message).await
+                milter::Link::negotiate(connection, &filter)
+                    .await?
+                    .content(&filter, &facts(), message)
+                    .await
             }
         }
     });

@@ -174,7 +174,7 @@ impl Conversation {
             None => {
                 self.refused.clear();
                 let connection = Connection::open(&server.address, self.filter.timeout).await?;
-                let link = Link::negotiate(connection).await?;
+                let link = Link::negotiate(connection, &self.filter).await?;
                 Open { server: Arc::clone(server), link, told: 0 }
             }
         };

@@ -39,11 +39,21 @@ pub(crate) struct Link {
     pub(super) negotiated: Negotiated,
     /// The milter wants no more commands of this kind, until one of another kind has been sent.
     skipped: Option<Step>,
+    /// See [`Filter::macros`].
+    configured: Vec<(String, Option<String>)>,
 }
 
 impl Link {
-    pub(crate) async fn negotiate(connection: Connection) -> Result<Self, Failure> {
-        let mut link = Self { connection, negotiated: Negotiated::default(), skipped: None };
+    pub(crate) async fn negotiate(
+        connection: Connection,
+        filter: &Filter,
+    ) -> Result<Self, Failure> {
+        let mut link = Self {
+            connection,
+            negotiated: Negotiated::default(),
+            skipped: None,
+            configured: filter.macros.clone(),
+        };
         link.send(b'O', &Negotiated::offer()).await?;
         let (kind, data) = link.receive().await?;
         let negotiated = if kind == b'O' { Negotiated::read(&data) } else { None };
@@ -190,10 +200,8 @@ impl Link {
         let mut packets = Vec::new();
         if self.negotiated.gets_macros(step) {
             let mut list = vec![step.letter()];
-            for name in self.negotiated.macros(step) {
-                if let Some(value) = macros.value(name) {
-                    list.extend(texts([name, &value]));
-                }
+            for (name, value) in macros.list(self.negotiated.macros(step), &self.configured) {
+                list.extend(texts([name, &value]));
             }
             packets = packet(b'D', &list);
         }

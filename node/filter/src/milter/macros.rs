@@ -19,8 +19,24 @@ pub(super) struct Macros<'a> {
 }
 
 impl Macros<'_> {
+    /// Returns the macros of this step that have values. `configured` are those of the policy.
+    pub(super) fn list<'n>(
+        self,
+        usual: impl Iterator<Item = &'n str>,
+        configured: &'n [(String, Option<String>)],
+    ) -> impl Iterator<Item = (&'n str, String)> {
+        let setting = move |name: &str| configured.iter().find(|(known, _)| known == name);
+        let is_first = self.step == Step::Connect;
+        let usual = usual.filter(move |name| !is_first || setting(name).is_none());
+        let added = configured.iter().filter(move |_| is_first).map(|(name, _)| name.as_str());
+        usual.chain(added).filter_map(move |name| {
+            let fixed = setting(name).and_then(|(_, value)| value.clone());
+            Some((name, fixed.or_else(|| self.value(name))?))
+        })
+    }
+
     /// Returns the value of a macro, if it has one. The braces around its name are optional.
-    pub(super) fn value(&self, name: &str) -> Option<String> {
+    fn value(&self, name: &str) -> Option<String> {
         let facts = self.facts;
         let client = facts.client.ip().to_canonical();
         let client_name = facts.client_name.as_deref().unwrap_or("unknown");
@@ -79,6 +95,16 @@ impl Macros<'_> {
 mod tests {
     use super::*;
     use crate::testing::facts;
+
+    #[test]
+    fn policy_adds_macros_and_fixes_their_values() {
+        let facts = facts();
+        let configured =
+            [("{daemon_name}".to_owned(), Some("OUT".to_owned())), ("j".to_owned(), None)];
+        let macros = Macros { step: Step::Connect, facts: &facts, recipient: None, refusal: None };
+        let sent: Vec<_> = macros.list(std::iter::once("{daemon_name}"), &configured).collect();
+        assert_eq!(sent, [("{daemon_name}", "OUT".to_owned()), ("j", "mx.example.org".to_owned())]);
+    }
 
     #[test]
     fn tls_and_users_are_described_as_by_postfix() {

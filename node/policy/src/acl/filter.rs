@@ -21,8 +21,8 @@ const PROTOCOLS: [(&str, Protocol); 4] = [
 const FALLBACKS: [(&str, Fallback); 3] =
     [("accept", Fallback::Accept), ("defer", Fallback::Defer), ("hold", Fallback::Hold)];
 
-const SETTINGS: [&str; 6] =
-    ["server", "timeout", "max-size", "max-connections", "unavailable", "too-large"];
+const SETTINGS: [&str; 7] =
+    ["server", "macros", "timeout", "max-size", "max-connections", "unavailable", "too-large"];
 
 /// Longest time for one step of a filter. A client waits ten minutes for the reply to its message
 /// (RFC 5321 §4.5.3.2.6), and several filters may be slow.
@@ -104,6 +104,22 @@ fn setting(setting: &Setting<'_>, filter: &mut Filter, compiler: &mut Compiler<'
                 errors.at(setting.span, "a filter needs at least one connection");
             }
             filter.connections_max = usize::try_from(max).unwrap_or(usize::MAX);
+        }
+        "macros" => {
+            let text = setting.text("macros as NAME or NAME=VALUE", errors)?;
+            if filter.protocol != Protocol::Milter {
+                errors.at(setting.span, "only a milter has macros");
+            }
+            for word in text.split_whitespace() {
+                let (name, value) =
+                    word.split_once('=').map_or((word, None), |(name, value)| (name, Some(value)));
+                let name = name.trim_matches(['{', '}']);
+                if name.is_empty() || word.contains(char::is_control) {
+                    errors.at(setting.span, format!("expected NAME or NAME=VALUE, found {word:?}"));
+                }
+                let name = if name.len() == 1 { name.to_owned() } else { format!("{{{name}}}") };
+                filter.macros.push((name, value.map(str::to_owned)));
+            }
         }
         "unavailable" => filter.unavailable = fallback(setting, compiler)?,
         "too-large" => filter.too_large = fallback(setting, compiler)?,

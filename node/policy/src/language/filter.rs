@@ -45,6 +45,8 @@ pub struct Filter {
     pub unavailable: Fallback,
     /// The fate of messages beyond the limits of this filter.
     pub too_large: Fallback,
+    /// Further macros that a milter gets with the connection, each with its value if that is fixed.
+    pub macros: Vec<(String, Option<String>)>,
 }
 
 impl Filter {
@@ -64,7 +66,17 @@ impl Filter {
             Protocol::Rspamd | Protocol::Spamd => (Fallback::Accept, Fallback::Accept),
         };
         let (name, timeout) = (name.to_owned(), Duration::from_secs(30));
-        Self { name, protocol, servers, timeout, size_max, connections_max, unavailable, too_large }
+        Self {
+            name,
+            protocol,
+            servers,
+            timeout,
+            size_max,
+            connections_max,
+            unavailable,
+            too_large,
+            macros: Vec::new(),
+        }
     }
 }
 
