@@ -82,7 +82,7 @@ fn port_number(port: &str) -> Option<u16> {
 /// Returns the user and the password of the most specific entry. Of equal ones, the first counts.
 ///
 /// # Errors
-/// Any line that is no entry, because it may be the one that was meant for this host.
+/// That entry is malformed. Lines for other hosts and senders do not matter.
 pub(super) fn find(
     text: &str,
     wanted: Wanted<'_>,
@@ -90,22 +90,26 @@ pub(super) fn find(
     let is_entry =
         |(_, line): &(usize, &str)| !matches!(line.trim().chars().next(), None | Some('#'));
     let mut lines = (1..).zip(text.lines()).filter(is_entry).peekable();
-    let mut best: Option<(Match, String, Zeroizing<String>)> = None;
+    let mut best: Option<(Match, usize, Zeroizing<String>)> = None;
     while let Some((number, first)) = lines.next() {
         let mut entry = Zeroizing::new(first.to_owned());
         while let Some((_, more)) = lines.next_if(|(_, line)| line.starts_with([' ', '\t'])) {
             entry.push_str(more);
         }
-        let (key, value) = entry.trim().split_once([' ', '\t']).ok_or(BadLine(number))?;
-        let pair = value.trim_start().split_once(':').filter(|_| !value.contains('\0'));
-        let (user, password) = pair.filter(|(user, _)| !user.is_empty()).ok_or(BadLine(number))?;
-        if let Some(kind) = wanted.matches(key)
+        let (key, value) =
+            entry.trim().split_once([' ', '\t']).unwrap_or_else(|| (entry.trim(), ""));
+        // The space after the key may have been forgotten.
+        let is_joined = value.is_empty() && key.trim_start_matches('[').starts_with(wanted.host);
+        if let Some(kind) = wanted.matches(key).or_else(|| is_joined.then_some(Match::Any))
             && best.as_ref().is_none_or(|(known, ..)| kind < *known)
         {
-            best = Some((kind, user.to_owned(), Zeroizing::new(password.to_owned())));
+            best = Some((kind, number, Zeroizing::new(value.trim_start().to_owned())));
         }
     }
-    Ok(best.map(|(_, user, password)| (user, password)))
+    let Some((_, number, value)) = best else { return Ok(None) };
+    let pair = value.split_once(':').filter(|(user, _)| !user.is_empty() && !value.contains('\0'));
+    let (user, password) = pair.ok_or(BadLine(number))?;
+    Ok(Some((user.to_owned(), Zeroizing::new(password.to_owned()))))
 }
 
 #[cfg(test)]
@@ -158,9 +162,11 @@ anna+x@shop.example suffix:1
     }
 
     #[test]
-    fn bad_lines_are_reported_without_their_text() {
-        for text in ["a u:p\nsecret", "a u:p\nb secret", "a u:p\nb :secret", "a u:p\nb u:\0"] {
-            assert_eq!(found(text, "", "a", 25), Err(BadLine(2)));
+    fn bad_lines_stop_only_the_mail_of_their_host() {
+        for text in ["a u:p\n[b]:25u:p", "a u:p\nb secret", "a u:p\nb :secret", "a u:p\nb u:\0"] {
+            assert_eq!(found(text, "", "a", 25).unwrap(), "u/p");
+            assert_eq!(found(text, "", "b", 25), Err(BadLine(2)));
+            assert_eq!(found(text, "", "c", 25).unwrap(), "");
         }
     }
 }

@@ -11,7 +11,7 @@ use std::{
 
 use ppsw_policy::{
     dns::Dane,
-    route::{Destination, Sts, Tls},
+    route::{CertificateName, Destination, Sts, Tls},
 };
 use rustls::{
     ClientConfig, ConfigBuilder, RootCertStore,
@@ -28,6 +28,7 @@ use super::{
     dane::{self, Recorded},
     hosts::Candidate,
     key_exchange::P521,
+    named::Named,
     opportunistic::Opportunistic,
     tls_fault::TlsFault,
 };
@@ -53,6 +54,8 @@ pub(crate) enum Trust {
     Tested(String, Option<PathBuf>),
     /// Those for this host name, signed by an authority in this file (PEM), or by a public one.
     Authorities(String, Option<PathBuf>),
+    /// The same, but for any of these names.
+    Named(Arc<Vec<CertificateName>>, Option<PathBuf>),
     /// Those that fit one of the host's records (DANE).
     Records(Dane),
 }
@@ -76,7 +79,7 @@ impl Trust {
     const fn label(&self) -> &'static str {
         match self {
             Self::Anybody | Self::Tested(..) => "no",
-            Self::Authorities(..) => "yes",
+            Self::Authorities(..) | Self::Named(..) => "yes",
             Self::Records(..) => "dane",
         }
     }
@@ -85,6 +88,8 @@ impl Trust {
     pub(crate) fn of(destination: &Destination, host: &Candidate) -> Self {
         if host.demands.dane.records.iter().any(dane::is_usable) {
             Self::Records(host.demands.dane.clone())
+        } else if let (Tls::Verify, Some(names)) = (destination.tls, &host.demands.names) {
+            Self::Named(Arc::clone(names), destination.client.tls_ca_file.clone())
         } else if host.demands.raise(destination.tls) == Tls::Verify {
             Self::Authorities(host.name.clone(), destination.client.tls_ca_file.clone())
         } else if host.demands.sts == Sts::Tested {
@@ -130,6 +135,10 @@ pub(super) async fn handshake(
         (Trust::Authorities(_, file), _) => {
             finish(authorities(file.as_deref()).map_err(TlsFault::Local)?)
         }
+        (Trust::Named(names, file), _) => {
+            let authorities = verifier(file.as_deref()).map_err(TlsFault::Local)?;
+            finish(verified_by(Arc::new(Named { names: Arc::clone(names), authorities })))
+        }
         (Trust::Records(dane), _) => finish(verified_by(Arc::new(Recorded(dane.clone())))),
     };
     let connect = TlsConnector::from(config).connect(name, stream);
@@ -146,9 +155,13 @@ pub(super) async fn handshake(
 
 /// Returns a verifier that accepts any certificate, but notes why these authorities would not.
 fn trial(file: Option<&Path>) -> Result<Arc<Opportunistic>, String> {
-    let (roots, provider) = (Arc::new(roots(file)?), Arc::new(ring::default_provider()));
-    let strict = WebPkiServerVerifier::builder_with_provider(roots, provider).build();
-    Ok(Arc::new(Opportunistic::testing(strict.map_err(|error| error.to_string())?)))
+    Ok(Arc::new(Opportunistic::testing(verifier(file)?)))
+}
+
+fn verifier(file: Option<&Path>) -> Result<Arc<WebPkiServerVerifier>, String> {
+    let provider = Arc::new(ring::default_provider());
+    let builder = WebPkiServerVerifier::builder_with_provider(Arc::new(roots(file)?), provider);
+    builder.build().map_err(|error| error.to_string())
 }
 
 fn authorities(file: Option<&Path>) -> Result<Builder, String> {

@@ -135,6 +135,7 @@ impl AddressResolver<'_> {
             Precondition::HasLines { negated, name } => {
                 name.fill(view).is_some_and(|name| tables.len(&name) > 0) != *negated
             }
+            Precondition::AwaitsFilter => view.context.awaits_filter && view.address.from.is_none(),
             Precondition::Original => {
                 view.address.from.is_none() && view.context.kind != Some(SenderKind::Notice)
             }
@@ -222,7 +223,7 @@ impl AddressResolver<'_> {
     }
 
     /// Returns the texts that contain the new addresses.
-    fn redirection(&self, to: &To, view: &View<'_>) -> Option<Vec<Cow<'_, str>>> {
+    pub(super) fn redirection(&self, to: &To, view: &View<'_>) -> Option<Vec<Cow<'_, str>>> {
         match to {
             To::Text(template) => template.fill(view).map(|text| vec![Cow::Owned(text)]),
             To::Lines(name) => {
@@ -238,7 +239,7 @@ impl AddressResolver<'_> {
         }
     }
 
-    fn redirect(
+    pub(super) fn redirect(
         &self,
         router: &Router,
         view: &View<'_>,
@@ -314,6 +315,10 @@ impl AddressResolver<'_> {
                 Ok(to) => Outcome::Take(Product::Final(RouteResult::Deliver(Box::new(to)))),
                 Err(why) => Outcome::Defer(why),
             },
+            // The sender would leave as it is, and no other host could reply to it.
+            Found::Widened(_) if self.is_sender && view.address.from.is_none() => {
+                declines("the domain of a sender is not widened")
+            }
             Found::Widened(domain) => {
                 let routers = &self.routes.routing.routers;
                 let from = view.address.ancestor(taken);
@@ -359,6 +364,19 @@ impl AddressResolver<'_> {
             })?),
             None => None,
         };
+        let mut client = transport.map(|transport| transport.client.clone()).unwrap_or_default();
+        if router.is_content_filter() {
+            client.is_content_filter = true;
+            // These belong to the delivery after the filter.
+            client.changes = None;
+            client.fold_long_lines = false;
+            // A filter has few processes, and an idle connection would occupy one.
+            client.connection_max_messages = 1;
+        }
+        let mut hosts = client.socket.as_deref().map_or(hosts, |path| vec![Host::of_socket(path)]);
+        if let Some(patterns) = &client.tls_match {
+            hosts.iter_mut().for_each(|host| host.require_names(patterns, &view.address.domain));
+        }
         Ok(Destination {
             router: router.name.clone(),
             transport: transport.map_or_else(String::new, |transport| transport.name.clone()),
@@ -366,7 +384,7 @@ impl AddressResolver<'_> {
             hosts,
             strip_nul: transport.is_some_and(|transport| transport.strip_nul),
             tls: transport.map_or_else(Tls::default, |transport| transport.tls),
-            client: transport.map(|transport| transport.client.clone()).unwrap_or_default(),
+            client,
             program,
         })
     }

@@ -77,7 +77,7 @@ impl Routes<'_> {
     fn route_values(&self, meaning: Values, value: &str) -> Result<(), BadValue> {
         let transports = &self.routing.transports;
         match meaning {
-            Values::TlsLevels => syntax::level(syntax::port_and_level(value).1).map(drop),
+            Values::TlsLevels => syntax::tls_policy(syntax::port_and_level(value).1).map(drop),
             Values::NextHops => syntax::hops(value).map(drop),
             Values::RoutesOfSenders if value.eq_ignore_ascii_case("dunno") => Ok(()),
             _ => match syntax::entry(value, transports)? {

@@ -5,11 +5,11 @@ pub(super) mod syntax;
 
 use ppsw_mail::message::Status;
 
-use self::syntax::{BadValue, Hop, Way};
+use self::syntax::{BadValue, Hop, TlsPolicy, Way};
 use super::{
     address::View,
     ask::{Outcome, Product},
-    destination::{Host, Protocol, Tls},
+    destination::{Destination, Host, Protocol, Tls},
     hosts::{Found, RouteOptions, Search as HostSearch, rank},
     resolver::AddressResolver,
     router::{DnsLookup, NextHop, NotFound, Router},
@@ -61,7 +61,9 @@ impl AddressResolver<'_> {
             return self.found(router, None, view, taken, Found::Hosts(Vec::new()));
         }
         let transport = &self.routes.routing.transports[number];
-        if !matches!(transport.protocol, Protocol::Smtp | Protocol::Lmtp) {
+        if !matches!(transport.protocol, Protocol::Smtp | Protocol::Lmtp)
+            || transport.client.socket.is_some()
+        {
             return self.found(router, Some(number), view, taken, Found::Hosts(Vec::new()));
         }
         let domain = &view.address.domain;
@@ -69,9 +71,8 @@ impl AddressResolver<'_> {
             Ok(hops) => hops,
             Err(error) => return misconfigured(error),
         };
-        let names = hops.iter().map(|hop| hop.text).chain(hops.is_empty().then_some(&**domain));
-        let tls = match tls_level(options, view, names.collect(), transport.tls) {
-            Ok(tls) => tls,
+        let policies = match tls_policies(options, view, &hops, transport.tls) {
+            Ok(policies) => policies,
             Err(error) => return misconfigured(error),
         };
         let is_relayhost = options.relayhost.as_deref() == Some(&*rest);
@@ -90,10 +91,14 @@ impl AddressResolver<'_> {
         let found = self.shared(index, router, &key, hosts).await;
         let mut outcome = self.found(router, Some(number), view, taken, found);
         if let Outcome::Take(Product::Final(RouteResult::Deliver(to))) = &mut outcome {
-            // A table must not expose a password.
-            to.tls = if to.client.auth.is_some() { tls.max(to.tls) } else { tls };
+            apply_tls(to, &policies, domain);
         }
         outcome
+    }
+
+    /// Whether the tables send an address to the transport `error`.
+    pub(super) fn is_refused(&self, options: &NextHop, view: &View<'_>) -> bool {
+        self.route_of(options, view).is_ok_and(|route| matches!(route.way, Way::Error))
     }
 
     /// Applies the options from the least to the most specific.
@@ -127,26 +132,49 @@ impl AddressResolver<'_> {
     }
 }
 
-/// Returns the strictest level of TLS among next hops. `usual` is that of the transport.
-fn tls_level(
+/// Returns the name and the TLS policy of each next hop, if the router has tables for that. `usual`
+/// is the level of the transport.
+fn tls_policies<'h>(
     options: &NextHop,
-    view: &View<'_>,
-    hops: Vec<&str>,
+    view: &'h View<'_>,
+    hops: &'h [Hop<'_>],
     usual: Tls,
-) -> Result<Tls, BadValue> {
-    let Some(tables) = &options.tls_levels else { return Ok(usual) };
-    let level = |key: &str, port: Option<&str>| {
+) -> Result<Vec<(&'h str, TlsPolicy)>, BadValue> {
+    let Some(tables) = &options.tls_levels else { return Ok(Vec::new()) };
+    let entry = |key: &str, port: Option<&str>| {
         let Hit { found, .. } = search(view, tables, key)?;
-        let (written, level) = syntax::port_and_level(&found.value);
-        (written == port).then(|| syntax::level(level))
+        let (written, policy) = syntax::port_and_level(&found.value);
+        (written == port).then(|| syntax::tls_policy(policy))
     };
-    let mut strictest = Tls::Never;
-    for hop in hops {
-        let (host, port) = syntax::split_port(hop);
-        let found = level(hop, None).or_else(|| port.and_then(|_| level(host, port)));
-        strictest = strictest.max(found.unwrap_or(Ok(usual))?);
+    let domain: &str = &view.address.domain;
+    let named = hops.iter().map(|hop| (hop.text, hop.host.as_str()));
+    let mut policies = Vec::new();
+    for (key, name) in named.chain(hops.is_empty().then_some((domain, domain))) {
+        let (host, port) = syntax::split_port(key);
+        let found =
+            entry(key, None).or_else(|| port.and_then(|_| entry(host, port))).transpose()?;
+        policies
+            .push((name, found.unwrap_or(TlsPolicy { level: usual, names: None, ca_file: None })));
     }
-    Ok(strictest)
+    Ok(policies)
+}
+
+/// Gives a destination the strictest level among its next hops, and each host its names.
+fn apply_tls(to: &mut Destination, policies: &[(&str, TlsPolicy)], domain: &str) {
+    let Some(level) = policies.iter().map(|(_, policy)| policy.level).max() else { return };
+    // A table must not expose a password.
+    to.tls = if to.client.auth.is_some() { level.max(to.tls) } else { level };
+    if let Some(file) = policies.iter().find_map(|(_, policy)| policy.ca_file.clone()) {
+        to.client.tls_ca_file = Some(file);
+    }
+    for host in &mut to.hosts {
+        let own =
+            policies.iter().find(|(name, _)| name.eq_ignore_ascii_case(host.next_hop(domain)));
+        if let Some(names) = own.or_else(|| policies.first()).and_then(|(_, it)| it.names.as_ref())
+        {
+            host.require_names(names, domain);
+        }
+    }
 }
 
 impl HostSearch<'_> {

@@ -241,10 +241,26 @@ fn values_that_cannot_work_are_faults() {
         ("tables/transport", "x uucp:y", "there is no transport \"uucp\""),
         ("tables/transport", "x store:unix:/run/lmtp", "Unix socket"),
         ("tables/relays", "@x [y", "not a next hop"),
-        ("tables/tls", "x secure match=y", "not a TLS level"),
+        ("tables/tls", "x encrypt match=y", "not a TLS level"),
+        ("tables/tls", "x verify tafile=ca.pem", "tafile=/PATH"),
     ] {
         let faults = faults_of(&files(&[(path, text)]));
         let [fault] = &*faults else { panic!("{text}: {faults:?}") };
         assert!(fault.file == path && fault.line == 1 && fault.what.contains(expected), "{fault}");
     }
+}
+
+#[tokio::test]
+async fn tls_tables_choose_names_and_authorities() {
+    let files = files(&[
+        ("tables/tls", "mx.example:26 verify match=nexthop tafile=/ca.pem\n"),
+        ("tables/transport", "far.example smtp:mx.example:26\n"),
+    ]);
+    let configuration = Configuration::from_files(&files).unwrap();
+    let found =
+        route(configuration.routes(), &dns(), &MessageContext::default(), "u@far.example").await;
+    let RouteResult::Deliver(to) = &found[0].result else { panic!("{found:?}") };
+    assert_eq!(to.client.tls_ca_file, Some("/ca.pem".into()));
+    let expected = vec![super::CertificateName::Exact("mx.example".to_owned())];
+    assert_eq!(to.hosts[0].demands.names.as_deref(), Some(&expected));
 }

@@ -133,7 +133,9 @@ impl Recorded {
     }
 }
 
-fn alternative_names<'a>(own: &'a X509Certificate<'_>) -> Result<Vec<&'a str>, CertificateError> {
+pub(super) fn alternative_names<'a>(
+    own: &'a X509Certificate<'_>,
+) -> Result<Vec<&'a str>, CertificateError> {
     let extension = own.get_extension_unique(&OID_X509_EXT_SUBJECT_ALT_NAME);
     let Some(extension) = extension.map_err(|_| CertificateError::BadEncoding)? else {
         return Ok(Vec::new());

@@ -4,7 +4,9 @@
 use std::{net::IpAddr, path::PathBuf, sync::Arc};
 
 use ppsw_base::{Envelope, Recipient};
-use ppsw_policy::route::{Auth, ClientOptions, Destination, PasswordMechanism, Protocol, Tls};
+use ppsw_policy::route::{
+    Auth, CertificateName, ClientOptions, Destination, PasswordMechanism, Protocol, Tls,
+};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use rustls::{ServerConfig, crypto::ring, pki_types::PrivateKeyDer};
 
@@ -26,15 +28,21 @@ pub(super) const EHLO: &str =
 
 /// Creates a deliverer that routes one address to `server`, with these options.
 fn setting(server: &Server, tls: Tls, client: ClientOptions) -> Setting {
-    let there = Destination { tls, client, ..destination(&[server], Protocol::Smtp) };
+    routing_to(&Destination { tls, client, ..destination(&[server], Protocol::Smtp) })
+}
+
+fn routing_to(there: &Destination) -> Setting {
     let mut table = Table::default();
-    table.routes.insert("a@y".to_owned(), vec![deliver_to("a@y", &there)]);
+    table.routes.insert("a@y".to_owned(), vec![deliver_to("a@y", there)]);
     Setting::new(table)
 }
 
 /// Sends one message, and returns the main log.
 async fn sent(server: &Server, tls: Tls, client: ClientOptions, eight_bit: bool) -> String {
-    let setting = setting(server, tls, client);
+    sent_by(setting(server, tls, client), eight_bit).await
+}
+
+async fn sent_by(setting: Setting, eight_bit: bool) -> String {
     let recipients = vec![Recipient { address: "a@y".into(), ..Recipient::default() }];
     let received = ppsw_base::Clock::now(&*setting.clock);
     let sender = "s@x".to_owned();
@@ -209,6 +217,34 @@ async fn certificates_are_verified_if_the_policy_requires_it() {
     let server = Server::start(Script { starttls, ..Script::default() }).await;
     let log = sent(&server, Tls::Verify, ClientOptions::default(), false).await;
     assert!(log.contains(" == a@y ") && log.contains("certificate"), "{log}");
+}
+
+#[tokio::test]
+async fn required_names_replace_the_name_of_the_host() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("ca.pem");
+    let names = Arc::new(vec![
+        CertificateName::Exact("bank.example".to_owned()),
+        CertificateName::Below("bank.example".to_owned()),
+    ]);
+    for (name, is_signed, good) in [
+        ("bank.example", true, true),
+        ("*.mx.bank.example", true, true),
+        ("mx.bank.example", false, false),
+        ("otherbank.example", true, false),
+        ("host1", true, false),
+    ] {
+        let (ca, config) = certified(name);
+        std::fs::write(&file, if is_signed { ca } else { certified(name).0 }).unwrap();
+        let starttls = Some(StartTls::Works(config));
+        let server = Server::start(Script { starttls, ..Script::default() }).await;
+        let mut there = destination(&[&server], Protocol::Smtp);
+        there.tls = Tls::Verify;
+        there.client.tls_ca_file = Some(file.clone());
+        there.hosts[0].demands.names = Some(Arc::clone(&names));
+        let log = sent_by(routing_to(&there), false).await;
+        assert_eq!(log.contains(" => a@y "), good, "{name}: {log}");
+    }
 }
 
 #[tokio::test]

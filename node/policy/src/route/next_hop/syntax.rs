@@ -1,12 +1,16 @@
 //! Parses the values of Postfix's transport(5) and `smtp_tls_policy_maps`.
 
-use std::net::IpAddr;
+use std::{net::IpAddr, path::PathBuf};
 
 use ppsw_mail::canonical;
 
 use crate::{
     limits,
-    route::{destination::Tls, router::Transport},
+    route::{
+        certificate_names::{BadNames, NamePatterns},
+        destination::Tls,
+        router::Transport,
+    },
 };
 
 /// The reason why a value cannot be used.
@@ -20,12 +24,16 @@ pub(crate) enum BadValue {
         "{0:?} is not a next hop; write DOMAIN, [HOST] or [ADDRESS], each optionally with :PORT"
     )]
     Hop(String),
-    #[error("{0:?} is a Unix socket; deliver to a port on the loopback address, with `via`")]
+    #[error("{0:?} is a Unix socket; name a transport that has it as its `socket`")]
     Socket(String),
     #[error("a route has at most {max} next hops", max = limits::MX_HOSTS_MAX)]
     TooMany,
     #[error("{0:?} is not a TLS level; write only none, may, dane, encrypt, verify or secure")]
     Level(String),
+    #[error("expected match=NAMES or tafile=/PATH, each at most once, found {0:?}")]
+    Attribute(String),
+    #[error(transparent)]
+    Names(#[from] BadNames),
 }
 
 /// The way in which an entry disposes of an address.
@@ -128,7 +136,34 @@ pub(crate) fn port_and_level(value: &str) -> (Option<&str>, &str) {
     }
 }
 
-pub(crate) fn level(text: &str) -> Result<Tls, BadValue> {
+/// A value of `tls-tables`.
+#[derive(Debug)]
+pub(crate) struct TlsPolicy {
+    pub(crate) level: Tls,
+    pub(crate) names: Option<NamePatterns>,
+    pub(crate) ca_file: Option<PathBuf>,
+}
+
+pub(crate) fn tls_policy(text: &str) -> Result<TlsPolicy, BadValue> {
+    let mut words = text.split_whitespace();
+    let level = level(words.next().unwrap_or_default())?;
+    let mut policy = TlsPolicy { level, names: None, ca_file: None };
+    for word in words {
+        match word.split_once('=') {
+            _ if level != Tls::Verify => return Err(BadValue::Level(text.to_owned())),
+            Some(("match", names)) if policy.names.is_none() => {
+                policy.names = Some(NamePatterns::parse(names)?);
+            }
+            Some(("tafile", path)) if policy.ca_file.is_none() && path.starts_with('/') => {
+                policy.ca_file = Some(path.into());
+            }
+            _ => return Err(BadValue::Attribute(word.to_owned())),
+        }
+    }
+    Ok(policy)
+}
+
+fn level(text: &str) -> Result<Tls, BadValue> {
     match &*text.to_ascii_lowercase() {
         "none" | "never" => Ok(Tls::Never),
         // Published TLSA records always count.

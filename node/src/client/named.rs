@@ -1,0 +1,78 @@
+//! Verifies a certificate for the names of `tls-match`, instead of the name of its host.
+
+use std::sync::Arc;
+
+use ppsw_policy::route::CertificateName;
+use rustls::{
+    CertificateError, DigitallySignedStruct, Error, SignatureScheme,
+    client::{
+        WebPkiServerVerifier,
+        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+    },
+    pki_types::{CertificateDer, ServerName, UnixTime},
+};
+
+use super::{dane::alternative_names, signature};
+
+#[derive(Debug)]
+pub(super) struct Named {
+    pub(super) names: Arc<Vec<CertificateName>>,
+    pub(super) authorities: Arc<WebPkiServerVerifier>,
+}
+
+/// Returns a host name for which the certificate must be valid in order to match `wanted`.
+fn candidate(wanted: &CertificateName, presented: &[&str]) -> Option<ServerName<'static>> {
+    let name = match wanted {
+        CertificateName::Exact(name) => name.trim_end_matches('.').to_owned(),
+        CertificateName::Below(domain) => {
+            let suffix = format!(".{domain}");
+            let found = presented.iter().find(|name| name.to_ascii_lowercase().ends_with(&suffix));
+            found?.replacen('*', "any", 1)
+        }
+    };
+    ServerName::try_from(name).ok()
+}
+
+impl ServerCertVerifier for Named {
+    fn verify_server_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        chain: &[CertificateDer<'_>],
+        _host: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let parsed = signature::parse(own)?;
+        let presented = alternative_names(&parsed)?;
+        let mut result = Err(CertificateError::NotValidForName.into());
+        for name in self.names.iter().filter_map(|wanted| candidate(wanted, &presented)) {
+            result = self.authorities.verify_server_cert(own, chain, &name, ocsp, now);
+            if result.is_ok() {
+                break;
+            }
+        }
+        result
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.authorities.verify_tls12_signature(message, certificate, signed)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.authorities.verify_tls13_signature(message, certificate, signed)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.authorities.supported_verify_schemes()
+    }
+}
