@@ -32,6 +32,7 @@ mod node;
 mod offline;
 mod operate;
 mod pages;
+mod person;
 mod policy;
 mod postfix;
 mod preview;
@@ -63,7 +64,6 @@ use tonic::Code;
 use crate::args::{
     Args, ClientsCommand, Command, DomainsCommand, ListsCommand, NodeCommand, PlacementCommand,
     PolicyCommand, QueueCommand, SecretsCommand, ShedCommand, TablesCommand, TokenCommand,
-    UserCommand,
 };
 
 /// Why a command failed. Each kind has its own exit code.
@@ -194,8 +194,8 @@ async fn run(args: Args) -> Result<ExitCode, Failure> {
         pages::completions(*shell);
         return Ok(ExitCode::SUCCESS);
     }
-    if let Command::Import { command: args::ImportCommand::Postfix { dir, out } } = &args.command {
-        return postfix::import(dir, out, args.json).await;
+    if let Command::Import { command } = &args.command {
+        return postfix::import(command, args.json).await;
     }
     if let Command::Man { dir } = &args.command {
         return pages::man(dir, args.json).map(|()| ExitCode::SUCCESS);
@@ -333,13 +333,7 @@ async fn operate(args: Args) -> Result<(), Failure> {
                 standing::stop_shedding(&mut admin, personality, json).await
             }
         },
-        Command::User { command } => match command {
-            UserCommand::Lock { user, reason, duration } => {
-                user::lock(&mut admin, user, reason, duration, json).await
-            }
-            UserCommand::Unlock { user } => user::unlock(&mut admin, user, json).await,
-            UserCommand::List => user::list(&mut admin, json).await,
-        },
+        Command::User { command } => user::run(&mut admin, command, json).await,
         Command::Destination { command } => destination::run(&mut admin, command, json).await,
         Command::Clients { command } => match command.unwrap_or_default() {
             ClientsCommand::List(filter) => clients::list(&mut admin, filter, json).await,

@@ -1,17 +1,19 @@
 //! `import postfix`.
 
 use std::{
-    io,
+    fs::{DirBuilder, OpenOptions},
+    io::{self, Write},
+    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
     path::{Path, PathBuf},
     process::ExitCode,
 };
 
 use ppsw_base::units::counted;
 use ppsw_policy::{files, limits::TABLE_BYTES_MAX};
-use ppsw_postfix::{Directory, Finding, Imported, REPORT, Severity};
+use ppsw_postfix::{Choices, Directory, Finding, Imported, REPORT, Severity};
 use serde_json::{Value, json};
 
-use crate::Failure;
+use crate::{Failure, args::ImportCommand};
 
 struct Folder {
     path: PathBuf,
@@ -33,8 +35,9 @@ impl Directory for Folder {
     }
 }
 
-/// Translates the configuration in `dir`. Exit code 1 if something needs attention.
-pub(crate) async fn import(dir: &Path, out: &Path, as_json: bool) -> Result<ExitCode, Failure> {
+/// Translates a configuration. Exit code 1 if something needs attention.
+pub(crate) async fn import(command: &ImportCommand, as_json: bool) -> Result<ExitCode, Failure> {
+    let ImportCommand::Postfix { dir, out, no_local_mailboxes, node_files } = command;
     let unusable = |error: &dyn std::fmt::Display| {
         Failure::Usage(format!(
             "{}: {error}; name the directory that contains main.cf",
@@ -42,9 +45,27 @@ pub(crate) async fn import(dir: &Path, out: &Path, as_json: bool) -> Result<Exit
         ))
     };
     let path = dir.canonicalize().map_err(|error| unusable(&error))?;
+    let mut inner = ["etc/postfix", "usr/local/etc/postfix"].into_iter().map(|it| path.join(it));
+    let inner = inner.find(|it| it.join("main.cf").exists() && !path.join("main.cf").exists());
+    let path = inner.unwrap_or(path);
+    let whole = std::path::absolute(out).map_err(|error| unwritable(out, &error))?;
+    let beside = PathBuf::from(format!("{}.node-files", whole.components().as_path().display()));
+    let node_directory = node_files.as_ref().unwrap_or(&beside).to_string_lossy();
+    if !node_directory.starts_with('/') {
+        return Err(Failure::Usage(format!(
+            "--node-files: expected an absolute path, found {node_directory}"
+        )));
+    }
+    let choices =
+        Choices { no_local_mailboxes: *no_local_mailboxes, node_directory: &node_directory };
     let folder = Folder { text: path.display().to_string(), path };
-    let imported = ppsw_postfix::import(&folder).await.map_err(|error| unusable(&error))?;
+    let imported =
+        ppsw_postfix::import(&folder, choices).await.map_err(|error| unusable(&error))?;
     write(&imported, out)?;
+    for (name, content) in &imported.node_files {
+        write_private(&beside, name, content)
+            .map_err(|error| unwritable(&beside.join(name), &error))?;
+    }
     if as_json {
         let findings = Value::from_iter(imported.findings.iter().map(finding));
         let files: Vec<_> = imported.files.keys().collect();
@@ -55,6 +76,13 @@ pub(crate) async fn import(dir: &Path, out: &Path, as_json: bool) -> Result<Exit
     } else {
         for finding in &imported.findings {
             say!("{finding}");
+        }
+        if !imported.node_files.is_empty() {
+            say!(
+                "Wrote {} for the nodes to {}. Keep that directory out of version control.",
+                counted(imported.node_files.len(), "file"),
+                beside.display()
+            );
         }
         let open = imported.findings.iter().filter(|one| one.severity == Severity::Attention);
         let verdict = match open.count() {
@@ -84,10 +112,34 @@ fn write(imported: &Imported, out: &Path) -> Result<(), Failure> {
     }
     for (name, content) in &imported.files {
         let path = out.join(name);
-        files::write(&path, content)
-            .map_err(|error| Failure::Usage(format!("cannot write {}: {error}", path.display())))?;
+        files::write(&path, content).map_err(|error| unwritable(&path, &error))?;
     }
     Ok(())
+}
+
+/// Writes a file that only its owner can read. It never replaces one either.
+#[allow(clippy::disallowed_methods, reason = "the files of a policy have no private mode")]
+fn write_private(dir: &Path, name: &str, content: &[u8]) -> io::Result<()> {
+    let path = dir.join(name);
+    match files::read(&path, TABLE_BYTES_MAX) {
+        Ok(old) if old == content => Ok(()),
+        Ok(_) => {
+            Err(io::Error::other("it exists with another content; remove it, and import again"))
+        }
+        Err(_) => {
+            DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+            OpenOptions::new()
+                .write(true)
+                .create_new(true)
+                .mode(0o600)
+                .open(path)?
+                .write_all(content)
+        }
+    }
+}
+
+fn unwritable(path: &Path, error: &io::Error) -> Failure {
+    Failure::Usage(format!("cannot write {}: {error}", path.display()))
 }
 
 fn finding(finding: &Finding) -> Value {

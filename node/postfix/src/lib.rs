@@ -4,6 +4,7 @@
 //! `read` understands the files of Postfix, and `translate` writes the policy. `review` compiles
 //! the result as a node would, so the importer needs no second opinion on what a valid table is.
 
+mod choices;
 mod read;
 mod report;
 mod review;
@@ -13,6 +14,7 @@ mod translate;
 
 use std::collections::BTreeMap;
 
+pub use choices::Choices;
 pub use read::source::{Directory, Unreadable};
 pub use report::{Finding, Origin, Severity};
 
@@ -24,6 +26,8 @@ pub const REPORT: &str = "IMPORT.md";
 pub struct Imported {
     /// The contents of its files, by their relative paths.
     pub files: BTreeMap<String, Vec<u8>>,
+    /// The files for [`Choices::node_directory`], by their names. They may contain secrets.
+    pub node_files: BTreeMap<String, Vec<u8>>,
     /// Everything that was not translated, beginning with what needs attention.
     pub findings: Vec<Finding>,
 }
@@ -39,9 +43,11 @@ impl Imported {
 ///
 /// # Errors
 /// Fails only if `main.cf` cannot be read. All other problems are findings.
-pub async fn import(directory: &dyn Directory) -> Result<Imported, Unreadable> {
-    let main_cf = read::source::open(directory, "main.cf")?;
-    let (mut files, findings) = review::translate(&main_cf.text, directory).await;
+pub async fn import(
+    directory: &dyn Directory,
+    choices: Choices<'_>,
+) -> Result<Imported, Unreadable> {
+    let (mut files, node_files, findings) = review::translate(directory, choices).await?;
     files.insert(REPORT.to_owned(), report::document(&findings).into_bytes());
-    Ok(Imported { files, findings })
+    Ok(Imported { files, node_files, findings })
 }

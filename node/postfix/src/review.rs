@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use ppsw_policy::{Configuration, POLICY, faults_of, tables::Parsed};
 
 use crate::{
-    read::source::Directory,
+    choices::Choices,
+    read::source::{Directory, Tree, Unreadable},
     report::{Finding, Origin, Report},
     translate::{self, Corrections, Relaying},
 };
@@ -13,21 +14,39 @@ use crate::{
 /// Maximum number of translations. A check reports only a limited number of errors at a time.
 const ROUNDS_MAX: usize = 100;
 
+/// The directory for a translation that has errors. It is hidden, so that no push includes it.
+const DRAFT: &str = ".draft";
+
+/// The policy that takes the place of such a translation.
+const DEFERRING: &str = r#"// TODO: the translation in .draft has errors, which IMPORT.md lists. This policy defers all mail.
+personality "mx" name="unfinished.invalid"
+acl "mx" { rcpt { defer code="451 4.3.5" message="The configuration of this server is not complete"; }; }
+acl "local" { rcpt { defer code="451 4.3.5" message="The configuration of this server is not complete"; }; }
+routers { nexthop "unfinished" transport="smtp" relayhost="[unfinished.invalid]"; }
+transports { smtp "smtp"; }
+"#;
+
 type Files = BTreeMap<String, Vec<u8>>;
 
 /// An error in the policy or in a table.
-struct Fault {
+#[derive(Debug)]
+pub(crate) struct Fault {
     place: Origin,
     what: String,
 }
 
-pub(crate) async fn translate(main_cf: &str, directory: &dyn Directory) -> (Files, Vec<Finding>) {
+/// Returns the files of the policy, those for the nodes, and the findings.
+pub(crate) async fn translate(
+    directory: &dyn Directory,
+    choices: Choices<'_>,
+) -> Result<(Files, Files, Vec<Finding>), Unreadable> {
     let mut corrections = Corrections::default();
     let mut rounds = 0;
     loop {
         rounds += 1;
         let report = Report::default();
-        let output = translate::translate(main_cf, directory, &corrections, &report);
+        let output =
+            translate::translate(&Tree::new(directory, &report), choices, &corrections, &report)?;
         let files = output.files();
         let (faults, open_relay) = check(&files).await;
         let mut entries = BTreeMap::new();
@@ -46,21 +65,26 @@ pub(crate) async fn translate(main_cf: &str, directory: &dyn Directory) -> (File
             };
         }
         if !again {
-            for Fault { place, what } in faults {
-                let what = format!("the imported policy has an error: {what}");
-                report.attention(
-                    &place,
-                    &what,
-                    "Correct it there; `ppswctl policy check` shows it.",
-                );
-            }
-            return (files, report.into_findings());
+            let files = if faults.is_empty() { files } else { set_aside(files, faults, &report) };
+            return Ok((files, output.node_files, report.into_findings()));
         }
     }
 }
 
+/// Replaces a translation that has errors by a valid policy, and keeps it as a draft.
+fn set_aside(files: Files, faults: Vec<Fault>, report: &Report) -> Files {
+    for Fault { place, what } in faults {
+        let place = Origin::new(&format!("{DRAFT}/{}", place.file), place.line);
+        let what = format!("the imported policy has an error: {what}");
+        let advice = "policy.kdl defers all mail instead. Correct the parameter that the draft names there, and import again.";
+        report.attention(&place, &what, advice);
+    }
+    let drafts = files.into_iter().map(|(path, content)| (format!("{DRAFT}/{path}"), content));
+    drafts.chain([(POLICY.to_owned(), DEFERRING.as_bytes().to_vec())]).collect()
+}
+
 /// Returns the errors of a policy directory, and a message that it relays for strangers.
-async fn check(files: &Files) -> (Vec<Fault>, Option<String>) {
+pub(crate) async fn check(files: &Files) -> (Vec<Fault>, Option<String>) {
     let tables = files.iter().filter(|(path, _)| *path != POLICY);
     let mut errors: Vec<_> =
         tables.filter_map(|(path, content)| Parsed::of(path, content).err()).flatten().collect();

@@ -16,5 +16,11 @@ pub(crate) enum ImportCommand {
         /// The policy directory to write. It must be empty, or not exist yet.
         #[arg(long, value_name = "OUT")]
         out: PathBuf,
+        /// State that no Unix account receives mail on the machine of Postfix, as on most relays.
+        #[arg(long)]
+        no_local_mailboxes: bool,
+        /// The directory in which each node will have the passwords, keys and CAs. They are written to OUT.node-files, which is the default.
+        #[arg(long, value_name = "PATH")]
+        node_files: Option<PathBuf>,
     },
 }

@@ -2,7 +2,7 @@
 //! files and tables.
 
 use super::{
-    source::{self, Directory},
+    source::{self, Tree},
     text::words,
 };
 use crate::report::{Origin, Report};
@@ -27,7 +27,7 @@ impl Item {
 pub(crate) fn items(
     text: &str,
     origin: &Origin,
-    directory: &dyn Directory,
+    directory: &Tree<'_>,
     report: &Report,
 ) -> Vec<Item> {
     let mut reader = Reader { directory, report, files: 0, items: Vec::new() };
@@ -36,7 +36,7 @@ pub(crate) fn items(
 }
 
 struct Reader<'a> {
-    directory: &'a dyn Directory,
+    directory: &'a Tree<'a>,
     report: &'a Report,
     files: usize,
     items: Vec<Item>,

@@ -76,3 +76,14 @@ fn line_of(option: &str, physical: &[&str], first: usize) -> usize {
     let has = |line: &&str| !line.trim_start().starts_with('#') && line.contains(name);
     first + physical.iter().skip(first - 1).position(has).unwrap_or(0)
 }
+
+/// Parses the name or the number of a port.
+pub(crate) fn port_number(port: &str) -> Option<u16> {
+    match port {
+        "lmtp" => Some(24),
+        "smtp" => Some(25),
+        "submission" => Some(587),
+        "submissions" | "smtps" => Some(465),
+        number => number.parse().ok(),
+    }
+}

@@ -9,7 +9,7 @@ use super::{
 use crate::report::{Origin, Report};
 
 /// The defaults of Postfix 3.7, as lines of the form `name=value`.
-const DEFAULTS: &str = include_str!("defaults.txt");
+pub(crate) const DEFAULTS: &str = include_str!("defaults.txt");
 
 /// A line that sets a parameter.
 #[derive(Debug)]

@@ -1,18 +1,20 @@
 //! Finds the files that a configuration names.
 
-use std::io;
+use std::{cell::RefCell, collections::BTreeMap, io};
+
+use crate::report::{Origin, Report};
 
 /// The configuration directory of Postfix, or a copy of it.
 pub trait Directory {
     /// The absolute path of the directory.
     fn path(&self) -> &str;
 
-    /// Reads a file. The path is absolute only if this directory is the one that Postfix uses.
+    /// Reads a file. The path is absolute only if that of this directory ends with `/etc/postfix`.
     fn read(&self, path: &str) -> io::Result<Vec<u8>>;
 }
 
 /// Directories in which systems keep the configuration of Postfix.
-const USUAL_DIRECTORIES: [&str; 2] = ["/etc/postfix", "/usr/local/etc/postfix"];
+const USUAL_DIRECTORIES: [&str; 2] = ["/usr/local/etc/postfix", "/etc/postfix"];
 
 pub(crate) struct File {
     /// The name for findings.
@@ -28,32 +30,94 @@ pub struct Unreadable {
     pub(crate) source: io::Error,
 }
 
-/// Reads a file that the configuration names. A copy of a configuration must not be mixed with the
-/// files of the machine that imports it, so a file from elsewhere, such as `/etc/aliases`, is
-/// expected in the directory under its last name.
-pub(crate) fn open(directory: &dyn Directory, path: &str) -> Result<File, Unreadable> {
-    let name = name_in(directory, path).to_owned();
-    match directory.read(&name) {
-        Ok(bytes) => Ok(File { name, text: String::from_utf8_lossy(&bytes).into_owned() }),
-        Err(source) => Err(Unreadable { name, source }),
+/// The files of the machine that runs Postfix, by the paths that they have there. A copy must not be
+/// mixed with the files of the machine that imports it.
+pub(crate) struct Tree<'a> {
+    directory: &'a dyn Directory,
+    report: &'a Report,
+    /// The original path of each file that has been read.
+    originals: RefCell<BTreeMap<String, String>>,
+}
+
+impl<'a> Tree<'a> {
+    pub(crate) fn new(directory: &'a dyn Directory, report: &'a Report) -> Self {
+        Self { directory, report, originals: RefCell::default() }
+    }
+
+    /// Whether this is the directory that Postfix uses, rather than a copy.
+    pub(crate) fn is_original(&self) -> bool {
+        self.root() == Some("")
+    }
+
+    /// Returns the directory that stands for `/`, if the files have kept their places.
+    fn root(&self) -> Option<&str> {
+        USUAL_DIRECTORIES.iter().find_map(|usual| self.directory.path().strip_suffix(usual))
+    }
+
+    /// Returns the one spelling of a path, which is relative within the configuration directory.
+    fn normalized(&self, path: &str) -> String {
+        let base = if path.starts_with('/') { "" } else { "/etc/postfix" };
+        let mut whole = String::new();
+        for part in base.split('/').chain(path.split('/')) {
+            match part {
+                "" | "." => {}
+                ".." => whole.truncate(whole.rfind('/').unwrap_or(0)),
+                _ => whole.extend(["/", part]),
+            }
+        }
+        let mut roots = std::iter::once(self.directory.path()).chain(USUAL_DIRECTORIES);
+        let below = roots.find_map(|root| whole.strip_prefix(root)?.strip_prefix('/'));
+        below.unwrap_or(&whole).to_owned()
+    }
+
+    /// Returns the places where a file may be, beginning with the one that keeps most of its path.
+    fn places(&self, path: &str) -> Vec<String> {
+        if !path.starts_with('/') || self.is_original() {
+            return vec![path.to_owned()];
+        }
+        let ends = path.match_indices('/').map(|(at, _)| path[at + 1..].to_owned());
+        self.root().map(|root| format!("{root}{path}")).into_iter().chain(ends).collect()
+    }
+
+    /// Returns the name and the content of a file.
+    pub(crate) fn read(&self, path: &str) -> Result<(String, Vec<u8>), Unreadable> {
+        use io::ErrorKind::{NotADirectory, NotFound};
+        let path = self.normalized(path);
+        for name in self.places(&path) {
+            match self.directory.read(&name) {
+                Ok(bytes) => return self.claim(&name, path).map(|()| (name, bytes)),
+                Err(error) if matches!(error.kind(), NotFound | NotADirectory) => {}
+                Err(source) => return Err(Unreadable { name, source }),
+            }
+        }
+        Err(Unreadable { name: path, source: io::Error::new(NotFound, "there is no such file") })
+    }
+
+    /// Ensures that a file of the copy stands for only one file of the original.
+    fn claim(&self, name: &str, path: String) -> Result<(), Unreadable> {
+        let mut originals = self.originals.borrow_mut();
+        let first = originals.entry(name.to_owned()).or_insert_with(|| path.clone());
+        if *first == path {
+            return Ok(());
+        }
+        let what = format!("this file may be a copy of {first} or of {path}");
+        let advice = "Copy both with their directories, as `cp --parents` does, and import again.";
+        self.report.blocker(&Origin::new(name, 0), &what, advice);
+        Err(Unreadable { name: path, source: io::Error::other("another file has the same name") })
     }
 }
 
-/// Returns the absolute path of a file that the nodes must read themselves, such as a key.
-pub(crate) fn absolute(directory: &dyn Directory, path: &str) -> String {
-    let name = name_in(directory, path);
-    if name.starts_with('/') || path.starts_with('/') && directory.read(name).is_err() {
-        return path.to_owned();
+/// Reads a text file that the configuration names.
+pub(crate) fn open(tree: &Tree<'_>, path: &str) -> Result<File, Unreadable> {
+    let (name, bytes) = tree.read(path)?;
+    let mut text = String::from_utf8_lossy(&bytes).into_owned();
+    if let Some(index) = text.lines().position(|line| line.trim().contains('\r')) {
+        let what = "a line ends with CR alone, so Postfix joins it with the next one";
+        let advice = "They are separate lines now. Save the file with LF, and import again.";
+        tree.report.attention(&Origin::new(&name, index + 1), what, advice);
+        text = text.replace("\r\n", "\n").replace('\r', "\n");
     }
-    format!("{}/{name}", directory.path())
-}
-
-fn name_in<'a>(directory: &dyn Directory, path: &'a str) -> &'a str {
-    let mut roots = std::iter::once(directory.path()).chain(USUAL_DIRECTORIES);
-    let below = roots.find_map(|root| path.strip_prefix(root)?.strip_prefix('/'));
-    let name = below.unwrap_or(path);
-    let leaves = name.starts_with('/') || name.split('/').any(|part| part == "..");
-    if leaves && !USUAL_DIRECTORIES.contains(&directory.path()) { last_name(name) } else { name }
+    Ok(File { name, text })
 }
 
 pub(crate) fn last_name(path: &str) -> &str {

@@ -6,13 +6,13 @@ use ipnet::IpNet;
 
 use super::{
     cidr,
-    source::{self, Directory, File, Unreadable},
+    source::{self, File, Tree, Unreadable},
     text::{Line, assignment, first_word, logical_lines, unbraced, words},
 };
 use crate::report::{Origin, Report};
 
 /// Types that `postmap` builds from a text file, and `texthash`, which reads that file itself.
-const INDEXED: [&str; 7] = ["hash", "btree", "lmdb", "cdb", "dbm", "sdbm", "texthash"];
+pub(crate) const INDEXED: [&str; 7] = ["hash", "btree", "lmdb", "cdb", "dbm", "sdbm", "texthash"];
 
 /// The pattern that matches every key.
 pub(crate) const ANYTHING: &str = "/^/";
@@ -91,7 +91,7 @@ pub(crate) fn load(
     spec: &str,
     syntax: Syntax,
     origin: &Origin,
-    directory: &dyn Directory,
+    directory: &Tree<'_>,
     report: &Report,
 ) -> Result<Table, NoTable> {
     let (kind, name) = type_and_name(spec);
@@ -128,7 +128,8 @@ pub(crate) fn load(
         }
         _ if INDEXED.contains(&kind) => {
             let lines = lines(&mut reader)?;
-            let is_aliases = syntax == Syntax::Aliases && kind != "texthash";
+            let is_aliases =
+                syntax == Syntax::Aliases && kind != "texthash" && !is_for_postmap(&lines);
             reader.indexed(&lines, if is_aliases { alias } else { key_and_value });
             Form::Indexed
         }
@@ -144,6 +145,14 @@ fn key_and_value(text: &str) -> Option<(&str, &str)> {
         c.is_whitespace() && !quoted
     })?;
     (!key.is_empty()).then_some((key, value.trim()))
+}
+
+/// Whether no name in a file of aliases has a colon. Only `postmap` can build a table from that.
+fn is_for_postmap(lines: &[Line]) -> bool {
+    lines.iter().filter(|line| !line.is_comment()).all(|line| {
+        let (name, rest) = first_word(&line.text);
+        !name.contains(':') && (!rest.starts_with(':') || rest.starts_with(":include:"))
+    })
 }
 
 fn alias(text: &str) -> Option<(&str, &str)> {

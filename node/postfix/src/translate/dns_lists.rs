@@ -4,31 +4,54 @@ use super::{
     output::{comment, property, refusal},
     restrictions::is_final,
     site::{Role, Site, cite},
+    tables::missing,
 };
-use crate::{read::parameters::Parameters, report::Origin};
+use crate::read::{
+    parameters::Parameters,
+    table::{self, Key, Syntax},
+    text::first_word,
+};
 
-/// Maximum number of answers that a filter such as `127.0.[0..255].2` is expanded to.
-const ANSWERS_MAX: usize = 1_024;
 /// Maximum number of lists in a rule.
 const LISTS_MAX: usize = 16;
 
 impl Site<'_> {
-    /// Translates `zone=filter`.
-    pub(super) fn dns_list(&self, site: &str, origin: &Origin) -> String {
-        let Some((zone, filter)) = site.split_once('=') else { return site.to_owned() };
-        answers(filter).map_or_else(
-            || {
-                let what =
-                    format!("the filter of {site} is not valid, or matches too many answers");
-                self.report.attention(
-                    origin,
-                    &what,
-                    "All answers count now. List those that should.",
-                );
-                zone.to_owned()
-            },
-            |answers| format!("{zone}={}", answers.join(",")),
-        )
+    /// Returns the rule that refuses what the list `site` contains. A site that words this reply itself
+    /// may do so to hide the subscription key in the list's name.
+    pub(super) fn listed_refusal(
+        &self,
+        parameters: Parameters<'_>,
+        site: &str,
+        conditions: &str,
+    ) -> String {
+        let name = "rbl_reply_maps";
+        let origin = parameters.origin(name);
+        let mut entries = Vec::new();
+        for spec in parameters.words(name) {
+            match table::load(&spec, Syntax::Map, &origin, self.directory, self.report) {
+                Ok(table) => entries.extend(table.entries),
+                Err(error) => {
+                    self.report.attention(&origin, &missing(name, &spec, &error), error.advice())
+                }
+            }
+        }
+        for entry in entries
+            .iter()
+            .filter(|it| matches!(it.key, Key::Pattern(_)) && it.value.starts_with('4'))
+        {
+            self.report.attention(
+                &entry.origin,
+                "this reply code was not translated",
+                "Change `deny` to `defer` in the rule for its DNS list.",
+            );
+        }
+        let usual = parameters.unexpanded_text("default_rbl_reply");
+        let own = entries.iter().find(|entry| entry.key == Key::Text(site.to_lowercase()));
+        let template = own.map_or(&usual, |entry| &entry.value);
+        let usual_code = parameters.number("maps_rbl_reject_code");
+        let code = first_word(template).0.parse().unwrap_or(usual_code);
+        let hides = parameters.is_set(name) || !template.contains("rbl_domain");
+        refusal(code, "7.1", conditions, &format!("Service unavailable; {}", blocked(hides)))
     }
 
     /// Translates the tests of postscreen that refuse a client, and returns the name of their ACL.
@@ -72,18 +95,15 @@ impl Site<'_> {
                 );
                 self.report.attention(&origin, &what, &advice);
             }
-            let weighted = |site: &String| match site.split_once('*') {
-                Some((site, weight)) => format!("{}*{weight}", self.dns_list(site, &origin)),
-                None => self.dns_list(site, &origin),
-            };
-            let lists = sites.iter().map(weighted).collect::<Vec<_>>().join(" ");
+            let lists = sites.join(" ");
+            let hides = !parameters.text("postscreen_dnsbl_reply_map").is_empty();
             let conditions = format!("{} threshold={threshold}", property("dnslists", &lists));
             rules.push(comment(&cite(parameters, "postscreen_dnsbl_sites")));
             rules.push(refusal(
                 550,
                 "7.1",
                 &conditions,
-                "Service unavailable; client [{client}] blocked using {dnslist}",
+                &format!("Service unavailable; client [{{client}}] {}", blocked(hides)),
             ));
         }
         let decides = rules.iter().any(|rule| !rule.starts_with("accept"));
@@ -98,36 +118,6 @@ impl Site<'_> {
     }
 }
 
-/// Expands a filter whose parts may be sets such as `[2;4..7]`.
-fn answers(filter: &str) -> Option<Vec<String>> {
-    let filter = filter.replace("..", "-");
-    let mut answers = vec![String::new()];
-    for part in filter.split('.') {
-        let mut numbers = Vec::new();
-        for range in part.trim_matches(['[', ']']).split(';') {
-            let (first, last) = range.split_once('-').unwrap_or((range, range));
-            numbers.extend(first.parse::<u8>().ok()?..=last.parse().ok()?);
-        }
-        if answers.len() * numbers.len() > ANSWERS_MAX {
-            return None;
-        }
-        let extended = answers
-            .iter()
-            .flat_map(|start| numbers.iter().map(move |number| format!("{start}.{number}")));
-        answers = extended.collect();
-    }
-    let answers = answers.iter().map(|answer| answer[1..].parse::<std::net::Ipv4Addr>().ok());
-    answers.map(|answer| Some(answer?.to_string())).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::answers;
-
-    #[test]
-    fn filters_are_expanded() {
-        assert_eq!(answers("127.0.0.[2;4..5]").unwrap(), ["127.0.0.2", "127.0.0.4", "127.0.0.5"]);
-        assert_eq!(answers("127.0.[0..255].[0..255]"), None);
-        assert_eq!(answers("127.0.2"), None);
-    }
+const fn blocked(hides_list: bool) -> &'static str {
+    if hides_list { "blocked using a DNS list" } else { "blocked using {dnslist}" }
 }

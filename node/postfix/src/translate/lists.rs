@@ -83,7 +83,17 @@ impl Site<'_> {
             parameters.text("mynetworks_style");
             return self.hosts(parameters, "mynetworks");
         }
-        if parameters.text("mynetworks_style") != "host" {
+        let style = parameters.text("mynetworks_style");
+        let is_loopback = |word: &String| {
+            matches!(word.as_str(), "loopback-only" | "localhost" | "127.0.0.1" | "[::1]" | "::1")
+        };
+        if style != "host" && self.main.words("inet_interfaces").iter().all(is_loopback) {
+            let comment = "mynetworks (default): the networks of inet_interfaces";
+            let name =
+                self.out.define(Kind::Hosts, "mynetworks", comment, r#" "127.0.0.0/8" "::1""#);
+            return Some(format!("+{name}"));
+        }
+        if style != "host" {
             let what = "mynetworks is not set, so Postfix trusts the networks of its machine";
             let advice = "Only the nodes themselves are trusted now. \
                           Add the networks that `postconf mynetworks` prints to the list mynetworks.";

@@ -23,6 +23,12 @@ const ALWAYS_LISTED: &str = "!postmaster !mailer-daemon !double-bounce";
 
 impl Site<'_> {
     pub(super) fn local_routers(&mut self) {
+        if self.choices.no_local_mailboxes || self.classes.local.is_none() {
+            self.unused(
+                &["mailbox_command", "mailbox_command_maps"],
+                "no Unix account receives mail",
+            );
+        }
         let Some(domains) = self.classes.local.clone() else {
             return self.unused(&PARAMETERS, "mydestination is empty");
         };
@@ -42,6 +48,11 @@ impl Site<'_> {
         let mailboxes = mailboxes.into_iter().find(|name| !self.main.text(name).is_empty());
         let accounts = self.accounts(is_local && mailboxes.is_none());
         listed.extend(accounts.clone().filter(|_| self.lists_accounts()));
+        if listed.is_empty() && self.lists_accounts() {
+            listed.push(
+                self.out.own_table("accounts", vec!["# No Unix account receives mail.".to_owned()]),
+            );
+        }
         let message = self.unknown_user("unknown_local_recipient_reject_code", "local recipient");
         let checked = format!("{conditions}{}", property("local-parts", ALWAYS_LISTED));
         self.unlisted(
@@ -123,13 +134,16 @@ impl Site<'_> {
                 self.report.attention(origin, &what, advice);
             }
         }
+        if self.choices.no_local_mailboxes {
+            return (lines.len() > 1).then(|| self.out.own_table("accounts", lines));
+        }
         if self.lists_accounts() {
             let what = "local_recipient_maps accepts mail for the Unix accounts of the machine, which are not known";
-            let advice = "If any of them receives mail, add it to tables/accounts, and route its mail to an LMTP server.";
+            let advice = "If none of them receives mail, import again with --no-local-mailboxes. Otherwise, add them to tables/accounts, and route their mail to an LMTP server.";
             self.report.attention(&self.main.origin("local_recipient_maps"), what, advice);
         } else if has_mailboxes && self.main.text("local_recipient_maps").is_empty() {
             let what = "mail for mydestination that has no alias went to Unix accounts, which are not known";
-            let advice = "It now bounces. If any account receives mail, give it an alias.";
+            let advice = "It now bounces. Give each account that receives mail an alias, and import again with --no-local-mailboxes.";
             self.report.attention(&self.main.origin("local_recipient_maps"), what, advice);
         }
         (self.lists_accounts() || has_mailboxes && lines.len() > 1)

@@ -59,6 +59,15 @@ impl Site<'_> {
         let literals = "Postfix delivers to addresses such as user@[192.0.2.1].";
         self.out.options.push(commented(literals, "allow_domain_literals #true"));
         self.lifetimes();
+        for class in ["bounce", "2bounce", "delay"] {
+            if main.has_word("notify_classes", class) {
+                let what =
+                    format!("notify_classes: the postmaster gets no notices of the class {class}");
+                let advice =
+                    "Use `ppswctl log` or an alert instead. Remove the class, and import again.";
+                self.report.attention(&main.origin("notify_classes"), &what, advice);
+            }
+        }
     }
 
     /// Returns `myorigin`, which on Debian may name a file that contains it.

@@ -8,9 +8,8 @@ use super::{
 };
 use crate::read::table::{self, Syntax};
 
-/// The choices of Postfix for mail to a host that does not exist, or that is the server itself.
-/// It asks the DNS only when it delivers.
-const NEXT_HOP_OPTIONS: &str = r#"verify-targets=#false host-find-failed="fail" self="fail""#;
+/// Postfix asks the DNS only when it delivers, and bounces mail to a host that does not exist.
+const NEXT_HOP_OPTIONS: &str = r#"verify-targets=#false host-find-failed="fail""#;
 
 /// An address class, or the addresses of no class.
 #[derive(Clone, Copy)]
@@ -115,7 +114,9 @@ impl Site<'_> {
     pub(super) fn unknown_user(&self, code: &str, table: &str) -> String {
         // The ACL chooses between a permanent and a temporary refusal.
         self.main.number(code);
-        property("message", &format!("5.1.1 User unknown in {table} table"))
+        let shows_table = self.main.yes("show_user_unknown_table_name");
+        let place = if shows_table { format!(" in {table} table") } else { String::new() };
+        property("message", &format!("5.1.1 User unknown{place}"))
     }
 
     /// Refuses the recipients of a class that its tables lack. Like Postfix, it lets the targets of
@@ -190,11 +191,12 @@ impl Site<'_> {
                     property("lookup", &search(order, &tables, key))
                 );
                 let (smtp, options) = (self.plain_smtp(), self.tables_of_next_hops(class));
-                let statement = format!(
-                    "nexthop \"{}_{suffix}\"{conditions}{smtp}{options} \\\n    {NEXT_HOP_OPTIONS}",
-                    class.name
+                self.next_hop_router(
+                    &format!("{}_{suffix}", class.name),
+                    &conditions,
+                    &(smtp + &options),
+                    &cite(main, parameter),
                 );
-                self.router(parameter, &statement);
             }
         }
     }
@@ -223,10 +225,42 @@ impl Site<'_> {
                 comment += &format!(", {}", cite(main, name));
             }
         }
-        let Class { name, conditions, .. } = class;
+        self.next_hop_router(class.name, class.conditions, &options, &comment);
+    }
+
+    /// Adds a `nexthop` router, and one for the mail whose best host is the server itself.
+    fn next_hop_router(&mut self, name: &str, conditions: &str, options: &str, comment: &str) {
+        let best = self.main.text("best_mx_transport");
+        let is_local = best.split(':').next() == Some("local");
+        let local = Some(self.main.text("myhostname"))
+            .filter(|host| is_local && self.is_local_domain(host));
+        let own = property(
+            "self",
+            if local.is_some() {
+                "pass"
+            } else if best.is_empty() {
+                "fail"
+            } else {
+                "defer"
+            },
+        );
         let statement =
-            format!("nexthop \"{name}\"{conditions}{options} \\\n    {NEXT_HOP_OPTIONS}");
-        self.out.routers.push(commented(&comment, &statement));
+            format!("nexthop \"{name}\"{conditions}{options} \\\n    {NEXT_HOP_OPTIONS}{own}");
+        self.out.routers.push(commented(comment, &statement));
+        if let Some(host) = local {
+            let to = property("to", &format!("{{local_part}}@{}", literal(&host)));
+            self.router(
+                "best_mx_transport",
+                &format!("redirect \"{name}_best_mx\"{conditions}{to}"),
+            );
+        } else if !best.is_empty() {
+            let advice = "Its mail waits. Use self=\"pass\" and a further router (docs/reference/routing.md).";
+            self.report.attention(
+                &self.main.origin("best_mx_transport"),
+                "best_mx_transport was not translated",
+                advice,
+            );
+        }
     }
 
     fn tables_of_next_hops(&mut self, class: Class<'_>) -> String {
@@ -236,10 +270,7 @@ impl Site<'_> {
         property("tables", &tables)
             + &property("search", order.unwrap_or_default())
             + &property("sender-transports", &self.sender_transports(class))
-            + &property(
-                "tls-tables",
-                &self.tables_of(self.main, "smtp_tls_policy_maps", Role::TlsPolicy),
-            )
+            + &property("tls-tables", &self.tls_tables())
     }
 
     fn sender_transports(&mut self, class: Class<'_>) -> String {

@@ -8,7 +8,11 @@ use super::{
     site::{Relaying, Site, cite},
 };
 use crate::{
-    read::{cidr, list, master::Service, parameters::Parameters, table::type_and_name},
+    read::{
+        cidr,
+        master::{Service, port_number},
+        parameters::Parameters,
+    },
     report::Origin,
 };
 
@@ -17,6 +21,20 @@ const USUAL_PORTS: [u16; 3] = [25, 587, 465];
 
 /// The relay restrictions that keep a server from being an open relay.
 const RELAY_GUARD: &str = "permit_mynetworks, permit_sasl_authenticated, reject_unauth_destination";
+
+/// The default of `smtpd_relay_restrictions` from Postfix 2.10 to 3.2, at any compatibility level.
+const OLD_RELAY_DEFAULT: &str =
+    "permit_mynetworks, permit_sasl_authenticated, defer_unauth_destination";
+
+/// Postfix accepts no mail unless the relay or the recipient restrictions have one of these.
+const RELAY_CONTROLS: [&str; 6] = [
+    "reject_unauth_destination",
+    "defer_unauth_destination",
+    "reject",
+    "defer",
+    "defer_if_permit",
+    "check_relay_domains",
+];
 
 /// An SMTP server of Postfix.
 struct Server<'a> {
@@ -31,7 +49,7 @@ struct Server<'a> {
 
 impl Server<'_> {
     fn is_submission(&self) -> bool {
-        matches!(self.port, 587 | 465)
+        self.parameters.yes("smtpd_tls_wrappermode") || matches!(self.port, 587 | 465)
     }
 
     fn acl_name(&self) -> String {
@@ -65,6 +83,8 @@ impl<'a> Site<'a> {
     pub(super) fn services(&mut self) {
         let servers = self.servers();
         let translated: Vec<Stages> = servers.iter().map(|server| self.stages(server)).collect();
+        self.filter_local_mail();
+        self.local_milters();
         // Only now is it known whether anything essential is missing.
         if let Relaying::Stopped(example) = &self.corrections.relaying {
             let what = format!("the configuration is an open relay: {example}");
@@ -81,6 +101,7 @@ impl<'a> Site<'a> {
         for (index, (server, stages)) in servers.iter().zip(translated).enumerate() {
             let acl =
                 self.out.define(Kind::Service, &server.acl_name(), "", &stages.block(&blockers));
+            self.filter_router(server.parameters, &acl);
             let selectors =
                 if servers.len() == 1 { String::new() } else { server.selectors(&servers) };
             self.extensions(server.parameters, &selectors, has_logins);
@@ -88,27 +109,8 @@ impl<'a> Site<'a> {
                 self.personality(server, &acl, &selectors, &server.comment);
                 continue;
             }
-            if let Some(hosts) = self.trusted_addresses(server.parameters) {
-                let comment = "Like Postfix, this role forgives the scripts and printers of mynetworks a bare LF.";
-                self.personality(
-                    server,
-                    &acl,
-                    &(property("hosts", &hosts) + r#" role="smarthost""#),
-                    comment,
-                );
-            }
             self.personality(server, &acl, "", &server.comment);
         }
-    }
-
-    /// Returns `mynetworks`, unless it may contain names, by which no personality can be chosen.
-    fn trusted_addresses(&mut self, parameters: Parameters<'_>) -> Option<String> {
-        let (text, origin) = (parameters.text("mynetworks"), parameters.origin("mynetworks"));
-        let items = list::items(&text, &origin, self.directory, self.report);
-        let has_addresses = |item: &list::Item| {
-            cidr::network(&item.text).is_some() || type_and_name(&item.text).0 == "cidr"
-        };
-        items.iter().all(has_addresses).then(|| self.mynetworks(parameters)).flatten()
     }
 
     /// Returns the SMTP servers. The last one is on port 25, and serves all sessions that remain.
@@ -142,14 +144,7 @@ impl<'a> Site<'a> {
                 }
             };
             let (host, port) = service.name.rsplit_once(':').unwrap_or(("", &service.name));
-            let port = match port {
-                _ if parameters.yes("smtpd_tls_wrappermode") => Some(465),
-                "smtp" => Some(25),
-                "submission" => Some(587),
-                "submissions" | "smtps" => Some(465),
-                number => number.parse().ok(),
-            };
-            let Some(port) = port else {
+            let Some(port) = port_number(port) else {
                 let what = format!("the port of the service {} is not known", service.name);
                 self.report.attention(
                     &service.origin,
@@ -159,16 +154,25 @@ impl<'a> Site<'a> {
                 continue;
             };
             if !USUAL_PORTS.contains(&port) {
-                let what =
-                    format!("the service {} applies to listeners on port {port}", service.name);
+                let what = format!(
+                    "the service {} applies to listeners on port {port}{}",
+                    service.name,
+                    if parameters.yes("smtpd_tls_wrappermode") {
+                        " with the service submissions"
+                    } else {
+                        ""
+                    }
+                );
                 self.report.note(
                     &service.origin,
                     &what,
                     "Add such a listener to ppswd.toml if you still need it.",
                 );
             }
-            let address = cidr::network(if host == "localhost" { "127.0.0.1" } else { host })
-                .map(cidr::shown);
+            let address = listening_address(host);
+            if !self.is_distinct(service, host, port) {
+                continue;
+            }
             let place =
                 if self.has_master_cf { service.origin.to_string() } else { "default".to_owned() };
             let comment = format!("The service {} ({place})", service.name);
@@ -192,9 +196,60 @@ impl<'a> Site<'a> {
                 .address
                 .as_ref()
                 .is_some_and(|address| address.starts_with("127.") || address == "::1");
-            (server.port == 25, server.is_submission(), server.address.is_none(), !is_loopback)
+            (
+                server.port == 25,
+                USUAL_PORTS.contains(&server.port),
+                server.address.is_none(),
+                !is_loopback,
+            )
         });
         servers
+    }
+
+    /// Whether a service needs a personality of its own. Reports one whose sessions cannot be told from
+    /// those of an earlier one, because only the machine of Postfix knows the address of a name.
+    fn is_distinct(&self, service: &Service, host: &str, port: u16) -> bool {
+        let is_rival = |other: &&Service| {
+            let (other_host, other_port) = other.name.rsplit_once(':').unwrap_or(("", &other.name));
+            other.kind == "inet"
+                && port_number(other_port) == Some(port)
+                && listening_address(other_host) == listening_address(host)
+        };
+        let first = self.services.iter().find(is_rival);
+        let Some(first) = first.filter(|first| first.name != service.name) else { return true };
+        let settings = |of: &Service| -> Vec<_> {
+            let all = of.overrides.0.iter().filter(|(name, _)| *name != "syslog_name");
+            all.map(|(name, setting)| (name.clone(), setting.value.clone())).collect()
+        };
+        if first.program != service.program || settings(first) != settings(service) {
+            let what = format!(
+                "the services {} and {} differ, but their addresses are not known",
+                first.name, service.name
+            );
+            self.report.blocker(
+                &service.origin,
+                &what,
+                "Write the IP addresses that the nodes will have for them, and import again.",
+            );
+        }
+        service.overrides.0.values().for_each(|setting| setting.read.set(true));
+        false
+    }
+
+    /// Returns a list of restrictions. A configuration without any relay control can only be that of an
+    /// older Postfix, so it gets the default of those versions.
+    fn restriction_list(&self, parameters: Parameters<'_>, name: &str) -> String {
+        let text = parameters.text(name);
+        if name != "smtpd_relay_restrictions" || parameters.is_set(name) || !text.is_empty() {
+            return text;
+        }
+        let recipient = "smtpd_recipient_restrictions";
+        let mut lists = self.main.words("smtpd_restriction_classes");
+        lists.retain(|class| parameters.has_word(recipient, class));
+        lists.push(recipient.to_owned());
+        let controls =
+            |list: &String| RELAY_CONTROLS.iter().any(|word| parameters.has_word(list, word));
+        if lists.iter().any(controls) { text } else { OLD_RELAY_DEFAULT.to_owned() }
     }
 
     fn personality(&mut self, server: &Server<'_>, acl: &str, selectors: &str, comment: &str) {
@@ -204,8 +259,10 @@ impl<'a> Site<'a> {
             options += &property("size-limit", &size_limit(parameters));
         }
         options += r#" qualify="senders recipients""#;
+        let reinjection = self.reinjection_settings(server.port);
+        options += &reinjection;
         let role = if server.is_submission() { "submission" } else { "mx" };
-        if !["mx", "submit"].contains(&acl) && !selectors.contains(" role=") {
+        if reinjection.is_empty() && !["mx", "submit"].contains(&acl) {
             options += &property("role", role);
         }
         let statement = format!("personality {}{selectors}{options}", quoted(acl));
@@ -216,6 +273,7 @@ impl<'a> Site<'a> {
     fn stages(&mut self, server: &Server<'a>) -> Stages {
         let parameters = server.parameters;
         let mut stages = Stages::default();
+        self.review_versions(parameters, "smtpd");
         self.session_rules(parameters, &mut stages);
         let call = |acl: String| format!("require acl=\"{acl}\"");
         if let Some(acl) = server.postscreen.and_then(|postscreen| self.postscreen(postscreen)) {
@@ -250,7 +308,7 @@ impl<'a> Site<'a> {
                 step,
                 implied,
             };
-            let rules = self.rules(&parameters.text(&name), context);
+            let rules = self.rules(&self.restriction_list(parameters, &name), context);
             if let Some(acl) =
                 self.closed_acl(&format!("{subject}_restrictions"), &cite(parameters, &name), rules)
             {
@@ -277,6 +335,9 @@ impl<'a> Site<'a> {
             );
             format!("{pending}\n{}", call(self.listed_recipient()))
         } else {
+            // The service may also empty these, to the same effect.
+            parameters.text("local_recipient_maps");
+            parameters.text("relay_recipient_maps");
             comment(
                 "smtpd_reject_unlisted_recipient is off, so mail for unknown users bounces later.",
             )
@@ -318,4 +379,14 @@ impl<'a> Site<'a> {
             rules,
         )
     }
+}
+
+/// Returns the address of a service, unless it listens on all or on that of an unknown name.
+fn listening_address(host: &str) -> Option<String> {
+    let host = match host {
+        "localhost" => "127.0.0.1",
+        "ip6-localhost" | "ipv6-localhost" => "[::1]",
+        other => other,
+    };
+    cidr::network(host).filter(|net| !net.addr().is_unspecified()).map(cidr::shown)
 }

@@ -33,6 +33,9 @@ impl Site<'_> {
         let origin = parameters.origin(name);
         let mut names = Vec::new();
         for spec in parameters.words(name) {
+            if self.is_srs_table(name, &spec) {
+                continue;
+            }
             match self.table(&spec, role, name, &origin) {
                 Ok(table) => names.push(table),
                 Err(error) => {

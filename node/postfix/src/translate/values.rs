@@ -2,12 +2,15 @@
 
 use ppsw_mail::AddrSpec;
 
-use super::site::{Role, Site, UNFINISHED};
+use super::{
+    site::{Role, Site, UNFINISHED},
+    tls::NO_NAME,
+};
 use crate::{
     read::{
         source,
         table::{Entry, Key},
-        text::{first_word, words},
+        text::first_word,
     },
     report::Origin,
 };
@@ -67,7 +70,7 @@ impl Site<'_> {
             Role::HeaderChecks => Some("HOLD The action of this check was not imported".to_owned()),
             Role::VirtualAliases | Role::LocalAliases => Some(self.reserved(WAITING)),
             Role::Transports => Some(format!("retry:{UNFINISHED}")),
-            Role::TlsPolicy => Some("verify".to_owned()),
+            Role::TlsPolicy => Some(format!("verify match={NO_NAME}")),
             Role::Members | Role::Hosts | Role::Plain | Role::Overrides => None,
         }
     }
@@ -180,27 +183,6 @@ impl Site<'_> {
             return format!("{address}.{}", self.main.text("mydomain"));
         }
         address.to_owned()
-    }
-
-    fn tls_policy(&self, entry: &Entry) -> String {
-        let found = words(&entry.value);
-        let level = found.first().map(|level| level.to_ascii_lowercase()).unwrap_or_default();
-        let is_match = |word: &&str| word.starts_with("match=") || word.starts_with("tafile=");
-        if matches!(level.as_str(), "dane-only" | "fingerprint") || found.iter().any(is_match) {
-            let what = format!("the TLS policy {:?} has no equivalent", entry.value);
-            let advice = "The certificate must now be valid for the name of the host. Check that it is, or use `tls-ca-file`.";
-            self.report.attention(&entry.origin, &what, advice);
-            return "verify".to_owned();
-        }
-        if found.len() > 1 {
-            let what = format!("the attributes of the TLS policy {level} were left out");
-            self.report.note(
-                &entry.origin,
-                &what,
-                "Versions and ciphers are fixed (docs/security.md).",
-            );
-        }
-        level
     }
 }
 

@@ -14,7 +14,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use ppsw_tests::client::Client;
+use ppsw_tests::{client::Client, postfix};
 
 use self::{
     envelopes::Envelope,
@@ -56,6 +56,21 @@ fn imported_policies_decide_as_postfix_does() {
         differences += compare(&folder, &envelopes, &node, &world);
     }
     assert_eq!(differences, 0, "envelopes end differently");
+}
+
+/// A unit test of the importer ensures that each parameter in its list of defaults has a review.
+#[test]
+#[ignore = "needs Postfix"]
+fn importer_knows_every_parameter_of_postfix() {
+    let defaults = include_str!("../../../../node/postfix/src/read/defaults.txt");
+    let names = |text: &str| -> BTreeSet<String> {
+        text.lines().map(|line| line.split_once('=').unwrap().0.trim().to_owned()).collect()
+    };
+    // The other classes depend on the master.cf of this machine.
+    let output = postfix::command("postconf").args(["-d", "-C", "builtin"]).output().unwrap();
+    let all = names(&String::from_utf8_lossy(&output.stdout));
+    assert!(all.contains("relayhost"), "{output:?}");
+    assert_eq!(&all - &names(defaults), BTreeSet::new());
 }
 
 /// Prints the envelopes that end differently with a configuration, and returns their number.
@@ -144,11 +159,32 @@ fn session(server: SocketAddr, envelope: &Envelope, id: &str) -> Vec<(u16, Strin
     if replies.iter().any(|reply| reply.0 == 250) {
         let mut last = say("DATA");
         if last.0 == 354 {
-            last =
-                say(&format!("{}: {id}\r\n{}\r\n\r\nHello\r\n.", world::ID_FIELD, envelope.field));
+            last = say(&content(envelope, id));
         }
         replies.iter_mut().filter(|reply| reply.0 == 250).for_each(|reply| reply.clone_from(&last));
     }
     client.quit();
     replies
+}
+
+/// Returns a message with addresses to rewrite, fields to drop, dots, 8-bit text and a long line.
+fn content(envelope: &Envelope, id: &str) -> String {
+    let author = if envelope.sender.is_empty() { "daemon@home.example" } else { &envelope.sender };
+    let lines: [&str; 14] = [
+        &format!("{}: {id}", world::ID_FIELD),
+        "Return-Path: <earlier@home.example>",
+        &format!("From: Author <{author}>"),
+        &format!("To: {}", envelope.recipients[0]),
+        "Bcc: hidden@home.example",
+        "Date: Tue, 6 Jan 2026 09:00:00 +0000",
+        &format!("Message-ID: <{id}@home.example>"),
+        "Comments: one field\r\n\tin two lines",
+        &envelope.field,
+        "",
+        "Grüße ",
+        "..",
+        &"0123456789".repeat(210),
+        ".",
+    ];
+    lines.join("\r\n")
 }

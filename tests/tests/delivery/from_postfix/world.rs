@@ -16,6 +16,8 @@ pub(super) const RESOLVER: &str = "127.20.0.53:53";
 pub(super) const POSTFIX: Ipv4Addr = Ipv4Addr::new(127, 20, 0, 1);
 pub(super) const ID_FIELD: &str = "X-Test-Id";
 
+const TRACE_FIELDS: [&str; 3] = ["Received:", "Delivered-To:", "Ppswitch-Passed:"];
+
 /// The ports of each next hop.
 const PORTS: [u16; 4] = [24, 25, 587, 2525];
 
@@ -105,10 +107,10 @@ fn receive(stream: &TcpStream, deliveries: &Deliveries) -> io::Result<()> {
                     lines.by_ref().map_while(Result::ok).take_while(|line| line != ".").collect();
                 let hop =
                     format!("{} {}", if is_lmtp { "LMTP" } else { "SMTP" }, stream.local_addr()?);
-                let (id, fields) =
-                    (id_in(&content.join("\n")).unwrap_or_default(), fields(&content));
+                let id = id_in(&content.join("\n")).unwrap_or_default();
+                let content = comparable(&content).replace(&id, "ID");
                 let each =
-                    recipients.iter().map(|to| format!("{hop} <{sender}> to <{to}> {fields}"));
+                    recipients.iter().map(|to| format!("{hop} <{sender}> to <{to}> {content}"));
                 deliveries.lock().unwrap().entry(id).or_default().extend(each);
                 let replies = if is_lmtp { recipients.len() } else { 1 };
                 say(&vec!["250 2.0.0 OK"; replies].join("\r\n"))?;
@@ -127,16 +129,22 @@ fn mailbox(argument: &str, keyword: &str) -> String {
     address.rsplit_once('@').map_or_else(|| address.to_owned(), lowered)
 }
 
-/// Returns the header fields that access tables and header checks may have changed.
-fn fields(content: &[String]) -> String {
-    let header = || content.iter().take_while(|line| !line.is_empty());
-    if !header().any(|line| line.starts_with(ID_FIELD)) {
+/// Returns the header and the body, without what the guide lists as known differences: the text of a
+/// bounce, trace fields, the order of the fields, and the way in which a long line is folded.
+fn comparable(content: &[String]) -> String {
+    let end = content.iter().position(String::is_empty).unwrap_or(content.len());
+    let (header, body) = content.split_at(end);
+    if !header.iter().any(|line| line.starts_with(ID_FIELD)) {
         return "bounce".to_owned();
     }
-    let counts = |line: &&String| {
-        (line.starts_with("X-") || line.starts_with("Subject:")) && !line.starts_with(ID_FIELD)
-    };
-    format!("{:?}", header().filter(counts).collect::<BTreeSet<_>>())
+    let fields = header.chunk_by(|_, next| next.starts_with([' ', '\t']));
+    let mut fields: Vec<_> = fields.map(|lines| lines.join("\n")).collect();
+    fields.retain(|field| !TRACE_FIELDS.iter().any(|name| field.starts_with(name)));
+    fields.sort();
+    let (long, short): (Vec<_>, Vec<_>) = body.iter().partition(|line| line.contains("0123456789"));
+    let is_folded = long.iter().all(|line| line.len() <= 998);
+    let digits: usize = long.iter().map(|line| line.trim().len()).sum();
+    format!("{fields:?} {short:?}, {digits} digits, folded: {is_folded}")
 }
 
 /// Answers a question (RFC 1035 §4). Names that the zone lacks do not exist.

@@ -1,7 +1,9 @@
 //! The cases of all verbs, in the order in which they run. Later cases may need the results of
 //! earlier ones.
 
-use super::{certificates, credentials, nodes, queue, rehearsal, stage::Stage, tables, watching};
+use super::{
+    certificates, credentials, nodes, people, queue, rehearsal, stage::Stage, tables, watching,
+};
 
 /// Name of a verb, such as `queue-hold`, and a function that calls it at least once with output for
 /// people and once with `--json`.
@@ -69,6 +71,10 @@ pub(crate) const CASES: &[Case] = &[
     ("user-lock", queue::user_lock),
     ("user-list", queue::user_list),
     ("user-unlock", queue::user_unlock),
+    ("user-show", people::show),
+    ("user-rename", people::rename),
+    ("user-remove", people::remove),
+    ("user-restore", people::restore),
     ("dkim-add", credentials::dkim_add),
     ("certificates-set", certificates::set),
     ("certificates-order", certificates::order),
@@ -122,6 +128,26 @@ fn import_postfix(stage: &mut Stage) {
     let fields = ["complete", "files", "findings"];
     let result = stage.json(1, &["import", "postfix", &dir, "--out", &other], &fields);
     assert_eq!(result["findings"][0]["line"], 4, "{result}");
+
+    let login = "relayhost = [out.example]\nsmtp_sasl_auth_enable = yes\nsmtp_sasl_password_maps = static:a:b\n";
+    stage.file("main.cf", &format!("{main_cf}{login}"));
+    let out = stage.path("with-login").display().to_string();
+    stage.human(
+        0,
+        &[
+            "import",
+            "postfix",
+            &dir,
+            "--out",
+            &out,
+            "--no-local-mailboxes",
+            "--node-files",
+            "/etc/ppswd",
+        ],
+        &["/etc/ppswd/sasl_passwd"],
+    );
+    let written = stage.path("with-login.node-files/sasl_passwd").metadata().unwrap();
+    assert_eq!(std::os::unix::fs::MetadataExt::mode(&written) & 0o777, 0o600);
 }
 
 fn policy_check(stage: &mut Stage) {

@@ -1,0 +1,146 @@
+//! Translates the logins at next hops. No finding and no file of the policy contains a password.
+
+use super::{output::property, site::Site};
+use crate::{
+    read::{
+        parameters::Parameters,
+        source,
+        table::{INDEXED, type_and_name},
+        text::{assignment, first_word, logical_lines, unbraced, words},
+    },
+    report::Origin,
+};
+
+/// The file that the postmaster must write if the passwords cannot be imported.
+const MISSING_FILE: &str = "/etc/ppswd/sasl_passwd";
+
+impl Site<'_> {
+    /// Returns the options of a transport for its logins.
+    pub(super) fn login(&mut self, parameters: Parameters<'_>, protocol: &str) -> Option<String> {
+        let name = |suffix: &str| format!("{protocol}_{suffix}");
+        if !parameters.yes(&name("sasl_auth_enable")) {
+            return None;
+        }
+        let mechanism = self.mechanism(parameters, protocol);
+        let maps = name("sasl_password_maps");
+        let path = mechanism.and_then(|_| self.password_file(parameters, &maps));
+        let options = property("auth", mechanism.unwrap_or("plain"))
+            + &property("auth-credentials-file", path.as_deref().unwrap_or(MISSING_FILE));
+        let by_sender = parameters.yes(&name("sender_dependent_authentication"));
+        Some(options + if by_sender { " auth-by-sender=#true" } else { "" })
+    }
+
+    /// Returns the value of `auth`, unless Postfix would not send the password itself.
+    fn mechanism(&self, parameters: Parameters<'_>, protocol: &str) -> Option<&'static str> {
+        let security = format!("{protocol}_sasl_tls_security_options");
+        let is_chosen = parameters.is_set(&security)
+            || parameters.is_set(&format!("{protocol}_sasl_security_options"));
+        let forbids = |option: &String| !option.eq_ignore_ascii_case("noanonymous");
+        if parameters.words(&security).iter().any(forbids) && is_chosen {
+            let what =
+                format!("{security} excludes PLAIN and LOGIN, which ppswitch uses within TLS");
+            let advice = "Mail waits. If they will do, set it to noanonymous, and import again.";
+            self.report.attention(&parameters.origin(&security), &what, advice);
+            return None;
+        }
+        let name = format!("{protocol}_sasl_mechanism_filter");
+        let text = parameters.text(&name).to_ascii_lowercase();
+        let filter = words(&text);
+        let allows = |mechanism: &&str| {
+            let first = filter.iter().find(|word| {
+                word.trim_start_matches('!') == *mechanism || word.contains("static:")
+            });
+            first.map_or(filter.is_empty(), |word| !word.starts_with('!'))
+        };
+        let has_tokens = filter.iter().any(|word| matches!(*word, "xoauth2" | "oauthbearer"));
+        let found = ["plain", "login"].into_iter().find(allows).filter(|_| !has_tokens);
+        if found.is_none() {
+            let advice = if has_tokens {
+                "Mail waits. Give the transport auth=\"xoauth2\" and a grant (docs/guides/microsoft-365-and-google-workspace.md)."
+            } else {
+                "Mail waits. Allow plain or login, and import again."
+            };
+            self.report.attention(
+                &parameters.origin(&name),
+                &format!("{name} = {text} was not translated"),
+                advice,
+            );
+        }
+        found
+    }
+
+    /// Joins the tables of passwords, and returns the path of the result on the nodes.
+    fn password_file(&mut self, parameters: Parameters<'_>, maps: &str) -> Option<String> {
+        let origin = parameters.origin(maps);
+        let specs = parameters.words(maps);
+        let mut text = String::new();
+        for spec in &specs {
+            match self.passwords(spec, &origin) {
+                Ok(lines) => text.extend([lines.trim_end(), "\n"]),
+                Err(why) => {
+                    let advice = format!(
+                        "Mail waits until each node has {MISSING_FILE} with lines of the form `HOST USER:PASSWORD`."
+                    );
+                    self.report.attention(&origin, &format!("{maps}: {why}"), &advice);
+                    return None;
+                }
+            }
+        }
+        if let [spec] = &specs[..]
+            && let (kind, path) = type_and_name(spec)
+            && INDEXED.contains(&kind)
+        {
+            return Some(self.node_file(maps, &origin, path));
+        }
+        Some(self.new_node_file(maps, &origin, "sasl_passwd", text.into_bytes()))
+    }
+
+    /// Returns a table in the format of `auth-credentials-file`.
+    fn passwords(&self, spec: &str, origin: &Origin) -> Result<String, String> {
+        let mut file_name = None;
+        let text = match type_and_name(spec) {
+            // Without a type, the word may be the rest of a password that contains a comma.
+            _ if !spec.contains(':') => return Err("a table has no type".to_owned()),
+            ("static", pair) => {
+                if self.main.text("relayhost").is_empty()
+                    || !self.main.text("transport_maps").is_empty()
+                {
+                    let what = "a static: password goes to every next hop, and mail waits for those without TLS and AUTH";
+                    let advice =
+                        "Name its host, as in inline:{ [HOST]=USER:PASSWORD }, and import again.";
+                    self.report.attention(origin, what, advice);
+                }
+                format!("* {}", unbraced(pair))
+            }
+            ("inline", entries) => {
+                let line = |entry| {
+                    assignment(unbraced(entry)).map(|(key, pair)| format!("{key} {pair}\n"))
+                };
+                let lines: Option<String> =
+                    words(unbraced(entries)).into_iter().map(line).collect();
+                lines.ok_or("expected entries of the form KEY=USER:PASSWORD")?
+            }
+            (kind, path) if INDEXED.contains(&kind) => {
+                let file = source::open(self.directory, path).map_err(|error| error.to_string())?;
+                file_name = Some(file.name);
+                file.text
+            }
+            _ => return Err("only text files, inline: and static: can be imported".to_owned()),
+        };
+        for line in logical_lines(&text).iter().filter(|line| !line.is_comment()) {
+            if first_word(&line.text).1.split_once(':').is_none_or(|(user, _)| user.is_empty()) {
+                let place = file_name
+                    .as_ref()
+                    .map_or_else(|| origin.clone(), |name| Origin::new(name, line.number));
+                let advice =
+                    "Mail that needs this entry waits. Correct or remove it, and import again.";
+                self.report.attention(
+                    &place,
+                    "expected KEY USER:PASSWORD among the passwords",
+                    advice,
+                );
+            }
+        }
+        Ok(text)
+    }
+}

@@ -1,0 +1,103 @@
+//! Replaces postsrsd, which Postfix asks through canonical maps, by the built-in SRS.
+
+use super::{output::quoted, site::Site};
+use crate::read::{source, table::type_and_name, text::assignment};
+
+const FORWARD: &str = "sender_canonical_maps";
+const REVERSE: &str = "recipient_canonical_maps";
+
+/// The files of versions 2 and 1, with their settings for the SRS domain and the exempt domains.
+const FILES: [(&str, &str, &str); 2] = [
+    ("/etc/postsrsd.conf", "srs-domain", "domains"),
+    ("/etc/default/postsrsd", "SRS_DOMAIN", "SRS_EXCLUDE_DOMAINS"),
+];
+
+/// Whether a table of a parameter has the port or the name that the manual of postsrsd gives it.
+fn is_postsrsd(parameter: &str, spec: &str) -> bool {
+    let (kind, name) = type_and_name(spec);
+    matches!(
+        (parameter, kind, name.rsplit(':').next().unwrap_or_default()),
+        (FORWARD, "tcp", "10001")
+            | (FORWARD, "socketmap", "forward")
+            | (REVERSE, "tcp", "10002")
+            | (REVERSE, "socketmap", "reverse")
+    )
+}
+
+/// Returns the words of a setting. A list in braces may have several lines.
+fn setting(text: &str, name: &str) -> Vec<String> {
+    let mut lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
+    let found = lines.by_ref().filter_map(assignment).find(|(key, _)| *key == name);
+    let mut value = found.map(|(_, value)| value.to_owned()).unwrap_or_default();
+    if value.starts_with('{') {
+        value.extend(lines.flat_map(|line| [" ", line]));
+    }
+    let list = value.split('}').next().unwrap_or_default();
+    list.split(['{', '"', '\'', ',', ' ', '\t'])
+        .filter(|word| !word.is_empty())
+        .map(str::to_owned)
+        .collect()
+}
+
+impl Site<'_> {
+    /// Whether the built-in SRS takes the place of a table.
+    pub(super) fn is_srs_table(&self, parameter: &str, spec: &str) -> bool {
+        is_postsrsd(parameter, spec) && self.srs_parameter().is_some()
+    }
+
+    fn srs_parameter(&self) -> Option<&'static str> {
+        [FORWARD, REVERSE]
+            .into_iter()
+            .find(|name| self.main.words(name).iter().any(|spec| is_postsrsd(name, spec)))
+    }
+
+    pub(super) fn srs(&mut self) {
+        let Some(parameter) = self.srs_parameter() else { return };
+        let origin = self.main.origin(parameter);
+        let what = "postsrsd is replaced by the built-in SRS";
+        let domains = self.srs_domains().unwrap_or_else(|| {
+let advice = "Its domains are not known, so mydomain is used. Copy /etc/default/postsrsd or /etc/postsrsd.conf, and import again.";
+self.report.attention(&origin, what, advice);
+vec![self.main.text("mydomain")]
+});
+        if self.main.words(FORWARD).first().is_none_or(|spec| !is_postsrsd(FORWARD, spec)) {
+            let advice = "Postfix asked it only for some senders. Add the domains of the others to `own_domains`.";
+            self.report.attention(&origin, what, advice);
+        }
+        self.report.note(
+            &origin,
+            what,
+            "Its secret is new, so bounces of mail that Postfix has forwarded are refused.",
+        );
+        let pattern = |domain: &String| {
+            if domain.starts_with('.') { format!("*{domain}") } else { domain.clone() }
+        };
+        let own: Vec<_> = domains.iter().map(pattern).collect();
+        self.option(
+            parameter,
+            &format!("srs_domain {}\nown_domains {}", quoted(&domains[0]), quoted(&own.join(" "))),
+        );
+    }
+
+    /// Returns the SRS domain, followed by the other domains whose senders are not rewritten.
+    fn srs_domains(&self) -> Option<Vec<String>> {
+        let (file, own, exempt) = FILES.into_iter().find_map(|(path, own, exempt)| {
+            Some((source::open(self.directory, path).ok()?, own, exempt))
+        })?;
+        let mut domains = setting(&file.text, own);
+        if domains.is_empty() && own == "SRS_DOMAIN" {
+            domains.push(self.main.text("mydomain"));
+        }
+        domains.extend(setting(&file.text, exempt));
+        for path in setting(&file.text, "domains-file") {
+            let text = source::open(self.directory, &path).ok()?.text;
+            let lines =
+                text.lines().filter_map(|line| line.split('#').next()?.split_whitespace().next());
+            domains.extend(lines.map(str::to_owned));
+        }
+        domains.dedup();
+        // The older file is a shell script, which may compute its values.
+        let is_literal = domains.iter().all(|domain| !domain.contains(['$', '`']));
+        (is_literal && !domains.is_empty()).then_some(domains)
+    }
+}

@@ -1,0 +1,332 @@
+//! Translates the demands on TLS. Where one has no equivalent, its mail waits.
+
+use super::{
+    output::property,
+    site::{Role, Site},
+    tables::missing,
+};
+use crate::{
+    read::{
+        parameters::Parameters,
+        table::{self, Entry, Key, Syntax},
+        text::{assignment, unbraced, words},
+    },
+    report::Origin,
+};
+
+/// A name for which no CA issues certificates.
+pub(super) const NO_NAME: &str = "unfinished.invalid";
+
+const NO_NAME_ADVICE: &str = "Its mail waits until you replace unfinished.invalid by a name in the certificate (`tls-match` in docs/reference/routing.md).";
+
+/// The files and directories in which systems keep the public CAs.
+const PUBLIC_CAS: [&str; 14] = [
+    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
+    "/etc/pki/tls/cert.pem",
+    "/etc/pki/tls/certs",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/pki/tls/certs/ca-bundle.trust.crt",
+    "/etc/ssl/ca-bundle.pem",
+    "/etc/ssl/cert.pem",
+    "/etc/ssl/certs",
+    "/etc/ssl/certs/ca-bundle.crt",
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/usr/local/etc/ssl/cert.pem",
+    "/usr/local/share/certs/ca-root-nss.crt",
+    "/var/lib/ca-certificates/ca-bundle.pem",
+    "/var/lib/ca-certificates/pem",
+];
+
+/// The demands on a certificate.
+struct Verification {
+    names: Vec<String>,
+    /// Empty for the public CAs.
+    ca_file: String,
+}
+
+impl Verification {
+    fn impossible() -> Self {
+        Self { names: vec![NO_NAME.to_owned()], ca_file: String::new() }
+    }
+}
+
+impl Site<'_> {
+    /// Returns the options of a transport for TLS.
+    pub(super) fn tls(&mut self, parameters: Parameters<'_>, protocol: &str) -> Vec<String> {
+        let name = |suffix: &str| format!("{protocol}_{suffix}");
+        let origin = parameters.origin(&name("tls_security_level"));
+        let written = security_level(parameters, protocol);
+        let is_implicit = parameters.yes(&name("tls_wrappermode"));
+        let level = match written.as_str() {
+            "none" | "may" | "dane" if is_implicit => "must",
+            "none" if !parameters.yes(&name("sasl_auth_enable")) => "never",
+            "none" | "may" | "dane" => "may",
+            "encrypt" => "must",
+            _ => "verify",
+        };
+        let mut options = vec![property("tls", level)];
+        if level == "verify" {
+            let Verification { names, ca_file } =
+                self.verification(parameters, protocol, &written, &[], &origin);
+            if names != ["hostname"] {
+                options.push(property("tls-match", &names.join(" ")));
+            }
+            options.push(property("tls-ca-file", &ca_file));
+        }
+        if written == "dane" {
+            self.review_dane(&self.main.text("relayhost"), &origin);
+        }
+        self.review_versions(parameters, protocol);
+        self.review_tls_tables(parameters, protocol);
+        if level != "never" {
+            options.push(self.client_certificate(parameters, protocol));
+        }
+        options
+    }
+
+    /// Translates a level that verifies certificates. `attributes` are those of a policy table.
+    fn verification(
+        &mut self,
+        parameters: Parameters<'_>,
+        protocol: &str,
+        level: &str,
+        attributes: &[(&str, &str)],
+        origin: &Origin,
+    ) -> Verification {
+        if !matches!(level, "verify" | "secure") {
+            self.report.attention(
+                origin,
+                &format!("the TLS level {level} has no equivalent"),
+                NO_NAME_ADVICE,
+            );
+            return Verification::impossible();
+        }
+        let setting = |attribute: &str, parameter: &str| -> Vec<String> {
+            let general = parameters.words(&format!("{protocol}_tls_{parameter}"));
+            let own = attributes.iter().filter(|(name, _)| name.eq_ignore_ascii_case(attribute));
+            let own: Vec<_> = own.map(|(_, value)| (*value).to_owned()).collect();
+            if own.is_empty() { general } else { own }
+        };
+        let names = setting("match", &format!("{level}_cert_match"));
+        let mut sources = setting("tafile", "trust_anchor_file");
+        let parameter = format!("{protocol}_tls_CAfile");
+        let folder = parameters.text(&format!("{protocol}_tls_CApath"));
+        let mut has_public = false;
+        if sources.is_empty() {
+            sources.extend([parameters.text(&parameter), folder.clone()]);
+            has_public = parameters.yes("tls_append_default_CA");
+        }
+        let is_public = |path: &String| PUBLIC_CAS.contains(&path.trim_end_matches('/'));
+        has_public |= sources.iter().any(is_public);
+        sources.retain(|path| !path.is_empty() && !is_public(path));
+        let ca_file = match &sources[..] {
+            [] => String::new(),
+            [path] if *path != folder => self.node_file(&parameter, origin, path),
+            _ => {
+                let what = format!("the CAs of {} are not in a single file", sources.join(" and "));
+                let advice = format!("Its mail waits. Join them in {parameter}, and import again.");
+                self.report.attention(origin, &what, &advice);
+                return Verification::impossible();
+            }
+        };
+        if has_public && !ca_file.is_empty() {
+            let what =
+                format!("only the CAs of {parameter} are trusted now, and not the public ones too");
+            self.report.attention(
+                origin,
+                &what,
+                "Append those to the file if a next hop needs them.",
+            );
+        } else if !has_public && ca_file.is_empty() {
+            let what = format!("{parameter} is not set, so Postfix cannot verify any certificate");
+            self.report.attention(origin, &what, "Its mail waits. Name the CAs, and import again.");
+            return Verification::impossible();
+        }
+        Verification { names, ca_file }
+    }
+
+    fn client_certificate(&mut self, parameters: Parameters<'_>, protocol: &str) -> String {
+        let name = |suffix: &str| format!("{protocol}_tls_{suffix}");
+        let pair = |of_key: &str, of_certificate: &'static str| {
+            (of_certificate, parameters.text(&name(of_key)), parameters.text(&name(of_certificate)))
+        };
+        // Each key comes before its certificates.
+        let chain = match &parameters.words(&name("chain_files"))[..] {
+            [key, certificate] => Some(("chain_files", key.clone(), certificate.clone())),
+            [both, ..] => Some(("chain_files", both.clone(), both.clone())),
+            [] => None,
+        };
+        let mut all = chain
+            .into_iter()
+            .chain([pair("key_file", "cert_file"), pair("eckey_file", "eccert_file")]);
+        let Some((suffix, key, certificate)) = all.find(|(.., path)| !path.is_empty()) else {
+            return String::new();
+        };
+        let parameter = name(suffix);
+        let origin = parameters.origin(&parameter);
+        let mut options =
+            property("tls-certificate-file", &self.node_file(&parameter, &origin, &certificate));
+        if !key.is_empty() && key != certificate {
+            options += &property(
+                "tls-key-file",
+                &self.node_file(&format!("the key of {parameter}"), &origin, &key),
+            );
+        }
+        options
+    }
+
+    /// Reports a client or a server that demands more than TLS 1.2.
+    pub(super) fn review_versions(&self, parameters: Parameters<'_>, program: &str) {
+        for name in ["protocols", "mandatory_protocols"].map(|end| format!("{program}_tls_{end}")) {
+            self.review_version_list(&name, &parameters.text(&name), &parameters.origin(&name));
+        }
+    }
+
+    fn review_version_list(&self, name: &str, list: &str, origin: &Origin) {
+        let list = list.to_ascii_lowercase().replace(':', " ");
+        let items = words(&list);
+        let mut named = items.iter().filter(|item| !item.starts_with(['!', '<', '>']));
+        let excludes = |item: &&str| {
+            matches!(*item, "!tlsv1.2" | ">=tlsv1.3" | ">=0304" | ">=0x0304" | ">=304")
+        };
+        if items.iter().any(excludes)
+            || items.contains(&"tlsv1.3") && named.all(|item| *item == "tlsv1.3")
+        {
+            let what = format!("{name} excludes TLS 1.2, which ppswitch always allows");
+            self.report.blocker(
+                origin,
+                &what,
+                "Allow that version if it will do, and import again.",
+            );
+        }
+    }
+
+    fn review_dane(&self, next_hop: &str, origin: &Origin) {
+        if next_hop.starts_with('[') {
+            let what = format!("DANE applies only to hosts from MX records, and not to {next_hop}");
+            self.report.blocker(
+                origin,
+                &what,
+                "Choose the level secure, encrypt or may for it, and import again.",
+            );
+        }
+    }
+
+    /// Reports a transport that differs from `main.cf` in what the routers decide for all of them.
+    fn review_tls_tables(&self, parameters: Parameters<'_>, protocol: &str) {
+        let has_tables = !parameters.text(&format!("{protocol}_tls_policy_maps")).is_empty();
+        let is_mandatory = !matches!(&*security_level(parameters, protocol), "none" | "may");
+        for suffix in ["policy_maps", "CAfile"] {
+            let name = format!("{protocol}_tls_{suffix}");
+            let matters = has_tables || is_mandatory && suffix == "policy_maps";
+            if matters && parameters.text(&name) != self.main.text(&format!("smtp_tls_{suffix}")) {
+                let what = format!(
+                    "a transport has its own {name}, but the TLS policies of main.cf apply to all"
+                );
+                self.report.blocker(
+                    &parameters.origin(&name),
+                    &what,
+                    "Give it a router with its own `tls-tables`.",
+                );
+            }
+        }
+    }
+
+    /// Translates a value of `smtp_tls_policy_maps`.
+    pub(super) fn tls_policy(&mut self, entry: &Entry) -> String {
+        let found = words(&entry.value);
+        let level = found.first().map(|level| level.to_ascii_lowercase()).unwrap_or_default();
+        let attributes: Vec<_> = found
+            .iter()
+            .skip(1)
+            .map(|word| assignment(unbraced(word)).unwrap_or((word, "")))
+            .collect();
+        for (name, value) in &attributes {
+            let what = format!("the attribute {name} of a TLS policy was left out");
+            match name.to_ascii_lowercase().as_str() {
+                "match" | "tafile" | "connection_reuse" => {}
+                "protocols" => self.review_version_list(name, value, &entry.origin),
+                "servername" if *value == "hostname" => {}
+                "ciphers" | "exclude" => self.report.note(
+                    &entry.origin,
+                    &what,
+                    "Only strong ciphers are used (docs/security.md).",
+                ),
+                _ => self.report.attention(
+                    &entry.origin,
+                    &what,
+                    "Check whether the next hop needs it.",
+                ),
+            }
+        }
+        if let ("dane", Key::Text(next_hop)) = (level.as_str(), &entry.key) {
+            self.review_dane(next_hop, &entry.origin);
+        }
+        if matches!(level.as_str(), "none" | "may" | "dane" | "encrypt") {
+            return level;
+        }
+        let Verification { names, ca_file } =
+            self.verification(self.main, "smtp", &level, &attributes, &entry.origin);
+        let authorities = if ca_file.is_empty() { ca_file } else { format!(" tafile={ca_file}") };
+        format!("verify match={}{authorities}", names.join(":"))
+    }
+
+    /// Returns the tables with the levels of TLS by next hop.
+    pub(super) fn tls_tables(&mut self) -> String {
+        let name = "smtp_tls_per_site";
+        let specs = self.main.words(name);
+        if specs.is_empty() || !self.main.text("smtp_tls_policy_maps").is_empty() {
+            return self.tables_of(self.main, "smtp_tls_policy_maps", Role::TlsPolicy);
+        }
+        let key = (name.to_owned(), Role::TlsPolicy);
+        if let Some(known) = self.tables.get(&key) {
+            return known.clone();
+        }
+        let origin = self.main.origin(name);
+        let mut lines = vec![format!("# {name}")];
+        for spec in specs {
+            match table::load(&spec, Syntax::Map, &origin, self.directory, self.report) {
+                Ok(table) => {
+                    lines.extend(table.entries.iter().flat_map(|entry| self.per_site(entry)))
+                }
+                Err(error) => {
+                    self.report.blocker(&origin, &missing(name, &spec, &error), error.advice())
+                }
+            }
+        }
+        let table = self.out.own_table("tls_per_site", lines);
+        self.tables.insert(key, table.clone());
+        table
+    }
+
+    /// Translates an entry of the obsolete `smtp_tls_per_site`. Postfix also looks up MX hosts there,
+    /// so an entry that demands TLS might not protect all the mail that it did.
+    fn per_site(&self, entry: &Entry) -> Vec<String> {
+        match (&entry.key, entry.value.to_ascii_lowercase().as_str()) {
+            (Key::Comment, _) => vec![entry.value.clone()],
+            (Key::Text(site), "none") => vec![format!("{site}  none"), format!("[{site}]  none")],
+            (_, "may") if security_level(self.main, "smtp") != "none" => Vec::new(),
+            _ => {
+                let what = "this entry of smtp_tls_per_site has no equivalent";
+                self.report.blocker(
+                    &entry.origin,
+                    what,
+                    "Use smtp_tls_policy_maps instead, and import again.",
+                );
+                Vec::new()
+            }
+        }
+    }
+}
+
+/// Returns the level of a client, for which there are also obsolete parameters.
+fn security_level(parameters: Parameters<'_>, protocol: &str) -> String {
+    let yes = |suffix: &str| parameters.yes(&format!("{protocol}_{suffix}"));
+    let obsolete = match (yes("enforce_tls"), yes("tls_enforce_peername")) {
+        (true, true) => "verify",
+        (true, false) => "encrypt",
+        (false, _) => "may",
+    };
+    let level = parameters.text(&format!("{protocol}_tls_security_level"));
+    if level.is_empty() { obsolete.to_owned() } else { level.to_ascii_lowercase() }
+}
