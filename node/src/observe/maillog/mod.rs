@@ -134,7 +134,7 @@ pub struct RejectionEvent<'a> {
 }
 
 impl MailLog {
-    /// Opens or creates `mainlog` and `events.jsonl` in `dir`, and starts the writer.
+    /// Opens or creates the files in `dir`, and starts the writer.
     ///
     /// # Errors
     /// The directory or the files cannot be created. It is not an error if the disk is full or
@@ -152,6 +152,7 @@ impl MailLog {
             signals: Arc::clone(&signals),
             main,
             json,
+            audit: LogFile::unopened(&dir.join("audit.jsonl")),
             stamps: Stamps::default(),
         };
         let thread = thread::Builder::new().name("maillog".into()).spawn(move || writer.run())?;
@@ -462,6 +463,19 @@ mod tests {
         drop(log);
         thread.join();
         assert_eq!(lines("events.jsonl"), 2);
+    }
+
+    #[test]
+    fn help_desk_has_a_file_of_its_own() {
+        let dir = tempfile::tempdir().unwrap();
+        let read = |name: &str| std::fs::read_to_string(dir.path().join(name)).unwrap();
+        let (log, thread) = MailLog::open(dir.path(), 7, Arc::new(SystemClock)).unwrap();
+        arrival(&log, 1);
+        log.help_desk("hal", "looked at the user uma");
+        drop(log);
+        thread.join();
+        assert!(read("audit.jsonl").contains("looked at the user uma"));
+        assert!(read("audit.jsonl").lines().eq(read("events.jsonl").lines().skip(1)));
     }
 
     #[test]

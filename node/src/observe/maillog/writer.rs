@@ -1,4 +1,4 @@
-//! Writes the files of the mail log, `mainlog` and `events.jsonl`, in one thread.
+//! Writes the files of the mail log, `mainlog`, `events.jsonl` and `audit.jsonl`, in one thread.
 
 #![allow(clippy::disallowed_methods, reason = "the log's own files are opened here, and only here")]
 
@@ -58,6 +58,8 @@ pub(super) struct Writer {
     pub(super) signals: Arc<Signals>,
     pub(super) main: LogFile,
     pub(super) json: LogFile,
+    /// Gets a copy of the help desk's events, which are kept for longer than the others.
+    pub(super) audit: LogFile,
     pub(super) stamps: Stamps,
 }
 
@@ -106,6 +108,10 @@ impl Writer {
         } else {
             json.push(b'\n');
         }
+        if matches!(event, Event::Helpdesk { .. }) {
+            self.audit.follow();
+            self.audit.append(&json[start..]);
+        }
     }
 
     fn reopen(&mut self, checked: &mut Instant) {
@@ -138,13 +144,18 @@ struct Open {
 }
 
 impl LogFile {
+    /// Returns a log file that is created only when it is needed.
+    pub(super) fn unopened(path: &Path) -> Self {
+        Self { path: path.to_owned(), open: None, failing: false, torn: false }
+    }
+
     /// Opens or creates a log file. If its disk fails, opens it later, because mail must go on.
     ///
     /// # Errors
     /// An error that an operator has to correct, such as a missing directory or missing
     /// permissions.
     pub(super) fn open(path: &Path) -> io::Result<Self> {
-        let mut this = Self { path: path.to_owned(), open: None, failing: false, torn: false };
+        let mut this = Self::unopened(path);
         match Open::new(path) {
             Ok(open) => this.open = Some(open),
             Err(why) if is_trouble(&why) => this.complain(&why),
