@@ -14,6 +14,7 @@ use crate::{
     rights::ManagedObject,
     session::User,
     site::Site,
+    tokens::Token,
 };
 
 /// A change that removes more entries than this, and more than a quarter of them, needs another confirmation.
@@ -156,9 +157,13 @@ fn summary(changes: &[Changed]) -> String {
         [] => "nothing changed".to_owned(),
         // The key of a token is its hash.
         [Changed { table, before, after, .. }] if table == "tokens" => {
-            let line = after.as_ref().or(before.as_ref()).and_then(|line| line.split_once(": "));
-            let verb = if after.is_some() { "created" } else { "revoked" };
-            format!("{verb} the API token {}", short(line.unwrap_or_default().1))
+            let token = Token::of_line(after.as_deref().or(before.as_deref()).unwrap_or_default());
+            let verb = match (before, after) {
+                (None, _) => "created",
+                (_, None) => "revoked",
+                _ => "changed",
+            };
+            format!("{verb} the API token {}", short(&token.title))
         }
         [one] => format!("{} {}", verb(one), short(&one.key)),
         [first, rest @ ..] if rest.iter().all(|other| verb(other) == verb(first)) => {

@@ -1,11 +1,9 @@
 //! Removes expired addresses and bounce scores.
 
-use jiff::{Timestamp, tz::TimeZone};
-
 use crate::{
     draft::Draft,
     entry::Entry,
-    members,
+    members, reminders,
     rights::{Kind, ManagedObject},
     session::User,
     site::Site,
@@ -14,9 +12,11 @@ use crate::{
 /// The user name that the history shows for expiries.
 const NAME: &str = "last day";
 
-/// Removes what has expired. One node should call this now and then. What fails is tried again the next time.
+/// Removes what has expired, and sends reminders about what will. One node should call this now
+/// and then. Whatever fails is tried again the next time.
 pub async fn remove_expired(site: &Site) {
     remove_addresses(site).await;
+    reminders::run(site).await;
     let configuration = site.cluster.configuration();
     let list =
         |table: &str| Some(table.strip_prefix("lists/")?.strip_suffix("/bounces")?.to_owned());
@@ -27,12 +27,10 @@ pub async fn remove_expired(site: &Site) {
     }
 }
 
-/// Removes all addresses whose last day is over, in UTC.
+/// Removes all addresses whose last day is over in the organisation's time zone.
 async fn remove_addresses(site: &Site) {
-    let now = i64::try_from(site.cluster.now_ms()).unwrap_or_default();
-    let Ok(now) = Timestamp::from_millisecond(now) else { return };
-    let today = now.to_zoned(TimeZone::UTC).date();
     let configuration = site.cluster.configuration();
+    let today = configuration.options().organisation.date(site.cluster.now_ms());
     let domain =
         |table: &str| Some(table.strip_prefix("domains/")?.strip_suffix("/aliases")?.to_owned());
     for name in configuration.tables().names().filter_map(domain) {

@@ -1,6 +1,7 @@
 //! Tables as files, for people and for programs.
 
 use axum::{
+    Extension,
     body::Bytes,
     extract::{FromRequest as _, Path, Request, State},
     http::{HeaderMap, StatusCode, header},
@@ -18,7 +19,8 @@ use crate::{
     scripts,
     session::{SignedIn, User},
     sheet::{self, Reader},
-    site::Site,
+    sign_in::client_of,
+    site::{Client, Site},
     subjects::{kind, managed},
     upload::{Content, Upload},
 };
@@ -29,11 +31,13 @@ pub(crate) async fn get(
     Path((path, name, file)): Path<(String, String, String)>,
     UrlQuery(query): UrlQuery,
     headers: HeaderMap,
+    client: Option<Extension<Client>>,
     signed_in: Result<SignedIn, Response>,
 ) -> Result<Response, PageError> {
     let kind = kind(&path)?;
     let named = ManagedObject { kind, name: name.to_lowercase() };
-    let by_token = scripts::owner(&site, &named, &file, &headers).is_some();
+    let client = client_of(&site, &headers, client);
+    let by_token = scripts::owner(&site, &named, &file, &headers, client).is_some();
     let subject = match signed_in {
         _ if by_token => named,
         Ok(SignedIn(user)) => {
@@ -70,11 +74,13 @@ pub(crate) async fn put(
     State(site): State<Site>,
     Path((path, name, file)): Path<(String, String, String)>,
     UrlQuery(query): UrlQuery,
+    client: Option<Extension<Client>>,
     request: Request,
 ) -> Result<Response, PageError> {
     let kind = kind(&path)?;
     let subject = ManagedObject { kind, name: name.to_lowercase() };
-    let Some(by) = scripts::owner(&site, &subject, &file, request.headers()) else {
+    let client = client_of(&site, request.headers(), client);
+    let Some(by) = scripts::owner(&site, &subject, &file, request.headers(), client) else {
         return Ok(refused());
     };
     let (table, _) = parts(kind, &file)?;
@@ -116,7 +122,8 @@ pub(crate) async fn put(
 
 fn refused() -> Response {
     let text = "expected an Authorization header with a valid API token for this domain or list; a token \
-                reaches only the aliases or the members, and only while its creator is a manager\n";
+                reaches only the aliases or the members, only from its networks and until it expires, \
+                and only while its creator is a manager\n";
     (StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, "Bearer")], text).into_response()
 }
 

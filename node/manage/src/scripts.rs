@@ -1,29 +1,35 @@
 //! API tokens, with which programs read and replace the aliases of a domain or the members of a list.
 
+use std::net::IpAddr;
+
 use axum::{
     extract::{Path, State},
-    http::{HeaderMap, header},
-    response::Response,
+    http::{HeaderMap, StatusCode, header},
+    response::{IntoResponse as _, Response},
 };
 use data_encoding::HEXLOWER;
-use jiff::Timestamp;
+use ppsw_mail::canonical_user;
 use ppsw_policy::files::control;
 use sha2::{Digest as _, Sha256};
 
 use crate::{
-    document::key,
+    document::Document,
     draft::Draft,
+    entry::Problem,
     error::PageError,
-    form::Posted,
-    pages::{self, Visitor},
+    form::{Form, Posted},
+    pages::{
+        self, Visitor,
+        scripts::{Row, TokensPage},
+    },
     random::random,
-    rights::{self, Kind, ManagedObject},
-    session::{SignedIn, User},
+    rights::{self, Holder, Kind, ManagedObject},
+    session::{self, SignedIn, User},
     site::Site,
     subjects::{kind, managed},
+    tokens::{self, AS_AUTHOR, TABLE, Token},
+    validity,
 };
-
-const TABLE: &str = "tokens";
 
 /// Lets secret scanners recognize leaked tokens.
 const PREFIX: &str = "ppsw_";
@@ -40,72 +46,101 @@ pub(crate) async fn page(
     Path((path, name)): Path<(String, String)>,
 ) -> Result<Response, PageError> {
     let subject = managed(&site, &user, kind(&path)?, &name)?;
-    show(&site, &user, &subject, None).await
+    show(&site, &user, &subject, &TokensPage::default()).await
 }
 
 pub(crate) async fn change(
     State(site): State<Site>,
     Path((path, name)): Path<(String, String)>,
-    posted: Posted,
+    Posted { user, form }: Posted,
 ) -> Result<Response, PageError> {
-    let subject = managed(&site, &posted.user, kind(&path)?, &name)?;
+    let subject = managed(&site, &user, kind(&path)?, &name)?;
     let mut draft = Draft::open(&site, &subject, &[TABLE]).await?;
     let document = draft.table(TABLE).ok_or(PageError::NotFound)?;
-    let (about, mut new) = (posted.form.get("name").trim(), None);
-    if posted.form.has("revoke") {
-        document.set(posted.form.get("revoke"), None);
+    let mut page = TokensPage::default();
+    if form.has("revoke") {
+        document.set(form.get("revoke"), None);
+    } else if form.has("renew") {
+        renew(&site, &user, document, form.get("renew"))?;
     } else {
-        let is_good = !about.is_empty()
-            && about.chars().count() <= NAME_CHARS_MAX
-            && control(about).is_none()
-            && !about.contains('#');
-        if !is_good {
-            let text = format!("Expected 1 to {NAME_CHARS_MAX} characters without #.");
-            return Err(PageError::Form(text));
+        match create(&site, &user, document, &form) {
+            Ok(secret) => page.new = Some(secret),
+            Err(problem) => {
+                let page = TokensPage { new: None, typed: form, problems: vec![problem] };
+                let shown = show(&site, &user, &subject, &page).await?;
+                return Ok((StatusCode::BAD_REQUEST, shown).into_response());
+            }
         }
-        if posted.user.name.contains(['(', '#']) {
-            let text = "A user whose name contains ( or # cannot create tokens.";
-            return Err(PageError::Form(text.to_owned()));
-        }
-        if document.entries().len() >= TOKENS_MAX {
-            return Err(PageError::Form(
-                "There are too many tokens. Revoke some first.".to_owned(),
-            ));
-        }
-        let token = format!("{PREFIX}{}", random());
-        let now = i64::try_from(site.cluster.now_ms()).unwrap_or_default();
-        let date = Timestamp::from_millisecond(now).unwrap_or_default().strftime("%Y-%m-%d");
-        let line = format!("{}: {about} ({}, {date})", id(&token), posted.user.name);
-        document.set(
-            &key(ppsw_policy::tables::line::Kind::Map, &line).unwrap_or_default(),
-            Some(&line),
-        );
-        new = Some(token);
     }
-    draft.save(&site, &posted.user, None).await?;
-    show(&site, &posted.user, &subject, new.as_deref()).await
+    draft.save(&site, &user, None).await?;
+    show(&site, &user, &subject, &page).await
+}
+
+/// Adds a token to the table, and returns its secret.
+fn create(
+    site: &Site,
+    user: &User,
+    document: &mut Document,
+    form: &Form,
+) -> Result<String, Problem> {
+    let purpose = form.get("name").trim();
+    let has_good_length = (1..=NAME_CHARS_MAX).contains(&purpose.chars().count());
+    if !has_good_length || control(purpose).is_some() || purpose.contains('#') {
+        return Err(Problem::new(
+            "name",
+            format!("enter 1 to {NAME_CHARS_MAX} characters without #"),
+        ));
+    }
+    if user.name.contains(['(', '#']) {
+        return Err(Problem::new("name", "a user whose name contains ( or # cannot create tokens"));
+    }
+    if document.entries().len() >= TOKENS_MAX {
+        return Err(Problem::new("name", "there are too many tokens; revoke some first"));
+    }
+    let configuration = site.cluster.configuration();
+    let validity = validity::read(site, form, configuration.options().api_token_expiry)?;
+    let date = configuration.options().organisation.date(site.cluster.now_ms());
+    let secret = format!("{PREFIX}{}", random());
+    let token = Token::read(&id(&secret), &format!("{purpose} ({}, {date})", user.name));
+    document.set(&token.id, Some(&token.line_with(&validity)));
+    Ok(secret)
+}
+
+/// A renewal shows that the creator can still sign in, so nobody else may make it.
+fn can_renew(site: &Site, user: &User, token: &Token) -> bool {
+    let names = site.cluster.configuration().synonyms(&user.name);
+    token.validity.as_ref().is_some_and(|validity| validity.expiry.is_some())
+        && tokens::creator(&token.title).is_some_and(|it| names.contains(&canonical_user(it)))
+}
+
+fn renew(site: &Site, user: &User, document: &mut Document, id: &str) -> Result<(), PageError> {
+    let refusal = || PageError::Refused("You have created no such token that expires.".to_owned());
+    let token = document.get(id).map(Token::of_line);
+    let token = token.filter(|token| can_renew(site, user, token)).ok_or_else(refusal)?;
+    let mut validity = token.validity.clone().ok_or_else(refusal)?;
+    validity.renew(site.cluster.configuration().options().api_token_expiry, site.cluster.now_ms());
+    document.set(id, Some(&token.line_with(&validity)));
+    Ok(())
 }
 
 async fn show(
     site: &Site,
     user: &User,
     subject: &ManagedObject,
-    new: Option<&str>,
+    page: &TokensPage,
 ) -> Result<Response, PageError> {
     let mut draft = Draft::open(site, subject, &[TABLE]).await?;
     let document = draft.table(TABLE).ok_or(PageError::NotFound)?;
-    let about = |(id, line): (&str, &str)| {
-        let text = line.split_once(':').map_or(line, |(_, text)| text.trim());
-        match has_rights(site, subject, text) {
-            true => (id.to_owned(), text.to_owned()),
-            false => {
-                (id.to_owned(), format!("{text}: disabled, because its creator has no access"))
-            }
+    let row = |(_, line): (&str, &str)| {
+        let token = Token::of_line(line);
+        Row {
+            has_rights: has_rights(site, subject, &token),
+            can_renew: can_renew(site, user, &token),
+            token,
         }
     };
-    let tokens: Vec<_> = document.entries().into_iter().map(about).collect();
-    let (visitor, url) = (Visitor::new(site, user), &site.settings.url);
-    Ok(pages::scripts::scripts(&visitor, subject, url, &tokens, new))
+    let rows: Vec<Row> = document.entries().into_iter().map(row).collect();
+    Ok(pages::scripts::scripts(site, &Visitor::new(site, user), subject, &rows, page))
 }
 
 /// Returns the hash under which the table stores a token.
@@ -113,16 +148,15 @@ fn id(token: &str) -> String {
     HEXLOWER.encode(&Sha256::digest(token)[..16])
 }
 
-/// Whether the creator of a token may still change the domain or list. `about` is `PURPOSE (USER, DATE)`. A token without
-/// a creator comes from a file that an administrator has pushed.
-fn has_rights(site: &Site, subject: &ManagedObject, about: &str) -> bool {
-    let credit = about.strip_suffix(')').and_then(|about| about.rsplit_once(" ("));
-    let Some((creator, _)) = credit.and_then(|(_, credit)| credit.rsplit_once(", ")) else {
-        return true;
-    };
-    let addresses = rights::addresses(creator, &site.cluster.user_domains());
-    !site.cluster.is_locked(creator)
-        && rights::manages(&site.cluster.configuration(), &addresses, subject)
+/// Whether the creator of a token may still change the domain or list. A token without a creator
+/// comes from a file that an administrator has pushed.
+pub(crate) fn has_rights(site: &Site, subject: &ManagedObject, token: &Token) -> bool {
+    let Some(creator) = tokens::creator(&token.title) else { return true };
+    let configuration = site.cluster.configuration();
+    let holder = Holder::new(creator, &site.cluster.user_domains());
+    !session::is_locked(site, creator)
+        && configuration.may_use(creator, &token.grant(subject))
+        && rights::manages(&configuration, &holder, subject)
 }
 
 /// Returns who uses a valid token for this file, such as `members.txt`. `None`: the request has none.
@@ -131,14 +165,17 @@ pub(crate) fn owner(
     subject: &ManagedObject,
     file: &str,
     headers: &HeaderMap,
+    client: IpAddr,
 ) -> Option<String> {
     let field = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
-    let token = field.strip_prefix("Bearer ")?.trim();
+    let id = id(field.strip_prefix("Bearer ")?.trim());
     let configuration = site.cluster.configuration();
-    let about = configuration.tables().get(&subject.path(TABLE), &id(token))?;
+    let token = Token::read(&id, configuration.tables().get(&subject.path(TABLE), &id)?);
     let is_reachable = matches!(
         (subject.kind, file.rsplit_once('.')?.0),
         (Kind::Domain, "aliases") | (Kind::List, "members")
     );
-    (is_reachable && has_rights(site, subject, about)).then(|| format!("token: {about}"))
+    let is_valid = token.validity.as_ref()?.admits(client, site.cluster.now_ms());
+    (is_reachable && is_valid && has_rights(site, subject, &token))
+        .then(|| format!("{AS_AUTHOR}{}", token.title))
 }

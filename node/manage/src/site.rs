@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ppsw_policy::tokens::TokenKeys;
+use ppsw_policy::{Service, tokens::TokenKeys};
 use tokio::sync::Semaphore;
 
 use crate::{batch::Batches, cluster::Cluster, history::Numbers, oidc::Provider};
@@ -17,6 +17,8 @@ pub struct Settings {
     pub url: String,
     /// The reverse proxy that authenticates users, if there is one.
     pub reverse_proxy: Option<ReverseProxy>,
+    /// The ports to which users send their mail.
+    pub ports: Vec<(u16, Service)>,
 }
 
 /// An authenticating reverse proxy, such as Apache with Shibboleth.

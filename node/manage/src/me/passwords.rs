@@ -18,6 +18,7 @@ use crate::{
     random,
     session::SignedIn,
     site::Site,
+    validity,
 };
 
 const PASSWORDS_MAX: usize = 20;
@@ -37,7 +38,14 @@ pub(crate) async fn page(
 ) -> Result<Response, PageError> {
     let me = Me::of(&site, &user, &[UserPage::Passwords]).await?;
     let has_revoked = query.has("revoked");
-    Ok(show(&me, PasswordsPage { has_revoked, ..PasswordsPage::default() }))
+    Ok(show(
+        &me,
+        PasswordsPage {
+            has_revoked,
+            has_renewed: query.has("renewed"),
+            ..PasswordsPage::default()
+        },
+    ))
 }
 
 fn show(me: &Me<'_>, page: PasswordsPage<'_>) -> Response {
@@ -48,6 +56,7 @@ fn show(me: &Me<'_>, page: PasswordsPage<'_>) -> Response {
     fresh.set("senders", me.addresses.join("\n"));
     fresh.set("rate", USUAL_RATE.to_owned());
     pages::passwords::passwords(
+        me.site,
         &me.frame(),
         me.account.name(),
         &passwords,
@@ -63,6 +72,9 @@ pub(crate) async fn change(
     let me = Me::of(&site, &user, &[UserPage::Passwords]).await?;
     if form.has("revoke") {
         return revoke(&me, form.get("revoke")).await;
+    }
+    if form.has("renew") {
+        return renew(&me, form.get("renew")).await;
     }
     let secret = random::password();
     let password = match read(&me, &form) {
@@ -88,14 +100,29 @@ pub(crate) async fn change(
     Ok(show(&me, PasswordsPage { secret: Some(&secret), ..PasswordsPage::default() }))
 }
 
+fn find(me: &Me<'_>, id: &str) -> Result<ApplicationPassword, PageError> {
+    let found = me.record().passwords.into_iter().find(|password| password.id() == id);
+    let text = "You have no such application password. It may already be revoked.";
+    found.ok_or_else(|| PageError::Form(text.to_owned()))
+}
+
+async fn renew(me: &Me<'_>, id: &str) -> Result<Response, PageError> {
+    let name = find(me, id)?.name;
+    me.count_change().await?;
+    let longest = me.configuration.options().application_password_expiry;
+    let renew = |record: &mut Record| {
+        for password in record.passwords.iter_mut().filter(|password| password.id() == id) {
+            password.validity.renew(longest, me.site.cluster.now_ms());
+        }
+        Ok(())
+    };
+    me.change(&format!("renewed the application password {name:?}"), renew).await?;
+    Ok(Redirect::to("/manage/me/passwords?renewed").into_response())
+}
+
 /// No limit applies here, because a user must always be able to revoke a password.
 async fn revoke(me: &Me<'_>, id: &str) -> Result<Response, PageError> {
-    let Some(password) = me.record().passwords.into_iter().find(|password| password.id() == id)
-    else {
-        return Err(PageError::Form(
-            "You have no such application password. It may already be revoked.".to_owned(),
-        ));
-    };
+    let password = find(me, id)?;
     let remove = |record: &mut Record| {
         record.passwords.retain(|other| other.hash != password.hash);
         Ok(())
@@ -109,7 +136,7 @@ fn read(me: &Me<'_>, form: &Form) -> Result<ApplicationPassword, Vec<Problem>> {
     if !(1..=NAME_CHARS_MAX).contains(&name.chars().count()) || control(&name).is_some() {
         problems.push(Problem::new(
             "name",
-            format!("expected a name of 1 to {NAME_CHARS_MAX} characters"),
+            format!("enter a name of 1 to {NAME_CHARS_MAX} characters"),
         ));
     }
     // This also keeps a reload of the page from making a second password.
@@ -131,17 +158,18 @@ fn read(me: &Me<'_>, form: &Form) -> Result<ApplicationPassword, Vec<Problem>> {
     let rate = Some(form.get("rate").trim()).filter(|rate| !rate.is_empty()).unwrap_or(USUAL_RATE);
     let recipients_per_hour = rate.parse().unwrap_or_default();
     if !(1..=RATE_MAX).contains(&recipients_per_hour) {
-        problems.push(Problem::new("rate", format!("expected a number from 1 to {RATE_MAX}")));
+        problems.push(Problem::new("rate", format!("enter a number from 1 to {RATE_MAX}")));
     }
-    let (created_ms, needs_entry) =
-        (me.site.cluster.now_ms(), me.configuration.has_password(&me.account));
+    let longest = me.configuration.options().application_password_expiry;
+    let validity = validity::read(me.site, form, longest).map_err(|problem| problems.push(problem));
     let password = ApplicationPassword {
         hash: String::new(),
         name,
-        created_ms,
+        created_ms: me.site.cluster.now_ms(),
         recipients_per_hour,
-        needs_entry,
+        needs_entry: me.configuration.has_password(&me.account),
         senders,
+        validity: validity.unwrap_or_default(),
     };
     if problems.is_empty() { Ok(password) } else { Err(problems) }
 }

@@ -2,10 +2,10 @@
 
 use axum::response::Response;
 use maud::html;
-use ppsw_policy::accounts::ApplicationPassword;
+use ppsw_policy::{Service, accounts::ApplicationPassword};
 
-use super::{fields::Field, me::Frame, success, time};
-use crate::{entry::Problem, form::Form};
+use super::{fields::Field, me::Frame, success, time, validity};
+use crate::{entry::Problem, form::Form, site::Site};
 
 /// The result of the last request.
 #[derive(Clone, Copy, Default)]
@@ -13,6 +13,7 @@ pub(crate) struct PasswordsPage<'a> {
     /// A password that was just made, which is shown only once.
     pub(crate) secret: Option<&'a str>,
     pub(crate) has_revoked: bool,
+    pub(crate) has_renewed: bool,
     pub(crate) typed: Option<&'a Form>,
     pub(crate) problems: &'a [Problem],
 }
@@ -23,22 +24,28 @@ pub(super) fn last_use(time_ms: Option<u64>) -> String {
 
 /// Each password comes with the time of its last use.
 pub(crate) fn passwords(
+    site: &Site,
     frame: &Frame<'_>,
     user: &str,
     all: &[(Option<u64>, ApplicationPassword)],
     form: &Form,
-    PasswordsPage { secret, has_revoked, problems, .. }: &PasswordsPage<'_>,
+    PasswordsPage { secret, has_revoked, has_renewed, problems, .. }: &PasswordsPage<'_>,
 ) -> Response {
     let servers = Vec::from_iter(frame.configuration.submission_names());
     let body = html! {
         (success(has_revoked.then_some("The password has been revoked, and its connections have been closed.")))
+        (success(has_renewed.then_some("The password has been renewed.")))
         @if let Some(secret) = secret {
             div.notice.good role="status" {
                 p { "Copy your new password now. It will not be shown again." }
                 dl {
                     dt { "Password" } dd { code #secret .secret { (secret) } }
                     dt { "User name" } dd { code { (user) } }
-                    @if !servers.is_empty() { dt { "Server" } dd { code { (servers.join(", ")) } ", with TLS or STARTTLS" } }
+                    @if !servers.is_empty() { dt { "Server" } dd { code { (servers.join(", ")) } } }
+                    @for (port, service) in &site.settings.ports {
+                        dt { "Port" }
+                        dd { code { (port) } @if *service == Service::Submissions { ", with TLS" } @else { ", with STARTTLS" } }
+                    }
                 }
             }
         }
@@ -53,7 +60,11 @@ pub(crate) fn passwords(
                     tbody {
                         @for (used_ms, password) in all {
                             tr {
-                                td { strong { bdi { (password.name) } } span.soft { "Created " (time(password.created_ms)) } }
+                                td {
+                                    strong { bdi { (password.name) } }
+                                    span.soft { "Created " (time(password.created_ms)) "." }
+                                    (validity::describe(&password.validity, site.cluster.now_ms()))
+                                }
                                 td data-label="May send as" {
                                     bdi { (password.senders.join(", ")) }
                                     span.soft { "To " (password.recipients_per_hour) " recipients an hour" }
@@ -62,6 +73,9 @@ pub(crate) fn passwords(
                                 td {
                                     form method="post" action="/manage/me/passwords" {
                                         (frame.visitor.key_field())
+                                        @if password.validity.expiry.is_some() {
+                                            button.quiet name="renew" value=(password.id()) aria-label={ "Renew " (password.name) } { "Renew" } " "
+                                        }
                                         button.quiet name="revoke" value=(password.id()) aria-label={ "Revoke " (password.name) } { "Revoke" }
                                     }
                                 }
@@ -80,6 +94,7 @@ pub(crate) fn passwords(
                     .addresses(3, form.get("senders")))
                 (Field { name: "rate", label: "Recipients an hour", hint: "A low number limits the harm if the password is stolen.", problems }
                     .input("number", form.get("rate")))
+                (validity::fields(form, problems, frame.configuration.options().application_password_expiry))
                 button { "Create" }
             }
         }

@@ -3,17 +3,40 @@
 use axum::response::Response;
 use maud::html;
 
-use super::{Visitor, heading, page};
-use crate::rights::{Kind, ManagedObject};
+use super::{Visitor, fields::Field, heading, page, validity};
+use crate::{
+    entry::Problem,
+    form::Form,
+    rights::{Kind, ManagedObject},
+    site::Site,
+    tokens::Token,
+};
 
-/// `tokens` are ids and descriptions. `new` is a token that was just made, which is shown only once.
+/// A token in the list.
+pub(crate) struct Row {
+    pub(crate) token: Token,
+    pub(crate) has_rights: bool,
+    pub(crate) can_renew: bool,
+}
+
+/// The result of the last request.
+#[derive(Default)]
+pub(crate) struct TokensPage {
+    /// A token that was just made, which is shown only once.
+    pub(crate) new: Option<String>,
+    pub(crate) typed: Form,
+    pub(crate) problems: Vec<Problem>,
+}
+
 pub(crate) fn scripts(
+    site: &Site,
     visitor: &Visitor,
     subject: &ManagedObject,
-    url: &str,
-    tokens: &[(String, String)],
-    new: Option<&str>,
+    tokens: &[Row],
+    TokensPage { new, typed, problems }: &TokensPage,
 ) -> Response {
+    let url = &site.settings.url;
+    let longest = site.cluster.configuration().options().api_token_expiry;
     let table = match subject.kind {
         Kind::Domain => "aliases",
         Kind::List => "members",
@@ -38,13 +61,22 @@ pub(crate) fn scripts(
             @if tokens.is_empty() { p { "No tokens yet." } }
             table {
                 tbody {
-                    @for (id, about) in tokens {
+                    @for Row { token, has_rights, can_renew } in tokens {
                         tr {
-                            td { bdi { (about) } }
+                            td {
+                                bdi { (token.title) }
+                                @if !has_rights { ": disabled, because its creator has no access" }
+                                @if let Some(limits) = &token.validity {
+                                    (validity::describe(limits, site.cluster.now_ms()))
+                                } @else {
+                                    ": disabled, because its limits cannot be read"
+                                }
+                            }
                             td {
                                 form method="post" action={ (subject.page()) "/scripts" } {
                                     (visitor.key_field())
-                                    button.quiet name="revoke" value=(id) aria-label={ "Revoke " (about) } { "Revoke" }
+                                    @if *can_renew { button.quiet name="renew" value=(token.id) aria-label={ "Renew " (token.title) } { "Renew" } " " }
+                                    button.quiet name="revoke" value=(token.id) aria-label={ "Revoke " (token.title) } { "Revoke" }
                                 }
                             }
                         }
@@ -56,10 +88,8 @@ pub(crate) fn scripts(
             h2 { "Create a token" }
             form method="post" action={ (subject.page()) "/scripts" } {
                 (visitor.key_field())
-                div.field {
-                    label for="name" { "Purpose" }
-                    input #name name="name" maxlength="80" required;
-                }
+                (Field { name: "name", label: "Purpose", hint: "For example: Nightly export", problems }.input("text", typed.get("name")))
+                (validity::fields(typed, problems, longest))
                 button { "Create" }
             }
         }

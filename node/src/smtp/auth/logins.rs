@@ -24,6 +24,8 @@ struct Open {
 
 struct Account {
     user: String,
+    /// See [`ppsw_policy::Configuration::holder_mark`].
+    holder: String,
     proof: Proof,
     revoked: CancellationToken,
 }
@@ -57,7 +59,8 @@ impl Login {
         proof: Proof,
     ) -> (Self, CancellationToken) {
         let revoked = CancellationToken::new();
-        let account = Account { user, proof, revoked: revoked.clone() };
+        let holder = front.rules.current().holder_mark(&user);
+        let account = Account { user, holder, proof, revoked: revoked.clone() };
         let mut open = front.activity.logins.0.locked();
         open.last += 1;
         let number = open.last;
@@ -90,11 +93,15 @@ impl FrontEnd {
     fn end_if_revoked(&self, account: &Account) {
         let policy = self.rules.current();
         let is_valid = match &account.proof {
-            Proof::Elsewhere => true,
+            Proof::Elsewhere => !policy.is_shut_out(&account.user),
             Proof::Password(hash) => policy.password_hash(&account.user) == Some(hash.as_str()),
-            Proof::Application(password) => policy.is_valid_password(&account.user, password),
+            Proof::Application(password) => {
+                !password.validity.has_expired(self.clock.now().0)
+                    && policy.is_valid_password(&account.user, password)
+            }
         };
-        if !is_valid || (self.is_locked)(&account.user) {
+        let is_same_person = policy.holder_mark(&account.user) == account.holder;
+        if !is_valid || !is_same_person || (self.is_locked)(&account.user) {
             account.revoked.cancel();
         }
     }

@@ -1,0 +1,165 @@
+//! Applies the site's maximum lifetimes to existing application passwords and API tokens, and
+//! reminds their owners before they expire.
+
+use std::time::Duration;
+
+use ppsw_base::levels::EXPIRY_LEVEL;
+use ppsw_policy::{
+    accounts::{Account, ApplicationPassword, Record, Upkeep, UserPage},
+    rate::Rate,
+};
+
+use crate::{
+    draft::Draft,
+    error::PageError,
+    records,
+    rights::ManagedObject,
+    scripts,
+    services::Notice,
+    site::Site,
+    tokens::{self, Token},
+};
+
+/// The author of these changes in the cluster's audit trail.
+const BY: &str = "expiry";
+
+/// A new maximum changes every password, and each change is work for every node.
+const CHANGES_PER_ROUND: usize = 500;
+
+/// A reminder is sent before it is recorded. This limits repetitions if the record fails.
+const REPEAT_AFTER: Duration = Duration::from_secs(6 * 3_600);
+
+/// Does what is due. Anything that fails is tried again in a later round.
+pub(crate) async fn run(site: &Site) {
+    if site.cluster.supports(EXPIRY_LEVEL) {
+        check_tokens(site).await;
+        check_passwords(site).await;
+    }
+}
+
+async fn check_passwords(site: &Site) {
+    let configuration = site.cluster.configuration();
+    if !configuration.offers(UserPage::Passwords) {
+        return;
+    }
+    let longest = configuration.options().application_password_expiry;
+    let mut changes = 0;
+    for account in configuration.accounts_with("password=") {
+        for password in records::read(site, &account).passwords {
+            let Some(upkeep) = password.validity.upkeep(longest, site.cluster.now_ms()) else {
+                continue;
+            };
+            match update_password(site, &account, &password, &upkeep).await {
+                Ok(()) => changes += 1,
+                Err(error) => {
+                    tracing::warn!(user = account.name(), %error, "cannot update a password's expiry")
+                }
+            }
+        }
+        if changes >= CHANGES_PER_ROUND {
+            return;
+        }
+    }
+}
+
+async fn update_password(
+    site: &Site,
+    account: &Account,
+    password: &ApplicationPassword,
+    upkeep: &Upkeep,
+) -> Result<(), PageError> {
+    let reminder = Reminder {
+        id: password.id(),
+        to: account.address(),
+        kind: "application password",
+        name: &password.name,
+        page: "/manage/me/passwords",
+    };
+    reminder.send_if_due(site, upkeep).await?;
+    let update = |record: &mut Record| {
+        // The owner may have renewed it meanwhile.
+        if let Some(unchanged) = record.passwords.iter_mut().find(|it| **it == *password) {
+            unchanged.validity.clone_from(&upkeep.validity);
+        }
+        Ok(())
+    };
+    records::change(site, account, BY, update).await
+}
+
+async fn check_tokens(site: &Site) {
+    let configuration = site.cluster.configuration();
+    let longest = configuration.options().api_token_expiry;
+    for (subject, token) in tokens::all(&configuration) {
+        let upkeep =
+            token.validity.as_ref().and_then(|it| it.upkeep(longest, site.cluster.now_ms()));
+        if let Some(upkeep) = upkeep
+            && let Err(error) = update_token(site, &subject, &token, &upkeep).await
+        {
+            tracing::warn!(%subject, %error, "cannot update a token's expiry");
+        }
+    }
+}
+
+async fn update_token(
+    site: &Site,
+    subject: &ManagedObject,
+    token: &Token,
+    upkeep: &Upkeep,
+) -> Result<(), PageError> {
+    // Nobody could renew a token that has no creator, or whose creator has no access.
+    let creator =
+        tokens::creator(&token.title).filter(|_| scripts::has_rights(site, subject, token));
+    let Some(creator) = creator else { return Ok(()) };
+    let address = match site.cluster.configuration().account(creator) {
+        Some(account) => Some(account.address().to_owned()),
+        None => crate::rights::addresses(creator, &site.cluster.user_domains()).into_iter().next(),
+    };
+    let reminder = Reminder {
+        id: &token.id,
+        to: address.as_deref().unwrap_or(creator),
+        kind: "API token",
+        name: &token.title,
+        page: &format!("{}/scripts", subject.page()),
+    };
+    reminder.send_if_due(site, upkeep).await?;
+    let mut draft = Draft::open(site, subject, &[tokens::TABLE]).await?;
+    let document = draft.table(tokens::TABLE).ok_or(PageError::NotFound)?;
+    if document.get(&token.id).is_some_and(|line| Token::of_line(line) == *token) {
+        document.set(&token.id, Some(&token.line_with(&upkeep.validity)));
+    }
+    Ok(draft.write(site, &[], BY, "updated the expiry of an API token".to_owned()).await?)
+}
+
+struct Reminder<'a> {
+    id: &'a str,
+    to: &'a str,
+    kind: &'a str,
+    name: &'a str,
+    /// The path of the page on which the secret is renewed.
+    page: &'a str,
+}
+
+impl Reminder<'_> {
+    async fn send_if_due(&self, site: &Site, upkeep: &Upkeep) -> Result<(), PageError> {
+        let Self { id, to, kind, name, page } = *self;
+        let Some(at_ms) = upkeep.announces else { return Ok(()) };
+        if let Some(rate) = Rate::new(1, REPEAT_AFTER)
+            && !site.cluster.allows(rate, &format!("reminder {id} {at_ms}")).await
+        {
+            return Err(PageError::TooOften("the last attempt has failed only a few hours ago"));
+        }
+        let time = site.cluster.configuration().options().organisation.time(at_ms);
+        let url = &site.settings.url;
+        let notice = Notice {
+            to: to.to_owned(),
+            subject: format!("Your {kind} expires"),
+            text: format!(
+                "Your {kind} \"{name}\"\nis valid until {time}.\n\n\
+                 If you still need it, sign in and choose Renew. You do not have to change\n\
+                 anything in the device or program that uses it.\n\n{url}{page}\n"
+            ),
+            is_for_mailbox: false,
+        };
+        Ok(site.cluster.notify(&notice).await?)
+    }
+}

@@ -1,0 +1,94 @@
+//! The stored form of API tokens: `ID: PURPOSE (USER, DATE; limits: VALIDITY)`.
+
+use ppsw_policy::{Configuration, accounts::Validity, tables::line};
+
+use crate::rights::ManagedObject;
+
+pub(crate) const TABLE: &str = "tokens";
+
+/// In a history, this precedes the title of the token that has made a change.
+pub(crate) const AS_AUTHOR: &str = "token: ";
+
+const LIMITS: &str = "; limits: ";
+
+/// An API token, without its secret.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Token {
+    /// The hash of the secret.
+    pub(crate) id: String,
+    /// `PURPOSE (USER, DATE)`, or any text for a token that an administrator has pushed.
+    pub(crate) title: String,
+    /// This is missing if the limits cannot be read. Such a token does not work.
+    pub(crate) validity: Option<Validity>,
+}
+
+impl Token {
+    pub(crate) fn read(id: &str, value: &str) -> Self {
+        let parts = value.strip_suffix(')').and_then(|value| value.rsplit_once(LIMITS));
+        // The purpose and the name are free text, but the date comes after both.
+        let (title, limits) = match parts.filter(|(_, limits)| !limits.contains(", ")) {
+            Some((title, limits)) => (format!("{title})"), limits),
+            None => (value.to_owned(), ""),
+        };
+        Self { id: id.to_owned(), title, validity: Validity::read(limits) }
+    }
+
+    pub(crate) fn of_line(text: &str) -> Self {
+        let (id, value) = line::split(line::content(text, line::Kind::Map).unwrap_or(text));
+        Self::read(&line::folded(id), value)
+    }
+
+    /// Returns the name by which the history of accounts knows this token.
+    pub(crate) fn grant(&self, subject: &ManagedObject) -> String {
+        format!("{}#{}", subject.path(TABLE), self.id)
+    }
+
+    /// Returns the line of this token with another creator, unless it is damaged.
+    pub(crate) fn line_of(&self, creator: &str) -> Option<String> {
+        let (purpose, credit) = self.title.rsplit_once(" (")?;
+        let title = format!("{purpose} ({creator}, {}", credit.rsplit_once(", ")?.1);
+        Some(Self { title, ..self.clone() }.line_with(self.validity.as_ref()?))
+    }
+
+    /// Returns the line of this token with other limits.
+    pub(crate) fn line_with(&self, validity: &Validity) -> String {
+        match self.title.strip_suffix(')').filter(|_| validity.is_limited()) {
+            Some(title) => format!("{}: {title}{LIMITS}{validity})", self.id),
+            None => format!("{}: {}", self.id, self.title),
+        }
+    }
+}
+
+/// Returns the tokens of all domains and lists.
+pub(crate) fn all(configuration: &Configuration) -> Vec<(ManagedObject, Token)> {
+    let mut tokens = Vec::new();
+    for subject in ManagedObject::all(configuration) {
+        for (id, value, _) in configuration.tables().entries(&subject.path(TABLE)) {
+            tokens.push((subject.clone(), Token::read(id, value)));
+        }
+    }
+    tokens
+}
+
+/// Returns the user who has created the token with this title.
+pub(crate) fn creator(title: &str) -> Option<&str> {
+    let (_, credit) = title.strip_suffix(')')?.rsplit_once(" (")?;
+    Some(credit.rsplit_once(", ")?.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn purpose_cannot_pose_as_limits_or_as_a_creator() {
+        let line = "ab: x (ben, 1; limits: from=::/0) (anna, 2027-01-15)";
+        let token = Token::of_line(line);
+        assert_eq!(token.validity, Some(Validity::default()));
+        assert_eq!(token.line_with(&Validity::default()), line);
+        let validity = Validity::read("from=192.0.2.0/24").unwrap();
+        let limited = Token::of_line(&token.line_with(&validity));
+        assert_eq!(creator(&limited.title), Some("anna"));
+        assert_eq!(limited, Token { validity: Some(validity), ..token });
+    }
+}
