@@ -5,7 +5,10 @@ use std::{any::Any, io, net::SocketAddr, sync::Arc};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use ppsw_base::{MessageId, PartitionId, Review, UnixMs};
+use ppsw_base::{
+    MessageId, PartitionId, Review, UnixMs,
+    people::{Entry, Moment},
+};
 use ppsw_proto::control as pb;
 use ppsw_spool::queue::{Import, Observer, Partition, QueuedMessage};
 use tokio::net::TcpStream;
@@ -199,6 +202,28 @@ pub trait QueueHooks: Send + Sync + 'static {
 pub trait ConfigurationHooks: Send + Sync + 'static {
     /// Returns the names of all personalities in the policy.
     fn personalities(&self) -> Vec<String>;
+    /// Describes the stored records whose owner is ambiguous.
+    async fn unclear_records(&self) -> Vec<String> {
+        Vec::new()
+    }
+    /// Returns everything that the cluster keeps about a person, as JSON.
+    ///
+    /// # Errors
+    /// See [`HookError`].
+    async fn show_user(&self, _user: String) -> Result<String, HookError> {
+        Err(HookError::Starting)
+    }
+    /// Renames, removes or restores users.
+    ///
+    /// # Errors
+    /// See [`HookError`].
+    async fn change_user(
+        &self,
+        _by: String,
+        _request: pb::ChangeUserRequest,
+    ) -> Result<pb::ChangeUserReply, HookError> {
+        Err(HookError::Starting)
+    }
     /// Compiles the files of a version into a configuration, on a thread of its own because large tables take
     /// seconds. Unchanged tables are shared with other configurations.
     ///
@@ -354,6 +379,9 @@ pub struct Unconfigured {
 pub enum HookError {
     #[error("this node is starting: try again in a second")]
     Starting,
+    /// The cluster cannot do this now, for example because it has no majority.
+    #[error("{0}")]
+    Unavailable(String),
     /// The request is wrong. The text says what was expected.
     #[error("{0}")]
     Invalid(String),
@@ -368,7 +396,7 @@ pub type Appearances = std::collections::BTreeMap<u64, Option<pb::NodeAppearance
 impl From<HookError> for Status {
     fn from(error: HookError) -> Self {
         match error {
-            HookError::Starting => Self::unavailable(error.to_string()),
+            HookError::Starting | HookError::Unavailable(_) => Self::unavailable(error.to_string()),
             HookError::Invalid(text) => Self::invalid_argument(text),
             HookError::Refused(text) => Self::failed_precondition(text),
         }
@@ -413,6 +441,15 @@ pub trait Compiled: Any + Send + Sync {
     /// Looks up a key in all the ways that the policy could, or in the order that `search` names.
     /// `None` if there is no such table or order.
     fn look_up(&self, table: &str, key: &str, search: &str) -> Option<pb::GetReply>;
+    /// Returns a name and all logins of the same person, the usual one first.
+    fn synonyms(&self, name: &str) -> Vec<String> {
+        vec![name.to_owned()]
+    }
+    /// Returns the entries that record who comes and goes if `after` replaces this configuration.
+    /// If `edited` names tables, no others differ. Blocks.
+    fn turnover(&self, _after: &dyn Compiled, _edited: &[String], _moment: Moment) -> Vec<Entry> {
+        Vec::new()
+    }
     /// Activates the configuration. Running sessions use it from their next command on.
     fn activate(&self);
 }

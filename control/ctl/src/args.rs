@@ -175,7 +175,7 @@ pub(crate) enum Command {
         #[command(subcommand)]
         command: ShedCommand,
     },
-    /// Lock users whose accounts send spam: end their sessions, refuse logins, and hold their mail.
+    /// Show, rename or remove a person, or lock users whose accounts send spam.
     User {
         #[command(subcommand)]
         command: UserCommand,
@@ -581,6 +581,56 @@ pub(crate) enum UserCommand {
     },
     /// List locked users, and how many of their messages wait.
     List,
+    /// Show everything that the cluster keeps about a person.
+    Show {
+        /// Any login name or address of the person.
+        #[arg(value_parser = NonEmpty::new())]
+        user: String,
+    },
+    /// Move a person's choices, passwords, tokens, rights and list memberships to a new name.
+    ///
+    /// Add the new name to your user tables first.
+    Rename {
+        /// The name that the person has had so far.
+        #[arg(value_parser = NonEmpty::new())]
+        old: String,
+        /// Their new name.
+        #[arg(value_parser = NonEmpty::new())]
+        new: String,
+        #[command(flatten)]
+        options: UserChange,
+    },
+    /// End a person's sessions, application passwords, tokens, forwarding, choices and rights.
+    ///
+    /// This cannot be undone. The command lists what you still have to change yourself.
+    Remove {
+        /// The login name or the main address of the person.
+        #[arg(value_parser = NonEmpty::new())]
+        user: String,
+        #[command(flatten)]
+        options: UserChange,
+    },
+    /// Give users their choices and rights back after they were missing from a table by mistake.
+    Restore {
+        /// A name that is back in the user tables, and belongs to the same person as before.
+        #[arg(value_parser = NonEmpty::new(), required_unless_present = "since")]
+        user: Option<String>,
+        /// Restore everybody who has vanished within this time, such as 2h, and is back.
+        #[arg(long, value_name = "TIME", value_parser = age::duration, conflicts_with = "user")]
+        since: Option<Duration>,
+        #[command(flatten)]
+        options: UserChange,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct UserChange {
+    /// Reason; shown to operators and logged.
+    #[arg(long)]
+    pub(crate) reason: Option<String>,
+    /// Show what would change, and change nothing.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
 }
 
 #[derive(Debug, Subcommand)]

@@ -1,17 +1,51 @@
-//! `user lock|unlock|list`.
+//! Runs the verbs of `user`, and implements those for locks.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use comfy_table::{Table, presets};
 use ppsw_mail::canonical_user;
 use ppsw_proto::control::{
-    ListLocksRequest, LockUserRequest, QueueRequest, UnlockUserRequest, UserLock,
+    ListLocksRequest, LockUserRequest, QueueRequest, RenameUser, UnlockUserRequest, UserLock,
+    change_user_request::Change,
 };
 use serde_json::{Value, json};
 
-use crate::{Failure, address::Admin, age::rfc3339, args::Filter, queue};
+use crate::{
+    Failure,
+    address::Admin,
+    age::{now_ms, rfc3339},
+    args::{Filter, UserCommand},
+    person, queue,
+};
 
-pub(crate) async fn lock(
+pub(crate) async fn run(
+    admin: &mut Admin,
+    command: UserCommand,
+    as_json: bool,
+) -> Result<(), Failure> {
+    match command {
+        UserCommand::Lock { user, reason, duration } => {
+            lock(admin, user, reason, duration, as_json).await
+        }
+        UserCommand::Unlock { user } => unlock(admin, user, as_json).await,
+        UserCommand::List => list(admin, as_json).await,
+        UserCommand::Show { user } => person::show(admin, user, as_json).await,
+        UserCommand::Rename { old, new, options } => {
+            let change = Change::Rename(RenameUser { old_name: old, new_name: new });
+            person::change(admin, change, options, as_json).await
+        }
+        UserCommand::Remove { user, options } => {
+            person::change(admin, Change::Remove(user), options, as_json).await
+        }
+        UserCommand::Restore { user, since, options } => {
+            let age_ms = u64::try_from(since.unwrap_or_default().as_millis()).unwrap_or(u64::MAX);
+            let everybody = Change::RestoreSinceMs(now_ms().saturating_sub(age_ms));
+            person::change(admin, user.map_or(everybody, Change::Restore), options, as_json).await
+        }
+    }
+}
+
+async fn lock(
     admin: &mut Admin,
     user: String,
     reason: String,
@@ -31,7 +65,7 @@ pub(crate) async fn lock(
     show(admin, reply.lock.into_iter().collect(), as_json).await
 }
 
-pub(crate) async fn unlock(admin: &mut Admin, user: String, as_json: bool) -> Result<(), Failure> {
+async fn unlock(admin: &mut Admin, user: String, as_json: bool) -> Result<(), Failure> {
     let lock = admin.unlock_user(UnlockUserRequest { user }).await?.into_inner();
     if as_json {
         say!("{}", json!([lock_json(&lock, None)]));
@@ -41,9 +75,12 @@ pub(crate) async fn unlock(admin: &mut Admin, user: String, as_json: bool) -> Re
     Ok(())
 }
 
-pub(crate) async fn list(admin: &mut Admin, as_json: bool) -> Result<(), Failure> {
-    let locks = admin.list_locks(ListLocksRequest {}).await?.into_inner().locks;
-    show(admin, locks, as_json).await
+async fn list(admin: &mut Admin, as_json: bool) -> Result<(), Failure> {
+    let reply = admin.list_locks(ListLocksRequest {}).await?.into_inner();
+    for sentence in &reply.unclear_records {
+        eprintln!("ppswctl: {sentence}");
+    }
+    show(admin, reply.locks, as_json).await
 }
 
 /// Prints locks with the number of messages that each keeps waiting.

@@ -160,7 +160,24 @@ impl Admin for Service {
         _: Request<pb::ListLocksRequest>,
     ) -> Result<Response<pb::ListLocksReply>, Status> {
         let locks = self.0.state().locks.all(self.0.now()).cloned().collect();
-        Ok(Response::new(pb::ListLocksReply { locks }))
+        let unclear_records = self.0.hooks.unclear_records().await;
+        Ok(Response::new(pb::ListLocksReply { locks, unclear_records }))
+    }
+
+    async fn show_user(
+        &self,
+        request: Request<pb::ShowUserRequest>,
+    ) -> Result<Response<pb::ShowUserReply>, Status> {
+        let json = self.0.hooks.show_user(request.into_inner().user).await?;
+        Ok(Response::new(pb::ShowUserReply { json }))
+    }
+
+    async fn change_user(
+        &self,
+        request: Request<pb::ChangeUserRequest>,
+    ) -> Result<Response<pb::ChangeUserReply>, Status> {
+        let by = caller(&request);
+        Ok(Response::new(self.0.hooks.change_user(by, request.into_inner()).await?))
     }
 
     async fn check_dns(

@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use ppsw_base::people::{Entry, Moment};
 use ppsw_control::versions::{NewLines, Stamp};
 use ppsw_lists::List;
 use ppsw_policy::Configuration;
@@ -11,6 +12,10 @@ use ppsw_proto::control::{DnsFinding, ReportedSource};
 use zeroize::Zeroizing;
 
 use crate::services::Services;
+
+/// Computes the entries that rename, remove or restore people. It is repeated after a conflict.
+pub type Operation =
+    Box<dyn Fn(&Configuration, Moment) -> Result<Vec<Entry>, String> + Send + Sync>;
 
 /// The cluster, as one of its nodes sees it.
 #[async_trait]
@@ -31,6 +36,16 @@ pub trait Cluster: Services + 'static {
     /// # Errors
     /// Why nothing has changed, as far as that is known.
     async fn write(&self, new: NewLines) -> Result<(), WriteError>;
+    /// Stores the result of an operation on people.
+    ///
+    /// # Errors
+    /// Why nothing has changed, as far as that is known.
+    async fn change_people(
+        &self,
+        by: &str,
+        reason: &str,
+        operation: Operation,
+    ) -> Result<(), WriteError>;
     /// Whether a login has ended that began at this revision of the state.
     fn has_login_ended(&self, user: &str, login: &str, revision: u64) -> bool;
     /// Ends a login on all nodes.

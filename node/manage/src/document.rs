@@ -74,6 +74,17 @@ impl Document {
         }
     }
 
+    /// Replaces each line by the result of a function, or removes it.
+    pub(crate) fn rewrite(&mut self, mut replacement: impl FnMut(&str) -> Option<String>) {
+        self.places.clear();
+        for line in std::mem::take(&mut self.lines) {
+            match line.and_then(|line| replacement(&line)) {
+                Some(line) => self.push(line),
+                None => self.lines.push(None),
+            }
+        }
+    }
+
     /// Returns the text of the file.
     pub(crate) fn to_text(&self) -> String {
         self.lines.iter().flatten().flat_map(|line| [line, "\n"]).collect()

@@ -5,6 +5,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use maud::html;
+use ppsw_control::HookError;
 
 use crate::{cluster::WriteError, pages, services::Unavailable};
 
@@ -36,6 +37,15 @@ impl From<WriteError> for PageError {
         match error {
             WriteError::Unable(why) => Self::Unavailable(why),
             error => Self::Form(error.to_string()),
+        }
+    }
+}
+
+impl From<PageError> for HookError {
+    fn from(error: PageError) -> Self {
+        match error {
+            PageError::Unavailable(why) => Self::Unavailable(why),
+            error => Self::Refused(error.to_string()),
         }
     }
 }

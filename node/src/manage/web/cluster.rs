@@ -5,12 +5,12 @@ use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 use async_trait::async_trait;
 use bytes::Bytes;
 use ppsw_control::{
-    Plane,
+    Compiled, Plane,
     versions::{NewLines, Stamp, VersionError},
 };
 use ppsw_lists::List;
 use ppsw_mail::canonical_user;
-use ppsw_manage::{Cluster, Decision, Held, SignInError, Waiting, WriteError};
+use ppsw_manage::{Cluster, Decision, Held, Operation, SignInError, Waiting, WriteError};
 use ppsw_policy::{
     Configuration,
     dns::Dns,
@@ -51,11 +51,20 @@ pub(super) struct Node {
     pub(super) plane: Plane,
     pub(super) front: Arc<FrontEnd>,
     pub(super) configuration: watch::Receiver<Arc<Configuration>>,
+    pub(super) configuration_of: fn(&dyn Compiled) -> Option<Arc<Configuration>>,
     pub(super) dns: Arc<dyn Dns>,
     pub(super) lists: Lists,
     pub(super) own_mail: OwnMail,
     /// See [`super::user_domains`].
     pub(super) user_domains: Vec<String>,
+}
+
+fn write_error(error: VersionError) -> WriteError {
+    match error {
+        VersionError::Changed(_) => WriteError::Changed,
+        VersionError::Refused { lines, .. } => WriteError::Refused(lines),
+        error => WriteError::Unable(error.to_string()),
+    }
 }
 
 #[async_trait]
@@ -84,11 +93,21 @@ impl Cluster for Node {
     async fn write(&self, new: NewLines) -> Result<(), WriteError> {
         let mut by = format!("{MANAGER} {}", new.by);
         by.truncate(by.floor_char_boundary(NAME_BYTES_MAX));
-        self.plane.edit(NewLines { by, ..new }).await.map_err(|error| match error {
-            VersionError::Changed(_) => WriteError::Changed,
-            VersionError::Refused { lines, .. } => WriteError::Refused(lines),
-            error => WriteError::Unable(error.to_string()),
-        })
+        self.plane.edit(NewLines { by, ..new }).await.map_err(write_error)
+    }
+
+    async fn change_people(
+        &self,
+        by: &str,
+        reason: &str,
+        operation: Operation,
+    ) -> Result<(), WriteError> {
+        let configuration_of = self.configuration_of;
+        let changed = self.plane.change_people(by, reason, move |compiled, moment| {
+            let configuration = configuration_of(compiled).ok_or("this node has no policy yet")?;
+            operation(&configuration, moment)
+        });
+        changed.await.map_err(write_error)
     }
 
     fn has_login_ended(&self, user: &str, login: &str, revision: u64) -> bool {

@@ -105,6 +105,10 @@ pub(crate) const TRIALS: &[Trial] = {
         trial("user lock", "anna --reason x", Operator, NO_MAJORITY),
         trial("user unlock", "spqr9", Operator, NO_MAJORITY),
         trial("user list", "", Viewer, Shows("spqr9")),
+        trial("user show", "spqr7", Administrator, Fails(5, "a part of the quarantine")),
+        trial("user rename", "spqr7 spqr8 --dry-run", Administrator, Shows("would be done")),
+        trial("user remove", "spqr7", Administrator, NO_MAJORITY),
+        trial("user restore", "spqr7", Administrator, Fails(1, "no earlier choices")),
         trial("dkim add", "example.org", Administrator, NO_MAJORITY),
         trial(
             "certificates set",

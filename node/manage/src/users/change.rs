@@ -1,0 +1,280 @@
+//! Renames, removes and restores people. A command that was interrupted can be repeated.
+
+use ppsw_base::{
+    levels::PEOPLE_LEVEL,
+    people::{Cause, Moment},
+};
+use ppsw_control::{HookError, limits::REASON_BYTES_MAX};
+use ppsw_mail::{AddrSpec, canonical_user};
+use ppsw_policy::{Configuration, accounts::Account, files::control};
+use ppsw_proto::control::{ChangeUserReply, ChangeUserRequest, change_user_request::Change};
+
+use super::{
+    mentions::{self, Mention, PASSWORDS},
+    named::{Named, is_erased},
+    places::{self, Role},
+};
+use crate::{cluster::Operation, error::PageError, services::Actor, session::User, site::Site};
+
+/// The number of sentences that fit into one reply.
+const SENTENCES_MAX: usize = 5_000;
+
+/// Shortens a list of sentences for `ppswctl`.
+#[must_use]
+pub fn abridged(mut sentences: Vec<String>) -> Vec<String> {
+    let more = sentences.len().saturating_sub(SENTENCES_MAX);
+    sentences.truncate(SENTENCES_MAX);
+    sentences.extend((more > 0).then(|| format!("There are {more} more.")));
+    sentences
+}
+
+/// Carries out `ppswctl user rename`, `remove` or `restore` for the administrator `by`.
+///
+/// # Errors
+/// The request is not possible, or was interrupted.
+pub async fn change_user(
+    site: &Site,
+    by: &str,
+    request: ChangeUserRequest,
+) -> Result<ChangeUserReply, HookError> {
+    let ChangeUserRequest { reason, dry_run, change } = request;
+    if reason.len() > REASON_BYTES_MAX || control(&reason).is_some() {
+        return Err(HookError::Invalid(format!(
+            "expected a --reason of up to {REASON_BYTES_MAX} bytes in one line"
+        )));
+    }
+    if !site.cluster.supports(PEOPLE_LEVEL) {
+        return Err(HookError::Refused(
+            "this needs version 0.4.0 on all nodes: update them".to_owned(),
+        ));
+    }
+    let mut job =
+        Job { site, by, reason, is_dry_run: dry_run, changed: Vec::new(), remaining: Vec::new() };
+    let result = match change {
+        Some(Change::Rename(names)) => job.rename(&names.old_name, &names.new_name).await,
+        Some(Change::Remove(name)) => job.remove(&name).await,
+        Some(Change::Restore(name)) => job.restore(vec![canonical_user(&name)]).await,
+        Some(Change::RestoreSinceMs(since_ms)) => job.restore_since(since_ms).await,
+        None => Err(PageError::Refused("this node does not know the change: update it".to_owned())),
+    };
+    match result {
+        Ok(()) => Ok(ChangeUserReply {
+            changed: abridged(job.changed),
+            remaining: abridged(job.remaining),
+        }),
+        Err(error) if dry_run || job.changed.is_empty() => Err(error.into()),
+        Err(error) => {
+            Err(HookError::Refused(format!("only a part was done, so repeat the command: {error}")))
+        }
+    }
+}
+
+/// Finds a person by their own name. An alias may lead to somebody else than the administrator
+/// expects, such as a successor.
+fn by_own_name(site: &Site, typed: &str) -> Result<Named, PageError> {
+    let named = Named::of_argument(site, typed)?;
+    match named.account.as_ref().map(Account::address) {
+        Some(own) if AddrSpec::new(own).local() != AddrSpec::new(&named.typed).local() => {
+            Err(PageError::Refused(format!(
+                "{typed} is another name of {own}: use that address if you mean this person"
+            )))
+        }
+        _ => Ok(named),
+    }
+}
+
+/// Whether this is only a record of an older version, whose name may be that of other people.
+fn is_unclaimed(named: &Named) -> bool {
+    named.account.as_ref().is_some_and(|account| !account.address().contains('@'))
+}
+
+/// Refuses to go on if a push has given the name to somebody else since the command began.
+fn check_owner(configuration: &Configuration, account: &Account) -> Result<(), String> {
+    match configuration.account_on_file(account.address()) {
+        Some(now) if now.id() == account.id() => Ok(()),
+        _ => Err(format!("{} has just changed hands: check `ppswctl user show`", account.name())),
+    }
+}
+
+struct Job<'a> {
+    site: &'a Site,
+    by: &'a str,
+    reason: String,
+    is_dry_run: bool,
+    changed: Vec<String>,
+    remaining: Vec<String>,
+}
+
+impl Job<'_> {
+    async fn rename(&mut self, old: &str, new: &str) -> Result<(), PageError> {
+        let named = by_own_name(self.site, old)?;
+        let from = named.account.clone().ok_or_else(|| {
+            PageError::Refused(format!("there is no user {old}: check the spelling"))
+        })?;
+        let to = named.configuration.account(new).ok_or_else(|| {
+            PageError::Refused(format!(
+                "there is no user {new}: add the name to your user tables first"
+            ))
+        })?;
+        let target = to.clone();
+        let operation: Operation = Box::new(move |configuration, moment| {
+            check_owner(configuration, &from)?;
+            check_owner(configuration, &target)?;
+            configuration.rename_account(&from, &target, moment)
+        });
+        self.check(&operation)?;
+        // The person moves last, because the old name no longer finds their entries after that.
+        if !is_unclaimed(&named) {
+            self.copy_lock(&named, &to).await?;
+            self.edit_tables(&named, Some(&to)).await?;
+            self.list_remains(&named);
+        }
+        self.store("renamed a user", operation).await?;
+        self.log(&named.name, &format!("renamed to {}", to.name()));
+        self.changed.push(format!(
+            "The choices, application passwords and mail of {old} belong to {}.",
+            to.address()
+        ));
+        Ok(())
+    }
+
+    async fn copy_lock(&mut self, named: &Named, to: &Account) -> Result<(), PageError> {
+        let cluster = &self.site.cluster;
+        let Some(lock) = named.locks(self.site).pop() else { return Ok(()) };
+        if !self.is_dry_run {
+            cluster.lock(to.name(), self.by, &lock.reason).await?;
+        }
+        self.changed.push(format!("{} is locked too, until you unlock them.", to.name()));
+        Ok(())
+    }
+
+    async fn remove(&mut self, name: &str) -> Result<(), PageError> {
+        let named = by_own_name(self.site, name)?;
+        if let Some(account) = named.account.clone().filter(|account| !is_erased(account)) {
+            let operation: Operation = Box::new(move |configuration, moment| {
+                check_owner(configuration, &account)?;
+                configuration.remove_account(&account, moment)
+            });
+            self.store("removed a user", operation).await?;
+            self.changed.push(format!(
+                "{name} has no web sessions, application passwords, forwarding, choices or rights."
+            ));
+        }
+        if is_unclaimed(&named) {
+            self.remaining.push(format!(
+                "Only a record of an older version is erased. Check `ppswctl user show {name}`."
+            ));
+        } else {
+            self.edit_tables(&named, None).await?;
+            self.list_remains(&named);
+        }
+        if named.account.is_none() && self.changed.is_empty() && self.remaining.is_empty() {
+            return Err(PageError::Refused(format!("there is no user {name}: check the spelling")));
+        }
+        self.log(&named.name, "removed");
+        let has_sign_on =
+            self.site.provider.is_some() || self.site.settings.reverse_proxy.is_some();
+        if has_sign_on || named.configuration.options().has_login_server() {
+            self.remaining.push(format!("Disable {name} in your directory or single sign-on."));
+        }
+        let kept = "Logs, queued and held mail, histories, earlier versions and backups stay until they expire.";
+        self.remaining.push(kept.to_owned());
+        Ok(())
+    }
+
+    async fn restore_since(&mut self, since_ms: u64) -> Result<(), PageError> {
+        let configuration = self.site.cluster.configuration();
+        let mut names = Vec::new();
+        for account in configuration.restorable(since_ms) {
+            let address = account.address().to_owned();
+            if account.record(configuration.tables()).is_none() {
+                names.push(address);
+            } else {
+                self.remaining.push(format!("{address} has made new choices. `ppswctl user restore {address}` replaces them."));
+            }
+        }
+        names.sort();
+        self.restore(names).await
+    }
+
+    async fn restore(&mut self, names: Vec<String>) -> Result<(), PageError> {
+        let all = names.clone();
+        let operation: Operation = Box::new(move |configuration, moment| {
+            let entries = all.iter().map(|name| configuration.restore_account(name, moment));
+            Ok(entries.collect::<Result<Vec<_>, _>>()?.concat())
+        });
+        self.store("restored users", operation).await?;
+        for name in names {
+            self.log(&name, "restored");
+            self.changed.push(format!("{name} has their earlier choices and rights."));
+        }
+        Ok(())
+    }
+
+    fn check(&self, operation: &Operation) -> Result<(), PageError> {
+        let moment = Moment { now_ms: self.site.cluster.now_ms(), cause: Cause::Change };
+        operation(&self.site.cluster.configuration(), moment).map(drop).map_err(PageError::Refused)
+    }
+
+    async fn store(&self, default_reason: &str, operation: Operation) -> Result<(), PageError> {
+        self.check(&operation)?;
+        if !self.is_dry_run {
+            let reason = if self.reason.is_empty() { default_reason } else { &self.reason };
+            self.site.cluster.change_people(self.by, reason, operation).await?;
+        }
+        Ok(())
+    }
+
+    fn log(&self, name: &str, done: &str) {
+        if !self.is_dry_run {
+            let text = format!("was {done} by {}: {}", self.by, self.reason);
+            self.site.cluster.audit(Actor::User(name), text.trim_end_matches(": "));
+        }
+    }
+
+    async fn edit_tables(&mut self, named: &Named, new: Option<&Account>) -> Result<(), PageError> {
+        let author = User::program(format!("{} (administrator)", self.by));
+        let places = places::find(self.site, named).await?;
+        for place in &places {
+            let mut draft = place.draft(self.site, named, new).await?;
+            if draft.table(Role::Manager.table()).is_some_and(|it| it.entries().is_empty()) {
+                self.remaining
+                    .push(format!("Appoint a manager for {}, which has no other.", place.subject));
+            }
+            let is_moved = draft.changes().iter().any(|changed| changed.after.is_some());
+            if !self.is_dry_run {
+                draft.save(self.site, &author, None).await?;
+            }
+            self.changed.push(match new.filter(|_| is_moved) {
+                Some(new) => format!("{} names {} instead.", place.path(), new.name()),
+                None => format!("{} no longer names {}.", place.path(), named.name),
+            });
+        }
+        if places.iter().any(|place| place.role != Role::TokenOwner) {
+            let text =
+                "As after a manager's edit, a push does not replace the tables that have changed.";
+            self.remaining.push(text.to_owned());
+        }
+        Ok(())
+    }
+
+    /// Names what only the administrator or another user can change.
+    fn list_remains(&mut self, named: &Named) {
+        let name = &named.name;
+        for Mention { table, key, .. } in mentions::in_tables(named) {
+            self.remaining.push(match table.as_str() {
+                PASSWORDS => format!("{key} can log in until you remove the entry from {table}."),
+                _ => format!("{table} still names {name}, in the entry {key}."),
+            });
+        }
+        for address in mentions::forwarders(named) {
+            self.remaining.push(format!("Ask {address} to change their forwarding to {name}."));
+        }
+        for lock in named.locks(self.site) {
+            self.remaining.push(format!(
+                "The name {} stays locked, and the mail sent under it waits, until you unlock it.",
+                lock.user
+            ));
+        }
+    }
+}

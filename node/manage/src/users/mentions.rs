@@ -1,0 +1,56 @@
+//! Finds the entries about a person that only the administrator or another user can change.
+
+use ppsw_policy::route::redirect::{Item, items};
+use serde::Serialize;
+
+use super::{named::Named, places::Role};
+
+pub(super) const PASSWORDS: &str = "users/passwd";
+
+/// An entry of a table that names a person.
+#[derive(PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub(super) struct Mention {
+    pub(super) table: String,
+    pub(super) key: String,
+    /// This is left out of password hashes, and of entries that are about somebody else.
+    value: Option<String>,
+}
+
+pub(super) fn in_tables(named: &Named) -> Vec<Mention> {
+    let tables = named.configuration.tables();
+    let is_target = |item: &Item<'_>| matches!(item, Item::Address(it) if named.is_called(it));
+    let mut mentions = Vec::new();
+    for table in tables.names() {
+        let (path, domain) = match *table.split('/').collect::<Vec<_>>() {
+            ["accounts", _, _] => continue,
+            [_, _, name] if Role::ALL.iter().any(|role| role.table() == name) => continue,
+            ["domains", domain, _] => (table.to_owned(), Some(domain)),
+            [name] if !tables.is_patterns(name) => (format!("tables/{name}"), None),
+            _ => (table.to_owned(), None),
+        };
+        let lines = tables.lines(table).unwrap_or_default().iter().map(|it| (it.as_str(), "", 0));
+        for (key, value, _) in tables.values(table).chain(lines) {
+            let is_own = match domain {
+                Some(domain) => named.may_be_in(key) && named.is_called(&format!("{key}@{domain}")),
+                None => named.is_called(key),
+            };
+            if is_own || (named.may_be_in(value) && items(value).iter().any(is_target)) {
+                let value =
+                    (is_own && table != PASSWORDS && !value.is_empty()).then(|| value.to_owned());
+                mentions.push(Mention { table: path.clone(), key: key.to_owned(), value });
+            }
+        }
+    }
+    mentions.sort();
+    mentions
+}
+
+/// Returns the addresses of the users who forward their mail to a person.
+pub(super) fn forwarders(named: &Named) -> Vec<String> {
+    let mut accounts = named.configuration.accounts_with("forward=");
+    accounts.retain(|account| {
+        let forwarding = account.record(named.configuration.tables()).and_then(|it| it.forwarding);
+        forwarding.is_some_and(|it| named.is_called(&it.address))
+    });
+    accounts.iter().map(|account| account.address().to_owned()).collect()
+}

@@ -1,0 +1,200 @@
+//! Finds what belongs to a person in the tables of domains and lists.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use ppsw_mail::{AddrSpec, canonical_user};
+use ppsw_policy::{
+    Configuration,
+    accounts::{Account, Record},
+};
+use ppsw_proto::control::UserLock;
+
+use crate::{
+    error::PageError,
+    history,
+    rights::ManagedObject,
+    site::Site,
+    tokens::{self, Token},
+};
+
+/// A person whom an administrator or the help desk has named.
+pub(crate) struct Named {
+    pub(crate) configuration: Arc<Configuration>,
+    /// This is missing for a guest, who can sign in but has no mailbox here.
+    pub(crate) account: Option<Account>,
+    /// The name by which they were found, in canonical form.
+    pub(super) typed: String,
+    /// Their usual login name.
+    pub(crate) name: String,
+    /// All their login names and addresses.
+    pub(crate) names: BTreeSet<String>,
+}
+
+/// A change in the history of a domain or list.
+pub(crate) struct Change {
+    pub(crate) subject: ManagedObject,
+    pub(crate) record: history::Record,
+    pub(crate) is_undone: bool,
+}
+
+fn local_part(name: &str) -> &str {
+    AddrSpec::new(name).parts().map_or(name, |(local, _)| local)
+}
+
+/// Whether `ppswctl user remove` has erased a person.
+pub(super) fn is_erased(account: &Account) -> bool {
+    account.id().is_empty()
+}
+
+fn is_same(one: &Account, other: &Account) -> bool {
+    one.id() == other.id() && (!is_erased(one) || one.address() == other.address())
+}
+
+/// Returns the present account at an address, if it is that of the same person.
+fn holder(configuration: &Configuration, address: &str, person: &Account) -> Option<Account> {
+    configuration.account(address).filter(|it| is_same(it, person))
+}
+
+/// Returns the present or former account with a name, which may have a suffix.
+fn account_of(configuration: &Configuration, name: &str) -> Option<Account> {
+    configuration.account_on_file(name).or_else(|| {
+        let (local, domain) = AddrSpec::new(name).parts()?;
+        let owner = configuration.owner_of(name);
+        // A leaver's addresses lead nowhere, so only `+` is known to begin a suffix.
+        let delimiters = if owner.is_some() { configuration.delimiters() } else { "+" };
+        let (base, _) = local.split_once(|c| delimiters.contains(c))?;
+        let account = configuration.account_on_file(&format!("{base}@{domain}"))?;
+        owner.is_none_or(|owner| is_same(&owner, &account)).then_some(account)
+    })
+}
+
+/// Follows a change of name.
+fn present(configuration: &Configuration, account: Account) -> Account {
+    let mut addresses = vec![account.address().to_owned()];
+    addresses.extend(configuration.former_addresses(&account));
+    addresses.iter().find_map(|it| holder(configuration, it, &account)).unwrap_or(account)
+}
+
+impl Named {
+    /// Returns `None` if the text cannot be the name or the address of one user.
+    pub(crate) fn read(site: &Site, typed: &str) -> Option<Self> {
+        let typed = canonical_user(&crate::typed::bare(typed));
+        if typed.is_empty() || typed.contains('*') || ppsw_control::Pattern::user(&typed).is_err() {
+            return None;
+        }
+        let configuration = site.cluster.configuration();
+        let account = account_of(&configuration, &typed).map(|it| present(&configuration, it));
+        let name = account.as_ref().map_or(typed.as_str(), Account::name).to_owned();
+        let mut names = BTreeSet::new();
+        if let Some(account) = &account {
+            names.extend(configuration.login_names(account));
+            names.extend(configuration.aliases_of(account));
+            names.extend(configuration.former_addresses(account));
+            // The address of a predecessor may lead to this person, and is still not their name.
+            names.retain(|name| {
+                configuration.account_on_file(name).is_some_and(|it| is_same(&it, account))
+            });
+            names.insert(account.address().to_owned());
+        } else {
+            names.extend(crate::rights::addresses(&name, &site.cluster.user_domains()));
+            names.retain(|name| configuration.account_on_file(name).is_none());
+        }
+        names.insert(name.clone());
+        Some(Self { configuration, account, typed, name, names })
+    }
+
+    /// Reads an argument of `ppswctl user`.
+    pub(super) fn of_argument(site: &Site, typed: &str) -> Result<Self, PageError> {
+        let text =
+            || format!("expected the name or the address of one user, found \"{typed:.100}\"");
+        Self::read(site, typed).ok_or_else(|| PageError::Refused(text()))
+    }
+
+    /// Whether the user tables have this person now.
+    pub(super) fn exists(&self) -> bool {
+        self.account
+            .as_ref()
+            .is_some_and(|it| holder(&self.configuration, it.address(), it).is_some())
+    }
+
+    /// Returns the grants that name the person, but were meant for an earlier owner of the name.
+    pub(super) fn void_grants(&self) -> Vec<String> {
+        let last = self.account.as_ref().and_then(|it| self.configuration.periods_of(it).pop());
+        last.map(|period| period.void).unwrap_or_default()
+    }
+
+    /// Whether a text may contain a name of the person. This rules out most lines of a table cheaply.
+    pub(crate) fn may_be_in(&self, text: &str) -> bool {
+        let text = ppsw_policy::tables::line::folded(text);
+        self.names.iter().any(|name| text.contains(local_part(name)))
+    }
+
+    /// Whether a login name or an address is this person's.
+    pub(crate) fn is_called(&self, name: &str) -> bool {
+        if !self.may_be_in(name) {
+            return false;
+        }
+        let name = canonical_user(name);
+        let is_owner = |own: &Account| {
+            account_of(&self.configuration, &name).is_some_and(|it| is_same(&it, own))
+        };
+        self.names.contains(&name) || self.account.as_ref().is_some_and(is_owner)
+    }
+
+    pub(crate) fn record(&self) -> Record {
+        self.account
+            .as_ref()
+            .and_then(|it| it.record(self.configuration.tables()))
+            .unwrap_or_default()
+    }
+
+    /// Returns the person's locks. Earlier versions have made one for each name.
+    pub(crate) fn locks(&self, site: &Site) -> Vec<UserLock> {
+        let mut locks = site.cluster.locks();
+        // These are the locks that locking or unlocking this name would replace.
+        let synonyms = self.configuration.synonyms(&self.name);
+        locks.retain(|it| self.is_called(&it.user) || synonyms.contains(&canonical_user(&it.user)));
+        locks
+    }
+
+    pub(crate) fn has_created(&self, token: &Token) -> bool {
+        tokens::creator(&token.title).is_some_and(|creator| self.is_called(creator))
+    }
+
+    pub(crate) fn tokens(&self) -> Vec<(ManagedObject, Token)> {
+        let mut tokens = tokens::all(&self.configuration);
+        tokens.retain(|(_, token)| self.has_created(token));
+        tokens
+    }
+
+    /// Returns the changes that the person or their tokens have made since a time, the newest first.
+    pub(crate) async fn changes(
+        &self,
+        site: &Site,
+        subjects: BTreeSet<ManagedObject>,
+        since_ms: u64,
+    ) -> Result<Vec<Change>, PageError> {
+        let first_day = self.account.as_ref().map_or(0, |it| self.configuration.first_day(it));
+        let since_ms = since_ms.max(first_day);
+        let mut changes = Vec::new();
+        for subject in subjects {
+            let text = site.cluster.read(&subject.path(history::TABLE)).await;
+            let text = text.map_err(PageError::Unavailable)?.unwrap_or_default();
+            let mut undone = BTreeSet::new();
+            for line in String::from_utf8_lossy(&text).lines().rev() {
+                let Ok(record) = serde_json::from_str::<history::Record>(line) else { continue };
+                if record.at_ms < since_ms {
+                    break;
+                }
+                let is_undone = undone.contains(&record.number);
+                undone.extend(record.undid.filter(|_| !is_undone));
+                let creator = record.by.strip_prefix(tokens::AS_AUTHOR).and_then(tokens::creator);
+                if self.is_called(creator.unwrap_or(&record.by)) {
+                    changes.push(Change { subject: subject.clone(), record, is_undone });
+                }
+            }
+        }
+        changes.sort_by_key(|change| std::cmp::Reverse(change.record.number));
+        Ok(changes)
+    }
+}

@@ -1,0 +1,135 @@
+//! Finds, moves and removes a person's entries in the tables of domains and lists.
+
+use ppsw_lists::membership::Suspended;
+use ppsw_policy::{
+    accounts::Account,
+    route::redirect::{Item, items},
+    tables::line::{self, Kind},
+};
+
+use super::named::Named;
+use crate::{
+    document::Document,
+    draft::Draft,
+    error::PageError,
+    rights::ManagedObject,
+    site::Site,
+    tokens::{self, Token},
+};
+
+/// The reason why a table names a person.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Role {
+    Manager,
+    Moderator,
+    Member,
+    TokenOwner,
+}
+
+impl Role {
+    pub(super) const ALL: [Self; 4] =
+        [Self::Manager, Self::Moderator, Self::Member, Self::TokenOwner];
+
+    pub(super) const fn table(self) -> &'static str {
+        match self {
+            Self::Manager => "managers",
+            Self::Moderator => "moderators",
+            Self::Member => "members",
+            Self::TokenOwner => tokens::TABLE,
+        }
+    }
+}
+
+/// A table that names a person.
+pub(super) struct Place {
+    pub(super) subject: ManagedObject,
+    pub(super) role: Role,
+}
+
+/// Returns the addresses in a line, including that of a suspended member.
+fn addresses(text: &str) -> Vec<String> {
+    let items = items(line::content(text, Kind::List).unwrap_or_default()).into_iter();
+    let addresses = items.filter_map(|item| match item {
+        Item::Address(address) => Some(address.to_owned()),
+        Item::Fail(_) | Item::Forbidden(_) => None,
+    });
+    addresses.chain(Suspended::read(text).map(|member| member.address)).collect()
+}
+
+/// Whether an entry means the person. In these tables, a bare name is in `qualify_domain`.
+fn is_entry_of(named: &Named, address: &str) -> bool {
+    match address.contains('@') {
+        true => named.is_called(address),
+        false => {
+            named.is_called(&format!("{address}@{}", named.configuration.options().qualify_domain))
+        }
+    }
+}
+
+/// Returns the tables that name a person. It reads the files, as only they have suspended members.
+pub(super) async fn find(site: &Site, named: &Named) -> Result<Vec<Place>, PageError> {
+    let mut places = Vec::new();
+    for subject in ManagedObject::all(&named.configuration) {
+        for role in Role::ALL {
+            let place = Place { subject: subject.clone(), role };
+            let text = site.cluster.read(&place.path()).await.map_err(PageError::Unavailable)?;
+            let text = text.unwrap_or_default();
+            if String::from_utf8_lossy(&text).lines().any(|line| place.names(named, line)) {
+                places.push(place);
+            }
+        }
+    }
+    Ok(places)
+}
+
+impl Place {
+    pub(super) fn path(&self) -> String {
+        self.subject.path(self.role.table())
+    }
+
+    fn names(&self, named: &Named, line: &str) -> bool {
+        named.may_be_in(line)
+            && match self.role {
+                Role::TokenOwner => named.has_created(&Token::of_line(line)),
+                _ => addresses(line).iter().any(|address| is_entry_of(named, address)),
+            }
+    }
+
+    /// Prepares the change that gives the person's entries to `new`, or else removes them. Entries
+    /// that were meant for an earlier owner of the name are always removed.
+    pub(super) async fn draft(
+        &self,
+        site: &Site,
+        named: &Named,
+        new: Option<&Account>,
+    ) -> Result<Draft, PageError> {
+        let void = named.void_grants();
+        let mut draft = Draft::open(site, &self.subject, &[self.role.table()]).await?;
+        let document: &mut Document = draft.table(self.role.table()).ok_or(PageError::NotFound)?;
+        let new = new.filter(|_| !void.contains(&self.path()));
+        let mut missing = new.map(Account::address).filter(|it| document.get(it).is_none());
+        document.rewrite(|line| {
+            if !self.names(named, line) {
+                return Some(line.to_owned());
+            }
+            if self.role != Role::TokenOwner {
+                return replaced(line, named, missing.take());
+            }
+            let token = Token::of_line(line);
+            token.line_of(new?.name()).filter(|_| !void.contains(&token.grant(&self.subject)))
+        });
+        Ok(draft)
+    }
+}
+
+/// Returns a line with another address for the person, or without them.
+fn replaced(text: &str, named: &Named, new: Option<&str>) -> Option<String> {
+    if Suspended::read(text).is_some() {
+        return Some(format!("{} {}", text.trim().rsplit_once(' ')?.0, new?));
+    }
+    let mut all = addresses(text);
+    all.retain(|address| !is_entry_of(named, address));
+    all.extend(new.map(str::to_owned));
+    let content = line::content(text, Kind::List).unwrap_or(text);
+    (!all.is_empty()).then(|| text.replacen(content, &all.join(", "), 1))
+}

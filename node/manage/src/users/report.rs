@@ -1,0 +1,160 @@
+//! Collects everything that the cluster keeps about a person, without secrets or their hashes.
+
+use ppsw_base::UnixMs;
+use ppsw_control::HookError;
+use ppsw_mail::message::date::rfc3339;
+use ppsw_policy::accounts::{Account, ApplicationPassword, Forwarding, Record, Validity};
+use serde_json::{Value, json};
+
+use super::{
+    mentions,
+    named::{Change, Named, is_erased},
+    places::{self, Role},
+};
+use crate::{error::PageError, quarantine::Quarantine, rights::ManagedObject, site::Site};
+
+/// The length of each list, so that the report fits into one reply.
+const ITEMS_MAX: usize = 2_000;
+
+/// The reasons why a report is incomplete.
+#[derive(Default)]
+struct Missing(Vec<String>);
+
+impl Missing {
+    /// Returns as much of a list as the report can have.
+    fn checked<T>(&mut self, what: &str, items: Result<Vec<T>, PageError>) -> Vec<T> {
+        let items = items.map_err(|error| self.0.push(format!("the {what}: {error}")));
+        let mut items = items.unwrap_or_default();
+        if items.len() > ITEMS_MAX {
+            self.0.push(format!("{} more {what}", items.len() - ITEMS_MAX));
+            items.truncate(ITEMS_MAX);
+        }
+        items
+    }
+}
+
+/// Returns the report of `ppswctl user show` as JSON.
+///
+/// # Errors
+/// The text cannot be the name of a user.
+pub async fn show_user(site: &Site, name: &str) -> Result<String, HookError> {
+    let named = Named::of_argument(site, name)?;
+    let mut missing = Missing::default();
+    let places = missing.checked("rights and lists", places::find(site, &named).await);
+    let changes = named.changes(site, ManagedObject::all(&named.configuration), 0).await;
+    let changes = missing.checked("changes", changes);
+    let held = quarantine(site, &named, &mut missing).await;
+    let entries = missing.checked("table entries", Ok(mentions::in_tables(&named)));
+    let void = named.void_grants();
+    let tables = |roles: &[Role]| -> Vec<String> {
+        let paths = places.iter().filter(|it| roles.contains(&it.role)).map(places::Place::path);
+        paths.filter(|path| !void.contains(path)).collect()
+    };
+    let locks = named.locks(site).into_iter().map(|lock| {
+        json!({
+            "by": lock.by,
+            "reason": lock.reason,
+            "since": time(lock.since_ms),
+            "until": time(lock.until_ms),
+        })
+    });
+    let tokens =
+        named.tokens().into_iter().filter(|(subject, it)| !void.contains(&it.grant(subject)));
+    let tokens = tokens.map(|(subject, token)| {
+        let limits = token.validity.as_ref().map(limits);
+        json!({ "for": subject.to_string(), "name": token.title, "limits": limits })
+    });
+    let record = named.record();
+    let passwords = record.passwords.iter().map(|it| password(site, it));
+    let report = json!({
+        "account": identity(&named),
+        "api_tokens": Value::from_iter(tokens),
+        "application_passwords": Value::from_iter(passwords),
+        "changes": Value::from_iter(changes.iter().map(change)),
+        "choices": choices(&record),
+        "forwarded_from": mentions::forwarders(&named),
+        "lists": tables(&[Role::Member]),
+        "locks": Value::from_iter(locks),
+        "missing": missing.0,
+        "quarantine": held,
+        "rights": tables(&[Role::Manager, Role::Moderator]),
+        "table_entries": entries,
+    });
+    Ok(report.to_string())
+}
+
+/// Stored times are 0 if they are unknown.
+fn time(unix_ms: u64) -> Option<String> {
+    (unix_ms > 0).then(|| rfc3339(UnixMs(unix_ms)))
+}
+
+fn identity(named: &Named) -> Value {
+    let account = named.account.as_ref();
+    let state = match account {
+        None => "unknown",
+        Some(account) if is_erased(account) => "removed",
+        Some(_) if named.exists() => "active",
+        Some(_) => "left",
+    };
+    let last = account.and_then(|account| named.configuration.periods_of(account).pop());
+    json!({
+        "address": account.map(Account::address),
+        "name": named.name,
+        "names": named.names,
+        "since": account.and_then(|account| time(named.configuration.first_day(account))),
+        "state": state,
+        "until": last.and_then(|period| time(period.until_ms)),
+    })
+}
+
+fn choices(record: &Record) -> Value {
+    let forwarding =
+        |it: &Forwarding| json!({ "address": it.address, "keeps_copy": it.keeps_copy });
+    json!({
+        "accepted_senders": record.spam.accepted,
+        "digest": record.wants_digest,
+        "forwarding": record.forwarding.as_ref().map(forwarding),
+        "hold_above": record.spam.hold,
+        "mark_above": record.spam.junk,
+        "refused_senders": record.spam.refused,
+        "refuses_forged_bounces": record.tags_sender,
+        "reject_above": record.spam.reject,
+        "unconfirmed_forwarding": record.pending.as_ref().map(|it| forwarding(&it.forwarding)),
+    })
+}
+
+fn limits(validity: &Validity) -> Value {
+    let expires = validity.expiry.and_then(|expiry| time(expiry.at_ms));
+    json!({ "expires": expires, "networks": validity.networks })
+}
+
+fn password(site: &Site, password: &ApplicationPassword) -> Value {
+    json!({
+        "created": time(password.created_ms),
+        "last_used": site.cluster.last_use(password.id()).and_then(time),
+        "limits": limits(&password.validity),
+        "name": password.name,
+        "recipients_per_hour": password.recipients_per_hour,
+        "senders": password.senders,
+    })
+}
+
+fn change(Change { subject, record, .. }: &Change) -> Value {
+    json!({ "in": subject.to_string(), "time": time(record.at_ms), "what": record.what })
+}
+
+async fn quarantine(site: &Site, named: &Named, missing: &mut Missing) -> Vec<Value> {
+    let Some(account) = named.account.as_ref().filter(|it| !is_erased(it)) else {
+        return Vec::new();
+    };
+    let addresses = Vec::from_iter(named.names.iter().cloned());
+    let quarantine = Quarantine { site, configuration: &named.configuration, account };
+    let listing = quarantine.list_for(&addresses).await;
+    if !listing.is_complete || listing.has_more {
+        missing.0.push("a part of the quarantine: see `ppswctl queue list`".to_owned());
+    }
+    let messages = missing.checked("held messages", Ok(listing.messages)).into_iter();
+    messages
+        .map(|it| json!({ "id": it.id, "received": time(it.received_ms), "sender": it.sender }))
+        .collect()
+}
