@@ -20,7 +20,7 @@ const DAY_MS: u64 = 24 * 3_600 * 1_000;
 const KEPT_MS: u64 = 366 * DAY_MS;
 
 /// How long a change of any size can be undone.
-const UNDO_MS: u64 = 31 * DAY_MS;
+pub(crate) const UNDO_MS: u64 = 31 * DAY_MS;
 
 /// Entries that a large change keeps after that.
 const ENTRIES_KEPT: usize = 20;

@@ -6,7 +6,6 @@ use axum::{
 };
 
 use crate::{
-    cluster::WriteError,
     draft::Draft,
     error::PageError,
     form::{Posted, UrlQuery},
@@ -14,7 +13,7 @@ use crate::{
     pages::{self, Visitor},
     review,
     rights::ManagedObject,
-    session::SignedIn,
+    session::{SignedIn, User},
     site::Site,
     subjects::{kind, managed},
 };
@@ -43,10 +42,21 @@ pub(crate) async fn undo(
     let record = review::saved(&site, &subject, posted.form.get("number")).await;
     let too_old = || PageError::Form("This change is too old to be undone.".to_owned());
     let record = record.filter(|record| !record.shortened).ok_or_else(too_old)?;
+    let number = revert(&site, &subject, &record, &posted.user).await?;
+    Ok(Redirect::to(&format!("{}?saved={number}", shown_at(&subject, &record))).into_response())
+}
+
+/// Undoes a change, and returns the number under which the history has that.
+pub(crate) async fn revert(
+    site: &Site,
+    subject: &ManagedObject,
+    record: &Record,
+    by: &User,
+) -> Result<u64, PageError> {
     let mut tables: Vec<&str> = record.entries.iter().map(|entry| entry.table.as_str()).collect();
     tables.sort_unstable();
     tables.dedup();
-    let mut draft = Draft::open(&site, &subject, &tables).await?;
+    let mut draft = Draft::open(site, subject, &tables).await?;
     for entry in &record.entries {
         let table = draft.table(&entry.table).ok_or(PageError::NotFound)?;
         entry.undo(table).map_err(|why| {
@@ -55,12 +65,7 @@ pub(crate) async fn undo(
             ))
         })?;
     }
-    match draft.save(&site, &posted.user, Some(record.number)).await {
-        Ok(number) => Ok(Redirect::to(&format!("{}?saved={number}", shown_at(&subject, &record)))
-            .into_response()),
-        Err(WriteError::Unable(why)) => Err(PageError::Unavailable(why)),
-        Err(error) => Err(PageError::Form(error.to_string())),
-    }
+    Ok(draft.save(site, by, Some(record.number)).await?)
 }
 
 /// Returns the page that shows the tables of a change.

@@ -1,6 +1,16 @@
 //! Admits the members of the help desk, and logs what they do.
 
+use ppsw_proto::control::UserLock;
+
 use crate::{error::PageError, pages::Visitor, services::Actor, session::User, site::Site};
+
+/// This follows the name of a member. The name of an operator cannot contain a space.
+const TITLE: &str = " (help desk)";
+
+/// Whether the help desk has made a lock.
+pub(super) fn is_own_lock(lock: &UserLock) -> bool {
+    lock.by.ends_with(TITLE)
+}
 
 /// A member of the help desk on one of its pages.
 pub(super) struct Member<'a> {
@@ -18,7 +28,7 @@ impl<'a> Member<'a> {
 
     /// Returns the name under which operators see locks and changes of messages.
     pub(super) fn title(&self) -> String {
-        format!("{} (help desk)", self.user.name)
+        format!("{}{TITLE}", self.user.name)
     }
 
     pub(super) fn log(&self, text: &str) {

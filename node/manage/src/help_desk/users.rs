@@ -4,50 +4,28 @@ use axum::{
     extract::State,
     response::{IntoResponse as _, Redirect, Response},
 };
-use ppsw_control::{Pattern, limits::REASON_BYTES_MAX};
-use ppsw_mail::canonical_user;
-use ppsw_policy::{
-    accounts::{Account, Record},
-    files::control,
-};
+use ppsw_control::limits::REASON_BYTES_MAX;
+use ppsw_policy::files::control;
 
-use super::member::Member;
+use super::{
+    clean_up::{self, Part},
+    member::{Member, is_own_lock},
+};
 use crate::{
     entry::Problem,
     error::PageError,
     form::{Form, Posted, UrlQuery},
-    me::forwarding::notices,
     pages::{self, users::Known},
-    records,
+    rights::ManagedObject,
     session::SignedIn,
     site::Site,
+    users::named::Named,
 };
 
-/// A user as the help desk has named them.
-struct Named {
-    /// Missing for somebody who logs in with an address in another domain.
-    account: Option<Account>,
-    /// All names with which they can log in, the usual one first.
-    logins: Vec<String>,
-}
+/// With more domains and lists than this, their histories are searched only on request.
+const HISTORIES_MAX: usize = 200;
 
-impl Named {
-    fn read(site: &Site, typed: &str) -> Result<Self, Problem> {
-        let (name, configuration) = (canonical_user(typed.trim()), site.cluster.configuration());
-        if name.contains('*') || Pattern::user(&name).is_err() {
-            return Err(Problem::new("user", "expected the name or the address of one user"));
-        }
-        let account = configuration.owner_of(&name).or_else(|| configuration.account(&name));
-        let logins = account
-            .as_ref()
-            .map_or_else(|| vec![name], |account| configuration.login_names(account));
-        Ok(Self { account, logins })
-    }
-
-    fn name(&self) -> &str {
-        self.logins.first().map_or("", String::as_str)
-    }
-}
+const NO_NAME: &str = "Enter the name or the address of one user";
 
 pub(crate) async fn page(
     State(site): State<Site>,
@@ -59,28 +37,34 @@ pub(crate) async fn page(
 }
 
 async fn show(member: &Member<'_>, form: &Form, problems: &[Problem]) -> Response {
-    let (site, visitor) = (member.site, member.visitor());
-    let named = match form.has("user").then(|| Named::read(site, form.get("user"))) {
-        Some(Ok(named)) => named,
-        Some(Err(problem)) => return pages::users::users(&visitor, form, &[problem], None),
-        None => return pages::users::users(&visitor, form, &[], None),
+    let site = member.site;
+    let visitor = member.visitor();
+    let Some(named) = Named::read(site, form.get("user")) else {
+        let problem = form.has("user").then(|| Problem::new("user", NO_NAME));
+        return pages::users::users(&visitor, form, problem.as_slice(), None);
     };
-    member.log(&format!("looked at the user {}", named.name()));
-    let (record, addresses) = match &named.account {
-        Some(account) => {
-            (records::read(site, account), site.cluster.configuration().addresses_of(account).await)
-        }
-        None => Default::default(),
+    member.log(&format!("looked at the user {}", named.name));
+    let configuration = &named.configuration;
+    let locks = named.locks(site);
+    let mut known = Known {
+        site,
+        named: &named,
+        addresses: Vec::new(),
+        delivery: ppsw_policy::Delivery::default(),
+        can_unlock: locks.iter().all(is_own_lock),
+        locks,
+        changes: None,
     };
-    let lock = named.logins.iter().find_map(|name| site.cluster.lock_of(name));
-    let uses =
-        record.passwords.iter().map(|password| site.cluster.last_use(password.id())).collect();
-    pages::users::users(
-        &visitor,
-        form,
-        problems,
-        Some(Known { name: named.name(), addresses, lock, record, uses }),
-    )
+    if let Some(account) = &named.account {
+        known.addresses = configuration.addresses_of(account).await;
+        known.addresses.extend(configuration.aliases_of(account));
+        known.delivery = configuration.delivery_of(account).await;
+    }
+    let subjects = ManagedObject::all(configuration);
+    if subjects.len() <= HISTORIES_MAX || form.has("changes") {
+        known.changes = Some(clean_up::undoable(site, &named, subjects).await);
+    }
+    pages::users::users(&visitor, form, problems, Some(&known))
 }
 
 pub(crate) async fn change(
@@ -88,81 +72,60 @@ pub(crate) async fn change(
     Posted { user, form }: Posted,
 ) -> Result<Response, PageError> {
     let member = Member::of(&site, &user)?;
-    let named =
-        Named::read(&site, form.get("user")).map_err(|problem| PageError::Form(problem.text))?;
-    let (name, reason) = (named.name(), form.get("reason").trim());
+    let named = Named::read(&site, form.get("user"))
+        .ok_or_else(|| PageError::Form(format!("{NO_NAME}.")))?;
+    let name = named.name.as_str();
+    let reason = form.get("reason").trim();
+    let mut query = vec![("user", name), ("done", "yes")];
     match form.get("action") {
         "lock" if !(1..=REASON_BYTES_MAX).contains(&reason.len()) || control(reason).is_some() => {
-            return Ok(show(
-                &member,
-                &form,
-                &[Problem::new("reason", "expected a reason in one line")],
-            )
-            .await);
+            let problem = Problem::new("reason", "enter a reason in one line");
+            return Ok(show(&member, &form, &[problem]).await);
         }
-        "lock" => member.logged(
-            &format!("lock the user {name} ({reason})"),
-            lock(&member, &named, reason).await,
-        )?,
+        "lock" => {
+            let result = lock(&member, &named, reason).await;
+            member.logged(&format!("lock the user {name} ({reason})"), result)?;
+        }
         "unlock" => {
-            member.logged(&format!("unlock the user {name}"), unlock(&member, &named).await)?
+            member.logged(&format!("unlock the user {name}"), unlock(&member, &named).await)?;
         }
-        "reset" => {
-            let action = format!("remove the forwarding and the application passwords of {name}");
-            member.logged(&action, reset(&member, &named).await)?;
+        "undo" => {
+            clean_up::undo(&member, &named, form.get("page"), form.get("number")).await?;
+            query.push(("changes", "yes"));
         }
-        _ => return Err(PageError::NoPage),
+        action => {
+            let parts = Part::of_action(action).ok_or(PageError::NoPage)?;
+            clean_up::remove(&member, &named, parts).await?;
+        }
     }
-    Ok(Redirect::to(&format!(
-        "/manage/helpdesk/users?{}",
-        pages::query(&[("user", name), ("done", "yes")])
-    ))
-    .into_response())
+    Ok(Redirect::to(&format!("/manage/helpdesk/users?{}", pages::query(&query))).into_response())
+}
+
+/// A new lock replaces the old one, so an administrator's lock rules out locking as well.
+fn check_locks(site: &Site, named: &Named) -> Result<(), PageError> {
+    if named.locks(site).iter().all(is_own_lock) {
+        return Ok(());
+    }
+    Err(PageError::Refused(pages::users::LOCKED_BY_ADMINISTRATOR.to_owned()))
 }
 
 async fn lock(member: &Member<'_>, named: &Named, reason: &str) -> Result<(), PageError> {
-    let (cluster, configuration) = (&member.site.cluster, member.site.cluster.configuration());
-    if named.logins.contains(&canonical_user(&member.user.name)) {
-        return Err(PageError::Form(
-            "You cannot lock yourself, because you could not undo that.".to_owned(),
-        ));
+    if named.is_called(&member.user.name) {
+        let text = "You cannot lock yourself, because you could not undo that.";
+        return Err(PageError::Form(text.to_owned()));
     }
-    // Dovecot may know the user under any of their names.
-    let has_dovecot = !configuration.options().dovecot_auth.is_empty();
-    let can_log_in = |name: &&String| {
-        *name == named.name() || has_dovecot || configuration.password_hash(name).is_some()
-    };
-    for name in named.logins.iter().filter(can_log_in) {
-        cluster.lock(name, &member.title(), reason).await?;
-    }
-    Ok(())
+    check_locks(member.site, named)?;
+    Ok(member.site.cluster.lock(&named.name, &member.title(), reason).await?)
 }
 
 async fn unlock(member: &Member<'_>, named: &Named) -> Result<(), PageError> {
+    check_locks(member.site, named)?;
     let cluster = &member.site.cluster;
-    for name in named.logins.iter().filter(|name| cluster.lock_of(name).is_some()) {
-        cluster.unlock(name, &member.title()).await?;
-    }
-    Ok(())
-}
-
-async fn reset(member: &Member<'_>, named: &Named) -> Result<(), PageError> {
-    let Some(account) = &named.account else { return Ok(()) };
-    let reset = |record: &mut Record| {
-        (record.forwarding, record.pending, record.passwords) = Default::default();
-        Ok(())
-    };
-    let (site, old) = (member.site, records::read(member.site, account).forwarding);
-    // A thief must lose the mail even if no notice can be sent.
-    records::change(site, account, &member.title(), reset).await?;
-    let addresses = site.cluster.configuration().addresses_of(account).await;
-    for notice in notices(site, &addresses, old.as_ref(), None) {
-        let untold = |_| {
-            PageError::Unavailable(
-                "They have been removed, but the user could not be told.".to_owned(),
-            )
-        };
-        site.cluster.notify(&notice).await.map_err(untold)?;
+    for lock in named.locks(member.site) {
+        // Unlocking one name may have unlocked the others.
+        if cluster.locks().contains(&lock) {
+            cluster.unlock(&lock.user, &member.title()).await?;
+        }
     }
     Ok(())
 }

@@ -2,33 +2,55 @@
 
 use axum::response::Response;
 use maud::{Markup, html};
-use ppsw_policy::accounts::Record;
+use ppsw_policy::{
+    Delivery,
+    accounts::{Record, SpamChoices},
+};
 use ppsw_proto::control::UserLock;
 
 use super::{
-    Visitor, fields::Field, help_desk::frame, passwords::last_use, settings::destination, success,
-    time,
+    Visitor, delivery, fields::Field, help_desk::frame, passwords::last_use, preview::differences,
+    query, success, time, validity,
 };
-use crate::{entry::Problem, form::Form};
+use crate::{
+    entry::Problem,
+    error::PageError,
+    form::Form,
+    site::Site,
+    users::named::{Change, Named},
+};
+
+pub(crate) const LOCKED_BY_ADMINISTRATOR: &str =
+    "An administrator has locked this user, so only an administrator can change the lock.";
+
+/// Older changes appear when these have been undone.
+const CHANGES_SHOWN: usize = 50;
 
 /// The facts about a user.
 pub(crate) struct Known<'a> {
-    pub(crate) name: &'a str,
+    pub(crate) site: &'a Site,
+    pub(crate) named: &'a Named,
     pub(crate) addresses: Vec<String>,
-    pub(crate) lock: Option<UserLock>,
-    pub(crate) record: Record,
-    /// The last use of each application password.
-    pub(crate) uses: Vec<Option<u64>>,
+    pub(crate) delivery: Delivery,
+    pub(crate) locks: Vec<UserLock>,
+    pub(crate) can_unlock: bool,
+    /// This is missing if the histories have not been searched.
+    pub(crate) changes: Option<Result<Vec<Change>, PageError>>,
 }
 
 pub(crate) fn users(
     visitor: &Visitor,
     form: &Form,
     problems: &[Problem],
-    known: Option<Known<'_>>,
+    known: Option<&Known<'_>>,
 ) -> Response {
     let body = html! {
         (success(form.has("done").then_some("Done. The change applies on all servers.")))
+        @if let Some(known) = known {
+            (known.access(visitor, form, problems))
+            (known.settings(visitor))
+            (known.history(visitor))
+        }
         section {
             h2 { "Look up a user" }
             form method="get" action="/manage/helpdesk/users" role="search" {
@@ -36,57 +58,142 @@ pub(crate) fn users(
                 button { "Look up" }
             }
         }
-        @if let Some(known) = known { (user(visitor, &known, form, problems)) }
     };
     frame(visitor, "Users", body)
 }
 
-fn user(
-    visitor: &Visitor,
-    Known { name, addresses, lock, record, uses }: &Known<'_>,
-    form: &Form,
-    problems: &[Problem],
-) -> Markup {
-    let post = |content: Markup| {
+impl Known<'_> {
+    fn form(&self, visitor: &Visitor, content: &Markup) -> Markup {
         html! {
             form method="post" action="/manage/helpdesk/users" {
                 (visitor.key_field())
-                input type="hidden" name="user" value=(name);
+                input type="hidden" name="user" value=(self.named.name);
                 (content)
             }
         }
-    };
-    let hint = "A locked user cannot sign in or send mail, and their queued mail waits. They still receive mail.";
-    html! {
-        section {
-            h2 { bdi { (name) } }
-            @if addresses.is_empty() {
-                p { "This user has no address here. Check the spelling." }
-            } @else {
-                p { "Addresses: " bdi { (addresses.join(", ")) } }
-            }
-            @if let Some(lock) = lock {
-                div.notice.bad { p { "Locked by " bdi { (lock.by) } " since " (time(lock.since_ms)) ": " bdi { (lock.reason) } } }
-                (post(html! { button name="action" value="unlock" { "Unlock" } }))
-            } @else {
-                (post(html! {
-                    (Field { name: "reason", label: "Reason for a lock", hint, problems }.input("text", form.get("reason")))
-                    button name="action" value="lock" { "Lock" }
-                }))
-            }
-        }
-        section {
-            h2 { "Forwarding and application passwords" }
-            p { (destination(record.forwarding.as_ref())) }
-            @if let Some(pending) = &record.pending { p { bdi { (pending.forwarding.address) } " has been asked to confirm a forwarding." } }
-            @if record.passwords.is_empty() { p { "There are no application passwords." } }
-            @for (password, used_ms) in record.passwords.iter().zip(uses) {
-                p { strong { bdi { (password.name) } } " was created " (time(password.created_ms)) ". Last used: " (last_use(*used_ms)) "." }
-            }
-            @if record.forwarding.is_some() || record.pending.is_some() || !record.passwords.is_empty() {
-                p.soft { "Remove these if somebody else has used the account. A new password does not end them." }
-                (post(html! { button.quiet name="action" value="reset" { "Remove all of these" } }))
+    }
+
+    fn access(&self, visitor: &Visitor, form: &Form, problems: &[Problem]) -> Markup {
+        let hint = "A locked user cannot sign in or send mail, and their queued mail waits. They still receive mail.";
+        html! {
+            section {
+                h2 { bdi { (self.named.name) } }
+                @if self.addresses.is_empty() {
+                    p { "This user has no address here. Check the spelling." }
+                } @else {
+                    p { "Addresses: " bdi { (self.addresses.join(", ")) } }
+                }
+                @for lock in &self.locks {
+                    div.notice.bad { p { "Locked by " bdi { (lock.by) } " since " (time(lock.since_ms)) ": " bdi { (lock.reason) } } }
+                }
+                @if self.locks.is_empty() {
+                    (self.form(visitor, &html! {
+                        (Field { name: "reason", label: "Reason for a lock", hint, problems }.input("text", form.get("reason")))
+                        button name="action" value="lock" { "Lock" }
+                    }))
+                } @else if self.can_unlock {
+                    (self.form(visitor, &html! { button name="action" value="unlock" { "Unlock" } }))
+                } @else {
+                    p { (LOCKED_BY_ADMINISTRATOR) }
+                }
             }
         }
     }
+
+    fn settings(&self, visitor: &Visitor) -> Markup {
+        let record = self.named.record();
+        let tokens = self.named.tokens();
+        let spam = spam_choices(&record);
+        let cluster = &self.site.cluster;
+        let has_forwarding = record.forwarding.is_some() || record.pending.is_some();
+        let has_secrets = !record.passwords.is_empty() || !tokens.is_empty();
+        let button = |action: &str, label: &str| {
+            self.form(
+                visitor,
+                &html! { p { button.quiet name="action" value=(action) { (label) } } },
+            )
+        };
+        html! {
+            section {
+                h2 { "Settings" }
+                h3 { "Forwarding" }
+                (delivery::describe(&self.delivery))
+                @if let Some(forwarding) = &record.forwarding { p { "The user has chosen the address " bdi { (forwarding.address) } "." } }
+                @if let Some(pending) = &record.pending { p { bdi { (pending.forwarding.address) } " has been asked to confirm a forwarding." } }
+                @if has_forwarding { (button("reset-forwarding", "Remove the forwarding")) }
+                h3 { "Spam" }
+                @for sentence in &spam { p { (sentence) } }
+                @if spam.is_empty() { p { "The user has made no choices." } } @else { (button("reset-spam", "Remove the spam choices")) }
+                h3 { "Application passwords and API tokens" }
+                @for password in &record.passwords {
+                    p {
+                        strong { bdi { (password.name) } } " was created " (time(password.created_ms))
+                        ", and may send as " bdi { (password.senders.join(", ")) }
+                        ". Last used: " (last_use(cluster.last_use(password.id()))) "."
+                        (validity::describe(&password.validity, cluster.now_ms()))
+                    }
+                }
+                @for (subject, token) in &tokens { p { strong { bdi { (token.title) } } " is a token for " (subject.to_string()) "." } }
+                @if has_secrets { (button("reset-secrets", "Revoke the passwords and tokens")) } @else { p { "There are none." } }
+                @if has_forwarding || has_secrets || !spam.is_empty() {
+                    p.soft { "Remove these settings if somebody else has used the account. A new password does not end them." }
+                    (button("reset", "Remove all of these"))
+                }
+            }
+        }
+    }
+
+    fn history(&self, visitor: &Visitor) -> Markup {
+        let search = query(&[("user", self.named.name.as_str()), ("changes", "yes")]);
+        html! {
+            section {
+                h2 { "Changes to domains and lists in the last month" }
+                @match &self.changes {
+                    None => { p { a href={ "/manage/helpdesk/users?" (search) } { "Search for this user's changes" } } }
+                    Some(Err(error)) => { p { "The changes cannot be listed now: " (error.to_string()) } }
+                    Some(Ok(changes)) => {
+                        @if changes.is_empty() { p { "There are none." } }
+                        @for change in changes.iter().take(CHANGES_SHOWN) { (self.change(visitor, change)) }
+                        @if changes.len() > CHANGES_SHOWN { p { "These are the newest " (CHANGES_SHOWN) " of " (changes.len()) " changes." } }
+                    }
+                }
+            }
+        }
+    }
+
+    fn change(&self, visitor: &Visitor, Change { subject, record, .. }: &Change) -> Markup {
+        html! {
+            h3 { "In " (subject.to_string()) ": " bdi { (record.what) } }
+            details { summary { (time(record.at_ms)) } (differences(&record.entries)) }
+            (self.form(visitor, &html! {
+                input type="hidden" name="page" value=(subject.page());
+                input type="hidden" name="number" value=(record.number);
+                button.quiet name="action" value="undo" aria-label={ "Undo: " (record.what) } { "Undo" }
+            }))
+        }
+    }
+}
+
+/// Returns one sentence for each choice.
+fn spam_choices(record: &Record) -> Vec<String> {
+    let SpamChoices { junk, hold, reject, accepted, refused } = &record.spam;
+    let mut sentences = Vec::new();
+    for (threshold, result) in [(junk, "marked as spam"), (hold, "held"), (reject, "rejected")] {
+        sentences.extend(
+            threshold.map(|points| format!("Mail with more than {points} points is {result}.")),
+        );
+    }
+    for (senders, result) in [(accepted, "accepted"), (refused, "refused")] {
+        if !senders.is_empty() {
+            sentences.push(format!("These senders are always {result}: {}", senders.join(", ")));
+        }
+    }
+    if let Some(is_on) = record.tags_sender {
+        let result = if is_on { "refused" } else { "accepted" };
+        sentences.push(format!("Bounces of mail that the user has not sent are {result}."));
+    }
+    if record.wants_digest {
+        sentences.push("The user gets a daily digest of their quarantine.".to_owned());
+    }
+    sentences
 }

@@ -1,0 +1,141 @@
+//! Undoes what a thief has set in an account, and in the domains and lists that it manages.
+
+use std::collections::BTreeSet;
+
+use ppsw_policy::accounts::{Record, SpamChoices};
+
+use super::member::Member;
+use crate::{
+    draft::Draft,
+    error::PageError,
+    history::UNDO_MS,
+    me::forwarding::notices,
+    records,
+    rights::ManagedObject,
+    session::User,
+    site::Site,
+    tokens,
+    undo::revert,
+    users::named::{Change, Named},
+};
+
+/// A group of settings that can be removed without the others.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Part {
+    Forwarding,
+    Spam,
+    Secrets,
+}
+
+impl Part {
+    pub(super) fn of_action(action: &str) -> Option<&'static [Self]> {
+        match action {
+            "reset" => Some(&[Self::Forwarding, Self::Spam, Self::Secrets]),
+            "reset-forwarding" => Some(&[Self::Forwarding]),
+            "reset-spam" => Some(&[Self::Spam]),
+            "reset-secrets" => Some(&[Self::Secrets]),
+            _ => None,
+        }
+    }
+
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Forwarding => "the forwarding",
+            Self::Spam => "the spam choices",
+            Self::Secrets => "the application passwords and API tokens",
+        }
+    }
+
+    fn clear(self, record: &mut Record) {
+        match self {
+            Self::Forwarding => {
+                record.forwarding = None;
+                record.pending = None;
+                record.deputy = None;
+            }
+            Self::Spam => {
+                record.spam = SpamChoices::default();
+                record.tags_sender = None;
+                record.wants_digest = false;
+            }
+            Self::Secrets => record.passwords.clear(),
+        }
+    }
+}
+
+pub(super) async fn remove(
+    member: &Member<'_>,
+    named: &Named,
+    parts: &[Part],
+) -> Result<(), PageError> {
+    let names: Vec<&str> = parts.iter().map(|part| part.name()).collect();
+    let action = format!("remove {} of {}", names.join(", "), named.name);
+    // A thief must lose the tokens even if the record cannot be changed, and the other way round.
+    let mut result = clear_record(member, named, parts).await;
+    if parts.contains(&Part::Secrets) {
+        result = revoke_tokens(member, named).await.and(result);
+    }
+    member.logged(&action, result)
+}
+
+async fn clear_record(member: &Member<'_>, named: &Named, parts: &[Part]) -> Result<(), PageError> {
+    let Some(account) = &named.account else { return Ok(()) };
+    let site = member.site;
+    let clear = |record: &mut Record| {
+        parts.iter().for_each(|part| part.clear(record));
+        Ok(())
+    };
+    let ended = named.record().forwarding.filter(|_| parts.contains(&Part::Forwarding));
+    // A thief must lose the mail even if no notice can be sent.
+    records::change(site, account, &member.title(), clear).await?;
+    let addresses = named.configuration.addresses_of(account).await;
+    for notice in notices(site, &addresses, ended.as_ref(), None) {
+        let text = "The settings have been removed, but the user could not be told.";
+        site.cluster.notify(&notice).await.map_err(|_| PageError::Unavailable(text.to_owned()))?;
+    }
+    Ok(())
+}
+
+async fn revoke_tokens(member: &Member<'_>, named: &Named) -> Result<(), PageError> {
+    for (subject, token) in named.tokens() {
+        let mut draft = Draft::open(member.site, &subject, &[tokens::TABLE]).await?;
+        draft.table(tokens::TABLE).ok_or(PageError::NotFound)?.set(&token.id, None);
+        draft.save(member.site, &User::program(member.title()), None).await?;
+    }
+    Ok(())
+}
+
+/// Returns the user's recent changes that are still in force. Tokens are left out, because the
+/// help desk must not bring a revoked one back.
+pub(super) async fn undoable(
+    site: &Site,
+    named: &Named,
+    subjects: BTreeSet<ManagedObject>,
+) -> Result<Vec<Change>, PageError> {
+    let since_ms = site.cluster.now_ms().saturating_sub(UNDO_MS);
+    let mut changes = named.changes(site, subjects, since_ms).await?;
+    changes.retain(|it| {
+        !it.is_undone && it.record.entries.iter().all(|entry| entry.table != tokens::TABLE)
+    });
+    Ok(changes)
+}
+
+/// Undoes one of the user's changes to the domain or list with this page.
+pub(super) async fn undo(
+    member: &Member<'_>,
+    named: &Named,
+    page: &str,
+    number: &str,
+) -> Result<(), PageError> {
+    let mut subjects = ManagedObject::all(&named.configuration);
+    subjects.retain(|subject| subject.page() == page);
+    let changes = undoable(member.site, named, subjects).await?;
+    let is_it = |it: &&Change| number.parse() == Ok(it.record.number) && !it.record.shortened;
+    let Some(Change { subject, record, .. }) = changes.iter().find(is_it) else {
+        let text = "This user has made no such change, or it can no longer be undone.";
+        return Err(PageError::Form(text.to_owned()));
+    };
+    let result = revert(member.site, subject, record, &User::program(member.title())).await;
+    let action = format!("undo a change by {} to {subject} ({})", named.name, record.what);
+    member.logged(&action, result.map(drop))
+}
