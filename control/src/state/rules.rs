@@ -65,7 +65,8 @@ impl Suspension {
     const PREFIX: &str = "suspended by rule ";
 
     /// Whether the last error of a recipient comes from any suspension.
-    pub(crate) fn is_text(last_error: &str) -> bool {
+    #[must_use]
+    pub fn is_text(last_error: &str) -> bool {
         last_error.starts_with(Self::PREFIX)
     }
 

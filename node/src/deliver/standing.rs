@@ -141,6 +141,7 @@ pub(super) fn suspend(context: &DeliveryContext, plan: &mut Plan) {
 pub(super) async fn follow_suspensions(context: &DeliveryContext) {
     let mut pending: Vec<Resumption> = Vec::new();
     let mut clock = Some(0);
+    let mut has_started = false;
     loop {
         sleep(STANDING_POLL).await;
         let now = context.parts.clock.now();
@@ -159,6 +160,11 @@ pub(super) async fn follow_suspensions(context: &DeliveryContext) {
         pending.extend(ended.into_iter().map(|rule| Resumption::new(Cause::Suspension(rule))));
         let may_deliver = context.parts.queues.partitions().iter().any(|it| it.may_deliver());
         context.outages.poll(may_deliver, now);
+        if may_deliver && !has_started {
+            has_started = true;
+            let known = context.suspended_by().iter().copied().collect();
+            pending.push(Resumption::new(Cause::SuspensionExcept(known)));
+        }
         let confirmed = (context.parts.confirmed_clock)();
         if confirmed > clock {
             clock = confirmed;
@@ -180,6 +186,8 @@ const RETRY_AHEAD_MAX: Duration = Duration::from_secs(24 * 3_600);
 enum Cause {
     Lock(String),
     Suspension(u64),
+    /// Any suspension but these has ended before this node could see it.
+    SuspensionExcept(Vec<u64>),
     /// A wrong clock may have planned their next attempt after this time.
     Clock(UnixMs),
 }
@@ -192,6 +200,11 @@ impl Cause {
                 .recipients
                 .iter()
                 .any(|attempt| attempt.is_open() && attempt.next_due > *latest),
+            Self::SuspensionExcept(known) => message.recipients.iter().any(|attempt| {
+                attempt.is_open()
+                    && Suspension::is_text(&attempt.last_error)
+                    && !known.iter().any(|rule| Suspension::is_by(*rule, &attempt.last_error))
+            }),
             Self::Suspension(rule) => {
                 let mut open = message.recipients.iter().filter(|attempt| attempt.is_open());
                 open.any(|attempt| Suspension::is_by(*rule, &attempt.last_error))
@@ -223,7 +236,8 @@ impl Resumption {
         }
         match &self.cause {
             _ if self.polls > 0 && count == 0 => {}
-            Cause::Clock(_) if count == 0 => {}
+            Cause::Clock(_) | Cause::SuspensionExcept(_) if count == 0 => {}
+            Cause::SuspensionExcept(_) => info!(count, "suspension ended during a restart"),
             Cause::Clock(_) => info!(count, "retrying mail that a wrong clock has deferred"),
             Cause::Lock(user) => info!(user, count, "lock ended"),
             Cause::Suspension(rule) => info!(rule, count, "suspension ended"),
