@@ -8,7 +8,7 @@ use std::{
 use super::Configuration;
 use crate::{
     acl::{
-        connection::{Connection, Service},
+        connection::{Connection, STRANGERS, Service},
         decision::Stage,
         rule::Body,
     },
@@ -69,6 +69,16 @@ impl Configuration {
             all.find(|connection| self.definitions.personality(connection.ends()).acl == acl)
         };
         Service::WORDS.into_iter().filter_map(by_service).collect()
+    }
+
+    /// Returns a connection by which mail from the Internet arrives, with the name of its ACL.
+    pub(super) fn connection_from_internet(&self) -> Option<(&str, Connection)> {
+        let [.., stranger] = STRANGERS;
+        let mut public = self.definitions.all_personalities().filter(|it| it.role == Role::Mx);
+        public.find_map(|personality| {
+            let connection = self.connections_to(&personality.acl, stranger).into_iter().next()?;
+            Some((personality.acl.as_str(), connection))
+        })
     }
 
     /// Reports personalities whose ACL does not exist or has no rules for recipients.

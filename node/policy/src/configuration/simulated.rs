@@ -22,6 +22,9 @@ use crate::{
 /// Host name of the stranger.
 pub(super) const NAME: &str = "client.relay-test.example";
 
+/// The address from which the stranger writes.
+pub(super) const SENDER: &str = "sender@relay-test.example";
+
 /// The TLS version and cipher of a simulated client that encrypts.
 pub(super) const CIPHER: &str = "TLS1.3:TLS_AES_256_GCM_SHA384";
 

@@ -16,7 +16,7 @@ use crate::{
     acl::{
         connection::{Connection, DkimSwitch, STRANGERS, Transaction, unrelated_to},
         context::Context,
-        decision::{Stage, Verdict},
+        decision::{Decision, Stage, Verdict},
         evaluate,
     },
     language::endpoints::Endpoints,
@@ -43,6 +43,33 @@ impl Configuration {
             || connection.dkim == Some(DkimSwitch::OnForNamedClient)
             || self.is_admitted(connection, sender, recipient, eval_context).await;
         if is_trusted { SenderKind::RelayHost } else { SenderKind::Stranger }
+    }
+
+    /// Whether the client is one of the site's own, whose mistakes are tolerated. This may take
+    /// several simulations, so ask only after a mistake. Before `MAIL`, there is no `sender`.
+    pub(crate) async fn is_own_client(
+        &self,
+        connection: &Connection,
+        sender: Option<&str>,
+        eval_context: &EvaluationContext,
+    ) -> bool {
+        let client = connection.client.ip().to_canonical();
+        if connection.authenticated.is_some() || self.is_reserve_host(client) {
+            return true;
+        }
+        let postmaster = &format!("postmaster@{}", self.options().qualify_domain);
+        let sender = sender.unwrap_or(postmaster);
+        let fresh = &mut connection.clone();
+        fresh.forget_message();
+        let is_inside = is_private(client);
+        if !self.accepts(Stage::Mail, fresh, sender, "", eval_context).await && !is_inside {
+            return false;
+        }
+        if self.is_relay_host(fresh, sender, eval_context).await {
+            return is_inside || self.relays_outright_for(fresh, sender, eval_context).await;
+        }
+        self.accepts(Stage::Rcpt, fresh, sender, postmaster, eval_context).await
+            && self.is_admitted(fresh, sender, postmaster, eval_context).await
     }
 
     /// Whether the rules would let the client write to a foreign domain.
@@ -139,7 +166,7 @@ impl Configuration {
         true
     }
 
-    /// Runs the rules of one stage in a simulation.
+    /// Whether the rules of one stage accept in a simulation.
     pub(super) async fn accepts(
         &self,
         stage: Stage,
@@ -148,6 +175,19 @@ impl Configuration {
         recipient: &str,
         eval_context: &EvaluationContext,
     ) -> bool {
+        let decision = self.simulate(stage, connection, sender, recipient, eval_context).await;
+        decision.verdict == Verdict::Accept
+    }
+
+    /// Runs the rules of one stage in a simulation.
+    pub(super) async fn simulate(
+        &self,
+        stage: Stage,
+        connection: &mut Connection,
+        sender: &str,
+        recipient: &str,
+        eval_context: &EvaluationContext,
+    ) -> Decision {
         let transaction = Transaction {
             sender: if stage >= Stage::Mail { sender.to_owned() } else { String::new() },
             recipient: (stage == Stage::Rcpt).then(|| recipient.to_owned()),
@@ -160,12 +200,11 @@ impl Configuration {
             is_simulation: true,
             ..eval_context.context(&verifier, None)
         };
-        let decision = evaluate::run(self.acls(), stage, connection, &transaction, context).await;
-        decision.verdict == Verdict::Accept
+        evaluate::run(self.acls(), stage, connection, &transaction, context).await
     }
 
     pub(super) fn simulated_verifier(&self) -> RouteVerifier<'_> {
-        RouteVerifier { routes: self.routes(), dns: &Good, callouts: &Good }
+        RouteVerifier { routes: self.routes(), dns: &Good, callouts: &Good, trust: None }
     }
 }
 

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use kdl::KdlEntry;
-use ppsw_mail::{AddrSpec, canonical};
+use ppsw_mail::{AddrSpec, canonical, message::UNSENT_FIELDS};
 
 use super::{
     compiler::Compiler,
     diagnostic::Errors,
     filter::check_server,
     list::{Kind, List},
+    organisation::Organisation,
     personality::{Personality, Role},
     selector::words,
     source::{Setting, duration, flag, load, number, size, text},
@@ -20,12 +21,20 @@ use crate::{accounts::UserPage, destinations::DestinationLimits};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
     pub qualify_domain: String,
+    pub organisation: Organisation,
     /// The characters that begin the suffix of a local part in searches.
     pub recipient_delimiter: String,
     /// Dovecot's authentication sockets, which check the users that `users/passwd` lacks.
     pub dovecot_auth: Vec<String>,
+    /// The socket of saslauthd, which checks those users if Dovecot does not.
+    pub saslauthd: Option<String>,
+    pub saslauthd_realm: String,
     /// Whether our `Received` field says nothing about a client that has logged in.
     pub received_hide_users: bool,
+    /// The fields that are removed from all incoming mail.
+    pub drop_headers: Vec<String>,
+    /// The fields that are also removed from the mail of users and relay hosts.
+    pub submission_drop_headers: Vec<String>,
     pub smtp_accept_max: usize,
     pub smtp_accept_reserve: usize,
     pub smtp_accept_max_per_host: usize,
@@ -81,6 +90,10 @@ pub struct Options {
     pub allow_domain_literals: bool,
     /// The web pages that are offered to every user.
     pub user_pages: Vec<UserPage>,
+    /// The longest lifetime of an application password, if there is a limit.
+    pub application_password_expiry: Option<Duration>,
+    /// The same for an API token.
+    pub api_token_expiry: Option<Duration>,
     /// See [`Self::user_domains`].
     pub own_user_domains: Vec<String>,
 }
@@ -90,6 +103,8 @@ pub struct Options {
 pub(crate) struct OptionLists {
     /// `hosts_treat_as_local`
     pub(crate) local_names: List,
+    /// `auth_plaintext_hosts`
+    pub(crate) plaintext_hosts: List,
     /// `smtp_reserve_hosts`
     pub(crate) reserve_hosts: List,
     /// `tls_try_verify_hosts`
@@ -115,7 +130,7 @@ pub(crate) struct OptionLists {
 }
 
 /// The names of all options.
-pub(crate) const NAMES: [&str; 48] = [
+pub(crate) const NAMES: [&str; 57] = [
     "qualify_domain",
     "arc_trusted_sealers",
     "dkim_domains",
@@ -131,11 +146,20 @@ pub(crate) const NAMES: [&str; 48] = [
     "lists_staff",
     "user_domains",
     "user_pages",
+    "application_password_expiry",
+    "api_token_expiry",
+    "organisation",
+    "time_zone",
     "tls_report_sender",
     "dmarc_report_sender",
     "report_recipients",
     "dovecot_auth",
+    "saslauthd",
+    "saslauthd_realm",
     "received_hide_users",
+    "auth_plaintext_hosts",
+    "drop_headers",
+    "submission_drop_headers",
     "smtp_accept_max",
     "smtp_accept_reserve",
     "smtp_accept_max_per_host",
@@ -177,9 +201,14 @@ impl Default for Options {
     fn default() -> Self {
         Self {
             qualify_domain: "localhost".to_owned(),
+            organisation: Organisation::default(),
             recipient_delimiter: String::new(),
             dovecot_auth: Vec::new(),
+            saslauthd: None,
+            saslauthd_realm: String::new(),
             received_hide_users: false,
+            drop_headers: Vec::new(),
+            submission_drop_headers: UNSENT_FIELDS.map(str::to_owned).into(),
             smtp_accept_max: 400,
             smtp_accept_reserve: 20,
             // Postfix opens 20 connections to each destination, and 100 in all.
@@ -213,12 +242,31 @@ impl Default for Options {
             report_recipients: ["postmaster", "dmarc*", "tls*"].map(str::to_owned).into(),
             allow_domain_literals: false,
             user_pages: Vec::new(),
+            application_password_expiry: None,
+            api_token_expiry: None,
             own_user_domains: Vec::new(),
         }
     }
 }
 
 impl Options {
+    /// The characters that begin the suffix of a user's address.
+    pub(crate) fn delimiters(&self) -> &str {
+        if self.recipient_delimiter.is_empty() { "+" } else { &self.recipient_delimiter }
+    }
+
+    /// Whether another server checks the passwords that `users/passwd` lacks.
+    #[must_use]
+    pub const fn has_login_server(&self) -> bool {
+        !self.dovecot_auth.is_empty() || self.saslauthd.is_some()
+    }
+
+    /// Returns the name that heads the web pages.
+    #[must_use]
+    pub fn organisation_name(&self) -> &str {
+        self.organisation.name.as_deref().unwrap_or(&self.qualify_domain)
+    }
+
     /// Returns the domains in which the user `anna` has the address `anna@DOMAIN`.
     #[must_use]
     pub fn user_domains(&self) -> &[String] {
@@ -282,6 +330,26 @@ pub(crate) fn compile(
             lists.lists_staff = Some(compiler.list_of(Kind::Addresses, setting));
             return;
         }
+        "dovecot_auth" | "saslauthd" if options.has_login_server() => {
+            let what =
+                "only one kind of server can check passwords; keep dovecot_auth or saslauthd";
+            compiler.errors.at(setting.span, what);
+            return;
+        }
+        "saslauthd" => {
+            let path = setting.text("the path of a socket", &mut compiler.errors);
+            if let Some(path) = path.filter(|path| !path.starts_with('/')) {
+                let what = format!("expected a path like /run/saslauthd/mux, found {path:?}");
+                compiler.errors.at(setting.span, what);
+            }
+            options.saslauthd = path.map(str::to_owned);
+            return;
+        }
+        "saslauthd_realm" => {
+            let realm = setting.text("a realm", &mut compiler.errors);
+            realm.unwrap_or_default().clone_into(&mut options.saslauthd_realm);
+            return;
+        }
         "dovecot_auth" => {
             let (expected, errors) = ("HOST:PORT or the path of a socket", &mut compiler.errors);
             options.dovecot_auth = words(setting, expected, errors, |word| check_server(word).ok());
@@ -299,6 +367,10 @@ pub(crate) fn compile(
                 "spam, mail, lists or passwords (the router `forwarding` offers its own page)";
             let page = |word: &str| UserPage::WORDS.iter().find(|it| it.0 == word).map(|it| it.1);
             options.user_pages = words(setting, expected, &mut compiler.errors, page);
+            return;
+        }
+        "auth_plaintext_hosts" => {
+            lists.plaintext_hosts = compiler.list_of(Kind::Hosts, setting);
             return;
         }
         "smtp_reserve_hosts" => {
@@ -329,6 +401,10 @@ pub(crate) fn compile(
         "smtp_accept_max_per_host" => count(&mut options.smtp_accept_max_per_host),
         "smtp_accept_max_per_relay_host" => count(&mut options.smtp_accept_max_per_relay_host),
         "received_hide_users" => options.received_hide_users = flag(entry, errors),
+        "drop_headers" => options.drop_headers = field_names(setting, entry, errors),
+        "submission_drop_headers" => {
+            options.submission_drop_headers = field_names(setting, entry, errors)
+        }
         "message_size_limit" => set(&mut options.message_size_limit, size(entry, errors)),
         "bounce_return_size_limit" => {
             set(&mut options.bounce_return_size_limit, size(entry, errors));
@@ -353,8 +429,14 @@ pub(crate) fn compile(
         }
         "auto_thaw" => set(&mut options.auto_thaw, duration(entry, errors)),
         "lists_hold_expiry" => set(&mut options.lists_hold_expiry, expiry(entry, errors)),
+        "application_password_expiry" => {
+            set(&mut options.application_password_expiry, expiry(entry, errors))
+        }
+        "api_token_expiry" => set(&mut options.api_token_expiry, expiry(entry, errors)),
         "hold_expiry" => set(&mut options.hold_expiry, expiry(entry, errors)),
         "allow_domain_literals" => options.allow_domain_literals = flag(entry, errors),
+        "organisation" => options.organisation.read_name(entry, errors),
+        "time_zone" => options.organisation.read_zone(entry, errors),
         "errors_reply_to" => {
             options.errors_reply_to = text(entry, "an address", errors).map(str::to_owned);
         }
@@ -414,6 +496,17 @@ pub(crate) fn compile(
     }
 }
 
+/// Parses the names of header fields to remove. There may be none.
+fn field_names(setting: &Setting<'_>, entry: &KdlEntry, errors: &mut Errors) -> Vec<String> {
+    if entry.value().as_string() == Some("") {
+        return Vec::new();
+    }
+    words(setting, "the name of a header field other than From", errors, |word| {
+        let is_name = word.bytes().all(|byte| byte.is_ascii_graphic() && !b":,".contains(&byte));
+        (is_name && !word.eq_ignore_ascii_case("From")).then(|| word.to_owned())
+    })
+}
+
 /// Parses a time or `never`. Zero is refused, because other programs take it to mean never.
 fn expiry(entry: &KdlEntry, errors: &mut Errors) -> Option<Option<Duration>> {
     if entry.value().as_string() == Some("never") {
@@ -421,7 +514,7 @@ fn expiry(entry: &KdlEntry, errors: &mut Errors) -> Option<Option<Duration>> {
     }
     let time = duration(entry, errors)?;
     if time.is_zero() {
-        errors.at(entry.span(), "expected a time like \"14d\", or \"never\" to keep held mail");
+        errors.at(entry.span(), "expected a time like \"14d\", or \"never\"");
         return None;
     }
     Some(Some(time))

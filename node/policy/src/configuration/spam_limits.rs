@@ -1,0 +1,107 @@
+//! Finds out what the policy does with the spam of a user who has chosen nothing.
+
+use super::{
+    Configuration,
+    simulated::{SENDER, everybody_is_good},
+};
+use crate::{
+    acl::{
+        condition::{Condition, ScoreLimit},
+        decision::Stage,
+        evaluate,
+        rule::{Rule, Step, Verb},
+        settings::Settings,
+    },
+    language::{filter::Protocol, source::hundredths},
+};
+
+/// Whether mail from the Internet gets a spam score.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Scoring {
+    #[default]
+    NoFilter,
+    /// A milter may look for spam, but its protocol has no scores.
+    MilterOnly,
+    Scored,
+}
+
+/// The point at which the policy acts on spam. The most definite limit is the least.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SiteLimit {
+    /// Above this score, in hundredths of a point.
+    Over(i32),
+    /// The limit is in the filter's own configuration.
+    OfFilter,
+    #[default]
+    Unset,
+}
+
+/// The administrators' limits for an address.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SpamLimits {
+    pub scoring: Scoring,
+    pub junk: SiteLimit,
+    pub hold: SiteLimit,
+    pub reject: SiteLimit,
+}
+
+impl Configuration {
+    /// Returns the limits for an address. Rules that have further conditions are left out.
+    pub async fn spam_limits(&self, address: &str) -> SpamLimits {
+        let mut limits = SpamLimits::default();
+        let Some((acl, mut connection)) = self.connection_from_internet() else { return limits };
+        let filters = self.inspects_content(acl).unwrap_or_default().filters;
+        let has = |protocol| filters.iter().any(|filter| filter.protocol == protocol);
+        if has(Protocol::Rspamd) || has(Protocol::Spamd) {
+            limits.scoring = Scoring::Scored;
+        } else if has(Protocol::Milter) {
+            limits.scoring = Scoring::MilterOnly;
+        }
+        if limits.scoring != Scoring::NoFilter {
+            limits.junk = SiteLimit::OfFilter;
+        }
+        if has(Protocol::Rspamd) || limits.scoring == Scoring::MilterOnly {
+            limits.reject = SiteLimit::OfFilter;
+        }
+        let world = everybody_is_good(connection.client.ip());
+        let decision = self.simulate(Stage::Rcpt, &mut connection, SENDER, address, &world).await;
+        for rule in evaluate::rules(self.acls(), acl, Stage::Data) {
+            if let Some(score) = threshold(rule, &decision.settings)
+                && let Some(limit) = limits.set_by(rule)
+            {
+                *limit = SiteLimit::Over(score).min(*limit);
+            }
+        }
+        limits
+    }
+}
+
+impl SpamLimits {
+    /// Returns the limit for the action that a rule takes.
+    fn set_by(&mut self, rule: &Rule) -> Option<&mut SiteLimit> {
+        let marks = |step: &Step| matches!(step, Step::AddHeader(..) | Step::PrefixSubject(_));
+        if matches!(rule.verb, Verb::Deny | Verb::Drop | Verb::Discard) {
+            Some(&mut self.reject)
+        } else if rule.steps.iter().any(|step| matches!(step, Step::Hold(_))) {
+            Some(&mut self.hold)
+        } else {
+            rule.steps.iter().any(marks).then_some(&mut self.junk)
+        }
+    }
+}
+
+/// Returns the score above which a rule applies, if that is its only condition.
+fn threshold(rule: &Rule, settings: &Settings) -> Option<i32> {
+    let mut tests = rule.steps.iter().filter_map(|step| match step {
+        Step::Test(test) => Some(test),
+        _ => None,
+    });
+    let only = tests.next().filter(|test| !test.negated && tests.next().is_none())?;
+    match &only.condition {
+        Condition::ScoreOver(ScoreLimit::Fixed(score), _) => Some(*score),
+        Condition::ScoreOver(ScoreLimit::Text(text), _) => {
+            hundredths(settings.by_name.get(text.setting()?)?.parse().ok()?)
+        }
+        _ => None,
+    }
+}
