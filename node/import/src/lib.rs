@@ -19,6 +19,7 @@ mod table;
 mod workbook;
 
 pub use aliases::{UNTIL, alias_line, aliases};
+pub use delimited::visible;
 pub use error::Unreadable;
 pub use people::{people, words};
 pub use report::{Outcome, Remark, Report};

@@ -24,6 +24,7 @@ use crate::{
     session::{SignedIn, User},
     site::Site,
     subjects::managed,
+    typed::bare,
     warnings::faults,
 };
 
@@ -133,9 +134,7 @@ pub(crate) async fn check(
     let entry = typed(form, &subject);
     Ok(match entry {
         Ok(entry) => faults(&site, &split(&entry.targets)).await.join("\n"),
-        Err(problems) => {
-            problems.into_iter().map(|problem| problem.text).collect::<Vec<_>>().join("\n")
-        }
+        Err(problems) => problems.iter().map(Problem::sentence).collect::<Vec<_>>().join("\n"),
     })
 }
 
@@ -176,7 +175,7 @@ fn show(
     form: Typed<'_>,
 ) -> Response {
     let search = query.get("q");
-    let wanted = search.trim().to_lowercase();
+    let wanted = bare(search).to_lowercase();
     // The lines do not have the domain of the alias, but people search for the whole address.
     let whole = AddrSpec::new(&wanted)
         .parts()

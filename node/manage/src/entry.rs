@@ -12,6 +12,8 @@ use ppsw_policy::{
     tables::line::{self, Kind},
 };
 
+use crate::typed;
+
 /// Mistakes in one field that are listed.
 const MISTAKES_MAX: usize = 20;
 
@@ -42,6 +44,24 @@ pub(crate) struct Problem {
 impl Problem {
     pub(crate) fn new(field: &'static str, text: impl Into<String>) -> Self {
         Self { field, text: text.into() }
+    }
+
+    /// Returns the text as a sentence for a form. The parsers also serve the command line, whose
+    /// "expected A, found B" becomes "Enter A, not B."
+    pub(crate) fn sentence(&self) -> String {
+        let mut text = match self.text.strip_prefix("expected ") {
+            Some(rest) => format!("enter {}", rest.replacen(", found ", ", not ", 1)),
+            None => self.text.clone(),
+        };
+        // An address or a domain keeps its case.
+        let is_word = text.chars().take_while(|c| *c != ' ').all(|c| c.is_ascii_lowercase());
+        if is_word && let Some(first) = text.get_mut(..1) {
+            first.make_ascii_uppercase();
+        }
+        if !text.ends_with(['.', '?']) {
+            text.push('.');
+        }
+        text
     }
 }
 
@@ -88,7 +108,7 @@ impl Entry {
         });
         let note = note.trim();
         if let Some(odd) = control(note) {
-            problems.push(Problem::new("note", format!("must not contain {odd:?}")));
+            problems.push(Problem::new("note", format!("the note must not contain {odd:?}")));
         }
         if note.chars().count() > NOTE_CHARS_MAX {
             let text = format!("expected at most {NOTE_CHARS_MAX} characters");
@@ -104,7 +124,7 @@ impl Entry {
         };
         if until.is_none() && note.starts_with(UNTIL) {
             let text = format!(
-                "must not begin with {UNTIL}, which stands for the expiry date; use its field"
+                "the note must not begin with {UNTIL}, which stands for the expiry date; use its field"
             );
             problems.push(Problem::new("note", text));
         }
@@ -150,7 +170,7 @@ pub(crate) fn addresses(text: &str) -> Result<Vec<String>, Vec<String>> {
 pub(crate) fn one_address(text: &str) -> Result<String, String> {
     match addresses(text).map(<[String; 1]>::try_from) {
         Ok(Ok([address])) => Ok(address),
-        Ok(Err(all)) => Err(format!("expected one address, found {}", all.len())),
+        Ok(Err(_)) => Err("enter only one address".to_owned()),
         Err(faults) => Err(faults.into_iter().next().unwrap_or_default()),
     }
 }
@@ -161,33 +181,30 @@ pub(crate) fn one_address(text: &str) -> Result<String, String> {
 /// The first mistake.
 pub(crate) fn senders(text: &str, most: usize) -> Result<Vec<String>, String> {
     let mut found = Vec::new();
-    for part in text.split(['\n', ';']).flat_map(|line| line.split_inclusive('>')) {
-        // A name may have commas and spaces.
-        let bare = part.rsplit_once('<').map_or(part, |(_, address)| address.trim_end_matches('>'));
-        let named = part.rsplit_once('<').map_or("", |(before, _)| before);
-        let others =
-            named.split([',', ' ']).filter(|word| word.contains('@') && !word.contains('"'));
-        for word in others.chain(bare.split([',', ' ', '\t', '\r'])).filter(|word| !word.is_empty())
-        {
-            let entry = ban(word.trim_start_matches("mailto:")).filter(|entry| {
-                let domain =
-                    AddrSpec::new(entry).parts().map_or(entry.as_str(), |(_, domain)| domain);
-                domain.contains('.') && entry.len() <= SENDER_BYTES_MAX && control(entry).is_none()
-            });
-            let entry = entry.ok_or_else(|| {
-                format!("expected an address like anna@example.org or a domain like example.org, not {}", aliases::shown(word))
-            })?;
-            if !found.contains(&entry) {
-                found.push(entry);
-            }
-            if found.len() > most {
-                return Err(format!(
-                    "expected at most {most} entries; use a domain in place of its addresses"
-                ));
-            }
+    for word in typed::entries(text)? {
+        let entry = ban(&word).filter(|entry| is_sender(entry)).ok_or_else(|| {
+            format!(
+                "enter an address like anna@example.org or a domain like example.org, not {}",
+                aliases::shown(&word)
+            )
+        })?;
+        if !found.contains(&entry) {
+            found.push(entry);
+        }
+        if found.len() > most {
+            return Err(format!(
+                "enter at most {most} senders; use a domain in place of its addresses"
+            ));
         }
     }
     Ok(found)
+}
+
+/// Whether an entry can match a sender. An IP address cannot.
+fn is_sender(entry: &str) -> bool {
+    let domain = AddrSpec::new(entry).parts().map_or(entry, |(_, domain)| domain);
+    let is_name = domain.rsplit_once('.').is_some_and(|(_, top)| top.contains(char::is_alphabetic));
+    is_name && entry.len() <= SENDER_BYTES_MAX && control(entry).is_none()
 }
 
 #[cfg(test)]
@@ -215,6 +232,36 @@ mod tests {
         let expected = ["x@a.example", "anna@b.example", "c.example", "xn--bcher-kva.example"];
         assert_eq!(senders(typed, 4).unwrap(), expected);
         assert!(senders(typed, 3).is_err() && senders("anna", 9).is_err());
+    }
+
+    #[test]
+    fn senders_are_neither_dropped_nor_widened() {
+        for (typed, expected) in [
+            ("shop.example, Eve <e@x.example>", "shop.example e@x.example"),
+            ("Shop.example , Hill, Eve J. <e@x.example>", "shop.example e@x.example"),
+            ("\"Hill; shop.example, Ltd\" <e@x.example>", "e@x.example"),
+            ("Shop.example <e@x.example>", "e@x.example"),
+            ("\u{200b}e@x.example mailto:f@x.example?subject=x", "e@x.example f@x.example"),
+        ] {
+            assert_eq!(senders(typed, 9).unwrap().join(" "), expected, "{typed}");
+        }
+        for typed in [
+            "eve.hill @shop.example",
+            "eve.hill\u{a0}@shop.example",
+            "eve.hill@ shop.example",
+            "shop.example Eve <e@x.example>",
+            "192.0.2.7",
+            "e@192.0.2.7",
+        ] {
+            assert!(senders(typed, 9).is_err(), "{typed}");
+        }
+    }
+
+    #[test]
+    fn problems_are_shown_as_sentences() {
+        let sentence = |text| Problem::new("field", text).sentence();
+        assert_eq!(sentence("expected a date, found \"x\""), "Enter a date, not \"x\".");
+        assert_eq!(sentence("a.example is in both lists"), "a.example is in both lists.");
     }
 
     #[test]

@@ -29,6 +29,7 @@ use crate::{
     session::{SignedIn, User},
     site::Site,
     subjects::{list_domain, moderated},
+    typed::bare,
 };
 
 /// Messages on a page.
@@ -75,7 +76,7 @@ async fn show(
 ) -> Response {
     let list = List { name: &subject.name, domain: &list_domain(site) };
     let mut waiting = site.cluster.held(&list).await;
-    let wanted = query.get("q").trim().to_lowercase();
+    let wanted = bare(query.get("q")).to_lowercase();
     waiting.messages.retain(|held| {
         [&held.sender, &held.reason].iter().any(|text| text.to_lowercase().contains(&wanted))
     });
@@ -85,7 +86,7 @@ async fn show(
     let paging = Paging::new(query.get("page"), waiting.messages.len(), SHOWN);
     let page = HeldPage {
         subject,
-        is_manager: manages(&site.cluster.configuration(), &user.addresses, subject),
+        is_manager: manages(&site.cluster.configuration(), &user.holder, subject),
         posts: &read(site, &list, paging.of(&waiting.messages)).await,
         paging,
         search: query.get("q"),

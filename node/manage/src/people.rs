@@ -28,6 +28,7 @@ use crate::{
     session::User,
     site::Site,
     subjects::{kind, list_domain, managed},
+    typed::bare,
     upload::{self, Content, Upload},
 };
 
@@ -63,7 +64,7 @@ async fn show(
 ) -> Result<Response, PageError> {
     let saved = saved(site, subject, query.get("saved")).await;
     let mut draft = Draft::open(site, subject, &[table]).await?;
-    let wanted = query.get("q").trim().to_lowercase();
+    let wanted = bare(query.get("q")).to_lowercase();
     let mut suspended = suspended(&mut draft);
     suspended.retain(|member| member.address.contains(&wanted));
     let mut found = person::active(draft.table(table).ok_or(PageError::NotFound)?);

@@ -15,6 +15,7 @@ use axum::{
 };
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
+use ppsw_base::people::{Cause, Entry, Moment};
 use ppsw_control::versions::{NewLines, Stamp, apply_edits};
 use ppsw_lists::{Join, List};
 use ppsw_policy::{Configuration, tokens::TokenKeys};
@@ -79,6 +80,22 @@ impl Cluster for Memory {
         Ok(())
     }
 
+    async fn change_people(
+        &self,
+        _: &str,
+        _: &str,
+        operation: Operation,
+    ) -> Result<(), WriteError> {
+        let moment = Moment { now_ms: self.now_ms(), cause: Cause::Change };
+        for Entry { table, key, value } in operation(&self.configuration(), moment).unwrap() {
+            let mut document =
+                document::Document::parse(ppsw_policy::tables::line::Kind::Map, &self.text(&table));
+            document.set(&key, value.map(|value| format!("{key}: {value}")).as_deref());
+            self.set(&table, &document.to_text());
+        }
+        Ok(())
+    }
+
     fn has_login_ended(&self, _: &str, login: &str, _: u64) -> bool {
         self.ended_logins.lock().unwrap().iter().any(|ended| ended == login)
     }
@@ -106,7 +123,7 @@ impl Cluster for Memory {
     }
 
     fn is_locked(&self, user: &str) -> bool {
-        user == "locked" || self.lock_of(user).is_some()
+        user == "locked" || self.locks().iter().any(|lock| lock.user == user)
     }
 
     async fn fault(&self, address: &str) -> Option<String> {
@@ -151,7 +168,7 @@ impl Cluster for Memory {
     }
 
     fn now_ms(&self) -> u64 {
-        1_800_000_000_000
+        1_800_000_000_000 + self.services.lock().unwrap().days_passed * 86_400_000
     }
 }
 
@@ -200,8 +217,11 @@ impl World {
         keys.set([&b"secret"[..]].into_iter());
         let reverse_proxy =
             ReverseProxy { user_field: "remote-user".to_owned(), key: "front".to_owned() };
-        let settings =
-            Settings { url: "https://mail.example".to_owned(), reverse_proxy: Some(reverse_proxy) };
+        let settings = Settings {
+            url: "https://mail.example".to_owned(),
+            reverse_proxy: Some(reverse_proxy),
+            ports: vec![(2465, ppsw_policy::Service::Submissions)],
+        };
         let site = Site::new(SiteDeps { cluster: memory.clone(), keys, settings, provider: None });
         Self { memory, router: router(site.clone()), site }
     }
@@ -383,7 +403,7 @@ async fn members_change_and_managers_stay() {
     assert_eq!(world.memory.text("lists/punting/members"), "dora@x.example  # Dora\n");
     let fields = [("key", key.as_str()), ("remove", "anna@u.example")];
     let answer = world.post(&anna, "/manage/lists/punting/managers", &fields).await;
-    assert!(answer.text.contains("the last manager cannot be removed"), "{}", answer.text);
+    assert!(answer.text.contains("The last manager cannot be removed"), "{}", answer.text);
 }
 
 #[tokio::test]
@@ -458,7 +478,7 @@ async fn list_has_settings_and_held_messages() {
         "posting: moderated\nfooter: bye\\nlist\n"
     );
     let wrong = [("key", key.as_str()), ("size", "huge"), ("action", "save")];
-    assert!(world.post(&anna, path, &wrong).await.text.contains("expected 1 to"));
+    assert!(world.post(&anna, path, &wrong).await.text.contains("Enter 1 to"));
 
     // Moderators see held messages, and nothing else.
     world.hold(&["a@x.example"]);

@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 
 use futures::future::join_all;
-use jiff::{Timestamp, civil::Date, tz::TimeZone};
+use jiff::civil::Date;
 use ppsw_lists::membership::{BANS, Suspended};
 use ppsw_mail::AddrSpec;
 use ppsw_policy::aliases::{REQUIRED, addresses_of};
@@ -68,7 +68,7 @@ impl Warnings {
         &mut self,
         proposal: &Proposal<'_>,
         aliases: &Document,
-        today: Option<Date>,
+        today: Date,
     ) -> Vec<String> {
         let domain = proposal.subject.name.as_str();
         let (mut required, mut replaced, mut past) = (Vec::new(), Vec::new(), Vec::new());
@@ -93,8 +93,7 @@ impl Warnings {
                     old.targets
                 ));
             }
-            if let Some(until) = new.until.filter(|until| today.is_some_and(|today| *until < today))
-            {
+            if let Some(until) = new.until.filter(|until| *until < today) {
                 past.push(format!("The last day of {key}, {until}, is in the past, so it will be removed within minutes."));
             }
             changed.push(key.as_str());
@@ -210,9 +209,8 @@ fn own_alias(address: &str, domain: &str) -> Option<String> {
     (address.canonical_domain() == domain).then(|| address.local().to_lowercase())
 }
 
-fn today(site: &Site) -> Option<Date> {
-    let now = Timestamp::from_millisecond(i64::try_from(site.cluster.now_ms()).ok()?).ok()?;
-    Some(now.to_zoned(TimeZone::UTC).date())
+fn today(site: &Site) -> Date {
+    site.cluster.configuration().options().organisation.date(site.cluster.now_ms())
 }
 
 /// Returns the known problems of the first of these addresses.

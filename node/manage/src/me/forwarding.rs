@@ -64,13 +64,15 @@ pub(crate) async fn change(
     };
     let forwarding = match checked {
         Ok(address) => Forwarding { address, keeps_copy: form.has("keep") },
-        Err(why) => return Ok(settings::show(&me, &form, &[Problem::new("address", why)], None)),
+        Err(why) => {
+            return Ok(settings::show(&me, &form, &[Problem::new("address", why)], None).await);
+        }
     };
     let is_known = me
         .record()
         .forwarding
         .is_some_and(|old| AddrSpec::new(&old.address).is_same(&forwarding.address));
-    if is_known || me.configuration.owner_of(&forwarding.address).is_some() {
+    if is_known || me.configuration.leads_only_to_users(&forwarding.address).await {
         return switch(&me, Some(forwarding)).await;
     }
     ask_address(&me, forwarding).await
@@ -170,7 +172,10 @@ async fn switch(me: &Me<'_>, new: Option<Forwarding>) -> Result<Response, PageEr
         None => "stopped forwarding their mail".to_owned(),
     };
     let switch = |record: &mut Record| {
-        (record.forwarding, record.pending) = (new.clone(), None);
+        record.forwarding.clone_from(&new);
+        record.deputy = new.as_ref().and_then(|it| me.configuration.deputy_at(&it.address));
+        record.pending = None;
+        record.deputy = new.as_ref().and_then(|it| me.configuration.deputy_at(&it.address));
         Ok(())
     };
     me.change(&done, switch).await?;
@@ -200,9 +205,9 @@ pub(crate) fn notices(
             format!("now goes to {address}, and also to this mailbox")
         }
         Some(Forwarding { address, .. }) => {
-            format!("now goes to {address} instead of this mailbox")
+            format!("is now forwarded to {address}")
         }
-        None => "now stays in this mailbox".to_owned(),
+        None => "no longer goes to the forwarding address that you had chosen".to_owned(),
     };
     let left =
         old.filter(|old| new.is_none_or(|new| !AddrSpec::new(&new.address).is_same(&old.address)));

@@ -4,7 +4,7 @@ use axum::{
     extract::State,
     response::{IntoResponse as _, Redirect, Response},
 };
-use ppsw_policy::{Protocol, accounts::UserPage};
+use ppsw_policy::accounts::UserPage;
 
 use super::visit::Me;
 use crate::{
@@ -27,7 +27,7 @@ pub(super) enum Done {
 impl Done {
     const fn words(self) -> (&'static str, &'static str) {
         match self {
-            Self::Forwarding => ("forwarding", "Saved. New mail follows this choice."),
+            Self::Forwarding => ("forwarding", "Saved. See below where new mail goes."),
             Self::Asked => (
                 "asked",
                 "We have sent a link to the new address. Open it to start the forwarding.",
@@ -49,11 +49,11 @@ pub(crate) async fn page(
     let me = Me::of(&site, &user, &UserPage::ALL).await?;
     let all = [Done::Forwarding, Done::Asked, Done::Spam].map(Done::words);
     let done = all.into_iter().find(|(word, _)| *word == query.get("done")).map(|(_, text)| text);
-    Ok(show(&me, &Form::default(), &[], done))
+    Ok(show(&me, &Form::default(), &[], done).await)
 }
 
 /// `typed` is a form that has `problems`, or an empty one.
-pub(super) fn show(
+pub(super) async fn show(
     me: &Me<'_>,
     typed: &Form,
     problems: &[Problem],
@@ -61,18 +61,15 @@ pub(super) fn show(
 ) -> Response {
     let (configuration, mut record) = (&me.configuration, me.record());
     record.pending.take_if(|pending| pending.until_ms < me.site.cluster.now_ms());
-    let needs = configuration
-        .personality_names()
-        .into_iter()
-        .filter_map(|acl| configuration.inspects_content(&acl));
-    let mut filters = needs.flat_map(|needs| needs.filters);
+    let address = me.addresses.first().map_or("", String::as_str);
     let page = SettingsPage {
         record: &record,
         typed,
         problems,
         done,
-        has_spam_filter: filters
-            .any(|it| matches!(it.protocol, Protocol::Rspamd | Protocol::Spamd)),
+        aliases: configuration.aliases_of(&me.account),
+        delivery: configuration.delivery_of(&me.account).await,
+        limits: configuration.spam_limits(address).await,
         may_hold: may_hold(me),
         tags: can_tag(me).then(|| configuration.tags(me.account.name())),
     };

@@ -40,7 +40,7 @@ impl Field<'_> {
                 label for=(name) { (label) }
                 div.hint id={ (name) "-hint" } { (hint) }
                 @if !mine.is_empty() {
-                    div id={ (name) "-problem" } role="alert" { ul.problem { @for problem in mine { li { (problem.text) } } } }
+                    div id={ (name) "-problem" } role="alert" { ul.problem { @for problem in mine { li { (problem.sentence()) } } } }
                 }
                 (control(attributes))
             }

@@ -12,10 +12,13 @@ use super::{
     outcome::{Fate, Row, gaps, sender},
     page, success, tabs,
 };
-use crate::{entry::Problem, form::Form};
+use crate::{entry::Problem, form::Form, organisation, search::time_ms};
 
 /// Events and recipients on the page of a message. A post to a list has thousands.
 const LINES_MAX: usize = 300;
+
+/// The fields of the search that are folded away.
+const MORE: [&str; 3] = ["message_id", "since", "until"];
 
 /// `here` is the name of the page.
 pub(super) fn frame(visitor: &Visitor, here: &str, content: Markup) -> Response {
@@ -46,26 +49,38 @@ pub(crate) fn search(
     problems: &[Problem],
     results: Option<Results<'_>>,
 ) -> Response {
+    let organisation = organisation::current();
+    // On a phone, the results need the room.
+    let has_results = results.is_some();
+    let hint = |text| if has_results { "" } else { text };
     let address = |name, label, hint| Field { name, label, hint, problems }.address(form.get(name));
     let time = |name, label, hint| {
         Field { name, label, hint, problems }.input("datetime-local", form.get(name))
     };
     let body = html! {
         section {
-            h2 { "Find mail" }
             form method="get" action="/manage/helpdesk" role="search" {
                 div.columns {
-                    (address("sender", "Sender", "An address, or @example.org"))
-                    (address("recipient", "Recipient", "Also behind aliases and lists"))
-                    (address("message_id", "Message-ID", "Or the id in our queue"))
-                    (time("since", "From (UTC)", "If empty: seven days ago"))
-                    (time("until", "Until (UTC)", "If empty: now"))
+                    (address("sender", "Sender", hint("A name, an address or a domain")))
+                    (address("recipient", "Recipient", hint("Also behind aliases and lists")))
+                }
+                details.more open[problems.iter().any(|problem| MORE.contains(&problem.field))] {
+                    summary {
+                        "Message-ID and period"
+                        @if MORE.iter().any(|name| !form.get(name).is_empty()) { strong { " (in use)" } }
+                    }
+                    div.columns {
+                        (address("message_id", "Message-ID", "Or the id in our queue"))
+                        (time("since", "From", "If empty: seven days ago"))
+                        (time("until", "Until", "If empty: now"))
+                    }
+                    p.soft { "The time zone is " (organisation.zone.iana_name().unwrap_or("UTC")) "." }
                 }
                 button { "Search" }
             }
-            p.soft { "Every search and action is logged with your name." }
         }
         @if let Some(results) = results { (found(&results)) }
+        p.soft { "Every search and action is logged with your name." }
     };
     frame(visitor, "Find mail", body)
 }
@@ -107,6 +122,7 @@ pub(crate) fn message(
 ) -> Response {
     let has =
         |state: State| history.recipients.iter().any(|recipient| recipient.end.state == state);
+    let organisation = organisation::current();
     let events = timeline(history, TRANSPORT);
     let link = |id: &str| html! { a href={ "/manage/helpdesk/messages/" (id) } { (id) } };
     let body = html! {
@@ -141,7 +157,7 @@ pub(crate) fn message(
             ol.timeline {
                 @for (event, text) in events.iter().take(LINES_MAX) {
                     li {
-                        time.soft datetime=(event.time) { (event.time.get(..19).unwrap_or_default().replace('T', " ")) " UTC" }
+                        time.soft datetime=(event.time) { (organisation.local(time_ms(&event.time)).strftime("%Y-%m-%d %H:%M:%S %Z").to_string()) }
                         bdi { (without_subject(text)) }
                     }
                 }

@@ -2,9 +2,14 @@
 
 use axum::response::Response;
 use maud::{Markup, html};
-use ppsw_policy::accounts::{Forwarding, Record, UserPage};
+use ppsw_mail::AddrSpec;
+use ppsw_policy::{
+    Delivery, Scoring, SiteLimit, SpamLimits,
+    accounts::{Forwarding, Record, UserPage},
+};
 
 use super::{
+    delivery::describe,
     fields::{Field, checkbox},
     me::Frame,
     success, time,
@@ -26,7 +31,9 @@ pub(crate) struct SettingsPage<'a> {
     pub(crate) typed: &'a Form,
     pub(crate) problems: &'a [Problem],
     pub(crate) done: Option<&'a str>,
-    pub(crate) has_spam_filter: bool,
+    pub(crate) aliases: Vec<String>,
+    pub(crate) delivery: Delivery,
+    pub(crate) limits: SpamLimits,
     pub(crate) may_hold: bool,
     /// Whether forged bounces are refused. `None`: the site cannot do that.
     pub(crate) tags: Option<bool>,
@@ -35,29 +42,43 @@ pub(crate) struct SettingsPage<'a> {
 pub(crate) fn settings(frame: &Frame<'_>, what: &SettingsPage<'_>) -> Response {
     let body = html! {
         (success(what.done))
-        p { @if frame.addresses.len() > 1 { "Your addresses are " } @else { "Your address is " } bdi { (frame.addresses.join(" and ")) } "." }
-        @if frame.configuration.offers(UserPage::Forwarding) { (forwarding(frame, what)) }
+        p { @if frame.addresses.len() > 1 { "Your addresses are " } @else { "Your address is " } bdi { (frame.addresses.join(", ")) } "." }
+        @if !what.aliases.is_empty() { p { "You also get the mail for " bdi { (what.aliases.join(", ")) } "." } }
+        @if frame.configuration.offers(UserPage::Forwarding) { (forwarding(frame, what)) } @else { (describe(&what.delivery)) }
         @if frame.configuration.offers(UserPage::Spam) { (spam(frame, what)) }
     };
     frame.page("Settings", body)
 }
 
-/// Says where mail goes.
-pub(super) fn destination(forwarding: Option<&Forwarding>) -> Markup {
+/// Explains why the route differs from the user's choice, if it does.
+fn difference(delivery: &Delivery, chosen: Option<&Forwarding>) -> Markup {
+    let forwarded = || delivery.routes.iter().flat_map(|route| &route.ordinary.forwarded);
+    let is_chosen =
+        |address: &String| chosen.is_some_and(|it| AddrSpec::new(address).is_same(&it.address));
     html! {
-        @match forwarding {
-            Some(Forwarding { address, keeps_copy }) => {
-                "Mail is forwarded to " strong { bdi { (address) } }
-                @if *keeps_copy { ", and a copy stays in the mailbox." } @else { ", and nothing stays in the mailbox." }
+        @if let Some(chosen) = chosen.filter(|_| !forwarded().any(is_chosen)) {
+            div.notice.warn {
+                p { "Your forwarding to " bdi { (chosen.address) } " has no effect at the moment. Choose another address, or ask your help desk." }
             }
-            None => "Mail is not forwarded.",
         }
+        @if !forwarded().all(is_chosen) {
+            p.soft { "Ask your help desk to change a forwarding that was not set up on this page." }
+        }
+    }
+}
+
+/// Names the administrators' limit, which applies unless the user chooses one.
+fn default_limit(limit: SiteLimit) -> String {
+    match limit {
+        SiteLimit::Over(score) => format!("Default: over {} points", f64::from(score) / 100.0),
+        SiteLimit::OfFilter => "Default: the filter decides".to_owned(),
+        SiteLimit::Unset => "Default: no limit is set".to_owned(),
     }
 }
 
 fn forwarding(
     frame: &Frame<'_>,
-    SettingsPage { record, typed, problems, .. }: &SettingsPage<'_>,
+    SettingsPage { record, typed, problems, delivery, .. }: &SettingsPage<'_>,
 ) -> Markup {
     let current = record.forwarding.as_ref();
     let (address, keeps_copy) = match typed.has("address") {
@@ -68,7 +89,8 @@ fn forwarding(
     html! {
         section {
             h2 { "Forwarding" }
-            p { (destination(current)) }
+            (describe(delivery))
+            (difference(delivery, current))
             @if let Some(pending) = &record.pending {
                 form.notice.warn method="post" action="/manage/me/forwarding" {
                     (frame.visitor.key_field())
@@ -93,7 +115,10 @@ pub(crate) fn confirm(frame: &Frame<'_>, forwarding: &Forwarding, link: &str) ->
     let body = html! {
         section {
             h2 { "Confirm the forwarding" }
-            p { "This is what happens once you confirm: " (destination(Some(forwarding))) }
+            p {
+                "You have asked to forward " @if forwarding.keeps_copy { "a copy of " }
+                "your mail to " strong { bdi { (forwarding.address) } } "."
+            }
             form method="post" action="/manage/me/forwarding/confirm" {
                 (frame.visitor.key_field())
                 input type="hidden" name="link" value=(link);
@@ -105,38 +130,45 @@ pub(crate) fn confirm(frame: &Frame<'_>, forwarding: &Forwarding, link: &str) ->
 }
 
 fn spam(frame: &Frame<'_>, what: &SettingsPage<'_>) -> Markup {
-    let SettingsPage { record, typed, problems, .. } = *what;
+    let SettingsPage { record, typed, problems, limits, .. } = *what;
     let (is_typed, choices) = (!problems.is_empty() && !typed.has("address"), &record.spam);
     let value =
         |name: &str, saved: String| if is_typed { typed.get(name).to_owned() } else { saved };
-    let threshold = |name: &str, label: &str, hint: &str, saved: Option<i32>| {
-        let mut options = vec![(String::new(), "As the administrators have decided".to_owned())];
-        let other = saved.filter(|score| THRESHOLDS.iter().all(|(known, _)| known != score));
-        let all = THRESHOLDS.into_iter().chain(other.map(|score| (score, "Your own limit")));
-        options.extend(
-            all.map(|(score, text)| (score.to_string(), format!("{text} (over {score} points)"))),
-        );
-        let options: Vec<_> =
-            options.iter().map(|(value, text)| ((), value.as_str(), text.as_str())).collect();
-        let chosen = value(name, saved.map(|score| score.to_string()).unwrap_or_default());
-        Field { name, label, hint, problems }.choice(&options, &chosen)
-    };
+    let threshold =
+        |name: &str, label: &str, hint: &str, saved: Option<i32>, default: SiteLimit| {
+            let mut options = vec![(String::new(), default_limit(default))];
+            let other = saved.filter(|score| THRESHOLDS.iter().all(|(known, _)| known != score));
+            let all = THRESHOLDS.into_iter().chain(other.map(|score| (score, "Your own limit")));
+            options.extend(
+                all.map(|(score, text)| {
+                    (score.to_string(), format!("{text} (over {score} points)"))
+                }),
+            );
+            let options: Vec<_> =
+                options.iter().map(|(value, text)| ((), value.as_str(), text.as_str())).collect();
+            let chosen = value(name, saved.map(|score| score.to_string()).unwrap_or_default());
+            Field { name, label, hint, problems }.choice(&options, &chosen)
+        };
     let senders = |name: &str, label: &str, hint: &str, saved: &[String]| {
         Field { name, label, hint, problems }.addresses(4, &value(name, saved.join("\n")))
     };
     html! {
         section {
             h2 { "Spam" }
-            p { "These choices apply to mail from outside that is sent to your own address, but not to mail through a list or an alias." }
-            @if !what.has_spam_filter { p.soft { "No spam filter is running at the moment, so the limits have no effect yet." } }
+            p { "These choices apply to mail from outside to your own addresses, but not to mail through a list or a shared address. The organisation's rules can be stricter." }
+            @match limits.scoring {
+                Scoring::Scored => {}
+                Scoring::MilterOnly => { p.soft { "Your mail passes through a filter that decides by itself and reports no points. Your limits and accepted senders have no effect on it, but refused senders are refused." } }
+                Scoring::NoFilter => { p.soft { "These servers give your mail no spam points, so the limits have no effect." } }
+            }
             form method="post" action="/manage/me/spam" {
                 (frame.visitor.key_field())
-                (threshold("junk", "Mark as spam", "It usually goes to your spam folder.", choices.junk))
-                @if what.may_hold { (threshold("hold", "Hold back", "You can release it under My mail.", choices.hold)) }
-                (threshold("reject", "Reject", "Its sender is told, and you never get it.", choices.reject))
+                (threshold("junk", "Mark as spam", "It usually goes to your spam folder.", choices.junk, limits.junk))
+                @if what.may_hold { (threshold("hold", "Hold back", "You can release it under Quarantine.", choices.hold, limits.hold)) }
+                (threshold("reject", "Reject", "Its sender is told. If other recipients accept it, it goes to your quarantine.", choices.reject, limits.reject))
                 div.columns {
                     (senders("accept", "Always accept", "Addresses or domains. Viruses and forged mail are still stopped.", &choices.accepted))
-                    (senders("refuse", "Always refuse", "Addresses, or domains with their subdomains. The sender is told.", &choices.refused))
+                    (senders("refuse", "Always refuse", "Addresses, or domains with their subdomains. Their mail is rejected.", &choices.refused))
                 }
                 @if let Some(tags) = what.tags {
                     (checkbox("tag", "yes", if is_typed { typed.has("tag") } else { tags }, "Refuse bounces of mail that I have not sent"))

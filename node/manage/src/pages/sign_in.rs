@@ -13,7 +13,7 @@ fn to_query(path: &str) -> String {
 /// `to` is the page to open afterwards. `problem` says why the last try failed.
 pub(crate) fn sign_in(site: &Site, to: &str, user: &str, problem: Option<&str>) -> Response {
     let body = html! {
-        h1 { "Sign in" }
+        h1 { "Sign in to your mail settings" }
         @if let Some(problem) = problem { div.notice.bad role="alert" { p { (problem) } } }
         @if site.provider.is_some() {
             section {

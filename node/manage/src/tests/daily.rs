@@ -136,9 +136,9 @@ async fn box_and_file_are_both_used_and_each_row_is_accounted_for() {
     let refused = anna.post(&path, &[("text", "Email\n"), ("mode", "replace")]).await;
     has(
         &refused.text,
-        &["found no addresses", "aria-invalid=\"true\" autofocus", "role=\"alert\""],
+        &["Found no addresses", "aria-invalid=\"true\" autofocus", "role=\"alert\""],
     );
-    has(&anna.upload(&path, "", b"%PDF-1.7").await.text, &["found a PDF document"]);
+    has(&anna.upload(&path, "", b"%PDF-1.7").await.text, &["Found a PDF document"]);
 }
 
 #[tokio::test]
@@ -357,7 +357,10 @@ async fn only_open_lists_have_a_public_page() {
     }
     world.memory.set(SETTINGS, "subscription: open\ndescription: Punts & poles\n");
     has(&world.get("", path).await.text, &["Punts &amp; poles"]);
-    has(&world.post("", path, &[("address", "a@x.example, b@x.example")]).await.text, &["found 2"]);
+    has(
+        &world.post("", path, &[("address", "a@x.example, b@x.example")]).await.text,
+        &["Enter only one address."],
+    );
     has(&world.post("", path, &[("address", "jo@x.example")]).await.text, &["Check your mail"]);
     assert_eq!(*world.memory.reasons.lock().unwrap(), ["asked jo@x.example about punting"]);
     assert_eq!(

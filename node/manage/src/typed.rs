@@ -1,0 +1,95 @@
+//! Reads addresses and domains as people type and paste them.
+
+use percent_encoding::percent_decode_str;
+use ppsw_import::visible;
+
+/// Removes what surrounds an address: a display name, a `mailto:` link and invisible characters.
+pub(crate) fn bare(text: &str) -> String {
+    let text = visible(text);
+    // Joiners are part of some scripts, but never begin or end a word.
+    let is_padding =
+        |c: char| c.is_whitespace() || matches!(c, ',' | ';' | '\u{200c}' | '\u{200d}');
+    let text = text.trim_matches(is_padding);
+    let inner = text.strip_suffix('>').and_then(|rest| rest.rsplit_once('<'));
+    // `<>` is the null sender, and the last of several addresses must not stand for them all.
+    let inner = inner.filter(|(name, address)| !address.is_empty() && !name.contains('>'));
+    let text = inner.map_or(text, |(_, address)| address.trim());
+    match text.split_once(':') {
+        Some((scheme, link)) if scheme.eq_ignore_ascii_case("mailto") => {
+            let address = link.split_once('?').map_or(link, |(address, _)| address);
+            percent_decode_str(address.trim()).decode_utf8_lossy().into_owned()
+        }
+        _ => text.to_owned(),
+    }
+}
+
+/// Splits a list of addresses and domains into its entries, without the display names.
+///
+/// # Errors
+/// An explanation of a text that can be read in two ways.
+pub(crate) fn entries(text: &str) -> Result<Vec<String>, String> {
+    let mut found = Vec::new();
+    for part in visible(text).lines().flat_map(|line| line.split_inclusive('>')) {
+        let (list, address) = match part.rsplit_once('<') {
+            Some((before, address)) => (without_name(before)?, address.trim_end_matches('>')),
+            None => (part, ""),
+        };
+        for item in list.split([',', ';']).chain([address]) {
+            let words: Vec<&str> = item.split_whitespace().collect();
+            if words.windows(2).any(|pair| !pair[0].contains('@') && pair[1].starts_with('@')) {
+                return Err(
+                    "an entry has a space before its @; remove it, or put a comma there".into()
+                );
+            }
+            found.extend(words.into_iter().map(bare));
+        }
+    }
+    Ok(found)
+}
+
+/// Removes the display name at the end of a text, such as `Smith, Anna` or `"Shop.example"`.
+fn without_name(text: &str) -> Result<&str, String> {
+    if let Some((before, _)) = text.trim_end().strip_suffix('"').and_then(|it| it.rsplit_once('"'))
+    {
+        return Ok(before);
+    }
+    let is_separator = |c: char| c.is_whitespace() || c == ',' || c == ';';
+    let mut rest = text;
+    for piece in text.split_inclusive(is_separator).rev() {
+        let word = piece.trim_end_matches(is_separator);
+        if word.contains('@') || piece.ends_with(';') {
+            break;
+        }
+        if word.rsplit_once('.').is_some_and(|(_, ending)| ending.len() > 1) {
+            if text[rest.len() - piece.len()..].contains(',') {
+                break;
+            }
+            if !word.starts_with(char::is_uppercase) {
+                let text = "put a comma between a domain and the next entry, or put the name before <…> in quotes";
+                return Err(text.to_owned());
+            }
+        }
+        rest = &rest[..rest.len() - piece.len()];
+    }
+    Ok(rest)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn address_is_found_in_what_people_paste() {
+        for text in [
+            " \u{200b}a+b@x.example,",
+            "Smith, Anna <a+b@x.example>",
+            "MAILTO:a%2Bb@x.example?subject=Hello",
+            "Anna <mailto:a+b@x.example>",
+        ] {
+            assert_eq!(bare(text), "a+b@x.example", "{text}");
+        }
+        for text in ["<>", "Anna Smith", "<a@x.example>, <b@x.example>"] {
+            assert_eq!(bare(text), text);
+        }
+    }
+}
