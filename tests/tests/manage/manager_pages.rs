@@ -95,7 +95,7 @@ fn managers_change_addresses_in_a_browser() {
     manager.shows("history");
     assert_ne!(manager.browser.eval("return document.title"), "hacked");
 
-    manager.presses("Mail domains and lists");
+    manager.browser.eval("setTimeout(() => document.querySelector('a.home').click())");
     manager.sees("Your mail domains and lists");
     manager.presses("punting\n2 members");
     manager.sees("Who may post?");

@@ -1,6 +1,6 @@
 //! Users and the help desk use their pages on node 1 in a real browser, and mail follows on the other nodes.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use ppsw_tests::{
     client::{Client, Reply},
@@ -15,30 +15,9 @@ use crate::visitor::{PATIENCE, Visitor, arrived, led_to};
 const USER: &str = "spqr1@hermes.cam.ac.uk";
 const OTHER: &str = "spqr2@hermes.cam.ac.uk";
 
-/// The mail log reaches its file a moment after the event.
-const LOGGING: Duration = Duration::from_millis(500);
-
 fn sign_in(cluster: &Cluster, visitor: &Visitor, user: &str, path: &str) {
-    visitor.browser.open(&format!("http://{}{path}", cluster.node(1).http));
-    visitor.sees("Password");
-    visitor.types("user", user);
-    visitor.types("password", cluster.password(user));
-    visitor
-        .browser
-        .eval("setTimeout(() => document.querySelector('[name=password]').form.submit())");
-    visitor.sees("Sign out");
-}
-
-/// Reloads the page until it has this text.
-fn reload_until(visitor: &Visitor, text: &str) {
-    wait_for(&format!("a page with {text:?}"), PATIENCE, || {
-        visitor.browser.open(visitor.browser.eval("return location.href").as_str()?);
-        let page = visitor.browser.eval("return document.body.innerText");
-        page.as_str()?.contains(text).then_some(()).or_else(|| {
-            std::thread::sleep(LOGGING);
-            None
-        })
-    });
+    visitor.opens(cluster, path);
+    visitor.signs_in(user, cluster.password(user));
 }
 
 /// Sends a message from the Internet to node 2.
@@ -71,13 +50,7 @@ fn user_chooses_forwarding_and_spam_thresholds() {
     user.presses("Save forwarding");
     user.sees("We have sent a link");
     assert_eq!(led_to(&cluster, 2, "spqr1@cam.ac.uk", "unconfirmed"), USER);
-    let question = arrived(&cluster, "Confirm the forwarding of your mail");
-    assert_eq!(question.recipients, ["me@example.org"]);
-    let text = String::from_utf8(question.content).unwrap();
-    let link = text.lines().find_map(|line| Some(&line[line.find("/manage/me/")?..])).unwrap();
-    user.browser.open(&format!("http://{}{link}", cluster.node(1).http));
-    user.presses("Confirm");
-    user.sees("New mail follows this choice");
+    user.confirms_forwarding(&cluster, "me@example.org");
     assert_eq!(led_to(&cluster, 2, "spqr1@cam.ac.uk", "confirmed"), "me@example.org");
     assert_eq!(arrived(&cluster, "The forwarding of your mail has changed").recipients, [USER]);
     user.shows("me");
@@ -109,7 +82,7 @@ fn user_chooses_forwarding_and_spam_thresholds() {
     assert_eq!(receive(&cluster, "a@example.org", &[USER, OTHER], "Offer", OWN_SPAM).code, 250);
     user.presses("My mail");
     user.sees("Mail of the last seven days");
-    reload_until(&user, "Subject: Offer");
+    user.reloads_until("Subject: Offer");
     user.sees("does not accept mail that looks like spam");
     user.vanishes("spqr2");
     user.shows("my-mail");
@@ -119,7 +92,10 @@ fn user_chooses_forwarding_and_spam_thresholds() {
         (field(&released.content, "X-Spam"), released.recipients),
         (None, vec![USER.to_owned()])
     );
-    reload_until(&user, "Released");
+    user.sees("on its way to you");
+    user.presses("My mail");
+    user.sees("Mail of the last seven days");
+    user.reloads_until("Released");
     other.presses("My mail");
     other.sees("Held as spam");
     user.presses("My lists");
@@ -149,7 +125,7 @@ fn printer_sends_until_its_password_is_revoked() {
     user.presses("Application passwords");
     user.vanishes(secret);
     wait_for("the time of the last use", PATIENCE, || {
-        reload_until(&user, "Last used");
+        user.reloads_until("Last used");
         (!user.browser.eval("return document.body.innerText").as_str()?.contains("Never"))
             .then_some(())
     });
@@ -183,14 +159,14 @@ fn help_desk_finds_mail_locks_a_user_and_creates_a_list() {
     assert!(reply.unwrap().code >= 500);
     for query in ["message_id=2@example.org", "recipient=spqr4@cam.ac.uk"] {
         desk.browser.open(&format!("http://{}/manage/helpdesk?{query}", cluster.node(1).http));
-        reload_until(&desk, "spqr4+x@");
+        desk.reloads_until("spqr4+x@");
     }
     desk.types("recipient", "");
     desk.types("sender", "a@example.org");
     desk.presses("Search");
     desk.vanishes("spqr4+x@");
-    reload_until(&desk, "Rejected");
-    reload_until(&desk, "Delivered");
+    desk.reloads_until("Rejected");
+    desk.reloads_until("Delivered");
     desk.shows("help-desk");
     desk.browser.eval("setTimeout(() => document.querySelector('td.when a').click())");
     desk.sees("Its path");
@@ -223,7 +199,7 @@ fn help_desk_finds_mail_locks_a_user_and_creates_a_list() {
     assert_eq!(post.code, 250);
     let manager = Visitor::start();
     sign_in(&cluster, &manager, "spqr3", "/manage/lists/chess/held");
-    reload_until(&manager, "Hello");
+    manager.reloads_until("Hello");
 
     let log = std::fs::read_to_string(cluster.node_dir(1).join("log/events.jsonl")).unwrap();
     for action in ["searched all mail", "looked at the message", "lock the user", "create the list"]

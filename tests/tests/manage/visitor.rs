@@ -1,6 +1,7 @@
 //! Uses the pages under `/manage` in a real browser. Saves screenshots in `target/manage-pages/`.
 
 use std::{
+    cell::RefCell,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -18,6 +19,9 @@ use serde_json::{Value, json};
 /// Time for a page to appear.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
+/// The mail log reaches its file a moment after the event, and a user's searches are limited.
+const RELOAD_PAUSE: Duration = Duration::from_millis(500);
+
 /// Sizes of screens in CSS pixels.
 const PHONE: (u32, u32) = (390, 844);
 const DESK: (u32, u32) = (1_100, 900);
@@ -31,22 +35,78 @@ fn pictures() -> PathBuf {
 /// Somebody at a browser.
 pub(crate) struct Visitor {
     pub(crate) browser: Browser,
+    last_page: RefCell<String>,
+}
+
+impl Drop for Visitor {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            println!("the last page that was awaited:\n{}", self.last_page.borrow());
+        }
+    }
 }
 
 impl Visitor {
     pub(crate) fn start() -> Self {
         let browser = Browser::start();
         browser.resize(DESK, false);
-        Self { browser }
+        Self { browser, last_page: RefCell::default() }
+    }
+
+    /// Opens a page on node 1.
+    pub(crate) fn opens(&self, cluster: &Cluster, path: &str) {
+        self.browser.open(&format!("http://{}{path}", cluster.node(1).http));
+    }
+
+    pub(crate) fn signs_in(&self, user: &str, password: &str) {
+        self.sees("Password");
+        self.types("user", user);
+        self.types("password", password);
+        self.presses("Sign in");
+        self.sees("Sign out");
+    }
+
+    /// Follows the link that was sent to a forwarding address.
+    pub(crate) fn confirms_forwarding(&self, cluster: &Cluster, address: &str) {
+        let question = arrived(cluster, "Confirm the forwarding of your mail");
+        assert_eq!(question.recipients, [address]);
+        let text = String::from_utf8(question.content).unwrap();
+        let link = text.lines().find_map(|line| Some(&line[line.find("/manage/me/")?..])).unwrap();
+        self.opens(cluster, link);
+        self.presses("Confirm");
+        self.sees(&format!("is forwarded to {address}"));
+    }
+
+    /// Reloads the page until it has this text.
+    pub(crate) fn reloads_until(&self, text: &str) {
+        wait_for(&format!("a page with {text:?}"), PATIENCE, || {
+            self.browser.open(self.browser.eval("return location.href").as_str()?);
+            self.has(text).then_some(()).or_else(|| {
+                std::thread::sleep(RELOAD_PAUSE);
+                None
+            })
+        });
+    }
+
+    /// Checks that an element ends within the upper `percent` of a phone's first screen.
+    pub(crate) fn sees_on_phone(&self, selector: &str, percent: u32) {
+        self.browser.resize(PHONE, true);
+        let element = format!("document.querySelector({})", json!(selector));
+        let script = format!("return {element}.getBoundingClientRect().bottom + scrollY");
+        let bottom = self.browser.eval(&script).as_f64().unwrap();
+        assert!(bottom <= f64::from(PHONE.1 * percent / 100), "{selector} ends at {bottom}");
+        self.browser.resize(DESK, false);
     }
 
     /// Waits for a page with this text.
     pub(crate) fn sees(&self, text: &str) {
+        wait_for(&format!("a page with {text:?}"), PATIENCE, || self.has(text).then_some(()));
+    }
+
+    fn has(&self, text: &str) -> bool {
         let script = "return document.readyState === 'complete' ? document.body.innerText : ''";
-        wait_for(&format!("a page with {text:?}"), PATIENCE, || {
-            let page = self.browser.eval(script);
-            page.as_str().filter(|page| page.contains(text)).map(|_| ())
-        });
+        self.last_page.replace(self.browser.eval(script).as_str().unwrap_or_default().to_owned());
+        self.last_page.borrow().contains(text)
     }
 
     /// Waits until a text is gone from the page.
