@@ -138,7 +138,7 @@ async fn box_and_file_are_both_used_and_each_row_is_accounted_for() {
         &refused.text,
         &["Found no addresses", "aria-invalid=\"true\" autofocus", "role=\"alert\""],
     );
-    has(&anna.upload(&path, "", b"%PDF-1.7").await.text, &["Found a PDF document"]);
+    has(&anna.upload(&path, "", b"%PDF-1.7").await.text, &["not a PDF document"]);
 }
 
 #[tokio::test]
