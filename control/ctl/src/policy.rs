@@ -23,6 +23,9 @@ pub(crate) async fn check(dir: &Path, as_json: bool) -> ExitCode {
     if let Ok(files) = &files {
         warn_of_hashes(files);
     }
+    for entry in loaded.iter().flat_map(|configuration| configuration.surprising_entries()) {
+        eprintln!("warning: {entry}");
+    }
     let mut faults = import.errors;
     faults.extend(files.iter().flat_map(faults_of));
     if as_json {

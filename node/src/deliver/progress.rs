@@ -33,6 +33,7 @@ use super::{
     traits::Routing,
     turns::Turns,
     waiting::{self, Patience},
+    widened::Widened,
 };
 use crate::client::envelope::{RecipientResult, Sent};
 
@@ -139,7 +140,8 @@ pub(super) async fn transmit(
     let decided = decided_results(&context.attempted(message, routing), plan);
     let running = plan.deliveries.len();
     let mut known = Known { results: decided, running, ..Known::default() };
-    let (signatures, patience) = (Signatures::default(), Patience::new(context, running));
+    let signatures = Signatures::new(Widened::of(&message.envelope, plan, routing));
+    let patience = Patience::new(context, running);
     let start = |(number, position): (usize, Position)| {
         let delivery = (&plan.deliveries[number], position);
         let delivery = delivery::run(

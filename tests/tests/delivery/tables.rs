@@ -12,7 +12,8 @@ use ppsw_tests::{
 const ROUTERS: &str = r#"
 recipient_delimiter "+"
 routers {
-    bcc "archive" senders="sender@example.org" to="archive@a.example, gone@a.example"
+    bcc "archive" senders="sender@example.org" to="archive@a.example, gone@a.example" envelope=#true
+    dnslookup "short" domains="example" widen="org" transport="smtp"
     aliases "virtual" tables="virtual patterns/virtual"
     nexthop "tabled" domains="a.example" transport="smtp" tables="transport" relayhost="example.org"
 "#;
@@ -31,8 +32,9 @@ fn aliases_copies_and_routes_come_from_tables() {
     TABLES.iter().for_each(|(path, text)| fs::write(config.join(path), text).unwrap());
     change_policy(&cluster, &[("\nrouters {\n", ROUTERS)]);
 
-    let message = format!("From: {SENDER}\r\nSubject: tables\r\n\r\nA line.\r\n");
-    let recipients = ["team+x@example.org", "bug-7@example.org"];
+    let message =
+        format!("From: {SENDER}\r\nCc: Bo <bo@example>\r\nSubject: tables\r\n\r\nA line.\r\n");
+    let recipients = ["team+x@example.org", "bug-7@example.org", "bo@example"];
     send_message(cluster.node(1).smart, SENDER, &recipients, message.as_bytes()).unwrap();
     // A bounce would be queued together with the outcome.
     wait_for("the queue to empty", PATIENCE, || hops::queue(&cluster).is_empty().then_some(()));
@@ -41,7 +43,16 @@ fn aliases_copies_and_routes_come_from_tables() {
     let mut arrived: Vec<&String> =
         maildir.messages().flat_map(|filed| &filed.recipients).collect();
     arrived.sort();
-    assert_eq!(arrived, ["anna+x@a.example", "archive@a.example", "help+7@a.example"]);
+    assert_eq!(
+        arrived,
+        ["anna+x@a.example", "archive@a.example", "bo@example.org", "help+7@a.example"]
+    );
+    for filed in maildir.messages() {
+        let text = String::from_utf8_lossy(&filed.content).into_owned();
+        assert!(text.contains("Cc: Bo <bo@example.org>"), "{text}");
+        let envelope = "X-Envelope-To: <team+x@example.org>, <bug-7@example.org>, <bo@example>";
+        assert_eq!(text.contains(envelope), filed.recipients == ["archive@a.example"], "{text}");
+    }
     wait_for("the log to name the addresses that got nothing", PATIENCE, || {
         let log = hops::mainlog(&cluster);
         let has = |parts: [&str; 2]| log.lines().any(|line| parts.iter().all(|p| line.contains(p)));

@@ -133,3 +133,14 @@ async fn working_lookups_are_not_reported() {
         assert_eq!(problems(policy, table).await, Vec::<String>::new(), "{policy}");
     }
 }
+
+#[test]
+fn partial_wildcard_matches_its_own_domain_with_a_warning() {
+    let table = "*.a.example\n*.sub.a.example\n*.b.example\nb.example\n*.test\n";
+    let policy = loaded(r#"domains "l" { table "t" partial=#true; }"#, table).unwrap();
+    for (domain, is_found) in [("a.example", true), ("xa.example", false), ("test", false)] {
+        assert_eq!(policy.tables().get_partial("t", domain).is_some(), is_found, "{domain}");
+    }
+    let lines: Vec<_> = policy.surprising_entries().iter().map(|entry| entry.line).collect();
+    assert_eq!(lines, [1]);
+}

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, net::IpAddr};
 use ppsw_mail::AddrSpec;
 
 use super::{diagnostic::Problem, list::Kind, template::Placeholder};
-use crate::tables::{NULL_SENDER, Order, Parents, Tables, line::net};
+use crate::tables::{NULL_SENDER, Order, Parents, TableError, Tables, line::net};
 
 /// Maximum number of keys of one table that are reported.
 const REPORTED_MAX: usize = 10;
@@ -136,6 +136,28 @@ impl Uses {
         if !uses.contains(&usage) {
             uses.push(usage);
         }
+    }
+
+    /// Reports the keys `*.DOMAIN` that add the domain itself to a list.
+    pub(crate) fn wide_wildcards(&self, tables: &Tables) -> Vec<TableError> {
+        let is_partial = |usage: &Use| matches!(usage, Use::List { partial: true, .. });
+        let mut found = Vec::new();
+        for (name, _) in self.0.iter().filter(|(_, uses)| uses.iter().any(is_partial)) {
+            let file = if name.contains('/') { name.to_string() } else { format!("tables/{name}") };
+            let wide = tables.entries(name).filter_map(|(key, _, line)| {
+                let domain = key.strip_prefix("*.")?;
+                let (_, parent) = domain.split_once('.')?;
+                let is_listed = tables.get(name, domain).is_some()
+                    || tables.get_partial(name, &format!("*.{parent}")).is_some();
+                let what = format!(
+                    "{key:?} also matches {domain} itself, which it did not before version 0.4; \
+                     add that key to confirm this, or put \"!{domain}\" first in the list"
+                );
+                (!is_listed).then(|| TableError { file: file.clone(), line, what })
+            });
+            found.extend(wide.take(REPORTED_MAX));
+        }
+        found
     }
 
     /// Reports the entries that cannot do what their author meant.

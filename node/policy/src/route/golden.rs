@@ -28,7 +28,8 @@ fn configuration() -> Arc<Configuration> {
     let mut files = crate::files::read_tree(&dir).unwrap();
     files.get_mut("domains/hills.cam.ac.uk/aliases").unwrap().extend(STORED.bytes());
     files.get_mut("users/cam_aliases").unwrap().extend(b"mover spqr7@hermes.cam.ac.uk\n");
-    let mover = crate::accounts::Account::of_user("mover", &[]).unwrap();
+    files.get_mut("tables/domainlist").unwrap().extend(b"unmanaged.cam.ac.uk\n");
+    let mover = crate::accounts::Account::of_record("mover");
     files.insert(mover.table(), b"mover: forward=spqr8@hermes.cam.ac.uk,no\n".to_vec());
     let policy = files.get_mut("policy.kdl").unwrap();
     let block =
@@ -122,7 +123,7 @@ async fn addresses_are_routed_as_recorded() {
             Verified::Yes(Some(to)) => format!("yes, {}", to.address),
             Verified::Yes(None) => "yes, several".to_owned(),
             Verified::No(why) => format!("no, {why}"),
-            Verified::Later(why) => format!("later, {why}"),
+            Verified::Later(why) | Verified::Unresolved(why) => format!("later, {why}"),
         };
         let _ = writeln!(actual, "    verified: {verified}");
         for verifies in [false, true] {

@@ -12,7 +12,7 @@ use super::{
     address::Address,
     ask::Outcome,
     resolver::AddressResolver,
-    router::{Action, Precondition, Router},
+    router::{Action, Precondition, Router, Routes},
 };
 use crate::language::list::{List, Subject};
 
@@ -70,24 +70,25 @@ impl AddressResolver<'_> {
         declined: Option<Status>,
     ) -> Status {
         // The code is only visible in deliveries.
-        let unknown = || match self.expands && self.is_ours(&address.domain) {
+        let unknown = || match self.expands && self.routes.names_domain(&address.domain) {
             true => Status::UNKNOWN_USER,
             false => Status::UNROUTEABLE,
         };
         Status::split(why).0.or(declined).unwrap_or_else(unknown)
     }
+}
 
+impl Routes<'_> {
     /// Whether a domain is known to the routers: one of them has a condition that selects it, but
     /// not every domain.
-    fn is_ours(&self, domain: &str) -> bool {
-        let holds =
-            |list: &List, domain| self.routes.definitions.holds(list, Subject::Domain(domain));
+    pub(crate) fn names_domain(&self, domain: &str) -> bool {
+        let holds = |list: &List, domain| self.definitions.holds(list, Subject::Domain(domain));
         let names = |test: &Precondition| match test {
             Precondition::Domains(list) => holds(list, domain) && !holds(list, NOBODYS_DOMAIN),
             _ => false,
         };
-        let routers = &self.routes.routing.routers;
-        domain.eq_ignore_ascii_case(&self.routes.definitions.options.qualify_domain)
+        let routers = &self.routing.routers;
+        domain.eq_ignore_ascii_case(&self.definitions.options.qualify_domain)
             || routers.iter().any(|router| router.conditions.iter().any(|(test, _)| names(test)))
     }
 }

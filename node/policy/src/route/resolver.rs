@@ -46,6 +46,8 @@ pub(super) struct AddressResolver<'a> {
     pub(super) verify: bool,
     /// A callout follows the verification, so it must find the final address and its hosts.
     pub(super) calls_out: bool,
+    /// The address to verify is a sender.
+    pub(super) is_sender: bool,
     /// Set for deliveries: stop at an expansion that must be recorded, and begin each reason with
     /// its status code.
     pub(super) expands: bool,
@@ -93,6 +95,7 @@ impl<'a> AddressResolver<'a> {
             context,
             verify: false,
             calls_out: false,
+            is_sender: false,
             expands: false,
             forwards: Forwards::UnlessLooping,
             listing: None,
@@ -168,6 +171,7 @@ impl<'a> AddressResolver<'a> {
             // A client must not learn about copies.
             let main = parts.into_iter().find(|part| part.copy.is_none());
             let errors_to = main.as_ref().and_then(|part| part.errors_to.clone());
+            let is_unresolved = main.as_ref().is_some_and(|part| part.status == Status::DIRECTORY);
             match main.map(|part| part.product) {
                 Some(Product::Final(RouteResult::Deliver(destination))) => {
                     return Verified::Yes(Some(Reached {
@@ -178,6 +182,9 @@ impl<'a> AddressResolver<'a> {
                     }));
                 }
                 Some(Product::Final(RouteResult::Fail(why))) => return Verified::No(why),
+                Some(Product::Final(RouteResult::Defer(why))) if is_unresolved => {
+                    return Verified::Unresolved(why);
+                }
                 Some(Product::Final(RouteResult::Defer(why))) => return Verified::Later(why),
                 Some(Product::Children(mut children)) => {
                     match (children.pop(), children.is_empty()) {
@@ -254,7 +261,12 @@ impl<'a> AddressResolver<'a> {
                                 RouteResult::Defer(why) => {
                                     RouteResult::Defer(self.coded(status, why))
                                 }
-                                result => result,
+                                RouteResult::Deliver(mut to) => {
+                                    to.client.names_envelope =
+                                        blind.is_some_and(|at| routing.routers[at].names_envelope);
+                                    RouteResult::Deliver(to)
+                                }
+                                result @ RouteResult::Expand(_) => result,
                             };
                             // An expansion is recorded under its own key.
                             let blind = blind.filter(|_| !matches!(result, RouteResult::Expand(_)));
@@ -400,7 +412,7 @@ impl<'a> AddressResolver<'a> {
             let resolver = AddressResolver::new(self.routes, self.dns, &context).verifying(true);
             match Box::pin(resolver.verify(&text)).await {
                 Verified::Yes(_) => Ok(()),
-                Verified::No(why) | Verified::Later(why) => Err(why),
+                Verified::No(why) | Verified::Later(why) | Verified::Unresolved(why) => Err(why),
             }
         });
         match verified.await {

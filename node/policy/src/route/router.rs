@@ -25,6 +25,13 @@ impl Routes<'_> {
     pub(crate) fn rewrite(&self, address: &str) -> Option<Rewriting> {
         self.rewrites.apply(self.definitions, address, AddressPlace::EnvelopeRecipient)
     }
+
+    /// Whether a router has this domain in `widen`.
+    pub fn widens_by(&self, suffix: &str) -> bool {
+        self.routing.routers.iter().any(|router| {
+            matches!(&router.action, Action::Dns(dns) if dns.widen.iter().any(|it| it == suffix))
+        })
+    }
 }
 
 /// The routers in the order of the policy, and the transports that they use.
@@ -52,6 +59,8 @@ pub(crate) struct Router {
     pub(crate) unseen: bool,
     /// The sender must not learn about the copies of this router.
     pub(crate) is_blind: bool,
+    /// Its blind copies name the envelope of the message.
+    pub(crate) names_envelope: bool,
     /// In a verification, also find out whether the new addresses or the hosts exist.
     pub(crate) verifies_targets: bool,
     /// Also ask this router about addresses that were made from one that it took.
@@ -82,6 +91,7 @@ impl Router {
             no_more: false,
             unseen: false,
             is_blind: false,
+            names_envelope: false,
             verifies_targets: true,
             repeat_use: true,
             pass_router: None,
@@ -91,6 +101,11 @@ impl Router {
             cannot_route: None,
             action,
         }
+    }
+
+    /// Whether this router leads to a server that returns the mail.
+    pub(crate) fn is_content_filter(&self) -> bool {
+        self.conditions.iter().any(|(test, _)| matches!(test, Precondition::AwaitsFilter))
     }
 
     /// Whether this is a redirection whose result is recorded with the message.
@@ -136,6 +151,8 @@ pub(crate) enum Precondition {
     FromParent(Template),
     /// Whether no router has made the address, and we have not made the message.
     Original,
+    /// Whether the recipient of a queued message has yet to pass a content filter.
+    AwaitsFilter,
 }
 
 /// The prefixes and suffixes that a router removes from local parts. The first matching one of each

@@ -88,6 +88,8 @@ pub struct MessageContext<'a> {
     pub kind: Option<SenderKind>,
     /// A content filter or a rule found spam or malware when the message arrived.
     pub is_spam: bool,
+    /// Routers with `content-filter` apply. Without this, routing finds the final destination.
+    pub awaits_filter: bool,
 }
 
 /// A recipient of a queued message.
@@ -106,6 +108,8 @@ pub enum Verified {
     No(String),
     /// A temporary failure, with its reason.
     Later(String),
+    /// The same if the hosts cannot be looked up.
+    Unresolved(String),
 }
 
 /// The only final address that a verified address leads to.

@@ -301,7 +301,7 @@ async fn verification_stops_at_several_children() {
     assert!(matches!(result("good").await, Verified::Yes(Some(_))));
     assert_eq!(result("many").await, Verified::Yes(None));
     assert_eq!(result("bad").await, Verified::No("Unrouteable address".to_owned()));
-    assert_eq!(result("later").await, Verified::Later("host lookup: SERVFAIL".to_owned()));
+    assert_eq!(result("later").await, Verified::Unresolved("host lookup: SERVFAIL".to_owned()));
 }
 
 /// Answers MX queries with a delay.

@@ -197,23 +197,24 @@ impl Tables {
         self.map(table).map_or_else(|| key.into(), |map| map.form(key))
     }
 
-    /// Returns the value of the most specific entry for a domain: the domain itself, `*.parent`,
-    /// and so on, up to `*`.
+    /// Returns the value of the most specific entry for a domain: the domain itself, `*.domain`,
+    /// `*.parent`, and so on, up to `*`.
     pub fn get_partial(&self, table: &str, domain: &str) -> Option<&str> {
         let map = self.map(table)?;
         let domain = map.form(domain);
         if let Some(value) = map.get(&domain) {
             return Some(value);
         }
-        let mut rest: &str = &domain;
-        let mut pattern = String::with_capacity(domain.len() + 1);
-        while let Some((_, parent)) = rest.split_once('.') {
+        // As in Exim, `*.example` does not match the bare `example`.
+        let own = Some(&*domain).filter(|domain| domain.contains('.'));
+        let parents = domain.match_indices('.').map(|(dot, _)| &domain[dot + 1..]);
+        let mut pattern = String::with_capacity(domain.len() + 2);
+        for name in own.into_iter().chain(parents) {
             pattern.clear();
-            pattern.extend(["*.", parent]);
+            pattern.extend(["*.", name]);
             if let Some(value) = map.get(&pattern) {
                 return Some(value);
             }
-            rest = parent;
         }
         map.get("*")
     }
@@ -221,6 +222,11 @@ impl Tables {
     /// Returns the value of the longest prefix that contains `address`.
     pub fn get_net(&self, table: &str, address: IpAddr) -> Option<&str> {
         self.map(table)?.net(address).map(|entry| entry.value)
+    }
+
+    /// Whether both have the very same parsed file for a table.
+    pub(crate) fn shares(&self, other: &Self, table: &str) -> bool {
+        self.table(table).zip(other.table(table)).is_some_and(|(a, b)| std::ptr::eq(a, b))
     }
 
     /// Whether the table exists. It may be empty.

@@ -36,8 +36,8 @@ fn most_specific_wildcard_wins() {
     let t = tables(&[("tables/t", "*.cam.ac.uk 1\n*.ch.cam.ac.uk 2\nx.ch.cam.ac.uk 3\n")]).unwrap();
     assert_eq!(t.get_partial("t", "x.ch.cam.ac.uk"), Some("3"));
     assert_eq!(t.get_partial("t", "Y.ch.cam.ac.uk"), Some("2"));
-    assert_eq!(t.get_partial("t", "ch.cam.ac.uk"), Some("1"));
-    assert_eq!(t.get_partial("t", "cam.ac.uk"), None);
+    assert_eq!(t.get_partial("t", "ch.cam.ac.uk"), Some("2"));
+    assert_eq!(t.get_partial("t", "cam.ac.uk"), Some("1"));
     assert_eq!(t.get_partial("t", "evilcam.ac.uk"), None);
 }
 

@@ -19,7 +19,7 @@ use crate::{
 pub(super) const KINDS: [(&str, &[&str]); 6] = [
     ("aliases", &["tables", "keep-suffix", "verify-targets"]),
     ("relocated", &["tables"]),
-    ("bcc", &["to"]),
+    ("bcc", &["to", "envelope"]),
     ("discard", &[]),
     ("forwarding", &[]),
     (
@@ -39,7 +39,8 @@ pub(super) const KINDS: [(&str, &[&str]); 6] = [
 ];
 
 /// The options that no other kind of router has.
-pub(super) const WORDS: [&str; 8] = [
+pub(super) const WORDS: [&str; 9] = [
+    "envelope",
     "tables",
     "keep-suffix",
     "verify-targets",
@@ -99,6 +100,8 @@ impl Written<'_> {
                 redirect(To::Text(compiler.template(self.span, &text, Scope::Router)?), true)
             }
             "bcc" => {
+                router.names_envelope =
+                    self.get("envelope").is_some_and(|setting| setting.flag(&mut compiler.errors));
                 (router.unseen, router.no_verify, router.is_blind) = (true, true, true);
                 let why = "only for the original recipients of mail that came from outside";
                 router.conditions.insert(0, (Precondition::Original, why.into()));
