@@ -37,6 +37,13 @@ pub struct Rate {
 /// Identifies a rate and a key on all nodes.
 pub type CounterId = [u8; 16];
 
+/// An event that has been counted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Charge {
+    rate: Rate,
+    id: CounterId,
+}
+
 /// Pause before a node looks again whether others have answered.
 const ANSWER_PAUSE: Duration = Duration::from_millis(2);
 
@@ -81,10 +88,20 @@ impl Rates {
     /// Counts one event of `key` and returns true if it exceeds the rate. Events beyond the rate do
     /// not count.
     pub async fn is_over(&self, rate: Rate, key: &str) -> bool {
+        self.charge(rate, key).await.is_none()
+    }
+
+    /// Takes back an event, because its mail was not accepted.
+    pub fn refund(&self, Charge { rate, id }: Charge) {
+        self.with(|table, now| table.refund(rate, id, now));
+    }
+
+    /// Like [`Self::is_over`], but returns the event if it is within the rate.
+    pub(crate) async fn charge(&self, rate: Rate, key: &str) -> Option<Charge> {
         let id = rate.id(key);
         loop {
             if let Some(over) = self.with(|table, now| table.is_over(rate, id, now)) {
-                return over;
+                return (!over).then_some(Charge { rate, id });
             }
             tokio::time::sleep(ANSWER_PAUSE).await;
         }

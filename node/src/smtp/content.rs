@@ -173,6 +173,11 @@ impl Content {
         self.raw > self.limit.saturating_mul(2).saturating_add(HEADER_BYTES_MAX as u64)
     }
 
+    /// Whether a bare CR or LF was converted.
+    pub(super) fn was_normalised(&self) -> bool {
+        self.reader.has_bare_line_ends() && !self.reader.is_refused()
+    }
+
     pub(super) fn failure(&self) -> Option<&Failure> {
         self.failure.as_ref()
     }
@@ -356,7 +361,7 @@ impl Content {
 
     /// Remembers the first failure, which the client is told, and aborts the message in the spool
     /// at once.
-    async fn fail(&mut self, failure: Failure) {
+    pub(super) async fn fail(&mut self, failure: Failure) {
         if self.failure.is_none() {
             self.failure = Some(failure);
         }

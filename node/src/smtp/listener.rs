@@ -263,6 +263,13 @@ mod tests {
         TcpStream::connect(address).await.unwrap()
     }
 
+    #[allow(clippy::disallowed_methods, reason = "a test is a client")]
+    async fn connect_as_stranger(address: SocketAddr) -> TcpStream {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind("127.200.1.1:0".parse().unwrap()).unwrap();
+        socket.connect(address).await.unwrap()
+    }
+
     /// Returns everything that arrives until the server closes or a second has passed.
     async fn heard(stream: &mut TcpStream) -> String {
         let mut bytes = Vec::new();
@@ -296,7 +303,7 @@ mod tests {
             decision.delay = Duration::from_millis(100);
             decision
         });
-        let mut stream = connect(start(&bench, None).await).await;
+        let mut stream = connect_as_stranger(start(&bench, None).await).await;
         stream.write_all(b"EHLO early\r\n").await.unwrap();
         assert!(heard(&mut stream).await.starts_with("554 5.5.0"));
     }
@@ -310,7 +317,7 @@ mod tests {
             }
             decision
         });
-        let mut stream = connect(start(&bench, None).await).await;
+        let mut stream = connect_as_stranger(start(&bench, None).await).await;
         let mut banner = [0; 4];
         stream.read_exact(&mut banner).await.unwrap();
         stream.write_all(b"EHLO pump\r\n").await.unwrap();

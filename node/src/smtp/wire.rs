@@ -99,7 +99,7 @@ pub(super) struct Wire {
     stream: Box<dyn Transport>,
     input: BytesMut,
     output: BytesMut,
-    lines: LineReader,
+    pub(super) lines: LineReader,
     /// Number of bytes that the next read of content asks for.
     block: usize,
     /// When this is cancelled, the client is not heard any more.

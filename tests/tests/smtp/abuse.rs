@@ -39,7 +39,10 @@ fn burst(cluster: &Cluster, user: &str, nodes: &[u64]) -> usize {
         barrier.wait();
         client.command(&format!("MAIL FROM:<{user}@hermes.cam.ac.uk>")).unwrap();
         let rcpt = |_: &usize| client.command("RCPT TO:<b@example.org>").unwrap().code == 250;
-        (0..LIMIT).filter(rcpt).count()
+        let accepted = (0..LIMIT).filter(rcpt).count();
+        // A client that leaves gets its quota back.
+        barrier.wait();
+        accepted
     };
     thread::scope(|scope| {
         let running: Vec<_> = nodes.iter().map(|node| scope.spawn(|| one(*node))).collect();

@@ -15,6 +15,10 @@ use crate::AddrSpec;
 /// Longest `Message-ID` value that is kept for the log.
 const MESSAGE_ID_FIELD_BYTES_MAX: usize = 256;
 
+/// The fields that a submitted message loses, because they are confidential or only the final
+/// delivery may write them.
+pub const UNSENT_FIELDS: [&str; 4] = ["Bcc", "Content-Length", "Resent-Bcc", "Return-Path"];
+
 /// The facts that the server reads from a header block.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HeaderFacts {
@@ -28,6 +32,8 @@ pub struct HeaderFacts {
     pub authors: Authors,
     /// `TLS-Required: No`: the sender prefers a delivery without TLS to none (RFC 8689 §3).
     pub tls_optional: bool,
+    /// There is a [`TICKET_FIELD`].
+    pub has_ticket: bool,
 }
 
 /// The client that submits a message, and the values for missing fields.
@@ -57,6 +63,9 @@ struct Block {
     fields: [Vec<Range<usize>>; NAMES.len()],
 }
 
+/// The field by which a message is recognised when a content filter returns it.
+pub const TICKET_FIELD: &str = "Ppswitch-Ticket";
+
 /// Fields that appear at most once in each block.
 const NAMES: [&str; 7] = ["Date", "Message-ID", "From", "Sender", "To", "Cc", "Bcc"];
 const DATE: usize = 0;
@@ -78,6 +87,8 @@ pub fn scan_header(header: &[u8]) -> HeaderFacts {
             (facts.signed, facts.has_dkim) = (true, true);
         } else if is("From") {
             facts.authors.add_field(value);
+        } else if is(TICKET_FIELD) {
+            facts.has_ticket = true;
         } else if is("TLS-Required") {
             facts.tls_optional |= value.trim_ascii().eq_ignore_ascii_case(b"no");
         } else if is("Content-Type") {
@@ -96,9 +107,9 @@ pub fn scan_header(header: &[u8]) -> HeaderFacts {
     facts
 }
 
-/// Completes a submitted message. Adds `Date`, `Message-ID` and `From` if they are missing. If the
-/// client is authenticated and `sender_retain` is not set, removes existing `Sender` fields, and
-/// adds a correct one if `From` does not name the user. If the message was resent, changes only the
+/// Completes a submitted message. Adds `Date`, `Message-ID` and `From` if they are missing. Unless
+/// `sender_retain` is set, removes existing `Sender` fields, and adds a correct one if there is an
+/// authenticated user whom `From` does not name. If the message was resent, changes only the
 /// fields of the last resending. Returns fields to put before `header`.
 pub fn fix_up(header: &mut Vec<u8>, by: &Submitter<'_>) -> String {
     let block = Block::last(header);
@@ -124,7 +135,7 @@ pub fn fix_up(header: &mut Vec<u8>, by: &Submitter<'_>) -> String {
         add(SENDER, user);
     }
     let mut added = added.finish();
-    if block.prefix.is_empty() && (user.is_none() || !has(SENDER)) {
+    if block.prefix.is_empty() && (by.sender_retain || !has(SENDER)) {
         return added;
     }
     // New fields of a resending must be next to its other fields.
@@ -134,7 +145,7 @@ pub fn fix_up(header: &mut Vec<u8>, by: &Submitter<'_>) -> String {
         repaired.extend_from_slice(std::mem::take(&mut added).as_bytes());
     }
     let mut at = block.at;
-    for wrong in block.fields[SENDER].iter().filter(|_| user.is_some()) {
+    for wrong in block.fields[SENDER].iter().filter(|_| !by.sender_retain) {
         repaired.extend_from_slice(&header[at..wrong.start]);
         at = wrong.end;
     }
@@ -241,7 +252,7 @@ mod tests {
         assert_eq!(added, "Sender: u@d.org\r\n");
         assert_eq!(left, "Date: d\r\nMessage-ID: <a@b>\r\nFrom: other@x.org\r\n");
         assert_eq!(submit(header, Some("u@d.org"), true), (String::new(), header.into()));
-        assert_eq!(submit(header, None, false), (String::new(), header.into()));
+        assert_eq!(submit(header, None, false), (String::new(), left));
         let two = "Date: d\r\nMessage-ID: <a@b>\r\nFrom: u@d.org, v@d.org\r\n";
         assert_eq!(submit(two, Some("u@d.org"), false).0, "Sender: u@d.org\r\n");
     }

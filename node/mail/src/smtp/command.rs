@@ -34,6 +34,7 @@ pub enum Command<'a> {
     Rset,
     StartTls,
     Vrfy,
+    Xforward,
 }
 
 /// Parameters of MAIL. The session decides whether each is allowed.
@@ -220,6 +221,30 @@ fn hello_name<'a>(text: &'a str, verb: &'static str) -> Result<&'a str, CommandE
     } else {
         Err(CommandError::HelloName(verb))
     }
+}
+
+/// Parses a greeting with any name or none. The name must go through [`defused_name`].
+pub fn parse_odd_hello(line: &[u8]) -> Option<Command<'_>> {
+    if line.iter().any(|byte| byte.is_ascii_control() && *byte != b'\t') {
+        return None;
+    }
+    let text = line.utf8_chunks().next()?.valid();
+    let name = text.split_ascii_whitespace().nth(1).unwrap_or("unknown");
+    match verb(line) {
+        "EHLO" => Some(Command::Ehlo(name)),
+        "HELO" => Some(Command::Helo(name)),
+        _ => None,
+    }
+}
+
+/// Makes the name in a greeting safe for header fields and logs. As in Postfix, question marks
+/// replace the unsafe characters, so that rules still see an invalid name.
+pub fn defused_name(name: &str) -> String {
+    if hello_name(name, "HELO").is_ok() {
+        return name.to_owned();
+    }
+    let defused = |c: char| if c.is_ascii_alphanumeric() || "-_.*~^".contains(c) { c } else { '?' };
+    name.chars().take(DOMAIN_BYTES_MAX).map(defused).collect()
 }
 
 /// Accepts an IPv6 literal without its tag, as in `[2001:db8::1]`: it is wrong but common.

@@ -3,7 +3,7 @@
 //! If two servers disagree about where a message ends, a sender can smuggle a second message past
 //! the first server. Therefore only `CR LF . CR LF` ends a message here. A bare CR or LF is either
 //! refused, after the message has been read to its proper end, or converted to a CRLF that cannot
-//! be part of that sequence.
+//! be part of that sequence. The only exception is [`LineEnds::Lf`].
 
 /// [`plain_length`] checks this many bytes at once.
 const BLOCK_BYTES: usize = 64;
@@ -15,6 +15,10 @@ pub enum LineEnds {
     Refuse,
     /// Convert it to CRLF.
     Normalise,
+    /// Convert it too, for a trusted client that has ended all its commands with a bare LF. The
+    /// final dot may be followed by one. It may also follow one, unless the first line ends with
+    /// CRLF.
+    Lf,
 }
 
 /// State of the reader.
@@ -26,8 +30,12 @@ enum At {
     Dot,
     /// After a dot at `LineStart` and a CR, both held back.
     DotCr,
-    /// Inside a line, or after a bare CR or LF. A dot here is content.
+    /// Inside a line, or after a bare CR. A dot here is content.
     Inside,
+    /// After a bare LF that cannot precede the final dot.
+    Lf,
+    /// After such an LF and a dot, which is content.
+    LfDot,
     /// After a CR elsewhere, which is held back.
     Cr,
     /// After `CR LF . CR LF`.
@@ -43,12 +51,15 @@ pub struct ContentReader {
     /// 3030 §2).
     dots: bool,
     bare: bool,
+    /// Whether a dot after a bare LF can end the content. `None`: the first line will decide.
+    lf_begins_line: Option<bool>,
 }
 
 impl ContentReader {
     /// Creates a reader for DATA.
     pub fn data(line_ends: LineEnds) -> Self {
-        Self { at: At::LineStart, line_ends, dots: true, bare: false }
+        let lf_begins_line = (line_ends != LineEnds::Lf).then_some(false);
+        Self { at: At::LineStart, line_ends, dots: true, bare: false, lf_begins_line }
     }
 
     /// Creates a reader for all BDAT chunks of one message.
@@ -59,6 +70,10 @@ impl ContentReader {
     /// Whether the content must be refused because of a bare CR or LF.
     pub fn is_refused(&self) -> bool {
         self.bare && self.line_ends == LineEnds::Refuse
+    }
+
+    pub fn has_bare_line_ends(&self) -> bool {
+        self.bare
     }
 
     /// Whether the final dot has been read (DATA only).
@@ -109,9 +124,9 @@ impl ContentReader {
         let begins = match self.at {
             At::LineStart => *first != b'\n' && (*first != b'.' || !self.dots),
             At::Inside => *first != b'\n',
-            At::Dot | At::DotCr | At::Cr | At::End => false,
+            At::Dot | At::DotCr | At::Cr | At::Lf | At::LfDot | At::End => false,
         };
-        if !begins {
+        if !begins || self.lf_begins_line.is_none() {
             return 0;
         }
         let length = plain_length(input);
@@ -124,7 +139,9 @@ impl ContentReader {
     fn step(&mut self, byte: u8, out: &mut Vec<u8>) {
         self.at = match (self.at, byte) {
             (At::DotCr, b'\n') => At::End,
+            (At::Dot, b'\n') if self.line_ends == LineEnds::Lf => At::End,
             (At::Cr, b'\n') => {
+                self.lf_begins_line.get_or_insert(false);
                 self.emit(b"\r\n", out);
                 At::LineStart
             }
@@ -143,7 +160,7 @@ impl ContentReader {
             (At::Dot, b'\n') => {
                 self.emit(b".", out);
                 self.bare_line_end(out);
-                At::Inside
+                At::Lf
             }
             // The stuffed dot is dropped (RFC 5321 §4.5.2).
             (At::Dot, _) => {
@@ -154,7 +171,17 @@ impl ContentReader {
             (At::LineStart | At::Inside, b'\r') => At::Cr,
             (At::LineStart | At::Inside, b'\n') => {
                 self.bare_line_end(out);
-                At::Inside
+                if *self.lf_begins_line.get_or_insert(true) { At::LineStart } else { At::Lf }
+            }
+            (At::Lf, b'.') if self.dots => {
+                self.emit(b".", out);
+                At::LfDot
+            }
+            // Libraries such as Python's smtplib stuff dots after a bare LF too.
+            (At::LfDot, b'.') => At::Inside,
+            (At::Lf | At::LfDot, _) => {
+                self.at = At::Inside;
+                return self.step(byte, out);
             }
             (At::LineStart | At::Inside, _) => {
                 self.emit(&[byte], out);
@@ -283,6 +310,24 @@ mod tests {
     fn bare_line_ends_become_crlf() {
         let (out, ..) = read(b"a\nb\rc\r\r\nd\n.\ne\r\n.\nf\r\n.\r\n", &[7], LineEnds::Normalise);
         assert_eq!(out, b"a\r\nb\r\nc\r\n\r\nd\r\n.\r\ne\r\n.\r\nf\r\n");
+    }
+
+    #[test]
+    fn dot_after_a_bare_lf_ends_only_content_that_began_with_one() {
+        let long = "x".repeat(2 * BLOCK_BYTES);
+        for (mode, input, content) in [
+            (LineEnds::Lf, "a\n..b\r\nc\r.\n..\n.\n", "a\n.b\nc\n.\n.\n"),
+            (LineEnds::Lf, "a\r\nLONG\n.\nb\n.\r\nc\r\n.\n", "a\nLONG\n.\nb\n.\nc\n"),
+            (LineEnds::Normalise, "a\n..b\n.c\n..\n.\n\r\n.\r\n", "a\n.b\n.c\n.\n.\n\n"),
+        ] {
+            let input = input.replace("LONG", &long) + "QUIT\n";
+            let content = content.replace("LONG", &long).replace('\n', "\r\n");
+            for step in [1, 1000] {
+                let (out, _, _, rest) = read(input.as_bytes(), &[step], mode);
+                assert_eq!(String::from_utf8(out).unwrap(), content);
+                assert_eq!(rest, b"QUIT\n");
+            }
+        }
     }
 
     #[test]

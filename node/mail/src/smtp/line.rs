@@ -25,13 +25,16 @@ pub enum Line {
 /// First byte of a TLS handshake record (RFC 8446 §5.1); no command begins with it.
 const TLS_HANDSHAKE: u8 = 0x16;
 
-/// Splits a buffer into lines. It stores no bytes itself.
+/// Splits a buffer into lines.
 #[derive(Debug, Default)]
 pub struct LineReader {
     /// Length of the part of the input that was searched without finding a line end.
     scanned: usize,
     /// The current line is too long. Its bytes are dropped up to the line end.
     skipping: bool,
+    has_seen_crlf: bool,
+    /// The last refused line, if a bare LF at its end was its only fault.
+    refused: Option<BytesMut>,
 }
 
 impl LineReader {
@@ -54,15 +57,26 @@ impl LineReader {
             return None;
         };
         self.scanned = 0;
+        self.has_seen_crlf |= !end.bare;
         let mut line = input.split_to(end.after);
         if std::mem::take(&mut self.skipping) || line.len() > COMMAND_LINE_BYTES_MAX {
             return Some(Line::TooLong);
         }
         line.truncate(end.text);
         if strict && (end.bare || memchr::memchr(b'\r', &line).is_some()) {
+            self.refused = Some(line).filter(|line| !line.contains(&b'\r'));
             return Some(Line::BareLineEnd);
         }
         Some(Line::Whole(line))
+    }
+
+    /// After [`Line::BareLineEnd`], returns the line for a caller that tolerates a bare LF after all.
+    pub fn take_refused(&mut self) -> Option<BytesMut> {
+        self.refused.take()
+    }
+
+    pub fn has_seen_crlf(&self) -> bool {
+        self.has_seen_crlf
     }
 
     fn find_end(&mut self, input: &BytesMut, strict: bool) -> Option<End> {

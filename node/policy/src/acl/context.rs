@@ -7,8 +7,15 @@ use async_trait::async_trait;
 use super::{
     access::service::{PolicyService, ServiceAnswer},
     callout::CalloutOptions,
+    connection::Connection,
 };
-use crate::{clients::Clients, dns::Dns, language::listing::Listing, rate::Rates};
+use crate::{
+    accounts::{Account, Record},
+    clients::Clients,
+    dns::Dns,
+    language::listing::Listing,
+    rate::Rates,
+};
 
 /// The services that rules may use while they run.
 #[derive(Clone, Copy)]
@@ -76,6 +83,8 @@ pub(crate) enum Verification {
     },
     /// A temporary failure, with its reason.
     Later(String),
+    /// The same if the DNS is the cause, and the rule does not insist on a callout.
+    Unresolved(String),
 }
 
 /// Verifies addresses. The implementation uses routes and callouts, which ACLs do not depend on.
@@ -86,6 +95,14 @@ pub(crate) trait Verifier: Send + Sync {
     -> Verification;
     /// Whether redirections lead from an address to `mailbox`, which is in canonical form.
     async fn leads_to(&self, request: &Request<'_>, mailbox: &str) -> bool;
+    /// Whether the client is one of the site's own.
+    async fn is_own_client(&self, connection: &Connection, sender: &str) -> bool;
+    /// Returns the account that gets the mail for an address or a bare name.
+    fn owner_of(&self, name: &str) -> Option<Account>;
+    /// Returns the choices of that account.
+    fn record_at(&self, address: &str) -> Option<Record>;
+    /// Whether an entry for a user in a table of rights is meant for the present owner of the name.
+    fn may_use(&self, user: &str, grant: &str) -> bool;
     /// Sends a complete request to a policy service.
     async fn ask_service(&self, service: &PolicyService, request: &str) -> ServiceAnswer;
     /// Returns the domain of the address if a router looks it up in the DNS.

@@ -295,10 +295,10 @@ fn example_policy_loads() {
         (mx.name.as_str(), mx.acl.as_str(), mx.size_limit),
         ("mx.cam.ac.uk", "mx", 100 << 20)
     );
-    assert!(mx.role == Role::Mx && !mx.normalises_line_ends(true));
+    assert_eq!(mx.role, Role::Mx);
     let submit = personality("::ffff:131.111.8.156");
     assert_eq!(submit.size_limit, 25 << 20);
-    assert!(submit.role == Role::Submission && submit.normalises_line_ends(false));
+    assert_eq!(submit.role, Role::Submission);
     assert_eq!(submit.domain.as_deref(), Some("hermes.cam.ac.uk"));
     assert_eq!(personality("131.111.8.51").acl, "local");
     assert_eq!(

@@ -24,7 +24,7 @@ const KNOWN: [&str; 7] = ["name", "acl", "role", "domain", "msgsizelim", "benice
 pub enum Role {
     /// Servers on the Internet. They are the first to be refused under load.
     Mx,
-    /// The site's own hosts, which may end lines with a bare CR or LF.
+    /// The site's own hosts.
     Smarthost,
     /// Mail programs, which get no PIPELINING, and whose mistakes in SMTP are tolerated.
     Submission,
@@ -87,6 +87,8 @@ pub struct Personality {
     pub qualify: Qualify,
     /// The extensions that this client is not offered (`smtp_hide_extensions`).
     pub hidden: Extensions,
+    /// The clients are content filters that return mail.
+    pub is_reinjection: bool,
 }
 
 /// The parsed table `addrparams`.
@@ -178,12 +180,6 @@ impl Personalities {
 }
 
 impl Personality {
-    /// Whether a bare CR or LF from this client is converted to CRLF. Otherwise it is refused: if
-    /// two servers disagree about line ends, a sender can smuggle a message past the first one.
-    pub fn normalises_line_ends(&self, is_relay_host: bool) -> bool {
-        self.role == Role::Submission || (is_relay_host && self.role == Role::Smarthost)
-    }
-
     /// Whether this client may write addresses as `a@example.org` or `Name <a@example.org>`.
     pub fn takes_bare_addresses(&self, is_relay_host: bool) -> bool {
         self.role == Role::Submission || is_relay_host || self.qualify != Qualify::default()

@@ -71,6 +71,8 @@ pub(super) struct Counter {
     used: f64,
     /// Own tokens that are neither used nor lent.
     tokens: f64,
+    /// Refunded tokens that had been borrowed. They dwindle as fast as their owners refill them.
+    refunded: f64,
     loans: Vec<Loan>,
     /// Last event here, or preparation for one.
     active: Option<Instant>,
@@ -99,6 +101,7 @@ impl Counter {
             at: now,
             used: 0.0,
             tokens: part.tokens,
+            refunded: 0.0,
             loans: Vec::new(),
             active: None,
             ask_at: now,
@@ -118,10 +121,31 @@ impl Counter {
         over
     }
 
+    /// Takes back an event, as far as it still counts.
+    pub(super) fn refund(&mut self, part: Part, now: Instant) {
+        self.advance(part, now);
+        let event = self.used.min(1.0);
+        self.used -= event;
+        self.refunded += event;
+        self.top_up(part);
+    }
+
+    /// Replaces own tokens by refunded ones, so that those can be lent too.
+    fn top_up(&mut self, part: Part) {
+        let moved = self.refunded.min(part.tokens - self.tokens);
+        self.tokens += moved;
+        self.refunded -= moved;
+    }
+
     /// Takes one token, if there is any.
     fn take(&mut self, part: Part, now: Instant) -> bool {
         if self.tokens >= 1.0 - EPSILON {
             self.tokens -= 1.0;
+            return true;
+        }
+        // This is rounded, because a single refunded token begins to dwindle at once.
+        if self.refunded > 0.5 {
+            self.refunded = (self.refunded - 1.0).max(0.0);
             return true;
         }
         if let Some(loan) = self.loans.iter_mut().find(|loan| loan.left > 0 && now < loan.until) {
@@ -232,6 +256,8 @@ impl Counter {
         let events = passed.as_secs_f64() / self.rate.time.as_secs_f64() * self.times();
         self.used = (self.used - events).max(0.0);
         self.tokens = (self.tokens + events * part.tokens / part.all).min(part.tokens);
+        self.refunded = (self.refunded - events * (1.0 - part.tokens / part.all)).max(0.0);
+        self.top_up(part);
         // Events on credit are forgotten like all others.
         self.tokens = self.tokens.max(-self.used);
         self.known &= self.was_active(self.rate.time, now);

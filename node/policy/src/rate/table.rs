@@ -80,6 +80,13 @@ impl Table {
         Some(over)
     }
 
+    pub(super) fn refund(&mut self, rate: Rate, id: CounterId, now: Instant) {
+        let part = self.part(rate, id, self.place);
+        if let Some(counter) = self.counters.get_mut(&id) {
+            counter.refund(part, now);
+        }
+    }
+
     pub(super) fn expect(&mut self, rate: Rate, id: CounterId, now: Instant) {
         let part = self.part(rate, id, self.place);
         if self.nodes.len() > 1

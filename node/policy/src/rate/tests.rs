@@ -291,3 +291,23 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn refunds_restore_borrowed_tokens_but_never_raise_the_limit() {
+    for times in [1, 300] {
+        let rate = rate(&format!("{times}/1d"));
+        for node in 0..3 {
+            let mut cluster = Cluster::new(3, MS);
+            for _ in 0..4 {
+                let passes = |_: &usize| {
+                    cluster.pass(3 * MS);
+                    cluster.event(node, rate, "a")
+                };
+                assert_eq!((0..times + 5).filter(passes).count(), times);
+                for _ in 0..times + 5 {
+                    cluster.nodes[node].refund(rate, rate.id("a"), cluster.now);
+                }
+            }
+        }
+    }
+}

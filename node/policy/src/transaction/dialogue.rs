@@ -31,6 +31,10 @@ pub struct Dialogue {
     pub personality: Personality,
     /// The client is one of our hosts (`smtp_reserve_hosts`).
     pub is_relay_host: bool,
+    /// The rules have shown that the client is one of the site's own.
+    pub(super) is_own: bool,
+    /// The client has greeted with a name that strangers may not use.
+    pub(super) has_odd_name: bool,
     /// The addresses of client and server, as each envelope contains them.
     pub(super) ends: [String; 2],
     pub(super) refused_recipients: u32,
@@ -47,6 +51,8 @@ impl Dialogue {
             connection,
             personality: Personality::default(),
             is_relay_host: false,
+            is_own: false,
+            has_odd_name: false,
             refused_recipients: 0,
             messages: 0,
             errors: 0,
@@ -71,7 +77,7 @@ impl Dialogue {
     }
 
     /// Counts and parses a command line, whose verb is given.
-    pub fn parse<'a>(
+    pub async fn parse<'a>(
         driver: &mut impl Driver,
         verb: &str,
         line: &'a [u8],
@@ -80,6 +86,11 @@ impl Dialogue {
         this.idle_commands += 1;
         if this.idle_commands > SESSION_IDLE_COMMANDS_MAX {
             return Err(Refusal::Policy(closing("Too many commands without a message")));
+        }
+        // A content filter passes XFORWARD on. Its values are ignored, because the node knows them.
+        let is_xforward = |start: &[u8]| start.eq_ignore_ascii_case(b"XFORWARD ");
+        if this.personality.is_reinjection && line.get(..9).is_some_and(is_xforward) {
+            return Ok(Command::Xforward);
         }
         let bare_addresses = this.personality.takes_bare_addresses(this.is_relay_host);
         let is_ours = this.is_relay_host || this.connection.authenticated.is_some();
@@ -90,16 +101,23 @@ impl Dialogue {
         };
         let policy = qualifies.then(|| driver.policy());
         let domain = policy.as_ref().map(|policy| policy.options().qualify_domain.as_str());
-        command::parse_qualifying(line, bare_addresses, domain)
-            .map_err(|error| Refusal::Protocol(error.reply()))
+        let error = match command::parse_qualifying(line, bare_addresses, domain) {
+            Ok(command) => return Ok(command),
+            Err(error) => error,
+        };
+        // Boxed, so that the future of every command does not grow.
+        let command = Box::pin(Self::parse_leniently(driver, line)).await;
+        command.ok_or_else(|| Refusal::Protocol(error.reply()))
     }
 
     /// Decides about HELO or EHLO. Either way, the transaction ends (RFC 5321 §4.1.4).
     pub async fn hello(driver: &mut impl Driver, name: &str, is_esmtp: bool) -> Result<(), Reply> {
         Self::look_up_ends(driver);
+        let is_odd = driver.dialogue().has_odd_name;
+        let name = if is_odd { command::defused_name(name) } else { name.to_owned() };
         let connection = &mut driver.dialogue().connection;
         connection.forget_message();
-        let former_name = connection.helo.replace(name.to_owned());
+        let former_name = connection.helo.replace(name);
         let was_esmtp = std::mem::replace(&mut connection.is_esmtp, is_esmtp);
         let decision = driver.check(Stage::Helo, &Transaction::default()).await;
         report(driver, Stage::Helo, decision.refusal(550, 450)).inspect_err(|_| {
@@ -138,6 +156,7 @@ impl Dialogue {
     pub fn forget_plaintext(&mut self) {
         self.connection.helo = None;
         self.connection.authenticated = None;
+        self.connection.usual_login = None;
         self.connection.application = None;
         self.connection.mechanism = None;
         self.connection.forget_message();

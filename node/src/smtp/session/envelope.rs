@@ -55,9 +55,13 @@ impl Session {
             }
             _ => return self.out_of_sequence("Recipients must come before content", state).await,
         };
+        let charged = self.charges.len();
         match mail.add_recipient(self, recipient, parameters).await {
             Ok(reply) => self.say(reply, State::Envelope(mail)).await,
-            Err(refusal) => self.refuse(refusal, State::Envelope(mail)).await,
+            Err(refusal) => {
+                self.refund(charged).await;
+                self.refuse(refusal, State::Envelope(mail)).await
+            }
         }
     }
 }
@@ -103,6 +107,7 @@ impl Driver for Session {
         recipient: Option<&Recipient>,
         refusal: Option<Reply>,
     ) -> Option<Reply> {
+        let refusal = refusal.or_else(|| self.refusal_of_reinjected(&recipient?.address));
         let Some(reply) = refusal else {
             return match recipient {
                 Some(recipient) => self.ask_milters_about_recipient(mail, recipient, None).await,

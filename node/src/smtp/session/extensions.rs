@@ -38,6 +38,10 @@ impl Session {
                 _ => write!(text, "\n{word}")?,
             }
         }
+        // A filter that is a transparent proxy shows this offer to our own client.
+        if self.dialogue.personality.is_reinjection {
+            text.write_str("\nXFORWARD NAME ADDR PORT PROTO HELO IDENT SOURCE")?;
+        }
         Ok(())
     }
 
@@ -52,13 +56,13 @@ impl Session {
             && self.front.certificates.has(&self.dialogue.personality.name)
     }
 
-    /// Mechanisms of AUTH to offer until the client has authenticated. Passwords need TLS.
+    /// Mechanisms of AUTH to offer until the client has authenticated.
     fn mechanisms(&self) -> Vec<&'static str> {
         let mut list = Vec::new();
         if self.dialogue.connection.authenticated.is_some() {
             return list;
         }
-        if self.dialogue.connection.tls.is_some() {
+        if self.policy().takes_password(&self.dialogue.connection) {
             if self.policy().takes_scram() {
                 list.push(scram::NAME);
             }

@@ -63,9 +63,9 @@ impl Session {
             Err(reply) => return self.say(reply, State::Closed).await,
         };
         // A client that talks before the banner does not listen, like the "pump-and-dump" programs
-        // of spammers. Submission forgives it.
+        // of spammers.
         let clear = self.dialogue.connection.tls.is_none();
-        if self.enforces_sync() && clear && self.wire.has_early_input() {
+        if clear && self.wire.has_early_input() && !self.excuses_haste().await {
             let text = "SMTP synchronization error: wait for the greeting";
             let reply = Reply::new(554, reply::PROTOCOL, text).closing();
             return self.protocol_error(reply, State::Closed).await;
@@ -113,6 +113,7 @@ impl Session {
             self.end_greeting_of_milters().await;
         }
         self.expect_rates(&Transaction::default());
+        let name = self.dialogue.connection.helo.as_deref().unwrap_or_default();
         let text = std::fmt::from_fn(|out| {
             write!(
                 out,
@@ -183,7 +184,7 @@ impl Session {
         }
         let trusted = self.dialogue.is_trusted(&self.policy());
         let external = trusted && mechanism.eq_ignore_ascii_case(EXTERNAL);
-        if self.dialogue.connection.tls.is_none() && !external {
+        if !self.policy().takes_password(&self.dialogue.connection) && !external {
             let text = "Authentication needs TLS: use STARTTLS first";
             return self.protocol_error(Reply::new(538, reply::NEEDS_TLS, text), state).await;
         }
@@ -218,12 +219,18 @@ impl Session {
             Step::Challenge(exchange, reply) => self.say(reply, State::Auth(exchange)).await,
             Step::Failed(reply) => self.protocol_error(reply, State::Ready).await,
             Step::Credentials(credentials) => self.authenticate(credentials).await,
-            Step::Trusted(user) if (self.front.is_locked)(&user) => {
+            Step::Trusted(user)
+                if (self.front.is_locked)(&user) || self.policy().is_shut_out(&user) =>
+            {
                 self.not_authenticated(EXTERNAL, &user).await
             }
             Step::Trusted(user) => self.authenticated(EXTERNAL, user, Proof::Elsewhere).await,
             Step::Scram(first) => {
-                let hash = self.policy().password_hash(&first.user).map(str::to_owned);
+                let login = self.policy().login_for(&first.user);
+                let hash = self
+                    .policy()
+                    .password_hash(login.as_ref().unwrap_or(&first.user))
+                    .map(str::to_owned);
                 let decoy = self.policy().scram_decoy(&first.user);
                 let Some((challenged, text)) = first.challenge(hash, &decoy) else {
                     let reply = Reply::new(454, reply::POLICY_LATER, "Temporary failure");
@@ -234,6 +241,7 @@ impl Session {
             }
             Step::Proved(challenged, right) => {
                 let Challenged { user, hash, .. } = *challenged;
+                let user = self.policy().login_for(&user).unwrap_or(user);
                 let is_same = self.policy().password_hash(&user) == hash.as_deref();
                 if right && is_same && !(self.front.is_locked)(&user) {
                     return self.authenticated(scram::NAME, user, hash.into()).await;
@@ -253,6 +261,10 @@ impl Session {
             self.front.activity.password_uses.note(password.id(), self.front.clock.now());
             self.dialogue.connection.application = Some(Arc::clone(password));
         }
+        if !matches!(proof, Proof::Password(_)) {
+            let usual = self.policy().synonyms(&user).into_iter().next();
+            self.dialogue.connection.usual_login = usual.filter(|it| *it != user).map(Into::into);
+        }
         let (login, revoked) = Login::new(&self.front, user.clone(), proof);
         self.login = Some(login);
         self.wire.hear_until(Some(revoked));
@@ -263,11 +275,18 @@ impl Session {
         self.say(reply, State::Ready).await
     }
 
-    async fn authenticate(&mut self, credentials: Credentials) -> Result<State, Lost> {
+    async fn authenticate(&mut self, mut credentials: Credentials) -> Result<State, Lost> {
         let mechanism = credentials.mechanism;
         let user = credentials.user.clone();
         let policy = self.policy();
-        if let Some((account, password)) = credentials.as_application(&self.front, &policy).await {
+        if let Some(login) = policy.login_for(&user) {
+            credentials.user = login;
+        }
+        if let Some((account, password)) = credentials.as_application(&self.front, &policy).await
+            && password
+                .validity
+                .admits(self.dialogue.connection.client.ip(), self.front.clock.now().0)
+        {
             return self
                 .authenticated(mechanism, account, Proof::Application(Arc::new(password)))
                 .await;

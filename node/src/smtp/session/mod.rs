@@ -18,11 +18,13 @@ mod inspection;
 mod milters;
 mod receive;
 mod refusal;
+mod reinjection;
 mod srs_reply;
 #[cfg(test)]
 pub(super) mod testing;
 #[cfg(test)]
 mod tests;
+mod tolerance;
 
 use std::{net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
@@ -33,7 +35,8 @@ use ppsw_mail::smtp::{
     reply::{self, Reply},
 };
 use ppsw_policy::{
-    Connection, Decision, Role, Service, Stage, Transaction, Verdict,
+    Connection, Decision, Service, Stage, Transaction, Verdict,
+    rate::Charge,
     transaction::{Dialogue, Driver as _, MailTransaction, Refusal},
 };
 use tokio::time::{sleep, timeout};
@@ -116,6 +119,10 @@ struct Session {
     sync_off: bool,
     /// The client must wait for the reply to the current command.
     waits: bool,
+    /// The client has sent something without waiting for a reply.
+    is_hasty: bool,
+    /// The events that rates have counted for the current message.
+    charges: Vec<Charge>,
     /// The banner was sent.
     greeted: bool,
     /// The client sent QUIT.
@@ -165,6 +172,8 @@ async fn serve_connection(
         pipelining_off: false,
         sync_off: false,
         waits: false,
+        is_hasty: false,
+        charges: Vec::new(),
         greeted: false,
         quit: false,
         login: None,
@@ -208,6 +217,9 @@ impl Session {
             if self.open.is_some() && !next.as_ref().is_ok_and(State::in_transaction) {
                 self.open = None;
                 self.spf = None;
+            }
+            if !self.charges.is_empty() && !next.as_ref().is_ok_and(State::in_transaction) {
+                self.refund(0).await;
             }
             state = match next {
                 Ok(state) => state,
@@ -272,6 +284,7 @@ impl Session {
     }
 
     async fn line(&mut self, line: Line, state: State) -> Result<State, Lost> {
+        let line = if matches!(line, Line::BareLineEnd) { self.excuse_line().await } else { line };
         let Line::Whole(mut line) = line else { return self.bad_line(&line, state).await };
         if self.tap.is_on() {
             self.tap.heard(names(&self.dialogue.connection), &line);
@@ -280,7 +293,7 @@ impl Session {
         self.verb = command::verb(&line);
         self.is_check &= matches!(self.verb, "EHLO" | "HELO" | "QUIT");
         let verb = self.verb;
-        let next = match Dialogue::parse(self, verb, &line) {
+        let next = match Dialogue::parse(self, verb, &line).await {
             Ok(command) => {
                 self.waits = self.must_wait(&command);
                 let next = self.command(command, state).await;
@@ -315,7 +328,7 @@ impl Session {
                 let reply = self.dialogue.reset();
                 self.say(reply, State::Ready).await
             }
-            Command::Noop | Command::Vrfy | Command::Help => {
+            Command::Noop | Command::Vrfy | Command::Help | Command::Xforward => {
                 self.say(Dialogue::inform(&command), state).await
             }
             Command::Quit => {
@@ -376,15 +389,14 @@ impl Session {
     /// Sends a reply, and continues with `next`, or ends if the reply closes the session.
     async fn say(&mut self, reply: Reply, next: State) -> Result<State, Lost> {
         // Checked after the rules, so that this also catches clients that talk during a delay.
-        let early = self.waits && self.enforces_sync() && self.wire.has_early_input();
-        let reply = if early && !reply.closes() {
-            let text = "SMTP synchronization error: wait for the reply to each command";
-            let reply = self.soften(Reply::new(554, reply::PROTOCOL, text).closing());
-            self.front.events.protocol_error(&self.peer(), &reply);
-            reply
-        } else {
-            self.soften(reply)
-        };
+        let early = self.waits && !reply.closes() && self.wire.has_early_input();
+        // Boxed, so that the future of every reply does not grow.
+        let reply = if early { Box::pin(self.reply_to_haste(reply)).await } else { reply };
+        let mut reply = self.soften(reply);
+        if self.is_hasty && self.waits && self.verb == "DATA" && reply.is_error() {
+            // The content follows anyway, and its lines must not be executed as commands.
+            reply = reply.closing();
+        }
         self.front.activity.replies.count(self.verb, reply.class());
         self.show(&reply);
         self.wire.send(&reply).await?;
@@ -415,6 +427,7 @@ impl Session {
         });
         self.pipelining_off |= decision.pipelining_off;
         self.sync_off |= decision.enforce_sync_off;
+        self.charges.extend_from_slice(&decision.charges);
         for line in &decision.log {
             self.front.events.note(&self.peer(), line);
         }
@@ -498,18 +511,9 @@ impl Session {
             | Command::Auth { .. }
             | Command::Quit
             | Command::Help
+            | Command::Xforward
             | Command::StartTls => false,
         }
-    }
-
-    /// Whether clients that do not wait for replies are refused. Submission forgives them.
-    fn enforces_sync(&self) -> bool {
-        self.dialogue.personality.role != Role::Submission && !self.sync_off
-    }
-
-    /// Whether bare line ends are refused instead of normalised.
-    fn is_strict(&self) -> bool {
-        !self.dialogue.personality.normalises_line_ends(self.dialogue.is_relay_host)
     }
 }
 

@@ -11,7 +11,10 @@ use ppsw_mail::smtp::{
     ContentReader, LineEnds,
     reply::{self, Reply},
 };
-use ppsw_policy::transaction::{Driver as _, ExceededLimit, FinalReplies, MailTransaction};
+use ppsw_policy::{
+    Tolerance,
+    transaction::{Dialogue, Driver as _, ExceededLimit, FinalReplies, MailTransaction},
+};
 use ppsw_spool::queue::AcceptError;
 use tokio::time::timeout;
 
@@ -235,7 +238,8 @@ impl Session {
 
     /// Refuses a bounce about mail that its recipient has not sent: that would have had a tag.
     fn forged_bounce(&self, mail: &MailTransaction) -> Option<Reply> {
-        let is_bounce = mail.facts.sender.is_empty();
+        // The tag was checked and removed before the message went to a content filter.
+        let is_bounce = mail.facts.sender.is_empty() && !self.dialogue.personality.is_reinjection;
         let mut recipients = mail.recipients.iter().filter(|_| is_bounce);
         let now = self.front.clock.now();
         let forged = recipients.find(|to| {
@@ -276,7 +280,7 @@ impl Session {
         let front = Arc::clone(&self.front);
         let (editor, needs) =
             mail.begin_content(self, id, &front.host_name, front.clock.now()).await;
-        let line_ends = if self.is_strict() { LineEnds::Refuse } else { LineEnds::Normalise };
+        let line_ends = self.line_ends(&mail).await;
         let limit = self.dialogue.personality.size_limit;
         let filtering = needs.map(|needs| {
             let new_bodies = Arc::new(NewMessages::new(Arc::clone(&self.front.intake), limit));
@@ -334,6 +338,12 @@ impl Session {
         let dot = self.front.clock.instant();
         self.tap.end_of_content(names(&self.dialogue.connection));
         receiving.content.finish().await;
+        let sender = Some(receiving.mail.facts.sender.as_str());
+        if receiving.content.was_normalised()
+            && !Dialogue::tolerates(self, Tolerance::LineEnds, sender).await
+        {
+            receiving.content.fail(Failure::BareLineEnd).await;
+        }
         self.wire.shrink();
         self.dialogue.count_message();
         let outcome = match receiving.content.failure() {

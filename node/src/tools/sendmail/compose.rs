@@ -7,12 +7,9 @@ use std::{
 
 use ppsw_base::{MessageId, UnixMs};
 use ppsw_mail::message::{
-    Header, HeaderBuilder, Submitter, field_values, fix_up, header_and_body, listed_addresses,
-    qualified_header, rfc5322_date,
+    Header, HeaderBuilder, Submitter, UNSENT_FIELDS, field_values, fix_up, header_and_body,
+    listed_addresses, qualified_header, rfc5322_date,
 };
-
-/// Fields that are hidden, or that only the final delivery may write.
-const DROPPED: [&str; 4] = ["Bcc", "Resent-Bcc", "Return-Path", "Content-Length"];
 
 /// A message with its envelope.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -52,7 +49,7 @@ impl Author<'_> {
     pub(super) fn compose(&self, text: &[u8]) -> Vec<u8> {
         let (header, body) = header_and_body(without_separator(text));
         let mut header = Header::new(header.to_vec());
-        for name in DROPPED {
+        for name in UNSENT_FIELDS {
             header.remove(name, |_| true);
         }
         let header = header.into_bytes();

@@ -6,13 +6,14 @@
 //! around a virus scanner or DMARC.
 
 use ppsw_mail::{
+    AddrSpec,
     message::FromForm,
     smtp::codes::{Codes, Enhanced},
 };
 
 use super::{Acls, Evaluation};
 use crate::{
-    accounts::{Account, ApplicationPassword, SpamChoices, UserPage},
+    accounts::{ApplicationPassword, SpamChoices, UserPage},
     acl::{
         check::{Check, FilterResult},
         condition::Condition,
@@ -26,6 +27,7 @@ use crate::{
         diagnostic::Place,
         personality::{Personality, Role},
     },
+    tables::local_part::split_suffix,
 };
 
 /// The field by which mail stores recognize spam.
@@ -86,7 +88,7 @@ impl Evaluation<'_> {
         }
     }
 
-    async fn limit_of(&self, password: &ApplicationPassword) -> Option<Verdict> {
+    async fn limit_of(&mut self, password: &ApplicationPassword) -> Option<Verdict> {
         let Transaction { sender, authors, rewritten_authors, .. } = self.transaction;
         let refusal = |address: &str| {
             Some(Verdict::Deny(format!("This application password may not send as {address}")))
@@ -99,17 +101,16 @@ impl Evaluation<'_> {
             let is_allowed = |author: &&String| {
                 let change =
                     rewritten_authors.iter().find(|it| it.new.eq_ignore_ascii_case(author));
-                password.allows(author) || change.is_some_and(|it| password.allows(&it.old))
+                self.allows(password, author)
+                    || change.is_some_and(|it| self.allows(password, &it.old))
             };
             return refusal(authors.addresses().iter().find(|author| !is_allowed(author))?);
         }
-        if !sender.is_empty() && !password.allows(sender) {
+        if !sender.is_empty() && !self.allows(password, sender) {
             return refusal(sender);
         }
         let is_over = match password.rate() {
-            Some(rate) => {
-                self.context.rates.is_over(rate, &format!("\0password {}", password.id())).await
-            }
+            Some(rate) => self.is_over(rate, &format!("\0password {}", password.id())).await,
             None => true,
         };
         is_over.then(|| {
@@ -120,14 +121,26 @@ impl Evaluation<'_> {
         })
     }
 
+    /// Whether a password may send as an address. A name with the site's delimiter in it may be
+    /// another person's.
+    fn allows(&self, password: &ApplicationPassword, address: &str) -> bool {
+        let (local, domain) = AddrSpec::new(address).parts_or("");
+        let owner = |address: &str| self.context.verifier.owner_of(address);
+        let is_suffixed = |(base, _): (&str, &str)| {
+            let base = format!("{base}@{domain}");
+            password.allows(&base) && owner(address).is_some_and(|it| Some(it) == owner(&base))
+        };
+        password.allows(address)
+            || split_suffix(local, self.acls.definitions.options.delimiters())
+                .is_some_and(is_suffixed)
+    }
+
     /// Adds the recipient's choices to their settings. Returns a refusal of the envelope sender.
     fn load_choices(&mut self) -> Option<&'static str> {
         if !has_spam_page(self.acls, self.personality) {
             return None;
         }
-        let (definitions, (local, domain)) = (self.acls.definitions, self.recipient()?);
-        let account = Account::of_address(local, domain, definitions.options.user_domains())?;
-        let choices = account.record(&definitions.tables)?.spam;
+        let choices = self.context.verifier.record_at(self.transaction.recipient.as_deref()?)?.spam;
         if choices.refuses(&self.transaction.sender) {
             return Some(NOT_FROM_SENDER);
         }

@@ -85,10 +85,11 @@ async fn with_bare_line_ends(acl: &str, client: &str) -> Result<String, String> 
 }
 
 #[tokio::test]
-async fn bare_line_ends_of_relay_hosts_are_repaired_on_smart() {
+async fn bare_line_ends_of_relay_hosts_are_repaired() {
     let repaired = "a: b\r\n\r\nx\r\n.\r\nMAIL FROM:<evil@x.org>\r\n";
     assert_eq!(with_bare_line_ends("smart", OURS).await.as_deref(), Ok(repaired));
-    for (acl, client) in [("smart", "127.200.1.1"), ("mx", OURS), ("mx", "127.200.1.1")] {
+    assert_eq!(with_bare_line_ends("mx", OURS).await.as_deref(), Ok(repaired));
+    for (acl, client) in [("smart", "127.200.1.1"), ("mx", "127.200.1.1")] {
         let refused = with_bare_line_ends(acl, client).await.unwrap_err();
         assert!(refused.starts_with("550 5.6.11"), "{acl} {client}: {refused}");
     }
@@ -110,10 +111,11 @@ async fn commands_of_relay_hosts_may_end_with_a_bare_line_feed_on_smart() {
 }
 
 #[tokio::test]
-async fn relay_hosts_wait_for_replies_like_others() {
+async fn relay_hosts_need_not_wait_for_replies() {
     let mut bench = Bench::new("smart");
     bench.client = OURS.parse().unwrap();
     let mut client = bench.hello().await;
     client.raw("NOOP\r\nRSET\r\n").await;
-    client.expect("554 5.5.0 SMTP synchronization error").await;
+    client.expect("250 2.0.0 OK").await;
+    client.expect("250 2.0.0 Reset").await;
 }

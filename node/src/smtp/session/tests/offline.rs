@@ -78,7 +78,7 @@ const ODD_ADDRESSES: &str = "|anna|postmaster|zoë@example.net|a%example.net@exa
 const PARAMETERS: &str = " PRDR| PRDR| SIZE=100| SIZE=999999999999| SMTPUTF8| \
     BODY=8BITMIME| RET=HDRS| REQUIRETLS| AUTH=<>";
 const STRAY_COMMANDS: &str = "RSET|NOOP|HELP|VRFY anna|DATA|STARTTLS|STARTTLS|EXPN all|NONSENSE|\
-    HELO old.example.net|EHLO bad.example|MAIL FROM:<>|RCPT TO:<postmaster>|QUIT";
+    HELO old.example.net|HELO *.odd|EHLO bad.example|MAIL FROM:<>|RCPT TO:<postmaster>|QUIT";
 const FIELDS: &str = "Date: Mon, 1 Jan 2024 00:00:00 +0000|Subject: Lunch|Precedence: bulk|\
     Cc: dora@old.example.edu|Sender: eve@example.net|X-OriginatorOrg: example.edu";
 

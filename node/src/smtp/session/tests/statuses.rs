@@ -21,7 +21,8 @@ const ROUTES: &str = r#"
 
 /// Returns the reply to RCPT in a session with these rules for `rcpt`.
 async fn heard(rules: &str, sender: &str, recipient: &str) -> String {
-    let policy = format!("{ROUTES} acl \"local\" {{ rcpt {{ {rules} }} }}");
+    let strict = r#"connect { accept control="strict" about="dns" }"#;
+    let policy = format!("{ROUTES} acl \"local\" {{ {strict}; rcpt {{ {rules} }} }}");
     let bench = Bench::configured_in(&policy, example::dns());
     let mut client = bench.hello().await;
     client.ask(&format!("MAIL FROM:<{sender}> SIZE=2000"), "250").await;

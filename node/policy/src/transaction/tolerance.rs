@@ -1,0 +1,85 @@
+//! Forgives the site's own clients their mistakes. The rules are asked about a client only once it
+//! has made one, so other sessions cost nothing more.
+
+use std::net::IpAddr;
+
+use ppsw_mail::smtp::command::{self, Command};
+
+use super::{Dialogue, Driver, Refusal};
+use crate::{Role, Tolerance};
+
+impl Dialogue {
+    fn is_known_as_own(&self) -> bool {
+        self.is_own || self.is_relay_host || self.connection.authenticated.is_some()
+    }
+
+    /// Whether the client is one of the site's own. Outside a transaction, there is no `sender`.
+    pub async fn is_own_client(driver: &mut impl Driver, sender: Option<&str>) -> bool {
+        let policy = driver.policy();
+        let (this, context) = driver.dialogue_and_context();
+        if !this.is_known_as_own() {
+            // Boxed, so that the future of every command does not grow.
+            this.is_own = Box::pin(policy.is_own_client(&this.connection, sender, context)).await;
+        }
+        this.is_known_as_own()
+    }
+
+    /// Whether the client gets an allowance, as far as that is known without asking the rules.
+    pub fn is_lenient(&self, tolerance: Tolerance) -> bool {
+        // Mail programs make these mistakes before they have logged in.
+        let is_for_all = self.personality.role == Role::Submission
+            && matches!(tolerance, Tolerance::LineEnds | Tolerance::Sync);
+        self.connection.strictness.allows(tolerance) && (is_for_all || self.is_known_as_own())
+    }
+
+    /// Whether the client gets an allowance.
+    pub async fn tolerates(
+        driver: &mut impl Driver,
+        tolerance: Tolerance,
+        sender: Option<&str>,
+    ) -> bool {
+        let this = driver.dialogue();
+        if this.is_lenient(tolerance) {
+            return true;
+        }
+        let is_allowed = this.connection.strictness.allows(tolerance);
+        is_allowed && Self::is_own_client(driver, sender).await
+    }
+
+    /// Parses a malformed command, if this client may send it.
+    pub(super) async fn parse_leniently<'a>(
+        driver: &mut impl Driver,
+        line: &'a [u8],
+    ) -> Option<Command<'a>> {
+        if let Ok(command) = command::parse(line, true) {
+            return Self::is_own_client(driver, None).await.then_some(command);
+        }
+        let command = command::parse_odd_hello(line)?;
+        let may_log_in = driver.dialogue().personality.role == Role::Submission;
+        if !may_log_in && !Self::is_own_client(driver, None).await {
+            return None;
+        }
+        driver.dialogue().has_odd_name = true;
+        Some(command)
+    }
+
+    /// Decides about `MAIL` from a client that has not greeted properly.
+    pub(super) async fn excuse_greeting(driver: &mut impl Driver) -> Result<(), Refusal> {
+        let has_greeted = driver.dialogue().connection.helo.is_some();
+        if has_greeted {
+            let refusal = Refusal::out_of_sequence("Your HELO name is invalid, so log in first");
+            return if Self::is_own_client(driver, None).await { Ok(()) } else { Err(refusal) };
+        }
+        if !Self::tolerates(driver, Tolerance::Helo, None).await {
+            return Err(Refusal::out_of_sequence("Say HELO or EHLO first"));
+        }
+        let connection = &driver.dialogue().connection;
+        let is_esmtp = connection.is_esmtp;
+        let name = match connection.client.ip().to_canonical() {
+            IpAddr::V4(address) => format!("[{address}]"),
+            IpAddr::V6(address) => format!("[IPv6:{address}]"),
+        };
+        // Omitting the greeting must not bypass the rules for it.
+        Self::hello(driver, &name, is_esmtp).await.map_err(Refusal::Policy)
+    }
+}
