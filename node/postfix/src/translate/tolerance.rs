@@ -1,0 +1,107 @@
+//! Translates what Postfix demands of its clients, and what it repairs in their messages.
+
+use ppsw_mail::message::UNSENT_FIELDS;
+
+use super::{
+    output::{commented, property, quoted},
+    session::Stages,
+    site::{Site, cite},
+};
+use crate::read::parameters::Parameters;
+
+/// The length at which `long-lines="fold"` breaks lines.
+const LINE_BYTES_MAX: u64 = 998;
+
+/// Returns the rule that withdraws an allowance from the site's own clients.
+pub(super) fn strict(conditions: &str, about: &str) -> String {
+    format!("warn{conditions} control=\"strict\" about=\"{about}\"")
+}
+
+fn takes_plaintext(server: Parameters<'_>) -> bool {
+    !server.yes("smtpd_tls_auth_only")
+        && !server.yes("smtpd_enforce_tls")
+        && server.text("smtpd_tls_security_level") != "encrypt"
+        && !server.has_word("smtpd_sasl_security_options", "noplaintext")
+}
+
+impl Site<'_> {
+    pub(super) fn dropped_fields(&mut self) {
+        let name = "message_drop_headers";
+        let fields = self.main.words(name).join(" ");
+        self.option(name, &format!("drop_headers {}", quoted(&fields)));
+        if !UNSENT_FIELDS.iter().all(|field| self.main.has_word(name, &field.to_lowercase())) {
+            self.option(name, r#"submission_drop_headers """#);
+        }
+    }
+
+    /// Adds the rules of a server that is strict with its own clients too.
+    pub(super) fn strictness(&mut self, server: Parameters<'_>, stages: &mut Stages) {
+        for (name, about) in
+            [("smtpd_helo_required", "helo"), ("smtpd_forbid_unauth_pipelining", "sync")]
+        {
+            if server.yes(name) {
+                stages.add("connect", commented(&cite(server, name), &strict("", about)));
+            }
+        }
+        let name = "smtpd_forbid_bare_newline";
+        let exclusions = "smtpd_forbid_bare_newline_exclusions";
+        let code = "smtpd_forbid_bare_newline_reject_code";
+        let has_exclusions = server.unexpanded_text(exclusions) != "$mynetworks";
+        let is_temporary = server.number(code) < 500;
+        // The other values only prevent smuggling, which needs no rule.
+        if !server.has_word(name, "reject") {
+            return;
+        }
+        let exempt =
+            if has_exclusions { self.hosts(server, exclusions) } else { self.mynetworks(server) };
+        let others =
+            property("hosts", &exempt.map(|hosts| format!("!{hosts}")).unwrap_or_default());
+        stages.add("connect", commented(&cite(server, name), &strict(&others, "line-ends")));
+        if is_temporary {
+            let what = format!("{code}: ppswitch refuses bare line ends permanently");
+            self.report.attention(
+                &server.origin(code),
+                &what,
+                "Remove the parameter to accept that.",
+            );
+        }
+    }
+
+    /// Lets `mynetworks` log in without TLS, if all servers with logins allow that.
+    pub(super) fn plaintext_logins(&mut self, server: Parameters<'_>) {
+        let is_concerned = |server: &Parameters<'_>| {
+            server.yes("smtpd_sasl_auth_enable") && !server.yes("smtpd_tls_wrappermode")
+        };
+        if !takes_plaintext(server) || !is_concerned(&server) {
+            return;
+        }
+        let services = self.services.iter().filter(|service| service.program == "smtpd");
+        let servers = services.map(|service| self.main.with(&service.overrides));
+        let is_unanimous = servers.filter(is_concerned).all(takes_plaintext);
+        let mut what = "ppswitch offers AUTH only over TLS".to_owned();
+        if is_unanimous && let Some(hosts) = self.mynetworks(self.main) {
+            self.option("smtpd_tls_auth_only", &format!("auth_plaintext_hosts {}", quoted(&hosts)));
+            what += ", except to mynetworks";
+        }
+        let advice = "Add the networks of devices without TLS to `auth_plaintext_hosts`.";
+        self.report.note(&server.origin("smtpd_sasl_auth_enable"), &what, advice);
+    }
+
+    /// Returns the option of a transport for its `line_length_limit`.
+    pub(super) fn long_lines(&self, client: Parameters<'_>, protocol: &str) -> String {
+        let name = format!("{protocol}_line_length_limit");
+        let limit = client.number(&name);
+        let folds = (1..=LINE_BYTES_MAX).contains(&limit);
+        // 990 was the default before Postfix 2.9.
+        if ![0, 990, LINE_BYTES_MAX].contains(&limit) {
+            let what =
+                format!("{name}: ppswitch folds lines at {LINE_BYTES_MAX} bytes or not at all");
+            self.report.attention(
+                &client.origin(&name),
+                &what,
+                "Set it to 998 or 0, and import again.",
+            );
+        }
+        property("long-lines", if folds { "fold" } else { "" })
+    }
+}
