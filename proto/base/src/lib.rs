@@ -7,6 +7,7 @@ mod envelope;
 mod glob;
 mod ids;
 pub mod levels;
+pub mod people;
 mod provenance;
 mod review;
 mod sync;

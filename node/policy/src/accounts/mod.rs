@@ -4,20 +4,28 @@
 //! tables too long, and a single table would have to be read again after every change. So the
 //! records are spread over 256 tables.
 
+pub(crate) mod history;
 mod password;
 mod record;
 mod spam;
+mod validity;
 mod words;
 
 use data_encoding::HEXLOWER;
-use ppsw_mail::{AddrSpec, canonical, canonical_user};
 use sha2::{Digest as _, Sha256};
 
+pub use history::Period;
 pub use password::ApplicationPassword;
 pub use record::{Forwarding, Pending, Record};
 pub use spam::SpamChoices;
+pub use validity::{Expiry, Upkeep, Validity};
 
-use crate::tables::{Tables, local_part::unquoted};
+use crate::tables::Tables;
+
+pub(crate) const PASSWORDS: &str = "users/passwd";
+
+/// The table whose keys are the members of the help desk.
+pub(crate) const HELP_DESK: &str = "users/helpdesk";
 
 /// The personality in the envelope of a notice that goes to a user's mailbox in spite of their
 /// forwarding.
@@ -49,50 +57,66 @@ impl UserPage {
     ];
 }
 
-/// A user of this site: the local part of their addresses, in lower case.
+/// A person at this site. See [`crate::Configuration::owner_of`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Account(String);
+pub struct Account {
+    pub(crate) address: String,
+    pub(crate) name: String,
+    pub(crate) id: String,
+}
 
 impl Account {
-    /// Returns the account of a login name. `None`: the name is an address outside of `domains`.
+    /// Returns an account of which only the id is known, which is enough to find its record.
     #[must_use]
-    pub fn of_user(name: &str, domains: &[String]) -> Option<Self> {
-        let name = canonical_user(name);
-        let local = match AddrSpec::new(&name).parts() {
-            Some((local, domain)) => domains.iter().any(|own| own == domain).then_some(local)?,
-            None => &name,
-        };
-        // These would make the addresses of the user into patterns, or into other addresses.
-        let is_odd = |c: char| c.is_whitespace() || c.is_control() || "*@\"<>,".contains(c);
-        (!local.is_empty() && !local.contains(is_odd)).then(|| Self(local.to_owned()))
+    pub fn of_record(id: &str) -> Self {
+        Self { address: id.to_owned(), name: id.to_owned(), id: id.to_owned() }
     }
 
-    /// Returns the account to which an address belongs, whatever follows a `+`.
+    /// The main address, in canonical form.
     #[must_use]
-    pub fn of_address(local: &str, domain: &str, domains: &[String]) -> Option<Self> {
-        let domain = canonical(domain);
-        if !domains.iter().any(|own| *own == domain) {
-            return None;
-        }
-        let local = unquoted(local);
-        Self::of_user(local.split_once('+').map_or(&*local, |(base, _)| base), &[])
+    pub fn address(&self) -> &str {
+        &self.address
     }
 
+    /// The usual login.
     #[must_use]
     pub fn name(&self) -> &str {
-        &self.0
+        &self.name
+    }
+
+    /// Identifies the person. It survives a change of name, and a later owner has another one.
+    #[must_use]
+    pub fn id(&self) -> &str {
+        &self.id
+    }
+
+    /// Iterates over the ids and the values of all records.
+    pub(crate) fn stored(tables: &Tables) -> impl Iterator<Item = (String, &str)> {
+        let shards = tables.names().filter(|name| {
+            name.strip_prefix("accounts/").is_some_and(|rest| rest.len() == "00/records".len())
+        });
+        let entries = shards.flat_map(|name| tables.entries(name));
+        entries.map(|(key, value, _)| (words::unescaped(key), value))
+    }
+
+    pub(crate) fn stored_ids(tables: &Tables) -> impl Iterator<Item = String> {
+        Self::stored(tables).map(|(id, _)| id)
+    }
+
+    pub(crate) fn has_record(&self, tables: &Tables) -> bool {
+        tables.get(&self.table(), &self.key()).is_some()
     }
 
     /// Returns the name of the table with the record of this account. It must never change.
     #[must_use]
     pub fn table(&self) -> String {
-        format!("accounts/{}/records", HEXLOWER.encode(&Sha256::digest(&self.0)[..1]))
+        format!("accounts/{}/records", HEXLOWER.encode(&Sha256::digest(&self.id)[..1]))
     }
 
     /// Returns its key in that table.
     #[must_use]
     pub fn key(&self) -> String {
-        words::escaped(&self.0)
+        words::escaped(&self.id)
     }
 
     /// Returns the user's choices, if they have made any.
@@ -113,15 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_and_addresses_of_a_user_have_one_account() {
-        let domains = ["a.example".to_owned(), "xn--bcher-kva.example".to_owned()];
-        let anna = Account::of_user("Anna", &domains).unwrap();
-        assert_eq!(anna.table(), "accounts/55/records");
-        assert_eq!(Account::of_user("ANNA@Bücher.example", &domains), Some(anna.clone()));
-        assert_eq!(Account::of_address("\"Anna+shop\"", "A.example", &domains), Some(anna));
-        for stranger in ["anna@b.example", "", "an*", "a b", "anna@b.example@a.example"] {
-            assert_eq!(Account::of_user(stranger, &domains), None, "{stranger}");
-        }
-        assert_eq!(Account::of_address("anna", "b.example", &domains), None);
+    fn table_of_a_record_stays() {
+        assert_eq!(Account::of_record("anna").table(), "accounts/55/records");
     }
 }

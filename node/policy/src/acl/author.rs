@@ -82,7 +82,7 @@ impl<'a> User<'a> {
         if forms().any(|form| form.to_lowercase() == self.address.to_lowercase()) {
             return Some(Ownership::Own);
         }
-        if forms().any(|form| self.is_granted(form)) {
+        if forms().any(|form| self.is_granted(form)) && routes.may_use(self.name, SEND_AS) {
             return Some(Ownership::Granted);
         }
         for address in forms() {
@@ -97,7 +97,9 @@ impl<'a> User<'a> {
                 return Some(Ownership::Alias);
             }
         }
-        None
+        // Only the routers know the suffixes of this site.
+        let owner = routes.owner_of(&author)?;
+        owner.address().eq_ignore_ascii_case(&self.address).then_some(Ownership::Own)
     }
 
     /// Whether the user's line in the table has the address, `@DOMAIN`, or a pattern for it.

@@ -4,16 +4,13 @@ use ppsw_mail::AddrSpec;
 
 use super::{Configuration, simulated::Good};
 use crate::{
-    accounts::{Account, ApplicationPassword, UserPage, secret_hash},
+    accounts::{Account, ApplicationPassword, HELP_DESK, UserPage, secret_hash},
     language::{
         list::{Matcher, Subject},
-        personality::LOCAL,
+        personality::{LOCAL, Role},
     },
     route::{self, MessageContext, Protocol, Verified, router::Action},
 };
-
-/// The table whose keys are the members of the help desk.
-const HELP_DESK: &str = "users/helpdesk";
 
 impl Configuration {
     /// Whether users are offered a page.
@@ -27,18 +24,14 @@ impl Configuration {
         }
     }
 
-    /// Returns the account of a login name, which need not have an address.
-    #[must_use]
-    pub fn account(&self, user: &str) -> Option<Account> {
-        Account::of_user(user, self.options().user_domains())
-    }
-
     /// Returns the addresses of an account that exist. Somebody without any is no user of this site.
     pub async fn addresses_of(&self, account: &Account) -> Vec<String> {
         let mut addresses = Vec::new();
-        for domain in self.options().user_domains() {
-            let (address, context) =
-                (format!("{}@{domain}", account.name()), MessageContext::default());
+        let mut names = self.login_names(account);
+        names.retain(|name| name.contains('@'));
+        names.sort_by_key(|name| *name != account.address);
+        for address in names {
+            let context = MessageContext::default();
             let verified = route::verify(self.routes(), &Good, &context, &address).await;
             addresses.extend((!matches!(verified, Verified::No(_))).then_some(address));
         }
@@ -49,20 +42,6 @@ impl Configuration {
     pub async fn leads_to(&self, address: &str, account: &Account) -> bool {
         let context = MessageContext::default();
         route::forwarding::leads_to(self.routes(), &Good, &context, address, account).await
-    }
-
-    /// Returns the account to which an address would belong.
-    #[must_use]
-    pub fn owner_of(&self, address: &str) -> Option<Account> {
-        let (local, domain) = AddrSpec::new(address).parts()?;
-        Account::of_address(local, domain, self.options().user_domains())
-    }
-
-    /// Returns the names under which an account can log in.
-    #[must_use]
-    pub fn login_names(&self, account: &Account) -> Vec<String> {
-        let (name, domains) = (account.name(), self.options().user_domains().iter());
-        [name.to_owned()].into_iter().chain(domains.map(|it| format!("{name}@{it}"))).collect()
     }
 
     /// Whether `users/passwd` lets an account log in.
@@ -77,7 +56,8 @@ impl Configuration {
 
     /// Returns the application passwords that are valid for a login name, if it has an address.
     fn valid_passwords(&self, user: &str) -> Vec<ApplicationPassword> {
-        let account = self.account(user).filter(|_| self.offers(UserPage::Passwords));
+        let may_have_any = self.offers(UserPage::Passwords) && self.definitions.has_records();
+        let account = may_have_any.then(|| self.account(user)).flatten();
         let Some((record, account)) = account.and_then(|it| Some((it.record(self.tables())?, it)))
         else {
             return Vec::new();
@@ -120,6 +100,12 @@ impl Configuration {
         let inside = all.filter(|it| self.options().is_for_own_hosts(it)).map(|it| &*it.acl);
         let local = self.definitions.is_for_programs(LOCAL).then_some(LOCAL);
         let mut names: Vec<String> = inside.chain(local).map(str::to_owned).collect();
+        // The log has only the name of the ACL, which may serve strangers too.
+        names.retain(|name| {
+            let mut same = self.definitions.all_personalities().filter(|it| it.acl == *name);
+            self.definitions.is_for_programs(name)
+                || same.all(|it| self.options().is_for_own_hosts(it) && it.role != Role::Mx)
+        });
         names.sort_unstable();
         names.dedup();
         names
@@ -130,6 +116,7 @@ impl Configuration {
         let names = self.account(user).map(|account| self.login_names(&account));
         let mut names = names.iter().flatten().map(String::as_str).chain([user]);
         names.any(|name| self.tables().get(HELP_DESK, name).is_some())
+            && self.may_use(user, HELP_DESK)
     }
 
     /// Whether any web page searches the mail log.

@@ -64,6 +64,10 @@ impl Configuration {
         let models = definitions.scram_models.get_or_init(|| Models::of(&definitions.tables));
         let secret = definitions.return_paths.get().and_then(|paths| paths.derive("SCRAM decoys"));
         let key = hmac::Key::new(hmac::HMAC_SHA512, secret.as_ref().unwrap_or(&models.digest));
+        // A real user has the same salt under their name and their address.
+        let address = ppsw_mail::AddrSpec::new(user);
+        let is_ours = self.routes().is_user_domain(&address.canonical_domain());
+        let user = if is_ours { address.local() } else { user };
         let tag = hmac::sign(&key, definitions.tables.key(TABLE, user).as_bytes());
         let Some((lot, seed)) = tag.as_ref().split_first_chunk() else { return Decoy::default() };
         let model = models.choose(u16::from_be_bytes(*lot)).unwrap_or_default();

@@ -3,21 +3,20 @@
 use ppsw_mail::{AddrSpec, canonical};
 
 use crate::{
-    accounts::{Account, UserPage},
+    accounts::UserPage,
     acl::settings::Settings,
     language::{
-        definitions::Definitions,
         list::{List, Subject},
         template::found,
     },
+    route::Routes,
 };
 
 /// Whether mail of a user gets tagged return paths.
-pub(super) fn tags(definitions: &Definitions, user: &str) -> bool {
-    let options = &definitions.options;
-    if options.user_pages.contains(&UserPage::Spam)
-        && let Some(account) = Account::of_user(user, options.user_domains())
-        && let Some(chosen) = account.record(&definitions.tables).and_then(|it| it.tags_sender)
+pub(super) fn tags(routes: Routes<'_>, user: &str) -> bool {
+    let definitions = routes.definitions;
+    if definitions.options.user_pages.contains(&UserPage::Spam)
+        && let Some(chosen) = routes.record_at(user).and_then(|it| it.tags_sender)
     {
         return chosen;
     }
@@ -27,21 +26,22 @@ pub(super) fn tags(definitions: &Definitions, user: &str) -> bool {
 
 /// Returns the key in `users/settings` by which a submitted message gets a tagged return path.
 pub(super) fn tagging_user<'a>(
-    definitions: &Definitions,
+    routes: Routes<'_>,
     sender: &'a str,
     user: &'a str,
 ) -> Option<&'a str> {
-    [user, sender].into_iter().find(|key| !user.is_empty() && tags(definitions, key))
+    [user, sender].into_iter().find(|key| !user.is_empty() && tags(routes, key))
 }
 
 /// Returns the SRS or BATV form of a sender, if the next hop gets one.
 pub(super) fn tagged(
-    definitions: &Definitions,
+    routes: Routes<'_>,
     sender: &str,
     user: &str,
     recipient: &str,
     forwarded: bool,
 ) -> Option<String> {
+    let definitions = routes.definitions;
     let (paths, lists) = (definitions.return_paths.get()?, &definitions.option_lists);
     let holds = |list: &List, address: &str| {
         let domain = AddrSpec::new(address).domain();
@@ -49,8 +49,8 @@ pub(super) fn tagged(
     };
     // Bounces to other domains do not come here, so nobody would remove a tag.
     if holds(&lists.own_domains, sender) {
-        let wanted = tagging_user(definitions, sender, user).is_some()
-            && !holds(&lists.batv_exempt, recipient);
+        let wanted =
+            tagging_user(routes, sender, user).is_some() && !holds(&lists.batv_exempt, recipient);
         return if wanted { paths.tagged(sender) } else { None };
     }
     let domain = definitions.options.srs_domain.as_ref().filter(|_| forwarded)?;

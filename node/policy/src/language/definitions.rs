@@ -31,6 +31,8 @@ pub(crate) struct Definitions {
     pub(crate) return_paths: OnceLock<ReturnPaths>,
     /// See [`crate::Configuration::takes_scram`].
     pub(crate) takes_scram: OnceLock<bool>,
+    /// See [`Self::has_records`].
+    pub(crate) has_records: OnceLock<bool>,
     /// The ACL `local` admits no other client than the node's own machine.
     pub(crate) local_is_private: bool,
     /// See [`crate::Configuration::scram_decoy`].
@@ -49,9 +51,15 @@ impl Definitions {
             lists: Arc::clone(&self.lists),
             return_paths: self.return_paths.clone(),
             takes_scram: self.takes_scram.clone(),
+            has_records: OnceLock::new(),
             local_is_private: self.local_is_private,
             scram_models: Arc::clone(&self.scram_models),
         }
+    }
+
+    /// Whether anything is stored about users. If not, mail need not look for their accounts.
+    pub(crate) fn has_records(&self) -> bool {
+        *self.has_records.get_or_init(|| self.tables.names().any(|it| it.starts_with("accounts/")))
     }
 
     /// Returns the personality of a connection.

@@ -5,7 +5,7 @@ use std::{borrow::Cow, sync::Arc};
 use ppsw_mail::{AddrSpec, canonical, canonical_address};
 
 use super::{
-    notes::Notes,
+    notes::{Keys, Notes},
     router::{Affix, Prefix, Router, Suffix},
     target::MessageContext,
 };
@@ -26,7 +26,7 @@ pub(super) struct Address {
     /// Domain in its canonical form, which every host understands.
     pub(super) domain: String,
     /// Local part in lower case, without unnecessary quotes.
-    folded: String,
+    pub(super) folded: String,
     pub(super) from: Option<Arc<Ancestor>>,
     pub(super) errors_to: Option<Arc<str>>,
     /// Indexes of routers that are not asked again about this address.
@@ -206,6 +206,8 @@ pub(super) struct View<'a> {
     pub(super) notes: Option<&'a Notes>,
     /// Records whether a table or list has the address, if that was requested.
     pub(super) listing: Option<&'a Listing>,
+    /// Records the entries that name the address, if that was requested.
+    pub(super) keys: Option<&'a Keys>,
 }
 
 impl<'a> View<'a> {
@@ -217,7 +219,17 @@ impl<'a> View<'a> {
         notes: Option<&'a Notes>,
     ) -> Self {
         let local = address.folded.as_str();
-        View { definitions, context, address, local, prefix: "", suffix: "", notes, listing: None }
+        View {
+            definitions,
+            context,
+            address,
+            local,
+            prefix: "",
+            suffix: "",
+            notes,
+            listing: None,
+            keys: None,
+        }
     }
 
     /// Removes the affixes that the router defines. Returns `None` if a required one is missing.
@@ -295,6 +307,9 @@ impl Facts for View<'_> {
     }
 
     fn found_entry(&self, key: &str) {
+        if let Some(keys) = self.keys {
+            keys.add("", key, &self.address.folded, &self.address.domain);
+        }
         if let Some(listing) = self.listing {
             let has_affix = !(self.prefix.is_empty() && self.suffix.is_empty());
             listing.note(key, self.local, &self.address.domain, has_affix);
@@ -302,6 +317,12 @@ impl Facts for View<'_> {
     }
 
     fn looked_up(&self, table: &str, key: &str, found: Option<&str>) {
+        if let Some(keys) = self.keys {
+            keys.add_table(table);
+            if found.is_some() && self.tables().get(table, key).is_some() {
+                keys.add(table, key, &self.address.folded, &self.address.domain);
+            }
+        }
         if let Some(notes) = self.notes {
             let found = found.map_or_else(|| "no entry".to_owned(), |value| format!("{value:?}"));
             notes.add(format!("{table}: {key}: {found}"));

@@ -8,7 +8,7 @@ use super::{
     ask::{Outcome, Product, declines},
     resolver::{AddressResolver, Forwards},
     router::Routes,
-    target::{MessageContext, QueuedRecipient, Verified},
+    target::{MessageContext, QueuedRecipient},
 };
 use crate::{
     accounts::{Account, Forwarding, MAILBOX_NOTICE},
@@ -26,25 +26,32 @@ pub(crate) async fn leads_to(
     let mut resolver = AddressResolver::new(routes, dns, context);
     resolver.forwards = Forwards::Always;
     let targets = resolver.route(&QueuedRecipient { address, ancestors: Vec::new() }).await;
-    let domains = routes.definitions.options.user_domains();
     let originals = targets.iter().filter(|target| target.copy.is_none());
     originals
         .flat_map(|target| target.parents.iter().chain([&target.address]))
-        .filter_map(|address| AddrSpec::new(address).parts())
-        .any(|(local, domain)| {
-            Account::of_address(local, domain, domains).as_ref() == Some(account)
-        })
+        .any(|address| routes.mailbox(address).is_some_and(|it| it.address == account.address))
 }
 
 impl AddressResolver<'_> {
     pub(super) fn forwarding_of(&self, view: &View<'_>) -> Option<(Account, Forwarding)> {
-        let definitions = self.routes.definitions;
-        let domains = definitions.options.user_domains();
-        let account = Account::of_address(view.local, &view.address.domain, domains)?;
+        let routes = self.routes;
         let is_for_mailbox = view.context.kind == Some(SenderKind::Notice)
             && view.context.personality == MAILBOX_NOTICE;
-        let forwarding = account.record(&definitions.tables)?.forwarding?;
-        (self.forwards != Forwards::Never && !is_for_mailbox).then_some((account, forwarding))
+        let applies = self.forwards != Forwards::Never && !is_for_mailbox;
+        if !applies
+            || !routes.definitions.has_records()
+            || !routes.is_user_domain(&view.address.domain)
+        {
+            return None;
+        }
+        let address = view.address.text();
+        let record = routes.record_at(&address)?;
+        let forwarding = record.forwarding?;
+        let account = routes.owner_of(&address)?;
+        // An alias comes here again as the address to which it leads.
+        let is_own = view.local.to_lowercase().starts_with(AddrSpec::new(&account.address).local());
+        let is_lost = routes.has_lost_deputy(&forwarding.address, record.deputy.as_deref());
+        (is_own && !is_lost).then_some((account, forwarding))
     }
 
     pub(super) async fn forward(
@@ -53,9 +60,8 @@ impl AddressResolver<'_> {
         view: &View<'_>,
         taken: &[usize],
     ) -> Outcome {
-        // A forwarding must not keep the address of a removed user alive. This asks all other routers.
-        let verifier = AddressResolver::new(self.routes, self.dns, view.context).verifying(true);
-        if let Verified::No(_) = Box::pin(verifier.verify(&view.address.text())).await {
+        // A forwarding must not keep the address of a removed user alive.
+        if !self.routes.is_routed(&view.address.text()) {
             return declines("the address of this user does not exist any more");
         }
         let qualify = &self.routes.definitions.options.qualify_domain;

@@ -1,8 +1,9 @@
-//! Records the lookups of routers for route traces.
+//! Records the lookups of routers for route traces, and for finding accounts.
 
 use std::{net::IpAddr, sync::Mutex};
 
 use ppsw_base::MutexExt as _;
+use ppsw_mail::AddrSpec;
 
 use crate::dns::{Dns, DnsError, Mx};
 
@@ -23,6 +24,50 @@ impl Notes {
 
     pub(super) fn take(&self) -> Vec<String> {
         std::mem::take(&mut *self.0.locked())
+    }
+}
+
+/// An entry that names an address. The table is empty for an item of a list.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct TableKey {
+    table: String,
+    pub(super) key: String,
+}
+
+/// The entries in which routers find an address, and on request all tables in which they look.
+#[derive(Debug, Default)]
+pub(super) struct Keys {
+    found: Mutex<Vec<TableKey>>,
+    tables: Option<Mutex<Vec<String>>>,
+}
+
+impl Keys {
+    pub(super) fn with_tables() -> Self {
+        Self { tables: Some(Mutex::default()), ..Self::default() }
+    }
+
+    pub(super) fn add_table(&self, table: &str) {
+        if let Some(tables) = &self.tables {
+            tables.locked().push(table.to_owned());
+        }
+    }
+
+    /// Notes an entry if its key is `local@domain`, with or without the suffix and the domain.
+    pub(super) fn add(&self, table: &str, key: &str, local: &str, domain: &str) {
+        let (name, key_domain) = AddrSpec::new(key).parts_or(domain);
+        let is_start = local.get(..name.len()).is_some_and(|it| it.eq_ignore_ascii_case(name));
+        if is_start && !name.is_empty() && key_domain == domain && key != domain {
+            let key = key.to_ascii_lowercase();
+            self.found.locked().push(TableKey { table: table.to_owned(), key });
+        }
+    }
+
+    pub(super) fn found(&self) -> Vec<TableKey> {
+        std::mem::take(&mut *self.found.locked())
+    }
+
+    pub(super) fn tables(&self) -> Vec<String> {
+        self.tables.as_ref().map(|tables| tables.locked().clone()).unwrap_or_default()
     }
 }
 

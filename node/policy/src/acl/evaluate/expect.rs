@@ -36,7 +36,7 @@ pub(crate) fn expect_rates(
         Evaluation::new(acls, personality, Stage::Rcpt, &mut connection, transaction, context);
     for (rate, key) in found {
         if let Some(key) = key.fill_known(&evaluation) {
-            context.rates.expect(*rate, &key);
+            context.rates.expect(*rate, &evaluation.connection.rate_key(key));
         }
     }
 }

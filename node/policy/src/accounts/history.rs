@@ -1,0 +1,232 @@
+//! The people who have held an address.
+//!
+//! A record belongs to a person, and never moves. A later owner of a name is another person, so a
+//! departure destroys nothing and can be undone. Most addresses have no history.
+
+use ppsw_base::people::Entry;
+
+use super::words::{escaped, unescaped};
+use crate::tables::Tables;
+
+/// The table with a line for each address that has a history.
+pub(crate) const NAMES: &str = "accounts/names/records";
+
+/// The id of a person who was erased, and of the members of a group.
+pub(crate) const NOBODY: &str = "";
+
+/// Periods and handovers that are kept of one address.
+const KEPT_MAX: usize = 32;
+
+/// The ways in which the tables know a person. Whoever loses one of them has left.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Standing {
+    pub(crate) has_login: bool,
+    pub(crate) has_address: bool,
+    pub(crate) has_mailbox: bool,
+}
+
+impl Standing {
+    /// Whether somebody is still here. With a login, the mailbox may be replaced by a redirection.
+    pub(crate) const fn keeps(self, before: Self) -> bool {
+        (self.has_login || !before.has_login)
+            && (self.has_address || !before.has_address)
+            && (self.has_mailbox || !before.has_mailbox || before.has_login)
+    }
+}
+
+/// The time in which one person has held an address.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Period {
+    /// See [`super::Account::id`].
+    pub id: String,
+    /// 0 for the first known owner.
+    pub since_ms: u64,
+    /// 0 until the person leaves.
+    pub until_ms: u64,
+    /// The grants that name the address, but were meant for somebody else.
+    pub void: Vec<String>,
+    /// The grants that the person had at the end.
+    pub(crate) held: Vec<String>,
+    pub(crate) standing: Standing,
+    /// A digest of their last entry in `users/passwd`, or empty.
+    pub(crate) password: String,
+    /// It did not begin with a version, so no rollback undoes it.
+    pub(crate) is_firm: bool,
+    /// A rollback is replacing one owner by another, and meanwhile neither counts.
+    pub(crate) is_pending: bool,
+}
+
+impl Period {
+    /// Whether [`History::begin`] has made the id for this period.
+    pub(crate) fn is_of_new_person(&self) -> bool {
+        self.id.ends_with(&format!("/{}", self.since_ms))
+    }
+
+    pub(crate) const fn contains(&self, at_ms: u64) -> bool {
+        self.since_ms <= at_ms && (self.until_ms == 0 || at_ms < self.until_ms)
+    }
+}
+
+/// The end of the time in which an alias has led to a person.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Handover {
+    pub(crate) id: String,
+    pub(crate) at_ms: u64,
+}
+
+/// The past of an address, oldest first.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct History {
+    pub(crate) periods: Vec<Period>,
+    pub(crate) handovers: Vec<Handover>,
+}
+
+impl History {
+    pub(crate) fn of(tables: &Tables, address: &str) -> Self {
+        if !tables.has(NAMES) {
+            return Self::default();
+        }
+        tables.get(NAMES, &escaped(address)).map(Self::read).unwrap_or_default()
+    }
+
+    /// Iterates over the addresses that have a history.
+    pub(crate) fn all(tables: &Tables) -> impl Iterator<Item = (String, Self)> {
+        tables.entries(NAMES).map(|(key, value, _)| (unescaped(key), Self::read(value)))
+    }
+
+    /// Iterates over the addresses whose history mentions a person, without parsing each line.
+    pub(crate) fn addresses_of(tables: &Tables, id: &str) -> impl Iterator<Item = String> {
+        let mention = format!("={},", escaped(id));
+        let lines = tables.entries(NAMES).filter(move |(_, value, _)| value.contains(&mention));
+        lines.map(|(key, ..)| unescaped(key))
+    }
+
+    /// Returns the person who got the mail of the address at a time, if that is recorded.
+    pub(crate) fn id_at(&self, at_ms: u64) -> Option<&str> {
+        let period = self.periods.iter().rfind(|it| it.contains(at_ms));
+        let handover = self.handovers.iter().find(|it| at_ms < it.at_ms);
+        match (period, handover) {
+            (Some(period), Some(handover)) if period.contains(handover.at_ms) => Some(&handover.id),
+            (Some(period), _) => Some(&period.id),
+            (None, handover) => handover.map(|it| it.id.as_str()),
+        }
+    }
+
+    /// Ends the last period, and adds one. Without an id, it is that of a new person.
+    pub(crate) fn begin(&mut self, address: &str, mut period: Period) {
+        if let Some(last) = self.periods.last_mut() {
+            period.since_ms = period.since_ms.max(last.since_ms.saturating_add(1));
+            if last.until_ms == 0 {
+                last.until_ms = period.since_ms;
+            }
+        }
+        if period.id == NOBODY {
+            period.id = format!("{address}/{}", period.since_ms);
+        }
+        self.periods.push(period);
+        // The first period stays, because older forwardings to the address mean that person.
+        if self.periods.len() > KEPT_MAX {
+            self.periods.remove(1);
+        }
+    }
+
+    pub(crate) fn hand_over(&mut self, handover: Handover) {
+        if self.handovers.last().is_none_or(|last| last.at_ms != handover.at_ms) {
+            self.handovers.push(handover);
+        }
+        if self.handovers.len() > KEPT_MAX {
+            self.handovers.remove(0);
+            self.handovers[0].id.clear();
+        }
+    }
+
+    fn read(value: &str) -> Self {
+        let mut history = Self::default();
+        for word in value.split_whitespace() {
+            if history.add(word).is_none() {
+                tracing::debug!(word, "{NAMES}: ignoring a word that this version does not know");
+            }
+        }
+        history
+    }
+
+    fn add(&mut self, word: &str) -> Option<()> {
+        let (name, values) = word.split_once('=')?;
+        let mut values = values.split(',').map(unescaped);
+        match name {
+            "owner" => {
+                let id = values.next()?;
+                let since_ms = values.next()?.parse().ok()?;
+                let until_ms = values.next()?.parse().ok()?;
+                let password = values.next()?;
+                let flags: Vec<String> = values.collect();
+                let [has_login, has_address, has_mailbox, is_firm, is_pending] =
+                    FLAGS.map(|flag| flags.iter().any(|it| it == flag));
+                self.periods.push(Period {
+                    id,
+                    since_ms,
+                    until_ms,
+                    standing: Standing { has_login, has_address, has_mailbox },
+                    password,
+                    is_firm,
+                    is_pending,
+                    ..Period::default()
+                });
+            }
+            "void" => self.periods.last_mut()?.void.extend(values),
+            "held" => self.periods.last_mut()?.held.extend(values),
+            "alias" => {
+                let id = values.next()?;
+                self.handovers.push(Handover { id, at_ms: values.next()?.parse().ok()? });
+            }
+            _ => return None,
+        }
+        Some(())
+    }
+
+    /// Returns the line for the table.
+    pub(crate) fn entry(&self, address: &str) -> Entry {
+        let mut words = Vec::new();
+        let mut add = |name: &str, values: &[String]| {
+            let values: Vec<String> = values.iter().map(|value| escaped(value)).collect();
+            words.extend((!values.is_empty()).then(|| format!("{name}={}", values.join(","))));
+        };
+        for period in &self.periods {
+            let Standing { has_login, has_address, has_mailbox } = period.standing;
+            let flags = [has_login, has_address, has_mailbox, period.is_firm, period.is_pending];
+            let flags = FLAGS.into_iter().zip(flags).filter(|(_, is_set)| *is_set);
+            let mut values = vec![
+                period.id.clone(),
+                period.since_ms.to_string(),
+                period.until_ms.to_string(),
+                period.password.clone(),
+            ];
+            values.extend(flags.map(|(flag, _)| flag.to_owned()));
+            add("owner", &values);
+            add("void", &period.void);
+            add("held", &period.held);
+        }
+        for handover in &self.handovers {
+            add("alias", &[handover.id.clone(), handover.at_ms.to_string()]);
+        }
+        let value = (!words.is_empty()).then(|| words.join(" "));
+        Entry { table: NAMES.to_owned(), key: escaped(address), value }
+    }
+}
+
+const FLAGS: [&str; 5] = ["login", "address", "mailbox", "firm", "pending"];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_form_stays() {
+        let value = "owner=kim,0,5,ab,login,address held=users%2fhelpdesk \
+                     owner=kim@a.example%2f9,9,0,,mailbox,firm void=users%2fhelpdesk alias=lee,8";
+        let history = History::read(value);
+        assert_eq!(history.entry("kim@a.example").value.unwrap(), value);
+        let owners = [4, 6, 8, 9].map(|at_ms| history.id_at(at_ms));
+        assert_eq!(owners, [Some("kim"), Some("lee"), None, Some("kim@a.example/9")]);
+    }
+}

@@ -1,0 +1,106 @@
+//! The tables that give rights to people by their names.
+//!
+//! A grant is the name of such a table, or `TABLE#ID` for an API token. Pushed tables go on naming
+//! a leaver, so their grants are void for a later owner of the name.
+
+use std::collections::{BTreeSet, HashMap};
+
+use ppsw_mail::AddrSpec;
+
+use super::Configuration;
+use crate::{
+    accounts::{Account, HELP_DESK},
+    acl::author::SEND_AS,
+    route::{
+        Routes,
+        redirect::{Item, items},
+    },
+    tables::Tables,
+};
+
+/// The grants of each mailbox, by its address.
+pub(super) struct Grants(HashMap<String, BTreeSet<String>>);
+
+impl Grants {
+    /// Reads the grants in some tables. `routes` decide for whom a name stands.
+    pub(super) fn new(tables: &Tables, routes: Routes<'_>) -> Self {
+        let mut by_name: HashMap<&str, Vec<String>> = HashMap::new();
+        for (name, grant) in tables.names().flat_map(|table| grants_in(tables, table)) {
+            by_name.entry(name).or_default().push(grant);
+        }
+        let mut all: HashMap<String, BTreeSet<String>> = HashMap::new();
+        for (name, grants) in by_name {
+            all.entry(grantee(routes, name)).or_default().extend(grants);
+        }
+        Self(all)
+    }
+
+    pub(super) fn of(&self, address: &str) -> Vec<String> {
+        self.0.get(address).into_iter().flatten().cloned().collect()
+    }
+}
+
+/// Returns the address of the mailbox whose holder could use the grants of a name. The settings of a
+/// node can give a login without a mailbox addresses in any domain.
+pub(super) fn grantee(routes: Routes<'_>, name: &str) -> String {
+    let login = || routes.mailbox(AddrSpec::new(name).local()).filter(|it| !it.is_listed());
+    routes.mailbox(name).or_else(login).map_or_else(|| routes.qualified(name), |it| it.address)
+}
+
+/// Returns the names to which a table grants something, each with its grant.
+pub(super) fn grants_in<'a>(tables: &'a Tables, table: &'a str) -> Vec<(&'a str, String)> {
+    if table == HELP_DESK || table == SEND_AS {
+        return tables.entries(table).map(|(name, ..)| (name, table.to_owned())).collect();
+    }
+    match table.rsplit_once('/') {
+        Some((_, "managers" | "moderators")) => {
+            let lines = tables.lines(table).unwrap_or_default();
+            let people = lines.iter().flat_map(|line| items(line)).filter_map(|item| match item {
+                Item::Address(name) => Some((name, table.to_owned())),
+                _ => None,
+            });
+            people.collect()
+        }
+        Some((_, "tokens")) => {
+            let tokens = tables.entries(table).filter_map(|(id, about, _)| {
+                let (_, credit) = about.rsplit_once(" (")?;
+                Some((credit.rsplit_once(", ")?.0, format!("{table}#{id}")))
+            });
+            tokens.collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+impl Configuration {
+    /// Returns the grants that name an account, whether they are void or not.
+    #[must_use]
+    pub fn grants_of(&self, account: &Account) -> Vec<String> {
+        Grants::new(self.tables(), self.routes()).of(&account.address)
+    }
+
+    /// Whether a user may use a grant that names them, and which may have been a predecessor's.
+    #[must_use]
+    pub fn may_use(&self, user: &str, grant: &str) -> bool {
+        self.routes().may_use(user, grant)
+    }
+
+    /// Returns the addresses by which tables of managers know a user. Of the `assumed` ones, those
+    /// of other people are left out.
+    #[must_use]
+    pub fn known_as(&self, user: &str, assumed: &[String]) -> Vec<String> {
+        let routes = self.routes();
+        let Some(account) = self.account(user) else { return assumed.to_vec() };
+        let own = self.login_names(&account);
+        // The settings of a node may place its users in another domain.
+        if !own.iter().any(|name| assumed.contains(name)) && !user.contains('@') {
+            return assumed.to_vec();
+        }
+        let mut all = [assumed, &own, &self.aliases_of(&account)].concat();
+        all.retain(|address| match routes.person_named(address) {
+            Some(person) => person.id == account.id,
+            None => assumed.contains(address) && !self.has_left(address),
+        });
+        all
+    }
+}

@@ -1,0 +1,155 @@
+//! The names and addresses of accounts, for logins, locks and searches.
+
+use std::collections::BTreeSet;
+
+use ppsw_mail::{AddrSpec, canonical_user};
+
+use super::Configuration;
+use crate::accounts::{Account, history::NAMES};
+
+/// Aliases of aliases are listed to this depth.
+const ALIAS_DEPTH_MAX: usize = 3;
+
+/// Aliases that are listed of one account.
+const ALIASES_MAX: usize = 100;
+
+impl Configuration {
+    /// Returns the account that gets the mail for an address or a bare name.
+    #[must_use]
+    pub fn owner_of(&self, name: &str) -> Option<Account> {
+        self.routes().owner_of(name)
+    }
+
+    /// Returns the account of a name that has authenticated. The password of a device does not open
+    /// the account to which the mail of that device is redirected.
+    #[must_use]
+    pub fn account(&self, user: &str) -> Option<Account> {
+        let user = canonical_user(user);
+        let account = self.routes().person_named(&user)?;
+        (AddrSpec::new(&user).local() == AddrSpec::new(&account.address).local()).then_some(account)
+    }
+
+    /// Returns the login for a name from single sign-on, which may be a personal alias.
+    #[must_use]
+    pub fn signed_on_as(&self, name: &str) -> String {
+        let by_alias = self.routes().person_named(name).filter(|_| self.account(name).is_none());
+        let login = by_alias.map(|it| it.name).or_else(|| self.routes().leaver_behind(name));
+        login.unwrap_or_else(|| name.to_owned())
+    }
+
+    /// Returns the name in `users/passwd` that somebody means, if they have typed another one.
+    #[must_use]
+    pub fn login_for(&self, typed: &str) -> Option<String> {
+        if self.password_hash(typed).is_some() {
+            return None;
+        }
+        let account = match self.options().has_login_server() {
+            true => self.account(typed)?,
+            false => self.routes().person_named(typed)?,
+        };
+        self.password_hash(&account.name).is_some().then_some(account.name)
+    }
+
+    /// Returns the names under which an account can log in.
+    #[must_use]
+    pub fn login_names(&self, account: &Account) -> Vec<String> {
+        self.routes().names_of(&account.address)
+    }
+
+    /// Returns a name and all logins of the same person, the usual one first.
+    #[must_use]
+    pub fn synonyms(&self, name: &str) -> Vec<String> {
+        let account = self.routes().person_named(name);
+        let mut names = account.as_ref().map(|it| self.login_names(it)).unwrap_or_default();
+        names.sort_by_key(|name| account.as_ref().is_some_and(|it| it.name != *name));
+        let name = canonical_user(name);
+        if !names.contains(&name) {
+            names.push(name);
+        }
+        names
+    }
+
+    /// Whether a name was that of a person who has disappeared from the tables.
+    #[must_use]
+    pub fn has_left(&self, name: &str) -> bool {
+        self.routes().has_left(name)
+    }
+
+    /// Whether somebody has left, and no entry in `users/passwd` still lets them log in.
+    #[must_use]
+    pub fn is_shut_out(&self, user: &str) -> bool {
+        self.has_left(user) && self.password_hash(user).is_none()
+    }
+
+    /// Returns a text that changes when a login passes to another person. It is empty for the first.
+    #[must_use]
+    pub fn holder_mark(&self, user: &str) -> String {
+        let account = self.tables().has(NAMES).then(|| self.routes().person_named(user)).flatten();
+        let is_later = |account: &Account| {
+            let periods = self.routes().history(&self.routes().qualified(user)).periods;
+            let periods = if periods.is_empty() { self.periods_of(account) } else { periods };
+            periods.first().is_some_and(|first| first.id != account.id)
+        };
+        account.filter(is_later).map(|it| it.id).unwrap_or_default()
+    }
+
+    /// Whether mail that arrived for an address at a time is that of an account.
+    #[must_use]
+    pub fn owned_at(&self, account: &Account, address: &str, at_ms: u64) -> bool {
+        self.routes().id_at(address, at_ms).is_some_and(|id| id == account.id)
+    }
+
+    /// Returns the time at which a person got their address, or 0 if they are its first owner.
+    #[must_use]
+    pub fn first_day(&self, account: &Account) -> u64 {
+        let periods = self.routes().history(&account.address).periods;
+        periods.iter().find(|period| period.id == account.id).map_or(0, |period| period.since_ms)
+    }
+
+    /// Returns the value of [`crate::accounts::Record::deputy`] for a new forwarding.
+    #[must_use]
+    pub fn deputy_at(&self, address: &str) -> Option<String> {
+        self.owner_of(address).filter(|it| !self.owned_at(it, address, 0)).map(|it| it.id)
+    }
+
+    /// The characters that begin the suffix of a local part.
+    #[must_use]
+    pub fn delimiters(&self) -> &str {
+        self.options().delimiters()
+    }
+
+    /// Returns the aliases that lead only to an account. This reads all aliases of the user domains.
+    #[must_use]
+    pub fn aliases_of(&self, account: &Account) -> Vec<String> {
+        let routes = self.routes();
+        let domains = self.options().user_domains().iter();
+        let tables: BTreeSet<String> = domains.flat_map(|it| routes.alias_tables(it)).collect();
+        let own = self.login_names(account);
+        let mut aliases: Vec<String> = Vec::new();
+        let mut targets = vec![account.address.clone()];
+        for _ in 0..ALIAS_DEPTH_MAX {
+            let locals: Vec<&str> = targets.iter().map(|it| AddrSpec::new(it).local()).collect();
+            let entries = tables.iter().flat_map(|table| self.tables().entries(table));
+            let keys = entries.filter(|(_, value, _)| {
+                let local = AddrSpec::new(value).local().rsplit('<').next().unwrap_or_default();
+                locals.iter().any(|it| it.eq_ignore_ascii_case(local))
+            });
+            let addresses = keys.flat_map(|(key, ..)| match key.contains('@') {
+                true => vec![key.to_owned()],
+                false => routes.namesakes(key),
+            });
+            let new = addresses.filter(|address| {
+                !own.contains(address)
+                    && !aliases.contains(address)
+                    && routes.mailbox(address).is_some_and(|it| it.address == account.address)
+            });
+            let new: BTreeSet<String> = new.take(ALIASES_MAX - aliases.len()).collect();
+            if new.is_empty() {
+                break;
+            }
+            targets = new.into_iter().collect();
+            aliases.extend_from_slice(&targets);
+        }
+        aliases
+    }
+}

@@ -1,0 +1,263 @@
+//! The administrator's operations on people. Each returns the entries to store. Pure.
+
+use std::collections::{BTreeMap, HashSet};
+
+use ppsw_base::people::{Entry, Moment};
+use ppsw_mail::canonical_user;
+
+use super::Configuration;
+use crate::accounts::{
+    Account,
+    history::{History, NOBODY, Period},
+};
+
+impl Configuration {
+    /// Returns the account under which something is kept about a name, even if its owner has left.
+    #[must_use]
+    pub fn account_on_file(&self, name: &str) -> Option<Account> {
+        let routes = self.routes();
+        let name = canonical_user(name);
+        let unclaimed = Account::of_record(&name);
+        if unclaimed.has_record(self.tables()) && !self.is_claimed(&name) {
+            return Some(unclaimed);
+        }
+        let address = routes.qualified(&name);
+        match routes.history(&address).periods.pop() {
+            Some(last) if self.account(&name).is_none() => {
+                Some(Account { address, name, id: last.id })
+            }
+            _ => routes.person_named(&name),
+        }
+    }
+
+    /// Whether the record with this id is that of a present or former account.
+    fn is_claimed(&self, id: &str) -> bool {
+        let is_in = |history: History| history.periods.iter().any(|period| period.id == id);
+        self.first_owner(id).is_some() || History::all(self.tables()).any(|(_, it)| is_in(it))
+    }
+
+    fn first_owner(&self, id: &str) -> Option<Account> {
+        let names =
+            if id.contains('@') { vec![id.to_owned()] } else { self.routes().namesakes(id) };
+        names.iter().filter_map(|name| self.owner_of(name)).find(|account| account.id == id)
+    }
+
+    /// Returns the present accounts whose stored record contains a text.
+    #[must_use]
+    pub fn accounts_with(&self, text: &str) -> Vec<Account> {
+        let mut addresses: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for (address, mut history) in History::all(self.tables()) {
+            if let Some(last) = history.periods.pop() {
+                addresses.entry(last.id).or_default().push(address);
+            }
+        }
+        let records = Account::stored(self.tables()).filter(|(_, value)| value.contains(text));
+        let accounts = records.filter_map(|(id, _)| {
+            let mut owners =
+                addresses.get(&id).into_iter().flatten().filter_map(|it| self.owner_of(it));
+            owners.find(|account| account.id == id).or_else(|| self.first_owner(&id))
+        });
+        accounts.collect()
+    }
+
+    /// Returns the other addresses and aliases that a person has had.
+    #[must_use]
+    pub fn former_addresses(&self, account: &Account) -> Vec<String> {
+        let addresses = History::addresses_of(self.tables(), &account.id);
+        addresses.filter(|address| *address != account.address).collect()
+    }
+
+    /// Describes the records of older versions whose owner is in doubt.
+    #[must_use]
+    pub fn unclear_records(&self) -> Vec<String> {
+        let routes = self.routes();
+        let periods = History::all(self.tables()).flat_map(|(_, history)| history.periods);
+        let claimed: HashSet<String> = periods.map(|period| period.id).collect();
+        let ids = Account::stored_ids(self.tables());
+        let unclear = ids.filter(|id| !id.contains('@') && !claimed.contains(id)).filter_map(|id| {
+            let names = routes.namesakes(&id);
+            let found: Vec<_> = names.iter().filter_map(|it| routes.own_mailbox(it)).collect();
+            let doubt = match found.iter().find(|it| routes.holder(it).as_ref() == Some(&id)) {
+                Some(own) if !routes.is_old_alias(own) => return None,
+                Some(own) => format!("keep the alias {} an account of its own", own.address),
+                None if found.is_empty() => "belong to no user".to_owned(),
+                None => {
+                    let addresses: Vec<&str> = found.iter().map(|it| it.address.as_str()).collect();
+                    format!("are not applied, as they may be those of {}", addresses.join(" or "))
+                }
+            };
+            Some(format!(
+                "The choices stored for {id} {doubt}. Assign them with `ppswctl user rename {id} \
+                 ADDRESS`, or erase them with `ppswctl user remove {id}`."
+            ))
+        });
+        let mut unclear: Vec<String> = unclear.collect();
+        unclear.sort();
+        unclear
+    }
+
+    /// Returns the recorded owners of an account's address, oldest first.
+    #[must_use]
+    pub fn periods_of(&self, account: &Account) -> Vec<Period> {
+        self.routes().history(&account.address).periods
+    }
+
+    /// Gives the address of `new` to the person of `old`.
+    ///
+    /// # Errors
+    /// They are the same, or somebody has made choices under the new name.
+    pub fn rename_account(
+        &self,
+        old: &Account,
+        new: &Account,
+        moment: Moment,
+    ) -> Result<Vec<Entry>, String> {
+        if old.id == NOBODY {
+            return Err(format!("{} was removed, so there is nothing to rename", old.name));
+        }
+        if old.id == new.id {
+            return Err(format!("{} and {} are the same person already", old.name, new.name));
+        }
+        if new.has_record(self.tables()) {
+            return Err(format!(
+                "{0} has made choices already: erase them with `ppswctl user remove {0}` first",
+                new.address
+            ));
+        }
+        let mut history = self.history_of(new);
+        relabel(&mut history, &new.id, &old.id);
+        let mut entries = vec![history.entry(&new.address)];
+        entries.extend(self.vacated(old, moment).map(|history| history.entry(&old.address)));
+        Ok(entries)
+    }
+
+    /// Erases a person. If the tables still have the name, it begins anew.
+    ///
+    /// # Errors
+    /// The person was erased before.
+    pub fn remove_account(&self, account: &Account, moment: Moment) -> Result<Vec<Entry>, String> {
+        if account.id == NOBODY {
+            return Err(format!("{} was removed already", account.name));
+        }
+        let mut all: BTreeMap<String, History> = History::all(self.tables()).collect();
+        all.entry(account.address.clone()).or_insert_with(|| self.history_of(account));
+        let mut entries = vec![erased(account)];
+        for (address, mut history) in all {
+            if history.periods.last().is_some_and(|last| last.id == account.id) {
+                let named = Account { address: address.clone(), ..account.clone() };
+                let Some(vacated) = self.vacated(&named, moment) else { continue };
+                history = vacated;
+            }
+            if relabel(&mut history, &account.id, NOBODY) {
+                entries.push(history.entry(&address));
+            }
+        }
+        Ok(entries)
+    }
+
+    /// Declares that the holder of a name is the person who has held it before. Choices that were
+    /// made in between are erased.
+    ///
+    /// # Errors
+    /// The tables lack the name, or it has no earlier owner.
+    pub fn restore_account(&self, name: &str, moment: Moment) -> Result<Vec<Entry>, String> {
+        let routes = self.routes();
+        let address = self.account(name).map_or_else(|| routes.qualified(name), |it| it.address);
+        let mailbox = routes.own_mailbox(&address).ok_or_else(|| {
+            format!("{name} is not in the user tables: add the user, or roll the tables back")
+        })?;
+        let mut history = routes.history(&address);
+        let present = routes.holder(&mailbox);
+        let earlier = predecessor(&history, present.as_deref()).cloned();
+        let earlier = earlier.ok_or_else(|| format!("{name} has no earlier choices to restore"))?;
+        let mut entries = Vec::new();
+        if let Some(id) = &present {
+            relabel(&mut history, id, &earlier.id);
+            entries.push(erased(&Account::of_record(id)));
+        } else {
+            let standing = routes.standing(&mailbox);
+            let period =
+                Period { since_ms: moment.now_ms, until_ms: 0, standing, ..earlier.clone() };
+            history.begin(&address, Period { is_pending: false, is_firm: false, ..period });
+        }
+        if let Some(last) = history.periods.last_mut() {
+            last.is_firm = false;
+            last.void.retain(|grant| !earlier.held.contains(grant));
+        }
+        entries.push(history.entry(&address));
+        Ok(entries)
+    }
+
+    /// Returns the names that have disappeared since a time, and are back as new people.
+    #[must_use]
+    pub fn restorable(&self, since_ms: u64) -> Vec<Account> {
+        let accounts = History::all(self.tables()).filter_map(|(address, history)| {
+            let account = self.owner_of(&address).filter(|it| it.address == address)?;
+            (predecessor(&history, Some(&account.id))?.until_ms >= since_ms).then_some(account)
+        });
+        accounts.collect()
+    }
+
+    /// Returns the history of an account's address, with a period for the account.
+    fn history_of(&self, account: &Account) -> History {
+        let mut history = self.routes().history(&account.address);
+        if history.periods.is_empty() {
+            history.periods.push(Period { id: account.id.clone(), ..Period::default() });
+        }
+        history
+    }
+
+    /// Returns the history of an address that a person gives up. `None`: they have no address.
+    fn vacated(&self, account: &Account, moment: Moment) -> Option<History> {
+        let routes = self.routes();
+        let address = Some(&account.address).filter(|address| address.contains('@'))?;
+        let mut history = self.history_of(account);
+        let last = history.periods.last_mut()?;
+        // The password must not bring the person back to this name.
+        last.password.clear();
+        let mailbox = routes.own_mailbox(address).filter(|it| routes.holder(it).is_some());
+        if let Some(mailbox) = mailbox.filter(|it| !routes.is_old_alias(it)) {
+            let period = Period {
+                since_ms: moment.now_ms,
+                void: self.grants_of(account),
+                standing: routes.standing(&mailbox),
+                is_firm: true,
+                ..Period::default()
+            };
+            last.held.clone_from(&period.void);
+            history.begin(address, period);
+        } else if last.until_ms == 0 {
+            last.until_ms = moment.now_ms;
+        }
+        Some(history)
+    }
+}
+
+/// Returns the last period, or if a new person holds the address, the one before theirs.
+fn predecessor<'h>(history: &'h History, present: Option<&str>) -> Option<&'h Period> {
+    let earlier = match present {
+        None => history.periods.last(),
+        Some(id) => {
+            let first = history.periods.iter().position(|period| period.id == id)?;
+            let is_new = history.periods[first].is_of_new_person();
+            history.periods[..first].last().filter(|_| is_new)
+        }
+    };
+    earlier.filter(|period| period.id != NOBODY)
+}
+
+/// Replaces a person by another. Returns whether the history mentions them.
+fn relabel(history: &mut History, from: &str, to: &str) -> bool {
+    let periods = history.periods.iter_mut().map(|it| &mut it.id);
+    let ids = periods.chain(history.handovers.iter_mut().map(|it| &mut it.id));
+    let mut is_mentioned = false;
+    for id in ids.filter(|id| *id == from) {
+        to.clone_into(id);
+        is_mentioned = true;
+    }
+    is_mentioned
+}
+
+fn erased(account: &Account) -> Entry {
+    Entry { table: account.table(), key: account.key(), value: None }
+}

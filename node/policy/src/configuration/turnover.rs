@@ -1,0 +1,353 @@
+//! Finds the people who come and go when tables change. Pure.
+//!
+//! The result is stored before the change becomes active, and is harmless if that never happens:
+//! a departure counts only while the tables lack the person, and an arrival only once they have them.
+
+use std::{
+    cell::OnceCell,
+    collections::{BTreeSet, HashMap},
+};
+
+use ppsw_base::people::{Cause, Entry, Moment};
+use ppsw_mail::AddrSpec;
+
+use super::{
+    Configuration,
+    grants::{Grants, grantee, grants_in},
+};
+use crate::{
+    accounts::{
+        Account, PASSWORDS, UserPage,
+        history::{Handover, History, NOBODY, Period},
+        secret_hash,
+    },
+    route::mailbox::Mailbox,
+};
+
+/// A table that gains more keys than this is being filled, and is not a list of cancelled users. Of
+/// such keys, only those with a past are examined.
+const ADDED_KEYS_MAX: usize = 20_000;
+
+/// Handovers of aliases are forgotten when no log or hold is that old.
+const HANDOVER_MS: u64 = 400 * 86_400_000;
+
+impl Configuration {
+    /// Returns the entries that have to be stored before `after` replaces this configuration. If
+    /// `edited` names tables, no others differ.
+    #[must_use]
+    pub fn turnover(&self, after: &Self, edited: &[String], moment: Moment) -> Vec<Entry> {
+        if !self.has_people() {
+            return Vec::new();
+        }
+        let turnover = Turnover {
+            before: self,
+            after,
+            moment,
+            old_grants: OnceCell::new(),
+            kept_grants: OnceCell::new(),
+            new_grants: OnceCell::new(),
+            hash_counts: OnceCell::new(),
+        };
+        let touched = turnover.touched(edited);
+        let mut addresses = touched.clone();
+        if edited.is_empty() {
+            addresses.extend(History::all(self.tables()).map(|(address, _)| address));
+        }
+        let named = edited.iter().flat_map(|table| grants_in(after.tables(), table));
+        addresses.extend(named.map(|(name, _)| grantee(after.routes(), name)));
+        let changes = addresses.iter().filter_map(|address| {
+            let old = History::of(self.tables(), address);
+            let mut new = old.clone();
+            turnover.update(address, &mut new, touched.contains(address));
+            (new != old).then(|| new.entry(address))
+        });
+        changes.collect()
+    }
+
+    /// Whether there is anything that a person could inherit.
+    fn has_people(&self) -> bool {
+        UserPage::ALL.into_iter().any(|page| self.offers(page))
+            || self.definitions.has_records()
+            || self.tables().names().any(|table| !grants_in(self.tables(), table).is_empty())
+    }
+}
+
+struct Turnover<'a> {
+    before: &'a Configuration,
+    after: &'a Configuration,
+    moment: Moment,
+    old_grants: OnceCell<Grants>,
+    /// The old grants, for the people whom they will name.
+    kept_grants: OnceCell<Grants>,
+    new_grants: OnceCell<Grants>,
+    /// How many users will have each password hash.
+    hash_counts: OnceCell<HashMap<&'a str, usize>>,
+}
+
+impl Turnover<'_> {
+    /// Returns the addresses whose entries change. A mistake in the routers dismisses nobody.
+    fn touched(&self, edited: &[String]) -> BTreeSet<String> {
+        let old = self.before.tables();
+        let new = self.after.tables();
+        let mut tables: BTreeSet<&str> = edited.iter().map(String::as_str).collect();
+        if tables.is_empty() {
+            tables.extend(old.names().chain(new.names()).filter(|it| !old.shares(new, it)));
+        }
+        let mut addresses = BTreeSet::new();
+        for table in tables {
+            let domain = match *table.split('/').collect::<Vec<_>>().as_slice() {
+                ["domains", domain, "aliases"] => Some(domain),
+                ["users", _] | [_] => None,
+                _ => continue,
+            };
+            let is_filled = new.len(table) > old.len(table) + ADDED_KEYS_MAX;
+            let changed =
+                old.entries(table).filter(|(key, to, _)| new.get(table, key) != Some(*to));
+            let added = new.entries(table).filter(|(key, ..)| {
+                let record = || Account::of_record(AddrSpec::new(key).local());
+                old.get(table, key).is_none()
+                    && (!is_filled
+                        || self.before.definitions.has_records() && record().has_record(old))
+            });
+            for (key, ..) in changed.chain(added) {
+                addresses.extend(self.addresses_of(key, domain));
+            }
+        }
+        if self.before.options().user_domains() != self.after.options().user_domains() {
+            addresses.extend(Account::stored_ids(old).flat_map(|id| self.addresses_of(&id, None)));
+        }
+        addresses
+    }
+
+    /// Returns the address of a key, and its namesakes, whose ids may depend on it.
+    fn addresses_of(&self, key: &str, domain: Option<&str>) -> Vec<String> {
+        let (local, domain) = AddrSpec::new(key).parts_or(domain.unwrap_or_default());
+        let both = [self.before.routes(), self.after.routes()];
+        if domain.is_empty() || both.iter().any(|routes| routes.is_user_domain(domain)) {
+            return both.iter().flat_map(|routes| routes.namesakes(local)).collect();
+        }
+        vec![format!("{local}@{domain}")]
+    }
+
+    fn update(&self, address: &str, history: &mut History, is_touched: bool) {
+        let Moment { now_ms, cause } = self.moment;
+        // A change is tried again if another one was faster.
+        if let Some(last) = history.periods.last_mut()
+            && (last.since_ms == now_ms || last.is_pending && last.since_ms > now_ms)
+        {
+            last.is_pending &= cause != Cause::RolledBack;
+            return;
+        }
+        if cause == Cause::RolledBack {
+            return;
+        }
+        history.handovers.retain(|it| now_ms < it.at_ms.saturating_add(HANDOVER_MS));
+        let before = self.before.routes();
+        let after = self.after.routes();
+        let old = before.own_mailbox(address);
+        let new = after.own_mailbox(address);
+        if let Some(old) = &old
+            && let Some(id) = before.holder(old)
+        {
+            match new.filter(|new| after.still_has(new, before.standing(old))) {
+                Some(new) => self.stay(history, old, id, &new),
+                None if is_touched => self.leave(history, old, id),
+                None => {}
+            }
+            return;
+        }
+        if is_touched && old.is_none() {
+            self.hand_over(address, history);
+        }
+        let Some(new) = new else { return };
+        let has_arrived = history.periods.last().map_or(is_touched, |last| {
+            let is_new_store = new.is_listed() && !old.as_ref().is_some_and(Mailbox::is_listed);
+            (is_touched || last.until_ms > 0 || last.is_pending)
+                && (is_new_store || after.still_has(&new, last.standing))
+        });
+        if has_arrived {
+            self.arrive(history, &new);
+        }
+    }
+
+    fn stay(&self, history: &mut History, old: &Mailbox, id: String, new: &Mailbox) {
+        if let Some(earlier) = self.holder_in_version(history).filter(|earlier| *earlier != id) {
+            self.leave(history, old, id);
+            let period = Period { is_pending: true, ..self.period(history, new, earlier) };
+            history.begin(&new.address, period);
+            return;
+        }
+        let revived = self.revived(history, &new.address, &id);
+        let Some(last) = history.periods.last_mut() else {
+            // A namesake comes or goes, which must not change whose record this is.
+            if self.after.routes().first_id(new) != id {
+                history.periods.push(Period { id, ..Period::default() });
+            }
+            return;
+        };
+        // A change that has failed may have recorded an end.
+        if self.moment.cause == Cause::Push {
+            last.until_ms = 0;
+        }
+        // An entry that was removed, and is added again, means the present owner.
+        last.void.retain(|grant| self.old_grants(&new.address).contains(grant));
+        last.void.extend(revived);
+    }
+
+    fn leave(&self, history: &mut History, old: &Mailbox, id: String) {
+        let routes = self.before.routes();
+        let standing = routes.standing(old);
+        let mut held = self.old_grants(&old.address);
+        let is_known = old.is_listed()
+            || standing.has_login
+            || !held.is_empty()
+            || Account::of_record(&id).has_record(self.before.tables());
+        let mut last = match history.periods.pop() {
+            Some(last) => last,
+            None if is_known => Period { id, ..Period::default() },
+            // Nothing shows that this was more than an alias.
+            None => {
+                history.hand_over(Handover { id: NOBODY.to_owned(), at_ms: self.moment.now_ms });
+                return;
+            }
+        };
+        held.retain(|grant| !last.void.contains(grant));
+        last.held = held;
+        last.standing = standing;
+        last.until_ms = self.moment.now_ms;
+        last.password = routes.login_entry(&old.address).map(|it| digest(it.1)).unwrap_or_default();
+        history.periods.push(last);
+    }
+
+    fn arrive(&self, history: &mut History, new: &Mailbox) {
+        // A change that has failed may have announced a new person, who never came.
+        history.periods.pop_if(|last| {
+            last.until_ms == 0
+                && last.is_of_new_person()
+                && !Account::of_record(&last.id).has_record(self.before.tables())
+        });
+        let moved = self.moved_here(new);
+        if history.periods.is_empty() {
+            if let Some(id) = moved {
+                let standing = self.after.routes().standing(new);
+                history.periods.push(Period { id, standing, ..Period::default() });
+                return;
+            }
+            let id = self.after.routes().first_id(new);
+            if !Account::of_record(&id).has_record(self.before.tables()) {
+                return;
+            }
+            // Its owner has left before departures were recorded.
+            history.periods.push(Period { id, ..Period::default() });
+        }
+        let known = self.holder_in_version(history).or(moved);
+        let id = known.or_else(|| self.holder_of_password(history, new)).unwrap_or_default();
+        let period = self.period(history, new, id);
+        history.begin(&new.address, period);
+    }
+
+    /// Returns the period that begins for a person, who gets no grants but their own and new ones.
+    fn period(&self, history: &History, new: &Mailbox, id: String) -> Period {
+        let kept = || Grants::new(self.before.tables(), self.after.routes());
+        let mut void = self.kept_grants.get_or_init(kept).of(&new.address);
+        let own = history.periods.iter().rfind(|it| it.id == id && id != NOBODY);
+        let held = own.map(|own| own.held.clone()).unwrap_or_default();
+        void.retain(|grant| !held.contains(grant));
+        void.extend(self.revived(history, &new.address, &id));
+        Period {
+            id,
+            since_ms: self.moment.now_ms,
+            void,
+            held,
+            standing: self.after.routes().standing(new),
+            is_firm: self.moment.cause == Cause::Change,
+            ..Period::default()
+        }
+    }
+
+    /// Returns the grants of other people that a rollback brings back.
+    fn revived(&self, history: &History, address: &str, id: &str) -> Vec<String> {
+        let is_rollback = matches!(self.moment.cause, Cause::Rollback { .. });
+        let others = history.periods.iter().filter(|it| it.id != id || id == NOBODY);
+        let theirs: BTreeSet<&String> =
+            others.flat_map(|it| it.held.iter().chain(&it.void)).collect();
+        if !is_rollback || theirs.is_empty() {
+            return Vec::new();
+        }
+        let own = history.periods.iter().rfind(|it| it.id == id && id != NOBODY);
+        let old = self.old_grants(address);
+        let new = || Grants::new(self.after.tables(), self.after.routes());
+        let mut grants = self.new_grants.get_or_init(new).of(address);
+        grants.retain(|grant| theirs.contains(grant) && !old.contains(grant));
+        grants.retain(|grant| own.is_none_or(|own| !own.held.contains(grant)));
+        grants
+    }
+
+    fn old_grants(&self, address: &str) -> Vec<String> {
+        let all = || Grants::new(self.before.tables(), self.before.routes());
+        self.old_grants.get_or_init(all).of(address)
+    }
+
+    /// Returns the person who held an address when the version of a rollback was pushed.
+    fn holder_in_version(&self, history: &History) -> Option<String> {
+        let Cause::Rollback { pushed_ms } = self.moment.cause else { return None };
+        // After a change that no rollback undoes, the version means the person of that change.
+        let mut periods = history.periods.iter();
+        let period = periods.rfind(|it| it.since_ms <= pushed_ms || it.is_firm)?;
+        (pushed_ms < period.since_ms || period.contains(pushed_ms)).then(|| period.id.clone())
+    }
+
+    /// Returns the person whose salted password hash comes back. An initial password that several
+    /// users share identifies nobody.
+    fn holder_of_password(&self, history: &History, new: &Mailbox) -> Option<String> {
+        let routes = self.after.routes();
+        let (_, hash) = routes.login_entry(&new.address)?;
+        let counts = self.hash_counts.get_or_init(|| {
+            let mut counts = HashMap::new();
+            for (_, hash, _) in self.after.tables().entries(PASSWORDS) {
+                *counts.entry(hash).or_default() += 1;
+            }
+            counts
+        });
+        let is_personal = hash.starts_with(['$', '{']) && counts.get(hash) == Some(&1);
+        let period =
+            history.periods.iter().rfind(|it| is_personal && it.password == digest(hash))?;
+        Some(period.id.clone())
+    }
+
+    /// Returns the person whose mailbox moves here from another domain, and leaves an alias there.
+    fn moved_here(&self, new: &Mailbox) -> Option<String> {
+        let before = self.before.routes();
+        before.namesakes(new.local()).iter().filter(|it| **it != new.address).find_map(|address| {
+            let id = before.holder(&before.own_mailbox(address)?)?;
+            (self.after.routes().mailbox(address)?.address == new.address).then_some(id)
+        })
+    }
+
+    /// Notes that an alias no longer leads to the same person, whose mail the next one must not see.
+    fn hand_over(&self, address: &str, history: &mut History) {
+        let before = self.before.routes();
+        let after = self.after.routes();
+        let shows_mail = self.before.offers(UserPage::Mail) || self.before.offers(UserPage::Spam);
+        let may_be_login = before.is_user_domain(AddrSpec::new(address).domain());
+        if !(shows_mail || may_be_login) || !before.is_routed(address) {
+            return;
+        }
+        let old = before.mailbox(address);
+        let new = after.mailbox(address);
+        let is_same = old.as_ref().map(|it| &it.address) == new.as_ref().map(|it| &it.address);
+        let is_deleted = may_be_login && !after.is_routed(address);
+        if !is_same || is_deleted {
+            let id = old.and_then(|old| before.holder(&old)).unwrap_or_default();
+            history.hand_over(Handover { id, at_ms: self.moment.now_ms });
+        }
+    }
+}
+
+fn digest(password_hash: &str) -> String {
+    secret_hash(password_hash.as_bytes())[..16].to_owned()
+}
+
+#[cfg(test)]
+#[path = "turnover_tests.rs"]
+mod tests;

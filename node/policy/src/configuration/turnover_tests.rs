@@ -1,0 +1,415 @@
+//! Tests of accounts over the life of an organisation.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, LazyLock},
+};
+
+use ppsw_base::Review;
+use proptest::{
+    prelude::*,
+    test_runner::{Config, RngAlgorithm, TestRng, TestRunner},
+};
+
+use super::*;
+use crate::{
+    POLICY,
+    configuration::simulated::Good,
+    route::{self, MessageContext},
+};
+
+const SITE: &str = r#"
+    qualify_domain "east.example"
+    user_domains "east.example west.example"
+    user_pages "spam mail passwords"
+    recipient_delimiter "-"
+    domains "local" "east.example" "west.example"
+    hosts "inside" "10.0.0.0/8"
+    personality "mx" hosts="+inside" role="smarthost" name="mx.east.example"
+    personality "mx" name="mx.east.example"
+    acl "mx" { rcpt { accept domains="+local" } }
+    routers {
+        redirect "former" domains="former.example" to="{local_part}@east.example"
+        aliases "aliases" tables="virtual"
+        fail "unknown" domains="+local" lookup="!{search:address:boxes:{address}}" message="Unknown"
+        forwarding "forwarding"
+        manualroute "all" route="203.0.113.25" transport="smtp"
+    }
+    transports { smtp "smtp" }
+"#;
+
+const BOXES: &str = "tables/boxes";
+const ALIASES: &str = "tables/virtual";
+const CHOIR: &str = "lists/choir/managers";
+const KIM: &str = "kim@east.example";
+const LEE: &str = "lee@east.example";
+const NAMESAKE: &str = "kim@west.example";
+
+/// Values by table and key.
+type Lines = BTreeMap<(String, String), String>;
+
+/// A cluster that changes its tables in the same order as the control plane.
+struct Site {
+    /// The tables of the next push.
+    draft: Lines,
+    active: Lines,
+    stored: Lines,
+    running: Arc<Configuration>,
+    now_ms: u64,
+}
+
+fn compiled(pushed: &Lines, stored: &Lines) -> Arc<Configuration> {
+    // Parsing the policy takes much longer than all else.
+    static EMPTY: LazyLock<Arc<Configuration>> = LazyLock::new(|| {
+        let files = [(POLICY, SITE), (BOXES, ""), (ALIASES, "")];
+        let files = files.map(|(path, text)| (path.to_owned(), Vec::from(text)));
+        Configuration::from_files(&files.into()).unwrap()
+    });
+    let mut files: BTreeMap<String, Vec<u8>> = BTreeMap::new();
+    for ((table, key), value) in pushed.iter().chain(stored) {
+        files.entry(table.clone()).or_default().extend(format!("{key} {value}\n").bytes());
+    }
+    files.iter().fold(Arc::clone(&EMPTY), |site, (path, content)| {
+        site.with_table(path, content, &Review::Done).unwrap()
+    })
+}
+
+impl Site {
+    fn with(mailboxes: &[&str]) -> Self {
+        let line = |address: &&str| ((BOXES.to_owned(), (*address).to_owned()), "ok".to_owned());
+        let draft: Lines = mailboxes.iter().map(line).collect();
+        let running = compiled(&draft, &Lines::new());
+        Self { active: draft.clone(), draft, stored: Lines::new(), running, now_ms: 1_000 }
+    }
+
+    fn set(&mut self, table: &str, key: &str, value: &str) -> &mut Self {
+        self.draft.insert((table.to_owned(), key.to_owned()), value.to_owned());
+        self
+    }
+
+    fn unset(&mut self, table: &str, key: &str) -> &mut Self {
+        self.draft.remove(&(table.to_owned(), key.to_owned()));
+        self
+    }
+
+    fn moment(&mut self, cause: Cause) -> Moment {
+        self.now_ms += 10;
+        Moment { now_ms: self.now_ms, cause }
+    }
+
+    fn store(&mut self, entries: Vec<Entry>) {
+        if entries.is_empty() {
+            return;
+        }
+        for Entry { table, key, value } in entries {
+            match value {
+                Some(value) => self.stored.insert((table, key), value),
+                None => self.stored.remove(&(table, key)),
+            };
+        }
+        self.running = compiled(&self.active, &self.stored);
+    }
+
+    fn prepare(&mut self, cause: Cause) -> Moment {
+        let moment = self.moment(cause);
+        let after = compiled(&self.draft, &self.stored);
+        self.store(self.running.turnover(&after, &[], moment));
+        assert_eq!(self.running.turnover(&after, &[], moment), [], "a second try changes nothing");
+        moment
+    }
+
+    fn activate(&mut self, cause: Cause) -> Moment {
+        let moment = self.prepare(cause);
+        self.active = self.draft.clone();
+        self.running = compiled(&self.active, &self.stored);
+        moment
+    }
+
+    fn push(&mut self) -> (Lines, u64) {
+        (self.draft.clone(), self.activate(Cause::Push).now_ms)
+    }
+
+    fn roll_back(&mut self, (lines, pushed_ms): &(Lines, u64)) {
+        self.draft = lines.clone();
+        let moment = self.activate(Cause::Rollback { pushed_ms: *pushed_ms });
+        let moment = Moment { cause: Cause::RolledBack, ..moment };
+        self.store(self.running.turnover(&self.running, &[], moment));
+    }
+
+    fn account(&self, name: &str) -> Account {
+        self.running.account(name).unwrap()
+    }
+
+    fn forward(&mut self, account: &Account, to: &str) {
+        let value = Some(format!("forward={to},no"));
+        self.store(vec![Entry { table: account.table(), key: account.key(), value }]);
+    }
+
+    fn rename(&mut self, old: &str, new: &str) {
+        let old = self.running.account_on_file(old).unwrap();
+        let moment = self.moment(Cause::Change);
+        self.store(self.running.rename_account(&old, &self.account(new), moment).unwrap());
+    }
+
+    fn restore(&mut self, name: &str) {
+        let moment = self.moment(Cause::Change);
+        self.store(self.running.restore_account(name, moment).unwrap());
+    }
+
+    fn reaches(&self, address: &str) -> String {
+        let context = MessageContext::default();
+        let routing = route::route(self.running.routes(), &Good, &context, address);
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+        let targets: Vec<_> = runtime.block_on(routing).into_iter().map(|it| it.address).collect();
+        targets.join(" ")
+    }
+
+    fn manages(&self, user: &str, table: &str) -> bool {
+        let known = self.running.known_as(user, &[user.to_owned()]);
+        let lines = self.running.tables().lines(table).unwrap_or_default();
+        lines.iter().any(|line| known.contains(line)) && self.running.may_use(user, table)
+    }
+}
+
+#[test]
+fn every_name_leads_to_one_account() {
+    let mut site = Site::with(&[KIM, LEE, NAMESAKE, "kim-jo@east.example"]);
+    site.set(ALIASES, "kim.park@east.example", KIM).set(ALIASES, LEE, KIM);
+    site.set(ALIASES, "team@east.example", "kim@east.example, kim@west.example");
+    site.set(PASSWORDS, "kim", "$6$a$b").push();
+    for (name, owner, is_login) in [
+        ("Kim", Some(KIM), true),
+        (KIM, Some(KIM), true),
+        ("kim@Former.example", Some(KIM), true),
+        ("kim.park@east.example", Some(KIM), true),
+        ("kim-shop@east.example", Some(KIM), false),
+        ("kim-jo@east.example", Some("kim-jo@east.example"), false),
+        (NAMESAKE, Some(NAMESAKE), false),
+        (LEE, Some(LEE), false),
+        ("team@east.example", None, false),
+        ("kim@elsewhere.example", None, false),
+        ("k*", None, false),
+        ("", None, false),
+    ] {
+        assert_eq!(site.running.owner_of(name).as_ref().map(Account::address), owner, "{name}");
+        assert_eq!(site.running.synonyms(name)[0] == "kim", is_login, "{name}");
+    }
+    assert_eq!(site.running.login_for(KIM).as_deref(), Some("kim"));
+    assert_eq!(site.running.signed_on_as("kim.park@east.example"), "kim");
+    assert_eq!(site.running.account("kim.park@east.example"), None);
+    assert_eq!(site.running.aliases_of(&site.account(KIM)), ["kim.park@east.example"]);
+    assert_eq!(site.account(NAMESAKE).name(), NAMESAKE);
+    site.forward(&site.account(KIM), "home@x.example");
+    assert_eq!(site.reaches("kim-shop@east.example"), "home@x.example");
+    assert_eq!(site.reaches(NAMESAKE), NAMESAKE);
+    assert_eq!(site.running.inside_acls(), ["local"], "the Internet shares the ACL mx");
+}
+
+#[test]
+fn catch_all_and_successor_give_nobody_a_login() {
+    let mut site = Site::with(&[KIM, LEE]);
+    site.unset(BOXES, KIM).set(ALIASES, KIM, LEE).set(ALIASES, "@west.example", LEE).push();
+    for name in [KIM, "kim@former.example", "guest@west.example"] {
+        assert_eq!(site.running.owner_of(name), Some(site.account(LEE)), "{name}");
+        assert_eq!(site.running.signed_on_as(name), name);
+    }
+    assert!(site.running.is_shut_out("kim") && site.running.is_shut_out("kim@former.example"));
+    let sees = |at_ms| site.running.owned_at(&site.account(LEE), "kim-x@former.example", at_ms);
+    assert_eq!([1, site.now_ms].map(sees), [false, true]);
+}
+
+#[test]
+fn alias_of_a_leaver_cannot_sign_on() {
+    let aliases = ["kept@east.example", "deleted@east.example"];
+    let mut site = Site::with(&[KIM]);
+    site.set(ALIASES, aliases[0], KIM).set(ALIASES, aliases[1], KIM).push();
+    site.unset(BOXES, KIM).unset(ALIASES, aliases[1]).push();
+    for alias in aliases {
+        assert!(site.running.is_shut_out(&site.running.signed_on_as(alias)), "{alias}");
+    }
+}
+
+#[test]
+fn old_record_of_namesakes_is_reported_until_it_is_assigned() {
+    let mut site = Site::with(&[KIM, NAMESAKE, LEE]);
+    for name in ["kim", "lee", "max"] {
+        site.forward(&Account::of_record(name), "home@x.example");
+    }
+    site.set(BOXES, "lee@west.example", "ok").set(BOXES, "max@east.example", "ok").push();
+    assert_eq!(site.reaches(LEE), "home@x.example");
+    for address in [KIM, NAMESAKE, "lee@west.example", "max@east.example"] {
+        assert_eq!(site.reaches(address), address);
+    }
+    let unclear = site.running.unclear_records();
+    assert!(unclear.len() == 1 && unclear[0].contains(NAMESAKE), "{unclear:?}");
+    site.rename("kim", NAMESAKE);
+    assert_eq!([KIM, NAMESAKE].map(|it| site.reaches(it)), [KIM, "home@x.example"]);
+    assert!(site.running.unclear_records().is_empty());
+}
+
+#[test]
+fn forwarding_ends_with_the_login_and_returns_with_the_same_password() {
+    let mut site = Site::with(&[KIM]);
+    site.set(PASSWORDS, "kim", "$6$a$b").push();
+    site.forward(&site.account(KIM), "home@x.example");
+    for (hash, expected) in [("$6$a$b", "home@x.example"), ("$6$c$d", KIM)] {
+        site.unset(PASSWORDS, "kim").push();
+        assert_eq!(site.reaches(KIM), KIM);
+        site.set(PASSWORDS, "kim", hash).push();
+        assert_eq!(site.reaches(KIM), expected);
+    }
+}
+
+#[test]
+fn mail_stays_when_a_deputy_has_left() {
+    let mut site = Site::with(&[KIM, LEE]);
+    site.forward(&site.account(KIM), LEE);
+    site.unset(BOXES, LEE).push();
+    assert_eq!(site.reaches(KIM), KIM);
+    site.set(BOXES, LEE, "ok").prepare(Cause::Push);
+    site.push();
+    assert_eq!(site.reaches(KIM), KIM);
+    assert_eq!(site.running.restorable(0), [site.account(LEE)]);
+    site.restore(LEE);
+    assert_eq!(site.reaches(KIM), LEE);
+}
+
+#[test]
+fn removed_name_can_be_granted_a_right_again_but_gets_no_token() {
+    let mut site = Site::with(&[KIM]);
+    site.set(CHOIR, KIM, "").set("lists/choir/tokens", "ab", "sync (kim, 2027-01-01)").push();
+    assert!(site.manages(KIM, CHOIR));
+    let moment = site.moment(Cause::Change);
+    site.store(site.running.remove_account(&site.account(KIM), moment).unwrap());
+    assert!(!site.manages(KIM, CHOIR) && !site.running.holder_mark(KIM).is_empty());
+    assert!(site.running.restore_account(KIM, moment).is_err());
+    site.unset(CHOIR, KIM).push();
+    site.set(CHOIR, KIM, "").push();
+    assert!(site.manages(KIM, CHOIR) && !site.running.may_use("kim", "lists/choir/tokens#ab"));
+}
+
+const ADDRESSES: [&str; 4] = [KIM, LEE, NAMESAKE, "max@west.example"];
+
+/// The numbers of people, by their addresses.
+type Staff = BTreeMap<&'static str, usize>;
+
+/// A site, and the truth about its people. Each has a forwarding and a list with their number.
+struct Organisation {
+    site: Site,
+    staff: Staff,
+    hired: usize,
+    versions: Vec<((Lines, u64), Staff)>,
+    /// The address, the time and the recipient of each message.
+    mail: Vec<(&'static str, u64, usize)>,
+    /// The login, its mark and the person of each session.
+    sessions: BTreeSet<(&'static str, String, usize)>,
+}
+
+impl Organisation {
+    fn push(&mut self) {
+        self.versions.push((self.site.push(), self.staff.clone()));
+    }
+
+    fn act(&mut self, action: usize, address: &'static str, choice: usize) {
+        let other = ADDRESSES[choice % ADDRESSES.len()];
+        match (action, self.staff.get(address).copied()) {
+            (0, _) if !self.versions.is_empty() => {
+                let (version, staff) = &self.versions[choice % self.versions.len()];
+                self.site.roll_back(version);
+                self.staff = staff.clone();
+            }
+            (_, None) => {
+                self.hired += 1;
+                self.staff.insert(address, self.hired);
+                self.site.set(BOXES, address, "ok").unset(ALIASES, address);
+                self.site.set(&format!("lists/l{}/managers", self.hired), address, "");
+                self.push();
+                self.site
+                    .forward(&self.site.account(address), &format!("p{}@x.example", self.hired));
+            }
+            (1, Some(person)) if !self.staff.contains_key(other) => {
+                self.staff.remove(address);
+                self.staff.insert(other, person);
+                self.site.unset(BOXES, address).set(BOXES, other, "ok").unset(ALIASES, other);
+                self.push();
+                self.site.rename(address, other);
+            }
+            // A directory omits somebody for a while.
+            (2, _) => {
+                self.site.unset(BOXES, address).activate(Cause::Change);
+                self.site.set(BOXES, address, "ok").activate(Cause::Change);
+                self.site.restore(address);
+            }
+            // A push fails after its preparation.
+            (3, _) => {
+                self.site.unset(BOXES, address).set(BOXES, other, "ok").prepare(Cause::Push);
+                self.site.draft = self.site.active.clone();
+            }
+            _ => {
+                self.staff.remove(address);
+                self.site.unset(BOXES, address);
+                if self.staff.contains_key(other) {
+                    self.site.set(ALIASES, address, other);
+                }
+                self.push();
+            }
+        }
+    }
+
+    fn check(&mut self) {
+        let site = &self.site;
+        for address in ADDRESSES {
+            let Some(&person) = self.staff.get(address) else { continue };
+            let account = site.account(address);
+            assert_eq!(site.reaches(address), format!("p{person}@x.example"));
+            for list in (1..=self.hired).filter(|list| *list != person) {
+                assert!(!site.manages(address, &format!("lists/l{list}/managers")), "list {list}");
+            }
+            self.mail.push((address, site.now_ms + 1, person));
+            for (to, at_ms, recipient) in &self.mail {
+                let is_seen = site.running.owned_at(&account, to, *at_ms);
+                assert_eq!(is_seen, *recipient == person, "{address}: mail to {to} at {at_ms}");
+            }
+            let mark = site.running.holder_mark(address);
+            let mut valid = self.sessions.iter().filter(|it| it.0 == address && it.1 == mark);
+            assert!(valid.all(|it| it.2 == person), "a session of {address} has changed hands");
+            self.sessions.insert((address, mark, person));
+            for (locked, other) in &self.staff {
+                let lock = &site.running.synonyms(locked)[0];
+                assert_eq!(site.running.synonyms(address).contains(lock), *other == person);
+            }
+        }
+        for (login, _, person) in self.sessions.iter().filter(|it| !self.staff.contains_key(it.0)) {
+            let account = site.running.account(&site.running.signed_on_as(login));
+            let last = self.mail.iter().rfind(|it| it.0 == *login).map(|it| it.2);
+            match account {
+                Some(account) => assert_eq!(self.staff.get(account.address()).copied(), last),
+                None => assert!(site.running.is_shut_out(login), "{login} of person {person}"),
+            }
+        }
+    }
+}
+
+#[test]
+fn random_careers_give_nobody_the_mail_or_the_rights_of_another() {
+    let cases = std::env::var("PPSW_CAREERS").map_or(25, |cases| cases.parse().unwrap());
+    let config = Config { cases, failure_persistence: None, ..Config::default() };
+    let seeded = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
+    let steps = prop::collection::vec((0..6_usize, 0..ADDRESSES.len(), 0..60_usize), 1..30);
+    let result = TestRunner::new_with_rng(config, seeded).run(&steps, |steps| {
+        let mut organisation = Organisation {
+            site: Site::with(&[]),
+            staff: Staff::new(),
+            hired: 0,
+            versions: Vec::new(),
+            mail: Vec::new(),
+            sessions: BTreeSet::new(),
+        };
+        for (action, address, choice) in steps {
+            organisation.act(action, ADDRESSES[address], choice);
+            organisation.check();
+        }
+        Ok(())
+    });
+    result.unwrap();
+}

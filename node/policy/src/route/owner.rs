@@ -1,0 +1,164 @@
+//! Turns logins and addresses into accounts.
+
+use ppsw_mail::AddrSpec;
+
+use super::{mailbox::Mailbox, router::Routes};
+use crate::{
+    accounts::{
+        Account, Record,
+        history::{History, NAMES},
+    },
+    tables::local_part::split_suffix,
+};
+
+impl Routes<'_> {
+    pub(crate) fn history(&self, address: &str) -> History {
+        History::of(&self.definitions.tables, address)
+    }
+
+    /// Returns the account that gets the mail for an address or a bare name.
+    pub(crate) fn owner_of(&self, name: &str) -> Option<Account> {
+        let mailbox = self.mailbox(name)?;
+        let id = self.holder(&mailbox)?;
+        let name = match self.login_entry(&mailbox.address) {
+            Some((name, _)) => name,
+            None if mailbox.is_listed_with_domain() => mailbox.address.clone(),
+            None => self.names_of(&mailbox.address).into_iter().next()?,
+        };
+        Some(Account { address: mailbox.address, name, id })
+    }
+
+    /// Returns the choices of the owner of an address. Mail needs no more of the account.
+    pub(crate) fn record_at(&self, name: &str) -> Option<Record> {
+        if !self.definitions.has_records() {
+            return None;
+        }
+        let id = self.holder(&self.mailbox(name)?)?;
+        Account::of_record(&id).record(&self.definitions.tables)
+    }
+
+    /// Returns the id of the person who holds a mailbox, unless they have left.
+    pub(crate) fn holder(&self, mailbox: &Mailbox) -> Option<String> {
+        let Some(last) = self.history(&mailbox.address).periods.pop() else {
+            return Some(self.first_id(mailbox));
+        };
+        let is_here = !last.is_pending && self.still_has(mailbox, last.standing);
+        (is_here && !last.id.is_empty()).then_some(last.id)
+    }
+
+    /// Returns the id of a mailbox without a history. Unless that is ambiguous, it is the local
+    /// part, under which older versions look for the record.
+    pub(crate) fn first_id(&self, mailbox: &Mailbox) -> String {
+        let local = mailbox.local();
+        let is_rival = |other: &String| {
+            *other != mailbox.address
+                && (self.history(other).periods.iter().any(|period| period.id == local)
+                    || self.own_mailbox(other).is_some_and(|it| it.is_store || !mailbox.is_store))
+        };
+        let needs_domain = self.namesakes(local).iter().any(is_rival)
+            || Account::of_record(&mailbox.address).has_record(&self.definitions.tables);
+        if needs_domain { mailbox.address.clone() } else { local.to_owned() }
+    }
+
+    /// Returns the account of which this is a name. Getting its mail is not enough: a suffix, a
+    /// catch-all and the address of a predecessor name nobody.
+    pub(crate) fn person_named(&self, name: &str) -> Option<Account> {
+        let account = self.owner_of(name)?;
+        let own = AddrSpec::new(&account.address).local();
+        let address = self.qualified(name);
+        let was_anothers = |address: &str| {
+            self.history(address).periods.last().is_some_and(|last| last.id != account.id)
+        };
+        if was_anothers(&address) {
+            return None;
+        }
+        let hops = self.trail(&address).hops;
+        for (index, hop) in hops.iter().enumerate() {
+            let key = hop.address.key();
+            if key == account.address {
+                break;
+            }
+            let next = hops.get(index + 1).map_or(own, |next| &next.address.folded);
+            // The managers of other domains cannot give a person further names.
+            let is_alias = hop.is_named && self.is_user_domain(&hop.address.domain);
+            if was_anothers(&key) || next != hop.address.folded && !is_alias {
+                return None;
+            }
+        }
+        Some(account)
+    }
+
+    /// Whether a name was that of a person, and is nobody's now.
+    pub(crate) fn has_left(&self, name: &str) -> bool {
+        if !self.definitions.tables.has(NAMES) {
+            return false;
+        }
+        let address = self.qualified(name);
+        let local = AddrSpec::new(&address).local();
+        let hops = self.trail(&address).hops;
+        let same = hops.iter().filter(|hop| hop.address.folded == local);
+        let mut addresses = same.map(|hop| hop.address.key()).chain([address.clone()]);
+        addresses.any(|address| !self.history(&address).periods.is_empty())
+            && self.person_named(name).is_none()
+    }
+
+    /// Returns the address of the leaver to whom an alias has led, whether it still exists or not.
+    pub(crate) fn leaver_behind(&self, alias: &str) -> Option<String> {
+        let tables = &self.definitions.tables;
+        if !tables.has(NAMES) || self.owner_of(alias).is_some() {
+            return None;
+        }
+        let alias = self.qualified(alias);
+        let last = self.history(&alias).handovers.pop().filter(|it| !it.id.is_empty());
+        let former = last.iter().flat_map(|it| History::addresses_of(tables, &it.id));
+        let targets = self.trail(&alias).hops.into_iter().map(|hop| hop.address.key());
+        targets.chain(former).find(|address| self.has_left(address))
+    }
+
+    /// See [`crate::Configuration::may_use`].
+    pub(crate) fn may_use(&self, user: &str, grant: &str) -> bool {
+        if !self.definitions.tables.has(NAMES) {
+            return true;
+        }
+        let period = self.mailbox(user).and_then(|it| self.history(&it.address).periods.pop());
+        !self.has_left(user) && period.is_none_or(|it| it.void.iter().all(|void| void != grant))
+    }
+
+    /// Returns the id of the person who got the mail for an address at a time.
+    pub(crate) fn id_at(&self, address: &str, at_ms: u64) -> Option<String> {
+        let mailbox = self.mailbox(address);
+        let main = mailbox.as_ref().map(|it| it.address.as_str());
+        let delimiters = self.definitions.options.delimiters();
+        let hops = self.trail(address).hops;
+        let forms = hops.iter().flat_map(|hop| {
+            let base = split_suffix(&hop.address.folded, delimiters).filter(|_| !hop.is_named);
+            let base = base.map(|(base, _)| format!("{base}@{}", hop.address.domain));
+            [AddrSpec::new(&hop.address.key()).key()].into_iter().chain(base)
+        });
+        for form in forms.take_while(|form| Some(form.as_str()) != main) {
+            if let Some(id) = self.history(&form).id_at(at_ms) {
+                return Some(id.to_owned());
+            }
+        }
+        let history = self.history(main?);
+        let earlier = history.periods.iter().rfind(|period| period.since_ms <= at_ms);
+        match history.id_at(at_ms).or_else(|| earlier.map(|period| period.id.as_str())) {
+            Some(id) => Some(id.to_owned()),
+            None if history.periods.is_empty() => self.holder(&mailbox?),
+            None => None,
+        }
+    }
+
+    /// Whether the target of a forwarding has left, even if somebody else gets their mail now.
+    /// `deputy`: see [`Record::deputy`].
+    pub(super) fn has_lost_deputy(&self, target: &str, deputy: Option<&str>) -> bool {
+        if !self.is_routed(target) {
+            return true;
+        }
+        if !self.definitions.tables.has(NAMES) {
+            return false;
+        }
+        let meant = deputy.map(str::to_owned).or_else(|| self.id_at(target, 0));
+        self.mailbox(target).is_some_and(|mailbox| self.holder(&mailbox) != meant)
+    }
+}
