@@ -473,7 +473,7 @@ impl Plane {
 
     /// Locks a user in the background, because a rule of the policy says so. An existing lock stays as it is.
     pub fn lock_by_policy(&self, user: &str, reason: &str) {
-        if self.active_rules().locks.of(user, self.context.now()).is_some() {
+        if self.lock_of(user).is_some() {
             return;
         }
         let reason = reason[..reason.floor_char_boundary(limits::REASON_BYTES_MAX)]

@@ -43,6 +43,8 @@ pub(crate) async fn lock(
             LOCK_TIME_MAX.as_secs() / 86_400
         )));
     }
+    let usual = synonyms(context, &user).into_iter().next();
+    let user = usual.filter(|usual| *usual != canonical_user(&user)).unwrap_or(user);
     let since_ms = context.now().0;
     let until_ms = if duration_ms == 0 { 0 } else { since_ms.saturating_add(duration_ms) };
     tracing::info!(user, by, reason, "user locked");
@@ -58,12 +60,21 @@ pub(crate) async fn unlock(
     by: &str,
     user: String,
 ) -> Result<pb::UserLock, Status> {
-    let lock = context.state().locks.of(&user, context.now()).cloned().ok_or_else(|| {
+    let mut first = None;
+    for user in synonyms(context, &user) {
+        let Some(lock) = context.state().locks.of(&user, context.now()).cloned() else { continue };
+        tracing::info!(user, by, "user unlocked");
+        context.command_and_wait(Change::UnlockUser(pb::UnlockUser { user })).await?;
+        first.get_or_insert(lock);
+    }
+    first.ok_or_else(|| {
         Status::not_found(format!("{user} is not locked: `ppswctl user list` shows who is"))
-    })?;
-    tracing::info!(user, by, "user unlocked");
-    context.command_and_wait(Change::UnlockUser(pb::UnlockUser { user })).await?;
-    Ok(lock)
+    })
+}
+
+/// Returns a name and all logins of the same person, the usual one first.
+pub(crate) fn synonyms(context: &Context, user: &str) -> Vec<String> {
+    context.hooks.running().map_or_else(|| vec![user.to_owned()], |it| it.synonyms(user))
 }
 
 /// Whether the table of passwords lacks this user. Without such a table, other machines know the users.

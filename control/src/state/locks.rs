@@ -41,6 +41,19 @@ impl Locks {
         self.0.get(&canonical_user(user)).filter(|lock| stands(lock, now))
     }
 
+    /// Like [`Self::of`], but also tries the other names of the same person.
+    pub fn of_person(
+        &self,
+        user: &str,
+        synonyms: impl FnOnce() -> Vec<String>,
+        now: UnixMs,
+    ) -> Option<&pb::UserLock> {
+        if self.0.is_empty() || user.is_empty() {
+            return None;
+        }
+        self.of(user, now).or_else(|| synonyms().iter().find_map(|name| self.of(name, now)))
+    }
+
     /// Returns the locks that have not ended.
     pub fn all(&self, now: UnixMs) -> impl Iterator<Item = &pb::UserLock> {
         self.0.values().filter(move |lock| stands(lock, now))

@@ -6,7 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use ppsw_base::{Review, levels::JOURNAL_LEVEL};
+use ppsw_base::{Review, levels::JOURNAL_LEVEL, people::Cause};
 use ppsw_proto::control::{self as pb, command::Change};
 
 use super::{
@@ -15,6 +15,7 @@ use super::{
     checks,
     files::{self, ActiveFiles},
     listing::Listing,
+    people,
 };
 use crate::{
     context::Context,
@@ -24,6 +25,15 @@ use crate::{
 
 /// Changes files. If another command is faster, this tries again, unless that one changed the same files.
 pub(crate) async fn change(
+    context: &Arc<Context>,
+    new: NewContents,
+) -> Result<Outcome, VersionError> {
+    let _one_at_a_time = context.store.coordinating.lock().await;
+    change_at_once(context, new).await
+}
+
+/// Like [`change`], without waiting for the other changes of this node, of which it may be a part.
+pub(super) async fn change_at_once(
     context: &Arc<Context>,
     new: NewContents,
 ) -> Result<Outcome, VersionError> {
@@ -47,7 +57,6 @@ pub(crate) async fn change(
     }
     let level = new.files.iter().filter_map(|file| level_of(&file.path)).max().unwrap_or(0);
     context.state().require_level(level).map_err(VersionError::refused)?;
-    let _one_at_a_time = context.store.coordinating.lock().await;
     files::store(context, new.files.iter().filter_map(|file| file.content.clone()).collect())
         .await?;
     // All tries have the same id, so that the change is applied only once.
@@ -104,6 +113,8 @@ async fn try_change(
             return Err(VersionError::Refused { lines, forcible: true });
         }
     }
+    let replaced: Vec<&str> = contents.keys().copied().collect();
+    people::before_files(context, files, (&compiled, &replaced), credit, Cause::Change).await?;
     let mut paths = Vec::new();
     for path in contents.keys() {
         let mut change = pb::PathChange { path: (*path).to_owned(), ..pb::PathChange::default() };

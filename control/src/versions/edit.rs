@@ -4,17 +4,18 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures::future::join_all;
-use ppsw_base::{Review, levels::JOURNAL_LEVEL};
+use futures::future::{OptionFuture, join_all};
+use ppsw_base::{Review, levels::JOURNAL_LEVEL, people::Cause};
 use ppsw_proto::control::{self as pb, command::Change};
 use prost::Message;
-use tokio::time::timeout;
+use tokio::{sync::Mutex, time::timeout};
 
 use super::{
     Expected, NewContent, NewContents, NewLines, VersionError,
     activate::{self, TRIES},
     change,
     files::{self, ActiveFiles},
+    people,
     prepare::PrepareError,
 };
 use crate::{
@@ -44,16 +45,25 @@ pub(crate) async fn edit(context: &Arc<Context>, new: NewLines) -> Result<(), Ve
         for table in &mut edit.tables {
             table.base = files.base(&table.path).map(BlobHash::to_bytes).unwrap_or_default();
         }
-        let fits = seen.require_level(JOURNAL_LEVEL).is_ok() && seen.journal.has_room(&edit);
-        let is_done = match fits {
-            true => append(context, &files, &edit).await?,
-            false => replace_files(context, &files, &edit).await?,
-        };
-        if is_done {
+        if try_edit(context, &files, &edit, Some(&context.store.coordinating)).await? {
             return Ok(());
         }
     }
     Err(activate::gave_up())
+}
+
+/// Returns false if another change was faster. A large edit waits for its `turn`.
+pub(super) async fn try_edit(
+    context: &Arc<Context>,
+    files: &ActiveFiles,
+    edit: &pb::Edit,
+    turn: Option<&Mutex<()>>,
+) -> Result<bool, VersionError> {
+    if files.state.require_level(JOURNAL_LEVEL).is_ok() && files.state.journal.has_room(edit) {
+        return append(context, files, edit).await;
+    }
+    let _one_at_a_time = OptionFuture::from(turn.map(Mutex::lock)).await;
+    replace_files(context, files, edit).await
 }
 
 /// Refuses an edit if somebody else has changed its entries since they were read.
@@ -87,12 +97,22 @@ async fn append(
     files: &ActiveFiles,
     edit: &pb::Edit,
 ) -> Result<bool, VersionError> {
-    // An error in another line must not keep a member from leaving.
-    let adds = |table: &&pb::TableEdit| table.lines.iter().any(|line| line.after.is_some());
-    for table in edit.tables.iter().filter(adds).filter(|table| !is_history(&table.path)) {
+    let mut after = running(context)?;
+    let mut about_people = Vec::new();
+    for table in edit.tables.iter().filter(|table| !is_history(&table.path)) {
+        let names_people = people::names_people(&table.path);
+        // An error in another line must not keep a member from leaving.
+        let review = match table.lines.iter().any(|line| line.after.is_some()) {
+            true => Review::New([table.path.clone()].into()),
+            false if names_people => Review::Done,
+            false => continue,
+        };
         let content = files.read_with(context, &table.path, Some(table)).await?;
-        let review = Review::New([table.path.clone()].into());
-        with_table(running(context)?, &table.path, content.unwrap_or_default(), review).await?;
+        after = with_table(after, &table.path, content.unwrap_or_default(), review).await?;
+        about_people.extend(names_people.then(|| table.path.clone()));
+    }
+    if let Some(credit) = edit.credit.as_ref().filter(|_| !about_people.is_empty()) {
+        people::record(context, after, about_people, credit, Cause::Change).await?;
     }
     let (generation, seen) = (files.state.versions.generation, files.state.journal.last);
     let command = Change::EditTables(pb::EditTables { edit: Some(edit.clone()), generation, seen });
@@ -127,7 +147,7 @@ async fn replace_files(
     let pb::Credit { by, author, reason, .. } = edit.credit.clone().unwrap_or_default();
     // The pages ask the manager before they remove much.
     let new = NewContents { files: new, by, author, reason, source: pb::Source::Edit, force: true };
-    match change::change(context, new).await {
+    match change::change_at_once(context, new).await {
         Ok(_) => Ok(true),
         Err(VersionError::Changed(_)) => Ok(false),
         Err(error) => Err(error),

@@ -18,6 +18,7 @@ mod lines;
 mod listing;
 pub(crate) mod manifest;
 mod members;
+pub(crate) mod people;
 pub(crate) mod prepare;
 pub(crate) mod push;
 pub(crate) mod store;

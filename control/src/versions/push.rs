@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use ppsw_base::Review;
+use ppsw_base::{Review, people::Cause};
 use ppsw_proto::control::{self as pb, activate::Version as Which, command::Change};
 
 use super::{
@@ -12,7 +12,7 @@ use super::{
     files::{self, ActiveFiles},
     grace, impact,
     manifest::Manifest,
-    members, prepare,
+    members, people, prepare,
 };
 use crate::{
     context::Context,
@@ -105,6 +105,9 @@ async fn try_push(
     let begun = context.clock.instant();
     let prepared = members::prepare(context, state, Some(&file_set), &[]).await?;
     let impact = impact::everywhere(context, state, &file_set, &prepared).await;
+    if let Some(files) = before {
+        people::before_files(context, files, (&compiled, &[]), &push.credit, Cause::Push).await?;
+    }
     let command = Change::Activate(pb::Activate {
         id: command_id(),
         expected: state.versions.generation,
@@ -150,7 +153,11 @@ pub(crate) async fn roll_back(
         }
         let file_set = FileSet { manifest, ..files.file_set() };
         // Shrunken tables and open relays were checked when the version was pushed.
-        let entries = prepare_here(context, &file_set, Review::Stored).await?.entries();
+        let compiled = prepare_here(context, &file_set, Review::Stored).await?;
+        let entries = compiled.entries();
+        let pushed = state.versions.kept.get(&version).and_then(|it| it.credit.as_ref());
+        let cause = Cause::Rollback { pushed_ms: pushed.map_or(0, |it| it.at_ms) };
+        people::before_files(context, &files, (&compiled, &[]), &credit, cause).await?;
         let kept = differing(&files, &prepare::manifest(context, manifest, None).await?.0);
         let command = Change::Activate(pb::Activate {
             id: command_id(),
@@ -160,6 +167,13 @@ pub(crate) async fn roll_back(
             grace: grace::after_rollback(state, version, context.now()),
         });
         if let Some(done) = activate::everywhere(context, state, (&file_set, &[]), command).await? {
+            let settled = people::record(context, compiled, Vec::new(), &credit, Cause::RolledBack);
+            settled.await.map_err(|error| {
+                VersionError::Unable(format!(
+                    "version {version} is active, but names that have changed hands since then may \
+                     need `ppswctl user restore`: {error}"
+                ))
+            })?;
             let grace = context.state().grace(context.now()).cloned();
             return Ok(Outcome::Activated(pb::ActivatedEverywhere {
                 kept,

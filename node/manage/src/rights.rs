@@ -1,5 +1,7 @@
 //! Decides which domains and lists a user may change. Pure.
 
+use std::{collections::BTreeSet, sync::OnceLock};
+
 use ppsw_mail::AddrSpec;
 use ppsw_policy::{
     Configuration,
@@ -20,6 +22,15 @@ pub(crate) struct ManagedObject {
     pub(crate) name: String,
 }
 
+impl std::fmt::Display for ManagedObject {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.kind {
+            Kind::Domain => write!(f, "the domain {}", self.name),
+            Kind::List => write!(f, "the list {}", self.name),
+        }
+    }
+}
+
 impl ManagedObject {
     /// Returns the path of one of its tables.
     pub(crate) fn path(&self, table: &str) -> String {
@@ -36,6 +47,12 @@ impl ManagedObject {
             Kind::Domain => format!("/manage/domains/{}", self.name),
             Kind::List => format!("/manage/lists/{}", self.name),
         }
+    }
+
+    /// Returns all domains and lists.
+    pub(crate) fn all(configuration: &Configuration) -> BTreeSet<Self> {
+        let names = configuration.tables().names();
+        names.filter_map(|table| Self::of(table, table.rsplit_once('/')?.1)).collect()
     }
 
     /// Returns the domain or list whose table `people` this is.
@@ -62,37 +79,53 @@ pub(crate) fn addresses(user: &str, domains: &[String]) -> Vec<String> {
     }
 }
 
-/// Whether one of these addresses is among the managers.
+/// Somebody who may have rights.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Holder {
+    login: String,
+    /// See [`addresses`].
+    assumed: Vec<String>,
+    /// Their addresses with all aliases, which most pages do not need.
+    known: OnceLock<Vec<String>>,
+}
+
+impl Holder {
+    pub(crate) fn new(login: &str, domains: &[String]) -> Self {
+        Self { login: login.to_owned(), assumed: addresses(login, domains), known: OnceLock::new() }
+    }
+}
+
+/// Whether somebody is among the managers.
 pub(crate) fn manages(
     configuration: &Configuration,
-    mine: &[String],
+    mine: &Holder,
     subject: &ManagedObject,
 ) -> bool {
     is_listed(configuration, mine, &subject.path("managers"))
 }
 
-/// Whether one of these addresses may decide about the held messages of a list.
+/// Whether somebody may decide about the held messages of a list.
 pub(crate) fn moderates(
     configuration: &Configuration,
-    mine: &[String],
+    mine: &Holder,
     list: &ManagedObject,
 ) -> bool {
     manages(configuration, mine, list) || is_listed(configuration, mine, &list.path("moderators"))
 }
 
-/// Returns everything that the owner of these addresses manages.
-pub(crate) fn managed(configuration: &Configuration, mine: &[String]) -> Vec<ManagedObject> {
+/// Returns everything that somebody manages.
+pub(crate) fn managed(configuration: &Configuration, mine: &Holder) -> Vec<ManagedObject> {
     listed(configuration, mine, "managers")
 }
 
-/// Returns the lists that the owner of these addresses moderates, but does not manage.
-pub(crate) fn only_moderated(configuration: &Configuration, mine: &[String]) -> Vec<ManagedObject> {
+/// Returns the lists that somebody moderates, but does not manage.
+pub(crate) fn only_moderated(configuration: &Configuration, mine: &Holder) -> Vec<ManagedObject> {
     let mut all = listed(configuration, mine, "moderators");
     all.retain(|list| list.kind == Kind::List && !manages(configuration, mine, list));
     all
 }
 
-fn listed(configuration: &Configuration, mine: &[String], people: &str) -> Vec<ManagedObject> {
+fn listed(configuration: &Configuration, mine: &Holder, people: &str) -> Vec<ManagedObject> {
     let subjects =
         configuration.tables().names().filter_map(|table| ManagedObject::of(table, people));
     let is_mine = |subject: &ManagedObject| is_listed(configuration, mine, &subject.path(people));
@@ -101,8 +134,9 @@ fn listed(configuration: &Configuration, mine: &[String], people: &str) -> Vec<M
     all
 }
 
-fn is_listed(configuration: &Configuration, mine: &[String], table: &str) -> bool {
+fn is_listed(configuration: &Configuration, mine: &Holder, table: &str) -> bool {
     let own = &configuration.options().qualify_domain;
+    let known = mine.known.get_or_init(|| configuration.known_as(&mine.login, &mine.assumed));
     let is_mine = |line: &String| {
         items(line).into_iter().any(|item| {
             let Item::Address(address) = item else { return false };
@@ -110,10 +144,11 @@ fn is_listed(configuration: &Configuration, mine: &[String], table: &str) -> boo
                 true => AddrSpec::new(address).key(),
                 false => format!("{address}@{own}").to_lowercase(),
             };
-            mine.contains(&address)
+            known.contains(&address)
         })
     };
     configuration.tables().lines(table).is_some_and(|lines| lines.iter().any(is_mine))
+        && configuration.may_use(&mine.login, table)
 }
 
 #[cfg(test)]
@@ -131,7 +166,7 @@ mod tests {
         let files = files.map(|(path, text)| (path.to_owned(), text.as_bytes().to_vec()));
         let configuration = Configuration::from_files(&files.into()).unwrap();
         let managed = |user: &str| {
-            let mine = addresses(user, &["users.example".to_owned()]);
+            let mine = Holder::new(user, &["users.example".to_owned()]);
             let all = managed(&configuration, &mine);
             all.iter().map(ManagedObject::page).collect::<Vec<_>>()
         };

@@ -11,7 +11,12 @@ use ppsw_control::limits::LOGIN_MS;
 use sha2::{Digest as _, Sha256};
 use url::form_urlencoded::byte_serialize;
 
-use crate::{cluster::WriteError, random::random, rights, site::Site};
+use crate::{
+    cluster::WriteError,
+    random::random,
+    rights::{self, Holder},
+    site::Site,
+};
 
 /// Purposes of signatures.
 const SESSION: &str = "session";
@@ -26,26 +31,31 @@ pub(crate) struct User {
     pub(crate) name: String,
     /// The addresses by which lists of managers know this user.
     pub(crate) addresses: Vec<String>,
+    pub(crate) holder: Holder,
     /// Identifies the session. A form is accepted only in the session that it was made for.
     session: String,
 }
 
 impl User {
     fn new(site: &Site, name: &str, session: String) -> Option<Self> {
-        let addresses = rights::addresses(name, &site.cluster.user_domains());
-        let user = Self { name: name.to_owned(), addresses, session };
-        (!is_locked(site, name)).then_some(user)
+        let domains = site.cluster.user_domains();
+        let addresses = rights::addresses(name, &domains);
+        let holder = Holder::new(name, &domains);
+        let user = Self { name: name.to_owned(), addresses, holder, session };
+        let is_refused = is_locked(site, name) || site.cluster.configuration().is_shut_out(name);
+        (!is_refused).then_some(user)
     }
 
     /// A program with a token. It has no session, and manages nothing by itself.
     pub(crate) fn program(name: String) -> Self {
-        Self { name, addresses: Vec::new(), session: String::new() }
+        Self { name, addresses: Vec::new(), holder: Holder::default(), session: String::new() }
     }
 
     /// Identifies the sender of a request. `None`: nobody is signed in.
     pub(crate) fn of(site: &Site, headers: &HeaderMap) -> Option<Self> {
         if let Some(name) = named_by_proxy(site, headers) {
-            return Self::new(site, name, format!("front {name}"));
+            let login = site.cluster.configuration().signed_on_as(name);
+            return Self::new(site, &login, format!("front {name}"));
         }
         let session = site.keys.verify(SESSION, cookie(headers, cookie_name(site))?)?;
         let login = Login::read(&session).filter(|login| login.is_valid(site))?;
@@ -73,9 +83,7 @@ impl User {
 
 /// Whether a user is locked, under this or any other name of their account.
 pub(crate) fn is_locked(site: &Site, name: &str) -> bool {
-    let configuration = site.cluster.configuration();
-    let others = configuration.account(name).map(|account| configuration.login_names(&account));
-    site.cluster.is_locked(name) || others.iter().flatten().any(|name| site.cluster.is_locked(name))
+    site.cluster.configuration().synonyms(name).iter().any(|name| site.cluster.is_locked(name))
 }
 
 /// The content of a cookie: `UNTIL ID.REVISION.PASSWORD USER`. Version 0.2.0 writes only the id in the middle, and
@@ -101,20 +109,25 @@ impl<'a> Login<'a> {
     }
 
     fn is_valid(&self, site: &Site) -> bool {
+        let names = site.cluster.configuration().synonyms(self.user);
         site.cluster.now_ms() <= self.until_ms
             && self
                 .password
                 .is_none_or(|digest| digest == password_digest(site, self.id, self.user))
-            && !site.cluster.has_login_ended(self.user, self.id, self.revision)
+            && !names.iter().any(|name| site.cluster.has_login_ended(name, self.id, self.revision))
     }
 }
 
-/// Identifies a user's entry in `users/passwd`, or its absence. A login ends when that changes. The entry is salted, so
-/// the digest does not help to guess the password.
+/// Identifies a person and their entry in `users/passwd`, or its absence. A login ends when either
+/// changes. The entry is salted, so the digest does not help to guess the password.
 fn password_digest(site: &Site, id: &str, user: &str) -> String {
     let configuration = site.cluster.configuration();
     let entry = configuration.password_hash(user).unwrap_or_default();
-    let digest = Sha256::new().chain_update(id).chain_update(entry).finalize();
+    let digest = Sha256::new()
+        .chain_update(id)
+        .chain_update(entry)
+        .chain_update(configuration.holder_mark(user))
+        .finalize();
     HEXLOWER.encode(&digest[..8])
 }
 

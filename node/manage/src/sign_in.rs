@@ -69,11 +69,16 @@ fn account_of(site: &Site, typed: &str) -> String {
     let local = AddrSpec::new(&typed).local();
     let is_address = rights::addresses(local, &site.cluster.user_domains()).contains(&typed);
     let configuration = site.cluster.configuration();
+    if let Some(login) = configuration.login_for(&typed) {
+        return login;
+    }
+    let is_namesake =
+        configuration.account(&typed).is_some_and(|it| Some(it) != configuration.account(local));
     // The accounts of Dovecot may be named by their addresses.
     let may_be_account = configuration.password_hash(&typed).is_some()
-        || !configuration.options().dovecot_auth.is_empty()
+        || configuration.options().has_login_server()
             && configuration.password_hash(local).is_none();
-    if is_address && !may_be_account {
+    if is_address && !is_namesake && !may_be_account {
         return local.to_owned();
     }
     typed
@@ -129,6 +134,7 @@ pub(crate) async fn from_provider(
     let now = site.cluster.now_ms();
     let user = provider.end(&auth_request, query.get("code"), &return_url(&site), now).await;
     let user = AddrSpec::new(&user.map_err(unreachable_provider)?).key();
+    let user = site.cluster.configuration().signed_on_as(&user);
     enter(&site, &user, kept.splitn(4, ' ').last().unwrap_or_default())
 }
 
@@ -149,6 +155,9 @@ fn enter(site: &Site, user: &str, to: &str) -> Result<Response, PageError> {
     if session::is_locked(site, user) {
         return Err(PageError::Form("The administrators have locked this account.".to_owned()));
     }
+    if site.cluster.configuration().is_shut_out(user) {
+        return Err(PageError::Form("This account no longer exists.".to_owned()));
+    }
     let cookie = session::signed_in(site, user);
     let cookie = cookie.ok_or_else(|| PageError::Unavailable(STARTING.to_owned()))?;
     let cookies = AppendHeaders([(header::SET_COOKIE, cookie)]);
@@ -163,10 +172,17 @@ fn own_path(path: &str) -> &str {
 }
 
 /// Returns the address of the user. `X-Forwarded-For` is trusted only from the reverse proxy.
-fn client_of(site: &Site, headers: &HeaderMap, client: Option<Extension<Client>>) -> IpAddr {
+pub(crate) fn client_of(
+    site: &Site,
+    headers: &HeaderMap,
+    client: Option<Extension<Client>>,
+) -> IpAddr {
     let named = || {
-        let field =
-            headers.get("x-forwarded-for").filter(|_| session::is_from_proxy(site, headers))?;
+        let field = headers
+            .get_all("x-forwarded-for")
+            .iter()
+            .next_back()
+            .filter(|_| session::is_from_proxy(site, headers))?;
         field.to_str().ok()?.rsplit(',').next()?.trim().parse().ok()
     };
     let direct = client.map(|Extension(Client(address))| address);

@@ -16,8 +16,8 @@ use crate::{
 
 pub(crate) async fn home(State(site): State<Site>, SignedIn(user): SignedIn) -> Response {
     let configuration = site.cluster.configuration();
-    let all = rights::managed(&configuration, &user.addresses);
-    let moderated = rights::only_moderated(&configuration, &user.addresses);
+    let all = rights::managed(&configuration, &user.holder);
+    let moderated = rights::only_moderated(&configuration, &user.holder);
     let held = match all.iter().chain(&moderated).any(|subject| subject.kind == Kind::List) {
         true => site.cluster.held_counts(&list_domain(&site)).await,
         false => BTreeMap::new(),
@@ -62,7 +62,7 @@ pub(crate) fn managed(
 ) -> Result<ManagedObject, PageError> {
     let subject = ManagedObject { kind, name: canonical(name).to_lowercase() };
     let configuration = site.cluster.configuration();
-    match rights::manages(&configuration, &user.addresses, &subject) {
+    match rights::manages(&configuration, &user.holder, &subject) {
         true => Ok(subject),
         false => Err(PageError::NotFound),
     }
@@ -72,7 +72,7 @@ pub(crate) fn managed(
 pub(crate) fn moderated(site: &Site, user: &User, name: &str) -> Result<ManagedObject, PageError> {
     let subject = ManagedObject { kind: Kind::List, name: name.to_lowercase() };
     let configuration = site.cluster.configuration();
-    match rights::moderates(&configuration, &user.addresses, &subject) {
+    match rights::moderates(&configuration, &user.holder, &subject) {
         true => Ok(subject),
         false => Err(PageError::NotFound),
     }

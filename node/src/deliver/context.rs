@@ -68,6 +68,7 @@ pub struct DeliveryDeps {
     pub active_rules: ActiveRulesSource,
     pub confirmed_clock: ConfirmedClock,
     pub(crate) loops: LoopGuard,
+    pub(crate) tickets: crate::shared::tickets::Tickets,
     /// Keys that sign mail.
     pub keys: Keys,
     /// Counts sessions with other mail servers.
@@ -302,7 +303,11 @@ impl DeliveryContext {
     /// Returns why mail of this user waits, and until when, if the user is locked.
     pub(super) fn lock_of(&self, user: &str) -> Option<(String, Option<UnixMs>)> {
         let active_rules = (self.parts.active_rules)();
-        let lock = active_rules.locks.of(user, self.parts.clock.now())?;
+        let synonyms = || {
+            let configuration = self.parts.router.current().configuration();
+            configuration.map(|it| it.synonyms(user)).unwrap_or_default()
+        };
+        let lock = active_rules.locks.of_person(user, synonyms, self.parts.clock.now())?;
         Some((lock_text(lock), (lock.until_ms > 0).then_some(UnixMs(lock.until_ms))))
     }
 

@@ -3,7 +3,7 @@
 use std::{future::Future, net::SocketAddr, sync::Arc};
 
 use metrics_exporter_prometheus::PrometheusHandle;
-use ppsw_base::{Clock as _, SystemClock};
+use ppsw_base::{SystemClock};
 use ppsw_control::{Plane, limits::HISTORY_AGE_MAX, state::State};
 use ppsw_filter::Filters;
 use ppsw_policy::{Configuration, EvaluationContext, clients::Clients, tokens::TokenKeys};
@@ -237,6 +237,7 @@ impl Node<'_> {
                 let plane = plane.clone();
                 Arc::new(move || plane.confirmed_clock())
             },
+            tickets: hooks.tickets.clone(),
             loops: LoopGuard::new(&plane.cluster_id()),
             keys: keys.clone(),
             tls_sessions: hooks.tls_sessions.clone(),
@@ -281,9 +282,7 @@ impl Node<'_> {
             },
             is_locked: {
                 let plane = plane.clone();
-                Arc::new(move |user| {
-                    plane.active_rules().locks.of(user, SystemClock.now()).is_some()
-                })
+                Arc::new(move |user| plane.lock_of(user).is_some())
             },
             supports: {
                 let plane = plane.clone();
@@ -292,7 +291,7 @@ impl Node<'_> {
             clock: Arc::new(SystemClock),
             tagged: self.hooks.tagged.clone(),
             dmarc_results: crate::shared::daily::DailyCounts::of_dmarc(),
-            activity: Activity::default(),
+            activity: Activity::new(self.hooks.tickets.clone()),
             tracer: self.hooks.tracer.clone(),
         }))
     }
@@ -519,6 +518,7 @@ impl Node<'_> {
             plane: self.plane.clone(),
             front: front.clone(),
             configuration: self.configuration.clone(),
+            configuration_of: super::live::configuration_of,
             keys: page_keys,
             lists: self.hooks.lists.clone(),
             own_mail: self.own_mail(),
@@ -528,6 +528,7 @@ impl Node<'_> {
             searcher.keep_index(move || configuration.borrow().has_mail_search())?;
         }
         let pages = web::pages(self.config, pages)?;
+        self.hooks.site.get_or_init(|| pages.site.clone());
         tasks.spawn(pages.upkeep(self.plane.clone()));
         self.hooks.lists.start(lists::ListDeps {
             plane: self.plane.clone(),
@@ -622,6 +623,8 @@ async fn follow_logins(
         let changed = tokio::select! {
             changed = states.changed() => changed,
             changed = configuration.changed() => changed,
+            // Application passwords expire without any change.
+            () = tokio::time::sleep(std::time::Duration::from_secs(60)) => Ok(()),
         };
         if changed.is_err() {
             // The node stops.

@@ -11,7 +11,10 @@ use std::{
 };
 
 use async_trait::async_trait;
-use ppsw_base::{MutexExt as _, Review};
+use ppsw_base::{
+    MutexExt as _, Review,
+    people::{Entry, Moment},
+};
 use ppsw_control::{
     CompileError, Compiled, Unconfigured,
     versions::{BlobHash, Files},
@@ -264,6 +267,15 @@ impl Compiled for Prepared {
 
     fn look_up(&self, table: &str, key: &str, search: &str) -> Option<pb::GetReply> {
         look_up::look_up(self.configuration.tables(), table, key, search)
+    }
+
+    fn synonyms(&self, name: &str) -> Vec<String> {
+        self.configuration.synonyms(name)
+    }
+
+    fn turnover(&self, after: &dyn Compiled, edited: &[String], moment: Moment) -> Vec<Entry> {
+        let after = configuration_of(after);
+        after.map(|after| self.configuration.turnover(&after, edited, moment)).unwrap_or_default()
     }
 
     fn activate(&self) {

@@ -13,7 +13,10 @@ pub(super) mod scram;
 use std::{net::IpAddr, sync::Arc};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use ppsw_filter::dovecot::{self, Answer};
+use ppsw_filter::{
+    dovecot::{self, Answer},
+    saslauthd,
+};
 use ppsw_mail::smtp::reply::{self, Reply};
 use ppsw_policy::{
     Configuration, accounts::ApplicationPassword, passwords::BadHash, tables::line::folded,
@@ -87,7 +90,7 @@ pub(crate) enum Login {
     Wrong,
     /// This client has failed too often, also by SMTP.
     Blocked,
-    /// Dovecot gives no verdict.
+    /// Dovecot or saslauthd gives no verdict.
     Unavailable,
 }
 
@@ -243,13 +246,18 @@ impl Credentials {
         policy: &Configuration,
     ) -> Option<(String, ApplicationPassword)> {
         let password = Box::pin(policy.application_password(&self.user, &self.password)).await?;
-        let account = policy.account(&self.user)?.name().to_owned();
-        let is_locked = (front.is_locked)(&account) || (front.is_locked)(&self.user);
-        (!is_locked).then_some((account, password))
+        // A table of senders may know the user only by the bare name that they have typed.
+        let account = policy.account(&self.user)?;
+        let name = if self.user.contains('@') {
+            account.name().to_owned()
+        } else {
+            self.user.to_lowercase()
+        };
+        (!(front.is_locked)(&name)).then_some((name, password))
     }
 
-    /// Checks the password with `users/passwd`, or with Dovecot if the user has no hash there. For a
-    /// locked user, it is wrong.
+    /// Checks the password with `users/passwd`, or with Dovecot or saslauthd if the user has no
+    /// hash there. For a locked user, it is wrong.
     pub(super) async fn verify(
         self,
         front: &FrontEnd,
@@ -257,15 +265,22 @@ impl Credentials {
         service: &'static str,
         (client, server): (IpAddr, Option<IpAddr>),
     ) -> Answer {
-        let (user, servers) = (self.user.clone(), &policy.options().dovecot_auth);
-        let answer = if servers.is_empty() || policy.password_hash(&user).is_some() {
+        let user = self.user.clone();
+        let options = policy.options();
+        let answer = if !options.has_login_server() || policy.password_hash(&user).is_some() {
             let is_right = self.fits_hash(front, Arc::clone(&policy)).await;
             if is_right { Answer::Right(user.clone()) } else { Answer::Wrong }
         } else {
             let password = self.password.as_slice();
             let request = dovecot::Request { service, client, server, user: &user, password };
+            let check = || async {
+                match &options.saslauthd {
+                    Some(path) => saslauthd::check(path, &options.saslauthd_realm, &request).await,
+                    None => dovecot::check(&options.dovecot_auth, &request).await,
+                }
+            };
             // Boxed, so that it does not enlarge the future of every session.
-            match Box::pin(dovecot::check(servers, &request)).await {
+            match Box::pin(check()).await {
                 // Another spelling of a name must not get around its entry in the table.
                 Answer::Right(name) if policy.password_hash(&name).is_some() => Answer::Wrong,
                 answer => answer,
@@ -275,6 +290,7 @@ impl Credentials {
             Answer::Right(name) if (front.is_locked)(name) || (front.is_locked)(&user) => {
                 Answer::Wrong
             }
+            Answer::Right(name) if policy.is_shut_out(name) => Answer::Wrong,
             _ => answer,
         }
     }

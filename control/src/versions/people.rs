@@ -1,0 +1,145 @@
+//! Records who comes and goes, before the tables that say so become active.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    sync::Arc,
+};
+
+use futures::future::BoxFuture;
+use ppsw_base::{
+    levels::PEOPLE_LEVEL,
+    people::{Cause, Entry, Moment},
+};
+use ppsw_proto::control as pb;
+
+use super::{
+    VersionError,
+    activate::{self, TRIES},
+    edit,
+    files::{self, ActiveFiles},
+};
+use crate::{context::Context, hooks::Compiled, limits, state::BlobHash};
+
+/// Computes entries from the running configuration. An error refuses the change.
+type Plan = dyn Fn(&dyn Compiled) -> Result<Vec<Entry>, String> + Send + Sync;
+
+/// Stores the result of an administrator's operation on people.
+pub(crate) async fn change(
+    context: &Arc<Context>,
+    by: &str,
+    reason: &str,
+    operation: impl Fn(&dyn Compiled, Moment) -> Result<Vec<Entry>, String> + Send + Sync + 'static,
+) -> Result<(), VersionError> {
+    context.state().require_level(PEOPLE_LEVEL).map_err(VersionError::refused)?;
+    let _one_at_a_time = context.store.coordinating.lock().await;
+    let moment = Moment { now_ms: context.now().0, cause: Cause::Change };
+    let credit = pb::Credit {
+        by: by.to_owned(),
+        author: String::new(),
+        reason: reason.to_owned(),
+        at_ms: moment.now_ms,
+    };
+    store(context, credit, Arc::new(move |running: &dyn Compiled| operation(running, moment))).await
+}
+
+/// Prepares the activation of compiled files. The journal applies to all but the `replaced` ones.
+pub(super) async fn before_files(
+    context: &Arc<Context>,
+    files: &ActiveFiles,
+    (compiled, replaced): (&Arc<dyn Compiled>, &[&str]),
+    credit: &pb::Credit,
+    cause: Cause,
+) -> Result<(), VersionError> {
+    if !replaced.is_empty() && !replaced.iter().any(|path| names_people(path)) {
+        return Ok(());
+    }
+    let edited = files.edited().into_keys();
+    let edited: BTreeSet<&str> = edited.filter(|path| !replaced.contains(path)).collect();
+    let after = edit::with_tables(context, files, Arc::clone(compiled), edited).await?;
+    record(context, after, Vec::new(), credit, cause).await
+}
+
+/// Whether a table can make somebody a user, or give them an address or a right.
+pub(super) fn names_people(path: &str) -> bool {
+    ["users/", "tables/"].iter().any(|start| path.starts_with(start))
+        || ["/aliases", "/managers", "/moderators"].iter().any(|end| path.ends_with(end))
+}
+
+/// Stores the difference between the running configuration and `after`. See [`Compiled::turnover`].
+pub(super) async fn record(
+    context: &Arc<Context>,
+    after: Arc<dyn Compiled>,
+    edited: Vec<String>,
+    credit: &pb::Credit,
+    cause: Cause,
+) -> Result<(), VersionError> {
+    if context.state().require_level(PEOPLE_LEVEL).is_err() {
+        return Ok(());
+    }
+    let moment = Moment { now_ms: credit.at_ms, cause };
+    let credit = pb::Credit { reason: "users have come or gone".to_owned(), ..credit.clone() };
+    let plan = move |running: &dyn Compiled| Ok(running.turnover(&*after, &edited, moment));
+    store(context, credit, Arc::new(plan)).await
+}
+
+/// The future is boxed, because storing entries is itself a change of tables.
+fn store(
+    context: &Arc<Context>,
+    credit: pb::Credit,
+    plan: Arc<Plan>,
+) -> BoxFuture<'_, Result<(), VersionError>> {
+    Box::pin(async move {
+        for _ in 0..TRIES {
+            let state = activate::up_to_date_state(context).await?;
+            edit::until_used(context, state.journal.last).await;
+            let running = edit::running(context)?;
+            let plan = Arc::clone(&plan);
+            let entries = files::blocking(move || plan(&*running)).await?;
+            let entries = entries.map_err(VersionError::refused)?;
+            if entries.is_empty() {
+                return Ok(());
+            }
+            let files = ActiveFiles::of(context, state).await?;
+            let tables = table_edits(context, &files, entries).await?;
+            if tables.len() > limits::CHANGE_PATHS_MAX {
+                return Err(VersionError::refused(
+                    "this concerns too many users: name fewer at once",
+                ));
+            }
+            let credit = Some(credit.clone());
+            let edit = pb::Edit { number: 0, id: activate::command_id(), credit, tables };
+            if edit.tables.is_empty() || edit::try_edit(context, &files, &edit, None).await? {
+                return Ok(());
+            }
+        }
+        Err(activate::gave_up())
+    })
+}
+
+async fn table_edits(
+    context: &Arc<Context>,
+    files: &ActiveFiles,
+    entries: Vec<Entry>,
+) -> Result<Vec<pb::TableEdit>, VersionError> {
+    let mut tables: BTreeMap<String, BTreeMap<String, Option<String>>> = BTreeMap::new();
+    for Entry { table, key, value } in entries {
+        tables.entry(table).or_default().insert(key, value);
+    }
+    let mut edits = Vec::new();
+    for (path, values) in tables {
+        let content = files.read(context, &path).await?.unwrap_or_default();
+        let text = String::from_utf8_lossy(&content);
+        let old: HashMap<&str, &str> =
+            text.lines().filter_map(|line| Some((line.split([':', ' ']).next()?, line))).collect();
+        let lines = values.iter().map(|(key, value)| pb::LineEdit {
+            before: old.get(key.as_str()).map(|line| (*line).to_owned()),
+            after: value.as_ref().map(|value| format!("{key}: {value}")),
+        });
+        let lines: Vec<_> = lines.filter(|line| line.before != line.after).collect();
+        if !lines.is_empty() {
+            let base = files.base(&path).map(BlobHash::to_bytes).unwrap_or_default();
+            edits.push(pb::TableEdit { path, base, keys: values.into_keys().collect(), lines });
+        }
+    }
+    Ok(edits)
+}
