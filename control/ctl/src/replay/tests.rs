@@ -115,6 +115,9 @@ fn replayed_for(instances: &[String], log: &str, mistake: (&str, &str)) -> Repor
 
 const NO_MISTAKE: (&str, &str) = ("", "");
 
+/// Messages are compared only if their acceptance does not depend on their content.
+const ANY_CONTENT: (&str, &str) = (r#"require header="From""#, "");
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn facts_that_a_log_lacks_cause_no_change() {
     let report = replayed(POSTFIX, NO_MISTAKE).to_json();
@@ -172,7 +175,7 @@ async fn mx_records_are_compared_on_request() {
     for (answer, changed, unchecked) in
         [(Some("mx.home.example"), 0, 0), (Some("mx.example"), 2, 0), (None, 0, 2)]
     {
-        let mut report = replayed(EXIM, ("require header=\"From\"", ""));
+        let mut report = replayed(EXIM, ANY_CONTENT);
         mx::compare(&mut report, async |_: &str| answer.map(|host| vec![host.to_owned()])).await;
         assert_eq!((report.changed(), report.mx_unchecked), (changed, unchecked));
     }
@@ -225,7 +228,7 @@ async fn local_aliases_are_followed_in_all_forms_of_the_log() {
     ];
     for form in forms {
         let log = log_of(&FORWARDED, form);
-        let report = replayed(&log, NO_MISTAKE).to_json();
+        let report = replayed(&log, ANY_CONTENT).to_json();
         assert_eq!(report["changed"], 0, "{report:#}");
         assert_eq!(report["deliveries"], json!({ "compared": 2, "not_compared": 1 }), "{log}");
         for wrong in ["c@home.example", "a@home.example, c@home.example"] {
@@ -264,7 +267,7 @@ async fn lost_route_is_found_without_the_dns() {
     ] {
         let sent = format!("AAAAA1: to=<a@{domain}>, relay={relay}:25, status=sent (ok)");
         let log = log_of(&[FORWARDED[0], FORWARDED[1], ("smtp", &sent)], syslog);
-        let mut report = replayed(&log, mistake);
+        let mut report = replayed(&log, ANY_CONTENT);
         mx::check_offline(&mut report, &simulator).await;
         assert_eq!(report.changed(), changed, "{relay}");
         assert_eq!(report.mx_unchecked, 1 - changed);
