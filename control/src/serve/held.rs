@@ -80,9 +80,11 @@ pub(crate) async fn apply(
         Verb::Reject { explanation } => Some(explanation.clone()),
         _ => None,
     };
+    let (verb, to) = wanted.verb.to_proto();
     let request = pb::OperateRequest {
         filter: Some(filter),
-        verb: wanted.verb.to_proto().0.into(),
+        verb: verb.into(),
+        to,
         by: wanted.by.clone(),
         reason: wanted.reason.clone(),
         rejection,

@@ -33,6 +33,8 @@ pub enum Verb {
     Release,
     /// Sends recipients a copy of a message that is held as spam. It stays held for the others.
     ReleaseCopy,
+    /// Sends that copy to another address, because theirs has changed since the message arrived.
+    ReleaseCopyTo { to: String },
     /// Gives up recipients and notifies the sender.
     Bounce,
     /// Gives up recipients without a notification.
@@ -58,7 +60,8 @@ impl Wanted {
             pb::QueueVerb::Retry => Verb::Retry,
             pb::QueueVerb::Hold => Verb::Hold,
             pb::QueueVerb::Release => Verb::Release,
-            pb::QueueVerb::ReleaseCopy => Verb::ReleaseCopy,
+            pb::QueueVerb::ReleaseCopy if to.is_empty() => Verb::ReleaseCopy,
+            pb::QueueVerb::ReleaseCopy => Verb::ReleaseCopyTo { to: address(to)? },
             pb::QueueVerb::Bounce => match &request.rejection {
                 Some(text) => {
                     Verb::Reject { explanation: text.chars().take(EXPLANATION_CHARS_MAX).collect() }
@@ -93,14 +96,14 @@ impl Verb {
         match self {
             Self::Retry => "retried",
             Self::Hold => "held",
-            Self::Release | Self::ReleaseCopy => "released",
+            Self::Release | Self::ReleaseCopy | Self::ReleaseCopyTo { .. } => "released",
             Self::Bounce | Self::Reject { .. } | Self::Expire => "bounced",
             Self::Drop | Self::ExpireSilently => "dropped",
             Self::Redirect { .. } => "redirected",
         }
     }
 
-    /// Returns the verb for the wire, and the new address of a redirection.
+    /// Returns the verb for the wire, and the new address if it has one.
     #[must_use]
     pub fn to_proto(&self) -> (pb::QueueVerb, String) {
         let verb = match self {
@@ -108,6 +111,7 @@ impl Verb {
             Self::Hold => pb::QueueVerb::Hold,
             Self::Release => pb::QueueVerb::Release,
             Self::ReleaseCopy => pb::QueueVerb::ReleaseCopy,
+            Self::ReleaseCopyTo { to } => return (pb::QueueVerb::ReleaseCopy, to.clone()),
             Self::Bounce | Self::Reject { .. } | Self::Expire => pb::QueueVerb::Bounce,
             Self::Drop | Self::ExpireSilently => pb::QueueVerb::Drop,
             Self::Redirect { to } => return (pb::QueueVerb::Redirect, to.clone()),

@@ -60,6 +60,7 @@ impl Deliverer {
             Verb::Hold if held => return Err("it is already held".to_owned()),
             Verb::Release
             | Verb::ReleaseCopy
+            | Verb::ReleaseCopyTo { .. }
             | Verb::Reject { .. }
             | Verb::Expire
             | Verb::ExpireSilently
@@ -74,7 +75,7 @@ impl Deliverer {
                 done(replica.release(id, Some(now), OPERATE_TIMEOUT).await)?;
                 self.shared.containment().forgive(id);
             }
-            Verb::ReleaseCopy => {
+            Verb::ReleaseCopy | Verb::ReleaseCopyTo { .. } => {
                 return release_copy(context, replica, &message, recipients, wanted).await;
             }
             Verb::Redirect { to } => {

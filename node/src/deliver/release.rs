@@ -5,7 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use ppsw_base::{Envelope, FilterVerdict};
-use ppsw_control::Wanted;
+use ppsw_control::{Verb, Wanted};
 use ppsw_mail::message::Header;
 use ppsw_spool::log::LogError;
 use ppsw_spool::queue::{BodyReader, Delivered, Outcome, QueuedMessage, Replica, Verdict};
@@ -66,6 +66,11 @@ pub(super) async fn release_copy(
         quarantine: None,
         ..original.clone()
     };
+    if let Verb::ReleaseCopyTo { to } = &wanted.verb {
+        for recipient in &mut envelope.recipients {
+            recipient.address.clone_from(to);
+        }
+    }
     // Its recipient wants it, so it follows their forwarding like other mail.
     envelope.provenance.iter_mut().for_each(|provenance| provenance.filters = FilterVerdict::Clean);
     let mut content =

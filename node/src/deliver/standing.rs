@@ -58,7 +58,9 @@ pub(super) async fn obey(
             held
         }
         // Only a newer version can have created such a rule.
-        Verb::Retry | Verb::Release | Verb::ReleaseCopy => return None,
+        Verb::Retry | Verb::Release | Verb::ReleaseCopy | Verb::ReleaseCopyTo { .. } => {
+            return None;
+        }
     };
     match result {
         Ok(()) => Some(Ended::Done),

@@ -3231,7 +3231,7 @@ pub struct OperateRequest {
     /// Why, for the records; needed by what cannot be undone.
     #[prost(string, tag = "3")]
     pub reason: ::prost::alloc::string::String,
-    /// New address, for a redirect.
+    /// New address, for a redirect or a released copy.
     #[prost(string, tag = "4")]
     pub to: ::prost::alloc::string::String,
     /// The operator's name, between nodes. In an operator's own request, the certificate gives it.

@@ -131,6 +131,22 @@ fn each_recipient_decides_about_their_own_copy() {
     assert_eq!(reached, ["spqr1@hermes.cam.ac.uk", "spqr4@hermes.cam.ac.uk"]);
 }
 
+#[test]
+#[ignore = "needs curl"]
+fn released_mail_follows_its_owner_to_a_new_name() {
+    let cluster = start("1");
+    append(&cluster, "policy.kdl", "\nhold_expiry \"30d\"");
+    cluster.apply_config();
+    User::sign_in(&cluster, "spqr1").post("/manage/me/spam", "hold=3", "Your spam settings apply");
+    assert_eq!(send(&mut connect(&cluster, 1), &["spqr1@hermes.cam.ac.uk"], "Offer"), 250);
+    let (code, said) = cluster.ctl(&["user", "rename", "spqr1", "spqr2", "--reason", "married"]);
+    assert_eq!(code, 0, "{said}");
+
+    let renamed = User::sign_in(&cluster, "spqr2");
+    renamed.post(PAGE, &format!("id={}&action=release", renamed.newest_id()), "on its way");
+    assert_eq!(arrived(&cluster, "Offer").recipients, ["spqr2@hermes.cam.ac.uk"]);
+}
+
 /// `PPSW_SITE_USERS` and `PPSW_HELD_MESSAGES` set the size of the site.
 #[test]
 #[ignore = "a measurement that needs curl"]

@@ -107,11 +107,6 @@ pub(crate) async fn decide(
     let pages: &[UserPage] = if action == Action::Accept { &[UserPage::Spam] } else { &PAGES };
     let me = Me::of(&site, &user, pages).await?;
     me.count("quarantine", &REQUESTS).await?;
-    let (verb, reason) = match action {
-        Action::Release | Action::Accept => (Verb::ReleaseCopy, "wanted by its recipient"),
-        Action::Delete => (Verb::Drop, "deleted by its recipient"),
-    };
-    let wanted = Wanted { verb, by: user.name.clone(), reason: reason.to_owned() };
     let mut is_done = false;
     for id in form.all("id").take(SHOWN) {
         let own = me.quarantine().find(id).await?;
@@ -119,6 +114,7 @@ pub(crate) async fn decide(
             always_accept(&me, message).await?;
         }
         for message in &own {
+            let wanted = operation(&me, action, message, &user.name);
             is_done |= site.cluster.operate(id, Some(&message.recipient), &wanted).await?;
         }
     }
@@ -126,6 +122,21 @@ pub(crate) async fn decide(
         return Err(not_held());
     }
     Ok(Redirect::to(&format!("{PATH}?done={}", action.name())).into_response())
+}
+
+/// The address for which a message was held may be gone by now, or be somebody else's.
+fn operation(me: &Me<'_>, action: Action, message: &HeldSpam, by: &str) -> Wanted {
+    let (verb, reason) = match action {
+        Action::Release | Action::Accept => {
+            let verb = match me.configuration.owner_of(&message.recipient) {
+                Some(owner) if owner.id() == me.account.id() => Verb::ReleaseCopy,
+                _ => Verb::ReleaseCopyTo { to: me.account.address().to_owned() },
+            };
+            (verb, "wanted by its recipient")
+        }
+        Action::Delete => (Verb::Drop, "deleted by its recipient"),
+    };
+    Wanted { verb, by: by.to_owned(), reason: reason.to_owned() }
 }
 
 async fn always_accept(me: &Me<'_>, message: &HeldSpam) -> Result<(), PageError> {
