@@ -35,6 +35,21 @@ fn each_service_keeps_its_filter() {
 }
 
 #[test]
+fn local_mail_that_skips_aliases_needs_attention() {
+    for (options, is_complete) in [
+        ("no_address_mappings -o content_filter=", false),
+        ("no_header_body_checks -o content_filter=", true),
+        // Aliases apply when the filter returns the mail.
+        ("no_address_mappings", true),
+    ] {
+        let pickup = "pickup unix n - y 60 1 pickup -o receive_override_options";
+        let result =
+            imported(FILTER, &[("master.cf", &format!("{MASTER_CF}{pickup}={options}\n"))]);
+        assert_eq!(result.is_complete(), is_complete, "{options}: {:#?}", result.findings);
+    }
+}
+
+#[test]
 fn filters_that_would_work_differently_need_attention() {
     for (more, expected) in [
         ("  -o smtpd_milters=inet:localhost:8891", "may sign"),

@@ -103,9 +103,7 @@ impl<'a> Site<'a> {
             None => back.parameters.origin(OVERRIDES) == origin,
         });
         if skips_aliases(parameters) && !is_mapped_in_other_pass {
-            let what = "receive_override_options: no_address_mappings has no equivalent";
-            let advice = "Aliases and rewriting apply to all mail. Restrict their routers with `personality` if they must not.";
-            self.report.attention(&origin, what, advice);
+            self.report_skipped_aliases(parameters);
         }
         let (name, value) = filter?;
         let origin = parameters.origin(name);
@@ -129,6 +127,12 @@ impl<'a> Site<'a> {
             self.report.note(&origin, &what, advice);
         }
         Some(comment(&format!("The filter {value} gets this mail after it is accepted.")))
+    }
+
+    fn report_skipped_aliases(&self, parameters: Parameters<'_>) {
+        let what = "receive_override_options: no_address_mappings has no equivalent";
+        let advice = "Aliases and rewriting apply to all mail. Restrict their routers with `personality` if they must not.";
+        self.report.attention(&parameters.origin(OVERRIDES), what, advice);
     }
 
     /// Defines the transport to the filter of a service, and returns the options of its router.
@@ -180,6 +184,8 @@ impl<'a> Site<'a> {
         if !parameters.text("content_filter").is_empty() {
             self.review_filter(parameters);
             self.filter_router(parameters, "local");
+        } else if pickup.is_some() && parameters.has_word(OVERRIDES, "no_address_mappings") {
+            self.report_skipped_aliases(parameters);
         }
     }
 }
