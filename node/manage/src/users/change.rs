@@ -116,6 +116,15 @@ impl Job<'_> {
                 "there is no user {new}: add the name to your user tables first"
             ))
         })?;
+        // A mistyped name may be that of a colleague, and nothing else would show it.
+        let record = from.record(named.configuration.tables());
+        if let Some(forwarding) = record.and_then(|it| it.forwarding) {
+            self.changed.push(format!(
+                "Mail for {} is forwarded to {}.",
+                to.address(),
+                forwarding.address
+            ));
+        }
         let target = to.clone();
         let operation: Operation = Box::new(move |configuration, moment| {
             check_owner(configuration, &from)?;
