@@ -20,7 +20,7 @@ use tokio::{io::AsyncWriteExt, time::timeout};
 use tracing::info;
 
 use super::{
-    connect::{Connector, Exit, Stream},
+    connect::{Connector, Exit, Stream, connect_to_socket},
     extensions::{Extensions, extensions},
     hosts::Candidate,
     identity::{FileError, Identity, Login},
@@ -96,6 +96,8 @@ pub(crate) struct ConnectionKey {
     /// Source address; `None`: the operating system chooses it.
     pub(crate) from: Option<IpAddr>,
     pub(crate) to: SocketAddr,
+    /// If set, the connection goes to this Unix socket, and `to` only identifies it.
+    pub(crate) socket: Option<Arc<str>>,
     pub(crate) protocol: Protocol,
     pub(crate) tls: Tls,
     pub(crate) trust: Trust,
@@ -137,6 +139,7 @@ impl ConnectionKey {
         Ok(Self {
             from,
             to: host.address,
+            socket: client.socket.clone(),
             protocol,
             tls,
             trust,
@@ -153,6 +156,7 @@ impl ConnectionKey {
         Self {
             from: None,
             to,
+            socket: None,
             protocol,
             tls,
             trust,
@@ -235,7 +239,10 @@ impl Session {
         let mut name_of_exit = None;
         let opened = match (&line.via, &line.exit) {
             (Some(node), _) => connector.connect_via(node, line.to, limit).await,
-            (None, None) => connector.connect(line.from, line.to, limit).await,
+            (None, None) => match &line.socket {
+                Some(path) => connect_to_socket(path).await,
+                None => connector.connect(line.from, line.to, limit).await,
+            },
             (None, Some(exit)) => {
                 connector.connect_from(exit, line.to).await.map(|(stream, name)| {
                     name_of_exit = Some(name);
@@ -254,7 +261,8 @@ impl Session {
                 io::ErrorKind::NetworkUnreachable => Cause::NoRoute,
                 _ => Cause::Other,
             };
-            SessionError::Connect { text: format!("{}: {error}", line.to), cause }
+            let peer = line.socket.as_deref().map_or_else(|| line.to.to_string(), str::to_owned);
+            SessionError::Connect { text: format!("{peer}: {error}"), cause }
         })?;
         let mut session = Self {
             stream,

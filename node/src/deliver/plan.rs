@@ -158,6 +158,11 @@ pub(crate) async fn plan(message: &QueuedMessage, routing: &dyn Routing, now: Un
                     let why = "the address cannot be written in SMTP";
                     (format!("{} {why}", Status::BAD_SYNTAX), Decision::Failed)
                 }
+                // The sender is tagged when the message has come back.
+                RouteResult::Deliver(filter) if filter.client.is_content_filter => {
+                    deliveries.add(filter, address);
+                    continue;
+                }
                 RouteResult::Deliver(destination) => {
                     let tagged_sender = tagged_sender(message, number, routing, &address);
                     deliveries.add(destination, Address { tagged_sender, ..address });

@@ -48,6 +48,10 @@ pub(crate) fn describe() {
         "Requests to check a password on which a Dovecot server gave no verdict."
     );
     describe_counter!(
+        "ppsw_saslauthd_failures_total",
+        "Requests to check a password on which saslauthd gave no verdict."
+    );
+    describe_counter!(
         "ppsw_logins_total",
         "Passwords of users that were checked for other services than SMTP."
     );

@@ -56,11 +56,13 @@ pub(super) struct Hooks {
     pub(super) broadcast: OnceLock<Arc<Broadcast>>,
     pub(super) suspects: Suspects,
     pub(super) tagged: BatvSenders,
+    pub(super) tickets: crate::shared::tickets::Tickets,
     pub(super) tls_sessions: TlsSessions,
     pub(super) received_reports: ReceivedReports,
     pub(super) live: Live,
     pub(super) grace: CurrentGrace,
     pub(super) lists: Lists,
+    pub(super) site: OnceLock<ppsw_manage::Site>,
     pub(super) tracer: Tracer,
     pub(super) programs: OnceLock<Programs>,
     pub(super) searcher: OnceLock<Searcher>,
@@ -252,6 +254,25 @@ impl QueueHooks for Hooks {
 
 #[async_trait]
 impl ConfigurationHooks for Hooks {
+    async fn unclear_records(&self) -> Vec<String> {
+        let Some(running) = self.live.running() else { return Vec::new() };
+        ppsw_manage::abridged(blocking::drive(async move { running.unclear_records() }).await)
+    }
+
+    async fn show_user(&self, user: String) -> Result<String, HookError> {
+        let site = self.site.get().ok_or(Starting)?.clone();
+        blocking::drive(async move { ppsw_manage::show_user(&site, &user).await }).await
+    }
+
+    async fn change_user(
+        &self,
+        by: String,
+        request: pb::ChangeUserRequest,
+    ) -> Result<pb::ChangeUserReply, HookError> {
+        let site = self.site.get().ok_or(Starting)?.clone();
+        blocking::drive(async move { ppsw_manage::change_user(&site, &by, request).await }).await
+    }
+
     fn personalities(&self) -> Vec<String> {
         self.live.running().map(|running| running.personality_names()).unwrap_or_default()
     }

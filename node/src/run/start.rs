@@ -3,7 +3,7 @@
 use std::{future::Future, net::SocketAddr, sync::Arc};
 
 use metrics_exporter_prometheus::PrometheusHandle;
-use ppsw_base::{SystemClock};
+use ppsw_base::SystemClock;
 use ppsw_control::{Plane, limits::HISTORY_AGE_MAX, state::State};
 use ppsw_filter::Filters;
 use ppsw_policy::{Configuration, EvaluationContext, clients::Clients, tokens::TokenKeys};

@@ -11,5 +11,6 @@ pub(crate) mod password_uses;
 pub(crate) mod rates;
 pub(crate) mod received;
 pub(crate) mod reputation;
+pub(crate) mod tickets;
 pub(crate) mod traffic;
 mod worker;

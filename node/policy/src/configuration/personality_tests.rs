@@ -98,6 +98,9 @@ fn mistakes_get_one_error_each() {
         (r#"personality "mx" name="a"; personality "smart" name="a" ports=26"#, "never chosen"),
         (r#"personality "sub" name="a"; acl "sub" { accept }"#, "needs a block rcpt"),
         (r#"smtp_hide_extensions "ETRN""#, r#"found "ETRN""#),
+        (r#"saslauthd "mux""#, "expected a path"),
+        (r#"dovecot_auth "/auth"; saslauthd "/mux""#, "only one kind"),
+        (r#"personality "mx" name="a.example" reinjection=#true"#, "reinjection needs"),
         (r#"dovecot_auth "private/auth""#, "the path of a socket"),
     ] {
         let errors = load(text, "").unwrap_err();

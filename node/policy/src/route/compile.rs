@@ -35,13 +35,14 @@ const KINDS: [&str; 6] = ["redirect", "manualroute", "dnslookup", "accept", "fai
 /// Stands for several routers, see [`lists`].
 const LISTS: &str = "lists";
 
-const COMMON: [&str; 26] = [
+const COMMON: [&str; 27] = [
     "domains",
     "local-parts",
     "senders",
     "personality",
     "list-approved",
     "spam",
+    "content-filter",
     "fraction",
     "local-part-prefix",
     "local-part-suffix",
@@ -122,6 +123,11 @@ pub(crate) fn compile(
         for router in made.into_iter().flatten() {
             if routing.routers.iter().any(|known| known.name == router.name) {
                 let what = format!("router {:?} is defined twice", router.name);
+                compiler.errors.at(written.name().span(), what);
+            }
+            if router.is_content_filter() && !routing.routers.iter().all(Router::is_content_filter)
+            {
+                let what = "routers with content-filter must come before all others";
                 compiler.errors.at(written.name().span(), what);
             }
             routing.routers.push(router);
@@ -278,6 +284,11 @@ fn router(
         // The expansion would replace the address, but `unseen` must leave it unchanged.
         compiler.errors.at(span, "one-time and unseen are mutually exclusive");
     }
+    let protocol = parts.transport.and_then(|index| all.get(index)).map(|it| it.protocol);
+    let has_server = matches!(protocol, Some(Protocol::Smtp | Protocol::Lmtp));
+    if router.is_content_filter() && (router.unseen || !has_server) {
+        compiler.errors.at(span, "content-filter needs an smtp or lmtp transport, and no unseen");
+    }
     let pass_router = parts.pass_router.take();
     if tabled::options(kind).is_some() {
         return written.complete(&mut router, parts, compiler).map(|()| (router, pass_router));
@@ -326,6 +337,7 @@ fn action(
                 let transport = &transports[*index];
                 transport.hosts.is_some()
                     || transport.command.is_some()
+                    || transport.client.socket.is_some()
                     || transport.protocol == Protocol::List
             };
             if !verify_only && !parts.transport.as_ref().is_some_and(takes) {
@@ -378,6 +390,11 @@ fn common(
             parts
                 .suffixes
                 .extend(affixes(setting, compiler).iter().map(|word| Suffix::parse(word)));
+        }
+        "content-filter" => {
+            if setting.flag(&mut compiler.errors) {
+                router.conditions.push((Precondition::AwaitsFilter, said));
+            }
         }
         "affix-optional" => parts.affix_optional = setting.flag(&mut compiler.errors),
         "verify-only" => router.verify_only = setting.flag(&mut compiler.errors),

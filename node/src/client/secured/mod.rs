@@ -151,7 +151,7 @@ impl Judge {
     fn restrict(&mut self, to: &mut Destination, recipient: &str) -> Result<(), RouteResult> {
         let domains = to.hosts.iter().map(|host| policy_domain(to, host, recipient));
         let domains: Vec<Option<String>> = domains.map(|it| it.map(str::to_owned)).collect();
-        if self.required && to.protocol == Protocol::Smtp {
+        if self.required && to.obeys_requiretls() {
             to.tls = Tls::Verify;
         }
         let mut reason = None;

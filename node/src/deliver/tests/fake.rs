@@ -210,6 +210,7 @@ impl Setting {
             load: Arc::new(Load::new(load)),
             confirmed_clock: Arc::new(|| Some(0)),
             active_rules: Arc::new(move || Arc::clone(&given.lock().unwrap())),
+            tickets: <_>::default(),
             loops: LoopGuard::new("cluster"),
             keys: Keys::default(),
             forward: Arc::clone(&forwarded) as _,
