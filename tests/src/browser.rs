@@ -43,7 +43,12 @@ impl Browser {
     pub fn start() -> Self {
         let dir = tempfile::Builder::new().prefix("ppswitch-browser-").tempdir().unwrap();
         let log = dir.path().join("log");
-        let process = Guard::spawn(Command::new("chromedriver").arg("--port=0"), &log);
+        // As root, Chromium raises its priority, and the nodes beside it then lose their leases.
+        let mut command = Command::new("setpriv");
+        if rustix::process::geteuid().is_root() {
+            command.arg("--bounding-set=-sys_nice");
+        }
+        let process = Guard::spawn(command.args(["chromedriver", "--port=0"]), &log);
         let port = wait_for("chromedriver's port", PATIENCE, || {
             let text = std::fs::read_to_string(&log).ok()?;
             let (_, after) = text.split_once("started successfully on port ")?;
