@@ -43,8 +43,13 @@ impl Grants {
 /// Returns the address of the mailbox whose holder could use the grants of a name. The settings of a
 /// node can give a login without a mailbox addresses in any domain.
 pub(super) fn grantee(routes: Routes<'_>, name: &str) -> String {
+    // A successor gets the mail of a leaver, but not their rights.
+    let address = routes.qualified(name);
+    if !routes.history(&address).periods.is_empty() && routes.person_named(name).is_none() {
+        return address;
+    }
     let login = || routes.mailbox(AddrSpec::new(name).local()).filter(|it| !it.is_listed());
-    routes.mailbox(name).or_else(login).map_or_else(|| routes.qualified(name), |it| it.address)
+    routes.mailbox(name).or_else(login).map_or(address, |it| it.address)
 }
 
 /// Returns the names to which a table grants something, each with its grant.
@@ -98,7 +103,12 @@ impl Configuration {
         }
         let mut all = [assumed, &own, &self.aliases_of(&account)].concat();
         all.retain(|address| match routes.person_named(address) {
-            Some(person) => person.id == account.id,
+            Some(person) if own.contains(address) => person.id == account.id,
+            // An entry for a former name may mean another of its owners.
+            Some(person) => {
+                let periods = routes.history(address).periods;
+                person.id == account.id && periods.iter().all(|period| period.id == account.id)
+            }
             None => assumed.contains(address) && !self.has_left(address),
         });
         all

@@ -28,6 +28,9 @@ use crate::{
 /// such keys, only those with a past are examined.
 const ADDED_KEYS_MAX: usize = 20_000;
 
+/// Keys by which a large table is judged to be about people or about something else.
+const SAMPLE_KEYS: usize = 100;
+
 /// Handovers of aliases are forgotten when no log or hold is that old.
 const HANDOVER_MS: u64 = 400 * 86_400_000;
 
@@ -97,7 +100,8 @@ impl Turnover<'_> {
         for table in tables {
             let domain = match *table.split('/').collect::<Vec<_>>().as_slice() {
                 ["domains", domain, "aliases"] => Some(domain),
-                ["users", _] | [_] => None,
+                ["users", _] => None,
+                [_] if self.is_about_people(table) => None,
                 _ => continue,
             };
             let is_filled = new.len(table) > old.len(table) + ADDED_KEYS_MAX;
@@ -119,12 +123,32 @@ impl Turnover<'_> {
         addresses
     }
 
+    /// Whether a table may list users. Routing every key of a large blocklist would delay its push.
+    fn is_about_people(&self, table: &str) -> bool {
+        let both = [self.before, self.after];
+        let is_small = both.iter().all(|side| side.tables().len(table) <= 10 * SAMPLE_KEYS);
+        is_small
+            || both.iter().any(|side| {
+                let routes = side.routes();
+                let keys = || side.tables().entries(table).map(|(key, ..)| key);
+                let sample = keys().step_by(side.tables().len(table) / SAMPLE_KEYS + 1);
+                let is_known = |address: String| {
+                    routes
+                        .mailbox(&address)
+                        .is_some_and(|it| it.is_listed() || it.address != address)
+                };
+                keys().any(|key| routes.is_user_domain(AddrSpec::new(key).domain()))
+                    || sample.flat_map(|key| self.addresses_of(key, None)).any(is_known)
+            })
+    }
+
     /// Returns the address of a key, and its namesakes, whose ids may depend on it.
     fn addresses_of(&self, key: &str, domain: Option<&str>) -> Vec<String> {
         let (local, domain) = AddrSpec::new(key).parts_or(domain.unwrap_or_default());
         let both = [self.before.routes(), self.after.routes()];
         if domain.is_empty() || both.iter().any(|routes| routes.is_user_domain(domain)) {
-            return both.iter().flat_map(|routes| routes.namesakes(local)).collect();
+            let all: BTreeSet<_> = both.iter().flat_map(|routes| routes.namesakes(local)).collect();
+            return all.into_iter().collect();
         }
         vec![format!("{local}@{domain}")]
     }

@@ -288,6 +288,18 @@ fn removed_name_can_be_granted_a_right_again_but_gets_no_token() {
     assert!(site.manages(KIM, CHOIR) && !site.running.may_use("kim", "lists/choir/tokens#ab"));
 }
 
+#[test]
+fn former_name_does_not_bring_the_rights_of_its_earlier_owner() {
+    let mut site = Site::with(&[KIM, LEE]);
+    site.set(CHOIR, KIM, "").push();
+    let succeeded = site.unset(BOXES, KIM).set(ALIASES, KIM, LEE).push();
+    site.unset(BOXES, LEE).unset(ALIASES, KIM).set(BOXES, KIM, "ok").push();
+    site.rename(LEE, KIM);
+    assert!(!site.manages(KIM, CHOIR));
+    site.roll_back(&succeeded);
+    assert!(!site.manages(LEE, CHOIR));
+}
+
 const ADDRESSES: [&str; 4] = [KIM, LEE, NAMESAKE, "max@west.example"];
 
 /// The numbers of people, by their addresses.
