@@ -79,7 +79,10 @@ impl Way {
 
     /// The content that must arrive.
     fn expected(self, sent: &[u8]) -> Vec<u8> {
-        if self.to_cyrus() { Cyrus::keeps(sent) } else { sent.to_vec() }
+        // The policy lists these in `drop_headers`.
+        let kept = corpus::without_field(sent, "Return-Path");
+        let kept = corpus::without_field(&kept, "Delivery-Date");
+        if self.to_cyrus() { Cyrus::keeps(&kept) } else { kept }
     }
 }
 
