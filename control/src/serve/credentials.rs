@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use ppsw_proto::control::{self as pb, command::Change};
+use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 use crate::{
@@ -14,6 +15,10 @@ use crate::{
 
 /// Feature level of the commands here.
 const LEVEL: u32 = 1;
+
+/// Time for the node that signs to install a new CA.
+const NEW_CA_TIMEOUT: Duration = Duration::from_secs(5);
+const NEW_CA_RETRY: Duration = Duration::from_millis(100);
 
 /// Signs a certificate for a new credential. Its key stays with the operator.
 pub(super) async fn create(
@@ -31,16 +36,37 @@ pub(super) async fn create(
     let revoked = state.revoked_at(&name);
     let wanted = credential::wanted(&name, role, context.now(), lifetime, revoked);
     let request = pb::SignRequest { node: 0, csr, credential: Some(wanted) };
-    let signed = issue::anywhere(context, request).await?;
-    let peer = pki::peer_pem(&signed.certificate);
-    let peer = peer.map_err(|error| Status::internal(error.to_string()))?;
-    let credential = pb::Credential { by: by.clone(), ..pki::credential(&peer) };
+    let (certificate, credential) = sign_with_newest_ca(context, request).await?;
+    let credential = pb::Credential { by: by.clone(), ..credential };
     let add = pb::AddCredential { credential: Some(credential.clone()), at_ms: context.now().0 };
     context.command_and_wait(Change::AddCredential(add)).await?;
     let credential = pb::Credential { state: "valid".to_owned(), ..credential };
     tracing::info!(name, role = role.as_str(), by, "credential created");
-    let (certificate, ca) = (signed.certificate, context.identity().ca.clone());
+    let ca = context.identity().ca.clone();
     Ok(pb::CreateCredentialReply { credential: Some(credential), certificate, ca })
+}
+
+/// Returns a certificate and its description. Just after `ca rotate`, a node still signs with the
+/// old CA, and `ca retire` would lock out the owner of such a credential.
+async fn sign_with_newest_ca(
+    context: &Context,
+    request: pb::SignRequest,
+) -> Result<(String, pb::Credential), Status> {
+    let deadline = Instant::now() + NEW_CA_TIMEOUT;
+    while Instant::now() < deadline {
+        let signed = issue::anywhere(context, request.clone()).await?;
+        let peer = pki::peer_pem(&signed.certificate);
+        let peer = peer.map_err(|error| Status::internal(error.to_string()))?;
+        let credential = pki::credential(&peer);
+        let state = context.state();
+        if state.authorities.last().is_none_or(|ca| ca.name == credential.authority) {
+            return Ok((signed.certificate, credential));
+        }
+        sleep(NEW_CA_RETRY).await;
+    }
+    Err(Status::unavailable(
+        "the node that signs does not have the new CA yet: try again in a few seconds, and see its log if that fails",
+    ))
 }
 
 pub(super) async fn revoke(
