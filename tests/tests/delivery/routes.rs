@@ -111,14 +111,18 @@ fn use_our_list_program(config: &Path) {
     fs::write(policy, with_list_program(&text, &ours)).unwrap();
 }
 
+/// Makes the same changes to the example as the golden test.
+fn adapt_example(config: &Path) {
+    use_our_list_program(config);
+    let domains = config.join("tables/domainlist");
+    let listed = fs::read_to_string(&domains).unwrap();
+    fs::write(domains, format!("{listed}unmanaged.cam.ac.uk\n")).unwrap();
+}
+
 fn campus() -> Campus {
     let records = records();
     let node = format!("local_smtp = \"{MACHINE}:25\"\nretry = \"F,5d,5s\"\n");
-    Campus::start_with(&Setup {
-        records: &records,
-        node: &node,
-        change: Some(&use_our_list_program),
-    })
+    Campus::start_with(&Setup { records: &records, node: &node, change: Some(&adapt_example) })
 }
 
 #[test]
