@@ -160,6 +160,10 @@ pub struct Published {
     pub is_dkim_strict: bool,
     pub is_spf_strict: bool,
     pub is_testing: bool,
+    /// The tag `pct` of RFC 7489.
+    pub percent: u8,
+    /// The tag `np`, if it differs from the policy for other subdomains.
+    pub for_missing_subdomains: Option<Policy>,
     /// The URIs in `rua`.
     pub report_to: Vec<String>,
 }
@@ -190,6 +194,10 @@ pub async fn published(dns: &dyn Lookup, author: &str) -> Result<Option<Publishe
             is_dkim_strict: record.dkim == Alignment::Strict,
             is_spf_strict: record.spf == Alignment::Strict,
             is_testing: record.is_testing,
+            percent: record.percent,
+            for_missing_subdomains: record
+                .for_missing_subdomains
+                .filter(|it| Some(*it) != record.for_subdomains),
             report_to: rua
                 .flat_map(|(_, uris)| uris.split(','))
                 .map(|uri| uri.trim().to_owned())

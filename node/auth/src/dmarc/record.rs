@@ -27,6 +27,7 @@ pub(super) struct Record {
     pub(super) dkim: Alignment,
     pub(super) spf: Alignment,
     pub(super) is_testing: bool,
+    pub(super) percent: u8,
     pub(super) boundary: Option<Boundary>,
     /// The number of labels in the domain that has the record, once a walk has found it.
     pub(super) owner_labels: usize,
@@ -55,6 +56,7 @@ impl Record {
         let wants_reports = tags.get("rua").is_some_and(|addresses| addresses.contains(&b':'));
         let own = policy("p").or_else(|| wants_reports.then_some(Policy::None));
         let for_subdomains = policy("sp").or(own);
+        let percent = tags.get("pct").and_then(tags::number).map_or(100, |it| it.min(100) as u8);
         Some(Self {
             policy: own,
             owner_labels: 0,
@@ -63,8 +65,8 @@ impl Record {
             dkim: alignment("adkim"),
             spf: alignment("aspf"),
             // RFC 9989 replaced `pct=0` with `t=y`, but the older records still exist.
-            is_testing: matches!(tags.get("t"), Some(b"y"))
-                || tags.get("pct").and_then(tags::number) == Some(0),
+            is_testing: matches!(tags.get("t"), Some(b"y")) || percent == 0,
+            percent,
             boundary: match tags.get("psd") {
                 Some(b"y") => Some(Boundary::PublicSuffix),
                 Some(b"n") => Some(Boundary::Organization),

@@ -1,5 +1,7 @@
 //! The results of a message, as aggregate DMARC reports count them (RFC 9990).
 
+use std::cmp::Reverse;
+
 use ppsw_auth::{
     dkim::{DkimResult, Signature},
     dmarc::{Dmarc, DmarcResult, Policy},
@@ -36,15 +38,21 @@ pub(super) fn rows(found: &[Dmarc], spf: &Spf, signatures: &[Signature]) -> Vec<
     let name = |name: &str| {
         name.chars().filter(char::is_ascii_graphic).take(NAME_BYTES_MAX).collect::<String>()
     };
-    let mut signatures = Vec::from_iter(signatures);
-    signatures.sort_by_key(|signature| signature.result != DkimResult::Pass);
-    signatures.truncate(SIGNATURES_MAX);
     let row = |dmarc: &Dmarc| {
         let asked = match dmarc.result {
             DmarcResult::Pass => None,
+            DmarcResult::TempError if dmarc.published.is_some() => None,
             DmarcResult::Fail(policy) => Some(policy),
             _ => return None,
         };
+        // The signature that has made DMARC pass must be among those that are kept.
+        let mut signatures = Vec::from_iter(signatures);
+        signatures.sort_by_key(|it| {
+            let labels = it.domain.rsplit('.').zip(dmarc.domain.rsplit('.'));
+            let shared = labels.take_while(|(signer, author)| signer == author).count();
+            (it.result != DkimResult::Pass, it.domain != dmarc.domain, Reverse(shared))
+        });
+        signatures.truncate(SIGNATURES_MAX);
         let scope = if spf.is_helo { "helo" } else { "mfrom" };
         Some(Row {
             author: dmarc.domain.clone(),

@@ -85,8 +85,10 @@ impl DmarcReporter {
         if !author.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte)) {
             return None;
         }
-        let published =
-            dmarc::published(&dns, author).await.ok()?.filter(|it| !it.report_to.is_empty())?;
+        let found = dmarc::published(&dns, author).await.inspect_err(|error| {
+            tracing::info!(author, %error, "cannot look up where to send a DMARC report");
+        });
+        let published = found.ok()?.filter(|it| !it.report_to.is_empty())?;
         let mut records = Vec::new();
         for (subject, count) in counts {
             let Ok(row) = serde_json::from_str::<Row>(&subject.result) else { continue };

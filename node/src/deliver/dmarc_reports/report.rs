@@ -1,6 +1,7 @@
 //! The report about one domain and one day, as XML and as a message.
 //!
-//! It has the elements of RFC 7489, Appendix C, which every reader knows.
+//! It has the elements of RFC 7489, Appendix C, which every reader knows. `np` and `testing` are
+//! from RFC 9990, and appear only for domains that use these tags.
 
 use bytes::Bytes;
 use maud::html;
@@ -62,7 +63,9 @@ impl Report<'_> {
                     aspf { (mode(published.is_spf_strict)) }
                     p { (published.policy.word()) }
                     sp { (published.for_subdomains.word()) }
-                    pct { (if published.is_testing { 0 } else { 100 }) }
+                    pct { (published.percent) }
+                    @if let Some(policy) = published.for_missing_subdomains { np { (policy.word()) } }
+                    @if published.is_testing && published.percent > 0 { testing { "y" } }
                 }
                 @for one in &self.records {
                     "\n"
@@ -118,5 +121,30 @@ impl Report<'_> {
             &attachment::gzip(&self.xml()),
         );
         (message.envelope(text.as_bytes()), Bytes::from(text))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ppsw_policy::dns::FixedDns;
+
+    use super::*;
+    use crate::auth::verify::Records;
+
+    #[tokio::test]
+    async fn policy_is_quoted_as_published() {
+        for (tags, expected) in [
+            ("pct=40", "<sp>reject</sp><pct>40</pct>"),
+            ("pct=0", "<sp>reject</sp><pct>0</pct>"),
+            ("t=y", "<sp>reject</sp><pct>100</pct><testing>y</testing>"),
+            ("sp=none; np=quarantine", "<sp>none</sp><pct>100</pct><np>quarantine</np>"),
+        ] {
+            let record = format!("v=DMARC1; p=reject; {tags}");
+            let dns = FixedDns::default().with_text("_dmarc.a.example", &record);
+            let found = ppsw_auth::dmarc::published(&Records(&dns), "sub.a.example").await;
+            let published = found.unwrap().unwrap();
+            let xml = Report { from: "r@b.example", day: 1, published, records: Vec::new() }.xml();
+            assert!(xml.contains(&format!("<p>reject</p>{expected}</policy_published>")), "{xml}");
+        }
     }
 }

@@ -32,12 +32,16 @@ use crate::{
 fn treatment(parts: &[Part]) -> Option<Policy> {
     let is_hold = |edit: &Edit| matches!(edit, Edit::Hold { .. });
     let of_part = |part: &Part| match &part.fate {
-        Err(reply) => (reply.code() >= 500).then_some(Policy::Reject),
+        Err(reply) => treatment_by(reply),
         Ok(accepted) if accepted.discard => Some(Policy::Reject),
         Ok(accepted) if accepted.edits.iter().any(is_hold) => Some(Policy::Quarantine),
         Ok(_) => Some(Policy::None),
     };
     parts.iter().map(of_part).min()?
+}
+
+fn treatment_by(refusal: &Reply) -> Option<Policy> {
+    (refusal.code() >= 500).then_some(Policy::Reject)
 }
 
 impl Session {
@@ -54,10 +58,8 @@ impl Session {
         let checks = inspection.as_ref().map(Inspection::checks);
         let milters = inspection.as_ref().filter(|it| it.has_milters()).map(|it| it as _);
         let mut parts = mail.decide(self, &mut content.edited, size, checks, milters).await;
-        if let Some((inspection, treatment)) = inspection.as_ref().zip(treatment(&parts)) {
-            self.count_for_reports(inspection, treatment);
-        }
-        if parts.len() > 1 {
+        let treatment = treatment(&parts);
+        let result = if parts.len() > 1 {
             let recipients = mail.recipients.clone();
             let bad_mail = mail.bad_mail;
             // Boxed, so that this rare case does not enlarge the future of every message.
@@ -65,11 +67,22 @@ impl Session {
             // The log and the client's reputation concern the whole message.
             receiving.mail.recipients = recipients;
             receiving.mail.bad_mail = bad_mail;
-            return result;
+            result
+        } else {
+            let stored = match parts.pop().map_or_else(|| Ok(Accepted::default()), |part| part.fate)
+            {
+                Ok(accepted) => self.accept(receiving, inspection.as_ref(), accepted).await,
+                Err(reply) => Err(reply),
+            };
+            stored.map(|()| MailTransaction::stored(receiving.id).into())
+        };
+        // This comes last, because adding `Authentication-Results` may be what runs the checks, and
+        // because a message that could not be stored will come again.
+        let treatment = result.as_ref().map_or_else(treatment_by, |_| treatment);
+        if let Some((inspection, treatment)) = inspection.as_ref().zip(treatment) {
+            self.count_for_reports(inspection, treatment);
         }
-        let fate = parts.pop().map_or_else(|| Ok(Accepted::default()), |part| part.fate);
-        self.accept(receiving, inspection.as_ref(), fate?).await?;
-        Ok(MailTransaction::stored(receiving.id).into())
+        result
     }
 
     /// Accepts a message that recipients get in different forms, or not at all.

@@ -6,6 +6,7 @@ mod certificate;
 mod choices;
 mod commands;
 mod content;
+mod dmarc_counts;
 mod extensions;
 mod limits;
 mod loose;
