@@ -13,15 +13,25 @@ use ppsw_spool::queue::{BodyReader, QueuedMessage, Replica};
 use serde_json::Value;
 
 use super::{context::DeliveryContext, traits::Routing};
-use crate::{auth::provenance, sys::blocking};
+use crate::{
+    auth::provenance,
+    shared::received::{OTHERS, add_up, condense, missing},
+    sys::blocking,
+};
 
-/// Larger messages are not read.
+/// The rest of a larger message is not read.
 const MESSAGE_BYTES_MAX: u64 = 10 << 20;
 
-/// Attachments of a message that are unpacked. A report has one, and perhaps a logo.
-const FILES_MAX: usize = 3;
+/// No further attachment of a message is unpacked after this many bytes.
+const UNPACKED_BYTES_MAX: u64 = 3 * feedback::UNPACKED_BYTES_MAX;
 
-/// Sources of one report that are kept: those with the most failures, and then the busiest.
+/// Attachments of a message that are unpacked.
+const FILES_MAX: u64 = 32;
+
+/// Reports that are taken from one message, which usually has one.
+const REPORTS_MAX: usize = 100;
+
+/// Sources of one report that get a row of their own.
 const SOURCES_MAX: usize = 100;
 
 /// Longest text from a report.
@@ -54,15 +64,14 @@ pub(super) async fn read(
     let (id, envelope) = (message.id, &message.envelope);
     let dmarc = envelope.provenance.as_ref().and_then(|it| Some(it.authentication.as_ref()?.dmarc));
     let kind = provenance::kind_of(envelope);
-    if message.size > MESSAGE_BYTES_MAX
-        || dmarc == Some(AuthResult::Fail)
-        || kind == SenderKind::Notice
-    {
+    if dmarc == Some(AuthResult::Fail) || kind == SenderKind::Notice {
         return;
     }
     let (mut body, mut content) = (BodyReader::new(Arc::clone(replica), message), Vec::new());
     // The delivery that follows reports a message that cannot be read.
-    while let Ok(Some(bytes)) = body.next().await {
+    while content.len() as u64 <= MESSAGE_BYTES_MAX
+        && let Ok(Some(bytes)) = body.next().await
+    {
         content.extend_from_slice(&bytes);
     }
     let author = envelope.provenance.as_ref().map_or("", |it| it.author.as_str());
@@ -98,21 +107,47 @@ pub(super) async fn read(
 
 fn in_message(message: &[u8]) -> Vec<pb::ReceivedReport> {
     let (header, body) = header_and_body(message);
-    let texts = files(header, body).take(FILES_MAX).filter_map(|file| feedback::unpack(&file));
-    texts
-        .flat_map(|text| {
-            if text.trim_start().starts_with('{') {
-                of_tls(&text)
-            } else {
-                Vec::from_iter(of_dmarc(&text))
-            }
-        })
-        .collect()
+    let mut reports = Vec::new();
+    let mut unpacked = 0;
+    let mut is_complete = message.len() as u64 <= MESSAGE_BYTES_MAX;
+    for file in files(header, body) {
+        if unpacked >= UNPACKED_BYTES_MAX || reports.len() > REPORTS_MAX {
+            is_complete = false;
+            break;
+        }
+        let Some(text) = feedback::unpack(&file) else {
+            unpacked += feedback::UNPACKED_BYTES_MAX;
+            is_complete = false;
+            continue;
+        };
+        // Parsing has a cost too, which limits the number of small files.
+        unpacked += (text.len() as u64).max(UNPACKED_BYTES_MAX / FILES_MAX);
+        if text.trim_start().starts_with('{') {
+            reports.extend(of_tls(&text));
+        } else {
+            reports.extend(of_dmarc(&text));
+        }
+    }
+    if !is_complete || !(1..=REPORTS_MAX).contains(&reports.len()) {
+        reports.truncate(REPORTS_MAX);
+        reports.extend(unread(header));
+    }
+    reports
+}
+
+/// Returns a note in place of the report that the subject announces (RFC 7489 §7.2.1.1, RFC 8460
+/// §5.3), so that nobody takes the sums for complete.
+fn unread(header: &[u8]) -> Option<pb::ReceivedReport> {
+    let header = String::from_utf8_lossy(header).to_ascii_lowercase();
+    let domain = header.split_once("subject: report domain:")?.1.split_whitespace().next()?;
+    let kind = if header.contains("tls-report-domain:") { "tls" } else { "dmarc" };
+    let note = missing(kind, "a report was damaged or too large");
+    Some(received(kind, domain, "unread", [note].into_iter()))
 }
 
 fn of_dmarc(xml: &str) -> Option<pb::ReceivedReport> {
     let report = feedback::aggregate(xml)?;
-    let sources = report.records.iter().filter_map(|record| {
+    let sources = report.records.iter().map(|record| {
         let (failed, problem) = match (record.passes_dkim, record.passes_spf) {
             (true, true) => (0, String::new()),
             (true, false) => (0, "SPF fails".to_owned()),
@@ -124,14 +159,14 @@ fn of_dmarc(xml: &str) -> Option<pb::ReceivedReport> {
                 (record.count, text(&format!("SPF and DKIM fail; sent as {}", record.spf_domain)))
             }
         };
-        let source = record.source?.to_string();
-        Some(pb::ReportedSource {
+        let source = record.source.map_or_else(|| OTHERS.to_owned(), |it| it.to_string());
+        pb::ReportedSource {
             source,
             passed: record.count - failed,
             failed,
             problems: vec![problem],
             ..<_>::default()
-        })
+        }
     });
     Some(received(
         "dmarc",
@@ -145,14 +180,17 @@ fn of_dmarc(xml: &str) -> Option<pb::ReceivedReport> {
 fn of_tls(json: &str) -> Vec<pb::ReceivedReport> {
     /// JSON takes many times its size in memory.
     const JSON_BYTES_MAX: usize = 1 << 20;
-    const POLICIES_MAX: usize = 10;
     let Some(Ok(report)) =
         (json.len() <= JSON_BYTES_MAX).then(|| serde_json::from_str::<Value>(json))
     else {
         return Vec::new();
     };
     let string = |value: &Value| text(value.as_str().unwrap_or_default());
-    let of_policy = |(number, policy): (usize, &Value)| {
+    // The number of each domain's first policy, and the results of all its policies.
+    let mut by_domain: BTreeMap<&str, (usize, Vec<pb::ReportedSource>)> = BTreeMap::new();
+    let organization = string(&report["organization-name"]);
+    for (number, policy) in report["policies"].as_array().into_iter().flatten().enumerate() {
+        let Some(domain) = policy["policy"]["policy-domain"].as_str() else { continue };
         let details = policy["failure-details"].as_array().into_iter().flatten();
         let problems = details.map(|it| {
             text(&format!(
@@ -162,28 +200,19 @@ fn of_tls(json: &str) -> Vec<pb::ReceivedReport> {
             ))
         });
         let source = pb::ReportedSource {
-            source: string(&report["organization-name"]),
+            source: organization.clone(),
             passed: policy["summary"]["total-successful-session-count"].as_u64().unwrap_or(0),
             failed: policy["summary"]["total-failure-session-count"].as_u64().unwrap_or(0),
             problems: problems.collect(),
             ..<_>::default()
         };
-        let id = format!("{number} {}", string(&report["report-id"]));
-        Some(received(
-            "tls",
-            policy["policy"]["policy-domain"].as_str()?,
-            &id,
-            [source].into_iter(),
-        ))
-    };
-    report["policies"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .take(POLICIES_MAX)
-        .enumerate()
-        .filter_map(of_policy)
-        .collect()
+        by_domain.entry(domain).or_insert_with(|| (number, Vec::new())).1.push(source);
+    }
+    let id = string(&report["report-id"]);
+    let reports = by_domain.into_iter().map(|(domain, (number, sources))| {
+        received("tls", domain, &format!("{number} {id}"), sources.into_iter())
+    });
+    reports.collect()
 }
 
 fn received(
@@ -195,11 +224,9 @@ fn received(
     let mut by_source: BTreeMap<String, pb::ReportedSource> = BTreeMap::new();
     for one in all {
         let one = pb::ReportedSource { kind: kind.to_owned(), ..one };
-        crate::shared::received::add_up(by_source.entry(one.source.clone()).or_default(), &one);
+        add_up(by_source.entry(one.source.clone()).or_default(), &one);
     }
-    let mut sources = Vec::from_iter(by_source.into_values());
-    sources.sort_by_key(|it| std::cmp::Reverse((it.failed, it.passed)));
-    sources.truncate(SOURCES_MAX);
+    let sources = condense(by_source.into_values().collect(), SOURCES_MAX);
     let domain = canonical(text(domain).trim_end_matches('.')).into_owned();
     pb::ReceivedReport { domain, id: format!("{kind} {}", text(id)), sources, ..<_>::default() }
 }
@@ -211,4 +238,54 @@ fn text(text: &str) -> String {
         .filter(|it| *it == ' ' || it.is_ascii_graphic())
         .take(TEXT_CHARS_MAX)
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn rows(files: &[String]) -> Vec<pb::ReportedSource> {
+        let mut message = "Subject: Report Domain: a.example Submitter: b.example\r\n\
+                           Content-Type: multipart/mixed; boundary=b\r\n\r\n"
+            .to_owned();
+        for file in files {
+            message += &format!("--b\r\nContent-Type: application/octet-stream\r\n\r\n{file}\r\n");
+        }
+        message += "--b--\r\n";
+        let reports = in_message(message.as_bytes());
+        assert!(reports.iter().all(|report| report.domain == "a.example"), "{reports:?}");
+        reports.into_iter().flat_map(|report| report.sources).collect()
+    }
+
+    #[test]
+    fn every_record_counts() {
+        let record = |source: &str, result: &str| {
+            format!(
+                "<record><row><source_ip>{source}</source_ip><count>2</count>\
+                 <policy_evaluated><spf>{result}</spf></policy_evaluated></row></record>\r\n"
+            )
+        };
+        let mut xml =
+            "<feedback><policy_published><domain>a.example</domain></policy_published>".to_owned();
+        xml.extend((1..=400).map(|host| record(&format!("2001:db8::{host}"), "fail")));
+        xml.extend([record("unknown", "fail"), record("203.0.113.1", "pass")]);
+        let rows = rows(&[xml + "</feedback>"]);
+        assert_eq!(rows.len(), SOURCES_MAX + 1);
+        assert_eq!(rows.iter().map(|row| row.failed).sum::<u64>(), 802);
+        assert!(rows.iter().any(|row| row.source == "203.0.113.1" && row.passed == 2));
+    }
+
+    #[test]
+    fn every_policy_and_attachment_counts_or_is_reported_missing() {
+        let policy = json!({
+            "policy": {"policy-domain": "a.example"},
+            "summary": {"total-failure-session-count": 1},
+        });
+        let files = vec![json!({"policies": vec![policy; 25]}).to_string(); 40];
+        assert_eq!(Vec::from_iter(rows(&files[..5]).iter().map(|row| row.failed)), [25; 5]);
+        assert_eq!(rows(&files).last().unwrap().source, "missing reports");
+        assert_eq!(rows(&["<feedback>".to_owned()])[0].source, "missing reports");
+    }
 }

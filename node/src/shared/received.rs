@@ -1,6 +1,7 @@
 //! Summaries of the DMARC and TLS reports that have arrived for our domains. Every node has them all.
 
 use std::{
+    cmp::Reverse,
     collections::BTreeMap,
     sync::{Arc, Mutex},
     time::Duration,
@@ -17,9 +18,21 @@ use super::{
 
 const KEPT: Duration = Duration::from_secs(30 * 86_400);
 
-/// Sources in all reports together, about 200 bytes each. Beyond this, reports of unverified senders
-/// go first, and then the oldest.
+/// Sources in all reports together, about 200 bytes each.
 const SOURCES_MAX: usize = 100_000;
+
+/// Sources of each kind in a summary, which must fit into one reply.
+const SUMMARY_SOURCES_MAX: usize = 1_000;
+
+/// The source of a row that sums up all sources without a row of their own.
+pub(crate) const OTHERS: &str = "other sources";
+
+/// The source of a row that says why the sums may lack some reports.
+const MISSING: &str = "missing reports";
+
+/// The id of an empty report that marks the loss of others, and expires when they would have. The
+/// ids of real reports begin with their kind.
+const OVERFLOW: &str = "overflow";
 
 /// Different problems and reporters that are named for a source.
 const NAMED_MAX: usize = 5;
@@ -31,10 +44,12 @@ const PAGE_REPORTS: usize = 100;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReceivedReports(Arc<Mutex<State>>);
 
+type Key = (String, String, bool, String);
+
 #[derive(Debug, Default)]
 struct State {
     /// By domain, sender and id, so that a report counts once and nobody replaces that of another.
-    reports: BTreeMap<(String, String, bool, String), pb::ReceivedReport>,
+    reports: BTreeMap<Key, pb::ReceivedReport>,
     /// The sum of [`weight`].
     sources: usize,
     update: Vec<pb::ReceivedReport>,
@@ -55,6 +70,51 @@ pub(crate) fn add_up(sum: &mut pb::ReportedSource, one: &pb::ReportedSource) {
     }
 }
 
+/// Keeps `count` sources of each kind, and adds up the rest in one row, so that the sums stay the
+/// same. Half of the places go to the most failures, and the others to the most passes, so that
+/// forgers do not displace the domain's own servers.
+pub(crate) fn condense(all: Vec<pb::ReportedSource>, count: usize) -> Vec<pb::ReportedSource> {
+    let mut rows = Vec::new();
+    let mut by_kind: BTreeMap<String, Vec<pb::ReportedSource>> = BTreeMap::new();
+    for one in all {
+        if one.source == MISSING {
+            rows.push(one);
+        } else {
+            by_kind.entry(one.kind.clone()).or_default().push(one);
+        }
+    }
+    for of_kind in by_kind.into_values() {
+        let (mut rest, mut named): (Vec<_>, Vec<_>) =
+            of_kind.into_iter().partition(|it| it.source == OTHERS);
+        if named.len() > count {
+            named.sort_by_key(|it| Reverse((it.failed, it.passed)));
+            named[count / 2..].sort_by_key(|it| Reverse((it.passed, it.failed)));
+            rest.extend(named.drain(count..));
+        }
+        rows.append(&mut named);
+        if !rest.is_empty() {
+            let mut sum = pb::ReportedSource::default();
+            rest.iter().for_each(|one| add_up(&mut sum, one));
+            rows.push(pb::ReportedSource { source: OTHERS.to_owned(), ..sum });
+        }
+    }
+    rows.sort_by_key(|it| {
+        (it.source != MISSING, it.source == OTHERS, Reverse((it.failed, it.passed)))
+    });
+    rows.shrink_to_fit();
+    rows
+}
+
+/// Returns a row that tells the reader why the sums may be too low.
+pub(crate) fn missing(kind: &str, why: &str) -> pb::ReportedSource {
+    pb::ReportedSource {
+        kind: kind.to_owned(),
+        source: MISSING.to_owned(),
+        problems: vec![why.to_owned()],
+        ..<_>::default()
+    }
+}
+
 const fn weight(report: &pb::ReceivedReport) -> usize {
     report.sources.len() + 2
 }
@@ -66,21 +126,43 @@ impl State {
         self.sources += weight(&report);
         self.sources -= self.reports.insert(key, report).as_ref().map_or(0, weight);
         if self.sources > SOURCES_MAX {
-            let mut ranks =
-                Vec::from_iter(self.reports.values().map(|it| (it.is_verified, it.arrived_ms)));
-            ranks.sort_unstable();
-            let lowest = ranks[ranks.len() / 10];
-            self.retain(|report| (report.is_verified, report.arrived_ms) > lowest);
+            self.make_room();
         }
     }
 
-    fn retain(&mut self, keeps: impl Fn(&pb::ReceivedReport) -> bool) {
-        self.reports.retain(|_, report| keeps(report));
-        self.sources = self.reports.values().map(weight).sum();
+    /// Frees a tenth of the room, at the cost of either the verified or the unverified reports,
+    /// whichever take more. The oldest are reduced to their sums, and dropped only as a last resort.
+    fn make_room(&mut self) {
+        const TARGET: usize = SOURCES_MAX / 10 * 9;
+        let verified: usize = self.reports.values().filter(|it| it.is_verified).map(weight).sum();
+        let is_verified = verified > self.sources / 2;
+        let mut oldest =
+            Vec::from_iter(self.reports.iter_mut().filter(|(_, it)| it.is_verified == is_verified));
+        oldest.sort_by_key(|(_, report)| report.arrived_ms);
+        for (_, report) in &mut oldest {
+            if self.sources > TARGET && report.sources.len() > 1 {
+                self.sources -= weight(report);
+                report.sources = condense(std::mem::take(&mut report.sources), 0);
+                self.sources += weight(report);
+            }
+        }
+        let mut dropped = Vec::new();
+        for (key, report) in oldest {
+            if self.sources > TARGET {
+                self.sources -= weight(report);
+                dropped.push(key.clone());
+            }
+        }
+        let dropped = dropped.iter().filter_map(|key| self.reports.remove(key));
+        if let Some(arrived_ms) = dropped.map(|report| report.arrived_ms).max() {
+            let id = OVERFLOW.to_owned();
+            self.insert(pb::ReceivedReport { id, is_verified, arrived_ms, ..<_>::default() });
+        }
     }
 
     fn expire(&mut self, now: UnixMs) {
-        self.retain(|report| now.since(UnixMs(report.arrived_ms)) < KEPT);
+        self.reports.retain(|_, report| now.since(UnixMs(report.arrived_ms)) < KEPT);
+        self.sources = self.reports.values().map(weight).sum();
     }
 }
 
@@ -113,9 +195,14 @@ impl ReceivedReports {
                 );
             }
         }
-        let mut sums = Vec::from_iter(sums.into_values());
-        sums.sort_by_key(|sum| std::cmp::Reverse((sum.failed, sum.passed)));
-        sums
+        for overflow in state.reports.values().filter(|report| report.id == OVERFLOW) {
+            let which = if overflow.is_verified { "verified" } else { "unverified" };
+            let why = format!("the cluster had no room for its oldest {which} reports");
+            for kind in ["dmarc", "tls"] {
+                add_up(sums.entry((kind, MISSING)).or_default(), &missing(kind, &why));
+            }
+        }
+        condense(sums.into_values().collect(), SUMMARY_SOURCES_MAX)
     }
 }
 
@@ -211,8 +298,35 @@ mod tests {
         received.add(report(0, true, 1));
         (1..2_000).for_each(|id| received.add(report(id, false, 100)));
         let summary = received.summary("a.example", UnixMs(2_000));
-        assert!(summary[0].passed <= SOURCES_MAX as u64, "{summary:?}");
+        assert!(received.0.locked().sources <= SOURCES_MAX);
+        assert_eq!(summary.iter().map(|it| it.passed).sum::<u64>(), 199_901);
         assert_eq!((summary[1].passed, &*summary[1].reporters[0]), (1, "b.example"));
-        assert_eq!(received.summary("a.example", UnixMs(2_000).plus(KEPT)), []);
+
+        (2_000..40_000).for_each(|id| received.add(report(id, false, 1)));
+        let summary = received.summary("a.example", UnixMs(40_000));
+        assert!(received.0.locked().sources <= SOURCES_MAX);
+        assert_eq!(summary[0].source, MISSING);
+        assert!(summary.iter().any(|it| it.source == "true"), "{summary:?}");
+        assert_eq!(received.summary("a.example", UnixMs(40_000).plus(KEPT)), []);
+    }
+
+    #[test]
+    fn condensing_twice_keeps_the_sums_of_each_kind() {
+        let row = |kind: &str, source: &str, passed, failed| pb::ReportedSource {
+            kind: kind.to_owned(),
+            source: source.to_owned(),
+            passed,
+            failed,
+            ..<_>::default()
+        };
+        let mut all = vec![row("dmarc", "own", 3, 0), row("tls", "provider", 2, 0)];
+        all.extend((1..=100).map(|failed: u64| row("dmarc", &failed.to_string(), 0, failed)));
+        let expected = [
+            row("dmarc", "100", 0, 100),
+            row("dmarc", "own", 3, 0),
+            row("tls", "provider", 2, 0),
+            row("dmarc", OTHERS, 0, 4_950),
+        ];
+        assert_eq!(condense(condense(all, 10), 2), expected);
     }
 }

@@ -8,9 +8,6 @@ use ppsw_proto::control::{DnsFinding, ReportedSource, dns_finding::State};
 use super::{Visitor, heading, page};
 use crate::rights::ManagedObject;
 
-/// Rows of a table. `ppswctl dns reports` shows more.
-const SOURCES_MAX: usize = 100;
-
 /// `findings` is `None` if the node could not check.
 pub(crate) fn dns(
     visitor: &Visitor,
@@ -74,7 +71,7 @@ pub(crate) fn dns(
 }
 
 fn sources(reported: &[ReportedSource], kind: &str, title: &str) -> Markup {
-    let sources = Vec::from_iter(reported.iter().filter(|it| it.kind == kind).take(SOURCES_MAX));
+    let sources = Vec::from_iter(reported.iter().filter(|it| it.kind == kind));
     html! {
         @if sources.is_empty() {
             p.soft { "No reports have arrived in the last 30 days." }

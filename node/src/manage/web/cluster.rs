@@ -144,7 +144,9 @@ impl Cluster for Node {
     }
 
     fn reports(&self, domain: &str) -> Vec<pb::ReportedSource> {
-        self.plane.reports(domain)
+        /// Sources in a table. `ppswctl dns reports` shows more.
+        const SOURCES_MAX: usize = 100;
+        crate::shared::received::condense(self.plane.reports(domain), SOURCES_MAX)
     }
 
     fn is_locked(&self, user: &str) -> bool {
