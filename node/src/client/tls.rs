@@ -158,7 +158,7 @@ fn trial(file: Option<&Path>) -> Result<Arc<Opportunistic>, String> {
     Ok(Arc::new(Opportunistic::testing(verifier(file)?)))
 }
 
-fn verifier(file: Option<&Path>) -> Result<Arc<WebPkiServerVerifier>, String> {
+pub(crate) fn verifier(file: Option<&Path>) -> Result<Arc<WebPkiServerVerifier>, String> {
     let provider = Arc::new(ring::default_provider());
     let builder = WebPkiServerVerifier::builder_with_provider(Arc::new(roots(file)?), provider);
     builder.build().map_err(|error| error.to_string())

@@ -61,6 +61,15 @@ pub(crate) async fn fetch(dns: &dyn Lookup, signer: &Signer) -> Result<PublicKey
     Err(fault)
 }
 
+/// Reads a key record as a verifier does. `key_type` is `rsa` or `ed25519`.
+///
+/// # Errors
+/// Gives the reason why no signature can be verified with this record.
+pub fn check_record(record: &str, key_type: &str) -> Result<(), String> {
+    let algorithm = if key_type == "rsa" { Algorithm::RsaSha256 } else { Algorithm::Ed25519Sha256 };
+    PublicKey::parse(record.as_bytes(), algorithm).map(drop).map_err(|fault| fault.to_string())
+}
+
 impl PublicKey {
     fn parse(record: &[u8], algorithm: Algorithm) -> Result<Self, Fault> {
         // People write these records by hand, so a stray semicolon or word is tolerated.

@@ -13,6 +13,7 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use futures::future::join_all;
 use ppsw_mail::AddrSpec;
 
+pub use key::check_record;
 pub use sign::{Key, SignError, sign};
 
 use self::{fault::Fault, signature::MessageSignature};

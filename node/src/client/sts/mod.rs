@@ -201,6 +201,12 @@ impl StsPolicies {
         Ok((policy, has_changed))
     }
 
+    /// Whether a client that trusts other CAs than ours can fetch the policy too.
+    pub(crate) async fn is_served_to(&self, client: &dyn Fetch, domain: &str) -> bool {
+        let Ok(source) = self.source(domain) else { return false };
+        client.fetch(&source, None).await.is_ok()
+    }
+
     pub(crate) fn now(&self) -> UnixMs {
         self.0.clock.now()
     }

@@ -55,16 +55,19 @@ impl Addresses {
         if routed.is_empty() {
             routed.extend(self.resolver.and_then(|resolver| source_towards(resolver.ip())));
         }
-        let configured = self.sources.0.iter().map(|source| {
-            (
-                source.public_address.unwrap_or(source.address),
-                source.helo_name.as_ref().unwrap_or(name),
-            )
-        });
+        let source = |local: IpAddr, public: Option<IpAddr>, helo_name: &str| pb::SourceAddress {
+            address: public.unwrap_or(local).to_string(),
+            helo_name: helo_name.to_owned(),
+            local_address: local.to_string(),
+        };
+        let configured =
+            self.sources.0.iter().map(|it| {
+                source(it.address, it.public_address, it.helo_name.as_ref().unwrap_or(name))
+            });
         let is_used =
             |address: &&IpAddr| matches!(self.sources.choose(None, "*", **address), Ok(None));
         let sources =
-            configured.chain(routed.iter().filter(is_used).map(|address| (*address, name)));
+            configured.chain(routed.iter().filter(is_used).map(|it| source(*it, None, name)));
         let listeners = self.listeners.iter().flat_map(|listener| {
             let is_served = |address: &IpAddr| listener.is_ipv6() || address.is_ipv4();
             if listener.is_unspecified() {
@@ -86,12 +89,7 @@ impl Addresses {
                     .collect(),
             });
         pb::NodeAppearance {
-            sources: sources
-                .map(|(address, name)| pb::SourceAddress {
-                    address: address.to_string(),
-                    helo_name: name.clone(),
-                })
-                .collect(),
+            sources: sources.collect(),
             listeners: listeners.map(public).collect(),
             certificates: certificates.collect(),
         }

@@ -1,5 +1,6 @@
 //! The result of a check.
 
+use ppsw_mail::{AddrSpec, smtp::address::is_domain};
 use ppsw_policy::dns::DnsError;
 use ppsw_proto::control::{self as pb, dns_finding::State};
 
@@ -26,6 +27,14 @@ impl Finding {
 
     pub(super) fn error(message: impl Into<String>) -> Self {
         Self { state: State::Error, ..Self::ok(message) }
+    }
+
+    /// Turns an error into a warning unless `is_serious`.
+    pub(super) fn error_only_if(self, is_serious: bool) -> Self {
+        match self.state {
+            State::Error if !is_serious => Self { state: State::Warning, ..self },
+            _ => self,
+        }
     }
 
     /// Adds the lines of a zone file that repair the problem.
@@ -60,4 +69,13 @@ pub(super) fn of_version(mut texts: Vec<String>, version: &str) -> Vec<String> {
 pub(super) fn tag<'a>(record: &'a str, name: &str) -> Option<&'a str> {
     let mut tags = record.split(';').filter_map(|tag| tag.split_once('='));
     tags.find(|(found, _)| found.trim().eq_ignore_ascii_case(name)).map(|(_, value)| value.trim())
+}
+
+/// Returns the domain of a `mailto:` URI for reports, if it has a complete address.
+pub(super) fn mailto_domain(uri: &str) -> Option<String> {
+    let uri = uri.trim().to_ascii_lowercase();
+    let address = uri.strip_prefix("mailto:")?.split(['!', '?']).next()?;
+    let (local, domain) = AddrSpec::new(address).parts()?;
+    let is_complete = !local.is_empty() && domain.contains('.') && is_domain(domain);
+    (is_complete && !address.contains(' ')).then(|| domain.to_owned())
 }

@@ -1,17 +1,23 @@
 //! Answers "will my mail be accepted?": compares the DNS with what the cluster knows about itself.
 //!
-//! `appearance` describes this node, and `site` combines all nodes. `sending` and `receiving` are the
-//! checks, `zone` writes the records that they want to find, and `daily` repeats them for the alert.
+//! `appearance` describes this node, and `site` combines all nodes. `sending`, `sources`,
+//! `receiving` and `tls` are the checks, `zone` writes the records that they want to find, and
+//! `daily` repeats them for the alert.
 
 mod appearance;
 mod daily;
 mod finding;
 mod receiving;
+mod scope;
 mod sending;
 mod site;
+mod sources;
+#[cfg(test)]
+mod tests;
+mod tls;
 mod zone;
 
-use std::{sync::Arc, time::Duration};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use futures::{FutureExt as _, StreamExt as _, future::join_all, stream};
 use ppsw_control::{Appearances, HookError, Plane};
@@ -21,7 +27,7 @@ use ppsw_proto::control as pb;
 use tokio::{sync::watch, time::timeout};
 
 use crate::{
-    client::{dane, sts::StsPolicies},
+    client::{dane, https::HttpsFetcher, sts::StsPolicies},
     dns::Resolver,
     smtp::Certificates,
 };
@@ -42,6 +48,10 @@ pub(crate) struct DnsChecker {
     pub(crate) dns: Arc<Resolver>,
     pub(crate) sts: StsPolicies,
     pub(crate) certificates: Certificates,
+    /// Ignores `https_ca_file`, which senders do not have.
+    pub(crate) public_web: HttpsFetcher,
+    /// CAs that senders are taken to trust instead of the public ones.
+    pub(crate) sts_ca_file: Option<PathBuf>,
     pub(crate) addresses: Addresses,
 }
 
@@ -79,11 +89,11 @@ impl DnsChecker {
             domains.iter().map(|domain| self.check_domain(&site, domain).boxed()).collect();
         let mut findings = stream::iter(checks).buffered(DOMAINS_AT_ONCE).concat().await;
         let dns = &*self.dns;
-        let of_sources = site.sources.iter().flat_map(|source| {
+        let of_sources = site.sources.iter().chain(&site.private).flat_map(|source| {
             let name = only.as_deref().unwrap_or(&source.helo_name);
             [
-                run(name, "ptr", sending::ptr(dns, source)).boxed(),
-                run(name, "dnsbl", sending::dnsbl(dns, &site, source)).boxed(),
+                run(name, "ptr", sources::ptr(dns, &site, source)).boxed(),
+                run(name, "dnsbl", sources::dnsbl(dns, &site, source)).boxed(),
             ]
         });
         findings.extend(join_all(Vec::from_iter(of_sources)).await.concat());
@@ -100,14 +110,20 @@ impl DnsChecker {
 
     async fn check_domain(&self, site: &Site, domain: &str) -> Vec<pb::DnsFinding> {
         let dns = &*self.dns;
+        let ca_file = self.sts_ca_file.as_deref();
         let checks = [
             run(domain, "mx", receiving::mx(dns, site, domain)).boxed(),
             run(domain, "spf", sending::spf(dns, site, domain)).boxed(),
             run(domain, "dkim", sending::dkim(dns, site, domain)).boxed(),
             run(domain, "dmarc", sending::dmarc(dns, domain)).boxed(),
-            run(domain, "mta-sts", receiving::mta_sts(dns, &self.sts, site, domain)).boxed(),
-            run(domain, "tlsrpt", receiving::tlsrpt(dns, domain)).boxed(),
-            run(domain, "tlsa", receiving::tlsa(dns, site, domain)).boxed(),
+            run(
+                domain,
+                "mta-sts",
+                tls::mta_sts(dns, &self.sts, &self.public_web, ca_file, site, domain),
+            )
+            .boxed(),
+            run(domain, "tlsrpt", tls::tlsrpt(dns, domain)).boxed(),
+            run(domain, "tlsa", tls::tlsa(dns, site, domain)).boxed(),
         ];
         join_all(checks).await.concat()
     }

@@ -3,27 +3,39 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use ppsw_auth::{
+    dkim::check_record,
     dmarc::{self, Policy},
     spf::{self, Query, SpfResult},
 };
 use ppsw_control::secrets::dkim::is_published;
-use ppsw_mail::{AddrSpec, smtp::address::is_domain};
 use ppsw_policy::dns::{Dns, DnsError};
+use ppsw_proto::control as pb;
 
 use super::{
-    finding::{Checked, Finding, of_version, or_none, tag},
+    finding::{Checked, Finding, mailto_domain, of_version, or_none, tag},
     site::{Site, Source},
+    sources::unknown_outside,
     zone,
 };
 use crate::auth::verify::Records;
-
-/// Most large providers use this DNSBL, so public addresses are looked up there whatever the policy uses.
-const COMMON_BLOCKLIST: &str = "zen.spamhaus.org";
 
 /// An address that nobody can send from (RFC 1112 §4).
 const NOBODY: IpAddr = IpAddr::V4(Ipv4Addr::new(240, 0, 0, 1));
 
 pub(super) async fn spf(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
+    let mut findings = spf_problems(dns, site, domain).await?;
+    findings.extend(site.private.iter().map(unknown_outside));
+    if findings.is_empty() {
+        findings.push(if site.sources.is_empty() {
+            Finding::warning("No node knows its source address. Add a [[source]] to ppswd.toml.")
+        } else {
+            site.ok_for_all("The SPF record allows all addresses of the nodes.")
+        });
+    }
+    Ok(findings)
+}
+
+async fn spf_problems(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
     let texts = or_none(dns.texts(domain).await)?;
     let is_mistyped = texts.iter().any(|text| text.to_ascii_lowercase().contains("v=spf"));
     let records = of_version(texts, "v=spf1");
@@ -77,14 +89,10 @@ pub(super) async fn spf(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
             missing.push(source);
         }
     }
-    let finding = if let Some(first) = missing.first() {
+    let finding = if !missing.is_empty() {
         let named =
             Vec::from_iter(missing.iter().map(|it| format!("{} (node {})", it.address, it.node)));
-        Finding::error(format!(
-            "The SPF record does not allow {}.{}",
-            named.join(", "),
-            nat_hint(first)
-        ))
+        Finding::error(format!("The SPF record does not allow {}.", named.join(", ")))
     } else if terms
         .iter()
         .copied()
@@ -94,46 +102,71 @@ pub(super) async fn spf(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
     {
         Finding::warning("The SPF record has terms after all, which are never read.")
     } else {
-        return Ok(vec![Finding::ok("The SPF record allows all addresses of the nodes.")]);
+        return Ok(Vec::new());
     };
     Ok(vec![finding.fix(repaired(&missing, &terms))])
 }
 
 pub(super) async fn dkim(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
     let keys = site.keys_of(domain);
-    if keys.is_empty() {
+    let Some(signer) = keys.iter().find(|key| key.retired_ms == 0).map(|key| &key.domain) else {
         return Ok(vec![Finding::warning(format!(
             "Mail is not signed. The postmaster can create a key with: ppswctl dkim add {domain}"
         ))]);
-    }
+    };
     let any_signs = keys.iter().any(|key| key.signing_ms != 0);
     let mut findings = Vec::new();
-    for key in keys {
-        let name = format!("{}._domainkey.{}", key.selector, key.domain);
-        let texts = or_none(dns.texts(&name).await)?;
-        let is_usable = |text: &String| {
-            tag(text, "k").unwrap_or("rsa").eq_ignore_ascii_case(&key.algorithm)
-                && tag(text, "h").is_none_or(|hashes| hashes.contains("sha256"))
-        };
-        if is_published(&key.value, &texts) && texts.iter().any(is_usable) {
-            findings.push(Finding::ok(format!("{name} has the right key.")));
-            continue;
-        }
-        let text = format!(
-            "{name} {}.",
-            if texts.is_empty() {
-                "does not exist"
-            } else {
-                "has another key, or a wrong k= or h="
-            }
-        );
+    for key in &keys {
         let is_spare = key.retired_ms != 0 || key.signing_ms == 0 && any_signs;
-        findings.push(
-            if is_spare { Finding::warning(text) } else { Finding::error(text) }
-                .fix(zone::dkim(key)),
-        );
+        findings.push(key_record(dns, key).await?.error_only_if(!is_spare));
+    }
+    if keys.iter().all(|key| key.algorithm != "rsa" || key.retired_ms != 0) {
+        findings.push(Finding::warning(format!(
+            "Few receivers verify Ed25519. Add an RSA key with: ppswctl dkim add {signer}"
+        )));
+    }
+    let lookup = Records(dns);
+    if signer != domain
+        && let Some(published) = dmarc::published(&lookup, domain).await.map_err(temporary)?
+        && !dmarc::are_aligned(&lookup, domain, signer).await.map_err(temporary)?
+    {
+        let why = if published.is_dkim_strict {
+            "has adkim=s"
+        } else {
+            "makes it a separate organisation"
+        };
+        findings.push(Finding::warning(format!(
+            "Signatures of {signer} are not aligned with {domain}, whose DMARC record {why}, so \
+             forwarded mail fails DMARC. Create a key with: ppswctl dkim add {domain}"
+        )));
     }
     Ok(findings)
+}
+
+async fn key_record(dns: &dyn Dns, key: &pb::DkimKey) -> Result<Finding, DnsError> {
+    let name = format!("{}._domainkey.{}", key.selector, key.domain);
+    let texts = or_none(dns.texts(&name).await)?;
+    let ours = texts.iter().find(|text| is_published(&key.value, std::slice::from_ref(*text)));
+    let Some(record) = ours else {
+        let problem = if texts.is_empty() { "does not exist" } else { "has another key" };
+        return Ok(Finding::error(format!("{name} {problem}.")).fix(zone::dkim(key)));
+    };
+    let finding = if let Err(why) = check_record(record, &key.algorithm) {
+        Finding::error(format!("Receivers cannot use {name}: {why}."))
+    } else if texts.len() > 1 {
+        Finding::warning(format!(
+            "{name} has several TXT records, and receivers may read any. Keep one."
+        ))
+    } else if tag(record, "v").is_some() && !record.trim_start().starts_with('v') {
+        Finding::warning(format!("{name} does not begin with its v=, so receivers may ignore it."))
+    } else if tag(record, "t").is_some_and(|flags| flags.split(':').any(|it| it.trim() == "y")) {
+        Finding::warning(format!(
+            "{name} has t=y, which tells receivers to treat mail as unsigned."
+        ))
+    } else {
+        return Ok(Finding::ok(format!("{name} has the right key.")));
+    };
+    Ok(finding.fix(zone::dkim(key)))
 }
 
 pub(super) async fn dmarc(dns: &dyn Dns, domain: &str) -> Checked {
@@ -151,7 +184,7 @@ pub(super) async fn dmarc(dns: &dyn Dns, domain: &str) -> Checked {
         return wrong("The policy in the DMARC record must be none, quarantine or reject.");
     }
     let published = dmarc::published(&Records(dns), domain).await;
-    let Some(published) = published.map_err(|error| DnsError::Temporary(error.to_string()))? else {
+    let Some(published) = published.map_err(temporary)? else {
         return wrong("There is no DMARC record, which the large providers require.");
     };
     let policy =
@@ -161,103 +194,64 @@ pub(super) async fn dmarc(dns: &dyn Dns, domain: &str) -> Checked {
         policy if published.is_testing => {
             format!("The policy is {}, but only as a test.", policy.word())
         }
+        policy if published.percent < 100 => {
+            format!("The policy is {}, for {}% of the mail.", policy.word(), published.percent)
+        }
         policy => format!("The policy is {}.", policy.word()),
     })];
-    for uri in published.report_to.iter().filter(|_| published.domain == domain) {
-        let uri = uri.to_ascii_lowercase();
-        let Some(address) = uri.strip_prefix("mailto:") else {
-            let text =
-                "The rua of the DMARC record does not begin with mailto:, so no reports arrive.";
-            findings.push(Finding::warning(text).fix(zone::dmarc_like(domain, first)));
+    findings.extend(first.split(';').filter(|it| is_faulty(it)).map(|faulty| {
+        Finding::warning(format!(
+            "Receivers ignore {:?} in the DMARC record, or the whole record. Correct or remove it.",
+            faulty.trim()
+        ))
+    }));
+    let owner = &published.domain;
+    for uri in &published.report_to {
+        let Some(receiver) = mailto_domain(uri) else {
+            let finding = Finding::warning(format!(
+                "Expected mailto: and an address in the rua of {owner}, found {uri:?}, which gets no reports."
+            ));
+            let is_repairable = owner == domain && !uri.contains(':');
+            findings.push(if is_repairable {
+                finding.fix(zone::dmarc_like(domain, first))
+            } else {
+                finding
+            });
             continue;
         };
-        let receiver = AddrSpec::new(address.split('!').next().unwrap_or_default()).domain();
-        let name = format!("{domain}._report._dmarc.{receiver}");
-        if dmarc::is_aligned(&Records(dns), domain, receiver, false).await == Ok(false)
-            && of_version(dns.texts(&name).await.unwrap_or_default(), "v=DMARC1").is_empty()
-            && is_domain(receiver)
-        {
-            let text = format!("{receiver} has not agreed to get the reports, so none are sent.");
-            findings.push(Finding::warning(text).fix(zone::txt(&name, "v=DMARC1")));
+        if dmarc::is_aligned(&Records(dns), owner, &receiver, false).await == Ok(true) {
+            continue;
         }
-    }
-    Ok(findings)
-}
-
-pub(super) async fn ptr(dns: &dyn Dns, source: &Source) -> Checked {
-    let Source { node, address, helo_name } = source;
-    let names = or_none(dns.names(*address).await)?;
-    let Some(first) = names.first() else {
-        let text = format!("{address} (node {node}) has no PTR record.{}", nat_hint(source));
-        return Ok(vec![Finding::error(text).fix(zone::ptr(source))]);
-    };
-    let name = names.iter().find(|name| name.eq_ignore_ascii_case(helo_name)).unwrap_or(first);
-    let finding = if !or_none(dns.family(name, address.is_ipv6()).await)?.contains(address) {
-        let text =
-            format!("{address} (node {node}) has the name {name}, which does not lead back to it.");
-        Finding::error(text).fix(zone::address(name, *address))
-    } else if name.eq_ignore_ascii_case(helo_name) {
-        Finding::ok(format!("{address} (node {node}) has the name {name}, which leads back to it."))
-    } else {
-        let text = format!(
-            "Node {node} greets as {helo_name} from {address}, whose name is {name}. \
-             Change the record, or set name or helo_name in ppswd.toml."
-        );
-        Finding::warning(text).fix(zone::ptr(source))
-    };
-    Ok(vec![finding])
-}
-
-pub(super) async fn dnsbl(dns: &dyn Dns, site: &Site, source: &Source) -> Checked {
-    let Source { node, address, .. } = *source;
-    let mut lists: Vec<&str> = site.blocklists.iter().map(String::as_str).collect();
-    if !is_private(address) && !address.is_loopback() && !lists.contains(&COMMON_BLOCKLIST) {
-        lists.push(COMMON_BLOCKLIST);
-    }
-    let mut findings = Vec::new();
-    for list in &lists {
-        // The name of a zone can contain the key of an account, which managers must not see.
-        let shown =
-            list.split_once('.').filter(|(key, _)| key.len() >= 16).map_or(*list, |(_, rest)| rest);
-        let name = format!("{}.{list}", zone::reversed(address));
-        match or_none(dns.family(&name, false).await).map(|answers| answers.first().copied()) {
-            Ok(None) => {}
-            Ok(Some(IpAddr::V4(answer)))
-                if answer.is_loopback() && answer.octets()[..3] != [127, 255, 255] =>
-            {
-                let why = dns.texts(&name).await.unwrap_or_default().join(" ");
-                let text = format!(
-                    "{address} (node {node}) is listed by {shown}. Stop the cause, and ask for removal. {why}"
-                );
-                findings.push(Finding::error(text.trim_end()));
+        let name = format!("{owner}._report._dmarc.{receiver}");
+        match or_none(dns.texts(&name).await) {
+            Ok(texts) if texts.iter().any(|text| text.starts_with("v=DMARC1")) => {}
+            Ok(_) => {
+                let text =
+                    format!("{receiver} has not agreed to get the reports, so none are sent.");
+                findings.push(Finding::warning(text).fix(zone::txt(&name, "v=DMARC1")));
             }
-            _ => findings.push(Finding::warning(format!(
-                "{shown} gives this resolver no answer about {address}."
+            Err(error) => findings.push(Finding::warning(format!(
+                "It could not be checked whether {receiver} has agreed to get the reports: {error}."
             ))),
         }
     }
-    if findings.is_empty() {
-        let asked = if lists.is_empty() {
-            "was not looked up, because the policy uses no DNSBL"
-        } else {
-            "is not listed"
-        };
-        findings.push(Finding::ok(format!("{address} (node {node}) {asked}.")));
-    }
     Ok(findings)
 }
 
-const fn is_private(address: IpAddr) -> bool {
-    match address {
-        IpAddr::V4(v4) => v4.is_private(),
-        IpAddr::V6(v6) => v6.is_unique_local(),
+/// Whether an optional tag of a DMARC record is malformed.
+fn is_faulty(tag: &str) -> bool {
+    let tag = tag.trim().to_ascii_lowercase();
+    let Some((name, value)) = tag.split_once('=') else { return !tag.is_empty() };
+    let value = value.trim();
+    match name.trim() {
+        "adkim" | "aspf" => !matches!(value, "r" | "s"),
+        "np" => !zone::is_policy(value),
+        "pct" => !matches!(value.parse::<u8>(), Ok(0..=100)),
+        "t" => !matches!(value, "y" | "n"),
+        _ => false,
     }
 }
 
-const fn nat_hint(source: &Source) -> &'static str {
-    if is_private(source.address) {
-        " If NAT translates this address, set public_address in ppswd.toml."
-    } else {
-        ""
-    }
+fn temporary(error: ppsw_auth::LookupError) -> DnsError {
+    DnsError::Temporary(error.to_string())
 }

@@ -10,13 +10,21 @@ use ppsw_policy::Configuration;
 use ppsw_proto::control as pb;
 use rustls::pki_types::CertificateDer;
 
+use super::{finding::Finding, scope::is_private};
+
 #[derive(Debug, Default)]
 pub(super) struct Site {
     pub(super) main_domain: String,
     pub(super) hosted: BTreeSet<String>,
-    /// Each address once.
+    /// Each public address once.
     pub(super) sources: Vec<Source>,
-    /// The names for MX records, with their addresses.
+    /// Sources that greet with another name from one of these addresses, as behind one NAT gateway.
+    pub(super) sharing: Vec<Source>,
+    /// Sources whose public address is unknown.
+    pub(super) private: Vec<Source>,
+    /// The public SMTP listeners of each node that handles mail, except those behind a proxy.
+    pub(super) listeners: BTreeMap<u64, BTreeSet<IpAddr>>,
+    /// The names for MX records, with their addresses on both sides of NAT.
     pub(super) exchangers: BTreeMap<String, BTreeSet<IpAddr>>,
     pub(super) certificates: Vec<Shown>,
     pub(super) keys: Vec<pb::DkimKey>,
@@ -54,34 +62,74 @@ impl Site {
             keys,
             ..Self::default()
         };
-        let mut listeners: BTreeSet<IpAddr> = BTreeSet::new();
+        site.add_nodes(nodes);
+        site
+    }
+
+    pub(super) fn add_nodes(&mut self, nodes: Appearances) {
+        let mut translations: Vec<[IpAddr; 2]> = Vec::new();
         for (node, appearance) in nodes {
             let Some(appearance) = appearance else {
-                site.silent.push(node);
+                self.silent.push(node);
                 continue;
             };
-            listeners
-                .extend(appearance.listeners.iter().filter_map(|it| it.parse::<IpAddr>().ok()));
-            for pb::SourceAddress { address, helo_name } in appearance.sources {
-                let is_new =
-                    |address: &IpAddr| site.sources.iter().all(|it| it.address != *address);
-                if let Some(address) = address.parse().ok().filter(is_new) {
-                    site.sources.push(Source {
-                        node,
-                        address,
-                        helo_name: helo_name.to_ascii_lowercase(),
-                    });
-                }
+            let is_witness = appearance == pb::NodeAppearance::default();
+            if !is_witness {
+                let listeners = appearance.listeners.iter().filter_map(|it| it.parse().ok());
+                self.listeners.insert(node, listeners.collect());
             }
-            site.certificates.extend(appearance.certificates.into_iter().map(|shown| {
+            for pb::SourceAddress { address, helo_name, local_address } in appearance.sources {
+                let Ok(address) = address.parse::<IpAddr>() else { continue };
+                translations.push([local_address.parse().unwrap_or(address), address]);
+                self.add_source(Source {
+                    node,
+                    address,
+                    helo_name: helo_name.to_ascii_lowercase(),
+                });
+            }
+            self.certificates.extend(appearance.certificates.into_iter().map(|shown| {
                 let chain = shown.chain.iter().map(|der| der.to_vec().into()).collect();
                 Shown { node, name: shown.name, chain }
             }));
         }
-        for addresses in site.exchangers.values_mut().filter(|addresses| addresses.is_empty()) {
-            addresses.clone_from(&listeners);
+        for addresses in self.exchangers.values_mut() {
+            if addresses.is_empty() {
+                addresses.extend(self.listeners.values().flatten());
+            }
+            for [local, public] in &translations {
+                if addresses.contains(local) {
+                    addresses.insert(*public);
+                } else if addresses.contains(public) && is_private(*local) {
+                    addresses.insert(*local);
+                }
+                if local != public && !is_private(*local) {
+                    addresses.remove(local);
+                }
+            }
         }
-        site
+    }
+
+    fn add_source(&mut self, source: Source) {
+        let has_address = |known: &Source| known.address == source.address;
+        let mut all = self.sources.iter().chain(&self.sharing).chain(&self.private);
+        if all.any(|known| has_address(known) && known.helo_name == source.helo_name) {
+            return;
+        }
+        if is_private(source.address) {
+            self.private.push(source);
+        } else if self.sources.iter().any(has_address) {
+            self.sharing.push(source);
+        } else {
+            self.sources.push(source);
+        }
+    }
+
+    /// Reports a good result about all nodes, which is only a warning if some have not answered.
+    pub(super) fn ok_for_all(&self, text: &str) -> Finding {
+        if self.silent.is_empty() {
+            return Finding::ok(text);
+        }
+        Finding::warning(format!("{text} This covers only the nodes that have answered."))
     }
 
     /// Returns the domains that are checked unless the operator names one.
@@ -98,15 +146,20 @@ impl Site {
         keys.find(|keys| !keys.is_empty()).unwrap_or_default()
     }
 
-    /// Returns the name whose certificate a client gets that asks our exchanger `name` for `host` (SNI).
-    pub(super) fn certificate_name<'a>(&self, host: &'a str, name: &'a str) -> &'a str {
-        if self.certificates.iter().any(|shown| shown.name == host) { host } else { name }
+    /// Returns each node's certificate for a client that asks our exchanger `name` for `host` (SNI).
+    pub(super) fn shown(&self, host: &str, name: &str) -> Vec<&Shown> {
+        let mut by_node = BTreeMap::new();
+        for wanted in [name, host] {
+            let named = self.certificates.iter().filter(|shown| shown.name == wanted);
+            by_node.extend(named.map(|shown| (shown.node, shown)));
+        }
+        by_node.into_values().collect()
     }
 
     /// Whether the nodes are known to receive or send at an address.
     pub(super) fn has_address(&self, address: IpAddr) -> bool {
         self.exchangers.values().any(|own| own.contains(&address))
-            || self.sources.iter().any(|source| source.address == address)
+            || self.sources.iter().chain(&self.private).any(|source| source.address == address)
     }
 
     /// Returns our name for the host in an MX record, if it is ours.

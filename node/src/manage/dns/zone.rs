@@ -8,6 +8,7 @@ use ppsw_proto::control as pb;
 
 use super::{
     finding::tag,
+    scope::is_private,
     site::{Site, Source},
 };
 use crate::client::dane;
@@ -17,10 +18,10 @@ pub(super) fn all(site: &Site, domain: &str) -> String {
     let is_inside = |name: &str| name == domain || name.ends_with(&format!(".{domain}"));
     let receiving =
         site.exchangers.iter().flat_map(|(name, all)| all.iter().map(move |it| (name, *it)));
-    let sending = site.sources.iter().filter(|it| it.helo_name.contains('.'));
+    let sending = site.sources.iter().chain(&site.sharing).filter(|it| it.helo_name.contains('.'));
     let hosts = BTreeSet::from_iter(receiving.chain(sending.map(|it| (&it.helo_name, it.address))));
     let addresses = |inside: bool| {
-        let hosts = hosts.iter().filter(|(name, _)| is_inside(name) == inside);
+        let hosts = hosts.iter().filter(|(name, it)| is_inside(name) == inside && !is_private(*it));
         lines(hosts.map(|(name, it)| address(name, *it)))
     };
     let comment = |text: String| lines(text.lines().map(|line| format!("; {line}")));
@@ -38,8 +39,15 @@ pub(super) fn all(site: &Site, domain: &str) -> String {
         .silent
         .iter()
         .map(|node| format!("; Node {node} has not answered: its addresses are missing."));
+    let private = site.private.iter().map(|Source { node, .. }| {
+        format!("; Node {node} sends from a private address: set public_address in its ppswd.toml.")
+    });
+    let unreachable =
+        site.exchangers.iter().filter(|(_, all)| all.iter().all(|it| is_private(*it)));
+    let unreachable =
+        unreachable.map(|(name, _)| format!("; No public address of {name} is known."));
     let sections = [
-        ("THESE RECORDS ARE INCOMPLETE", lines(silent)),
+        ("THESE RECORDS ARE INCOMPLETE", lines(silent.chain(private).chain(unreachable))),
         ("Incoming mail", mx(site, domain)),
         (
             "Addresses of the nodes. Behind a load balancer, the MX host has its address instead.",
@@ -83,7 +91,11 @@ pub(super) fn address(name: &str, address: IpAddr) -> String {
     format!("{name}. IN {} {address}", if address.is_ipv4() { "A" } else { "AAAA" })
 }
 
+/// Returns nothing if no public address is known, because that record would disown all mail.
 pub(super) fn spf(site: &Site, domain: &str) -> String {
+    if site.sources.is_empty() {
+        return String::new();
+    }
     spf_with(domain, &Vec::from_iter(&site.sources), &[])
 }
 
@@ -154,7 +166,7 @@ pub(super) fn mta_sts(domain: &str) -> String {
 
 /// Returns a record of `host` for each key that a node has for our name `name`, to add to the `published` ones.
 pub(super) fn tlsa(site: &Site, host: &str, name: &str, published: &[Tlsa]) -> String {
-    let shown = site.certificates.iter().filter(|shown| shown.name == name);
+    let shown = site.shown(host, name).into_iter();
     let records = BTreeSet::from_iter(
         shown.filter_map(|shown| dane::record_beside(shown.chain.first()?, published)),
     );

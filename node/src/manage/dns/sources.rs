@@ -1,0 +1,153 @@
+//! Checks the names and the reputation of the addresses that the nodes send from.
+
+use std::{
+    net::{IpAddr, Ipv4Addr},
+    time::Duration,
+};
+
+use futures::future::join_all;
+use ppsw_policy::dns::Dns;
+use tokio::time::timeout;
+
+use super::{
+    finding::{Checked, Finding, or_none},
+    scope::{is_internal, is_private},
+    site::{Site, Source},
+    zone,
+};
+
+/// Most large providers use this DNSBL, so it is asked whatever the policy uses.
+const COMMON_BLOCKLIST: &str = "zen.spamhaus.org";
+
+/// The same list for subscribers, whose key comes before this name.
+const SUBSCRIBED_BLOCKLIST: &str = ".zen.dq.spamhaus.net";
+
+/// Every working DNSBL lists this address (RFC 5782 §5).
+const TEST_ENTRY: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
+
+/// Less than the time for the whole check, so that a silent list does not hide the others' answers.
+const LIST_TIME_MAX: Duration = Duration::from_secs(20);
+
+pub(super) fn unknown_outside(Source { node, address, .. }: &Source) -> Finding {
+    Finding::warning(format!(
+        "{address} (node {node}) is private, so the address that other servers see was not checked. \
+         Set public_address in a [[source]] of its ppswd.toml."
+    ))
+}
+
+pub(super) async fn ptr(dns: &dyn Dns, site: &Site, source: &Source) -> Checked {
+    if is_private(source.address) {
+        return Ok(vec![unknown_outside(source)]);
+    }
+    let Source { node, address, helo_name } = source;
+    let names = or_none(dns.names(*address).await)?;
+    let Some(first) = names.first() else {
+        let text = format!("{address} (node {node}) has no PTR record.");
+        return Ok(vec![Finding::error(text).fix(zone::ptr(source))]);
+    };
+    let name = names.iter().find(|name| name.eq_ignore_ascii_case(helo_name)).unwrap_or(first);
+    let finding = if !or_none(dns.family(name, address.is_ipv6()).await)?.contains(address) {
+        let text =
+            format!("{address} (node {node}) has the name {name}, which does not lead back to it.");
+        Finding::error(text).fix(zone::address(name, *address))
+    } else if is_internal(name) && !address.is_loopback() {
+        Finding::warning(format!(
+            "{address} (node {node}) has the name {name}, which other servers cannot look up. \
+             Give it a public name."
+        ))
+    } else if name.eq_ignore_ascii_case(helo_name) {
+        Finding::ok(format!("{address} (node {node}) has the name {name}, which leads back to it."))
+    } else {
+        let text = format!(
+            "Node {node} greets as {helo_name} from {address}, whose name is {name}. \
+             Change the record, or set name or helo_name in ppswd.toml."
+        );
+        Finding::warning(text).fix(zone::ptr(source))
+    };
+    let mut findings = vec![finding];
+    for Source { node, helo_name, .. } in site.sharing.iter().filter(|it| it.address == *address) {
+        let found = dns.family(helo_name, address.is_ipv6()).await;
+        if !found.is_ok_and(|found| found.contains(address)) {
+            findings.push(Finding::warning(format!(
+                "Node {node} greets as {helo_name}, which does not lead to its address {address}. \
+                 Publish that address, or set helo_name in ppswd.toml to {name}."
+            )));
+        }
+    }
+    Ok(findings)
+}
+
+pub(super) async fn dnsbl(dns: &dyn Dns, site: &Site, source: &Source) -> Checked {
+    let Source { node, address, .. } = *source;
+    if is_private(address) {
+        return Ok(vec![unknown_outside(source)]);
+    }
+    let mut lists: Vec<&str> = site.blocklists.iter().map(String::as_str).collect();
+    let has_common =
+        lists.iter().any(|it| *it == COMMON_BLOCKLIST || it.ends_with(SUBSCRIBED_BLOCKLIST));
+    if !address.is_loopback() && !has_common {
+        lists.push(COMMON_BLOCKLIST);
+    }
+    if lists.is_empty() {
+        return Ok(vec![Finding::warning(format!(
+            "{address} (node {node}) was not looked up, because the policy uses no DNSBL."
+        ))]);
+    }
+    let asked =
+        Vec::from_iter(lists.iter().map(|list| timeout(LIST_TIME_MAX, ask(dns, list, address))));
+    let answers = join_all(asked).await;
+    let mut findings = Vec::new();
+    for (list, answer) in lists.iter().zip(answers) {
+        // The name of a zone can contain the key of an account, which managers must not see.
+        let shown =
+            list.split_once('.').filter(|(key, _)| key.len() >= 16).map_or(*list, |(_, rest)| rest);
+        match answer.unwrap_or(Listing::Unknown) {
+            Listing::Absent => {}
+            Listing::Present { why } => {
+                let text = format!(
+                    "{address} (node {node}) is listed by {shown}. Stop the cause, and ask for removal. {why}"
+                );
+                findings.push(Finding::error(text.trim_end()));
+            }
+            Listing::Unknown => findings.push(Finding::warning(format!(
+                "{shown} gives this resolver no answer about {address}, or none for its test entry. \
+                 Check the name of the list, and use a resolver of your own."
+            ))),
+        }
+    }
+    if findings.is_empty() {
+        findings.push(Finding::ok(format!("{address} (node {node}) is not listed.")));
+    }
+    Ok(findings)
+}
+
+enum Listing {
+    Absent,
+    Present { why: String },
+    Unknown,
+}
+
+/// A list that has closed, or that refuses this resolver, may deny every name. So an absence counts
+/// only if the test entry is present.
+async fn ask(dns: &dyn Dns, list: &str, address: IpAddr) -> Listing {
+    let name = |address: IpAddr| format!("{}.{list}", zone::reversed(address));
+    match or_none(dns.family(&name(address), false).await) {
+        Ok(answers) if answers.is_empty() => {}
+        Ok(answers) if answers.iter().any(is_listing) => {
+            let why = dns.texts(&name(address)).await.unwrap_or_default().join(" ");
+            return Listing::Present { why };
+        }
+        _ => return Listing::Unknown,
+    }
+    for entry in [IpAddr::V4(TEST_ENTRY), IpAddr::V6(TEST_ENTRY.to_ipv6_mapped())] {
+        if dns.family(&name(entry), false).await.is_ok_and(|it| it.iter().any(is_listing)) {
+            return Listing::Absent;
+        }
+    }
+    Listing::Unknown
+}
+
+/// Lists use 127.255.255.0/24 to refuse a query.
+fn is_listing(answer: &IpAddr) -> bool {
+    matches!(answer, IpAddr::V4(v4) if v4.is_loopback() && v4.octets()[..3] != [127, 255, 255])
+}
