@@ -6,7 +6,7 @@ use ppsw_policy::dns::{Dns, DnsError};
 
 use super::{
     finding::{Checked, Finding, or_none},
-    scope::{is_internal, is_private},
+    scope::is_internal,
     site::Site,
     zone,
 };
@@ -46,7 +46,7 @@ pub(super) async fn mx(dns: &Resolver, site: &Site, domain: &str) -> Checked {
     for Host { name, addresses, .. } in &hosts {
         let own = site.exchangers.get(name);
         let fix = || {
-            let public = own.into_iter().flatten().filter(|it| !is_private(**it));
+            let public = own.into_iter().flatten().filter(|it| site.is_reachable(**it));
             Vec::from_iter(public.map(|it| zone::address(name, *it))).join("\n")
         };
         if name.is_empty() {
@@ -106,8 +106,7 @@ pub(super) fn unreachable(site: &Site, name: &str, addresses: &[IpAddr]) -> Opti
             "Other servers cannot look up {name}. Use a public name."
         )));
     }
-    let is_demo = site.listeners.values().flatten().all(IpAddr::is_loopback);
-    let address = addresses.iter().find(|it| is_private(**it) || it.is_loopback() && !is_demo)?;
+    let address = addresses.iter().find(|it| !site.is_reachable(**it))?;
     Some(Finding::warning(format!(
         "{name} has the private address {address}, which other servers cannot reach. \
          Make sure that the public view of the zone has a public one."

@@ -156,6 +156,12 @@ impl Site {
         by_node.into_values().collect()
     }
 
+    /// Whether other servers can connect to an address. In a demo, they all use loopback.
+    pub(super) fn is_reachable(&self, address: IpAddr) -> bool {
+        let is_demo = self.listeners.values().flatten().all(IpAddr::is_loopback);
+        if address.is_loopback() { is_demo } else { !is_private(address) }
+    }
+
     /// Whether the nodes are known to receive or send at an address.
     pub(super) fn has_address(&self, address: IpAddr) -> bool {
         self.exchangers.values().any(|own| own.contains(&address))

@@ -71,7 +71,9 @@ async fn private_addresses_are_neither_passed_nor_suggested() {
 async fn nodes_behind_one_gateway_can_pass() {
     let second = "two.college.example";
     let mut site = site(&[["172.20.0.5", PUBLIC, MX], ["172.20.0.6", PUBLIC, second]]);
+    site.exchangers.get_mut(MX).unwrap().insert(ip("127.0.1.1"));
     let records = zone::all(&site, DOMAIN);
+    assert!(!records.contains("127.0.1.1"), "{records}");
     assert!(!records.contains("172.20") && !records.contains("INCOMPLETE"), "{records}");
     assert_eq!(site.exchanger("other.example", &[ip(PUBLIC)]), Some(MX));
     assert!(receiving::unreachable(&site, MX, &[ip(PUBLIC)]).is_none());

@@ -8,7 +8,6 @@ use ppsw_proto::control as pb;
 
 use super::{
     finding::tag,
-    scope::is_private,
     site::{Site, Source},
 };
 use crate::client::dane;
@@ -21,7 +20,8 @@ pub(super) fn all(site: &Site, domain: &str) -> String {
     let sending = site.sources.iter().chain(&site.sharing).filter(|it| it.helo_name.contains('.'));
     let hosts = BTreeSet::from_iter(receiving.chain(sending.map(|it| (&it.helo_name, it.address))));
     let addresses = |inside: bool| {
-        let hosts = hosts.iter().filter(|(name, it)| is_inside(name) == inside && !is_private(*it));
+        let hosts =
+            hosts.iter().filter(|(name, it)| is_inside(name) == inside && site.is_reachable(*it));
         lines(hosts.map(|(name, it)| address(name, *it)))
     };
     let comment = |text: String| lines(text.lines().map(|line| format!("; {line}")));
@@ -43,7 +43,7 @@ pub(super) fn all(site: &Site, domain: &str) -> String {
         format!("; Node {node} sends from a private address: set public_address in its ppswd.toml.")
     });
     let unreachable =
-        site.exchangers.iter().filter(|(_, all)| all.iter().all(|it| is_private(*it)));
+        site.exchangers.iter().filter(|(_, all)| all.iter().all(|it| !site.is_reachable(*it)));
     let unreachable =
         unreachable.map(|(name, _)| format!("; No public address of {name} is known."));
     let sections = [
