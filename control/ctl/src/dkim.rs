@@ -1,6 +1,6 @@
 //! `dkim add|list|rotate|remove` and `secrets rotate`.
 
-use ppsw_control::secrets::dkim::zone_text;
+use ppsw_control::secrets::dkim::{short_rsa_bits, zone_text};
 use ppsw_control::state::dkim::{RETIRED_KEY_MS, signs};
 use ppsw_proto::control::{
     AddDkimRequest, DkimKey, ListDkimRequest, RemoveDkimRequest, RotateSecretRequest,
@@ -41,6 +41,15 @@ pub(crate) async fn run(
         }
     };
     let keys = keys.into_inner().keys;
+    for key in keys.iter().filter(|key| key.retired_ms == 0) {
+        if let Some(bits) = short_rsa_bits(&key.value) {
+            note!(
+                "warning: the key {} has only {bits} bits, and RFC 8301 recommends 2048: replace it with `ppswctl dkim rotate {}`",
+                record(key),
+                key.domain
+            );
+        }
+    }
     if as_json {
         say!("{}", keys.iter().map(to_json).collect::<Value>());
         return Ok(());

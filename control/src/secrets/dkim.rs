@@ -9,12 +9,17 @@ use ring::{
     signature::{Ed25519KeyPair, KeyPair as _, RSA_PKCS1_SHA256, RsaKeyPair},
 };
 use rsa::{
-    RsaPrivateKey,
+    RsaPrivateKey, RsaPublicKey,
     pkcs1::DecodeRsaPrivateKey as _,
-    pkcs8::{DecodePrivateKey as _, EncodePrivateKey as _, EncodePublicKey as _},
+    pkcs8::{
+        DecodePrivateKey as _, DecodePublicKey as _, EncodePrivateKey as _, EncodePublicKey as _,
+    },
+    traits::PublicKeyParts as _,
 };
 use rustls::pki_types::{PrivateKeyDer, pem::PemObject as _};
 use zeroize::Zeroizing;
+
+use super::short_rsa::{self, ShortRsaKey};
 
 pub(crate) const RSA: &str = "rsa";
 pub(crate) const ED25519: &str = "ed25519";
@@ -31,6 +36,7 @@ pub struct SigningKey {
 
 enum PrivateKey {
     Rsa(RsaKeyPair),
+    ShortRsa(Box<ShortRsaKey>),
     Ed25519(Ed25519KeyPair),
 }
 
@@ -58,7 +64,7 @@ impl SigningKey {
     #[must_use]
     pub const fn algorithm(&self) -> &'static str {
         match self.key {
-            PrivateKey::Rsa(_) => "rsa-sha256",
+            PrivateKey::Rsa(_) | PrivateKey::ShortRsa(_) => "rsa-sha256",
             PrivateKey::Ed25519(_) => "ed25519-sha256",
         }
     }
@@ -76,6 +82,7 @@ impl SigningKey {
                 )?;
                 Ok(signature)
             }
+            PrivateKey::ShortRsa(key) => Ok(key.sign(text)),
             // RFC 8463 §3: the hash is signed, not the text.
             PrivateKey::Ed25519(key) => {
                 Ok(key.sign(digest(&SHA256, text).as_ref()).as_ref().to_vec())
@@ -147,8 +154,13 @@ fn ed25519_key(der: &[u8]) -> Result<NewKey, String> {
 
 fn parse(algorithm: &str, der: &[u8]) -> Result<PrivateKey, String> {
     match algorithm {
-        RSA => RsaKeyPair::from_pkcs8(der).map(PrivateKey::Rsa).map_err(|error| {
-            format!("this RSA key cannot sign ({error}): expected one of 2048 to 4096 bits")
+        RSA => RsaKeyPair::from_pkcs8(der).map(PrivateKey::Rsa).or_else(|error| {
+            let short = ShortRsaKey::from_pkcs8(der).map(Box::new);
+            short.map(PrivateKey::ShortRsa).ok_or_else(|| {
+                format!(
+                    "this RSA key cannot sign ({error}): expected 1024 to 2048, 3072 or 4096 bits"
+                )
+            })
         }),
         ED25519 => ed25519(der).map(PrivateKey::Ed25519),
         _ => Err(format!("keys of the kind {algorithm} are not known here: update ppswd")),
@@ -159,6 +171,15 @@ fn parse(algorithm: &str, der: &[u8]) -> Result<PrivateKey, String> {
 fn ed25519(der: &[u8]) -> Result<Ed25519KeyPair, String> {
     Ed25519KeyPair::from_pkcs8_maybe_unchecked(der)
         .map_err(|error| format!("this ed25519 key cannot sign: {error}"))
+}
+
+/// Returns the length of the key in one of our DNS records, if it is an RSA key that is shorter than
+/// RFC 8301 recommends.
+#[must_use]
+pub fn short_rsa_bits(value: &str) -> Option<usize> {
+    let der = BASE64_STANDARD.decode(value.split_once("p=")?.1).ok()?;
+    let bits = RsaPublicKey::from_public_key_der(&der).ok()?.n().bits();
+    short_rsa::BITS.contains(&bits).then_some(bits)
 }
 
 /// Quotes the text of a TXT record for a zone file, in strings of at most 255 bytes (RFC 1035 §3.3, §5.1).
@@ -217,9 +238,27 @@ mod tests {
             let why = import(pem).err().unwrap();
             assert!(why.starts_with("expected an unencrypted private key"), "{why}");
         }
-        let small = RsaPrivateKey::new(&mut rsa::rand_core::OsRng, 1024).unwrap();
+        let small = RsaPrivateKey::new(&mut rsa::rand_core::OsRng, 1016).unwrap();
         let why = rsa_key(&small).err().unwrap();
-        assert!(why.contains("expected one of 2048 to 4096 bits"), "{why}");
+        assert!(why.contains("expected 1024 to"), "{why}");
+    }
+
+    #[test]
+    fn short_rsa_keys_make_signatures_that_ring_accepts() {
+        use ring::signature::RSA_PKCS1_1024_8192_SHA256_FOR_LEGACY_USE_ONLY as VERIFY_RSA;
+        use rsa::pkcs1::{EncodeRsaPrivateKey as _, EncodeRsaPublicKey as _, LineEnding};
+
+        for bits in [1024, 1028, 1536] {
+            let made = RsaPrivateKey::new(&mut rsa::rand_core::OsRng, bits).unwrap();
+            let key = import(&made.to_pkcs1_pem(LineEnding::LF).unwrap()).unwrap();
+            assert_eq!(short_rsa_bits(&key.value), Some(bits));
+            let signing =
+                SigningKey::new("x.example".into(), "s".into(), RSA, &key.private).unwrap();
+            let signature = signing.sign(b"text").unwrap();
+            let public = made.to_public_key().to_pkcs1_der().unwrap();
+            UnparsedPublicKey::new(&VERIFY_RSA, public).verify(b"text", &signature).unwrap();
+        }
+        assert_eq!(short_rsa_bits(&import(OPENSSL).unwrap().value), None);
     }
 
     #[test]

@@ -4,6 +4,7 @@
 pub mod certificates;
 pub mod dkim;
 pub mod grants;
+mod short_rsa;
 pub(crate) mod vault;
 
 use futures::FutureExt as _;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ppsw_base::levels::SECRETS_LEVEL;
+use ppsw_base::levels::{SECRETS_LEVEL, SHORT_RSA_LEVEL};
 use ppsw_mail::canonical;
 use ppsw_proto::control::{self as pb, command::Change};
 use tokio::task::spawn_blocking;
@@ -49,6 +49,9 @@ pub(super) async fn add(
     let made = spawn_blocking(move || make(&key, ed25519)).await;
     let made = made.map_err(|error| Status::internal(error.to_string()))?;
     let made = made.map_err(Status::invalid_argument)?;
+    if made.iter().any(|key| dkim::short_rsa_bits(&key.value).is_some()) {
+        state.require_level(SHORT_RSA_LEVEL).map_err(Status::failed_precondition)?;
+    }
     let created_ms = context.now().0;
     let first = if selector.is_empty() { free(&state, &domain, created_ms) } else { selector };
     let mut keys = Vec::new();

@@ -57,6 +57,8 @@ pub const SITE_LEVEL: u32 = 6;
 /// Short reply addresses and summaries of mailing lists.
 pub const SUMMARY_LEVEL: u32 = 6;
 
+/// Stored ACME orders, renewal information, and `dns-01`.
+pub const ACME_LEVEL: u32 = 7;
 /// The expiry and the networks of application passwords and API tokens.
 pub const EXPIRY_LEVEL: u32 = 7;
 /// The grace period after a push.
@@ -71,3 +73,5 @@ pub const PEOPLE_LEVEL: u32 = 7;
 pub const REBUILD_LEVEL: u32 = 7;
 /// Messages that have come back from a content filter.
 pub const REINJECTION_LEVEL: u32 = 7;
+/// DKIM keys of RSA with fewer than 2,048 bits.
+pub const SHORT_RSA_LEVEL: u32 = 7;
