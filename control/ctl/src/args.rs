@@ -14,18 +14,20 @@ mod credentials;
 mod destination;
 mod dkim;
 mod dns;
+mod groups;
 mod log;
 mod postfix;
 mod queue;
 mod rehearsal;
 
 pub(crate) use backup::{BackupFile, Restore};
-pub(crate) use certificates::{CertificateOrder, CertificatesCommand};
+pub(crate) use certificates::{CertificateOrder, CertificatesCommand, Challenge};
 pub(crate) use clients::{ClientFilter, ClientsCommand, Period};
 pub(crate) use credentials::{CaCommand, CredentialsCommand};
 pub(crate) use destination::DestinationCommand;
 pub(crate) use dkim::{DkimCommand, NewKey};
 pub(crate) use dns::DnsCommand;
+pub(crate) use groups::with_grouped_help;
 pub(crate) use log::LogFilter;
 pub(crate) use postfix::ImportCommand;
 pub(crate) use queue::{Filter, QueueCommand, Selection};
@@ -43,6 +45,7 @@ const GLOBAL: &str = "Global options";
     version,
     after_help = "Exit codes: 0 success; 1 refused or failed; 2 usage error; 3 no node answered; 4 timeout; 5 partitions \
                   are unknown. `route` has its own.\n\
+                  Commands that manage things accept the singular and the plural: `node list` or `nodes list`.\n\
                   TIME is a duration such as 30s, 5m, 2h or 1d, or a number of seconds. NODE is a node's number or name:\n\
                   `2`, `node-2`, `ppsw-2.example.org` as in its ppswd.toml, or `ppsw-2`.\n\
                   Without --cluster or --address, ppswctl reads ~/.config/ppswctl.toml: `address = [\"HOST:PORT\"]` and \
@@ -83,6 +86,7 @@ pub(crate) enum Command {
         count: Option<u32>,
     },
     /// List or remove nodes.
+    #[command(alias = "nodes")]
     Node {
         #[command(subcommand)]
         command: NodeCommand,
@@ -92,7 +96,9 @@ pub(crate) enum Command {
         #[command(subcommand)]
         command: PlacementCommand,
     },
-    /// Take a node out of service: refuse new mail, hand over its queue, and wait until it is safe to stop.
+    /// Take a node out of service, and wait until it is safe to stop.
+    ///
+    /// The node refuses new mail, and hands over its queue.
     Drain {
         #[arg(value_parser = NonEmpty::new())]
         node: String,
@@ -103,7 +109,9 @@ pub(crate) enum Command {
         #[arg(long)]
         force: bool,
     },
-    /// Return a drained node to service, and wait until it leads its own partition again.
+    /// Return a drained node to service.
+    ///
+    /// Waits until the node leads its own partition again.
     Undrain {
         #[arg(value_parser = NonEmpty::new())]
         node: String,
@@ -127,11 +135,13 @@ pub(crate) enum Command {
         timeout: Duration,
     },
     /// Manage the tokens with which new nodes join.
+    #[command(alias = "tokens")]
     Token {
         #[command(subcommand)]
         command: TokenCommand,
     },
     /// Manage the credentials of people and programs that use ppswctl.
+    #[command(alias = "credential")]
     Credentials {
         #[command(subcommand)]
         command: CredentialsCommand,
@@ -146,8 +156,9 @@ pub(crate) enum Command {
         #[command(subcommand)]
         command: Box<QueueCommand>,
     },
-    /// Find messages in the mail logs of all nodes, and show what became of them, or which rule rejected them.
+    /// Find messages in the mail logs of all nodes.
     ///
+    /// Shows what became of each message, or which rule rejected it.
     /// If a node is down, its replicas replace its log for the last seven days.
     Log(LogFilter),
     /// Suspend deliveries to a domain or host.
@@ -164,9 +175,9 @@ pub(crate) enum Command {
         #[arg(long)]
         reason: String,
     },
-    /// Turn all rejections and bounces into deferrals for some time, so that a wrong policy loses no mail.
+    /// Turn all rejections and bounces into deferrals for some time.
     ///
-    /// No message expires meanwhile. `status` shows when it ends.
+    /// A wrong policy then loses no mail, and no message expires. `status` shows when it ends.
     SoftBounce(SoftBounce),
     /// Shed load: reject a share of a personality's SMTP sessions.
     ///
@@ -176,6 +187,7 @@ pub(crate) enum Command {
         command: ShedCommand,
     },
     /// Show, rename or remove a person, or lock users whose accounts send spam.
+    #[command(alias = "users")]
     User {
         #[command(subcommand)]
         command: UserCommand,
@@ -184,11 +196,13 @@ pub(crate) enum Command {
     #[command(
         after_help = "A reputation is `good`, `bad` or `unknown`. It counts for rules with `reputation` or `greylist`."
     )]
+    #[command(alias = "client")]
     Clients {
         #[command(subcommand)]
         command: Option<ClientsCommand>,
     },
     /// Show what the cluster has learned about a destination, or forget it.
+    #[command(alias = "destinations")]
     Destination {
         #[command(subcommand)]
         command: DestinationCommand,
@@ -199,6 +213,7 @@ pub(crate) enum Command {
         command: DnsCommand,
     },
     /// Manage the TLS certificates that all nodes show to mail clients.
+    #[command(alias = "certificate")]
     Certificates {
         #[command(subcommand)]
         command: CertificatesCommand,
@@ -208,11 +223,14 @@ pub(crate) enum Command {
         #[command(subcommand)]
         command: DkimCommand,
     },
-    /// Write everything but the queue into an encrypted file: policy, tables, edits, DKIM keys and secrets.
+    /// Write everything but the queue into an encrypted file.
+    ///
+    /// This includes the policy, tables, edits, DKIM keys and secrets.
     Backup(BackupFile),
     /// Load a backup into a new cluster.
     Restore(Restore),
-    /// Replace the secret that marks return paths (SRS and BATV), so that bounces come back.
+    /// Replace the secret that signs return paths (SRS and BATV).
+    #[command(alias = "secret")]
     Secrets {
         #[command(subcommand)]
         command: SecretsCommand,
@@ -222,7 +240,9 @@ pub(crate) enum Command {
         #[arg(value_parser = NonEmpty::new())]
         destination: String,
     },
-    /// Show live SMTP dialogue with clients and next hops on all nodes, without message content and passwords.
+    /// Show live SMTP dialogue with clients and next hops on all nodes.
+    ///
+    /// Message content and passwords are left out.
     #[command(
         after_help = "A session must match all given conditions. `*` in a pattern matches any characters, `<>` the null sender.\n\
                       `<-` received from the peer, `->` sent by the node, `--` connection event."
@@ -240,12 +260,13 @@ pub(crate) enum Command {
         #[arg(long = "for", value_name = "TIME", value_parser = age::duration, default_value = "1d")]
         duration: Duration,
     },
-    /// Manage mail domains whose aliases their managers maintain, including those fetched from a web server.
+    /// Manage the domains whose aliases their own managers maintain.
+    #[command(alias = "domain")]
     Domains {
         #[command(subcommand)]
         command: DomainsCommand,
     },
-    /// Show how mail for addresses would be routed, and what each router decides. Sends nothing.
+    /// Show how each router would handle an address, without sending mail.
     #[command(
         after_help = "Exit codes: 0 deliverable, 1 deferred, 2 unroutable; with several addresses, the worst result."
     )]
@@ -256,11 +277,13 @@ pub(crate) enum Command {
     /// nothing, counts nothing towards rate limits, and shows delays instead of waiting.
     Session(Session),
     /// Manage versions of the policy and its tables.
+    #[command(alias = "table")]
     Tables {
         #[command(subcommand)]
         command: TablesCommand,
     },
-    /// Change single tables of a mailing list.
+    /// List mailing lists, or change their members and settings.
+    #[command(alias = "list")]
     Lists {
         #[command(subcommand)]
         command: ListsCommand,
@@ -274,11 +297,30 @@ pub(crate) enum Command {
     Completions { shell: clap_complete::Shell },
     /// Write man pages, one per command, into a directory.
     Man { dir: PathBuf },
-    /// Check and test a policy offline.
+    /// Create, check, test and activate a policy.
     Policy {
         #[command(subcommand)]
         command: PolicyCommand,
     },
+}
+
+/// A directory to activate.
+#[derive(Clone, Debug, ClapArgs)]
+pub(crate) struct Push {
+    /// Directory with policy.kdl, tables/, users/, domains/ and lists/.
+    pub(crate) dir: PathBuf,
+    /// Reason; stored with the version.
+    #[arg(long)]
+    pub(crate) reason: String,
+    /// Author, if the credentials are shared.
+    #[arg(long, default_value = "")]
+    pub(crate) author: String,
+    /// Push even if a table shrinks by more than a quarter. Also implies --allow-open-relay, with a warning.
+    #[arg(long)]
+    pub(crate) force: bool,
+    /// Push even if the policy is an open relay.
+    #[arg(long)]
+    pub(crate) allow_open_relay: bool,
 }
 
 /// Filter for sessions.
@@ -309,29 +351,14 @@ pub(crate) struct Trace {
     #[arg(long = "for", value_name = "TIME", value_parser = age::duration, default_value = "10m")]
     pub(crate) duration: Duration,
     /// Exit after this number of lines.
-    #[arg(long, value_name = "LINES")]
+    #[arg(long, visible_alias = "limit", value_name = "LINES")]
     pub(crate) count: Option<u64>,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TablesCommand {
     /// Check a directory, store it as a new version, and activate it on all nodes. Sends only changed files.
-    Push {
-        /// Directory with policy.kdl, tables/, users/, domains/ and lists/.
-        dir: PathBuf,
-        /// Reason; stored with the version.
-        #[arg(long)]
-        reason: String,
-        /// Author, if the credentials are shared.
-        #[arg(long, default_value = "")]
-        author: String,
-        /// Push even if a table shrinks by more than a quarter. Also implies --allow-open-relay, with a warning.
-        #[arg(long)]
-        force: bool,
-        /// Push even if the policy is an open relay.
-        #[arg(long)]
-        allow_open_relay: bool,
-    },
+    Push(Push),
     /// List stored versions and recent changes.
     Versions,
     /// Compare two versions, or a version with a directory. Without arguments, show where the live tables differ from the pushed files.
@@ -364,7 +391,7 @@ pub(crate) enum TablesCommand {
     },
     /// Look up a key in the running tables of a node. Exit code 1: not found.
     Get {
-        /// Table name, such as `special_routes`, `users/cyrus`, `domains/DOMAIN/aliases` or `lists/NAME/members`.
+        /// Table name, such as `blocked`, `users/passwd`, `domains/DOMAIN/aliases` or `lists/NAME/members`.
         table: String,
         key: String,
         /// Search in this order, as the policy would, and show each key that is tried. TABLE may then name several tables.
@@ -381,7 +408,7 @@ pub(crate) enum TablesCommand {
     Status,
     /// Replace a table without pushing a new version.
     Set {
-        /// Table name, as in the policy, such as `special_routes` or `users/stores`.
+        /// Table name, as in the policy, such as `blocked` or `users/passwd`.
         #[arg(value_parser = NonEmpty::new())]
         table: String,
         file: PathBuf,
@@ -404,6 +431,8 @@ pub(crate) enum TablesCommand {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ListsCommand {
+    /// List all mailing lists, with their numbers of members, moderators and managers.
+    List,
     /// Replace tables of a list without pushing a new version.
     Set {
         #[arg(value_parser = NonEmpty::new())]
@@ -478,7 +507,7 @@ pub(crate) enum TokenCommand {
     /// Create a token and print it.
     Create {
         /// Lifetime of the token, at most 7d.
-        #[arg(long, value_name = "TIME", value_parser = age::duration, default_value = "1h")]
+        #[arg(long, visible_alias = "for", value_name = "TIME", value_parser = age::duration, default_value = "1h")]
         expires: Duration,
     },
     /// List tokens, without their secrets.
@@ -656,6 +685,7 @@ pub(crate) enum ShedCommand {
     /// List active rules.
     List,
     /// Stop shedding for a personality [default: for all].
+    #[command(visible_alias = "cancel")]
     Clear {
         #[arg(value_parser = NonEmpty::new())]
         personality: Option<String>,
@@ -682,6 +712,26 @@ mod tests {
         {
             let args = Args::try_parse_from(line.split(' ')).unwrap();
             assert!(args.json, "{line}");
+        }
+    }
+
+    #[test]
+    fn aliases_mean_the_same_as_the_released_names() {
+        let parse = |line: &str| {
+            let words = ["ppswctl"].into_iter().chain(line.split(' '));
+            format!("{:?}", Args::try_parse_from(words).unwrap())
+        };
+        for (alias, released) in [
+            ("tokens create --for 2h", "token create --expires 2h"),
+            ("queue hold --all --for 2h", "queue hold --all --standing 2h"),
+            ("session --client ::1 --user ada", "session --client ::1 --auth ada"),
+            ("route a@b.test --sender c@d.test", "route a@b.test --from c@d.test"),
+            ("trace --limit 5", "trace --count 5"),
+            ("shed cancel mx", "shed clear mx"),
+            ("soft-bounce --cancel", "soft-bounce --end"),
+            ("domain list", "domains list"),
+        ] {
+            assert_eq!(parse(alias), parse(released));
         }
     }
 

@@ -19,7 +19,7 @@ use crate::{
     Failure,
     address::{Admin, read, read_pem},
     age::rfc3339,
-    args::{CertificateOrder, CertificatesCommand},
+    args::{CertificateOrder, CertificatesCommand, Challenge},
 };
 
 /// Pause between two questions whether the leader has looked at a new certificate.
@@ -42,7 +42,14 @@ pub(crate) async fn run(
             checked(admin, stored).await?
         }
         CertificatesCommand::Order(order) => {
-            admin.order_certificate(request(*order)?).await?.into_inner().certificates
+            let wants_dns = order.challenge == Challenge::Dns;
+            let stored = admin.order_certificate(request(*order)?).await?.into_inner().certificates;
+            let mut settings = stored.iter().flat_map(|it| &it.acme).flat_map(|it| &it.settings);
+            if wants_dns && !settings.any(|it| it.dns_challenge) {
+                let why = "this node does not know dns-01, and orders with http-01: update all nodes, and repeat the command";
+                return Err(Failure::Usage(why.to_owned()));
+            }
+            stored
         }
         CertificatesCommand::List => list(admin).await?,
         CertificatesCommand::Remove { name, force } => {
@@ -103,6 +110,7 @@ fn request(order: CertificateOrder) -> Result<OrderCertificateRequest, Failure> 
         ca_pem: content(order.ca_file, read_pem)?,
         binding_id: order.eab_id.unwrap_or_default(),
         renew_before_ms: u64::try_from(before.as_millis()).unwrap_or(u64::MAX),
+        dns_challenge: order.challenge == Challenge::Dns,
     };
     Ok(OrderCertificateRequest {
         settings: Some(settings),

@@ -108,8 +108,15 @@ pub fn read(
         return Err(Unfit::Expired);
     }
     let key_sha256 = Bytes::copy_from_slice(digest(&SHA256, fields.public_key().raw).as_ref());
-    let (names, key) = (names.to_vec(), Bytes::new());
-    Ok(pb::IssuedCertificate { names, chain, key, valid_from_ms, expires_ms, key_sha256 })
+    let names = names.to_vec();
+    Ok(pb::IssuedCertificate {
+        names,
+        chain,
+        valid_from_ms,
+        expires_ms,
+        key_sha256,
+        ..<_>::default()
+    })
 }
 
 /// Returns all secrets that a certificate has.

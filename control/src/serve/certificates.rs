@@ -3,7 +3,7 @@
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use futures::future::join_all;
-use ppsw_base::levels::CERTIFICATE_LEVEL;
+use ppsw_base::levels::{ACME_LEVEL, CERTIFICATE_LEVEL};
 use ppsw_proto::control as pb;
 use rcgen::KeyPair;
 use rustls::pki_types::{CertificateDer, ServerName, pem::PemObject as _};
@@ -65,6 +65,9 @@ pub(super) async fn order(
     let pb::OrderCertificateRequest { settings, binding_key, key, new_key } = request;
     let vault = vault(context)?;
     let (name, settings) = checked_settings(settings.unwrap_or_default())?;
+    if settings.dns_challenge {
+        context.state().require_level(ACME_LEVEL).map_err(Status::failed_precondition)?;
+    }
     let remedy = "name it too, or remove its TLSA records and wait for their TTL";
     check_dropped_names(context, &name, &settings.names, remedy).await?;
     let account = account(context, &vault, &settings, &binding_key)?;
@@ -84,15 +87,16 @@ pub(super) async fn order(
         let is_same = |it: &pb::AcmeSettings| {
             it.names == settings.names && it.directory == settings.directory
         };
-        let issued =
-            old.issued && wanted_key.is_empty() && old.settings.as_ref().is_some_and(is_same);
+        let is_repeated = wanted_key.is_empty() && old.settings.as_ref().is_some_and(is_same);
+        let issued = old.issued && is_repeated;
+        let order_url = if is_repeated { old.order_url } else { String::new() };
         if !issued {
             (certificate.next, certificate.use_from_ms) = (None, 0);
             certificate.waits_for.clear();
         }
         let key = seal(&vault, purpose, key.as_bytes())?;
         let settings = Some(settings.clone());
-        let acme = Some(pb::AcmeRenewal { settings, key, issued, ..account.clone() });
+        let acme = Some(pb::AcmeRenewal { settings, key, issued, order_url, ..account.clone() });
         Ok(Some(pb::ServerCertificate { name: name.clone(), acme, by: by.clone(), ..certificate }))
     });
     let stored = stored.await?;

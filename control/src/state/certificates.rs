@@ -61,7 +61,11 @@ fn renewal_ms(acme: &pb::AcmeRenewal, issued: &pb::IssuedCertificate) -> u64 {
     let wanted = acme.settings.as_ref().map_or(0, |settings| settings.renew_before_ms);
     // A CA may shorten its lifetimes, and each certificate would then be due when it is issued.
     let before = if (1..lifetime).contains(&wanted) { wanted } else { lifetime / 3 };
-    issued.expires_ms - before
+    let usual = issued.expires_ms - before;
+    match issued.suggested_renewal_ms {
+        0 => usual,
+        suggested => usual.min(suggested),
+    }
 }
 
 /// Says what the next certificate waits for, and how to end the wait if `--force` can.
@@ -220,6 +224,16 @@ mod tests {
         assert_eq!(order_ms(&certificate), Some(210));
         certificate.active = certificate.next.take();
         assert_eq!(order_ms(&certificate), Some(0));
+    }
+
+    #[test]
+    fn ca_can_bring_a_renewal_forward_but_not_postpone_it() {
+        let mut certificate = issued(&["a"]);
+        certificate.acme = Some(pb::AcmeRenewal { issued: true, ..<_>::default() });
+        for (suggested, expected) in [(120, 120), (500, 160)] {
+            certificate.active.as_mut().unwrap().suggested_renewal_ms = suggested;
+            assert_eq!(order_ms(&certificate), Some(expected));
+        }
     }
 
     #[test]

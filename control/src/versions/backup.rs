@@ -4,7 +4,10 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, stream};
-use ppsw_base::{Review, levels::BACKUP_LEVEL};
+use ppsw_base::{
+    Review,
+    levels::{ACME_LEVEL, BACKUP_LEVEL, SHORT_RSA_LEVEL},
+};
 use ppsw_proto::control::{self as pb, activate::Version as Which, command::Change};
 use ppsw_spool::limits::ENTRY_BYTES_MAX;
 use prost::Message;
@@ -19,7 +22,7 @@ use super::{
 use crate::{
     context::Context,
     limits,
-    secrets::{certificates, vault::Purpose},
+    secrets::{certificates, dkim::short_rsa_bits, vault::Purpose},
     state::{BlobHash, FileSet, State, is_table_path},
 };
 
@@ -117,6 +120,7 @@ pub(crate) async fn restore(
     let vault = context.vault().map_err(VersionError::refused)?;
     let encrypt = |purpose: Purpose<'_>, plain: &[u8]| vault.encrypt(purpose, plain);
     let secrets = Some(convert(backup.secrets.unwrap_or_default(), encrypt)?);
+    let level = secrets.as_ref().map_or(BACKUP_LEVEL, needed_level);
     let command = pb::Restore { secrets, locks: backup.locks, ..pb::Restore::default() };
     // The rest of the command has a few hundred bytes.
     if command.encoded_len() > ENTRY_BYTES_MAX - 4096 {
@@ -126,7 +130,7 @@ pub(crate) async fn restore(
     let _one_at_a_time = context.store.coordinating.lock().await;
     for _ in 0..TRIES {
         let state = up_to_date_state(context).await?;
-        state.require_level(BACKUP_LEVEL).map_err(VersionError::refused)?;
+        state.require_level(level).map_err(VersionError::refused)?;
         if !request.replace {
             check_unused(context, &state).await?;
         }
@@ -141,6 +145,23 @@ pub(crate) async fn restore(
         }
     }
     Err(activate::gave_up())
+}
+
+/// Returns the feature level at which all nodes can store and use these secrets.
+fn needed_level(secrets: &pb::StoredSecrets) -> u32 {
+    let mut level = BACKUP_LEVEL;
+    if secrets.dkim_keys.iter().any(|key| short_rsa_bits(&key.value).is_some()) {
+        level = level.max(SHORT_RSA_LEVEL);
+    }
+    for pb::ServerCertificate { active, next, acme, .. } in &secrets.certificates {
+        if active.iter().chain(next).any(|it| it.suggested_renewal_ms != 0)
+            || acme.iter().any(|it| !it.order_url.is_empty())
+            || acme.iter().flat_map(|it| &it.settings).any(|it| it.dns_challenge)
+        {
+            level = level.max(ACME_LEVEL);
+        }
+    }
+    level
 }
 
 /// Refuses a cluster that has something which a restore would destroy.

@@ -2,6 +2,7 @@
 //! as `ldapsearch`, and the web pages for managers.
 
 pub(crate) mod certificates;
+mod command;
 pub(crate) mod dns;
 pub mod domains;
 pub(crate) mod table_sources;

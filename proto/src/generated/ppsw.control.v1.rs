@@ -43,6 +43,9 @@ pub struct IssuedCertificate {
     /// Hash of the public key, as in a record `TLSA 3 1 1`.
     #[prost(bytes = "bytes", tag = "6")]
     pub key_sha256: ::prost::bytes::Bytes,
+    /// A time in the window that the CA suggests for the renewal (RFC 9773), or 0. From feature level 7 on.
+    #[prost(uint64, tag = "7")]
+    pub suggested_renewal_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AcmeRenewal {
@@ -71,6 +74,9 @@ pub struct AcmeRenewal {
     /// Why the last order failed.
     #[prost(string, tag = "9")]
     pub error: ::prost::alloc::string::String,
+    /// The unfinished order that the next attempt resumes, or empty. From feature level 7 on.
+    #[prost(string, tag = "10")]
+    pub order_url: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AcmeSettings {
@@ -90,6 +96,9 @@ pub struct AcmeSettings {
     /// 0: a third of the certificate's lifetime.
     #[prost(uint64, tag = "6")]
     pub renew_before_ms: u64,
+    /// Whether names are validated with `dns-01` instead of `http-01`. From feature level 7 on.
+    #[prost(bool, tag = "7")]
+    pub dns_challenge: bool,
 }
 /// Adds, replaces or removes a certificate. The result is a PutCertificateResult.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3678,6 +3687,25 @@ pub struct Refusal {
     pub open_relay: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListMailingListsRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListMailingListsReply {
+    #[prost(message, repeated, tag = "1")]
+    pub lists: ::prost::alloc::vec::Vec<MailingList>,
+}
+/// A mailing list, with the number of entries in each of its tables.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MailingList {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub members: u64,
+    #[prost(uint64, tag = "3")]
+    pub moderators: u64,
+    #[prost(uint64, tag = "4")]
+    pub managers: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListVersionsRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListVersionsReply {
@@ -4649,6 +4677,9 @@ pub struct SourceAddress {
     pub address: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub helo_name: ::prost::alloc::string::String,
+    /// The address before NAT. Older versions leave it empty.
+    #[prost(string, tag = "3")]
+    pub local_address: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ShownCertificate {
@@ -9583,6 +9614,30 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("ppsw.control.v1.Admin", "ListVersions"));
             self.inner.unary(req, path, codec).await
         }
+        pub async fn list_mailing_lists(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListMailingListsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListMailingListsReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ppsw.control.v1.Admin/ListMailingLists",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ppsw.control.v1.Admin", "ListMailingLists"));
+            self.inner.unary(req, path, codec).await
+        }
         pub async fn diff(
             &mut self,
             request: impl tonic::IntoRequest<super::DiffRequest>,
@@ -10201,6 +10256,13 @@ pub mod admin_server {
             request: tonic::Request<super::ListVersionsRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ListVersionsReply>,
+            tonic::Status,
+        >;
+        async fn list_mailing_lists(
+            &self,
+            request: tonic::Request<super::ListMailingListsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListMailingListsReply>,
             tonic::Status,
         >;
         async fn diff(
@@ -12728,6 +12790,51 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListVersionsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ppsw.control.v1.Admin/ListMailingLists" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListMailingListsSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::ListMailingListsRequest>
+                    for ListMailingListsSvc<T> {
+                        type Response = super::ListMailingListsReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListMailingListsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::list_mailing_lists(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListMailingListsSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -171,6 +171,49 @@ fn three_nodes_get_and_renew_one_certificate_while_one_is_down() {
     wait_for("the restored certificate", PATIENCE, || is_valid().then_some(()));
 }
 
+/// Fails until the file `allowed` exists. Its first argument is the directory of the cluster.
+const DNS_COMMAND: &str = r#"
+cd "$1" && test -e allowed || { echo the zone is frozen >&2; exit 1; }
+test "$2" = cleanup && exec rm "dns/$3zone"
+printf '$TTL 1\n@ SOA ns postmaster 1 60 60 60 1\n@ TXT "%s"\n' "$4" >zone
+mv zone "dns/$3zone"
+"#;
+
+#[test]
+#[ignore = "needs Pebble, curl and OpenSSL"]
+fn order_with_dns_01_is_resumed_after_a_crash() {
+    let mut cluster = Cluster::start_with(&["--nodes", "1"]);
+    let dir = cluster.dir().join("pebble");
+    fs::create_dir(&dir).unwrap();
+    let _pebble = pebble(&cluster, &dir);
+    let [ca, binding, script] =
+        ["ca.pem", "binding", "script"].map(|name| dir.join(name).display().to_string());
+    fs::write(&binding, BINDING_KEY).unwrap();
+    fs::write(&script, DNS_COMMAND).unwrap();
+    let command = json!(["/bin/sh", script, cluster.dir()]);
+    cluster.configure(1, &format!("acme_dns_command = {command}"));
+    cluster.configure(1, &format!("https_ca_file = {ca:?}"));
+
+    let url = format!("https://{ADDRESS}:{ACME_PORT}/dir");
+    let mut order = vec!["certificates", "order", MX, "--directory", &url, "--agree-tos"];
+    order.extend(["--challenge", "dns-01", "--eab-id", "ppswitch", "--eab-key-file", &binding]);
+    for (field, expected) in [("error", "the zone is frozen"), ("state", "active")] {
+        cluster.kill(1);
+        cluster.restart(1);
+        cluster.wait_ready(1);
+        wait_for("an order", PATIENCE, || (cluster.ctl(&order).0 == 0).then_some(()));
+        wait_for(expected, PATIENCE, || {
+            let rows = cluster.ctl_json(&["certificates", "list"]);
+            rows[0][field].as_str()?.contains(expected).then_some(())
+        });
+        fs::write(cluster.dir().join("allowed"), "").unwrap();
+    }
+    wait_for("the certificate", PATIENCE, || verified(cluster.node(1).mx, &dir.join("root.pem")));
+    assert!(!cluster.dir().join(format!("dns/_acme-challenge.{MX}.zone")).exists());
+    let log = fs::read_to_string(dir.join("pebble.log")).unwrap();
+    assert_eq!(log.matches("Added order").count(), 1, "{log}");
+}
+
 mod upgrade {
     use super::*;
 

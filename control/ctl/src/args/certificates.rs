@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use clap::{Args, Subcommand, builder::NonEmptyStringValueParser as NonEmpty};
+use clap::{Args, Subcommand, ValueEnum, builder::NonEmptyStringValueParser as NonEmpty};
 
 use crate::age::duration;
 
@@ -27,8 +27,7 @@ pub(crate) enum CertificatesCommand {
     },
     /// Let the cluster order a certificate from a CA (ACME), and renew it from then on.
     ///
-    /// The CA must reach a node on port 80 of each name. Repeat the command to change the settings, or to try again at once
-    /// after an error.
+    /// Repeat the command to change the settings, or to try again at once after an error.
     Order(Box<CertificateOrder>),
     /// List the certificates of the cluster, with their renewals and errors.
     ///
@@ -47,6 +46,16 @@ pub(crate) enum CertificatesCommand {
     },
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Challenge {
+    /// The CA must reach a node on port 80 of each name.
+    #[value(name = "http-01")]
+    Http,
+    /// The `acme_dns_command` of ppswd.toml publishes a TXT record for each name.
+    #[value(name = "dns-01")]
+    Dns,
+}
+
 #[derive(Debug, Args)]
 pub(crate) struct CertificateOrder {
     /// The host names of the certificate. The first one identifies it.
@@ -58,6 +67,9 @@ pub(crate) struct CertificateOrder {
     /// Agree to the CA's terms of service.
     #[arg(long, required = true)]
     pub(crate) agree_tos: bool,
+    /// The way in which the CA validates the names.
+    #[arg(long, value_name = "TYPE", default_value = "http-01")]
+    pub(crate) challenge: Challenge,
     /// The mail address that the CA gets for a new account.
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) contact: Option<String>,

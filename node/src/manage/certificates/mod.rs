@@ -2,11 +2,12 @@
 //!
 //! Every node follows them, and answers the challenges of CAs (`web`). The leader orders them when
 //! they are due (`renewal`, with `acme`), and puts new ones into use when the TLSA records accept
-//! them (`rollover`).
+//! them (`rollover`). It also asks the CAs whether they want an early renewal (`suggestions`).
 
 mod acme;
 mod renewal;
 mod rollover;
+mod suggestions;
 mod web;
 
 use std::{collections::BTreeMap, time::Duration};
@@ -17,6 +18,7 @@ use tokio::time::sleep;
 use crate::smtp::Certificates;
 pub(crate) use renewal::{FETCH, renew};
 pub(crate) use rollover::activate;
+pub(crate) use suggestions::follow_suggestions;
 pub(crate) use web::{challenges, mta_sts};
 
 /// Pause after the keys could not be read.

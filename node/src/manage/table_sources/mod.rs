@@ -2,7 +2,6 @@
 //! commands.
 
 mod ldif;
-mod run;
 mod templates;
 
 use std::{fmt::Write as _, sync::Arc, time::Duration};
@@ -75,7 +74,7 @@ impl Sources {
         if !self.plane.versions().any() {
             return Ok(());
         }
-        let output = run::output(&source.command).await?;
+        let output = super::command::output(&source.command).await?;
         let settings = source.clone();
         let (content, ldif::Skipped { count, examples }) =
             blocking::run(move || to_table(&settings, output)).await?;

@@ -7,10 +7,8 @@ use std::{
 
 use ppsw_mail::AddrSpec;
 
-use super::{
-    ldif::{self, Skipped},
-    run::OUTPUT_BYTES_MAX,
-};
+use super::ldif::{self, Skipped};
+use crate::manage::command::OUTPUT_BYTES_MAX;
 
 /// The ways in which PostgreSQL and MySQL print a column without a value.
 const NULLS: [&str; 3] = ["", "\\N", "NULL"];

@@ -7,6 +7,8 @@ use futures::future::BoxFuture;
 use http_body_util::{BodyExt as _, Full};
 use hyper::{Method, Request, Response, StatusCode, Uri, header};
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
+use jiff::fmt::rfc2822::DateTimeParser;
+use ppsw_base::{Clock as _, SystemClock};
 use ppsw_control::https::Url;
 use serde_json::Value;
 use tokio::time::sleep;
@@ -17,7 +19,20 @@ use crate::client::https::{Call, FetchError};
 /// Repetitions of a request while the CA is unavailable.
 const RETRIES_MAX: u32 = 5;
 
-const PAUSE_SECONDS_MAX: u64 = 60;
+/// Longest pause within an attempt. Other certificates wait for that attempt to end.
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+
+/// With a longer `Retry-After`, one faulty response could let a certificate expire.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(24 * 3600);
+
+/// The CA is overloaded or broken, or limits our rate. This says nothing about the order.
+#[derive(Debug, thiserror::Error)]
+#[error("the CA answered {status}{detail}")]
+pub(super) struct Busy {
+    status: StatusCode,
+    detail: String,
+    pub(super) retry_after: Option<Duration>,
+}
 
 #[derive(Clone)]
 pub(super) struct Transport {
@@ -50,11 +65,16 @@ impl Transport {
             let method = head.method.clone();
             let sent = self.web.call(method, &url, field.as_slice(), body.clone(), &self.ca_pem);
             let response = sent.await.map_err(|error| Error::Other(error.into()))?;
-            if response.status() != StatusCode::SERVICE_UNAVAILABLE || retries == RETRIES_MAX {
-                return checked_response(&head.method, response);
-            }
+            let pause = match response.status() {
+                StatusCode::SERVICE_UNAVAILABLE => Some(retry_after(&response).unwrap_or_default()),
+                StatusCode::TOO_MANY_REQUESTS => retry_after(&response),
+                _ => None,
+            };
+            let Some(pause) = pause.filter(|it| *it <= PAUSE_MAX && retries < RETRIES_MAX) else {
+                return checked_response(&head.method, response).await;
+            };
             // If the CA has used up the nonce, it refuses the copy, and the library signs again.
-            sleep(Duration::from_secs(pause_seconds(&response).max(1 << retries))).await;
+            sleep(pause.max(Duration::from_secs(1 << retries))).await;
             retries += 1;
         }
     }
@@ -66,31 +86,55 @@ pub(super) fn checked_url(text: &str) -> Result<Url, Error> {
     url.ok_or(Error::Str("a valid URL that begins with https://"))
 }
 
-fn checked_response(
-    method: &Method,
-    mut response: Response<Vec<u8>>,
-) -> Result<BytesResponse, Error> {
+/// Returns the JSON in a response, or the error that it reports.
+pub(super) fn content(response: &Response<Vec<u8>>) -> Result<Value, Error> {
     let status = response.status();
     let content: Value = serde_json::from_slice(response.body()).unwrap_or_default();
     if status.is_success() {
-        // The library takes a nonce only with this status, which RFC 8555 merely recommends.
-        *response.status_mut() = StatusCode::OK;
-    } else if !content["type"].is_string() {
-        return Err(Error::Other(FetchError::Status(status.to_string()).into()));
-    } else if method != Method::POST {
-        return Err(Error::Api(serde_json::from_value(content)?));
+        Ok(content)
+    } else if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
+        let detail = content["detail"].as_str().map(|it| format!(": {it}")).unwrap_or_default();
+        Err(Error::Other(Busy { status, detail, retry_after: retry_after(response) }.into()))
+    } else if content["type"].is_string() {
+        Err(Error::Api(serde_json::from_value(content)?))
+    } else {
+        Err(Error::Other(FetchError::Status(status.to_string()).into()))
     }
-    if method == Method::GET {
-        checked_url(content["newNonce"].as_str().ok_or("a directory")?)?;
+}
+
+async fn checked_response(
+    method: &Method,
+    mut response: Response<Vec<u8>>,
+) -> Result<BytesResponse, Error> {
+    let mut pause = retry_after(&response).unwrap_or_default().min(PAUSE_MAX);
+    match content(&response) {
+        Ok(content) => {
+            // The library takes a nonce only with this status, which RFC 8555 merely recommends.
+            *response.status_mut() = StatusCode::OK;
+            if method == Method::GET {
+                checked_url(content["newNonce"].as_str().ok_or("a directory")?)?;
+            }
+            // The library would not wait after the request that finalizes an order.
+            if content["status"] == "processing" && content["finalize"].is_string() {
+                sleep(std::mem::take(&mut pause)).await;
+            }
+        }
+        // The library needs the nonce in this response.
+        Err(Error::Api(_)) if method == Method::POST => {}
+        Err(error) => return Err(error),
     }
     // The library adds this to the time without checking for overflow.
-    let pause = pause_seconds(&response);
-    response.headers_mut().insert(header::RETRY_AFTER, pause.into());
+    response.headers_mut().insert(header::RETRY_AFTER, pause.as_secs().max(1).into());
     Ok(response.map(Full::<Bytes>::from).into())
 }
 
-fn pause_seconds(response: &Response<Vec<u8>>) -> u64 {
-    let value = response.headers().get(header::RETRY_AFTER);
-    let seconds = value.and_then(|value| value.to_str().ok()?.parse().ok());
-    seconds.unwrap_or(1).clamp(1, PAUSE_SECONDS_MAX)
+/// Reads `Retry-After`, which has seconds or a date (RFC 9110 §10.2.3).
+pub(super) fn retry_after(response: &Response<Vec<u8>>) -> Option<Duration> {
+    let text = response.headers().get(header::RETRY_AFTER)?.to_str().ok()?.trim();
+    let pause = text.parse().ok().map(Duration::from_secs).or_else(|| {
+        let date = DateTimeParser::new().parse_timestamp(text).ok()?;
+        let date_ms = u64::try_from(date.as_millisecond()).ok()?;
+        Some(Duration::from_millis(date_ms.saturating_sub(SystemClock.now().0)))
+    });
+    pause.map(|pause| pause.min(RETRY_AFTER_MAX))
 }
