@@ -3,17 +3,22 @@
 use std::{
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
+    sync::Arc,
     time::Duration,
 };
 
 use async_trait::async_trait;
 use ppsw_base::NodeId;
+use ppsw_policy::route::Protocol;
 use ppsw_proto::control::Egress;
 use rustix::io::Errno;
+use rustls::sign::SingleCertAndKey;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpSocket, TcpStream, UnixStream},
 };
+
+use crate::sys::sandbox;
 
 /// A byte stream to a server.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -53,6 +58,11 @@ pub trait Connector: Send + Sync + 'static {
         _limit: Duration,
     ) -> io::Result<Box<dyn Stream>> {
         Err(io::Error::new(io::ErrorKind::Unsupported, format!("cannot connect through {node}")))
+    }
+
+    /// Returns the certificate that this node has for a host name in lower case.
+    async fn certificate(&self, _name: &str) -> Option<Arc<SingleCertAndKey>> {
+        None
     }
 
     /// Returns the nodes that may connect in place of this one.
@@ -105,6 +115,7 @@ impl TcpConnector {
         to: SocketAddr,
         limit: Duration,
     ) -> io::Result<TcpStream> {
+        sandbox::check(to)?;
         find_route(from, to)?;
         let connect = async {
             let Some(from) = from else {
@@ -131,6 +142,16 @@ impl TcpConnector {
         stream.set_nodelay(true)?;
         Ok(stream)
     }
+}
+
+/// Connects to the sink of a demo, in place of any server with this protocol.
+pub(super) async fn connect_to_sink(
+    sink: &sandbox::Sink,
+    protocol: Protocol,
+    limit: Duration,
+) -> io::Result<Box<dyn Stream>> {
+    let to = if protocol == Protocol::Lmtp { sink.lmtp } else { sink.smtp };
+    TcpConnector::default().connect(None, to, limit).await
 }
 
 /// Connects to a Unix socket. This fails at once if the server's backlog is full.

@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use ppsw_policy::route::{Auth, CertificateFiles, ClientOptions, PasswordMechanism};
+use ppsw_policy::route::{Auth, ClientOptions, OwnCertificate, PasswordMechanism};
 use rustls::{
     crypto::ring,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
@@ -15,6 +15,7 @@ use rustls::{
 use zeroize::Zeroizing;
 
 use super::{
+    connect::Connector,
     credentials::{self, Wanted},
     hosts::Candidate,
 };
@@ -31,7 +32,7 @@ const SECRET_FILE_BYTES_MAX: u64 = 1 << 20;
 pub(crate) struct Identity {
     /// `None`: the name of this node.
     pub(crate) helo_name: Option<String>,
-    pub(crate) certificate: Option<Arc<CertificateFiles>>,
+    pub(crate) certificate: Option<Arc<OwnCertificate>>,
     pub(crate) login: Option<Login>,
 }
 
@@ -52,18 +53,18 @@ impl std::fmt::Debug for Password {
     }
 }
 
-/// A file of this node that a transport needs, and that cannot be used.
+/// A file or certificate of this node that a transport needs, and that cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("cannot read the {kind} file {}: {why}", file.display())]
-pub(crate) struct FileError {
-    kind: &'static str,
-    file: PathBuf,
-    why: String,
+pub(crate) enum FileError {
+    #[error("cannot read the {kind} file {}: {why}", file.display())]
+    Unreadable { kind: &'static str, file: PathBuf, why: String },
+    #[error("there is no certificate for {0}: add one with `ppswctl certificates order` or `set`")]
+    NoCertificate(String),
 }
 
 impl FileError {
     fn new(kind: &'static str, file: &Path, why: impl ToString) -> Self {
-        Self { kind, file: file.to_owned(), why: why.to_string() }
+        Self::Unreadable { kind, file: file.to_owned(), why: why.to_string() }
     }
 }
 
@@ -91,24 +92,38 @@ impl Identity {
     }
 
     /// Reads the client certificate. Each connection does so, and a renewal therefore needs no reload.
-    pub(super) fn load_certificate(&self) -> Result<Option<Arc<SingleCertAndKey>>, FileError> {
-        let Some(files) = self.certificate.as_deref() else { return Ok(None) };
-        let bad_chain = |why: String| FileError::new("certificate", &files.chain, why);
-        let bad_key = |why: String| FileError::new("key", &files.key, why);
-        let pem =
-            read(&files.chain, SECRET_FILE_BYTES_MAX).map_err(|e| bad_chain(e.to_string()))?;
-        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
-        let chain = chain.ok().filter(|chain| !chain.is_empty());
-        let chain = chain.ok_or_else(|| bad_chain("expected certificates in PEM".to_owned()))?;
-        let pem = read(&files.key, SECRET_FILE_BYTES_MAX).map_err(|e| bad_key(e.to_string()))?;
-        let key = PrivateKeyDer::from_pem_slice(&pem)
-            .map_err(|_| bad_key("expected an unencrypted private key in PEM".to_owned()))?;
-        let own =
-            CertifiedKey::from_der(chain, key, &ring::default_provider()).map_err(|error| {
-                bad_key(format!("expected the key of {}: {error}", files.chain.display()))
-            })?;
-        Ok(Some(Arc::new(own.into())))
+    pub(super) async fn load_certificate(
+        &self,
+        connector: &dyn Connector,
+    ) -> Result<Option<Arc<SingleCertAndKey>>, FileError> {
+        match self.certificate.as_deref() {
+            None => Ok(None),
+            Some(OwnCertificate::Files { chain, key }) => read_certificate(chain, key).map(Some),
+            Some(OwnCertificate::Named(name)) => {
+                let own = connector.certificate(name).await;
+                own.map(Some).ok_or_else(|| FileError::NoCertificate(name.clone()))
+            }
+        }
     }
+}
+
+fn read_certificate(
+    chain_file: &Path,
+    key_file: &Path,
+) -> Result<Arc<SingleCertAndKey>, FileError> {
+    let bad_chain = |why: String| FileError::new("certificate", chain_file, why);
+    let bad_key = |why: String| FileError::new("key", key_file, why);
+    let pem = read(chain_file, SECRET_FILE_BYTES_MAX).map_err(|e| bad_chain(e.to_string()))?;
+    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
+    let chain = chain.ok().filter(|chain| !chain.is_empty());
+    let chain = chain.ok_or_else(|| bad_chain("expected certificates in PEM".to_owned()))?;
+    let pem = read(key_file, SECRET_FILE_BYTES_MAX).map_err(|e| bad_key(e.to_string()))?;
+    let key = PrivateKeyDer::from_pem_slice(&pem)
+        .map_err(|_| bad_key("expected an unencrypted private key in PEM".to_owned()))?;
+    let own = CertifiedKey::from_der(chain, key, &ring::default_provider()).map_err(|error| {
+        bad_key(format!("expected the key of {}: {error}", chain_file.display()))
+    })?;
+    Ok(Arc::new(own.into()))
 }
 
 impl Login {

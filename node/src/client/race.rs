@@ -10,6 +10,7 @@ use std::{
 
 use async_trait::async_trait;
 use ppsw_base::MutexExt as _;
+use rustls::sign::SingleCertAndKey;
 use tokio::time::sleep;
 
 use super::connect::{Connector, Stream};
@@ -48,6 +49,10 @@ pub(crate) async fn race(
 
 #[async_trait]
 impl Connector for Raced {
+    async fn certificate(&self, name: &str) -> Option<Arc<SingleCertAndKey>> {
+        self.connector.certificate(name).await
+    }
+
     async fn connect(
         &self,
         from: Option<IpAddr>,

@@ -20,7 +20,7 @@ use tokio::{io::AsyncWriteExt, time::timeout};
 use tracing::info;
 
 use super::{
-    connect::{Connector, Exit, Stream, connect_to_socket},
+    connect::{Connector, Exit, Stream, connect_to_sink, connect_to_socket},
     extensions::{Extensions, extensions},
     hosts::Candidate,
     identity::{FileError, Identity, Login},
@@ -31,7 +31,10 @@ use super::{
 };
 use crate::{
     observe::trace::{Direction, Tap, Tracer},
-    sys::limits::{QUIT_TIMEOUT, REMOTE_REPLY_TIMEOUT},
+    sys::{
+        limits::{QUIT_TIMEOUT, REMOTE_REPLY_TIMEOUT},
+        sandbox,
+    },
 };
 
 /// Time for one write of data (RFC 5321 §4.5.3.2.5).
@@ -131,6 +134,10 @@ impl ConnectionKey {
         sender: &str,
     ) -> Result<Self, FileError> {
         let Destination { protocol, tls, ref client, .. } = *destination;
+        if sandbox::sink().is_some() {
+            // The site's keys and passwords may be absent, and the sink must not get them anyway.
+            return Ok(Self { protocol, ..Self::anonymous(host.address, Tls::Never) });
+        }
         let (trust, identity) =
             (Trust::of(destination, host), Identity::new(client, host, sender)?);
         let has_password = matches!(identity.login, Some(Login::Password { .. }));
@@ -231,19 +238,20 @@ impl Session {
         limit: Duration,
     ) -> Result<Self, SessionError> {
         let line = remote.line;
-        let own = line.identity.load_certificate()?;
+        let own = line.identity.load_certificate(connector).await?;
         let mut tap = Tap::new(remote.tracer.clone(), Direction::Out, line.to.ip());
         if tap.is_on() {
             tap.note([Some(remote.name), None], &format!("connecting to {}", line.to));
         }
         let mut name_of_exit = None;
-        let opened = match (&line.via, &line.exit) {
-            (Some(node), _) => connector.connect_via(node, line.to, limit).await,
-            (None, None) => match &line.socket {
+        let opened = match (sandbox::sink(), &line.via, &line.exit) {
+            (Some(sink), ..) => connect_to_sink(sink, line.protocol, limit).await,
+            (None, Some(node), _) => connector.connect_via(node, line.to, limit).await,
+            (None, None, None) => match &line.socket {
                 Some(path) => connect_to_socket(path).await,
                 None => connector.connect(line.from, line.to, limit).await,
             },
-            (None, Some(exit)) => {
+            (None, None, Some(exit)) => {
                 connector.connect_from(exit, line.to).await.map(|(stream, name)| {
                     name_of_exit = Some(name);
                     stream

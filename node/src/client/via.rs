@@ -3,23 +3,36 @@
 use std::{
     io,
     net::{IpAddr, SocketAddr},
+    sync::Arc,
     time::Duration,
 };
 
 use async_trait::async_trait;
 use ppsw_base::NodeId;
 use ppsw_control::Plane;
+use rustls::sign::SingleCertAndKey;
+use tokio::sync::watch;
 
 use crate::client::connect::{Connector, Exit, Stream, TcpConnector};
+
+/// Finds the certificate that this node has for a name.
+type FindCertificate = Box<dyn Fn(&str) -> Option<Arc<SingleCertAndKey>> + Send + Sync>;
 
 pub(crate) struct ClusterConnector {
     plane: Plane,
     direct: TcpConnector,
+    find_certificate: FindCertificate,
+    /// Turns true when the node has tried to load the certificates of the cluster.
+    has_certificates: watch::Receiver<bool>,
 }
 
 impl ClusterConnector {
-    pub(crate) fn new(plane: Plane) -> Self {
-        Self { plane, direct: TcpConnector::default() }
+    pub(crate) fn new(
+        plane: Plane,
+        find_certificate: FindCertificate,
+        has_certificates: watch::Receiver<bool>,
+    ) -> Self {
+        Self { plane, direct: TcpConnector::default(), find_certificate, has_certificates }
     }
 }
 
@@ -32,6 +45,12 @@ impl Connector for ClusterConnector {
         limit: Duration,
     ) -> io::Result<Box<dyn Stream>> {
         self.direct.connect(from, to, limit).await
+    }
+
+    async fn certificate(&self, name: &str) -> Option<Arc<SingleCertAndKey>> {
+        // The first deliveries after a start must not be deferred, or present an old file.
+        self.has_certificates.clone().wait_for(|has| *has).await.ok()?;
+        (self.find_certificate)(name)
     }
 
     fn substitutes(&self) -> Vec<NodeId> {

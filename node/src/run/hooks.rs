@@ -149,7 +149,9 @@ impl StatusHooks for Hooks {
         let Some(((front, _), running)) = self.parts.get().zip(self.live.running()) else {
             return Vec::new();
         };
-        front.certificates.report(&running.submission_names(), SystemClock.now())
+        let mut all = front.certificates.report(&running.submission_names(), SystemClock.now());
+        all.extend(front.certificates.report_presented(&running.client_certificate_names()));
+        all
     }
 
     fn busy_senders(&self) -> pb::BusySenders {
@@ -368,12 +370,8 @@ impl DiagnosticHooks for Hooks {
     }
 
     fn reports(&self, domain: &str) -> Vec<pb::ReportedSource> {
-        /// The reply must fit into one message.
-        const SOURCES_MAX: usize = 1_000;
         let domain = ppsw_mail::canonical(domain.trim_end_matches('.'));
-        let mut sources = self.received_reports.summary(&domain, SystemClock.now());
-        sources.truncate(SOURCES_MAX);
-        sources
+        self.received_reports.summary(&domain, SystemClock.now())
     }
 
     fn dns_records(&self, nodes: Appearances, domain: &str) -> Result<String, HookError> {

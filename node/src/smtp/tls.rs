@@ -252,6 +252,23 @@ impl Certificates {
         refused.chain(own).chain(lacking).chain(clients).collect()
     }
 
+    /// Describes the missing certificates among those that transports present.
+    pub(crate) fn report_presented(&self, names: &BTreeSet<String>) -> Vec<CertificateInfo> {
+        let describe = |name: &String| {
+            let what = format!(
+                "the mail of transports with tls-certificate=\"{name}\" waits, because there is no such \
+                 certificate: add it with `ppswctl certificates order` or `set`"
+            );
+            missing(name, what)
+        };
+        names.iter().filter(|name| !self.has(name)).map(describe).collect()
+    }
+
+    /// Returns the certificate and the key for a name in lower case.
+    pub(crate) fn key(&self, name: &str) -> Option<Arc<SingleCertAndKey>> {
+        self.held.read_locked().by_name.get(name).map(|own| Arc::clone(&own.key))
+    }
+
     /// Adds one certificate (chain, leaf first) with its key.
     pub fn add(
         &self,

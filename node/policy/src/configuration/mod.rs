@@ -8,6 +8,7 @@ mod claims;
 pub(crate) mod compile;
 pub(crate) mod decoy;
 pub(crate) mod delivery;
+mod demo;
 mod destinations;
 mod edited;
 mod grants;
@@ -30,7 +31,7 @@ mod turnover;
 mod verifier;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     net::IpAddr,
     path::Path,
     sync::{Arc, OnceLock},
@@ -62,7 +63,7 @@ use crate::{
     retry::{DeliveryError, RetryRule, rules::RetryRules},
     return_path::ReturnPaths,
     rewrite::{AddressPlace, Rewrites, Rewriting, RuleSet},
-    route::{Routes, router::Routing},
+    route::{OwnCertificate, Routes, router::Routing},
     tables::{TableError, Tables},
 };
 use callouts::Callouts;
@@ -554,6 +555,16 @@ impl Configuration {
         let own = self.definitions.options.lists_domain.as_deref()?;
         let is_list = || self.definitions.tables.has(&format!("lists/{name}/members"));
         (canonical(domain) == own && is_list()).then_some(name)
+    }
+
+    /// Returns the names in the option `tls-certificate` of all transports.
+    pub fn client_certificate_names(&self) -> BTreeSet<String> {
+        let all = self.routing.transports.iter().filter_map(|it| it.client.certificate.as_deref());
+        let names = all.filter_map(|certificate| match certificate {
+            OwnCertificate::Named(name) => Some(name.clone()),
+            OwnCertificate::Files { .. } => None,
+        });
+        names.collect()
     }
 
     /// Whether the server requests certificates from any client.

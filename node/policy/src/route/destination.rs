@@ -167,7 +167,7 @@ pub struct ClientOptions {
     /// The name of the source in `ppswd.toml` from which to connect.
     pub source: Option<String>,
     /// The certificate that is shown to hosts which ask for one.
-    pub certificate: Option<Arc<CertificateFiles>>,
+    pub certificate: Option<Arc<OwnCertificate>>,
     /// Begin with the TLS handshake instead of using STARTTLS (RFC 8314 §3.3).
     pub implicit_tls: bool,
     pub ip_family: IpFamily,
@@ -185,11 +185,13 @@ pub struct Changes {
     pub(crate) header_checks: Option<Search>,
 }
 
-/// A certificate chain and its private key, in PEM files on each node.
+/// The certificate that a transport presents.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct CertificateFiles {
-    pub chain: PathBuf,
-    pub key: PathBuf,
+pub enum OwnCertificate {
+    /// A chain and its private key, in PEM files on each node.
+    Files { chain: PathBuf, key: PathBuf },
+    /// The one that the node shows as a server for this host name, which is in lower case.
+    Named(String),
 }
 
 /// The versions of IP that a transport uses.

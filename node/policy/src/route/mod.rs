@@ -27,7 +27,7 @@ mod trail;
 
 pub use certificate_names::{CertificateName, NamePatterns};
 pub use destination::{
-    Auth, CertificateFiles, Changes, ClientOptions, Demands, Destination, Host, IpFamily,
+    Auth, Changes, ClientOptions, Demands, Destination, Host, IpFamily, OwnCertificate,
     PasswordMechanism, Program, Protocol, Sts, Tls,
 };
 pub(crate) use onward::{Onward, onward};

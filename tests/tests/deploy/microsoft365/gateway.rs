@@ -36,7 +36,7 @@ impl Gateway {
         let (certs, config) = (cluster.dir().join("certs"), cluster.dir().join("config"));
         let authority = &microsoft.authority;
         authority.store(&certs.join("clients.pem"));
-        authority.issue(&certs, "mail.example.edu", "mail.example.edu", 2040);
+        authority.issue(&microsoft.path(""), "gateway", "mail.example.edu", 2040);
         authority.issue_for_servers(
             &microsoft.path(""),
             "exchange",
@@ -62,7 +62,6 @@ impl Gateway {
         good("cp", &["-r", "deploy/microsoft365", config.to_str().unwrap()]);
         let trusted = format!("tls=\"verify\" tls-ca-file={:?}", microsoft.path("ca.pem"));
         let policy = text("deploy/microsoft365/policy.kdl")
-            .replace("/etc/ppswd/certs", certs.to_str().unwrap())
             .replace("tls=\"verify\"", &trusted)
             .replace("/- warn", "warn");
         fs::write(config.join("policy.kdl"), policy).unwrap();
@@ -74,6 +73,13 @@ impl Gateway {
             fs::write(config.join("tables").join(table), format!("{network}\n")).unwrap();
         }
         cluster.apply_config();
+        let is_missed = || cluster.ctl(&["status"]).1.contains("there is no such certificate");
+        wait_for("a warning about the certificate", PATIENCE, || is_missed().then_some(()));
+        let [chain, key] =
+            ["gateway.pem", "gateway.key"].map(|it| microsoft.path(it).display().to_string());
+        let files = ["--cert-file", &chain, "--key-file", &key];
+        cluster.ctl_json(&[["certificates", "set", "mail.example.edu", "--force"], files].concat());
+        wait_for("the certificate", PATIENCE, || (!is_missed()).then_some(()));
         wait_for("the key", PATIENCE, || {
             (cluster.ctl_json(&["dkim", "list"])[0]["state"] == "signing").then_some(())
         });

@@ -16,7 +16,7 @@ use crate::{
     limits::{MESSAGES_PER_CONNECTION_MAX, RECIPIENTS_PER_TRANSACTION_MAX},
     rewrite::RuleSet,
     route::{
-        Auth, CertificateFiles, Changes, ClientOptions, IpFamily, NamePatterns, PasswordMechanism,
+        Auth, Changes, ClientOptions, IpFamily, NamePatterns, OwnCertificate, PasswordMechanism,
         Tls,
     },
 };
@@ -24,7 +24,7 @@ use crate::{
 /// The port of submission over implicit TLS (RFC 8314 §7.3).
 pub(super) const IMPLICIT_TLS_PORT: u16 = 465;
 
-pub(super) const WORDS: [&str; 23] = [
+pub(super) const WORDS: [&str; 24] = [
     "arc-seal",
     "auth",
     "auth-by-sender",
@@ -43,6 +43,7 @@ pub(super) const WORDS: [&str; 23] = [
     "socket",
     "source",
     "tls-ca-file",
+    "tls-certificate",
     "tls-certificate-file",
     "tls-implicit",
     "tls-key-file",
@@ -82,6 +83,7 @@ pub(super) struct TransportOptions {
     password_file: Option<PathBuf>,
     credentials_file: Option<PathBuf>,
     by_sender: bool,
+    certificate_name: Option<String>,
     certificate_file: Option<PathBuf>,
     key_file: Option<PathBuf>,
 }
@@ -153,6 +155,17 @@ impl TransportOptions {
                 self.options.source = Some(setting.text("the name of a source", errors)?.to_owned())
             }
             "ip-family" => self.options.ip_family = choice(setting, FAMILIES, compiler)?,
+            "tls-certificate" => {
+                let name = setting.text("a host name", errors)?;
+                if !(name.is_ascii() && is_domain(name)) {
+                    let what = format!(
+                        "expected a host name in ASCII, found {name:?}; for a path, use tls-certificate-file"
+                    );
+                    errors.at(setting.span, what);
+                    return None;
+                }
+                self.certificate_name = Some(canonical(name).into_owned());
+            }
             "tls-certificate-file" => self.certificate_file = Some(path(setting, compiler)?),
             "tls-key-file" => self.key_file = Some(path(setting, compiler)?),
             "tls-implicit" => self.options.implicit_tls = setting.flag(errors),
@@ -195,16 +208,22 @@ impl TransportOptions {
 
     fn checked(mut self, tls: Tls) -> Result<ClientOptions, &'static str> {
         let auth = self.auth(tls)?;
+        if self.certificate_name.is_some() && tls == Tls::Never {
+            return Err("tls-certificate has no effect with tls=\"never\"");
+        }
         let certificate = match (self.certificate_file, self.key_file) {
+            (Some(_), _) if self.certificate_name.is_some() => {
+                return Err("expected either tls-certificate or tls-certificate-file, not both");
+            }
             (Some(_), _) if tls == Tls::Never => {
                 return Err("tls-certificate-file has no effect with tls=\"never\"");
             }
-            (Some(chain), key) => Some(Arc::new(CertificateFiles {
+            (Some(chain), key) => Some(Arc::new(OwnCertificate::Files {
                 key: key.unwrap_or_else(|| chain.clone()),
                 chain,
             })),
             (None, Some(_)) => return Err("tls-key-file needs tls-certificate-file"),
-            (None, None) => None,
+            (None, None) => self.certificate_name.map(OwnCertificate::Named).map(Arc::new),
         };
         let needs_host = self.options.via.is_some() || self.options.source.is_some();
         if self.options.socket.is_some() && (needs_host || tls == Tls::Verify) {
@@ -291,6 +310,7 @@ fn path(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<PathBuf> {
 
 #[cfg(test)]
 mod tests {
+    use super::OwnCertificate;
     use std::collections::BTreeMap;
 
     use crate::{configuration::Configuration, files::POLICY};
@@ -323,7 +343,9 @@ mod tests {
         assert_eq!(compiled(r#"tls="must" tls-implicit=#true"#).unwrap().0, 465);
         assert_eq!(compiled(r#"port=25 tls="must" tls-implicit=#true"#).unwrap().0, 25);
         let files = compiled(r#"tls-certificate-file="/a.pem""#).unwrap().1.certificate.unwrap();
-        assert_eq!(files.key, files.chain);
+        assert_eq!(*files, OwnCertificate::Files { chain: "/a.pem".into(), key: "/a.pem".into() });
+        let named = compiled(r#"tls-certificate="MX.a.example""#).unwrap().1.certificate.unwrap();
+        assert_eq!(*named, OwnCertificate::Named("mx.a.example".to_owned()));
     }
 
     #[test]
@@ -334,6 +356,9 @@ mod tests {
             (r#"socket="/run/lmtp" via="first""#, "socket excludes"),
             (r#"tls-key-file="/k""#, "needs tls-certificate-file"),
             (r#"tls="never" tls-certificate-file="/c""#, "has no effect"),
+            (r#"tls="never" tls-certificate="a.example""#, "has no effect"),
+            (r#"tls-certificate="a.example" tls-certificate-file="/c""#, "not both"),
+            (r#"tls-certificate="/c.pem""#, "expected a host name"),
             (r#"tls-certificate-file="c""#, "absolute path"),
             (r#"helo-name="a\r\nRSET""#, "expected a host name"),
             (r#"ip-family="4""#, "ip-family"),
