@@ -9,7 +9,7 @@ use ppsw_node::{
     config::{self, NodeConfig},
     run,
     smtp::Certificates,
-    sys::{contain, files},
+    sys::{contain, files, owner::Owner},
     tools::{
         dev,
         explode::{self, EX_TEMPFAIL, Posting},
@@ -186,7 +186,8 @@ fn main() -> ExitCode {
         }
         Command::Init { config, admin, viewer } => run::blocking(async {
             let config = read(&config)?;
-            ppsw_control::init(&config.data, config.control, &admin, &viewer).await?;
+            let init = ppsw_control::init(&config.data, config.control, &admin, &viewer);
+            for_owner(&config, init).await?;
             println!(
                 "cluster created; this is node 1. Credentials: {} (administrator), {} (read-only)",
                 admin.display(),
@@ -196,18 +197,20 @@ fn main() -> ExitCode {
         }),
         Command::Join { config, token, peer } => run::blocking(async {
             let config = read(&config)?;
-            let node = ppsw_control::join(&config.data, config.control, &token, &peer).await?;
+            let join = ppsw_control::join(&config.data, config.control, &token, &peer);
+            let node = for_owner(&config, join).await?;
             println!("joined the cluster as node {node}");
             Ok(())
         }),
         Command::Rejoin { config } => run::blocking(async {
             let config = read(&config)?;
-            let node = run::rejoin(&config).await?;
+            let node = for_owner(&config, run::rejoin(&config)).await?;
             println!("rejoined as node {node}; start it with `ppswd run`");
             Ok(())
         }),
         Command::Recover { config, cluster } => run::blocking(async {
-            let recovered = run::recover(&read(&config)?, cluster.as_deref()).await?;
+            let config = read(&config)?;
+            let recovered = for_owner(&config, run::recover(&config, cluster.as_deref())).await?;
             print!("{}", account(&recovered));
             Ok(())
         }),
@@ -301,6 +304,21 @@ fn account(recovered: &Recovered) -> String {
     text
 }
 
+/// Runs a command that writes to the data directory, and gives the new files to the node's user.
+/// A command that fails may have written some, too.
+async fn for_owner<T>(config: &NodeConfig, command: impl Future<Output = T>) -> T {
+    let Some(owner) = Owner::of(&config.data) else { return command.await };
+    // If the command is interrupted, the directory tells the next one whose it is.
+    let prepared = owner.take(&config.data);
+    let result = command.await;
+    let taken = owner.take(&config.data);
+    if let Err(error) = prepared.and(taken) {
+        let data = config.data.display();
+        eprintln!("warning: cannot give {data} to the node's user: {error}; use `chown -R`");
+    }
+    result
+}
+
 fn read(path: &std::path::Path) -> Result<NodeConfig, run::Failure> {
     Ok(NodeConfig::read(path)?)
 }
@@ -340,6 +358,7 @@ fn check(path: &std::path::Path) -> Result<(), run::Failure> {
     if !starts {
         return Err(format!("errors in {}", config.certificates.display()).into());
     }
+    run::check_https(&config).map_err(|error| format!("{}: {error}", path.display()))?;
     println!("{}: good", path.display());
     Ok(())
 }

@@ -1,15 +1,8 @@
 //! Keeps connections that strangers direct out of private networks.
 
-use std::{
-    io,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
-    time::Duration,
-};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use async_trait::async_trait;
 use ipnet::{Ipv4Net, Ipv6Net};
-
-use super::connect::{Connector, Stream};
 
 /// IPv4 networks that are not globally reachable (IANA's registry, RFC 6890), and multicast.
 const SPECIAL_V4: [Ipv4Net; 14] = [
@@ -47,7 +40,7 @@ const fn v6(a: u16, b: u16, length: u8) -> Ipv6Net {
     Ipv6Net::new_assert(Ipv6Addr::new(a, b, 0, 0, 0, 0, 0, 0), length)
 }
 
-fn is_public(address: IpAddr) -> bool {
+pub(crate) fn is_public(address: IpAddr) -> bool {
     match address.to_canonical() {
         IpAddr::V4(address) => !SPECIAL_V4.iter().any(|net| net.contains(&address)),
         IpAddr::V6(address) if NAT64.contains(&address) => {
@@ -57,25 +50,6 @@ fn is_public(address: IpAddr) -> bool {
         IpAddr::V6(address) => {
             GLOBAL_V6.contains(&address) && !SPECIAL_V6.iter().any(|net| net.contains(&address))
         }
-    }
-}
-
-/// Connects only to public addresses. As a connector, it sees each address that is really used,
-/// whichever name or redirection has led there.
-pub(crate) struct PublicOnly<C>(pub(crate) C);
-
-#[async_trait]
-impl<C: Connector> Connector for PublicOnly<C> {
-    async fn connect(
-        &self,
-        from: Option<IpAddr>,
-        to: SocketAddr,
-        limit: Duration,
-    ) -> io::Result<Box<dyn Stream>> {
-        if !is_public(to.ip()) {
-            return Err(io::Error::new(io::ErrorKind::PermissionDenied, "not a public address"));
-        }
-        self.0.connect(from, to, limit).await
     }
 }
 

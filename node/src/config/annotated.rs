@@ -29,9 +29,15 @@ mta_sts_https = "192.0.2.1:443"
 dns = ["192.0.2.53:53"]
 local_smtp = "127.0.0.1:25"
 sts_ca_file = "/etc/ppswd/sts-ca.pem"
+acme_dns_command = ["/usr/local/sbin/acme-dns"]
+https_proxy = "http://proxy.example.org:3128"
+https_proxy_login_file = "/etc/ppswd/proxy-login"
+no_proxy = ["example.org", "10.0.0.0/8"]
+https_ca_file = "/etc/ssl/certs/ca-certificates.crt"
 threads = 8
 retry = "F,2h,15m; G,16h,30m,1.5; F,5d,8h"
 otlp = "http://127.0.0.1:4317"
+dev_sink = { lmtp = "127.10.0.1:2424", smtp = "127.10.0.1:2525" }
 
 [[listener]]
 service = "smtp"

@@ -23,7 +23,10 @@ use ppsw_base::units::format_duration;
 use ppsw_policy::{Service, retry::RetryRule};
 use serde::{Deserialize, Serialize};
 
-use crate::{observe::otlp, sys::files};
+use crate::{
+    observe::otlp,
+    sys::{files, sandbox},
+};
 
 pub use annotated::{annotated, page};
 pub use https::HttpsConfig;
@@ -127,6 +130,21 @@ pub struct NodeConfig {
     /// CA certificates (PEM) to trust for MTA-STS policies and for the mail servers that they protect.
     /// Defaults to the public web CAs.
     pub sts_ca_file: Option<PathBuf>,
+    /// Program with its full path, and its arguments, for `ppswctl certificates order --challenge dns-01`.
+    /// It also gets `present` or `cleanup`, the name of a TXT record, and its value. Set it on all nodes.
+    pub acme_dns_command: Option<Vec<String>>,
+    /// HTTP proxy for all outgoing HTTPS: ACME, OpenID, OAuth, MTA-STS, TLS reports and managed domains.
+    /// Environment variables are ignored.
+    pub https_proxy: Option<String>,
+    /// File with `USER:PASSWORD` for basic authentication at the proxy.
+    pub https_proxy_login_file: Option<PathBuf>,
+    /// Web servers that are reached without the proxy. A domain includes its subdomains. An address or
+    /// network applies only to URLs that contain an address.
+    #[serde(default)]
+    pub no_proxy: Vec<String>,
+    /// CA certificates (PEM) that outgoing HTTPS trusts as well as the built-in public CAs, such as the
+    /// system's CA store. A CA file for one purpose, such as `sts_ca_file`, replaces both.
+    pub https_ca_file: Option<PathBuf>,
     /// Number of worker threads, not counting those for disk I/O. If not set, one per CPU. Set fewer if
     /// other programs on this machine need the CPUs.
     pub threads: Option<usize>,
@@ -207,6 +225,9 @@ pub struct NodeConfig {
     /// message. There is no TLS, so use one on this machine or in a trusted network. Mail never waits for
     /// it.
     pub otlp: Option<String>,
+    /// Only for `ppswd dev --policy`: all mail goes to this sink instead of its destination, without TLS
+    /// or login. The node asks no filters, runs no `pipe` transports and makes no HTTPS requests.
+    pub dev_sink: Option<sandbox::Sink>,
     /// Limits for fetching the aliases of managed domains from web servers. Use the same values on all
     /// nodes: any of them may do the fetching.
     #[serde(default)]
@@ -286,7 +307,12 @@ impl NodeConfig {
         {
             *field = base.join(&*field);
         }
-        if let Some(file) = &mut config.sts_ca_file {
+        let optional_files = [
+            &mut config.sts_ca_file,
+            &mut config.https_ca_file,
+            &mut config.https_proxy_login_file,
+        ];
+        for file in optional_files.into_iter().flatten() {
             *file = base.join(&*file);
         }
         config.manage.resolve(base);
@@ -379,6 +405,11 @@ impl NodeConfig {
                 "log_floor = {}: expected at least {floor_min}, four times segment_bytes",
                 self.log_floor
             ));
+        }
+        if let Some(command) = &self.acme_dns_command
+            && !command.first().is_some_and(|program| program.starts_with('/'))
+        {
+            return Err("acme_dns_command: expected the full path of a program".to_owned());
         }
         self.https_domains.check()?;
         self.manage.check(self.http)?;

@@ -13,6 +13,7 @@ mod configuration;
 pub mod explain;
 mod healing;
 mod hooks;
+mod https;
 mod impact;
 mod live;
 mod load_metrics;
@@ -24,6 +25,7 @@ mod start;
 mod stop;
 
 pub use configuration::service_warnings;
+pub use https::check_https;
 pub use stop::Stop;
 
 /// With fewer file descriptors, the node cannot reach its connection limits.

@@ -15,6 +15,7 @@ use super::{
     Failure,
     configuration::{CurrentRules, warn_of_certificates},
     hooks::Hooks,
+    https,
     load_metrics::NodeLoad,
 };
 use crate::{
@@ -112,6 +113,7 @@ pub(super) struct Running {
 /// The connections to other servers, and what is known about these.
 struct Outgoing {
     connector: Arc<ClusterConnector>,
+    web: HttpsFetcher,
     tokens: Tokens,
     sts: StsPolicies,
     callouts: Arc<Caller>,
@@ -157,36 +159,53 @@ impl Node<'_> {
     /// Starts everything. The listeners open only when the control plane can reach all other parts.
     pub(super) fn start(&self, tasks: &mut Tasks) -> Result<Running, Failure> {
         let load = Arc::new(Load::of_machine());
-        let outgoing = self.client(tasks)?;
+        let certificates = Certificates::load(&self.config.certificates)?;
+        let (loaded, has_certificates) = watch::channel(false);
+        let outgoing = self.client(certificates.clone(), has_certificates.clone(), tasks)?;
         let (keys, page_keys) = self.auth(tasks);
         let deliverer = self.deliverer(&outgoing, &keys, &load);
-        let front = self.front_end(&outgoing, &keys, load)?;
-        let domains = self.table_updates(tasks)?;
-        self.dns_checks(&front, &outgoing, tasks);
+        let front = self.front_end(&outgoing, &keys, certificates, load);
+        let domains = self.table_updates(&outgoing.web, tasks);
+        self.dns_checks(&front, &outgoing, tasks)?;
         let (configuration, log) = (self.configuration.clone(), self.log.clone());
         self.hooks.attach(front.clone(), deliverer.clone(), domains, configuration, log);
         self.plane.spool().reset_outage();
-        let has_certificates = self.certificates(&front.certificates, tasks)?;
+        self.certificates(&front.certificates, loaded, &outgoing.web, tasks);
         self.smtp(&front, &has_certificates, tasks)?;
         let cache = self.shared(&front, &deliverer, &outgoing, tasks);
-        self.queue_upkeep(&front, &deliverer, outgoing.sts, tasks)?;
-        let pages = self.lists_and_pages(&front, keys, page_keys, tasks)?;
+        self.queue_upkeep(&front, &deliverer, &outgoing, tasks);
+        let pages = self.lists_and_pages(&front, keys, page_keys, outgoing.web, tasks)?;
         self.http(pages, &front.certificates, tasks)?;
         Ok(Running { front, deliverer, cache })
     }
 
-    fn client(&self, tasks: &mut Tasks) -> Result<Outgoing, Failure> {
+    fn client(
+        &self,
+        certificates: Certificates,
+        has_certificates: watch::Receiver<bool>,
+        tasks: &mut Tasks,
+    ) -> Result<Outgoing, Failure> {
         self.dns.compare_with(Arc::new(self.plane.clone()));
         self.hooks.dns.get_or_init(|| self.dns.clone());
         self.hooks.sources.get_or_init(|| self.config.sources());
         let direct = Arc::new(TcpConnector::default());
-        let web = Arc::new(HttpsFetcher::new(self.dns.clone(), direct, sts::FETCH)?.for_policies());
+        let web = HttpsFetcher::new(self.dns.clone(), direct, sts::FETCH)?
+            .through(https::proxy(self.config)?)
+            .also_trusting(https::roots(self.config)?)?;
+        let no_redirects = Arc::new(web.clone().for_policies());
         let ca_file = self.config.sts_ca_file.clone();
-        let sts = StsPolicies::new(self.dns.clone(), web.clone(), Arc::new(SystemClock), ca_file);
+        let sts = StsPolicies::new(
+            self.dns.clone(),
+            no_redirects.clone(),
+            Arc::new(SystemClock),
+            ca_file,
+        );
         let _ = self.hooks.sts.set(sts.clone());
         tasks.spawn(sts.clone().refresh());
-        let connector = Arc::new(ClusterConnector::new(self.plane.clone()));
-        let tokens = Tokens::new(web, Arc::new(self.plane.grants()), Arc::new(SystemClock));
+        let find = Box::new(move |name: &str| certificates.key(name));
+        let connector = Arc::new(ClusterConnector::new(self.plane.clone(), find, has_certificates));
+        let tokens =
+            Tokens::new(no_redirects, Arc::new(self.plane.grants()), Arc::new(SystemClock));
         let callouts = Caller::new(connector.clone(), Arc::new(SystemClock), self.name())
             .with_sts(self.dns.clone(), sts.clone())
             .with_tokens(tokens.clone())
@@ -196,7 +215,7 @@ impl Node<'_> {
         let _ = self.hooks.callouts.set(Arc::clone(&callouts));
         let cached = Arc::clone(&callouts);
         tasks.spawn(async move { cached.upkeep().await });
-        Ok(Outgoing { connector, tokens, sts, callouts })
+        Ok(Outgoing { connector, web, tokens, sts, callouts })
     }
 
     /// Returns the keys that sign mail, and those that sign links and sessions.
@@ -253,11 +272,11 @@ impl Node<'_> {
         &self,
         outgoing: &Outgoing,
         keys: &sign::Keys,
+        certificates: Certificates,
         load: Arc<Load>,
-    ) -> Result<Arc<FrontEnd>, Failure> {
+    ) -> Arc<FrontEnd> {
         let plane = self.plane;
-        let certificates = Certificates::load(&self.config.certificates)?;
-        Ok(Arc::new(FrontEnd {
+        Arc::new(FrontEnd {
             cluster_tag: LoopGuard::new(&self.plane.cluster_id()).greeting_tag(),
             host_name: self.name(),
             rules: Arc::new(CurrentRules {
@@ -293,24 +312,33 @@ impl Node<'_> {
             dmarc_results: crate::shared::daily::DailyCounts::of_dmarc(),
             activity: Activity::new(self.hooks.tickets.clone()),
             tracer: self.hooks.tracer.clone(),
-        }))
+        })
     }
 
-    fn dns_checks(&self, front: &FrontEnd, outgoing: &Outgoing, tasks: &mut Tasks) {
+    fn dns_checks(
+        &self,
+        front: &FrontEnd,
+        outgoing: &Outgoing,
+        tasks: &mut Tasks,
+    ) -> Result<(), Failure> {
         use crate::manage::dns::{Addresses, DnsChecker, check_daily};
+        let public_web = outgoing.web.clone().also_trusting(rustls::RootCertStore::empty())?;
         self.hooks.dns_checker.get_or_init(|| DnsChecker {
             plane: self.plane.clone(),
             configuration: self.configuration.clone(),
             dns: self.dns.clone(),
             sts: outgoing.sts.clone(),
             certificates: front.certificates.clone(),
+            public_web: public_web.for_policies(),
+            sts_ca_file: self.config.sts_ca_file.clone(),
             addresses: Addresses::of(self.config),
         });
         tasks.spawn(check_daily(self.plane.clone()));
+        Ok(())
     }
 
     /// Starts the updates of tables from web servers and commands.
-    fn table_updates(&self, tasks: &mut Tasks) -> Result<Domains, Failure> {
+    fn table_updates(&self, web: &HttpsFetcher, tasks: &mut Tasks) -> Domains {
         let domains = Domains::new(domains::DomainDeps {
             plane: self.plane.clone(),
             configuration: self.configuration.clone(),
@@ -319,7 +347,8 @@ impl Node<'_> {
             log: self.log.clone(),
             host_name: self.name(),
             settings: self.config.https_domains,
-        })?;
+            web: web.clone(),
+        });
         let fetched = domains.clone();
         tasks.spawn(async move { fetched.run().await });
         let sources = Sources {
@@ -331,24 +360,26 @@ impl Node<'_> {
             host_name: self.name(),
         };
         tasks.spawn(async move { sources.follow().await });
-        Ok(domains)
+        domains
     }
 
-    /// Starts the work on the certificates of the cluster. The result turns true when the node shows them.
+    /// Starts the work on the certificates of the cluster. `loaded` turns true when the node shows them.
     fn certificates(
         &self,
         shown: &Certificates,
+        loaded: watch::Sender<bool>,
+        web: &HttpsFetcher,
         tasks: &mut Tasks,
-    ) -> Result<watch::Receiver<bool>, Failure> {
-        let (plane, (loaded, is_loaded)) = (self.plane, watch::channel(false));
+    ) {
+        let plane = self.plane;
         let (configuration, checked) = (Arc::clone(&self.configuration.borrow()), shown.clone());
         tasks.spawn(certificates::follow(plane.clone(), shown.clone(), move || {
             warn_of_certificates(&configuration, &checked);
             loaded.send_replace(true);
         }));
-        let direct = Arc::new(TcpConnector::default());
-        let web = HttpsFetcher::new(self.dns.clone(), direct, certificates::FETCH)?;
-        tasks.spawn(certificates::renew(plane.clone(), web));
+        let web = Arc::new(web.with_limits(certificates::FETCH));
+        tasks.spawn(certificates::follow_suggestions(plane.clone(), web.clone()));
+        tasks.spawn(certificates::renew(plane.clone(), web, self.config.acme_dns_command.clone()));
         tasks.spawn(certificates::activate(plane.clone(), self.dns.clone(), shown.clone()));
         if let Some(address) = self.config.acme_http {
             let router = certificates::challenges(plane);
@@ -362,7 +393,6 @@ impl Node<'_> {
             let tls: http::Tls = Arc::new(move || shown.web_by_name());
             tasks.serve(http::serve_setting("mta_sts_https", address, Some(tls), router));
         }
-        Ok(is_loaded)
     }
 
     fn smtp(
@@ -464,16 +494,16 @@ impl Node<'_> {
         &self,
         front: &FrontEnd,
         deliverer: &Deliverer,
-        sts: StsPolicies,
+        outgoing: &Outgoing,
         tasks: &mut Tasks,
-    ) -> Result<(), Failure> {
+    ) {
         let reporter = Reporter {
             sessions: self.hooks.tls_sessions.clone(),
             plane: self.plane.clone(),
             configuration: self.configuration.clone(),
             dns: self.dns.clone(),
-            sts,
-            web: Reporter::web(self.dns.clone())?,
+            sts: outgoing.sts.clone(),
+            web: Reporter::web(&outgoing.web),
             mail: self.own_mail(),
             clock: Arc::new(SystemClock),
         };
@@ -503,7 +533,6 @@ impl Node<'_> {
             log: self.log.clone(),
         };
         tasks.spawn(async move { rechecker.run().await });
-        Ok(())
     }
 
     /// Starts the list program, and returns the web pages.
@@ -512,6 +541,7 @@ impl Node<'_> {
         front: &Arc<FrontEnd>,
         keys: sign::Keys,
         page_keys: TokenKeys,
+        web: HttpsFetcher,
         tasks: &mut Tasks,
     ) -> Result<axum::Router, Failure> {
         let pages = web::WebDeps {
@@ -520,6 +550,7 @@ impl Node<'_> {
             configuration: self.configuration.clone(),
             configuration_of: super::live::configuration_of,
             keys: page_keys,
+            web,
             lists: self.hooks.lists.clone(),
             own_mail: self.own_mail(),
         };

@@ -5,11 +5,13 @@
 //! Uses hyper directly instead of a complete client, because redirections, retries and
 //! decompression need strict limits.
 
+mod dial;
+mod proxy;
 mod send;
 #[cfg(test)]
 mod tests;
 
-use std::{error::Error as _, io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{error::Error as _, io, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use base64::{Engine, prelude::BASE64_STANDARD};
@@ -38,10 +40,11 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 use tokio_rustls::TlsConnector;
-use url::{Host, Position};
+use url::Position;
 use zeroize::Zeroizing;
 
-use crate::client::connect::{Connector, Stream};
+use crate::client::connect::Connector;
+pub(crate) use proxy::Proxy;
 pub(crate) use send::Call;
 
 /// Maximum number of redirections that are followed, all on one server.
@@ -49,9 +52,6 @@ pub(crate) const FETCH_REDIRECTIONS_MAX: usize = 3;
 
 /// Maximum size of a response's head: status line and fields.
 const FETCH_HEAD_BYTES_MAX: usize = 64 << 10;
-
-/// Maximum number of addresses of a web server that are tried.
-const FETCH_ADDRESSES_MAX: usize = 4;
 
 /// Maximum length of `ETag` and `Last-Modified`. Longer ones are ignored.
 const FETCH_VALIDATOR_BYTES_MAX: usize = 256;
@@ -169,6 +169,7 @@ pub(crate) trait Fetch: Send + Sync + 'static {
 }
 
 /// Fetches over the network.
+#[derive(Clone)]
 pub(crate) struct HttpsFetcher {
     dns: Arc<dyn Dns>,
     connector: Arc<dyn Connector>,
@@ -177,8 +178,10 @@ pub(crate) struct HttpsFetcher {
     redirections: usize,
     /// Whether a connection that breaks may end a file whose length the server did not give.
     takes_ragged_end: bool,
-    /// Trusts the public CAs.
+    /// Trusts the public CAs, and those of `https_ca_file`.
     tls: Arc<ClientConfig>,
+    proxy: Option<Arc<Proxy>>,
+    is_public_only: bool,
 }
 
 impl HttpsFetcher {
@@ -187,12 +190,36 @@ impl HttpsFetcher {
         connector: Arc<dyn Connector>,
         fetch_limits: FetchLimits,
     ) -> Result<Self, rustls::Error> {
-        // Compiled in, so that all nodes trust the same CAs, whatever is installed on the machine.
-        let mut roots = RootCertStore::empty();
-        roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
-        let redirections = FETCH_REDIRECTIONS_MAX;
-        let (takes_ragged_end, tls) = (false, client_config(roots)?);
-        Ok(Self { dns, connector, fetch_limits, redirections, takes_ragged_end, tls })
+        Ok(Self {
+            dns,
+            connector,
+            fetch_limits,
+            redirections: FETCH_REDIRECTIONS_MAX,
+            takes_ragged_end: false,
+            tls: client_config(public_roots())?,
+            proxy: None,
+            is_public_only: false,
+        })
+    }
+
+    pub(crate) fn through(self, proxy: Option<Proxy>) -> Self {
+        Self { proxy: proxy.map(Arc::new), ..self }
+    }
+
+    /// Trusts these CAs as well as the public ones, unless a request names its own.
+    pub(crate) fn also_trusting(self, mut roots: RootCertStore) -> Result<Self, rustls::Error> {
+        roots.extend(public_roots().roots);
+        Ok(Self { tls: client_config(roots)?, ..self })
+    }
+
+    /// Returns a client with the same proxy and CAs.
+    pub(crate) fn with_limits(&self, fetch_limits: FetchLimits) -> Self {
+        Self { fetch_limits, ..self.clone() }
+    }
+
+    /// Refuses servers without a public address, whichever name or redirection has led there.
+    pub(crate) fn public_only(self) -> Self {
+        Self { is_public_only: true, ..self }
     }
 
     /// Follows no redirection, but tolerates small servers that do not end TLS: a file that was cut off
@@ -244,31 +271,13 @@ impl HttpsFetcher {
         tls: &Arc<ClientConfig>,
         deadline: Instant,
     ) -> Result<Connection, FetchError> {
-        let (host, name, addresses) = self.resolve(url, deadline).await?;
-        let deadline = deadline.min(Instant::now() + self.fetch_limits.connect);
-        let port = url.port_or_known_default().unwrap_or(443);
-        let mut last = FetchError::NoConnection { host: host.clone(), why: "no address".into() };
-        let mut open = None;
-        for address in addresses.into_iter().take(FETCH_ADDRESSES_MAX) {
-            let left = deadline.saturating_duration_since(Instant::now());
-            match self.connector.connect(None, SocketAddr::new(address, port), left).await {
-                Ok(stream) => {
-                    open = Some(stream);
-                    break;
-                }
-                Err(error) if error.kind() == io::ErrorKind::TimedOut => {
-                    last = self.timed_out("connection", self.fetch_limits.connect);
-                }
-                Err(error) => {
-                    let why = format!("{address} port {port}: {error}");
-                    last = FetchError::NoConnection { host: host.clone(), why };
-                }
-            }
-        }
-        let stream: Box<dyn Stream> = open.ok_or(last)?;
+        let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+        let name = ServerName::try_from(host.to_owned())
+            .map_err(|_| FetchError::Unusable(format!("{host:?} is not a valid server name")))?;
+        let (stream, deadline) = self.dial(url, deadline).await?;
         let handshake = TlsConnector::from(Arc::clone(tls)).connect(name, stream);
         let stream = match timeout_at(deadline, handshake).await {
-            Ok(done) => done.map_err(|error| tls_error(&host, &error))?,
+            Ok(done) => done.map_err(|error| tls_error(host, &error))?,
             Err(_) => return Err(self.timed_out("TLS handshake", self.fetch_limits.connect)),
         };
         let (sender, driver) = http1::Builder::new()
@@ -280,38 +289,6 @@ impl HttpsFetcher {
         // Ignore errors here: the caller gets them as the result of its request.
         task.spawn(async move { drop(driver.await) });
         Ok(Connection { sender, _task: task })
-    }
-
-    async fn resolve(
-        &self,
-        url: &url::Url,
-        deadline: Instant,
-    ) -> Result<(String, ServerName<'static>, Vec<std::net::IpAddr>), FetchError> {
-        match url.host() {
-            Some(Host::Ipv4(address)) => Ok((
-                address.to_string(),
-                ServerName::from(std::net::IpAddr::from(address)),
-                vec![address.into()],
-            )),
-            Some(Host::Ipv6(address)) => Ok((
-                address.to_string(),
-                ServerName::from(std::net::IpAddr::from(address)),
-                vec![address.into()],
-            )),
-            Some(Host::Domain(host)) => {
-                let name = ServerName::try_from(host.to_owned()).map_err(|_| {
-                    FetchError::Unusable(format!("{host:?} is not a valid server name"))
-                })?;
-                let host = host.to_owned();
-                let asked = self.dns.addresses(&host);
-                let addresses = self.within(deadline, "DNS answer", asked).await?;
-                match addresses {
-                    Ok(addresses) => Ok((host, name, addresses)),
-                    Err(why) => Err(FetchError::NoAddress { host, why }),
-                }
-            }
-            None => Err(FetchError::Unusable("the URL has no host".to_owned())),
-        }
     }
 
     async fn read(
@@ -409,6 +386,11 @@ impl Fetch for HttpsFetcher {
 struct Connection {
     sender: http1::SendRequest<Full<Bytes>>,
     _task: JoinSet<()>,
+}
+
+/// These are compiled in, so that all nodes trust the same CAs, whatever their machines have.
+fn public_roots() -> RootCertStore {
+    webpki_roots::TLS_SERVER_ROOTS.iter().cloned().collect()
 }
 
 fn client_config(roots: RootCertStore) -> Result<Arc<ClientConfig>, rustls::Error> {

@@ -13,9 +13,7 @@ use super::{
 };
 use crate::{
     client::{
-        connect::TcpConnector,
         https::HttpsFetcher,
-        public::PublicOnly,
         sts::{self, StsPolicies},
     },
     deliver::{attachment::is_plain, own_mail::OwnMail},
@@ -43,9 +41,8 @@ pub(crate) struct Reporter {
 impl Reporter {
     /// Returns the client that posts reports. Any domain can name any URL, so it must not reach
     /// servers inside the network.
-    pub(crate) fn web(dns: Arc<dyn Dns>) -> Result<HttpsFetcher, rustls::Error> {
-        let connector = Arc::new(PublicOnly(TcpConnector::default()));
-        Ok(HttpsFetcher::new(dns, connector, sts::FETCH)?.for_policies())
+    pub(crate) fn web(web: &HttpsFetcher) -> HttpsFetcher {
+        web.with_limits(sts::FETCH).for_policies().public_only()
     }
 
     /// Never returns.
@@ -130,6 +127,7 @@ mod tests {
     use ppsw_policy::dns::FixedDns;
 
     use super::*;
+    use crate::client::connect::TcpConnector;
 
     #[tokio::test]
     #[allow(clippy::disallowed_methods, reason = "a test server on loopback")]
@@ -137,7 +135,8 @@ mod tests {
         let server = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = server.local_addr().unwrap();
         let dns = FixedDns::default().with_address("inside.example", address.ip());
-        let web = Reporter::web(Arc::new(dns)).unwrap();
+        let web = HttpsFetcher::new(Arc::new(dns), Arc::new(TcpConnector::default()), sts::FETCH);
+        let web = Reporter::web(&web.unwrap());
         for host in ["inside.example", "127.0.0.1", "[::ffff:127.0.0.1]"] {
             let url = format!("https://{host}:{}/", address.port());
             let why = web.post(&url, MEDIA_TYPE, "x".into(), "").await.unwrap_err();

@@ -26,10 +26,7 @@ use super::{
     traits::{LiveCopies, LiveCopy, Post, Registry},
 };
 use crate::{
-    client::{
-        connect::TcpConnector,
-        https::{FetchLimits, HttpsFetcher},
-    },
+    client::https::{FetchLimits, HttpsFetcher},
     config::HttpsConfig,
     deliver::own_mail::OwnMail,
     observe::maillog::MailLog,
@@ -46,15 +43,13 @@ pub struct DomainDeps {
     /// Name of this machine.
     pub host_name: String,
     pub settings: HttpsConfig,
+    pub(crate) web: HttpsFetcher,
 }
 
 impl Domains {
     /// Creates the managed domains of a node.
-    ///
-    /// # Errors
-    /// TLS cannot be set up.
-    pub fn new(parts: DomainDeps) -> Result<Self, rustls::Error> {
-        let DomainDeps { plane, configuration, dns, clock, log, host_name, settings } = parts;
+    pub fn new(parts: DomainDeps) -> Self {
+        let DomainDeps { plane, configuration, dns, clock, log, host_name, settings, web } = parts;
         let fetch_limits = FetchLimits {
             connect: settings.connect_time,
             whole: settings.fetch_time,
@@ -66,19 +61,15 @@ impl Domains {
             host_name,
         };
         describe_metrics();
-        Ok(Self {
+        Self {
             registry: Arc::new(plane.clone()),
             live: Arc::new(Active { plane, configuration }),
-            fetcher: Arc::new(HttpsFetcher::new(
-                dns.clone(),
-                Arc::new(TcpConnector::default()),
-                fetch_limits,
-            )?),
+            fetcher: Arc::new(web.with_limits(fetch_limits)),
             post: Arc::new(post),
             dns,
             clock,
             periods: Periods { fetch: settings.period, report: settings.report_period },
-        })
+        }
     }
 }
 

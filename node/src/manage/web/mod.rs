@@ -15,11 +15,12 @@ use axum::{
 };
 use ppsw_control::{Compiled, Plane};
 use ppsw_manage::{Provider, ReverseProxy, Settings, Site, UserClaim};
-use ppsw_policy::{Configuration, Service, dns::Dns, tokens::TokenKeys};
+use ppsw_policy::{Configuration, Service, tokens::TokenKeys};
 use tokio::sync::watch;
 use zeroize::Zeroizing;
 
 use crate::{
+    client::https::HttpsFetcher,
     config::{ManageConfig, NodeConfig},
     deliver::own_mail::OwnMail,
     lists::Lists,
@@ -49,6 +50,7 @@ pub(crate) struct WebDeps {
     pub(crate) keys: TokenKeys,
     pub(crate) lists: Lists,
     pub(crate) own_mail: OwnMail,
+    pub(crate) web: HttpsFetcher,
 }
 
 /// The pages of a node.
@@ -79,12 +81,13 @@ impl Pages {
 /// Returns the pages of a node.
 ///
 /// # Errors
-/// A file with a secret cannot be read, or TLS cannot be set up.
+/// A file with a secret cannot be read.
 pub(crate) fn pages(config: &NodeConfig, parts: WebDeps) -> io::Result<Pages> {
     let manage = &config.manage;
-    let WebDeps { plane, front, configuration, configuration_of, keys, lists, own_mail } = parts;
+    let WebDeps { plane, front, configuration, configuration_of, keys, lists, own_mail, web } =
+        parts;
     let dns = Arc::clone(&front.eval_context.dns);
-    let provider = provider(manage, Arc::clone(&dns))?;
+    let provider = provider(manage, &web)?;
     let reverse_proxy = match (&manage.front_field, &manage.front_key_file) {
         (Some(field), Some(file)) => Some(ReverseProxy {
             user_field: field.to_ascii_lowercase(),
@@ -157,7 +160,7 @@ fn submission_ports(config: &NodeConfig) -> Vec<(u16, Service)> {
     ports
 }
 
-fn provider(manage: &ManageConfig, dns: Arc<dyn Dns>) -> io::Result<Option<Provider>> {
+fn provider(manage: &ManageConfig, web: &HttpsFetcher) -> io::Result<Option<Provider>> {
     let (Some(issuer), Some(client), Some(file)) =
         (&manage.oidc_issuer, &manage.oidc_client_id, &manage.oidc_secret_file)
     else {
@@ -167,7 +170,7 @@ fn provider(manage: &ManageConfig, dns: Arc<dyn Dns>) -> io::Result<Option<Provi
         Some(file) => String::from_utf8_lossy(&read(file, CA_BYTES_MAX)?).into_owned(),
         None => String::new(),
     };
-    let web = Arc::new(ProviderWeb::new(dns, ca_pem).map_err(io::Error::other)?);
+    let web = Arc::new(ProviderWeb::new(web, ca_pem));
     let claim = UserClaim { name: manage.oidc_claim.clone(), is_trusted: manage.oidc_trust_claim };
     if claim.is_doubtful() {
         tracing::warn!(

@@ -1,18 +1,14 @@
 //! Requests to the OpenID provider.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use hyper::{Method, header};
 use ppsw_control::https::{Password, Url};
 use ppsw_manage::Web;
-use ppsw_policy::dns::Dns;
 
-use crate::client::{
-    connect::TcpConnector,
-    https::{Fetch as _, FetchLimits, Fetched, HttpsFetcher, Source},
-};
+use crate::client::https::{Fetch as _, FetchLimits, Fetched, HttpsFetcher, Source};
 
 /// Somebody waits for these answers, which are short.
 const FETCH_LIMITS: FetchLimits = FetchLimits {
@@ -27,9 +23,8 @@ pub(super) struct ProviderWeb {
 }
 
 impl ProviderWeb {
-    pub(super) fn new(dns: Arc<dyn Dns>, ca_pem: String) -> Result<Self, rustls::Error> {
-        let fetcher = HttpsFetcher::new(dns, Arc::new(TcpConnector::default()), FETCH_LIMITS)?;
-        Ok(Self { fetcher, ca_pem })
+    pub(super) fn new(web: &HttpsFetcher, ca_pem: String) -> Self {
+        Self { fetcher: web.with_limits(FETCH_LIMITS), ca_pem }
     }
 }
 

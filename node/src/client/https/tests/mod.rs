@@ -1,5 +1,6 @@
 //! Fetches from web servers that are correct, careless or malicious.
 
+mod proxy;
 mod web;
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
