@@ -29,7 +29,7 @@ use super::{
     network::{Factory, Peer},
     space::{self, Neighbours},
     store::Store,
-    types::{Proposal, TypeConfig, proposal_of},
+    types::{Proposal, TypeConfig, position, proposal_of},
 };
 use crate::{Opaque, limits, log::LogError};
 
@@ -371,6 +371,27 @@ impl Group {
                 "the checkpoint is not saved yet; is the disk slow?".to_owned(),
             ))
         })
+    }
+
+    /// Purges a follower's log up to its checkpoint.
+    ///
+    /// A leader postpones a purge while it sends these entries to another node. If it steps down
+    /// meanwhile, openraft does not purge before the next checkpoint, which an idle group never
+    /// takes. It does not read the entries again either, even as the leader of a later term.
+    pub(crate) fn finish_purge(&self) -> std::io::Result<()> {
+        let checkpoint = {
+            let metrics = self.inner.metrics.borrow_watched();
+            if metrics.replication.is_some() || metrics.snapshot > metrics.last_applied {
+                return Ok(());
+            }
+            metrics.snapshot
+        };
+        let Some(upto) = checkpoint.as_ref().map(position) else { return Ok(()) };
+        let store = &self.inner.parts.store;
+        let is_saved = self.inner.parts.adapter.saved_index() >= Some(upto.index);
+        // openraft itself replaces a log that does not reach a checkpoint from the leader.
+        let is_in_log = store.log().position(self.id(), upto.index) == Some(upto);
+        if is_saved && is_in_log { store.purge_upto(upto) } else { Ok(()) }
     }
 
     /// The highest index up to which some node wants this group's log to be freed.

@@ -181,6 +181,11 @@ impl Store {
         }
     }
 
+    /// Drops the entries up to a position, unless they were dropped already.
+    pub(super) fn purge_upto(&self, upto: log::Position) -> io::Result<()> {
+        self.queued(|done| self.log.purge(self.group, upto, done))
+    }
+
     /// Saves a checkpoint; it is durable when this returns.
     pub(crate) async fn save_checkpoint(
         &self,
@@ -375,6 +380,6 @@ impl RaftLogStorage<TypeConfig> for Store {
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
-        self.queued(|done| self.log.purge(self.group, types::position(&log_id), done))
+        self.purge_upto(types::position(&log_id))
     }
 }

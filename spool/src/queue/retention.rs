@@ -113,6 +113,9 @@ impl Spool {
     /// rest.
     async fn release(&self, hold: Hold, upto: u64) {
         let Some(group) = self.groups().get(hold.group) else { return };
+        if let Err(error) = group.finish_purge() {
+            warn!(group = hold.group, "the log is too long and was not trimmed: {error}");
+        }
         if group.status().checkpoint_index >= Some(upto) {
             // The entries are about to be purged.
             return;

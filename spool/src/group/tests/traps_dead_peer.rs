@@ -103,3 +103,32 @@ async fn dead_follower_pins_the_log_only_while_it_is_a_member() {
     assert!(first.is_none_or(|first| Some(first) > target), "{first:?} {target:?}");
     cluster.stop_all().await;
 }
+
+/// The leader postpones the purge until its next attempt to reach the dead follower has failed.
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_that_steps_down_finishes_its_postponed_purge() {
+    let mut cluster = Cluster::of_three().await;
+    cluster.lead(1).await;
+    cluster.say(1, "one").await.unwrap();
+    cluster.until_all_have("one").await;
+    cluster.stop(3).await;
+    for n in 0..20 {
+        cluster.say(1, &n.to_string()).await.unwrap();
+    }
+    let group = cluster.group(1);
+    let target = group.status().applied_index;
+    group.checkpoint().await.unwrap();
+    cluster.lead(2).await;
+    until("1 has purged", || {
+        group.finish_purge().unwrap();
+        cluster.node(1).log.state(GROUP).purged.map(|purged| purged.index) >= target
+    })
+    .await;
+
+    // openraft must not miss the entries when it leads again.
+    cluster.lead(1).await;
+    cluster.start(3).await;
+    cluster.say(1, "last").await.unwrap();
+    cluster.until_all_have("last").await;
+    cluster.stop_all().await;
+}
