@@ -38,6 +38,9 @@ fn log_makes_segments_when_others_have_used_up_the_descriptors() {
     let options =
         Options { dir: dir.path().join("log"), segment_bytes: SEGMENT_BYTES, cache_bytes: 0 };
     let log = Log::open(Arc::new(SystemDisk), options).unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build().unwrap();
+    let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
+    let _client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
     let mut taken = Vec::new();
     while let Ok(file) = File::open("/dev/null") {
         taken.push(file);
@@ -53,4 +56,11 @@ fn log_makes_segments_when_others_have_used_up_the_descriptors() {
     // The other files could not use the reserve.
     let error = File::open("/dev/null").unwrap_err();
     assert_eq!(error.raw_os_error(), Some(rustix::io::Errno::MFILE.raw_os_error()));
+
+    // Neither can a listener, even while the limit is raised. Its client waits.
+    drop(log);
+    let accept = || runtime.block_on(descriptors::accept(&listener));
+    assert!(descriptors::open_for_nodes(accept).is_err());
+    drop(taken);
+    accept().unwrap();
 }

@@ -10,6 +10,7 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
+use ppsw_spool::env::descriptors;
 use tokio::{io::AsyncWriteExt as _, net::TcpStream, sync::Semaphore, time::timeout};
 
 use crate::{
@@ -38,7 +39,7 @@ pub async fn serve(address: SocketAddr, ready: Readiness) -> Result<(), BindErro
     let socket = net::listen(address)?;
     let places = Arc::new(Semaphore::new(AGENT_CHECKS_MAX));
     loop {
-        let Ok((stream, _)) = socket.accept().await else {
+        let Ok((stream, _)) = descriptors::accept(&socket).await else {
             tokio::time::sleep(ACCEPT_BACK_OFF).await;
             continue;
         };

@@ -10,7 +10,9 @@ use std::{
 
 use ipnet::IpNet;
 use ppsw_policy::{Endpoints, Personality, Service};
+use ppsw_spool::env::descriptors;
 use tokio::{
+    io::AsyncReadExt as _,
     net::{TcpListener, TcpStream},
     time::{sleep, timeout},
 };
@@ -29,6 +31,9 @@ use crate::sys::{
 
 /// Time for the PROXY header of a balancer (HAProxy's specification asks for at least 3 s).
 const PROXY_HEADER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Room for any PROXY header of version 1, and for the usual ones of version 2.
+const PROXY_PEEK_BYTES: usize = 128;
 
 /// One address that accepts connections.
 #[derive(Debug)]
@@ -69,8 +74,8 @@ impl Listener {
     /// [`super::Activity::finish`].
     pub async fn run(self, front: Arc<FrontEnd>) {
         loop {
-            match self.socket.accept().await {
-                Ok((stream, client)) => self.welcome(&front, stream, client),
+            match descriptors::accept(&self.socket).await {
+                Ok((stream, client)) => self.welcome(&front, stream, client).await,
                 Err(error) if is_of_one_connection(&error) => {}
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept SMTP connections; retrying");
@@ -81,7 +86,7 @@ impl Listener {
         }
     }
 
-    fn welcome(&self, front: &Arc<FrontEnd>, stream: TcpStream, client: SocketAddr) {
+    async fn welcome(&self, front: &Arc<FrontEnd>, stream: TcpStream, client: SocketAddr) {
         // The client has already gone.
         let Ok(server) = stream.local_addr() else { return };
         let (service, is_at_local_smtp) = (self.service, self.is_local_smtp);
@@ -89,12 +94,28 @@ impl Listener {
             Connected { stream, client, server, service, is_at_local_smtp, is_check: false };
         match &self.balancers {
             None => connection.begin(front),
-            Some(balancers) if contains(balancers, client.ip()) => connection.unwrap_proxy(front),
+            Some(balancers) if contains(balancers, client.ip()) => {
+                connection.unwrap_proxy(front).await;
+            }
             Some(_) => {
                 connection.turn_away(front, "bad_proxy", "421 4.7.0 Connect to the balancer\r\n");
             }
         }
     }
+}
+
+/// Reads exactly the header. It usually arrives in one piece, and then takes two system calls
+/// instead of one for each byte.
+async fn read_proxy_header(stream: &mut TcpStream) -> Result<Option<proxy::Addresses>, ProxyError> {
+    let mut buffer = [0; PROXY_PEEK_BYTES];
+    let Ok(arrived) = stream.peek(&mut buffer).await else { return Err(ProxyError::Silent) };
+    let mut rest = &buffer[..arrived];
+    let Ok(addresses) = proxy::read_header(&mut rest).await else {
+        return proxy::read_header(stream).await;
+    };
+    let length = arrived - rest.len();
+    stream.read_exact(&mut buffer[..length]).await?;
+    Ok(addresses)
 }
 
 fn contains(nets: &[IpNet], address: IpAddr) -> bool {
@@ -137,14 +158,15 @@ impl Connected {
     }
 
     /// Reads the balancer's PROXY header, and then begins the session.
-    fn unwrap_proxy(mut self, front: &Arc<FrontEnd>) {
-        let Ok(permit) = Arc::clone(&front.activity.unnamed).try_acquire_owned() else {
+    async fn unwrap_proxy(mut self, front: &Arc<FrontEnd>) {
+        // A burst waits in the kernel's queue, because good clients cannot be told from others yet.
+        let Ok(permit) = Arc::clone(&front.activity.unnamed).acquire_owned().await else {
             return self.turn_away(front, "full", "421 4.3.2 Too many connections\r\n");
         };
         let front = Arc::clone(front);
         front.activity.tasks.clone().spawn(async move {
             let header = {
-                let read = pin!(timeout(PROXY_HEADER_TIMEOUT, proxy::read_header(&mut self.stream)));
+                let read = pin!(timeout(PROXY_HEADER_TIMEOUT, read_proxy_header(&mut self.stream)));
                 Scope::of(Task::Session).catch(read).await
             };
             drop(permit);
@@ -241,7 +263,7 @@ fn count(personality: &Personality, result: &'static str) {
 mod tests {
     use std::time::Duration;
 
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::io::AsyncWriteExt;
 
     use super::*;
     use crate::smtp::session::testing::{Bench, decision};
@@ -342,6 +364,41 @@ mod tests {
         assert!(heard(&mut stream).await.starts_with("421 4.7.0 PROXY"));
         let address = start(&bench, Some(vec!["10.0.0.0/8".parse().unwrap()])).await;
         assert!(heard(&mut connect(address).await).await.starts_with("421 4.7.0 Connect"));
+    }
+
+    #[tokio::test]
+    async fn proxy_header_may_arrive_in_pieces_or_with_a_command() {
+        let socket = net::listen("127.0.0.1:0".parse().unwrap()).unwrap();
+        let sent = b"PROXY TCP4 192.0.2.9 192.0.2.1 4000 25\r\nEHLO";
+        for cut in 1..=sent.len() {
+            let mut client = connect(socket.local_addr().unwrap()).await;
+            let (mut server, _) = socket.accept().await.unwrap();
+            client.write_all(&sent[..cut]).await.unwrap();
+            server.readable().await.unwrap();
+            let rest = async move { client.write_all(&sent[cut..]).await.unwrap() };
+            let (header, ()) = tokio::join!(read_proxy_header(&mut server), rest);
+            assert_eq!(header.unwrap().unwrap().client.to_string(), "192.0.2.9:4000");
+            assert_eq!(heard(&mut server).await, "EHLO", "{cut}");
+        }
+    }
+
+    #[tokio::test]
+    async fn burst_from_a_balancer_is_not_refused() {
+        let bench = Bench::new("mx");
+        let unnamed = &bench.front.activity.unnamed;
+        unnamed.forget_permits(unnamed.available_permits() - 1);
+        let listener = Listener::open("127.0.0.1:0".parse().unwrap(), Service::Smtp).unwrap();
+        let mut streams = Vec::new();
+        for _ in 0..3 {
+            let mut stream = connect(listener.local_address().unwrap()).await;
+            stream.write_all(b"PROXY TCP4 192.0.2.9 192.0.2.1 4000 25\r\n").await.unwrap();
+            streams.push(stream);
+        }
+        let listener = listener.behind(vec!["127.0.0.0/8".parse().unwrap()]);
+        tokio::spawn(listener.run(Arc::clone(&bench.front)));
+        for mut stream in streams {
+            assert_eq!(stream.read_u8().await.unwrap(), b'2');
+        }
     }
 
     #[tokio::test]

@@ -2,21 +2,26 @@
 //!
 //! The kernel opens no descriptor beyond the soft limit. We keep that limit below what the process
 //! may have, so that client connections run out of descriptors before the log does. If the log
-//! needs a file and none is left, it raises the limit for this one call. Other threads may take a
-//! few descriptors of the reserve at that moment; they return them when their connections end.
+//! needs a file and none is left, it raises the limit for this one call. Listeners pause for that
+//! moment ([`accept`]). Other threads may take a few descriptors of the reserve, and return them
+//! when their work ends.
 
 use std::{
+    future::poll_fn,
     io,
-    sync::{Mutex, OnceLock},
+    net::SocketAddr,
+    sync::{OnceLock, RwLock, TryLockError},
+    task::Poll,
     thread::sleep,
     time::Duration,
 };
 
-use ppsw_base::MutexExt as _;
+use ppsw_base::RwLockExt as _;
 use rustix::{
     io::Errno,
     process::{Resource, Rlimit, getrlimit, setrlimit},
 };
+use tokio::net::{TcpListener, TcpStream};
 
 /// Upper bound of the soft limit. A node needs no more, and programs that it starts may loop over
 /// all numbers up to the limit.
@@ -34,8 +39,8 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// The limit of this process, once [`reserve`] has set it.
 static DESCRIPTORS: OnceLock<Descriptors> = OnceLock::new();
 
-/// Held while the soft limit is raised.
-static RAISED: Mutex<()> = Mutex::new(());
+/// Locked for writing while the soft limit is raised.
+static RAISED: RwLock<()> = RwLock::new(());
 
 /// Number of files and connections that the process may have open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,6 +98,19 @@ pub fn open_for_nodes<T>(open: impl FnOnce() -> T) -> T {
     }
 }
 
+/// Accepts a client's connection without using the reserve. A listener with a backlog could
+/// otherwise take all of it in the moment in which the limit is raised.
+///
+/// # Errors
+/// The system's error, or `EMFILE` during that moment.
+pub async fn accept(listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
+    poll_fn(|context| match RAISED.try_read() {
+        Err(TryLockError::WouldBlock) => Poll::Ready(Err(Errno::MFILE.into())),
+        _locked => listener.poll_accept(context),
+    })
+    .await
+}
+
 /// Tries again with the reserve if the error was a lack of descriptors.
 fn again<T>(error: io::Error, open: &impl Fn() -> io::Result<T>) -> io::Result<T> {
     let Some(descriptors) = DESCRIPTORS.get().filter(|_| is_used_up(&error)) else {
@@ -103,7 +121,7 @@ fn again<T>(error: io::Error, open: &impl Fn() -> io::Result<T>) -> io::Result<T
 
 /// Calls `open` while the soft limit is `most`.
 fn raised<T>(descriptors: &Descriptors, most: u64, open: impl FnOnce() -> T) -> T {
-    let _one = RAISED.locked();
+    let _one = RAISED.write_locked();
     // If the first call fails, `open` fails too. If the second fails, others may use the reserve.
     // Neither is a reason to close what is open.
     let _ = limit(most);

@@ -6,6 +6,7 @@ use axum::{Router, body::Body, response::IntoResponse as _};
 use hyper::{Request, StatusCode, body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use ppsw_manage::Client;
+use ppsw_spool::env::descriptors;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpListener,
@@ -44,7 +45,7 @@ pub(super) async fn serve(listener: TcpListener, tls: Option<Tls>, router: Route
     loop {
         // Fails only if the semaphore is closed, and nobody does that.
         let Ok(place) = Arc::clone(&room).acquire_owned().await else { return };
-        let (stream, client) = match listener.accept().await {
+        let (stream, client) = match descriptors::accept(&listener).await {
             Ok(accepted) => accepted,
             Err(error) => {
                 tracing::debug!(%error, "cannot accept an HTTP connection");
