@@ -61,7 +61,9 @@ fn cargo_build(dir: &Path) -> Command {
     let mut cargo = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."));
     cargo.args(["build", "--features=tools", "--target-dir"]).args(dir.parent());
-    if !dir.ends_with("debug") {
+    if dir.ends_with("debug") {
+        cargo.arg("--profile=test");
+    } else {
         cargo.arg("--profile").args(dir.file_name());
     }
     // These describe the package of the test. The build script of ring watches them, so they would
