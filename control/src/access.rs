@@ -29,7 +29,7 @@ const REMOVED: &str = "ppsw-removed";
 
 /// Methods that a viewer may call. They change nothing, and show no contents of tables, which include password
 /// hashes.
-const VIEWERS: [&str; 21] = [
+const VIEWERS: [&str; 22] = [
     "Status",
     "Queue",
     "Summarise",
@@ -47,6 +47,7 @@ const VIEWERS: [&str; 21] = [
     "Session",
     "ListVersions",
     "TablesStatus",
+    "ListMailingLists",
     "ListDomains",
     "CheckDomain",
     "Events",
@@ -66,6 +67,10 @@ const OPERATORS: [&str; 9] = [
     "ForgetClients",
     "ForgetDestination",
 ];
+
+/// Methods with which a node drains itself at a stop, and returns. `serve::membership` keeps it
+/// from using them on other nodes.
+const OWN_DRAIN: [&str; 3] = ["Status", "Drain", "Undrain"];
 
 /// The facts about the cluster that the check needs.
 pub(crate) struct Guard {
@@ -158,7 +163,8 @@ impl Guard {
             "ppsw.control.v1.Admin" => &[Role::Admin],
             _ => &[Role::Node],
         };
-        if !may.contains(&caller.role) {
+        let is_own_drain = caller.role == Role::Node && OWN_DRAIN.contains(&method);
+        if !may.contains(&caller.role) && !is_own_drain {
             return Err(wrong_role(may, caller.role));
         }
         if method == "Rejoin" {
@@ -292,7 +298,9 @@ mod tests {
         let operator = peer(Role::Operator, None);
         let ok = |service, method, peer| guard.admit(service, method, Some(peer)).is_ok();
         assert!(ok(NODE, "Propose", &node) && ok("ppsw.raft.v1.Raft", "Append", &node));
-        assert!(!ok(ADMIN, "Drain", &node));
+        let methods = VIEWERS.into_iter().chain(OPERATORS).chain(["Push", "Cat", "MakeToken"]);
+        let of_nodes: Vec<_> = methods.filter(|&method| ok(ADMIN, method, &node)).collect();
+        assert_eq!(of_nodes, ["Status", "Drain", "Undrain"]);
         assert!(ok(ADMIN, "Drain", &admin) && !ok(NODE, "Propose", &admin));
         assert!(ok(ADMIN, "Status", &viewer) && !ok(ADMIN, "Drain", &viewer));
         // It shows the envelopes of finished messages, as the queue does of others.

@@ -309,21 +309,14 @@ impl Admin for Service {
         &self,
         request: Request<pb::DrainRequest>,
     ) -> Result<Response<pb::DrainReply>, Status> {
-        let by = caller(&request);
-        membership::drain(&self.0, by, request.into_inner()).await.map(Response::new)
+        membership::drain(&self.0, peer(&request)?, request.get_ref()).await.map(Response::new)
     }
 
     async fn undrain(
         &self,
         request: Request<pb::UndrainRequest>,
     ) -> Result<Response<pb::UndrainReply>, Status> {
-        let by = caller(&request);
-        let node = request.into_inner().node;
-        if !self.0.last_state().members.contains_key(&node) {
-            return Err(unknown(node));
-        }
-        tracing::info!(node, by, "undrain requested");
-        self.0.command_and_wait(Change::EndDrain(pb::EndDrain { node })).await?;
+        membership::undrain(&self.0, peer(&request)?, request.get_ref().node).await?;
         Ok(Response::new(pb::UndrainReply {}))
     }
 
@@ -412,6 +405,13 @@ impl Admin for Service {
     ) -> Result<Response<Self::SessionStream>, Status> {
         let role = request.extensions().get::<Peer>().map(|peer| peer.role);
         explain::session(&self.0, role, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn list_mailing_lists(
+        &self,
+        _: Request<pb::ListMailingListsRequest>,
+    ) -> Result<Response<pb::ListMailingListsReply>, Status> {
+        tables::mailing_lists(&self.0).map(Response::new)
     }
 
     async fn list_domains(
@@ -733,4 +733,9 @@ pub(super) fn queue_of(
 
 fn caller<T>(request: &Request<T>) -> String {
     request.extensions().get::<Peer>().map(|peer| peer.name.clone()).unwrap_or_default()
+}
+
+fn peer<T>(request: &Request<T>) -> Result<&Peer, Status> {
+    let peer = request.extensions().get();
+    peer.ok_or_else(|| Status::unauthenticated("this call needs a client certificate"))
 }

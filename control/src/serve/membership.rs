@@ -11,7 +11,9 @@ use tonic::Status;
 
 use crate::{
     context::Context,
-    limits, reach,
+    limits,
+    pki::Peer,
+    reach,
     state::{
         State, UnsafeStop, lineage_to_proto,
         overview::common_level,
@@ -28,10 +30,14 @@ const REBUILD_TIMEOUT: Duration = limits::COMMAND_TIMEOUT.saturating_mul(3);
 
 pub(super) async fn drain(
     context: &Context,
-    by: String,
-    request: pb::DrainRequest,
+    caller: &Peer,
+    request: &pb::DrainRequest,
 ) -> Result<pb::DrainReply, Status> {
-    let pb::DrainRequest { node, force } = request;
+    let pb::DrainRequest { node, force } = *request;
+    let by = drainer(caller, node)?;
+    if force && caller.node.is_some() {
+        return Err(Status::permission_denied("--force needs operator or admin credentials"));
+    }
     let state = context.last_state();
     if !state.members.contains_key(&node) {
         return Err(unknown(node));
@@ -45,6 +51,42 @@ pub(super) async fn drain(
     let drain = pb::StartDrain { node, by, at_ms: context.now().0, force };
     context.command_and_wait(Change::StartDrain(drain)).await?;
     Ok(pb::DrainReply {})
+}
+
+pub(super) async fn undrain(context: &Context, caller: &Peer, node: NodeId) -> Result<(), Status> {
+    let by = drainer(caller, node)?;
+    if !context.last_state().members.contains_key(&node) {
+        return Err(unknown(node));
+    }
+    if caller.node.is_some() {
+        // An operator may have drained the node while it was down, so its old state does not count.
+        let state = context.state();
+        if !state.known() {
+            return Err(Status::unavailable("this node has not heard from the cluster yet"));
+        }
+        if let Some(drain) = state.drains.get(&node).filter(|drain| drain.by != by) {
+            // deploy/systemd/ppswd-drain stops trying when it reads "only an operator".
+            return Err(Status::permission_denied(format!(
+                "node {node} was drained by {}, so only an operator can undrain it",
+                drain.by
+            )));
+        }
+    }
+    tracing::info!(node, by, "undrain requested");
+    context.command_and_wait(Change::EndDrain(pb::EndDrain { node })).await?;
+    Ok(())
+}
+
+/// Checks that the caller may drain `node`, and returns the name to record. That of a node
+/// contains a space, so no credential can have it.
+fn drainer(caller: &Peer, node: NodeId) -> Result<String, Status> {
+    match caller.node {
+        None => Ok(caller.name.clone()),
+        Some(own) if own == node => Ok(format!("node {own}")),
+        Some(own) => Err(Status::permission_denied(format!(
+            "node {own} may drain and undrain only itself: use operator or admin credentials"
+        ))),
+    }
 }
 
 pub(super) async fn remove(

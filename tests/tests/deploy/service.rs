@@ -47,8 +47,7 @@ fn packaged_files_exist() {
     let source = Regex::new(r#"(?m)^    \["\.\./([^"]+)"#).unwrap();
     let sources: Vec<_> = source.captures_iter(package).map(|found| found[1].to_owned()).collect();
     assert!(sources.len() > 5, "{sources:?}");
-    // `deploy/debian/build` creates the files below `target/`.
-    for path in sources.iter().filter(|path| !path.starts_with("target/")) {
+    for path in &sources {
         // The shell expands patterns. A link may lead to a place in the package.
         let there = run("sh", &["-c", &format!("ls -d {path}")]).status.success();
         assert!(there, "node/Cargo.toml: {path} does not exist");
@@ -98,7 +97,7 @@ pub(crate) fn with_programs(command: &mut Command) -> &mut Command {
 #[test]
 fn service_drains_on_stop_and_undrains_on_start() {
     let mut cluster = Cluster::start();
-    let credentials = cluster.dir().join("admin");
+    let credentials = cluster.dir().join("not-installed");
     let drain = |cluster: &Cluster, verb: &str| {
         let output =
             with_programs(Command::new("sh").arg(root().join("deploy/systemd/ppswd-drain")))
@@ -135,6 +134,25 @@ fn service_drains_on_stop_and_undrains_on_start() {
         assert_eq!(code, 0, "{text}");
         assert_eq!(state(&cluster), "drained");
     }
+    // That holds even if the operator's drain has replaced the node's own.
+    std::fs::write(&mark, "").unwrap();
+    let (code, text) = drain(&cluster, "start");
+    assert!(code == 0 && text.contains("only an operator can undrain it"), "{text}");
+    assert!(!mark.exists());
+
+    let identity = cluster.node_dir(2).join("data/identity").display().to_string();
+    for (command, refusal) in [
+        ("drain 1", "only itself"),
+        ("undrain 3", "only itself"),
+        ("drain 2 --force", "--force needs operator"),
+        ("queue list", "these are a node's"),
+    ] {
+        let mut arguments = vec!["--credentials", identity.as_str()];
+        arguments.extend(command.split(' '));
+        let text = said(&cluster.run_ctl(&arguments));
+        assert!(text.contains(refusal), "{command}: {text}");
+    }
+    assert_eq!(state(&cluster), "drained");
 }
 
 /// Returns the number after a text in a file.
