@@ -58,8 +58,7 @@ impl Procedure {
             match line.as_str() {
                 "systemctl stop ppswd" if cluster.is_running(node) => cluster.terminate(node),
                 "systemctl start ppswd" => cluster.restart(node),
-                // The nodes of a test run as the user who gives the commands.
-                "systemctl stop ppswd" | "chown -R ppswd: /var/lib/ppswd" => {}
+                "systemctl stop ppswd" => {}
                 command => {
                     let output = shell(cluster, node, command).output().unwrap();
                     let text = [output.stdout, output.stderr].concat();

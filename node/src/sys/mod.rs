@@ -7,5 +7,7 @@ pub mod files;
 pub mod limits;
 pub mod load;
 pub mod net;
+pub mod owner;
+pub mod sandbox;
 pub mod systemd;
 pub(crate) mod tls;
