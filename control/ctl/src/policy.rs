@@ -1,14 +1,16 @@
-//! `policy check`, and the warnings of a push.
+//! Checks and writes policy directories, and prints the warnings of a push.
 
-use std::{collections::BTreeMap, path::Path, process::ExitCode};
+use std::{collections::BTreeMap, io, path::Path, process::ExitCode};
 
 use ppsw_policy::{
-    Configuration, Problem, faults_of, passwords,
+    Configuration, Problem, faults_of, files,
+    limits::TABLE_BYTES_MAX,
+    passwords,
     tables::{TableError, Tables},
 };
 use serde_json::{Value, json};
 
-use crate::import::Import;
+use crate::{Failure, import::Import};
 
 /// Reports all errors of a policy and its tables, including those for which only a push is refused. Exit code 1 if there are any.
 pub(crate) async fn check(dir: &Path, as_json: bool) -> ExitCode {
@@ -24,7 +26,7 @@ pub(crate) async fn check(dir: &Path, as_json: bool) -> ExitCode {
         warn_of_hashes(files);
     }
     for entry in loaded.iter().flat_map(|configuration| configuration.surprising_entries()) {
-        eprintln!("warning: {entry}");
+        note!("warning: {entry}");
     }
     let mut faults = import.errors;
     faults.extend(files.iter().flat_map(faults_of));
@@ -32,10 +34,10 @@ pub(crate) async fn check(dir: &Path, as_json: bool) -> ExitCode {
         say!("{}", Value::from_iter(problems.iter().map(problem).chain(faults.iter().map(fault))));
     } else {
         for problem in &problems {
-            eprintln!("{}", problem.report);
+            note!("{}", problem.report);
         }
         for fault in &faults {
-            eprintln!("{fault}");
+            note!("{fault}");
         }
         match problems.len() + faults.len() {
             0 => {
@@ -44,11 +46,40 @@ pub(crate) async fn check(dir: &Path, as_json: bool) -> ExitCode {
                     print_signing(configuration).await;
                 }
             }
-            1 => eprintln!("ppswctl: 1 error in {}", dir.display()),
-            n => eprintln!("ppswctl: {n} errors in {}", dir.display()),
+            1 => note!("ppswctl: 1 error in {}", dir.display()),
+            n => note!("ppswctl: {n} errors in {}", dir.display()),
         }
     }
     if problems.is_empty() && faults.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+/// Writes a policy directory. It never replaces files, because somebody may have edited them.
+pub(crate) fn write_directory(
+    dir: &Path,
+    contents: &BTreeMap<String, Vec<u8>>,
+) -> Result<(), Failure> {
+    let is_there = |(name, content): (&String, &Vec<u8>)| {
+        files::read(&dir.join(name), TABLE_BYTES_MAX).is_ok_and(|old| old == *content)
+    };
+    if contents.iter().all(is_there) {
+        return Ok(());
+    }
+    let mut entries = dir.read_dir().into_iter().flatten().flatten();
+    if entries.any(|entry| !entry.file_name().to_string_lossy().starts_with('.')) {
+        return Err(Failure::Usage(format!(
+            "{} is not empty; remove it, or choose another directory and compare the two",
+            dir.display()
+        )));
+    }
+    for (name, content) in contents {
+        let path = dir.join(name);
+        files::write(&path, content).map_err(|error| unwritable(&path, &error))?;
+    }
+    Ok(())
+}
+
+pub(crate) fn unwritable(path: &Path, error: &io::Error) -> Failure {
+    Failure::Usage(format!("cannot write {}: {error}", path.display()))
 }
 
 /// Names the users who cannot log in. This is no error, because sites lock users with words such as
@@ -59,17 +90,17 @@ pub(crate) fn warn_of_hashes(files: &BTreeMap<String, impl AsRef<[u8]>>) {
         BTreeMap::from_iter(table.map(|(path, content)| (path.clone(), content.as_ref().to_vec())));
     // A table that cannot be read is reported when the policy is loaded.
     for fault in Tables::from_files(&table).iter().flat_map(passwords::faults) {
-        eprintln!("warning: {fault}");
+        note!("warning: {fault}");
     }
 }
 
 /// Says that `--force`, which may have been meant for a shorter table, has let an open relay through.
 pub(crate) fn warn_of_open_relays(findings: &[String]) {
     for finding in findings {
-        eprintln!("warning: {finding}");
+        note!("warning: {finding}");
     }
     if !findings.is_empty() {
-        eprintln!(
+        note!(
             "warning: --force has overridden the open-relay check. If that is intended, say so with \
              --allow-open-relay. Otherwise, go back with `ppswctl tables rollback`."
         );
@@ -78,9 +109,9 @@ pub(crate) fn warn_of_open_relays(findings: &[String]) {
 
 /// Says whose mail will be signed. Scripts read standard output, so this goes to standard error.
 async fn print_signing(configuration: &Configuration) {
-    eprintln!("DKIM signing:");
+    note!("DKIM signing:");
     for line in configuration.signing_summary().await {
-        eprintln!("  {line}");
+        note!("  {line}");
     }
 }
 

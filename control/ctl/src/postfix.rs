@@ -10,10 +10,14 @@ use std::{
 
 use ppsw_base::units::counted;
 use ppsw_policy::{files, limits::TABLE_BYTES_MAX};
-use ppsw_postfix::{Choices, Directory, Finding, Imported, REPORT, Severity};
+use ppsw_postfix::{Choices, Directory, Finding, REPORT, Severity};
 use serde_json::{Value, json};
 
-use crate::{Failure, args::ImportCommand};
+use crate::{
+    Failure,
+    args::ImportCommand,
+    policy::{unwritable, write_directory},
+};
 
 struct Folder {
     path: PathBuf,
@@ -61,7 +65,7 @@ pub(crate) async fn import(command: &ImportCommand, as_json: bool) -> Result<Exi
     let folder = Folder { text: path.display().to_string(), path };
     let imported =
         ppsw_postfix::import(&folder, choices).await.map_err(|error| unusable(&error))?;
-    write(&imported, out)?;
+    write_directory(out, &imported.files)?;
     for (name, content) in &imported.node_files {
         write_private(&beside, name, content)
             .map_err(|error| unwritable(&beside.join(name), &error))?;
@@ -95,28 +99,6 @@ pub(crate) async fn import(command: &ImportCommand, as_json: bool) -> Result<Exi
     Ok(if imported.is_complete() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Writes the policy directory. It never replaces files, because somebody may have edited them.
-fn write(imported: &Imported, out: &Path) -> Result<(), Failure> {
-    let is_there = |(name, content): (&String, &Vec<u8>)| {
-        files::read(&out.join(name), TABLE_BYTES_MAX).is_ok_and(|old| old == *content)
-    };
-    if imported.files.iter().all(is_there) {
-        return Ok(());
-    }
-    let mut entries = out.read_dir().into_iter().flatten().flatten();
-    if entries.any(|entry| !entry.file_name().to_string_lossy().starts_with('.')) {
-        return Err(Failure::Usage(format!(
-            "{} is not empty; remove it, or import into another directory and compare the two",
-            out.display()
-        )));
-    }
-    for (name, content) in &imported.files {
-        let path = out.join(name);
-        files::write(&path, content).map_err(|error| unwritable(&path, &error))?;
-    }
-    Ok(())
-}
-
 /// Writes a file that only its owner can read. It never replaces one either.
 #[allow(clippy::disallowed_methods, reason = "the files of a policy have no private mode")]
 fn write_private(dir: &Path, name: &str, content: &[u8]) -> io::Result<()> {
@@ -136,10 +118,6 @@ fn write_private(dir: &Path, name: &str, content: &[u8]) -> io::Result<()> {
                 .write_all(content)
         }
     }
-}
-
-fn unwritable(path: &Path, error: &io::Error) -> Failure {
-    Failure::Usage(format!("cannot write {}: {error}", path.display()))
 }
 
 fn finding(finding: &Finding) -> Value {

@@ -10,12 +10,29 @@ use crate::age;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum PolicyCommand {
+    /// Write the starter policy with your names, and some test cases. Needs no cluster.
+    New(NewPolicy),
     /// Report all errors in a policy and its tables, and whether it is an open relay. Needs no cluster.
     Check { dir: PathBuf },
     /// Run the test cases in DIR/tests.kdl. Needs no cluster and no network. Exit code 1: a case has failed.
     Test(PolicyTest),
     /// Run the envelopes in mail logs through a policy, and show what would change. Sends nothing. Exit code 1: there are changes.
     Replay(Replay),
+    /// Check a directory, and activate it on all nodes as a new version. Same as `tables push`.
+    Push(super::Push),
+}
+
+/// The place and the names of a new policy.
+#[derive(Debug, ClapArgs)]
+pub(crate) struct NewPolicy {
+    /// A new or empty directory.
+    pub(crate) dir: PathBuf,
+    /// Your main mail domain, such as example.edu.
+    #[arg(long, value_parser = crate::starter::dns_name)]
+    pub(crate) domain: String,
+    /// The host name that clients and MX records use, such as mx.example.edu.
+    #[arg(long, value_name = "NAME", value_parser = crate::starter::dns_name)]
+    pub(crate) hostname: String,
 }
 
 /// Addresses to route, and the message they belong to.
@@ -29,9 +46,9 @@ pub(crate) struct Route {
     #[arg(long)]
     pub(crate) verify: bool,
     /// Sender of the message; `<>` for a bounce.
-    #[arg(long, value_name = "ADDRESS", default_value = "<>")]
+    #[arg(long, visible_alias = "sender", value_name = "ADDRESS", default_value = "<>")]
     pub(crate) from: String,
-    /// Personality that received the message: mx, smart, submit or local.
+    /// Personality that received the message, or `local`.
     #[arg(long, value_name = "NAME", default_value = "mx")]
     pub(crate) personality: String,
     /// Same as --personality local: a message generated on this machine.
@@ -64,7 +81,7 @@ pub(crate) struct Session {
     #[arg(long, default_value = "smtp", value_parser = ["smtp", "submission", "submissions"])]
     pub(crate) service: String,
     /// The client has authenticated as this user, over TLS.
-    #[arg(long, value_name = "USER", value_parser = NonEmpty::new())]
+    #[arg(long, visible_alias = "user", value_name = "USER", value_parser = NonEmpty::new())]
     pub(crate) auth: Option<String>,
     /// The client uses TLS.
     #[arg(long)]
@@ -133,7 +150,7 @@ pub(crate) struct SoftBounce {
     #[arg(long = "for", value_name = "TIME", value_parser = age::duration)]
     pub(crate) duration: Option<Duration>,
     /// End it now.
-    #[arg(long)]
+    #[arg(long, visible_alias = "cancel")]
     pub(crate) end: bool,
     /// Reason; shown to operators and logged.
     #[arg(long, default_value = "testing a policy", value_parser = NonEmpty::new(), conflicts_with = "end")]

@@ -7,6 +7,17 @@ pub(crate) const CASES: &str = "test \"no relaying\" to=\"a@example.com\" { reje
 pub(crate) const LOG: &str = "2026-11-23 20:00:00 H=(a.example.org) [9.9.9.9] I=[127.10.1.1]:25 F=<a@example.org> \
                               rejected RCPT <b@example.com>: relay not permitted\n";
 
+pub(crate) fn policy_new(stage: &mut Stage) {
+    let dir = stage.path("college").display().to_string();
+    let new = ["policy", "new", &dir, "--domain", "College.test", "--hostname", "in.college.test"];
+    stage.human(0, &new, &["Wrote 8 files", "domains/college.test/aliases"]);
+    stage.json(0, &new, &["files"]);
+    stage.human(0, &["policy", "check", &dir], &[": good"]);
+    stage.human(0, &["policy", "test", &dir], &["6 tests passed, 0 failed"]);
+    stage.file("college/tables/inside", "192.0.2.0/24\n");
+    stage.failure(2, &new, "is not empty");
+}
+
 pub(crate) fn policy_test(stage: &mut Stage) {
     let (config, good) = (stage.config(), stage.file("good.kdl", CASES));
     stage.human(0, &["policy", "test", &config, "--file", &good], &["1 test passed, 0 failed"]);
