@@ -71,14 +71,3 @@ fn references_from_sources_resolve() {
     }
     assert_none(&faults);
 }
-
-#[test]
-fn package_contains_every_page() {
-    let manifest = fs::read_to_string(root().join("node/Cargo.toml")).unwrap();
-    let patterns = files(&root().join("docs")).into_iter().map(|path| {
-        let folder = path.parent().unwrap().strip_prefix(root()).unwrap().display().to_string();
-        format!("\"../{folder}/*.{}\"", path.extension().unwrap().display())
-    });
-    let missing: BTreeSet<_> = patterns.filter(|pattern| !manifest.contains(pattern)).collect();
-    assert!(missing.is_empty(), "the assets in node/Cargo.toml lack {missing:?}");
-}

@@ -19,6 +19,7 @@ use ppsw_tests::{
     process::{self, Guard, program},
     wait_for,
 };
+use regex::Regex;
 use root::{Manager, Root, said};
 use rustix::process::Signal;
 use unit::Unit;
@@ -43,21 +44,21 @@ routers {
 }
 "#;
 
-/// Builds a package from the programs under test.
-fn build(dir: &Path, name: &str, options: &[&str]) -> PathBuf {
-    let programs = program("ppswd").parent().unwrap().to_owned();
-    let package = dir.join(format!("{name}.deb"));
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/debian/build");
-    let output = Command::new(script)
-        .args(["--profile", programs.file_name().unwrap().to_str().unwrap()])
-        .args(options)
-        .args(["--fast", "--compress-system", "--compress-type=gz", "--output"])
-        .arg(&package)
-        .env("CARGO_TARGET_DIR", programs.parent().unwrap())
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "{} (tests/run installs cargo-deb)", said(&output));
-    package
+/// Packages the programs under test, and returns the packages of a node and of `sendmail`.
+fn build(dir: &Path) -> [PathBuf; 2] {
+    let mut script = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/package"));
+    script.arg("--programs").arg(program("ppswd").parent().unwrap());
+    let output = script.env("CARGO_TARGET_DIR", dir).output().unwrap();
+    assert!(output.status.success(), "{}", said(&output));
+    let dist = dir.join("dist");
+    let check = "sha256sum --check SHA256SUMS && tar -tf *.tar.gz";
+    let output = Command::new("sh").args(["-c", check]).current_dir(&dist).output().unwrap();
+    let listed = said(&output);
+    assert!(listed.contains(".tar.gz: OK") && listed.contains("/usr/bin/ppswctl\n"), "{listed}");
+    ["ppswitch_", "ppswitch-sendmail_"].map(|prefix| {
+        let mut names = listed.lines().filter_map(|line| line.strip_suffix(": OK"));
+        dist.join(names.find(|name| name.starts_with(prefix)).unwrap())
+    })
 }
 
 #[test]
@@ -66,7 +67,7 @@ fn package_installs_serves_and_purges_all_but_the_queue() {
     let begun = Instant::now();
     let lap = |what: &str| println!("{what}: {:.1} s", begun.elapsed().as_secs_f64());
     let dir = tempfile::tempdir().unwrap();
-    let package = build(dir.path(), "ppswitch", &[]);
+    let [package, sendmail] = build(dir.path());
     lap("made");
     let root = Root::new(&[NODE, CLIENT, NEXT]);
     let before = root.files();
@@ -75,6 +76,7 @@ fn package_installs_serves_and_purges_all_but_the_queue() {
     assert!(told.contains("edit /etc/ppswd/ppswd.toml"), "{told}");
     lap("installed");
     pages_render(&root);
+    manual_is_complete(&root);
     make_a_cluster(&root);
 
     let unit = Unit::read(&root.path("usr/lib/systemd/system/ppswd.service"));
@@ -82,7 +84,7 @@ fn package_installs_serves_and_purges_all_but_the_queue() {
     lap("started");
     a_mail_passes(&root);
     lap("a mail has passed");
-    programs_can_send(&root, &build(dir.path(), "sendmail", &["--variant", "sendmail"]));
+    programs_can_send(&root, &sendmail);
     lap("programs can send");
     // An upgrade does not stop the running program or change the settings.
     let settings = fs::read(root.path("etc/ppswd/ppswd.toml")).unwrap();
@@ -119,8 +121,23 @@ fn pages_render(root: &Root) {
     }
 }
 
-/// Creates a cluster as docs/guides/install.md describes: edits the settings, runs `ppswd init`, and
-/// installs a credential for the drain at a stop.
+/// The manual has all its files and its index, and its links lead to files of the package.
+fn manual_is_complete(root: &Root) {
+    for file in super::good("find", &["docs", "-type", "f", "-printf", "%P\n"]).lines() {
+        assert!(root.path("usr/share/doc/ppswitch").join(file).exists(), "{file}");
+    }
+    let index = fs::read_to_string(root.path("usr/share/doc/ppswitch/README.md")).unwrap();
+    assert!(index.contains("[Install a cluster](guides/install.md)"), "{index}");
+    let link = Regex::new(r"\]\(([\w./-]+)[#)]").unwrap();
+    for page in root.run("find /usr/share/doc/ppswitch -name *.md").lines() {
+        let path = root.path(page);
+        for found in link.captures_iter(&fs::read_to_string(&path).unwrap()) {
+            assert!(path.with_file_name(&found[1]).exists(), "{page}: {}", &found[1]);
+        }
+    }
+}
+
+/// Creates a cluster as docs/guides/install.md describes: edits the settings, and runs `ppswd init`.
 fn make_a_cluster(root: &Root) {
     let path = root.path("etc/ppswd/ppswd.toml");
     let settings = fs::read_to_string(&path).unwrap();
@@ -132,13 +149,10 @@ fn make_a_cluster(root: &Root) {
     root.run(
         "ppswd init --config /etc/ppswd/ppswd.toml --admin /root/ppsw-admin --viewer /root/ppsw-viewer",
     );
-    root.run("chown -R ppswd: /var/lib/ppswd");
-    root.run("install -d -o root -g ppswd -m 0750 /etc/ppswd/admin");
-    for file in ["ca.pem", "cert.pem", "key.pem"] {
-        root.run(&format!(
-            "install -o root -g ppswd -m 0640 /root/ppsw-admin/{file} /etc/ppswd/admin/{file}"
-        ));
-    }
+    assert_eq!(root.run("find /var/lib/ppswd ! -user ppswd"), "");
+    assert_eq!(root.run("find /root/ppsw-admin ! -user root"), "");
+    // The backup timer uses this copy, which the service cannot read.
+    root.run("cp -a /root/ppsw-admin /etc/ppswd/admin");
 }
 
 /// Runs the service as systemd would.
