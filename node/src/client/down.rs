@@ -20,6 +20,10 @@ use crate::{shared::cache::Record, sys::limits::HOSTS_KNOWN_MAX};
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 const PAUSE_SHORT_MAX: Duration = Duration::from_secs(60);
 
+/// The longest pause between two probes of a host of our own domains. Probes cost it little, and
+/// all its users wait for them.
+const OWN_PROBE_PAUSE_MAX: Duration = Duration::from_secs(10);
+
 /// A host that fails again within this time is flapping, and its first pause doubles.
 const RELAPSE_TIME: Duration = Duration::from_secs(60);
 
@@ -59,6 +63,8 @@ struct Down {
     since: Instant,
     /// The host is not asked before this time. Once it is back: the time of its return.
     until: Instant,
+    /// When to probe the host, if that may be before `until`.
+    early_probe: Option<Instant>,
     cause: Cause,
     is_back: bool,
     relapses: u32,
@@ -74,6 +80,7 @@ impl Down {
         Self {
             since: now,
             until: now,
+            early_probe: None,
             cause,
             is_back: false,
             relapses: 0,
@@ -111,8 +118,15 @@ impl DownHosts {
     pub(crate) fn mark_down(&self, way: Way, cause: Cause, most: Duration) {
         self.mark(way.line.to, cause, |down, now| {
             let flapping = (PAUSE_MIN * (1 << down.relapses.min(5))).min(PAUSE_SHORT_MAX);
+            let time = now.saturating_duration_since(down.since);
+            let early = (time / 60).min(OWN_PROBE_PAUSE_MAX).max(flapping);
+            down.early_probe = way.is_own.then_some(now + early);
             down.way = Some(way);
-            pause(now.saturating_duration_since(down.since)).max(flapping).min(most)
+            if down.is_probed && now < down.until {
+                // Early probes must not keep deliveries, which may go a new way, off for ever.
+                return down.until.saturating_duration_since(now);
+            }
+            pause(time).max(flapping).min(most)
         });
     }
 
@@ -175,8 +189,10 @@ impl DownHosts {
         {
             running[usize::from(way.is_own)] += 1;
         }
-        let is_due =
-            |down: &&mut Down| down.until <= now && !down.is_probed && !down.waiting.is_empty();
+        let is_due = |down: &&mut Down| {
+            let is_time = down.until <= now || down.early_probe.is_some_and(|at| at <= now);
+            is_time && !down.is_probed && !down.waiting.is_empty()
+        };
         let mut due: Vec<&mut Down> = hosts.values_mut().filter(is_due).collect();
         // A host that has just failed is the likeliest to be back.
         due.sort_by_key(|down| std::cmp::Reverse(down.since));

@@ -319,6 +319,16 @@ async fn dead_destinations_leave_connections_for_healthy_ones() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn return_of_our_own_store_is_noticed_within_seconds() {
+    let table = routes("", [("u@own.example".to_owned(), far())]);
+    let site = Site::new(table, |_, seen| reply(seen.at < 200 * SECOND, CLOSED));
+    let number = site.send("s@x", &["u@own.example"], "");
+    pass(205.0).await;
+    assert!(site.has_arrived(number));
+    assert!((50..=100).contains(&site.refusals()), "{} probes", site.refusals());
+}
+
+#[tokio::test(start_paused = true)]
 async fn mail_follows_when_its_host_is_back_unless_it_is_held() {
     let site = Site::new(users("", &far()), |_, seen| reply(seen.at < 20 * SECOND, CLOSED));
     let numbers: Vec<u64> =
