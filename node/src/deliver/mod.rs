@@ -45,6 +45,7 @@ pub(crate) mod recheck;
 mod record;
 mod release;
 mod result;
+mod scans;
 mod schedule;
 mod signed;
 mod standing;

@@ -13,7 +13,7 @@ use std::{
 
 use metrics::{Unit, describe_counter, describe_gauge, describe_histogram};
 use ppsw_base::{MessageId, MutexExt as _, PartitionId};
-use ppsw_spool::queue::{MessageState, QueueChange, Replica, Turn};
+use ppsw_spool::queue::{MessageState, QueueChange, Replica, Scan, Turn};
 use tokio::sync::{Notify, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -23,6 +23,7 @@ use super::{
     context::{DeliveryContext, DeliveryDeps, Ended, LoggedDeliveries},
     destinations::DestinationQueues,
     grace::Outages,
+    scans::{SCAN_INTERVAL, Scans},
     standing,
     transmit::Transmitter,
 };
@@ -52,20 +53,8 @@ const POSTPONED_MAX: usize = 1_000_000;
 /// Messages requested from a partition at once: the queue's lock is held meanwhile.
 const DUE_BATCH: usize = 500;
 
-/// Longest pause between two scans of the queue, even if it reports no change.
-const SCAN_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The same while suspects wait, because a turn ends without an event.
+/// Longest pause between two scans while suspects wait, because a turn ends without an event.
 const SUSPECTS_INTERVAL: Duration = Duration::from_millis(50);
-
-/// Shortest pause between two scans. A scan is not free, and messages may arrive every millisecond,
-/// so one scan serves several wake-ups.
-const SCAN_COALESCE: Duration = Duration::from_millis(2);
-
-/// The pause after a scan is this multiple of its duration, so that scans of a long queue
-/// take a tenth of a core. It ends after [`SCAN_INTERVAL`], because a scan also takes long if the
-/// machine stands still.
-const SCAN_PAUSE_FACTOR: u32 = 9;
 
 /// Delivers the messages of the partitions that this node leads. Clones share it.
 #[derive(Clone)]
@@ -171,6 +160,7 @@ impl Deliverer {
     pub async fn run(&self) {
         let shared = &self.shared;
         let mut changes: BTreeMap<PartitionId, watch::Receiver<QueueChange>> = BTreeMap::new();
+        let mut scans = Scans::default();
         while !shared.context.stopped.load(Ordering::Acquire) {
             let replicas = shared.context.parts.queues.partitions();
             changes.retain(|id, _| replicas.iter().any(|replica| replica.id() == *id));
@@ -180,16 +170,20 @@ impl Deliverer {
             }
             let begin = shared.context.parts.clock.instant();
             shared.forget_postponed(begin);
-            let (ready, suspects_wait) = shared.take(&replicas);
-            let took = shared.context.parts.clock.instant().saturating_duration_since(begin);
+            let scan = scans.choose(begin);
+            let (ready, suspects_wait) = shared.take(&replicas, scan);
+            let end = shared.context.parts.clock.instant();
+            let took = end.saturating_duration_since(begin);
+            // Only a full scan finds the suspects again.
+            let waiting = if suspects_wait { 0 } else { shared.taken.locked().postponed.len() };
+            let (pause, longest) = scans.note(scan, took, waiting, end);
             if !ready.is_empty() {
                 shared.containment.suspects.write_journal().await;
                 ready.into_iter().for_each(|ready| shared.start(ready));
             }
-            let longest = if suspects_wait { SUSPECTS_INTERVAL } else { SCAN_INTERVAL };
+            let longest = if suspects_wait { SUSPECTS_INTERVAL } else { longest };
             shared.wait(&replicas, &mut changes, longest).await;
-            tokio::time::sleep((took * SCAN_PAUSE_FACTOR).clamp(SCAN_COALESCE, SCAN_INTERVAL))
-                .await;
+            tokio::time::sleep(pause).await;
             shared.tidy();
         }
         shared.attempts.close();
@@ -258,7 +252,7 @@ impl Shared {
 
     /// Takes due messages. Those that were not tried yet come first. Also returns whether suspects
     /// are waiting for their turn.
-    fn take(self: &Arc<Self>, replicas: &[Arc<Replica>]) -> (Vec<Ready>, bool) {
+    fn take(self: &Arc<Self>, replicas: &[Arc<Replica>], scan: Scan) -> (Vec<Ready>, bool) {
         let suspects = &self.containment.suspects;
         let clock = &*self.context.parts.clock;
         let led: Vec<_> = replicas.iter().filter(|replica| replica.may_deliver()).collect();
@@ -283,7 +277,7 @@ impl Shared {
                             true
                         })
                 };
-                let due = replica.due_ids(clock.now(), turn, room, &skip);
+                let due = replica.due_ids(clock.now(), turn, scan, room, &skip);
                 if due.len() == room {
                     // There may be more.
                     self.changed.notify_one();

@@ -58,6 +58,8 @@ pub(super) struct Index {
     /// Messages that have an attempt without an outcome; the same as the flags in their slots.
     begun: BTreeSet<Key>,
     grace: Grace,
+    /// For each turn, the due time before which scans have passed all messages. Not replicated.
+    scanned: [UnixMs; 2],
     backlog: Backlog,
     /// Index of the oldest record of every message and upload.
     pins: Pins,
@@ -280,19 +282,21 @@ impl Index {
         slot.is_some_and(|slot| slot.are_open(addresses))
     }
 
-    /// Returns up to `limit` messages of a turn that are due at `now`, earliest first, after
-    /// `after`.
+    /// Returns up to `limit` messages of a turn that are due at `now`, earliest first. Begins
+    /// after `after`, or else at the due time `since`.
     pub(super) fn due(
         &mut self,
         now: UnixMs,
         turn: Turn,
         limit: usize,
+        since: UnixMs,
         after: Option<(UnixMs, MessageId)>,
     ) -> Vec<(UnixMs, MessageId)> {
         if self.grace.until <= now {
             self.end_grace();
         }
         let after = after.and_then(|(due, id)| Some(Due::new(turn, due, Key::of(id)?)));
+        let after = after.or_else(|| Some(Due::last_at(turn, UnixMs(since.0.checked_sub(1)?))));
         let from = after.map_or_else(|| Bound::Included(Due::first_of(turn)), Bound::Excluded);
         let last = Due::last_at(turn, now);
         if after.is_some_and(|after| after >= last) {
@@ -303,6 +307,17 @@ impl Index {
             .take(limit)
             .map(|due| (due.due(), due.key().id()))
             .collect()
+    }
+
+    /// Notes a scan up to `now`. Returns the due time that earlier scans have reached.
+    pub(super) fn begin_scan(&mut self, turn: Turn, now: UnixMs) -> UnixMs {
+        std::mem::replace(&mut self.scanned[turn as usize], now)
+    }
+
+    /// Lets the next scan begin no later than at `due`.
+    pub(super) fn rewind_scan(&mut self, turn: Turn, due: UnixMs) {
+        let scanned = &mut self.scanned[turn as usize];
+        *scanned = due.min(*scanned);
     }
 
     pub(super) fn next_due(&self) -> Option<UnixMs> {
@@ -423,6 +438,7 @@ impl Index {
         if let Some(due) = head.due_entry(key) {
             self.due.insert(due);
             self.backlog.enter(due);
+            self.rewind_scan(head.turn(), due.due());
         }
     }
 

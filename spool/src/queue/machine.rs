@@ -11,7 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use metrics::{Gauge, counter, gauge};
-use ppsw_base::{Clock, MessageId, MutexExt as _, NodeId, PartitionId};
+use ppsw_base::{Clock, MessageId, MutexExt as _, NodeId, PartitionId, UnixMs};
 use tokio::sync::{Notify, watch};
 use tracing::{debug, info, warn};
 
@@ -225,7 +225,7 @@ impl QueueMachine {
         } else {
             let now = self.clock.now();
             let due = [Turn::First, Turn::Again]
-                .map(|turn| state.index.due(now, turn, INHERITED_MAX, None));
+                .map(|turn| state.index.due(now, turn, INHERITED_MAX, UnixMs(0), None));
             state.inherited = due.into_iter().flatten().map(|(_, id)| id).collect();
             let waiting = state.index.begin_grace(now.plus(self.takeover_grace));
             counter!("ppsw_possible_duplicates_total").increment(waiting as u64);

@@ -44,7 +44,7 @@ pub use index::{Summary, quarantine_key};
 pub use machine::accepted_total;
 pub use message::{
     Attempt, Body, Created, Delivered, Expand, Former, MessageState, Outcome, QueuedMessage,
-    RecipientState, Turn, Verdict,
+    RecipientState, Scan, Turn, Verdict,
 };
 pub use observer::{MessageChange, Observer};
 pub use outcomes::RecordError;

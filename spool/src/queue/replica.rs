@@ -15,7 +15,7 @@ use super::{
     EntryVersion, QueueChange, Summary, entry, index,
     machine::QueueMachine,
     marks::Marks,
-    message::{Expand, QueuedMessage, Turn},
+    message::{Expand, QueuedMessage, Scan, Turn},
     permits::ChunkPermits,
     proposals::Proposals,
     unconfirmed::LastCopy,
@@ -161,7 +161,8 @@ impl Replica {
         limit: usize,
         skip: &dyn Fn(MessageId) -> bool,
     ) -> Vec<Arc<QueuedMessage>> {
-        self.due_ids(now, turn, limit, skip).into_iter().filter_map(|id| self.get(id)).collect()
+        let ids = self.due_ids(now, turn, Scan::Full, limit, skip);
+        ids.into_iter().filter_map(|id| self.get(id)).collect()
     }
 
     /// Like [`Self::due`], without decoding the messages.
@@ -169,24 +170,35 @@ impl Replica {
         &self,
         now: UnixMs,
         turn: Turn,
+        scan: Scan,
         limit: usize,
         skip: &dyn Fn(MessageId) -> bool,
     ) -> Vec<MessageId> {
-        let (mut found, mut after) = (Vec::new(), None);
-        while found.len() < limit {
+        let mut state = self.machine.lock();
+        let reached = state.index.begin_scan(turn, now);
+        let since = if scan == Scan::Recent { reached } else { UnixMs(0) };
+        let mut found = Vec::new();
+        let mut after = None;
+        loop {
+            let batch = state.index.due(now, turn, limit.saturating_add(1), since, after);
             // Call `skip` without the lock, because it is the caller's code.
-            let batch = self.machine.lock().index.due(now, turn, limit, after);
-            let full = batch.len() == limit;
-            after = batch.last().copied();
-            let ids = batch.into_iter().map(|(_, id)| id);
-            // The client got `451`. Deliver the message only if the abort is refused.
-            let ids = ids.filter(|id| !self.has_pending_abort(*id) && !skip(*id));
-            found.extend(ids.take(limit - found.len()));
-            if !full {
-                break;
+            drop(state);
+            for &(due, id) in &batch {
+                if found.len() == limit {
+                    self.machine.lock().index.rewind_scan(turn, due);
+                    return found;
+                }
+                // The client got `451`. Deliver the message only if the abort is refused.
+                if !self.has_pending_abort(id) && !skip(id) {
+                    found.push(id);
+                }
             }
+            if batch.len() <= limit {
+                return found;
+            }
+            after = batch.last().copied();
+            state = self.machine.lock();
         }
-        found
     }
 
     /// Number of messages that are due, and that nobody has tried yet.

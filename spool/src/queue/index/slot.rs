@@ -73,8 +73,11 @@ impl Head {
 
     /// Entry in the list of due messages.
     pub(super) fn due_entry(&self, key: Key) -> Option<Due> {
-        let turn = if self.tried.recorded { Turn::Again } else { Turn::First };
-        self.due().map(|due| Due::new(turn, due, key))
+        self.due().map(|due| Due::new(self.turn(), due, key))
+    }
+
+    pub(super) const fn turn(&self) -> Turn {
+        if self.tried.recorded { Turn::Again } else { Turn::First }
     }
 
     /// Creates the head of a message. `pin` is the index of its oldest record, `record` that of its

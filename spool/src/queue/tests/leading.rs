@@ -248,3 +248,21 @@ async fn due_leaves_out_skipped_messages() {
     assert_eq!(world.replica.due(world.clock.now(), Turn::First, 100, &skip).len(), 5);
     assert_eq!(world.replica.due(UnixMs(999_999), Turn::First, 100, &|_| false).len(), 0);
 }
+
+#[tokio::test]
+async fn recent_scan_returns_what_earlier_scans_have_not_reached() {
+    use crate::queue::Scan::{Full, Recent};
+    let world = world();
+    world.fake.elect();
+    let scan =
+        |scan, now, limit| world.replica.due_ids(UnixMs(now), Turn::First, scan, limit, &|_| false);
+    let old: Vec<_> = (0..5).map(|n| accept(&world, n, 1_000 + n)).collect();
+    let future = accept(&world, 5, 3_000);
+    assert_eq!(scan(Full, 2_000, 3), old[..3]);
+    assert_eq!(scan(Recent, 2_000, 10), old[3..], "it goes on where the limit was reached");
+    assert_eq!(scan(Recent, 2_000, 10), []);
+    let slow_upload = accept(&world, 6, 1_500);
+    assert_eq!(scan(Recent, 2_000, 10), [slow_upload]);
+    assert_eq!(scan(Recent, 4_000, 10), [future]);
+    assert_eq!(scan(Full, 4_000, 10).len(), 7);
+}
