@@ -28,7 +28,7 @@ pub use self::{
     bare::Bare,
     cluster::Nodes,
     commands::Command,
-    day::Day,
+    day::{Day, Options, SCENARIOS, Scenario},
     exim::Exim,
     load::{Beside, Content, DOMAIN, Latencies, Load, Sender},
     meter::{Cost, Meter},
@@ -72,6 +72,18 @@ pub trait Server {
 
     /// Ends everything that could disturb other servers.
     fn end(&mut self);
+}
+
+/// A server that can be measured with a long queue.
+trait Relay: Server {
+    /// Returns the number of messages in the queue.
+    fn queued(&self) -> usize;
+
+    /// Returns the number of deferred messages. It is exact only until their first retry.
+    fn deferred(&self) -> usize;
+
+    /// Does what an operator has to do when a host is back.
+    fn announce_return(&self) {}
 }
 
 /// Results of one run of one server.

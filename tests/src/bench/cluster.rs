@@ -8,7 +8,7 @@ use std::{
 
 use rustix::process::Signal;
 
-use super::{Content, DOMAIN, Load, Sender, Server, Syncs};
+use super::{Content, DOMAIN, Load, Relay, Sender, Server, Syncs};
 use crate::{
     client::Client,
     cluster::{Cluster, Node, PATIENCE},
@@ -219,6 +219,16 @@ fn offer_tls(cluster: &Cluster) {
             client.ehlo().ok()?;
             client.start_tls().ok()
         });
+    }
+}
+
+impl Relay for Nodes {
+    fn queued(&self) -> usize {
+        self.sum("ppsw_queue_messages", "state=\"queued\"") as usize
+    }
+
+    fn deferred(&self) -> usize {
+        self.sum("ppsw_delivery_attempts_total", "result=\"deferred\"") as usize
     }
 }
 

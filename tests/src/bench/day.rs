@@ -4,13 +4,22 @@
 //! Mail from the site's own machines is signed, and goes to the MX hosts of its recipients. All
 //! connections use TLS. A run counts only if the sink has seen proof of this work in every message.
 
+mod backlog;
+mod bad_day;
+mod bulk;
 mod check;
 mod clients;
+mod crowd;
 mod dkim;
+mod junk;
 mod mail;
 mod milters;
 mod nodes;
+mod paced;
+mod scenarios;
 mod sink;
+mod stage;
+mod strangers;
 mod tls;
 mod wire;
 mod world;
@@ -19,6 +28,10 @@ use std::{net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
 pub(super) use self::milters::Milters;
 use self::{dkim::Key, mail::Mail, sink::Sink};
+pub use self::{
+    scenarios::SCENARIOS,
+    stage::{Options, Scenario},
+};
 use super::{Latencies, Nodes, Postfix, Run, Sent, Server, Syncs, measure};
 
 /// Programs that the case needs, each with its Debian package.

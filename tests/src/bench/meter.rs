@@ -1,8 +1,12 @@
 //! Measures what a load costs: CPU time, writes, syncs, memory.
 
-use std::{fs, time::Duration};
+use std::{
+    fs,
+    sync::mpsc::{RecvTimeoutError, channel},
+    time::{Duration, Instant},
+};
 
-use super::Syncs;
+use super::{Server, Syncs};
 use crate::process::{Guard, cpu_time};
 
 /// Unit in which the kernel counts CPU time.
@@ -114,6 +118,29 @@ fn written_bytes() -> u64 {
         stat.split_whitespace().nth(6)?.parse::<u64>().ok()
     });
     sectors.sum::<u64>() * SECTOR_BYTES
+}
+
+/// Does `work` on another thread. Also returns the most memory that the server had meanwhile.
+pub(super) fn peak_memory<T: Send>(
+    server: &dyn Server,
+    work: impl FnOnce() -> T + Send,
+) -> (T, u64) {
+    std::thread::scope(|scope| {
+        let (working, ended) = channel::<()>();
+        let worker = scope.spawn(move || {
+            let _working = working;
+            work()
+        });
+        let mut peak = 0;
+        let mut pause = Duration::from_secs(1);
+        while ended.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
+            let begun = Instant::now();
+            peak = peak.max(memory_of(&server.processes()));
+            // Reading a thousand processes takes CPU time from them.
+            pause = (begun.elapsed() * 100).clamp(Duration::from_secs(1), Duration::from_secs(15));
+        }
+        (worker.join().unwrap(), peak.max(memory_of(&server.processes())))
+    })
 }
 
 /// Returns the memory of processes. Shared memory counts once.

@@ -2,13 +2,14 @@
 //! reach.
 
 use std::{
+    collections::BTreeMap,
     fs,
     net::SocketAddr,
     path::{Path, PathBuf},
     process::Command,
 };
 
-use super::{Server, Syncs, day::Milters, no_files};
+use super::{Relay, Server, Syncs, day::Milters, no_files};
 use crate::{
     hops::make_certificate,
     postfix::{self, Master, Setup},
@@ -24,6 +25,10 @@ pub struct Postfix {
     sink: SocketAddr,
     syncs: Syncs,
     milters: Option<Milters>,
+    /// Further lines of `main.cf`.
+    tuning: Vec<String>,
+    /// Lines of `master.cf`.
+    listeners: String,
     master: Option<Master>,
     runs: usize,
 }
@@ -33,7 +38,17 @@ impl Postfix {
     pub fn new(dir: &Path, address: SocketAddr, sink: SocketAddr, syncs: &Syncs) -> Self {
         let dir = dir.join("postfix");
         fs::create_dir(&dir).unwrap();
-        Self { dir, address, sink, syncs: syncs.clone(), milters: None, master: None, runs: 0 }
+        Self {
+            dir,
+            address,
+            sink,
+            syncs: syncs.clone(),
+            milters: None,
+            tuning: Vec::new(),
+            listeners: format!("{address} inet n - n - - smtpd\n"),
+            master: None,
+            runs: 0,
+        }
     }
 
     /// Lets it do the work of the case `day`.
@@ -62,16 +77,23 @@ impl Postfix {
         self.dir.join(format!("queue-{}", self.runs))
     }
 
-    fn start(&self, hold: bool) -> Master {
-        let etc = self.dir.join("etc");
-        fs::create_dir_all(&etc).unwrap();
-        make_certificate(&etc);
-        let environment: Vec<String> = self
-            .syncs
-            .environment()
-            .iter()
-            .map(|(name, value)| format!("{name}={value}"))
-            .collect();
+    /// Adds lines to `main.cf` for the next runs. They replace earlier ones of the same name.
+    pub(super) fn tune(&mut self, lines: &str) {
+        self.tuning.extend(lines.lines().map(str::to_owned));
+    }
+
+    /// Replaces the line of `master.cf` that accepts connections, for the next runs.
+    pub(super) fn listen_with(&mut self, services: &str) {
+        services.clone_into(&mut self.listeners);
+    }
+
+    /// Returns its settings and its listeners.
+    pub(super) fn describe(&self) -> String {
+        format!("# main.cf\n{}# master.cf\n{}", self.settings(false), self.listeners)
+    }
+
+    /// Returns the lines of `main.cf`.
+    fn settings(&self, hold: bool) -> String {
         let work = self.milters.as_ref();
         let work = work.map_or_else(|| self.relay_settings(hold), Milters::postfix_settings);
         let here = self.dir.display();
@@ -90,10 +112,27 @@ impl Postfix {
              local_recipient_maps =\n\
              in_flow_delay = 0\n"
         );
+        // Each process would log a warning about a name that occurs twice.
+        let lines = configuration.lines().chain(self.tuning.iter().map(String::as_str));
+        let by_name: BTreeMap<_, _> =
+            lines.map(|line| (line.split([' ', '=']).next(), line)).collect();
+        by_name.into_values().flat_map(|line| [line, "\n"]).collect()
+    }
+
+    fn start(&self, hold: bool) -> Master {
+        let etc = self.dir.join("etc");
+        fs::create_dir_all(&etc).unwrap();
+        make_certificate(&etc);
+        let environment: Vec<String> = self
+            .syncs
+            .environment()
+            .iter()
+            .map(|(name, value)| format!("{name}={value}"))
+            .collect();
         let queue = self.queue();
         let setup = Setup {
-            settings: &configuration,
-            services: &format!("{} inet n - n - - smtpd\n", self.address),
+            settings: &self.settings(hold),
+            services: &self.listeners,
             queue: Some(&queue),
             environment: &environment.join(" "),
             ..Setup::default()
@@ -153,6 +192,32 @@ impl Server for Postfix {
             }
         }
     }
+}
+
+impl Relay for Postfix {
+    fn queued(&self) -> usize {
+        let queues = ["incoming", "active", "deferred"];
+        queues.iter().map(|name| count_files(&self.queue().join(name))).sum()
+    }
+
+    fn deferred(&self) -> usize {
+        count_files(&self.queue().join("deferred"))
+    }
+
+    fn announce_return(&self) {
+        let mut command = postfix::command("postqueue");
+        let output = command.env("MAIL_CONFIG", self.dir.join("etc")).arg("-f").output().unwrap();
+        assert!(output.status.success(), "postqueue -f: {output:?}");
+    }
+}
+
+/// Counts the files in a directory and below it.
+fn count_files(dir: &Path) -> usize {
+    let count = |entry: fs::DirEntry| match entry.file_type() {
+        Ok(kind) if kind.is_dir() => count_files(&entry.path()),
+        _ => 1,
+    };
+    fs::read_dir(dir).unwrap().flatten().map(count).sum()
 }
 
 impl Drop for Postfix {

@@ -44,7 +44,13 @@ pub(super) fn all(
     ))
 }
 
-fn one(delivery: &Delivery, fields: &Fields, message: &Message, key: &Key) -> Result<(), String> {
+/// Checks a delivery of `message`.
+pub(super) fn one(
+    delivery: &Delivery,
+    fields: &Fields,
+    message: &Message,
+    key: &Key,
+) -> Result<(), String> {
     if !delivery.tls {
         return Err("a message arrived without TLS".to_owned());
     }

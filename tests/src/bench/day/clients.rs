@@ -2,7 +2,7 @@
 
 use std::{
     io,
-    net::SocketAddr,
+    net::{Ipv4Addr, SocketAddr},
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -12,7 +12,7 @@ use std::{
 
 use rustls::pki_types::ServerName;
 use tokio::{net::TcpStream, runtime::Runtime, task::JoinSet};
-use tokio_rustls::TlsConnector;
+use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use super::{
     mail::{Connection, Mail},
@@ -59,20 +59,20 @@ pub(super) fn send_one(address: SocketAddr, connection: &Connection) -> io::Resu
     runtime().block_on(talk(address, &tls::connector(), connection, &mut Vec::new()))
 }
 
-fn runtime() -> Runtime {
+pub(super) fn runtime() -> Runtime {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap()
 }
 
-async fn talk(
+/// Opens a session as `client`, up to the EHLO after STARTTLS.
+pub(super) async fn greet(
     address: SocketAddr,
     tls: &TlsConnector,
-    connection: &Connection,
-    latencies: &mut Vec<Duration>,
-) -> io::Result<()> {
+    client: Ipv4Addr,
+    name: &str,
+) -> io::Result<Wire<TlsStream<TcpStream>>> {
     assert!(address.ip().is_loopback(), "{address}");
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
-    let Connection { client, name, messages } = connection;
     let (port, ehlo) = (stream.local_addr()?.port(), format!("EHLO {name}\r\n"));
     let mut plain = Wire::new(stream);
     plain.say(&format!("PROXY TCP4 {client} {} {port} {}\r\n", address.ip(), address.port()));
@@ -85,12 +85,31 @@ async fn talk(
     let mut wire = Wire::new(tls.connect(server, plain.into_stream()).await?);
     wire.say(&ehlo);
     wire.hear("250").await?;
-    for message in messages {
-        wire.say(&message.envelope);
-        for _ in 0..=message.recipients.len() {
-            wire.hear("250").await?;
-        }
-        wire.hear("354").await?;
+    Ok(wire)
+}
+
+/// Sends the commands up to `DATA`, which must all succeed.
+pub(super) async fn begin(
+    wire: &mut Wire<TlsStream<TcpStream>>,
+    envelope: &str,
+    recipients: usize,
+) -> io::Result<()> {
+    wire.say(envelope);
+    for _ in 0..=recipients {
+        wire.hear("250").await?;
+    }
+    wire.hear("354").await
+}
+
+async fn talk(
+    address: SocketAddr,
+    tls: &TlsConnector,
+    connection: &Connection,
+    latencies: &mut Vec<Duration>,
+) -> io::Result<()> {
+    let mut wire = greet(address, tls, connection.client, &connection.name).await?;
+    for message in &connection.messages {
+        begin(&mut wire, &message.envelope, message.recipients.len()).await?;
         wire.send(&message.content).await?;
         let dot = Instant::now();
         wire.hear("250").await?;

@@ -12,7 +12,7 @@ use std::{
 
 use super::{
     dkim::{Key, SELECTOR},
-    world::{INSIDE, PORT, SITE, STORE},
+    world::{INSIDE, PORT, SITE, STORE, UNFILTERED},
 };
 use crate::{
     cluster::PATIENCE,
@@ -126,7 +126,8 @@ impl Milters {
              smtpd_sender_restrictions = permit_mynetworks, reject_unknown_sender_domain\n\
              smtpd_recipient_restrictions = reject_unknown_recipient_domain\n\
              smtpd_milters = unix:{here}/opendkim.socket, unix:{here}/opendmarc.socket\n\
-             smtpd_milter_maps = cidr:{{ {{{INSIDE} unix:{here}/opendkim.socket}} }}\n\
+             smtpd_milter_maps = cidr:{{ {{{UNFILTERED} DISABLE}}, \
+             {{{INSIDE} unix:{here}/opendkim.socket}} }}\n\
              smtp_tcp_port = {PORT}\n\
              smtp_tls_security_level = may\n\
              smtp_tls_session_cache_database = internal:smtp_scache\n\

@@ -4,20 +4,23 @@
 //! body. They are checked after the run, when that takes no CPU time from the server.
 
 use std::{
+    collections::{HashMap, VecDeque},
     io,
     net::Ipv4Addr,
-    sync::{Arc, Condvar, Mutex},
-    time::Duration,
+    sync::{Arc, Condvar, Mutex, MutexGuard},
+    time::{Duration, Instant},
 };
 
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream},
     runtime::Runtime,
+    task::JoinHandle,
 };
 use tokio_rustls::TlsAcceptor;
 
 use super::{
+    bulk::Tally,
     tls,
     wire::Wire,
     world::{DOMAINS, PORT, next_hop},
@@ -29,6 +32,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// One transaction.
 pub(super) struct Delivery {
+    pub(super) at: Instant,
     pub(super) hop: Ipv4Addr,
     pub(super) tls: bool,
     pub(super) recipients: Vec<String>,
@@ -36,16 +40,38 @@ pub(super) struct Delivery {
     pub(super) body_bytes: usize,
 }
 
+/// A rate limit for the recipients whose addresses end with a suffix.
+pub(super) struct Throttle {
+    suffix: &'static str,
+    per_second: usize,
+    refusal: &'static str,
+    accepted: VecDeque<Instant>,
+}
+
+impl Throttle {
+    pub(super) const fn new(
+        suffix: &'static str,
+        per_second: usize,
+        refusal: &'static str,
+    ) -> Self {
+        Self { suffix, per_second, refusal, accepted: VecDeque::new() }
+    }
+}
+
 /// Listens until it is dropped.
 pub(super) struct Sink {
     shared: Arc<Shared>,
-    _runtime: Runtime,
+    tls: TlsAcceptor,
+    listeners: Mutex<HashMap<Ipv4Addr, JoinHandle<()>>>,
+    runtime: Runtime,
 }
 
 #[derive(Default)]
 struct Shared {
     arrived: Mutex<Arrived>,
     complete: Condvar,
+    bulk: Mutex<Tally>,
+    throttles: Mutex<Vec<Throttle>>,
 }
 
 #[derive(Default)]
@@ -60,20 +86,47 @@ impl Sink {
     pub(super) fn start() -> Self {
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         let runtime = runtime.worker_threads(1).enable_all().build().unwrap();
-        let (shared, tls) = (Arc::<Shared>::default(), tls::acceptor());
-        for hop in (0..=DOMAINS).map(next_hop) {
-            let listener = runtime.block_on(TcpListener::bind((hop, PORT)));
-            let listener = listener.unwrap_or_else(|error| panic!("{hop}:{PORT}: {error}"));
-            let (shared, tls) = (Arc::clone(&shared), tls.clone());
-            runtime.spawn(async move {
-                loop {
-                    let (stream, _) = listener.accept().await.unwrap();
-                    // Errors are ignored, because any mail that they cost is found missing.
-                    tokio::spawn(serve(stream, hop, tls.clone(), Arc::clone(&shared)));
-                }
-            });
-        }
-        Self { shared, _runtime: runtime }
+        let sink = Self {
+            shared: Arc::default(),
+            tls: tls::acceptor(),
+            listeners: Mutex::default(),
+            runtime,
+        };
+        (0..=DOMAINS).map(next_hop).for_each(|hop| sink.open(hop));
+        sink
+    }
+
+    /// Lets a host accept connections.
+    pub(super) fn open(&self, hop: Ipv4Addr) {
+        let listener = self.runtime.block_on(TcpListener::bind((hop, PORT)));
+        let listener = listener.unwrap_or_else(|error| panic!("{hop}:{PORT}: {error}"));
+        let shared = Arc::clone(&self.shared);
+        let tls = self.tls.clone();
+        let task = self.runtime.spawn(async move {
+            loop {
+                let (stream, _) = listener.accept().await.unwrap();
+                // Errors are ignored, because any mail that they cost is found missing.
+                tokio::spawn(serve(stream, hop, tls.clone(), Arc::clone(&shared)));
+            }
+        });
+        self.listeners.lock().unwrap().insert(hop, task);
+    }
+
+    /// Lets a host refuse new connections.
+    pub(super) fn close(&self, hop: Ipv4Addr) {
+        let task = self.listeners.lock().unwrap().remove(&hop).unwrap();
+        task.abort();
+        assert!(self.runtime.block_on(task).unwrap_err().is_cancelled());
+    }
+
+    /// Replaces the rate limits.
+    pub(super) fn throttle(&self, throttles: Vec<Throttle>) {
+        *self.shared.throttles.lock().unwrap() = throttles;
+    }
+
+    /// Returns the count of bulk mail, which the other methods leave out.
+    pub(super) fn bulk(&self) -> MutexGuard<'_, Tally> {
+        self.shared.bulk.lock().unwrap()
     }
 
     /// Waits until mail has arrived for this many recipients, or until no more arrives.
@@ -96,7 +149,23 @@ impl Sink {
 }
 
 impl Shared {
+    /// Counts a recipient against its rate limit. Returns the reply if it is over the limit.
+    fn refusal(&self, recipient: &str) -> Option<&'static str> {
+        let mut throttles = self.throttles.lock().unwrap();
+        let throttle = throttles.iter_mut().find(|it| recipient.ends_with(it.suffix))?;
+        let now = Instant::now();
+        throttle.accepted.retain(|at| now - *at < Duration::from_secs(1));
+        if throttle.accepted.len() >= throttle.per_second {
+            return Some(throttle.refusal);
+        }
+        throttle.accepted.push_back(now);
+        None
+    }
+
     fn add(&self, delivery: Delivery) {
+        if self.bulk.lock().unwrap().add(&delivery) {
+            return;
+        }
         let mut arrived = self.arrived.lock().unwrap();
         arrived.recipients += delivery.recipients.len();
         arrived.deliveries.push(delivery);
@@ -149,15 +218,19 @@ async fn talk(
             }
             b"RCPT" => {
                 let argument = String::from_utf8_lossy(&line[4..]);
-                recipients.push(path(&argument, "TO:").unwrap_or_default().to_owned());
-                wire.say("250 2.1.5 OK\r\n");
+                let recipient = path(&argument, "TO:").unwrap_or_default().to_owned();
+                let refusal = shared.refusal(&recipient);
+                recipients.extend(refusal.is_none().then_some(recipient));
+                wire.say(refusal.unwrap_or("250 2.1.5 OK\r\n"));
             }
+            b"DATA" if recipients.is_empty() => wire.say("554 5.5.1 no valid recipients\r\n"),
             b"DATA" => {
                 wire.say("354 go on\r\n");
                 let header = String::from_utf8_lossy(wire.until(b"\r\n\r\n").await?).into_owned();
                 let body_bytes = wire.skip(b"\r\n.\r\n").await? - b".\r\n".len();
                 let recipients = std::mem::take(&mut recipients);
-                shared.add(Delivery { hop, tls, recipients, header, body_bytes });
+                let at = Instant::now();
+                shared.add(Delivery { at, hop, tls, recipients, header, body_bytes });
                 wire.say("250 2.0.0 OK\r\n");
             }
             b"NOOP" => wire.say("250 2.0.0 OK\r\n"),

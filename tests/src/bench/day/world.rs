@@ -12,6 +12,8 @@ pub(super) const SITE: &str = "site.example";
 pub(super) const DOMAINS: u8 = 40;
 /// The site's own machines.
 pub(super) const INSIDE: &str = "198.51.100.0/24";
+/// One of them, whose mail skips the milters of Postfix.
+pub(super) const UNFILTERED: Ipv4Addr = inside(200);
 /// A client that no SPF record allows.
 pub(super) const FORGER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 250);
 /// Port of all next hops.

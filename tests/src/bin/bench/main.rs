@@ -26,8 +26,8 @@ use std::{
 use clap::{Parser, ValueEnum};
 use ppsw_tests::{
     bench::{
-        Bare, Command, Content, DOMAIN, Day, Exim, Load, Nodes, OpenSmtpd, Postfix, Run, STEP_MAX,
-        Sender, Server, Syncs, run, smtp_sink, time_for, within,
+        Bare, Command, Content, DOMAIN, Day, Exim, Load, Nodes, OpenSmtpd, Options, Postfix, Run,
+        SCENARIOS, STEP_MAX, Scenario, Sender, Server, Syncs, run, smtp_sink, time_for, within,
     },
     process::Guard,
 };
@@ -56,7 +56,11 @@ one, and most have a connection of their own. Two thirds come from the Internet 
 SPF, DKIM and DMARC; the others go out and are signed. All connections use TLS. Postfix does the
 same with OpenDKIM, OpenDMARC and Unbound; the other peers are left out. A run consists of whole
 days. It fails unless every recipient gets its message over TLS, with passed checks or a valid
-signature.";
+signature.
+
+The cases `bad-day`, `backlog`, `junk` and `crowd` add trouble to that site. They take minutes, so
+they run only if they are named, and only once. Postfix is their only peer, and its settings are
+printed. See docs/sizing.md.";
 
 #[derive(Parser)]
 #[command(about = "Compares ppswitch with other mail servers in one run", after_help = DAY_HELP)]
@@ -64,7 +68,7 @@ signature.";
 struct Arguments {
     #[command(subcommand)]
     command: Option<Command>,
-    /// Cases, by the beginning of their names; all of them if there is none
+    /// Cases, by the beginning of their names; all short ones if there is none
     cases: Vec<String>,
     /// Says which cases there are, and does nothing
     #[arg(long)]
@@ -72,9 +76,15 @@ struct Arguments {
     /// Runs that count, of each server
     #[arg(long, default_value_t = 5)]
     runs: usize,
-    /// How long a run is, about
-    #[arg(long, default_value_t = 3.0)]
-    seconds: f64,
+    /// How long a run is, about [default: 3; bad-day: 120; junk and crowd: 30]
+    #[arg(long)]
+    seconds: Option<f64>,
+    /// Factor for the size of bad-day, backlog, junk and crowd, such as 0.1
+    #[arg(long, default_value_t = 1.0, value_parser = positive)]
+    scale: f64,
+    /// Good messages per second in bad-day, junk and crowd [default: half of Postfix's capacity]
+    #[arg(long, value_parser = positive)]
+    rate: Option<f64>,
     /// Other servers
     #[arg(long, value_delimiter = ',', default_value = "postfix")]
     peers: Vec<Peer>,
@@ -92,6 +102,21 @@ struct Arguments {
     full: Option<usize>,
 }
 
+impl Arguments {
+    fn seconds(&self) -> f64 {
+        self.seconds.unwrap_or(3.0)
+    }
+
+    fn names(&self, case: &str) -> bool {
+        self.cases.iter().any(|name| case.starts_with(name.as_str()))
+    }
+}
+
+fn positive(text: &str) -> Result<f64, &'static str> {
+    let number = text.parse().ok().filter(|number: &f64| number.is_finite() && *number > 0.0);
+    number.ok_or("expected a number above 0")
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Peer {
     None,
@@ -107,10 +132,12 @@ fn main() {
     if let Some(command) = arguments.command {
         return command.run();
     }
-    let wanted = |case: &&Case| {
-        let named = arguments.cases.iter().any(|name| case.name.starts_with(name.as_str()));
-        named || arguments.cases.is_empty()
-    };
+    let wanted = |case: &&Case| arguments.names(case.name) || arguments.cases.is_empty();
+    let lists_all = arguments.list && arguments.cases.is_empty();
+    let scenarios: Vec<&Scenario> = SCENARIOS
+        .iter()
+        .filter(|it| (arguments.names(it.name) || lists_all) && arguments.full.is_none())
+        .collect();
     let cases: Vec<Case> = CASES
         .iter()
         .filter(wanted)
@@ -119,15 +146,17 @@ fn main() {
         .map(|case| Case { nodes: arguments.nodes.unwrap_or(case.nodes), ..*case })
         .collect();
     assert!(
-        !cases.is_empty(),
+        !cases.is_empty() || !scenarios.is_empty(),
         "no such case: --list says which there are, and --full excludes day"
     );
     if arguments.list {
         cases.iter().for_each(|case| println!("{}", case.name));
+        scenarios.iter().for_each(|scenario| println!("{}", scenario.name));
         return;
     }
     let missing = Day::missing_packages(arguments.peers.contains(&Peer::Postfix)).join(" ");
-    if cases.iter().any(|case| case.client == Client::Day) && !missing.is_empty() {
+    let has_day = !scenarios.is_empty() || cases.iter().any(|case| case.client == Client::Day);
+    if has_day && !missing.is_empty() {
         eprintln!("The case `day` needs more packages. `tests/install all` installs them, or:");
         eprintln!("    apt-get install --no-install-recommends {missing}");
         std::process::exit(1);
@@ -141,12 +170,13 @@ fn main() {
         let runs = cases.len() * servers * (arguments.runs + 1);
         let limit = time_for(arguments.full.unwrap_or(0))
             + STEP_MAX * servers as u32
-            + Duration::from_secs_f64(SLACK * runs as f64 * (arguments.seconds + 10.0));
+            + Duration::from_secs_f64(SLACK * runs as f64 * (arguments.seconds() + 10.0));
         within(limit, cases[0].name, || match arguments.full {
             Some(messages) => full(cases, messages, &arguments),
             None => group(cases, &arguments),
         });
     }
+    scenarios.iter().for_each(|scenario| trouble(scenario, &arguments));
 }
 
 /// Runs cases with an empty queue, with a full one, and with an empty one again, because the speed
@@ -178,19 +208,38 @@ fn full(cases: &[Case], messages: usize, arguments: &Arguments) {
     }
 }
 
+/// Starts a cluster of this build, and one of each build to compare with.
+fn start(nodes: usize, arguments: &Arguments, syncs: &Syncs) -> Vec<Nodes> {
+    let mut clusters = vec![Nodes::start(nodes, syncs)];
+    for ppswd in &arguments.against {
+        clusters.push(clusters.last().unwrap().start_beside(ppswd, syncs));
+    }
+    if arguments.aged {
+        clusters.iter_mut().for_each(Nodes::age);
+    }
+    clusters
+}
+
+/// Runs a case that adds trouble to the day.
+fn trouble(scenario: &Scenario, arguments: &Arguments) {
+    let time = Duration::from_secs_f64(arguments.seconds.unwrap_or(scenario.seconds));
+    let options = Options { scale: arguments.scale, time, rate: arguments.rate };
+    let postfix = arguments.peers.contains(&Peer::Postfix).then(|| address(1));
+    let servers = 2 + arguments.against.len() as u32;
+    let limit = time_for((MESSAGES_MAX as f64 * arguments.scale) as usize) + time.mul_f64(SLACK);
+    within(limit * servers, scenario.name, || {
+        let nodes = arguments.nodes.unwrap_or(3);
+        scenario.run(options, postfix, |syncs| start(nodes, arguments, syncs));
+    });
+}
+
 /// Runs cases that share a cluster.
 fn group(cases: &[Case], arguments: &Arguments) {
     let dir = tempfile::Builder::new().prefix("ppswitch-bench-").tempdir().unwrap();
     // Peers run as other users.
     std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
     let syncs = Syncs::new(dir.path(), cases[0].slower_us);
-    let mut clusters = vec![Nodes::start(cases[0].nodes, &syncs)];
-    for ppswd in &arguments.against {
-        clusters.push(clusters.last().unwrap().start_beside(ppswd, &syncs));
-    }
-    if arguments.aged {
-        clusters.iter_mut().for_each(Nodes::age);
-    }
+    let clusters = start(cases[0].nodes, arguments, &syncs);
     if cases[0].client == Client::Day {
         return day(&cases[0], clusters, arguments, dir.path(), &syncs);
     }
@@ -243,7 +292,7 @@ fn day(case: &Case, mut clusters: Vec<Nodes>, arguments: &Arguments, dir: &Path,
     servers.extend(postfix.iter_mut().map(|postfix| postfix as &mut dyn Server));
     servers.iter_mut().for_each(|server| day.try_forgery(*server));
     let runs = take_turns(&mut servers, arguments, |server, rate| {
-        let days = rate.map_or(1.0, |rate| rate * arguments.seconds / Day::MESSAGES as f64);
+        let days = rate.map_or(1.0, |rate| rate * arguments.seconds() / Day::MESSAGES as f64);
         let days = (days.round() as usize).clamp(1, BYTES_MAX / day.bytes());
         day.run(server, case.sessions, days, syncs)
     });
@@ -269,8 +318,8 @@ fn alternate(
     take_turns(servers, arguments, |server, rate| {
         let mut load = first(case, arguments);
         if let Some(rate) = rate {
-            load.messages = enough(case, rate * arguments.seconds);
-            load.sender = sender(case, arguments.seconds);
+            load.messages = enough(case, rate * arguments.seconds());
+            load.sender = sender(case, arguments.seconds());
         }
         run(server, &load, syncs, case.delivers.then_some(sinks))
     })
@@ -296,12 +345,12 @@ fn take_turns(
 
 /// Returns the time limit for a run.
 fn run_max(arguments: &Arguments) -> Duration {
-    STEP_MAX + Duration::from_secs_f64(2.0 * arguments.seconds)
+    STEP_MAX + Duration::from_secs_f64(2.0 * arguments.seconds())
 }
 
 /// Returns the load of the first run, which does not count.
 fn first(case: &Case, arguments: &Arguments) -> Load {
-    let sender = sender(case, arguments.seconds.min(FIRST_SECONDS_MAX));
+    let sender = sender(case, arguments.seconds().min(FIRST_SECONDS_MAX));
     let sessions = match case.client {
         Client::OpenEach(_) => case.sessions * case.nodes,
         _ => case.sessions,
