@@ -30,6 +30,7 @@ pub mod return_path;
 mod rewrite;
 pub mod route;
 pub mod sts;
+mod sweep;
 pub mod tables;
 pub mod tokens;
 pub mod transaction;

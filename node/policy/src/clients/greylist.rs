@@ -7,6 +7,7 @@ use ppsw_base::UnixMs;
 use sha2::{Digest, Sha256};
 
 use super::reputation::network_of;
+use crate::sweep::sweep_before_growth;
 
 /// Deliveries that are remembered, in about 20 MB. While there are so many, new ones do not wait.
 pub(super) const TRIES_MAX: usize = 300_000;
@@ -125,6 +126,7 @@ impl Greylist {
     }
 
     fn has_room(&mut self, now: UnixMs) -> bool {
+        sweep_before_growth(&mut self.tries, |_, known| !known.is_over(now));
         if self.tries.len() >= TRIES_MAX && now >= self.swept.plus(SWEEP_PAUSE) {
             self.swept = now;
             self.tries.retain(|_, known| !known.is_over(now));

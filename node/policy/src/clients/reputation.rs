@@ -6,6 +6,7 @@ use ipnet::IpNet;
 use ppsw_base::UnixMs;
 
 use super::counts::{Counts, History, Period};
+use crate::sweep::sweep_before_growth;
 
 /// Records that are kept, in about 30 MB. If there are more, the busier half stays.
 pub(super) const RECORDS_MAX: usize = 100_000;
@@ -112,6 +113,9 @@ impl Reputations {
         if self.records.len() >= RECORDS_MAX && !self.records.contains_key(&subject) {
             self.make_room(now);
         }
+        sweep_before_growth(&mut self.records, |_, history| {
+            history.counts(Period::Month, now).sum() > 0
+        });
         self.records.entry(subject).or_default()
     }
 

@@ -117,6 +117,20 @@ fn delivery_that_was_given_up_waits_again() {
 }
 
 #[test]
+fn expired_records_go_long_before_the_limit() {
+    let clients = Clients::default();
+    for day in 0..2_000_u32 {
+        let now = after(u64::from(day) * 24 * 60);
+        let client = IpAddr::from((day << 8).to_be_bytes());
+        clients.count(client, "x.example", ClientEvent::Accepted, now);
+        clients.wait((client, None), "", "a@y", Duration::from_secs(60), now);
+    }
+    let Records { histories, tries, .. } = clients.records();
+    assert!((60..500).contains(&histories.len()), "{}", histories.len());
+    assert!((5..250).contains(&tries.len()), "{}", tries.len());
+}
+
+#[test]
 fn memory_is_bounded() {
     let clients = Clients::default();
     for _ in 0..9 {

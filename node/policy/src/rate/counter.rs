@@ -250,6 +250,11 @@ impl Counter {
         self.loans.is_empty() && !matters && (full || part.is_empty())
     }
 
+    /// Whether the counter is blank, and no session has prepared it for an event lately.
+    pub(super) fn is_obsolete(&mut self, part: Part, now: Instant) -> bool {
+        !self.was_active(self.rate.time, now) && self.is_blank(part, now)
+    }
+
     fn advance(&mut self, part: Part, now: Instant) {
         let passed = now.saturating_duration_since(self.at);
         self.at = self.at.max(now);

@@ -11,6 +11,7 @@ use super::{
     CounterId, Rate,
     counter::{Counter, Part},
 };
+use crate::sweep::sweep_before_growth;
 
 /// Maximum number of counters, about 40 MB. While there are so many, new keys are not limited.
 pub(super) const COUNTERS_MAX: usize = 200_000;
@@ -139,9 +140,7 @@ impl Table {
 
     /// Returns what the node at `place` owns.
     fn part(&self, rate: Rate, id: CounterId, place: usize) -> Part {
-        let [a, b, c, d, ..] = id;
-        let seed = u32::from_be_bytes([a, b, c, d]);
-        Part::new(rate, self.nodes.len() as u64, place as u64, seed.into())
+        part_of(rate, id, &self.nodes, place)
     }
 
     /// Returns a counter, which is created if there is none. `None`: there are too many.
@@ -152,6 +151,9 @@ impl Table {
                 return None;
             }
         }
+        sweep_before_growth(&mut self.counters, |id, counter| {
+            !counter.is_obsolete(part_of(counter.rate(), *id, &self.nodes, self.place), now)
+        });
         let part = self.part(rate, id, self.place);
         Some(self.counters.entry(id).or_insert_with(|| Counter::new(rate, part, now)))
     }
@@ -162,10 +164,36 @@ impl Table {
             return;
         }
         self.swept = Some(now);
-        let mut counters = std::mem::take(&mut self.counters);
-        counters.retain(|id, counter| {
-            !counter.is_blank(self.part(counter.rate(), *id, self.place), now)
+        self.counters.retain(|id, counter| {
+            !counter.is_blank(part_of(counter.rate(), *id, &self.nodes, self.place), now)
         });
-        self.counters = counters;
+    }
+}
+
+fn part_of(rate: Rate, id: CounterId, nodes: &[NodeId], place: usize) -> Part {
+    let [a, b, c, d, ..] = id;
+    let seed = u32::from_be_bytes([a, b, c, d]);
+    Part::new(rate, nodes.len() as u64, place as u64, seed.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use ppsw_base::{Clock as _, SystemClock};
+
+    use super::*;
+
+    #[test]
+    fn only_obsolete_counters_go_before_the_table_is_full() {
+        let short = Rate::new(1, Duration::from_secs(60)).unwrap();
+        let long = Rate::new(1, Duration::from_secs(86_400)).unwrap();
+        let mut table = Table::default();
+        let mut now = SystemClock.instant();
+        assert_eq!(table.is_over(long, long.id("a"), now), Some(false));
+        for key in 0..5_000 {
+            now += Duration::from_secs(1);
+            assert_eq!(table.is_over(short, short.id(&key.to_string()), now), Some(false));
+        }
+        assert!(table.counters.len() < 500, "{}", table.counters.len());
+        assert_eq!(table.is_over(long, long.id("a"), now), Some(true));
     }
 }
