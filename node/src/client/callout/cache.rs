@@ -180,13 +180,17 @@ impl Cache {
         is_valid
     }
 
+    /// Returns the valid answers. Drops the others, which would stay until the cache is full.
     pub(super) fn dump(&self, now: UnixMs) -> Vec<Record> {
-        let valid = self.entries.iter().filter(|(_, entry)| entry.until > now.0);
-        valid
-            .filter_map(|(key, entry)| {
-                Some((key.as_ref().clone().into_bytes(), serde_json::to_vec(&entry).ok()?))
-            })
-            .collect()
+        let mut records = Vec::new();
+        for (key, entry) in &self.entries {
+            if entry.until <= now.0 {
+                self.entries.invalidate(&*key);
+            } else if let Ok(value) = serde_json::to_vec(&entry) {
+                records.push((key.as_bytes().to_vec(), value));
+            }
+        }
+        records
     }
 
     pub(super) fn load(&self, records: Vec<Record>, now: UnixMs) {
@@ -196,5 +200,22 @@ impl Cache {
                 self.add(key, entry, now);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn saving_drops_expired_answers() {
+        let cache = Cache::default();
+        let later = UnixMs(0).plus(CALLOUT_ADDRESS_YES_TIME);
+        let valid = Key::new("new@y.example", "");
+        cache.learn(&Key::new("old@y.example", ""), &CalloutReply::Yes, UnixMs(0));
+        cache.learn(&valid, &CalloutReply::Yes, later);
+        assert_eq!(cache.dump(later).len(), 1);
+        assert_eq!(cache.entries.iter().count(), 1);
+        assert!(cache.get(&valid, later).is_some());
     }
 }

@@ -119,7 +119,8 @@ impl Callouts for Caller {
         }
         let time = question.options.time;
         let maxwait = question.options.maxwait.unwrap_or(time * 4);
-        let said = match timeout(maxwait, self.ask_hosts(&question)).await {
+        // Boxed, so that answers from the cache do not pay for the size of this future.
+        let said = match timeout(maxwait, Box::pin(self.ask_hosts(&question))).await {
             Ok(Ok(said)) => said,
             Ok(Err(host)) => {
                 let answer = without_smtputf8(&host, question.calls_back);
