@@ -16,7 +16,13 @@ pub(super) struct Worker(mpsc::Sender<Job>);
 impl Worker {
     pub(super) fn new(name: &str) -> Self {
         let (jobs, waiting) = mpsc::channel::<Job>();
-        let work = move || waiting.into_iter().for_each(|job| job());
+        let work = move || {
+            for job in waiting {
+                job();
+                // The allocator returns memory only during its calls, and this thread now sleeps.
+                mimalloc::collect(true);
+            }
+        };
         if let Err(error) = thread::Builder::new().name(name.to_owned()).spawn(work) {
             tracing::warn!(name, %error, "cannot start a thread");
         }

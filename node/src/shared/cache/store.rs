@@ -5,7 +5,6 @@
 //! never read: the next save replaces it. Older releases know the same layout and marker.
 
 use std::{
-    collections::BTreeMap,
     io,
     panic::{AssertUnwindSafe, catch_unwind},
     path::PathBuf,
@@ -155,20 +154,21 @@ fn read(tree: &sled::Tree) -> sled::Result<Vec<Record>> {
 }
 
 /// Makes a tree contain exactly these records. Unchanged ones are not written.
-fn update(tree: &sled::Tree, records: Vec<Record>) -> sled::Result<()> {
-    let count = records.len();
-    let mut unwritten = BTreeMap::from_iter(records);
-    debug_assert_eq!(unwritten.len(), count, "the keys of a part must be unique");
+fn update(tree: &sled::Tree, mut records: Vec<Record>) -> sled::Result<()> {
+    records.sort_unstable();
+    debug_assert!(records.is_sorted_by(|a, b| a.0 < b.0), "the keys of a part must be unique");
+    let mut is_stored = vec![false; records.len()];
     for entry in tree {
         let (key, old) = entry?;
-        match unwritten.remove(&*key) {
-            Some(new) if old == new => continue,
-            Some(new) => tree.insert(key, new)?,
-            None => tree.remove(key)?,
-        };
+        match records.binary_search_by(|(other, _)| other.as_slice().cmp(&key)) {
+            Ok(index) => is_stored[index] = old == records[index].1,
+            Err(_) => drop(tree.remove(key)?),
+        }
     }
-    for (key, value) in unwritten {
-        tree.insert(key, value)?;
+    for ((key, value), is_stored) in records.iter().zip(is_stored) {
+        if !is_stored {
+            tree.insert(key, value.as_slice())?;
+        }
     }
     Ok(())
 }
