@@ -119,7 +119,12 @@ impl Cluster {
     /// Like [`Self::start`], with the programs of a released version. [`Self::restart`] starts a
     /// node with the current program.
     pub fn start_released(programs: &Path) -> Self {
-        Self::start_on(claim_loopback(), BASE_PORT, &programs.join("ppswd"), &[], &[])
+        Self::start_program(&programs.join("ppswd"), &[])
+    }
+
+    /// Like [`Self::start_with`], with any build of `ppswd`.
+    pub(crate) fn start_program(ppswd: &Path, arguments: &[&str]) -> Self {
+        Self::start_on(claim_loopback(), BASE_PORT, ppswd, arguments, &[])
     }
 
     /// Starts another cluster while this one runs, on the ports after those of this one.
@@ -220,15 +225,8 @@ impl Cluster {
         self.run_again(id, Command::new(programs.join("ppswd")));
     }
 
-    /// Like [`Self::restart`], as the child of another program, which gets the command line after its
-    /// own arguments.
-    pub fn restart_under(&mut self, id: u64, tool: &[&str]) {
-        let mut command = Command::new(tool[0]);
-        command.args(&tool[1..]).arg(program("ppswd"));
-        self.run_again(id, command);
-    }
-
-    fn run_again(&mut self, id: u64, mut command: Command) {
+    /// Like [`Self::restart`], with a command that lacks only the arguments of `ppswd`.
+    pub(crate) fn run_again(&mut self, id: u64, mut command: Command) {
         let config = self.node_dir(id).join("ppswd.toml");
         command.envs(self.environment.iter().cloned());
         let command = command.arg("run").arg("--config").arg(config);

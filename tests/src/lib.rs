@@ -13,6 +13,7 @@
 
 pub mod bench;
 pub mod browser;
+pub mod callgrind;
 pub mod campus;
 pub mod cluster;
 pub mod corpus;

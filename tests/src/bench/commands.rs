@@ -4,6 +4,7 @@ mod bare;
 mod dead_domains;
 mod failover;
 mod handover;
+mod instructions;
 mod large;
 
 use clap::Parser;
@@ -30,6 +31,8 @@ pub enum Command {
         #[arg(default_value_t = 3)]
         runs: usize,
     },
+    /// Compares the instructions per message with those of a release, on its policy
+    Instructions(instructions::Arguments),
     /// Measures the control plane of large clusters
     Large(large::Arguments),
     /// Runs a node of `--peers bare`, which only stores mail on the disks of a majority
@@ -42,6 +45,7 @@ impl Command {
             Self::Failover { kills } => failover::main(kills),
             Self::Handover { messages, drains } => handover::main(messages, drains),
             Self::DeadDomains { messages, runs } => dead_domains::main(messages, runs),
+            Self::Instructions(arguments) => instructions::main(&arguments),
             Self::Large(arguments) => large::main(arguments),
             Self::Bare(arguments) => bare::main(arguments),
         }
