@@ -116,10 +116,7 @@ pub(crate) async fn undrain(
         one.report.is_none() && one.member.as_ref().is_some_and(|member| member.id == node)
     };
     if status.nodes.iter().any(is_down) {
-        eprintln!(
-            "ppswctl: waiting for {}, which is down: start it",
-            names::label_of(&status, node)
-        );
+        note!("ppswctl: waiting for {}, which is down: start it", names::label_of(&status, node));
     }
     undrain_and_wait(cluster, node, time_limit).await?;
     if as_json {

@@ -80,7 +80,7 @@ async fn watch(
 }
 
 async fn reconnect(cluster: &Cluster) -> Result<Admin, Failure> {
-    eprintln!("ppswctl: lost the connection to the node; reconnecting");
+    note!("ppswctl: lost the connection to the node; reconnecting");
     let mut result = Err(Failure::Unreachable("no node answered".to_owned()));
     for _ in 0..RECONNECT_ATTEMPTS {
         sleep(RECONNECT_INTERVAL).await;
@@ -106,7 +106,7 @@ fn show(page: &EventsPage, as_json: bool) {
         }
     }
     if !page.trouble.is_empty() {
-        eprintln!("ppswctl: no events from node {}: {}", page.node, page.trouble);
+        note!("ppswctl: no events from node {}: {}", page.node, page.trouble);
     }
 }
 

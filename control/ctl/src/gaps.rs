@@ -76,7 +76,7 @@ impl Gaps {
     pub(crate) fn warn(&self) {
         self.warn_of_nodes();
         if !self.reasons.is_empty() {
-            eprintln!(
+            note!(
                 "ppswctl: {}\nTheir messages were left out: start nodes that are down, then repeat the command",
                 self.reasons.join("\n")
             );
@@ -100,9 +100,7 @@ impl Gaps {
 
     fn warn_of_nodes(&self) {
         for node in &self.nodes {
-            eprintln!(
-                "ppswctl: node {node} did not answer: the partitions that it leads are missing"
-            );
+            note!("ppswctl: node {node} did not answer: the partitions that it leads are missing");
         }
     }
 }

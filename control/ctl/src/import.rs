@@ -78,7 +78,7 @@ impl Import {
 
     /// Scripts read standard output, so warnings go to standard error.
     pub(crate) fn print_warnings(&self) {
-        self.warnings.iter().for_each(|warning| eprintln!("ppswctl: warning: {warning}"));
+        self.warnings.iter().for_each(|warning| note!("ppswctl: warning: {warning}"));
     }
 
     /// Prints the warnings. There is no preview, so a row with a mistake refuses all files.

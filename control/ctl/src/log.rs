@@ -17,7 +17,7 @@ pub(crate) async fn log(admin: &mut Admin, as_json: bool) -> Result<(), Failure>
     say!("{}", length_table(&reply.nodes));
     say!("{}", kept_table(&reply.nodes));
     for node in &reply.silent {
-        eprintln!("ppswctl: node {node} did not answer");
+        note!("ppswctl: node {node} did not answer");
     }
     Ok(())
 }

@@ -46,7 +46,7 @@ pub(crate) async fn get(
     if !reply.found.is_empty() {
         return Ok(ExitCode::SUCCESS);
     }
-    eprintln!(
+    note!(
         "ppswctl: {key:?} not found in {table}, which has {} in version {}",
         counted(reply.entries, "entry"),
         reply.version

@@ -1,9 +1,19 @@
 //! `ppswctl`: the command line tool for operators and scripts.
 
+#![warn(clippy::print_stdout, clippy::print_stderr, reason = "`say!` and `note!` do not panic")]
+
 /// Prints a line. Exits quietly if standard output is closed (`| head`).
 macro_rules! say {
     ($($text:tt)*) => {
         $crate::write_line(format_args!($($text)*))
+    };
+}
+
+/// Prints a line on standard error. Unlike `eprintln!`, it does not panic if that is closed, so the
+/// command still ends with its own exit code.
+macro_rules! note {
+    ($($text:tt)*) => {
+        $crate::write_note(format_args!($($text)*))
     };
 }
 
@@ -24,6 +34,7 @@ mod explain;
 mod gaps;
 mod impact;
 mod import;
+mod lists;
 mod log;
 mod look_up;
 mod mail_log;
@@ -42,6 +53,7 @@ mod rolling;
 mod route;
 mod soft_bounce;
 mod standing;
+mod starter;
 mod status;
 mod tables;
 mod token;
@@ -142,7 +154,7 @@ fn command_name(matches: &ArgMatches) -> String {
 }
 
 fn main() -> ExitCode {
-    let matches = Args::command().get_matches();
+    let matches = args::with_grouped_help(Args::command()).get_matches();
     let args = Args::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let json = args.json;
     // Fails only if a provider is already installed, and nothing else installs one.
@@ -154,7 +166,7 @@ fn main() -> ExitCode {
     let runtime = match runtime {
         Ok(runtime) => runtime,
         Err(error) => {
-            eprintln!("ppswctl: cannot start: {error}");
+            note!("ppswctl: cannot start: {error}");
             return ExitCode::FAILURE;
         }
     };
@@ -169,7 +181,7 @@ fn main() -> ExitCode {
                 let code = failure.exit_code();
                 say!("{}", serde_json::json!({ "error": text, "code": code }));
             }
-            eprintln!("ppswctl: {text}");
+            note!("ppswctl: {text}");
             ExitCode::from(failure.exit_code())
         }
     }
@@ -177,17 +189,43 @@ fn main() -> ExitCode {
 
 fn write_line(text: fmt::Arguments<'_>) {
     let mut out = io::stdout().lock();
-    if writeln!(out, "{text}").and_then(|()| out.flush()).is_err() {
+    exit_unless_written(writeln!(out, "{text}").and_then(|()| out.flush()));
+}
+
+fn write_bytes(bytes: &[u8]) {
+    let mut out = io::stdout().lock();
+    exit_unless_written(out.write_all(bytes).and_then(|()| out.flush()));
+}
+
+/// A reader that has seen enough is no failure, but a file that was cut short by a full disk is.
+fn exit_unless_written(result: io::Result<()>) {
+    let Err(error) = result else { return };
+    if error.kind() == io::ErrorKind::BrokenPipe {
         std::process::exit(0);
     }
+    note!("ppswctl: cannot write the output: {error}");
+    std::process::exit(1);
+}
+
+fn write_note(text: fmt::Arguments<'_>) {
+    // There is no other place to report this error.
+    let _ = writeln!(io::stderr(), "{text}");
 }
 
 async fn run(args: Args) -> Result<ExitCode, Failure> {
     if let Command::Policy { command } = &args.command {
         return match command {
+            PolicyCommand::New(options) => {
+                starter::write(&options.dir, &options.domain, &options.hostname, args.json)
+            }
             PolicyCommand::Check { dir } => Ok(policy::check(dir, args.json).await),
             PolicyCommand::Test(options) => offline::test(options, args.json).await,
             PolicyCommand::Replay(options) => replay::replay(options, args.json).await,
+            PolicyCommand::Push(options) => {
+                let mut admin = address::connect(&address::find(&args)?).await?;
+                tables::push(&mut admin, options.clone(), args.json).await?;
+                Ok(ExitCode::SUCCESS)
+            }
         };
     }
     if let Command::Completions { shell } = &args.command {
@@ -279,10 +317,7 @@ async fn operate(args: Args) -> Result<(), Failure> {
             _ => Ok(()),
         },
         Command::Tables { command } => match command {
-            TablesCommand::Push { dir, reason, author, force, allow_open_relay } => {
-                let change = tables::Change { author, reason, force };
-                tables::push(&mut admin, &dir, change, allow_open_relay, json).await
-            }
+            TablesCommand::Push(options) => tables::push(&mut admin, options, json).await,
             TablesCommand::Versions => tables::versions(&mut admin, json).await,
             TablesCommand::Diff { a, b, dir, table, limit } => {
                 let sides = unpushed::sides(a, b, dir);
@@ -290,8 +325,7 @@ async fn operate(args: Args) -> Result<(), Failure> {
             }
             TablesCommand::Export { table } => tables::export(&mut admin, &table, json).await,
             TablesCommand::Rollback { version, reason, author } => {
-                let change = tables::Change { author, reason, force: false };
-                tables::roll_back(&mut admin, version, change, json).await
+                tables::roll_back(&mut admin, version, author, reason, json).await
             }
             // Handled by `run`.
             TablesCommand::Get { .. } => Ok(()),
@@ -306,6 +340,7 @@ async fn operate(args: Args) -> Result<(), Failure> {
             }
         },
         Command::Lists { command } => match command {
+            ListsCommand::List => lists::list(&mut admin, json).await,
             ListsCommand::Set { list, members, moderators, managers, settings, reason, force } => {
                 let files = [
                     ("members", members),

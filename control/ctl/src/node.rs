@@ -39,7 +39,7 @@ pub(crate) async fn remove(
     let rebuilt = admin.remove_node(request).await?.into_inner().rebuilt;
     // On standard error with --json, because the command may still time out.
     for text in rebuilt.iter().map(describe_rebuild) {
-        if as_json { eprintln!("ppswctl: {text}") } else { say!("{text}") }
+        if as_json { note!("ppswctl: {text}") } else { say!("{text}") }
     }
     let mut shown = String::new();
     let waited = timeout(time_limit, async {

@@ -1,9 +1,6 @@
 //! `completions` and `man`.
 
-use std::{
-    io::{self, Write as _},
-    path::Path,
-};
+use std::{io, path::Path};
 
 use clap::{Command, CommandFactory};
 use clap_complete::Shell;
@@ -17,8 +14,7 @@ const NAME: &str = "ppswctl";
 pub(crate) fn completions(shell: Shell) {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Args::command(), NAME, &mut script);
-    // Fails if standard output is closed early.
-    let _ = io::stdout().lock().write_all(&script);
+    crate::write_bytes(&script);
 }
 
 /// `DIR/ppswctl.1`, `ppswctl-queue.1`, `ppswctl-queue-hold.1`, ...

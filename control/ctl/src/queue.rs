@@ -1,7 +1,5 @@
 //! `queue summary|list|show|cat`.
 
-use std::io::{self, Write as _};
-
 use comfy_table::{Table, presets};
 use ppsw_base::units::counted;
 use ppsw_control::{
@@ -199,21 +197,16 @@ pub(crate) async fn show(admin: &mut Admin, id: &str, as_json: bool) -> Result<(
 pub(crate) async fn cat(admin: &mut Admin, id: String) -> Result<(), Failure> {
     let request = CatRequest { id, unconfirmed: true, ..CatRequest::default() };
     let mut chunks = admin.cat(request).await?.into_inner();
-    let mut out = io::stdout().lock();
     let mut warned = false;
     while let Some(chunk) = chunks.message().await? {
         if chunk.unconfirmed && !warned {
             warned = true;
-            eprintln!(
+            note!(
                 "ppswctl: this message is unconfirmed, because its partition has no majority; it may have been delivered"
             );
         }
-        if out.write_all(&chunk.content).is_err() {
-            // Standard output is closed.
-            return Ok(());
-        }
+        crate::write_bytes(&chunk.content);
     }
-    let _ = out.flush();
     Ok(())
 }
 

@@ -129,7 +129,7 @@ async fn restart_node(
     let mut show = |text: &str| report(text);
     let drained = drain::drain_and_wait(cluster, node, options.step_timeout, force, &mut show);
     if let Some(why) = drained.await? {
-        eprintln!("ppswctl: mail stops while {name} restarts: {why}");
+        note!("ppswctl: mail stops while {name} restarts: {why}");
     }
     report(&command);
     let ended = Command::new("/bin/sh").args(["-c", &command]).stdin(Stdio::null()).status();

@@ -60,7 +60,7 @@ pub(crate) async fn nodes(admin: &mut Admin, as_json: bool) -> Result<(), Failur
 /// Only the control group knows for sure which nodes and partitions there are.
 fn warn_of_control(status: &StatusReply) {
     if let Some(why) = status.control.as_ref().and_then(|control| no_leader(control, status)) {
-        eprintln!(
+        note!(
             "ppswctl: {why}. Nodes and partitions are shown as node {} last knew them",
             status.asked
         );
@@ -119,7 +119,7 @@ pub(crate) fn find_node(status: &StatusReply, given: &str) -> Result<u64, Failur
         Failure::Refused(why)
     })?;
     if let Some(note) = named.note {
-        eprintln!("ppswctl: {note}");
+        note!("ppswctl: {note}");
     }
     Ok(named.node)
 }

@@ -1,6 +1,6 @@
 //! `tables push|versions|diff|rollback|get|export|status`, and changes of single tables for `domains` and `lists`.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use bytes::Bytes;
 use comfy_table::{Table, presets};
@@ -17,6 +17,7 @@ use crate::{
     Failure,
     address::Admin,
     age::rfc3339,
+    args::Push,
     impact,
     import::Import,
     unpushed::{self, Side, normalize},
@@ -25,23 +26,10 @@ use crate::{
 /// Tables that a push names because it has not replaced them.
 const KEPT_SHOWN: usize = 10;
 
-/// Author and reason of a change, and whether to override safety checks.
-pub(crate) struct Change {
-    pub(crate) author: String,
-    pub(crate) reason: String,
-    pub(crate) force: bool,
-}
-
-pub(crate) async fn push(
-    admin: &mut Admin,
-    dir: &Path,
-    change: Change,
-    allow_open_relay: bool,
-    as_json: bool,
-) -> Result<(), Failure> {
-    let files = unpushed::read(dir)?;
+pub(crate) async fn push(admin: &mut Admin, options: Push, as_json: bool) -> Result<(), Failure> {
+    let Push { dir, reason, author, force, allow_open_relay } = options;
+    let files = unpushed::read(&dir)?;
     crate::policy::warn_of_hashes(&files);
-    let Change { author, reason, force } = change;
     let version = client::NewVersion { files, author, reason, force, allow_open_relay };
     let pushed = client::push(admin, version).await?;
     if let Done::Activated(done) = &pushed.done
@@ -59,10 +47,10 @@ pub(crate) async fn push(
 pub(crate) async fn roll_back(
     admin: &mut Admin,
     version: u64,
-    change: Change,
+    author: String,
+    reason: String,
     as_json: bool,
 ) -> Result<(), Failure> {
-    let Change { author, reason, .. } = change;
     let reply = admin.rollback(pb::RollbackRequest { version, author, reason }).await?.into_inner();
     let done = reply.result.ok_or_else(|| {
         Failure::Refused("the node sent an empty reply; is it older than this ppswctl?".to_owned())

@@ -30,7 +30,7 @@ pub(crate) async fn trace(admin: &mut Admin, filter: Trace, as_json: bool) -> Re
             Failure::Unreachable(format!("lost the connection to the node: {}", status.message()))
         })?;
         let Some(page) = page else {
-            eprintln!("ppswctl: the trace has ended");
+            note!("ppswctl: the trace has ended");
             return Ok(());
         };
         for line in &page.lines {
@@ -69,9 +69,9 @@ fn request(filter: Trace, node: u64) -> TraceRequest {
 /// Reports on standard error whether a node is being traced.
 fn print_state(page: &TracePage) {
     if !page.trouble.is_empty() {
-        eprintln!("ppswctl: cannot trace node {}: {}", page.node, page.trouble);
+        note!("ppswctl: cannot trace node {}: {}", page.node, page.trouble);
     } else if page.lines.is_empty() && page.lost == 0 {
-        eprintln!("ppswctl: tracing node {}", page.node);
+        note!("ppswctl: tracing node {}", page.node);
     }
 }
 

@@ -31,7 +31,7 @@ impl Explainer {
         let is_offline = options.offline || !address::is_given(args);
         if let Some(dir) = options.dir.as_ref().filter(|_| is_offline) {
             let simulator = Simulator::new(offline::configuration(dir)?, offline::zone(dir)?);
-            eprintln!(
+            note!(
                 "ppswctl: offline: names without records in tests.kdl are assumed to exist, and no filter or other host is asked"
             );
             return Ok(Self::Offline(simulator));

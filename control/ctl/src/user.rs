@@ -60,7 +60,7 @@ async fn lock(
     let reply = admin.lock_user(LockUserRequest { user, reason, duration_ms }).await?.into_inner();
     if reply.stranger {
         let user = reply.lock.as_ref().map_or("", |lock| lock.user.as_str());
-        eprintln!("ppswctl: users/passwd has no user {user}: check the spelling");
+        note!("ppswctl: users/passwd has no user {user}: check the spelling");
     }
     show(admin, reply.lock.into_iter().collect(), as_json).await
 }
@@ -78,7 +78,7 @@ async fn unlock(admin: &mut Admin, user: String, as_json: bool) -> Result<(), Fa
 async fn list(admin: &mut Admin, as_json: bool) -> Result<(), Failure> {
     let reply = admin.list_locks(ListLocksRequest {}).await?.into_inner();
     for sentence in &reply.unclear_records {
-        eprintln!("ppswctl: {sentence}");
+        note!("ppswctl: {sentence}");
     }
     show(admin, reply.locks, as_json).await
 }

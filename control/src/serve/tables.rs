@@ -1,6 +1,9 @@
 //! Versions of policy and tables, and backups, for operators.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use futures::{StreamExt as _, stream, stream::BoxStream};
@@ -330,8 +333,8 @@ pub(super) async fn restore(
 
 fn no_table(name: &str) -> Status {
     Status::not_found(format!(
-        "there is no table {name:?}: tables are called special_routes, users/cyrus, domains/DOMAIN/aliases or \
-         lists/NAME/members"
+        "there is no table {name:?}: expected the name of a file in tables/, or a path such as \
+         users/passwd, domains/DOMAIN/aliases or lists/NAME/members"
     ))
 }
 
@@ -352,6 +355,29 @@ pub(super) async fn versions(
         changes.insert(path.to_owned(), active.describe((path, &content, entries), credit));
     }
     Ok(pb::Versions { changes: changes.into_values().collect(), ..versions })
+}
+
+/// Returns the mailing lists in the running tables, sorted by name.
+pub(super) fn mailing_lists(context: &Context) -> Result<pb::ListMailingListsReply, Status> {
+    let running = context.hooks.running();
+    let running = running.ok_or_else(|| Status::unavailable("this node is starting"))?;
+    let tables = running.tables();
+    let names: BTreeSet<&str> = tables
+        .iter()
+        .filter_map(|(path, _)| path.strip_prefix("lists/")?.split_once('/'))
+        .filter(|(_, table)| files::MAIN_TABLES.contains(table))
+        .map(|(name, _)| name)
+        .collect();
+    let lists = names.into_iter().map(|name| {
+        let entries = |table: &str| running.entries_of(&format!("lists/{name}/{table}"));
+        pb::MailingList {
+            name: name.to_owned(),
+            members: entries("members"),
+            moderators: entries("moderators"),
+            managers: entries("managers"),
+        }
+    });
+    Ok(pb::ListMailingListsReply { lists: lists.collect() })
 }
 
 /// Maximum length of the names of tables and the key in a search.

@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// The tables of which a domain or list has at least one for as long as it exists.
-const MAIN_TABLES: [&str; 4] = ["aliases", "members", "moderators", "managers"];
+pub(crate) const MAIN_TABLES: [&str; 4] = ["aliases", "members", "moderators", "managers"];
 
 /// The active files in one state of the cluster.
 pub(crate) struct ActiveFiles {

@@ -1,6 +1,6 @@
 //! Parses and prints durations, sizes and counts.
 
-use std::{fmt::Display, time::Duration};
+use std::{fmt::Display, io::Write as _, time::Duration};
 
 pub use humantime::{format_duration, parse_duration};
 
@@ -24,7 +24,9 @@ pub fn duration_argument(text: &str) -> Result<Duration, String> {
 pub fn warn_of_months(text: &str) {
     if text.contains('M') {
         let minutes = text.replace('M', "m");
-        eprintln!("warning: the M in {text:?} means months; for minutes, write {minutes:?}");
+        let warning = format!("the M in {text:?} means months; for minutes, write {minutes:?}");
+        // Unlike `eprintln!`, this does not panic if the reader of a pipe has gone.
+        let _ = writeln!(std::io::stderr(), "warning: {warning}");
     }
 }
 

@@ -17,7 +17,9 @@ pub(crate) fn subcommands(help: &str) -> Vec<String> {
     let lines = help.lines().skip_while(|line| *line != "Commands:").skip(1);
     let lines = lines.take_while(|line| !line.is_empty());
     let names = lines.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
-    names.filter(|name| !["", "help"].contains(name)).map(str::to_owned).collect()
+    // The headings of groups begin with a capital letter.
+    let names = names.filter(|name| name.starts_with(char::is_lowercase) && *name != "help");
+    names.map(str::to_owned).collect()
 }
 
 /// Escapes what Markdown would take for markup, outside of code spans.
@@ -64,6 +66,7 @@ fn describe(verbs: &[&str], page: &mut String) {
         }
         let description = escaped(description.trim());
         match section {
+            "Commands:" if entry.ends_with(':') => *page += &format!("\n**{entry}**\n\n"),
             "Commands:" => {
                 let anchor = format!("{name} {entry}").replace(' ', "-");
                 *page += &format!("* [`{entry}`](#{anchor}): {description}\n");

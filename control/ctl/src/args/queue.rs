@@ -63,7 +63,8 @@ pub(crate) struct Selection {
     #[arg(long)]
     pub(crate) dry_run: bool,
     /// Create a standing rule: for this time, `hold`, `bounce`, `drop` or `redirect` each matching message when its delivery is due.
-    #[arg(long, value_name = "TIME", value_parser = age::duration)]
+    /// Held messages stay held when the rule ends.
+    #[arg(long, visible_alias = "for", value_name = "TIME", value_parser = age::duration)]
     pub(crate) standing: Option<Duration>,
 }
 

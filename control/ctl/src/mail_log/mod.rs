@@ -54,16 +54,16 @@ pub(crate) async fn log(
     }
     let older = entries.drain(..entries.len().saturating_sub(limit as usize)).count();
     if answer.more || older > 0 {
-        eprintln!(
+        note!(
             "ppswctl: older messages match, too, but only the newest {limit} are shown: use --limit, or more conditions"
         );
     }
     for problem in &answer.problems {
-        eprintln!("ppswctl: {problem}");
+        note!("ppswctl: {problem}");
     }
     if !answer.silent.is_empty() {
         let nodes: Vec<String> = answer.silent.iter().map(u64::to_string).collect();
-        eprintln!(
+        note!(
             "ppswctl: the mail log of node {} was not searched, and no replica knows all of it: messages may be missing or \
              incomplete. The node is down, or older than this command",
             nodes.join(", ")
@@ -72,11 +72,11 @@ pub(crate) async fn log(
     // The last events of such a partition may be known only to nodes that are down.
     let status = status::ask(admin).await?;
     if !accepted && require_level(&status.settings.unwrap_or_default(), REHEARSAL_LEVEL).is_err() {
-        eprintln!("ppswctl: rejected mail may be missing: only nodes of this version can find it");
+        note!("ppswctl: rejected mail may be missing: only nodes of this version can find it");
     }
     let unknown = unknown_partitions(&status);
     for reason in &unknown {
-        eprintln!("ppswctl: messages may be missing or incomplete: {reason}");
+        note!("ppswctl: messages may be missing or incomplete: {reason}");
     }
     if as_json {
         say!("{}", entries.iter().map(Entry::json).collect::<Value>());
@@ -84,7 +84,7 @@ pub(crate) async fn log(
     }
     if entries.is_empty() {
         let known = if unknown.is_empty() { "" } else { " in what is known" };
-        eprintln!("ppswctl: no message matches{known}");
+        note!("ppswctl: no message matches{known}");
     }
     entries.iter().for_each(Entry::print);
     Ok(())

@@ -441,7 +441,7 @@ pub(crate) fn compile(
             options.errors_reply_to = text(entry, "an address", errors).map(str::to_owned);
         }
         "remote_sort_domains" => {
-            let patterns = text(entry, "patterns like \"*.cam.ac.uk *.ac.uk\"", errors);
+            let patterns = text(entry, "patterns like \"*.example.edu *.edu\"", errors);
             let patterns = patterns.unwrap_or_default().split_whitespace();
             let patterns = patterns.map(|pattern| canonical(pattern).into_owned());
             options.remote_sort_domains = patterns.take(SORTED_DOMAINS_MAX).collect();

@@ -6,6 +6,7 @@ mod cases;
 mod certificates;
 mod credentials;
 mod nodes;
+mod output;
 mod people;
 mod queue;
 mod rehearsal;

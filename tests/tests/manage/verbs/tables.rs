@@ -27,6 +27,13 @@ pub(crate) fn session(stage: &mut Stage) {
     stage.human(2, &["session", "--client", "nowhere", "--server", &mx], &["nowhere", "--client"]);
 }
 
+pub(crate) fn policy_push(stage: &mut Stage) {
+    let same = stage.config();
+    let push = ["policy", "push", &same, "--reason", "x"];
+    stage.human(0, &push, &["nothing to do: version 1"]);
+    assert_eq!(stage.json(0, &push, &["version", "generation"])["changed"], false);
+}
+
 pub(crate) fn push(stage: &mut Stage) {
     let same = stage.config();
     stage.human(0, &["tables", "push", &same, "--reason", "x"], &["nothing to do: version 1"]);
@@ -145,6 +152,17 @@ pub(crate) fn lists_set(stage: &mut Stage) {
     assert_eq!(stage.json(0, &set, &["changed", "version", "generation"])["changed"], false);
     stage.human(2, &["lists", "set", "punting"], &["expected --members FILE or"]);
     stage.human(2, &["lists", "set", "punting", "--members", "/nowhere"], &["/nowhere"]);
+}
+
+pub(crate) fn lists_list(stage: &mut Stage) {
+    // The node that is asked may be too old to know the call.
+    if stage.predates_0_4() {
+        return;
+    }
+    stage.human(0, &["lists", "list"], &["moderators", "punting"]);
+    let lists = stage.json(0, &["lists", "list"], &["list", "members", "moderators", "managers"]);
+    assert_eq!(lists[0]["list"], "punting", "{lists}");
+    assert_eq!(lists[0]["members"], 3, "{lists}");
 }
 
 pub(crate) fn lists_reset(stage: &mut Stage) {
