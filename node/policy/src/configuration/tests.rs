@@ -227,7 +227,11 @@ fn lack(page: &str, word: &str, place: &'static str) -> Option<&'static str> {
     };
     let has_line = |label: &&str| entry.contains(&format!("* **{label}:** "));
     let has_example = entry.split("```kdl").skip(1).any(|example| example.contains(word));
-    let line = [place, "Value", "Default"].into_iter().find(|label| !has_line(label));
+    // Only an optional setting has a default, unlike a part of a rule or a member of a block.
+    let exceptions = ["**Stages:**", "**Applies to:** the block", "(required"];
+    let is_optional_setting = !exceptions.iter().any(|text| entry.contains(text));
+    let mut labels = [place, "Value"].into_iter().chain(is_optional_setting.then_some("Default"));
+    let line = labels.find(|label| !has_line(label));
     line.or_else(|| (!has_example).then_some("an example that uses it"))
 }
 
