@@ -1,7 +1,11 @@
 //! A connection to a filter, with a time limit for each step.
 #![allow(clippy::disallowed_methods, reason = "this module owns the sockets of this crate")]
 
-use std::{io, time::Duration};
+use std::{
+    io,
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
 
 use tokio::{
     io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader},
@@ -11,6 +15,18 @@ use tokio::{
 
 use crate::failure::Failure;
 
+static IS_OFF: AtomicBool = AtomicBool::new(false);
+
+/// Keeps this process from connecting to any server, for a demo. Mail then passes all filters and
+/// policy services, and logins that need a server fail temporarily.
+pub fn switch_off() {
+    IS_OFF.store(true, Ordering::Relaxed);
+}
+
+pub(crate) fn is_off() -> bool {
+    IS_OFF.load(Ordering::Relaxed)
+}
+
 /// A TCP or Unix socket.
 pub(crate) trait Socket: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
 
@@ -18,6 +34,9 @@ impl<S: AsyncRead + AsyncWrite + Send + Sync + Unpin> Socket for S {}
 
 /// Connects to `HOST:PORT` or to the path of a socket.
 pub(crate) async fn connect(address: &str, max_wait: Duration) -> Result<Box<dyn Socket>, Failure> {
+    if is_off() {
+        return Err(Failure::SwitchedOff);
+    }
     let connecting = async {
         if address.starts_with('/') {
             return Ok::<Box<dyn Socket>, io::Error>(Box::new(UnixStream::connect(address).await?));

@@ -32,12 +32,14 @@ pub(crate) enum Failure {
     Aborted,
     #[error("{0}")]
     Skipped(String),
+    #[error("a node of `ppswd dev --policy` asks no other servers")]
+    SwitchedOff,
 }
 
 impl Failure {
     /// Whether another server may do better.
     pub(crate) fn is_of_server(&self) -> bool {
-        !matches!(self, Self::TooLarge(_) | Self::Aborted | Self::Skipped(_))
+        !matches!(self, Self::TooLarge(_) | Self::Aborted | Self::Skipped(_) | Self::SwitchedOff)
     }
 
     /// Quotes a short piece of an unexpected answer.
@@ -56,7 +58,7 @@ impl Failure {
 
     /// Logs the failure, unless it is expected or has been logged before.
     pub(crate) fn report(&self, filter: &Filter, facts: &Facts) {
-        if !matches!(self, Self::TooLarge(_) | Self::Aborted | Self::Resting) {
+        if !matches!(self, Self::TooLarge(_) | Self::Aborted | Self::Resting | Self::SwitchedOff) {
             tracing::warn!(filter = filter.name, id = facts.id, "message not checked: {self}");
         }
     }
@@ -65,6 +67,7 @@ impl Failure {
     pub(crate) fn filter_result(&self, filter: &Filter) -> FilterResult {
         let fallback = match self {
             Self::TooLarge(_) => filter.too_large,
+            Self::SwitchedOff => Fallback::Accept,
             _ => filter.unavailable,
         };
         let why = format!("{}: not checked: {self}", filter.name);

@@ -48,6 +48,7 @@ impl PolicyServices {
                 server.succeeded();
                 ("answered", ServiceAnswer::Action(action))
             }
+            Err(Failure::SwitchedOff) => return ServiceAnswer::Action("DUNNO".to_owned()),
             Err(failure) => {
                 if !matches!(failure, Failure::Resting) {
                     server.failed();

@@ -126,6 +126,9 @@ impl Filters {
     /// Whether any server of a filter checks a small message of our own, or, for a milter, accepts a connection. The test
     /// bypasses the connection limits and circuit breakers, on which strangers have an influence.
     pub async fn works(filter: &Filter, facts: &Facts) -> bool {
+        if crate::connection::is_off() {
+            return true;
+        }
         let tests = filter.servers.iter().map(|address| async move {
             if filter.protocol == Protocol::Milter {
                 return Connection::open(address, filter.timeout).await.is_ok();

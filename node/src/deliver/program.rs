@@ -108,6 +108,9 @@ impl Programs {
     /// # Errors
     /// The change that an administrator must make.
     pub(crate) fn command(&self, order: &Order) -> Result<Command, String> {
+        if crate::sys::sandbox::sink().is_some() {
+            return Err("a node of `ppswd dev --policy` runs no programs".to_owned());
+        }
         let user = User::of(order.user.as_deref())?;
         let Some((name, arguments)) = order.words.split_first() else {
             return Err("no command".to_owned());

@@ -365,6 +365,8 @@ impl Transmitter {
         let name = what.destination.client.source.as_deref();
         let source = match self.sources.choose(name, what.personality, candidate.address.ip()) {
             Ok(source) => source,
+            // A demo has none of the site's source addresses.
+            Err(_) if crate::sys::sandbox::sink().is_some() => None,
             Err(error) => {
                 let error =
                     SessionError::Connect { text: error.to_string(), cause: Cause::NoRoute };

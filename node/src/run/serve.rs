@@ -35,6 +35,9 @@ const CRASHES_DIR: &str = "crashes";
 /// Runs a node until it has to stop.
 pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
     let _lock = lock::lock(&config.data).await.map_err(|e| Stop::of_lock(&config.data, &e))?;
+    if let Some(sink) = config.dev_sink {
+        crate::sys::sandbox::enter(sink);
+    }
     let metrics = http::install_metrics()?;
     observe::metrics::describe();
     own::listens_on(config.listener.iter().map(|listener| listener.address), net::is_of_machine);
