@@ -15,6 +15,7 @@ mod clocks;
 mod cost;
 mod credentials;
 mod damage;
+mod demo;
 mod dev;
 mod disk;
 mod drain;

@@ -8,8 +8,8 @@ use sha_crypt::{CustomizedPasswordHasher, Params, ShaCrypt};
 
 use super::plan::Account;
 
-/// Number of users: `spqr1` to `spqr9`.
-const USERS: u8 = 9;
+/// Maximum number of example users.
+pub(super) const USERS: u8 = 9;
 /// Length of a password. Nobody can guess 20 characters of 62 kinds.
 const PASSWORD_LENGTH: usize = 20;
 
@@ -21,11 +21,17 @@ pub(super) const RELAY_NAMES: [&str; 2] = ["mx.cam.ac.uk", "ppsw.cam.ac.uk"];
 
 pub(super) type Authority = CertifiedIssuer<'static, KeyPair>;
 
-/// Creates users with new passwords.
-pub(super) fn create() -> Vec<Account> {
-    (1..=USERS)
-        .map(|number| Account {
-            user: format!("spqr{number}"),
+/// Returns the users of the built-in policy.
+pub(super) fn built_in_users() -> Vec<String> {
+    (1..=USERS).map(|number| format!("spqr{number}")).collect()
+}
+
+/// Gives users new passwords.
+pub(super) fn create(users: impl IntoIterator<Item = String>) -> Vec<Account> {
+    users
+        .into_iter()
+        .map(|user| Account {
+            user,
             password: rand::rng()
                 .sample_iter(Alphanumeric)
                 .take(PASSWORD_LENGTH)
@@ -91,7 +97,7 @@ mod tests {
 
     #[test]
     fn hashes_are_crypt_and_verify() {
-        let accounts = create();
+        let accounts = create(built_in_users());
         let hashes = hashes(&accounts[..1]).unwrap();
         assert!(hashes[0].1.starts_with("$6$"), "{hashes:?}");
         assert!(!hashes[0].1.contains([':', ' ', '#']), "{hashes:?}");

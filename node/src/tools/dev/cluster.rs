@@ -5,13 +5,16 @@ use std::{io, path::Path, time::Duration};
 use futures::future::join_all;
 
 use super::{
-    DevArgs, DevError, accounts,
+    DevArgs, DevError, accounts, balancer,
     children::{Child, Program, Role},
     files,
     nameserver::NameServer,
     operator::{ClusterStatus, Operator},
     plan::{BASE_PORT_RANGE, CA_FILE, NodeEntry, Plan},
     probe, screen, sink,
+    site::Policy,
+    traffic,
+    zones::OtherNames,
 };
 use crate::{sys::limits::DEV_START_MAX, tools::dev::configuration::dev_configuration};
 
@@ -41,9 +44,17 @@ pub(super) struct Cluster {
 
 impl Cluster {
     /// Reads the cluster in DIR, or creates its files. Starts nothing.
-    pub(super) fn prepare(args: &DevArgs) -> Result<Self, DevError> {
+    pub(super) async fn prepare(args: &DevArgs) -> Result<Self, DevError> {
         let dir = std::path::absolute(&args.dir).map_err(DevError::file("--dir"))?;
-        let plan = if args.resume { resume(&dir)? } else { create(&dir, args)? };
+        let plan = if args.resume { resume(&dir)? } else { create(&dir, args).await? };
+        if args.resume {
+            check_traffic(&plan, args)?;
+            if args.policy.is_some() {
+                screen::line(
+                    "--policy is ignored: a resumed cluster keeps the policy that it had.",
+                );
+            }
+        }
         files::remove(&plan.path("cluster.json")).map_err(DevError::file("cluster.json"))?;
         let program = Program::current().map_err(DevError::file("this program's own file"))?;
         let sink_options = if args.no_smtputf8 { vec![(sink::NO_SMTPUTF8, "1")] } else { vec![] };
@@ -54,9 +65,13 @@ impl Cluster {
     /// Starts everything, and watches it. Returns only with an error.
     pub(super) async fn run(&mut self, args: &DevArgs) -> Result<(), DevError> {
         let dns = self.plan.path("dns");
-        let names =
-            NameServer::start(self.plan.dns(), &dns).await.map_err(DevError::file("DNS server"))?;
+        let others =
+            if self.plan.site.is_some() { OtherNames::Invented } else { OtherNames::Missing };
+        let names = NameServer::start(self.plan.dns(), &dns, others)
+            .await
+            .map_err(DevError::file("DNS server"))?;
         self.names = Some(names);
+        let _balancer = balancer::start(&self.plan).await.map_err(DevError::file("balancer"))?;
         self.start_sink()?;
         if self.fresh {
             self.found().await?;
@@ -78,8 +93,12 @@ impl Cluster {
             self.wait_until_ready().await?;
         }
         self.publish()?;
-        screen::ready(&self.plan, &self.entries());
-        self.watch(args.restart).await
+        screen::ready(&self.plan, &self.entries(), args.traffic);
+        let traffic = traffic::run(self.plan.clone());
+        tokio::select! {
+            result = self.watch(args.restart) => result,
+            result = traffic, if args.traffic => result.map_err(DevError::file("--traffic")),
+        }
     }
 
     async fn push_config(&self) -> Result<(), String> {
@@ -334,50 +353,73 @@ fn resume(dir: &Path) -> Result<Plan, DevError> {
     read().map_err(|source| DevError::NothingToResume { dir: dir.to_owned(), source })
 }
 
-fn create(dir: &Path, args: &DevArgs) -> Result<Plan, DevError> {
+fn check_traffic(plan: &Plan, args: &DevArgs) -> Result<(), DevError> {
+    if args.traffic && plan.examples().is_empty() { Err(DevError::NoTraffic) } else { Ok(()) }
+}
+
+async fn create(dir: &Path, args: &DevArgs) -> Result<Plan, DevError> {
     if !BASE_PORT_RANGE.contains(&args.base_port) {
         return Err(DevError::BasePort(args.base_port));
     }
+    let policy = args.policy.as_deref().map(Policy::read).transpose()?;
     files::create_dir(dir).map_err(DevError::file(dir.display().to_string()))?;
     if !files::is_empty(dir).map_err(DevError::file(dir.display().to_string()))? {
         return Err(DevError::Occupied { dir: dir.to_owned() });
     }
+    let site = match &policy {
+        Some(policy) => Some(policy.site().await),
+        None => None,
+    };
+    let users = policy.as_ref().map_or_else(accounts::built_in_users, Policy::example_users);
     let plan = Plan {
         version: PLAN_VERSION,
         nodes: args.nodes,
         base_port: args.base_port,
-        accounts: accounts::create(),
+        accounts: accounts::create(users),
+        site,
         dir: dir.to_owned(),
     };
-    write_files(&plan, &args.filters())
+    check_traffic(&plan, args)?;
+    write_files(&plan, policy.as_ref(), &args.filters())
         .map_err(DevError::file(format!("files below {}", dir.display())))?;
     Ok(plan)
 }
 
 /// Writes all files that a new cluster needs before its first process starts. `dev.json` comes
 /// last, because it makes DIR resumable.
-fn write_files(plan: &Plan, filters: &[(&str, &str)]) -> io::Result<()> {
-    for folder in ["config", "dns", "certs", "sink"] {
+fn write_files(plan: &Plan, policy: Option<&Policy>, filters: &[(&str, &str)]) -> io::Result<()> {
+    for folder in ["dns", "certs", "sink"] {
         files::create_dir(&plan.path(folder))?;
     }
     let hashes = accounts::hashes(&plan.accounts)?;
-    let (smtp, lmtp) = (plan.sink_smtp(), plan.sink_lmtp());
-    dev_configuration(&plan.dir, smtp, lmtp, plan.nodes, &hashes, filters)?;
+    if let Some(policy) = policy {
+        // The tables of a real site contain the hashes of passwords.
+        files::create_private_dir(&plan.path("config"))?;
+        policy.copy_to(&plan.path("config"), &hashes)?;
+    } else {
+        let smtp = plan.sink_smtp();
+        dev_configuration(&plan.dir, smtp, plan.sink_lmtp(), plan.nodes, &hashes, filters)?;
+    }
     for (zone, text) in plan.zone_files() {
         files::write_atomically(&plan.path("dns").join(format!("{zone}.zone")), text.as_bytes())?;
     }
-    let (certificate, key) = accounts::certificate().map_err(io::Error::other)?;
     let certificates = plan.path("certs");
     let write = |name: &str, certificate: &str, key: &str| {
         files::write_atomically(&certificates.join(format!("{name}.pem")), certificate.as_bytes())?;
         files::write_secret(&certificates.join(format!("{name}.key")), key.as_bytes())
     };
-    write(accounts::SUBMISSION_NAME, &certificate, &key)?;
+    let names = if let Some(policy) = policy {
+        policy.host_names()
+    } else {
+        let (certificate, key) = accounts::certificate().map_err(io::Error::other)?;
+        write(accounts::SUBMISSION_NAME, &certificate, &key)?;
+        accounts::RELAY_NAMES.map(str::to_owned).into()
+    };
     let authority = accounts::authority().map_err(io::Error::other)?;
     files::write_atomically(&certificates.join(CA_FILE), authority.pem().as_bytes())?;
     let key = authority.key().serialize_pem();
     files::write_secret(&certificates.join("ca-key.pem"), key.as_bytes())?;
-    for name in accounts::RELAY_NAMES {
+    for name in &names {
         let (certificate, key) = accounts::signed(name, &authority).map_err(io::Error::other)?;
         write(name, &certificate, &key)?;
     }

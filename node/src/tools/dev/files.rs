@@ -6,9 +6,10 @@
 #![allow(clippy::disallowed_methods, reason = "this is the module that owns the files of dev")]
 
 use std::{
+    ffi::OsString,
     fs::{self, File, OpenOptions},
     io::{self, Read, Write},
-    os::unix::fs::OpenOptionsExt,
+    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
     path::{Path, PathBuf},
     time::SystemTime,
 };
@@ -37,6 +38,18 @@ pub(super) fn read_text(path: &Path, bytes_max: u64) -> io::Result<String> {
         ));
     }
     Ok(text)
+}
+
+/// Reads the first bytes of a file.
+pub(super) fn read_start(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    File::open(path)?.take(bytes_max).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+/// Returns the names of the files in a directory.
+pub(super) fn names(dir: &Path) -> io::Result<Vec<OsString>> {
+    fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name())).collect()
 }
 
 /// Writes a file atomically: readers see either the old or the new content.
@@ -78,6 +91,11 @@ pub(super) fn zone_files(dir: &Path) -> io::Result<Vec<(PathBuf, Stamp)>> {
 /// Creates a directory and its parents.
 pub(super) fn create_dir(path: &Path) -> io::Result<()> {
     fs::create_dir_all(path)
+}
+
+/// Creates a directory that only its owner may enter.
+pub(super) fn create_private_dir(path: &Path) -> io::Result<()> {
+    fs::DirBuilder::new().mode(0o700).create(path)
 }
 
 /// Removes a file, if it exists.

@@ -15,8 +15,10 @@
 //! | `node-N/` | `ppswd.toml`, `data/`, `log/` (what the process prints is in `log/process.log`) |
 //! | `admin`, `viewer` | credentials for `ppswctl` |
 //! | `dev.json` | what `--resume` needs |
+//! | `traffic.log` | ids of the messages that `--traffic` has handed over |
 
 mod accounts;
+mod balancer;
 mod children;
 mod cluster;
 pub mod configuration;
@@ -28,6 +30,8 @@ mod plan;
 mod probe;
 mod screen;
 mod sink;
+mod site;
+mod traffic;
 mod zones;
 
 use std::{io, path::PathBuf};
@@ -48,6 +52,12 @@ const DEV_NODES_MAX: u16 = 250;
 /// The command line of `ppswd dev`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct DevArgs {
+    /// Run a copy of this policy directory, with the sink in place of every destination. Ignored with --resume.
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["clamd", "rspamd", "spamd", "milter"])]
+    pub policy: Option<PathBuf>,
+    /// Send about two messages a second, and count those that are accepted, delivered and waiting.
+    #[arg(long)]
+    pub traffic: bool,
     /// Number of nodes; ignored with --resume.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=i64::from(DEV_NODES_MAX)))]
     pub nodes: u16,
@@ -70,13 +80,13 @@ pub struct DevArgs {
     /// --resume.
     #[arg(long, value_name = "SERVER", value_parser = check_server)]
     pub clamd: Option<String>,
-    /// Obey this rspamd.
+    /// Filter mail with rspamd at this address.
     #[arg(long, value_name = "SERVER", value_parser = check_server)]
     pub rspamd: Option<String>,
     /// Mark spam that this spamd of SpamAssassin finds.
     #[arg(long, value_name = "SERVER", value_parser = check_server)]
     pub spamd: Option<String>,
-    /// Obey this milter.
+    /// Filter mail with the milter at this address.
     #[arg(long, value_name = "SERVER", value_parser = check_server)]
     pub milter: Option<String>,
 }
@@ -102,6 +112,13 @@ pub enum DevError {
     Occupied { dir: PathBuf },
     #[error("{dir} holds no cluster that can be resumed ({source}): omit --resume to create one")]
     NothingToResume { dir: PathBuf, source: io::Error },
+    #[error("--policy {dir} cannot be used:\n{errors}")]
+    Policy { dir: PathBuf, errors: String },
+    #[error(
+        "--traffic needs a relay host, or a postmaster who gets mail from the Internet, but the \
+         policy has neither: omit --traffic"
+    )]
+    NoTraffic,
     #[error("--base-port {0}: expected a number from 1100 to 64000")]
     BasePort(u16),
     #[error("{what}: {source}")]
@@ -131,7 +148,7 @@ impl DevError {
 pub async fn dev(args: DevArgs) -> Result<(), Failure> {
     let mut interrupt = signal(SignalKind::interrupt()).map_err(DevError::file("signals"))?;
     let mut terminate = signal(SignalKind::terminate()).map_err(DevError::file("signals"))?;
-    let mut cluster = Cluster::prepare(&args)?;
+    let mut cluster = Cluster::prepare(&args).await?;
     let result = tokio::select! {
         result = cluster.run(&args) => result,
         _ = interrupt.recv() => Ok(()),

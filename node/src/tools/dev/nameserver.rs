@@ -23,7 +23,7 @@ use ppsw_base::MutexExt as _;
 
 use super::{
     listen,
-    zones::{Answer, Zones},
+    zones::{Answer, OtherNames, Zones},
 };
 
 /// Timeout for a client to send a question over TCP.
@@ -39,8 +39,12 @@ pub(super) struct NameServer {
 
 impl NameServer {
     /// Starts a server on `address` that answers from the zone files in `dir`.
-    pub(super) async fn start(address: SocketAddr, dir: &Path) -> io::Result<Self> {
-        let zones = Mutex::new(Arc::new(load(dir)?));
+    pub(super) async fn start(
+        address: SocketAddr,
+        dir: &Path,
+        others: OtherNames,
+    ) -> io::Result<Self> {
+        let zones = Mutex::new(Arc::new(load(dir, others)?));
         let mut server = Server::new(Answerer { dir: dir.to_owned(), zones });
         let tcp = listen::tcp(address, "DNS").await?;
         server.register_socket(listen::udp(tcp.local_addr()?, "DNS").await?);
@@ -60,7 +64,7 @@ impl Answerer {
     fn zones(&self) -> Arc<Zones> {
         let mut zones = self.zones.locked();
         if zones.stale(&self.dir) {
-            match load(&self.dir) {
+            match load(&self.dir, zones.others) {
                 Ok(fresh) => *zones = Arc::new(fresh),
                 Err(error) => {
                     tracing::warn!(%error, dir = %self.dir.display(), "cannot read the zone files; keeping the old ones")
@@ -115,8 +119,9 @@ fn outcome(zones: &Zones, request: &Request) -> (ResponseCode, Vec<Record>, Vec<
     }
 }
 
-fn load(dir: &Path) -> io::Result<Zones> {
-    let (zones, faults) = Zones::load(dir)?;
+fn load(dir: &Path, others: OtherNames) -> io::Result<Zones> {
+    let (mut zones, faults) = Zones::load(dir)?;
+    zones.others = others;
     for fault in faults {
         tracing::warn!(%fault, "this zone answers SERVFAIL");
     }
@@ -148,7 +153,7 @@ mod tests {
         let probe = listen::tcp("127.0.0.1:0".parse().unwrap(), "test").await.unwrap();
         let address = probe.local_addr().unwrap();
         drop(probe);
-        let _server = NameServer::start(address, dir.path()).await.unwrap();
+        let _server = NameServer::start(address, dir.path(), OtherNames::Missing).await.unwrap();
 
         let mut server = NameServerConfig::udp_and_tcp(address.ip());
         for connection in &mut server.connections {

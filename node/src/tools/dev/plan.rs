@@ -10,7 +10,11 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::zones::BROKEN;
+use super::{
+    site::{Direction, Ends, ExampleMail, Site, is_plain},
+    zones::{BROKEN, internet},
+};
+use crate::sys::sandbox::Sink;
 
 /// File in `certs/` with the CA that nodes trust for MTA-STS.
 pub(super) const CA_FILE: &str = "ca.pem";
@@ -29,6 +33,7 @@ const POP: u16 = 2110;
 const PROXY_MX: u16 = 3525;
 const PROXY_SMART: u16 = 3526;
 const PROXY_SUBMISSION: u16 = 3587;
+const PROXY_SUBMISSIONS: u16 = 3465;
 
 /// Address from which a load balancer connects to a `dev` cluster.
 const BALANCER: &str = "127.0.0.1/32";
@@ -46,6 +51,9 @@ pub(super) struct Plan {
     pub(super) nodes: u16,
     pub(super) base_port: u16,
     pub(super) accounts: Vec<Account>,
+    /// Set if the cluster was created with `--policy`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) site: Option<Site>,
     #[serde(skip)]
     pub(super) dir: PathBuf,
 }
@@ -73,6 +81,25 @@ pub(super) struct NodeEntry {
     pub(super) local: SocketAddr,
     pub(super) proxy: Service,
     pub(super) agent: SocketAddr,
+}
+
+impl NodeEntry {
+    pub(super) const fn address_for(&self, direction: Direction) -> SocketAddr {
+        match direction {
+            Direction::Incoming => self.mx,
+            Direction::Outgoing => self.smart,
+        }
+    }
+}
+
+/// An address at which the balancer accepts one kind of clients for a node.
+pub(super) struct Frontend {
+    /// The key of the address in `cluster.json`.
+    pub(super) name: &'static str,
+    service: &'static str,
+    pub(super) address: SocketAddr,
+    pub(super) backend: SocketAddr,
+    pub(super) ends: Ends,
 }
 
 /// An address for each personality.
@@ -182,8 +209,6 @@ impl Plan {
     pub(super) fn node_file(&self, node: u16) -> Result<String, toml::ser::Error> {
         let dir = self.node_dir(node);
         let entry = self.entry(node, 0);
-        let listener = |service, address| Listener { service, address, proxy_from: Vec::new() };
-        let proxied = |service, address| Listener { service, address, proxy_from: vec![BALANCER] };
         toml::to_string(&NodeFile {
             name: &format!("node-{node}"),
             data: &dir.join("data"),
@@ -205,17 +230,59 @@ impl Plan {
                 imap_port: self.port(IMAP),
                 pop_port: self.port(POP),
             },
-            listener: vec![
-                listener("smtp", entry.mx),
-                listener("smtp", entry.smart),
-                listener("submission", entry.submission),
-                listener("submissions", entry.submissions),
-                listener("smtp", entry.local),
-                proxied("smtp", entry.proxy.mx),
-                proxied("smtp", entry.proxy.smart),
-                proxied("submission", entry.proxy.submission),
-            ],
+            dev_sink: self
+                .site
+                .as_ref()
+                .map(|_| Sink { smtp: self.sink_smtp(), lmtp: self.sink_lmtp() }),
+            listener: self.listeners(node),
         })
+    }
+
+    fn listeners(&self, node: u16) -> Vec<Listener> {
+        let entry = self.entry(node, 0);
+        let listener = |service, address| Listener { service, address, proxy_from: Vec::new() };
+        let proxied = |service, address| Listener { service, address, proxy_from: vec![BALANCER] };
+        if self.site.is_some() {
+            let behind = self.frontends(node).into_iter().map(|it| proxied(it.service, it.backend));
+            return behind.chain([listener("smtp", entry.local)]).collect();
+        }
+        vec![
+            listener("smtp", entry.mx),
+            listener("smtp", entry.smart),
+            listener("submission", entry.submission),
+            listener("submissions", entry.submissions),
+            listener("smtp", entry.local),
+            proxied("smtp", entry.proxy.mx),
+            proxied("smtp", entry.proxy.smart),
+            proxied("submission", entry.proxy.submission),
+        ]
+    }
+
+    /// Returns the balancer's addresses for a node. There are none without `--policy`.
+    pub(super) fn frontends(&self, node: u16) -> Vec<Frontend> {
+        let Some(site) = &self.site else { return Vec::new() };
+        let entry = self.entry(node, 0);
+        let all = [
+            ("mx", "smtp", entry.mx, PROXY_MX, site.mx),
+            ("smart", "smtp", entry.smart, PROXY_SMART, site.smart),
+            ("submission", "submission", entry.submission, PROXY_SUBMISSION, site.submission),
+            ("submissions", "submissions", entry.submissions, PROXY_SUBMISSIONS, site.submissions),
+        ];
+        let served = all.into_iter().filter_map(|(name, service, address, port, ends)| {
+            let backend = self.address(node, 9, port);
+            Some(Frontend { name, service, address, backend, ends: ends? })
+        });
+        served.collect()
+    }
+
+    /// Returns mail that the policy accepts.
+    pub(super) fn examples(&self) -> Vec<ExampleMail> {
+        match &self.site {
+            Some(site) => site.examples.clone(),
+            None => {
+                vec![ExampleMail::new(Direction::Outgoing, "me@example.org", "you@example.org")]
+            }
+        }
     }
 
     /// Returns the number of threads for each node. The nodes share the CPUs, and would compete for
@@ -226,7 +293,7 @@ impl Plan {
     }
 
     /// Returns the first zone files of a new cluster: name of the zone and text.
-    pub(super) fn zone_files(&self) -> Vec<(&'static str, String)> {
+    pub(super) fn zone_files(&self) -> Vec<(&str, String)> {
         let sink = self.sink_smtp().ip();
         let list = |last: u8| -> String {
             (1..=self.nodes)
@@ -234,6 +301,11 @@ impl Plan {
                 .collect()
         };
         let head = "$TTL 5\n@ SOA ns.example.org. postmaster.example.org. 1 60 60 60 5\n@ NS ns.example.org.\n";
+        if let Some(site) = &self.site {
+            let records = internet::apex_records();
+            let text = format!("; Add records here, such as DKIM keys.\n{head}{records}");
+            return Vec::from_iter(is_plain(&site.domain).then_some((site.domain.as_str(), text)));
+        }
         vec![
             (
                 "example.org",
@@ -297,6 +369,8 @@ struct NodeFile<'a> {
     threads: usize,
     drain_notice: &'a str,
     manage: Manage,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    dev_sink: Option<Sink>,
     listener: Vec<Listener>,
 }
 
@@ -327,7 +401,7 @@ mod tests {
 
     fn plan(base_port: u16) -> Plan {
         let accounts = vec![Account { user: "spqr1".to_owned(), password: "secret".to_owned() }];
-        Plan { version: 1, nodes: 3, base_port, accounts, dir: PathBuf::from("/d") }
+        Plan { version: 1, nodes: 3, base_port, accounts, site: None, dir: PathBuf::from("/d") }
     }
 
     #[test]

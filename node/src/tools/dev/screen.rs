@@ -2,22 +2,43 @@
 
 use std::{
     env,
-    io::{self, Write},
+    io::{self, IsTerminal, Write},
     path::{Path, PathBuf},
 };
 
 use ppsw_base::units::counted;
 
-use super::plan::{NodeEntry, Plan};
+use super::{
+    plan::{NodeEntry, Plan},
+    site::{ExampleMail, Site},
+};
+
+/// Erases the line that [`progress`] has left on a terminal.
+const ERASE_LINE: &str = "\r\x1b[K";
 
 /// Prints a line. Ignores errors, because closed output must not end the cluster.
 pub(super) fn line(text: &str) {
-    let _ = writeln!(io::stdout(), "{text}");
+    let erase = if io::stdout().is_terminal() { ERASE_LINE } else { "" };
+    let _ = writeln!(io::stdout(), "{erase}{text}");
+}
+
+/// Prints a line that the next one replaces on a terminal, so that the first steps stay in view.
+pub(super) fn progress(text: &str) {
+    let mut output = io::stdout();
+    if output.is_terminal() {
+        let _ = write!(output, "{ERASE_LINE}{text} ").and_then(|()| output.flush());
+    } else {
+        line(text);
+    }
 }
 
 /// Says that the cluster is ready, and prints the commands that a new user tries next.
-pub(super) fn ready(plan: &Plan, nodes: &[NodeEntry]) {
-    line(&first_steps(plan, nodes, &Commands::here()));
+pub(super) fn ready(plan: &Plan, nodes: &[NodeEntry], has_traffic: bool) {
+    let commands = Commands::here();
+    if let Some(site) = &plan.site {
+        line(&stand_ins(plan, site, &commands.directory));
+    }
+    line(&first_steps(plan, nodes, &commands, has_traffic));
     line(&format!("ready: {}", plan.path("cluster.json").display()));
 }
 
@@ -53,14 +74,80 @@ fn shown(path: &Path, directory: &Path) -> String {
     if path.chars().all(plain) { path } else { format!("'{}'", path.replace('\'', r"'\''")) }
 }
 
-fn first_steps(plan: &Plan, nodes: &[NodeEntry], commands: &Commands) -> String {
+/// Says how a cluster with `--policy` differs from a real one.
+fn stand_ins(plan: &Plan, site: &Site, directory: &Path) -> String {
+    let config = shown(&plan.path("config"), directory);
+    let mut text = format!(
+        "
+The policy is copied to {config}. Nothing leaves this machine:
+    A sink takes all mail, without the TLS, logins or OAuth that transports ask for.
+    Filters, policy services and HTTPS servers (MTA-STS, ACME) are not contacted.
+"
+    );
+    text.extend(site.gaps.iter().map(|gap| format!("    {gap}\n")));
+    text.push_str("\nThe policy sees your connections like this:");
+    for frontend in plan.frontends(1) {
+        text.push_str(&format!(
+            "\n    {:<12} {}  from {} to {}",
+            frontend.name, frontend.address, frontend.ends.client, frontend.ends.server
+        ));
+    }
+    text
+}
+
+/// Says how to send a message. `sink` is the Maildir as an argument of a command.
+fn sending(plan: &Plan, node: &NodeEntry, sink: &str, has_traffic: bool) -> String {
+    let examples = plan.examples();
+    let Some(ExampleMail { direction, sender, recipient }) = examples.first() else {
+        return format!("Delivered mail appears in {sink}/new.");
+    };
+    let server = node.address_for(*direction);
+    let from = if plan.site.is_some() { format!(r"From: {sender}\n") } else { String::new() };
+    let read = if has_traffic {
+        format!("grep -rhz 'Subject: hello' {sink}/new")
+    } else {
+        format!("cat {sink}/new/*")
+    };
+    format!(
+        r#"Send a message, and see it arrive:
+    python3 -c 'import smtplib; smtplib.SMTP("{}", {}).sendmail("{sender}", "{recipient}", "{from}Subject: hello\n\nIt works.")'
+    {read}"#,
+        server.ip(),
+        server.port()
+    )
+}
+
+/// Introduces the example users.
+fn signing_in(plan: &Plan, node: &NodeEntry) -> String {
+    let http = node.http;
+    match (&plan.site, plan.accounts.first()) {
+        (None, _) => format!(
+            "Change a domain and a mailing list as their manager, spqr5:
+    http://{http}/manage
+
+See a user's own page, and the help desk as spqr9:
+    http://{http}/manage/me
+    http://{http}/manage/helpdesk"
+        ),
+        (Some(_), Some(account)) => format!(
+            "Submit mail at {} with STARTTLS, and a password that only this demo has:
+    user {}, password {}",
+            node.submission, account.user, account.password
+        ),
+        (Some(_), None) => {
+            "There are no example users, because users/passwd has no line like `anna *`.".to_owned()
+        }
+    }
+}
+
+fn first_steps(plan: &Plan, nodes: &[NodeEntry], commands: &Commands, has_traffic: bool) -> String {
     let Commands { ppswd, ppswctl, directory } = commands;
     let path = |below: &str| shown(&plan.path(below), directory);
     let Some(first) = nodes.first() else { return String::new() };
     // The last node, so that the page and the smarthost of the first one stay there.
     let victim = nodes.last().unwrap_or(first);
-    let (smart, port) = (first.smart.ip(), first.smart.port());
-    let sink = path("sink");
+    let sending = sending(plan, first, &path("sink"), has_traffic);
+    let signing_in = signing_in(plan, first);
     let cluster = path("cluster.json");
     let config = path(&format!("node-{}/ppswd.toml", victim.id));
     let (id, pid, http) = (victim.id, victim.pid, first.http);
@@ -68,9 +155,7 @@ fn first_steps(plan: &Plan, nodes: &[NodeEntry], commands: &Commands) -> String 
         r#"
 The cluster runs: {count} on this machine. Ctrl-C stops it.
 
-Send a message, and see it arrive:
-    python3 -c 'import smtplib; smtplib.SMTP("{smart}", {port}).sendmail("me@example.org", "you@example.org", "Subject: hello\n\nIt works.")'
-    cat {sink}/new/*
+{sending}
 
 Show the state of the cluster:
     {ppswctl} --cluster {cluster} status
@@ -82,12 +167,7 @@ Kill node {id}: another node takes over its queue within seconds. Then start it 
 Open the status page:
     http://{http}/
 
-Change a domain and a mailing list as their manager, spqr5:
-    http://{http}/manage
-
-See a user's own page, and the help desk as spqr9:
-    http://{http}/manage/me
-    http://{http}/manage/helpdesk
+{signing_in}
 
 Addresses, process ids and passwords are in {cluster}.
 "#,
@@ -106,6 +186,7 @@ mod tests {
             nodes: 3,
             base_port: 2500,
             accounts: Vec::new(),
+            site: None,
             dir: PathBuf::from("/home/me/a b/dev-cluster"),
         };
         let nodes = [plan.entry(1, 4241), plan.entry(2, 4242), plan.entry(3, 4243)];
@@ -114,7 +195,7 @@ mod tests {
             ppswctl: "ppswctl".to_owned(),
             directory: PathBuf::from(directory),
         };
-        let text = first_steps(&plan, &nodes, &commands("/home/me/a b"));
+        let text = first_steps(&plan, &nodes, &commands("/home/me/a b"), false);
         assert!(text.contains("3 nodes on this machine"), "{text}");
         assert!(
             text.contains("\n    ppswctl --cluster dev-cluster/cluster.json status\n"),
@@ -123,7 +204,7 @@ mod tests {
         assert!(text.contains("\n    kill -9 4243\n"), "{text}");
         assert!(text.contains("\n    http://127.10.1.9:2580/\n"), "{text}");
         assert!(text.contains(r#"SMTP("127.10.1.2", 2525)"#), "{text}");
-        let elsewhere = first_steps(&plan, &nodes, &commands("/"));
+        let elsewhere = first_steps(&plan, &nodes, &commands("/"), false);
         assert!(elsewhere.contains("cat 'home/me/a b/dev-cluster/sink'/new/*"), "{elsewhere}");
     }
 }

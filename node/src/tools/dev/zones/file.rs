@@ -16,17 +16,49 @@ const UNDERSCORE: &str = "u-5f-";
 
 /// Parses the text of the zone `origin`.
 pub(super) fn parse(text: &str, origin: &Name) -> Result<Records, String> {
+    let text = unfold(text)?;
     let parse = |text: String| {
         let read = Parser::new(text, None, Some(origin.clone())).parse();
         read.map(|(_, records)| records).map_err(|error| error.to_string())
     };
-    parse(text.to_owned()).or_else(|error| {
+    parse(text.clone()).or_else(|error| {
         if !text.contains('_') {
             return Err(error);
         }
         let records = parse(text.replace('_', UNDERSCORE));
         records.map(with_underscores).map_err(|error| error.replace(UNDERSCORE, "_"))
     })
+}
+
+/// Puts each record on one line, without parentheses and comments. Between parentheses, hickory
+/// ignores quotes, and would take the `;` in a DKIM record for the start of a comment.
+fn unfold(text: &str) -> Result<String, String> {
+    let mut unfolded = String::with_capacity(text.len());
+    let mut is_quoted = false;
+    let mut is_open = false;
+    for line in text.lines() {
+        let mut characters = line.chars();
+        while let Some(character) = characters.next() {
+            match character {
+                '\\' => {
+                    unfolded.push(character);
+                    unfolded.extend(characters.next());
+                }
+                '"' => {
+                    is_quoted = !is_quoted;
+                    unfolded.push(character);
+                }
+                ';' if !is_quoted => break,
+                '(' | ')' if !is_quoted => {
+                    is_open = character == '(';
+                    unfolded.push(' ');
+                }
+                _ => unfolded.push(character),
+            }
+        }
+        unfolded.push(if is_open { ' ' } else { '\n' });
+    }
+    if is_open { Err("expected `)`, found the end of the file".to_owned()) } else { Ok(unfolded) }
 }
 
 fn with_underscores(records: Records) -> Records {

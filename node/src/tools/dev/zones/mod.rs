@@ -6,6 +6,7 @@
 //! a warning is logged. The line `@ BROKEN` causes this on purpose.
 
 mod file;
+pub(super) mod internet;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -51,11 +52,22 @@ pub(super) enum Answer {
     Failure,
 }
 
+/// The treatment of names that no zone file has.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum OtherNames {
+    /// Only the names of loopback addresses exist.
+    #[default]
+    Missing,
+    /// Every host and domain exists, and every IPv4 address has a name.
+    Invented,
+}
+
 /// All zones, as the files in the directory had them at one time.
 #[derive(Debug, Default)]
 pub(super) struct Zones {
     zones: BTreeMap<LowerName, Option<Zone>>,
     stamps: Vec<(PathBuf, Stamp)>,
+    pub(super) others: OtherNames,
 }
 
 #[derive(Debug, Default)]
@@ -87,7 +99,7 @@ impl Zones {
             };
             zones.insert(LowerName::new(&origin), zone);
         }
-        Ok((Self { zones, stamps }, faults))
+        Ok((Self { zones, stamps, others: OtherNames::Missing }, faults))
     }
 
     /// Whether the files in `dir` have changed since they were read.
@@ -130,7 +142,7 @@ impl Zones {
             match self.zones.get(&origin) {
                 Some(Some(zone)) => match zone.answer(&origin, name, kind) {
                     Answer::NoName(soa) => {
-                        return synthesised(name, kind).unwrap_or(Answer::NoName(soa));
+                        return self.generated(name, kind).unwrap_or(Answer::NoName(soa));
                     }
                     answer => return answer,
                 },
@@ -138,7 +150,16 @@ impl Zones {
                 None => origin = origin.base_name(),
             }
         }
-        synthesised(name, kind).unwrap_or(Answer::NoName(None))
+        self.generated(name, kind).unwrap_or(Answer::NoName(None))
+    }
+
+    fn generated(&self, name: &LowerName, kind: RecordType) -> Option<Answer> {
+        match self.others {
+            OtherNames::Missing => synthesised(name, kind, has_name),
+            OtherNames::Invented => {
+                synthesised(name, kind, |_| true).or_else(|| internet::answer(name, kind))
+            }
+        }
     }
 }
 
@@ -201,8 +222,12 @@ fn read_zone(path: &Path, origin: &Name) -> Result<Option<Zone>, String> {
     Ok(Some(Zone { records, names }))
 }
 
-/// Answers questions about the generated names of loopback addresses, in both directions.
-fn synthesised(name: &LowerName, kind: RecordType) -> Option<Answer> {
+/// Answers questions about the generated names of addresses, in both directions.
+fn synthesised(
+    name: &LowerName,
+    kind: RecordType,
+    has_name: fn(Ipv4Addr) -> bool,
+) -> Option<Answer> {
     let text = name.to_string();
     if let Some(labels) = text.strip_suffix(HOSTS).and_then(|rest| rest.strip_suffix('.')) {
         let address = parse_address(labels, '-').filter(|&address| has_name(address))?;
@@ -300,6 +325,28 @@ mod tests {
         assert_eq!(ask(&zones, "0.128.200.127.in-addr.arpa.", RecordType::PTR), Err("no name"));
         assert_eq!(ask(&zones, "127-200-128-0.host.example.", RecordType::A), Err("no name"));
         assert_eq!(ask(&zones, "1.0.0.10.in-addr.arpa.", RecordType::PTR), Err("no name"));
+    }
+
+    #[test]
+    fn invented_names_take_mail_and_are_on_no_list() {
+        let zones = Zones { others: OtherNames::Invented, ..Zones::default() };
+        assert_eq!(ask(&zones, "163.example.", RecordType::MX).unwrap(), ["10 sink.example."]);
+        assert_eq!(ask(&zones, "sink.example.", RecordType::A).unwrap(), ["203.0.113.25"]);
+        assert_eq!(ask(&zones, "10-0-0-1.host.example.", RecordType::A).unwrap(), ["10.0.0.1"]);
+        assert_eq!(ask(&zones, "any.example.", RecordType::TXT), Err("no record"));
+        for name in ["5.113.0.203.bl.example.", "_mta-sts.any.example.", "any.invalid."] {
+            assert_eq!(ask(&zones, name, RecordType::A), Err("no name"), "{name}");
+        }
+    }
+
+    #[test]
+    fn quoted_texts_may_be_in_parentheses() {
+        let dir = tempfile::tempdir().unwrap();
+        let zone = "$TTL 5\n  ; a \" comment\nkey TXT ( \"v=1; p=(a\" ; half\n \"b)\" )\n";
+        fs::write(dir.path().join("example.org.zone"), zone).unwrap();
+        let (zones, faults) = Zones::load(dir.path()).unwrap();
+        assert_eq!(faults, [""; 0]);
+        assert_eq!(ask(&zones, "key.example.org.", RecordType::TXT).unwrap(), ["v=1; p=(ab)"]);
     }
 
     #[test]
