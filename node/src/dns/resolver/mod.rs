@@ -54,6 +54,8 @@ pub struct Resolver {
     addresses: Addresses,
     /// A records and AAAA records alone.
     families: [Addresses; 2],
+    /// Answers of DNS lists, kept apart so that a flood of clients cannot evict mail hosts.
+    listings: Addresses,
     names: Texts,
     texts: Texts,
     certificates: Certificates,
@@ -109,6 +111,7 @@ impl Resolver {
             hosts_file: HostsFile::new("/etc/hosts".as_ref()),
             addresses: Answers::new("addresses", |_| 0),
             families: ["A", "AAAA"].map(|kind| Answers::new(kind, |_| 0)),
+            listings: Answers::new("A", |_| 0),
             names: Answers::new("PTR", String::len),
             texts: Answers::new("TXT", String::len),
             certificates: Answers::new("TLSA", dane::heap_bytes),
@@ -128,24 +131,24 @@ impl Resolver {
         }
     }
 
-    async fn both_families(&self, host: &str, care: Care) -> Result<Vec<IpAddr>, DnsError> {
-        if let Some(known) = self.addresses.get(host, SystemClock.instant()) {
+    async fn one_family(
+        &self,
+        cache: &Addresses,
+        host: &str,
+        kind: RecordType,
+        care: Care,
+    ) -> Result<Vec<IpAddr>, DnsError> {
+        if let Some(known) = cache.get(host, SystemClock.instant()) {
             return known;
         }
         let name = name::parse(host).ok_or(DnsError::NoName)?;
-        let (six, four) = tokio::join!(
-            self.question(name.clone(), RecordType::AAAA, care),
-            self.question(name, RecordType::A, care)
-        );
-        // A family that failed temporarily is valid for no time at all, so the answer is not
-        // cached.
-        let time = |answer: &Result<Found, Missing>| match answer {
-            Ok(found) => found.time,
-            Err(missing) => missing.time,
+        let (answer, time) = match self.question(name, kind, care).await {
+            Ok(Found { records, time, .. }) => {
+                (Ok(records.iter().filter_map(RData::ip_addr).collect()), time)
+            }
+            Err(Missing { error, time }) => (Err(error), time),
         };
-        let time = time(&six).min(time(&four));
-        let answer = both(six, four);
-        self.addresses.put(host, &answer, SystemClock.instant(), time);
+        cache.put(host, &answer, SystemClock.instant(), time);
         answer
     }
 
@@ -332,11 +335,29 @@ impl Dns for Resolver {
     }
 
     async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>, DnsError> {
-        self.both_families(host, Care::Confirmed).await
+        if let Some(known) = self.addresses.get(host, SystemClock.instant()) {
+            return known;
+        }
+        let name = name::parse(host).ok_or(DnsError::NoName)?;
+        let (six, four) = tokio::join!(
+            self.records(name.clone(), RecordType::AAAA),
+            self.records(name, RecordType::A)
+        );
+        // A family that failed temporarily is valid for no time at all, so the answer is not
+        // cached.
+        let time = |answer: &Result<Found, Missing>| match answer {
+            Ok(found) => found.time,
+            Err(missing) => missing.time,
+        };
+        let time = time(&six).min(time(&four));
+        let answer = both(six, four);
+        self.addresses.put(host, &answer, SystemClock.instant(), time);
+        answer
     }
 
     async fn listing(&self, name: &str) -> Result<Vec<IpAddr>, DnsError> {
-        self.both_families(name, Care::Alone).await
+        // Lists of IPv6 addresses also answer with A records (RFC 5782 §2.4).
+        self.one_family(&self.listings, name, RecordType::A, Care::Alone).await
     }
 
     fn in_hosts_file(&self, host: &str) -> Vec<IpAddr> {
@@ -344,20 +365,8 @@ impl Dns for Resolver {
     }
 
     async fn family(&self, host: &str, v6: bool) -> Result<Vec<IpAddr>, DnsError> {
-        let cache = &self.families[usize::from(v6)];
-        if let Some(known) = cache.get(host, SystemClock.instant()) {
-            return known;
-        }
-        let name = name::parse(host).ok_or(DnsError::NoName)?;
         let kind = if v6 { RecordType::AAAA } else { RecordType::A };
-        let (answer, time) = match self.records(name, kind).await {
-            Ok(Found { records, time, .. }) => {
-                (Ok(records.iter().filter_map(RData::ip_addr).collect()), time)
-            }
-            Err(Missing { error, time }) => (Err(error), time),
-        };
-        cache.put(host, &answer, SystemClock.instant(), time);
-        answer
+        self.one_family(&self.families[usize::from(v6)], host, kind, Care::Confirmed).await
     }
 
     async fn names(&self, address: IpAddr) -> Result<Vec<String>, DnsError> {

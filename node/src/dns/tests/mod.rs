@@ -76,6 +76,13 @@ async fn dane_follows_signed_aliases_and_never_ignores_a_failure() {
 }
 
 #[tokio::test]
+async fn dns_list_is_asked_only_for_a_records() {
+    let (server, dns) = with(Behaviour::Good).await;
+    assert_eq!(dns.listing("a.example.org").await.unwrap(), [ip("192.0.2.1")]);
+    assert_eq!(server.asked(), ["a.example.org. A"]);
+}
+
+#[tokio::test]
 async fn aliases_are_followed() {
     let (_server, dns) = with(Behaviour::Good).await;
     for alias in ["alias.example.org", "far.example.org"] {
