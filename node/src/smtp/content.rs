@@ -163,6 +163,11 @@ impl Content {
         used
     }
 
+    /// Frees the buffer that [`Self::feed`] reuses.
+    pub(super) fn shrink(&mut self) {
+        self.decoded = Vec::new();
+    }
+
     /// Whether the final dot was read (DATA).
     pub(super) fn ended(&self) -> bool {
         self.reader.ended()

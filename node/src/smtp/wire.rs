@@ -22,6 +22,9 @@ pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 /// Time for the next bytes of a message after `354` (RFC 5321 §4.5.3.2.5), and of a BDAT chunk.
 pub(crate) const DATA_BLOCK_TIMEOUT: Duration = Duration::from_secs(180);
 
+/// Time without content after which a session frees its buffers.
+const DATA_PAUSE: Duration = Duration::from_secs(1);
+
 /// Largest buffer that is reserved for a read while content arrives, after reads have filled
 /// smaller ones. A buffer that grows has up to twice as much room, and a read fills it.
 pub(crate) const SESSION_READ_BYTES_MAX: usize = 64 * 1024;
@@ -170,8 +173,8 @@ impl Wire {
 
     /// Returns content that has arrived. If there is none, waits for it, at most
     /// [`DATA_BLOCK_TIMEOUT`]. The caller must [`Self::consume`] the bytes that it used.
-    pub(super) async fn content(&mut self) -> Result<&[u8], Lost> {
-        let revoked = self.revoked.clone();
+    /// `on_pause` lets it free its own buffers if the client is slow.
+    pub(super) async fn content(&mut self, on_pause: impl FnOnce()) -> Result<&[u8], Lost> {
         if self.input.is_empty() {
             self.flush().await?;
             let bytes = self.block;
@@ -179,7 +182,16 @@ impl Wire {
                 // Usually more of a long message is already waiting: let other sessions go first.
                 tokio::task::yield_now().await;
             }
-            let filled = unless(revoked, timeout(DATA_BLOCK_TIMEOUT, self.fill(bytes))).await?;
+            let mut filled =
+                unless(self.revoked.clone(), timeout(DATA_PAUSE, self.fill(bytes))).await?;
+            if filled.is_err() {
+                self.shrink();
+                on_pause();
+                let left = DATA_BLOCK_TIMEOUT.saturating_sub(DATA_PAUSE);
+                filled =
+                    unless(self.revoked.clone(), timeout(left, self.fill(SESSION_READ_BYTES_MIN)))
+                        .await?;
+            }
             filled.map_err(|_| Lost::TimedOut)??;
             if self.input.len() >= bytes {
                 self.block = (2 * bytes).min(SESSION_READ_BYTES_MAX);
@@ -287,6 +299,23 @@ mod tests {
 
     use super::*;
 
+    #[tokio::test(start_paused = true)]
+    async fn buffers_are_freed_while_a_client_pauses() {
+        let (mut client, server) = tokio::io::duplex(64);
+        let mut wire = Wire::new(Box::new(server));
+        let mut has_paused = false;
+        let late = async {
+            tokio::time::sleep(2 * DATA_PAUSE).await;
+            client.write_all(b"late").await.unwrap();
+        };
+        let (content, ()) = tokio::join!(wire.content(|| has_paused = true), late);
+        assert_eq!(content.unwrap(), b"late");
+        assert!(has_paused);
+        assert_eq!(wire.input.capacity(), SESSION_READ_BYTES_MIN);
+        wire.consume(4);
+        assert!(matches!(wire.content(|| ()).await, Err(Lost::TimedOut)));
+    }
+
     #[tokio::test]
     async fn other_sessions_get_their_turn_while_much_content_waits() {
         let all = 16 * SESSION_READ_BYTES_MAX;
@@ -303,7 +332,7 @@ mod tests {
         });
         let (mut left, mut reads) = (all, 0);
         while left > 0 {
-            let bytes = wire.content().await.unwrap().len();
+            let bytes = wire.content(|| ()).await.unwrap().len();
             wire.consume(bytes);
             left -= bytes;
             // The first read does not yield, because a short message needs no more.

@@ -107,7 +107,7 @@ impl Session {
     pub(super) async fn data(&mut self, mut receiving: Box<Receiving>) -> Result<State, Lost> {
         let all = async {
             while !receiving.content.ended() {
-                let input = self.wire.content().await?;
+                let input = self.wire.content(|| receiving.content.shrink()).await?;
                 let used = receiving.content.feed(input).await;
                 self.wire.consume(used);
                 self.tap.count(used);
@@ -178,7 +178,7 @@ impl Session {
     ) -> Result<State, Lost> {
         let mut left = size;
         while left > 0 {
-            let input = self.wire.content().await?;
+            let input = self.wire.content(|| receiving.content.shrink()).await?;
             let piece = usize::try_from(left).unwrap_or(usize::MAX).min(input.len());
             let used = receiving.content.feed(&input[..piece]).await;
             self.wire.consume(used);
@@ -210,7 +210,7 @@ impl Session {
         }
         let mut left = size;
         while left > 0 {
-            let waiting = self.wire.content().await?.len();
+            let waiting = self.wire.content(|| ()).await?.len();
             let used = usize::try_from(left).unwrap_or(usize::MAX).min(waiting);
             self.wire.consume(used);
             self.tap.count(used);
