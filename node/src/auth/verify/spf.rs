@@ -1,4 +1,4 @@
-//! Checks SPF in the background, from `MAIL` on, so that it does not delay the reply to the message.
+//! Checks SPF in the background, from `RCPT` on, so that it does not delay the reply to the message.
 
 use std::{fmt, net::IpAddr, panic::resume_unwind, sync::Arc};
 

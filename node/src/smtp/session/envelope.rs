@@ -32,8 +32,6 @@ impl Session {
             Ok(begun) => begun,
             Err(refusal) => return self.refuse(refusal, state).await,
         };
-        let needs_spf = self.policy().authenticates_senders(&self.dialogue.personality.acl);
-        self.spf = needs_spf.then(|| self.start_spf(&mail.facts.sender));
         self.open = Some(OpenTransaction::new(&self.front));
         self.say(reply, State::Envelope(mail)).await
     }
@@ -57,7 +55,14 @@ impl Session {
         };
         let charged = self.charges.len();
         match mail.add_recipient(self, recipient, parameters).await {
-            Ok(reply) => self.say(reply, State::Envelope(mail)).await,
+            Ok(reply) => {
+                // Most junk has no accepted recipient, and so costs no SPF check.
+                let acl = &self.dialogue.personality.acl;
+                if self.spf.is_none() && self.policy().authenticates_senders(acl) {
+                    self.spf = Some(self.start_spf(&mail.facts.sender));
+                }
+                self.say(reply, State::Envelope(mail)).await
+            }
             Err(refusal) => {
                 self.refund(charged).await;
                 self.refuse(refusal, State::Envelope(mail)).await

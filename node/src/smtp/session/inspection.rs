@@ -82,7 +82,7 @@ impl Session {
         let Inspected { original, is_header_broken, parts, mut filtering } =
             content.inspected.take()?;
         let server = self.dialogue.personality.name.clone();
-        // Not started at MAIL if no rule needed it then. The policy may have changed since.
+        // Not started at RCPT if no rule needed it then. The policy may have changed since.
         let dns = Arc::clone(&self.front.eval_context.dns);
         let spf = match &self.spf {
             Some(spf) => spf.clone(),

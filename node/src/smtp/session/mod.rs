@@ -109,7 +109,7 @@ struct Session {
     dialogue: Dialogue,
     /// Set during a transaction, which a drain waits for.
     open: Option<OpenTransaction>,
-    /// Started at `MAIL`, if rules may need its result.
+    /// Started at the first accepted recipient, if rules may need its result.
     spf: Option<SpfCheck>,
     /// The client is a balancer that has sent no more than a greeting.
     is_check: bool,
