@@ -42,6 +42,12 @@ pub(crate) async fn run(
     };
     let keys = keys.into_inner().keys;
     for key in keys.iter().filter(|key| key.retired_ms == 0) {
+        if key.selector.contains("._domainkey") {
+            note!(
+                "warning: the name {} has _domainkey twice: the selector is only the part before it",
+                record(key)
+            );
+        }
         if let Some(bits) = short_rsa_bits(&key.value) {
             note!(
                 "warning: the key {} has only {bits} bits, and RFC 8301 recommends 2048: replace it with `ppswctl dkim rotate {}`",

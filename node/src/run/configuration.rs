@@ -63,7 +63,7 @@ pub(super) async fn configured(
 pub(super) async fn reload(config: &NodeConfig, plane: &Plane, live: &Live) {
     if plane.runs_version() {
         tracing::info!(
-            "this node runs the pushed version of policy and tables, not its own directory; use `ppswctl tables push`"
+            "this node runs the pushed version of policy and tables, not its own directory; use `ppswctl policy push`"
         );
         return;
     }
@@ -128,7 +128,16 @@ pub fn service_warnings(config: &NodeConfig, certificates: Option<&Certificates>
 /// Returns warnings about the certificates that mail clients see. Users log in at `names`.
 fn certificate_warnings(certificates: &Certificates, names: &BTreeSet<String>) -> Vec<String> {
     let now = SystemClock.now();
-    certificates.report(names, now).iter().filter_map(|info| expiry::warning(info, now)).collect()
+    let found = certificates.report(&BTreeSet::new(), now);
+    let problems = found.iter().filter_map(|info| expiry::warning(info, now));
+    // Only a running node knows the certificates of the cluster.
+    let missing = names.iter().filter(|name| !certificates.has(name)).map(|name| {
+        format!(
+            "nobody can log in at {name} unless `ppswctl certificates list` shows that name, \
+             because this node has no {name}.pem with its {name}.key"
+        )
+    });
+    problems.chain(missing).collect()
 }
 
 /// Logs these warnings, and one if the policy asks for client certificates, but there is no CA that

@@ -315,7 +315,7 @@ impl Certificates {
     }
 
     /// Whether a personality has a certificate.
-    pub(super) fn has(&self, name: &str) -> bool {
+    pub(crate) fn has(&self, name: &str) -> bool {
         let held = self.held.read_locked();
         held.by_name.contains_key(&name.to_ascii_lowercase())
     }

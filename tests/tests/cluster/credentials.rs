@@ -354,6 +354,7 @@ fn check_start_and_reload_find_the_same_problems() {
     let missing = format!("nobody can log in at {LOGIN}");
     let (code, text) = check();
     assert!(code == Some(0) && text.contains(&format!("warning: {missing}")), "{text}");
+    assert!(text.contains("unless `ppswctl certificates list`"), "{text}");
     let log = node.path("process.log");
     let process = Guard::spawn(&mut node.ppswd("run"), &log);
     let mut read = node.wait_log(0, "ready to serve");

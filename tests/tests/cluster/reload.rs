@@ -182,7 +182,7 @@ fn node_defers_mail_and_is_not_ready_until_its_listener_has_a_personality() {
         let dir = node.path("pushed").display().to_string();
         wait_for("a push", PATIENCE, || node.ctl(&["tables", "push", &dir, "--reason", "test"]));
     };
-    expect_missing("there is no policy yet", "ppswctl tables push");
+    expect_missing("there is no policy yet", "ppswctl policy push");
     push("192.0.2.10");
     let listener = format!("the listener {} has no personality", node.smtp);
     expect_missing(&listener, "`127.11.7.1 name=HOST acl=ACL` to tables/addrparams");

@@ -148,7 +148,11 @@ async fn key_record(dns: &dyn Dns, key: &pb::DkimKey) -> Result<Finding, DnsErro
     let texts = or_none(dns.texts(&name).await)?;
     let ours = texts.iter().find(|text| is_published(&key.value, std::slice::from_ref(*text)));
     let Some(record) = ours else {
-        let problem = if texts.is_empty() { "does not exist" } else { "has another key" };
+        let problem = if texts.is_empty() {
+            "does not exist"
+        } else {
+            "has another key, or only a part of ours"
+        };
         return Ok(Finding::error(format!("{name} {problem}.")).fix(zone::dkim(key)));
     };
     let finding = if let Err(why) = check_record(record, &key.algorithm) {

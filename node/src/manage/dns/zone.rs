@@ -130,6 +130,11 @@ pub(super) fn dmarc_like(domain: &str, record: &str) -> String {
     if record.is_empty() {
         return dmarc(domain);
     }
+    // Spaces may also surround the `=` of a tag, so only one before `NAME=` replaces a semicolon.
+    let names = ["p", "sp", "np", "rua", "ruf", "adkim", "aspf", "pct", "fo", "t"];
+    let record = &names.iter().fold(record.to_owned(), |record, name| {
+        record.replace(&format!(" {name}="), &format!(";{name}="))
+    });
     let policy = tag(record, "p").filter(|word| is_policy(word)).unwrap_or("none");
     let mut tags = vec!["v=DMARC1".to_owned(), format!("p={policy}")];
     for (name, value) in record.split(';').filter_map(|tag| tag.split_once('=')) {
@@ -207,6 +212,10 @@ mod tests {
         assert_eq!(
             dmarc_like("a.example", "v=dmarc1; p=reject; sp=nope; rua=x@a.example; adkim=s"),
             txt("_dmarc.a.example", "v=DMARC1; p=reject; rua=mailto:x@a.example; adkim=s")
+        );
+        assert_eq!(
+            dmarc_like("a.example", "v=DMARC1; p=reject rua=mailto:x@a.example"),
+            txt("_dmarc.a.example", "v=DMARC1; p=reject; rua=mailto:x@a.example")
         );
     }
 }

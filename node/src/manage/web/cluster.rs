@@ -79,7 +79,7 @@ impl Cluster for Node {
 
     async fn read(&self, path: &str) -> Result<Option<Bytes>, String> {
         if !self.plane.versions().any() {
-            let text = "An administrator must push the tables first: ppswctl tables push";
+            let text = "An administrator must push the tables first: ppswctl policy push";
             return Err(text.to_owned());
         }
         let file = self.plane.file(path).await.map_err(|error| error.to_string())?;

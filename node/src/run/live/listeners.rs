@@ -8,7 +8,7 @@ use ppsw_policy::{Configuration, Service};
 use crate::config::NodeConfig;
 
 const NO_POLICY: &str =
-    "there is no policy yet, so all mail is deferred: push one with `ppswctl tables push DIR`";
+    "there is no policy yet, so all mail is deferred: push one with `ppswctl policy push DIR`";
 
 /// The SMTP listeners of a node.
 #[derive(Clone, Debug, Default)]
