@@ -53,8 +53,10 @@ fn log_makes_segments_when_others_have_used_up_the_descriptors() {
     }
     let made = log.usage().segments - before;
     assert!(made >= 9, "{made}");
-    // The other files could not use the reserve.
-    let error = File::open("/dev/null").unwrap_err();
+    // Other files cannot use the reserve. The log may be opening its spare segment just now, so
+    // one may be lucky.
+    let files = [(); 5].map(|()| File::open("/dev/null"));
+    let error = files.into_iter().find_map(Result::err).unwrap();
     assert_eq!(error.raw_os_error(), Some(rustix::io::Errno::MFILE.raw_os_error()));
 
     // Neither can a listener, even while the limit is raised. Its client waits.

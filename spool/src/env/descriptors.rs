@@ -111,12 +111,18 @@ pub async fn accept(listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr
     .await
 }
 
-/// Tries again with the reserve if the error was a lack of descriptors.
+/// Tries again with the reserve if the process has no other descriptor. The limit rises in steps
+/// of one, so that the whole reserve is never open to other threads.
 fn again<T>(error: io::Error, open: &impl Fn() -> io::Result<T>) -> io::Result<T> {
-    let Some(descriptors) = DESCRIPTORS.get().filter(|_| is_used_up(&error)) else {
-        return Err(error);
-    };
-    raised(descriptors, descriptors.all, open)
+    let mut opened = Err(error);
+    let Some(descriptors) = DESCRIPTORS.get() else { return opened };
+    for closed in (0..descriptors.reserved).rev() {
+        if opened.as_ref().err().and_then(Errno::from_io_error) != Some(Errno::MFILE) {
+            break;
+        }
+        opened = raised(descriptors, descriptors.all - closed, open);
+    }
+    opened
 }
 
 /// Calls `open` while the soft limit is `most`.
