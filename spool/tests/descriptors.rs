@@ -6,6 +6,7 @@
 
 use std::{
     fs::File,
+    os::fd::AsRawFd as _,
     sync::{Arc, mpsc},
     time::Duration,
 };
@@ -53,10 +54,19 @@ fn log_makes_segments_when_others_have_used_up_the_descriptors() {
     }
     let made = log.usage().segments - before;
     assert!(made >= 9, "{made}");
-    // Other files cannot use the reserve. The log may be opening its spare segment just now, so
-    // one may be lucky.
-    let files = [(); 5].map(|()| File::open("/dev/null"));
-    let error = files.into_iter().find_map(Result::err).unwrap();
+    // Once the log has opened its spare segment, no other file can use the reserve.
+    let refusal = (0..3_000).find_map(|_| {
+        std::thread::sleep(Duration::from_millis(10));
+        let is_lowered = getrlimit(Resource::Nofile).current == Some(75);
+        match File::open("/dev/null") {
+            // The log had this ordinary descriptor in use while we took the others.
+            Ok(file) if file.as_raw_fd() < 75 => taken.push(file),
+            Err(error) if is_lowered => return Some(error),
+            _ => {}
+        }
+        None
+    });
+    let error = refusal.unwrap();
     assert_eq!(error.raw_os_error(), Some(rustix::io::Errno::MFILE.raw_os_error()));
 
     // Neither can a listener, even while the limit is raised. Its client waits.
