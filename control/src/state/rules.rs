@@ -54,8 +54,8 @@ pub struct Order {
 pub struct Suspension {
     /// Number of the rule.
     pub rule: u64,
-    /// The operator and the reason, with the number of the rule, by which [`Suspension::is_by`] recognises
-    /// it.
+    /// The operator and the reason, with the number of the rule, by which [`Suspension::is_by`]
+    /// recognises it.
     pub text: String,
     pub until: UnixMs,
 }
@@ -122,7 +122,8 @@ impl ActiveRules {
         })
     }
 
-    /// Returns the percentage of sessions to refuse for a personality, which is the highest of all rules.
+    /// Returns the percentage of sessions to refuse for a personality, which is the highest of all
+    /// rules.
     #[must_use]
     pub fn shed_percent(&self, personality: &str, now: UnixMs) -> u8 {
         let stands = self.rules.iter().filter(|rule| now < rule.until);
@@ -196,7 +197,8 @@ type Rules = Arc<BTreeMap<u64, pb::StandingRule>>;
 
 impl RuleCache {
     pub(crate) fn compile(&self, state: &State) -> Arc<ActiveRules> {
-        let (rules, locks) = (&state.standing, &state.locks);
+        let rules = &state.standing;
+        let locks = &state.locks;
         let mut last = self.last.locked();
         if let Some((known, active_rules)) = last.as_ref()
             && (Arc::ptr_eq(known, rules) || known == rules)

@@ -5,7 +5,8 @@ use ppsw_policy::lists::AutomaticPosts;
 
 use crate::{Automatic, List, Posting, Received, SETTINGS, Settings, is_banned};
 
-/// List size above which the author must confirm a post, because a mistake would reach so many people.
+/// List size above which the author must confirm a post, because a mistake would reach so many
+/// people.
 const LARGE_LIST: usize = 10_000;
 
 /// Decision about a message to a list.

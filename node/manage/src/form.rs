@@ -134,7 +134,8 @@ fn is_multipart(headers: &HeaderMap) -> bool {
     kind.is_some_and(|kind| kind.to_ascii_lowercase().starts_with("multipart/form-data"))
 }
 
-/// Refuses a user who has no rights at all in the domain or list of a request. Its handler decides which ones are needed.
+/// Refuses a user who has no rights at all in the domain or list of a request. Its handler decides
+/// which ones are needed.
 async fn admit(parts: &mut Parts, site: &Site, user: &User) -> Result<(), PageError> {
     let parameters = RawPathParams::from_request_parts(parts, site).await;
     let parameters = parameters.map_err(|_| PageError::NotFound)?;

@@ -157,7 +157,8 @@ pub(crate) async fn decide(
     posted: Posted,
 ) -> Result<Response, PageError> {
     let subject = moderated(&site, &posted.user, &name)?;
-    let (form, user) = (&posted.form, &posted.user);
+    let form = &posted.form;
+    let user = &posted.user;
     let Some((choice, _, decision)) =
         CHOICES.into_iter().find(|(choice, ..)| *choice == form.get("decision"))
     else {
@@ -173,7 +174,9 @@ pub(crate) async fn decide(
     let list = List { name: &subject.name, domain: &list_domain(&site) };
     let banned =
         if choice == BAN { ban(&site, user, (&subject, &list), &mut ids).await? } else { 0 };
-    let (mut count, mut gone, mut failure) = (0, 0, None);
+    let mut count = 0;
+    let mut gone = 0;
+    let mut failure = None;
     for some in Vec::from_iter(&ids).chunks(CONCURRENT_MAX) {
         let asked = some.iter().map(|id| {
             site.cluster.decide(&list, id, decision, &user.name, form.get("reason").trim())
@@ -202,7 +205,8 @@ pub(crate) async fn decide(
     Ok(Redirect::to(to.trim_end_matches('&')).into_response())
 }
 
-/// Bans the authors of messages, and adds their other held messages to `ids`. Returns the number of authors.
+/// Bans the authors of messages, and adds their other held messages to `ids`. Returns the number of
+/// authors.
 async fn ban(
     site: &Site,
     user: &User,

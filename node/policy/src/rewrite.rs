@@ -170,7 +170,9 @@ impl Rewrites {
     ) -> Option<Rewriting> {
         let rules = &self.rules;
         let mut current = Cow::Borrowed(address);
-        let (mut last, mut whole, mut reverses_srs) = (None, false, false);
+        let mut last = None;
+        let mut whole = false;
+        let mut reverses_srs = false;
         if place == AddressPlace::EnvelopeRecipient
             && set.0.is_none()
             && let Some(restored) = definitions.restore(address)
@@ -199,7 +201,8 @@ impl Rewrites {
                 break;
             }
         }
-        let (rule, new) = (last?, current.into_owned());
+        let rule = last?;
+        let new = current.into_owned();
         let old = (new != address).then(|| address.to_owned())?;
         Some(Rewriting { place, old, new, rule, whole, reverses_srs })
     }

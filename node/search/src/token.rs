@@ -12,7 +12,8 @@ use crate::event::Id;
 pub struct Token(u32);
 
 impl Token {
-    /// Returns the token of an address in all its spellings, and with any suffix after `+`, `-` or `_`.
+    /// Returns the token of an address in all its spellings, and with any suffix after `+`, `-` or
+    /// `_`.
     #[must_use]
     pub fn address(address: &str) -> Option<Self> {
         let address = address.as_bytes();

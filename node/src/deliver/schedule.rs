@@ -383,7 +383,8 @@ impl Shared {
     /// Has all mail that waits for its turn routed again. It keeps its place if it still goes the
     /// same way.
     pub(super) fn review_waiting(&self) {
-        let (mut taken, now) = (self.taken.locked(), self.context.parts.clock.instant());
+        let mut taken = self.taken.locked();
+        let now = self.context.parts.clock.instant();
         self.context.generation.fetch_add(1, Ordering::Relaxed);
         taken.postponed.values_mut().for_each(|until| *until = now);
         taken.swept = None;

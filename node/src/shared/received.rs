@@ -1,4 +1,5 @@
-//! Summaries of the DMARC and TLS reports that have arrived for our domains. Every node has them all.
+//! Summaries of the DMARC and TLS reports that have arrived for our domains. Every node has them
+//! all.
 
 use std::{
     cmp::Reverse,
@@ -131,7 +132,8 @@ impl State {
     }
 
     /// Frees a tenth of the room, at the cost of either the verified or the unverified reports,
-    /// whichever take more. The oldest are reduced to their sums, and dropped only as a last resort.
+    /// whichever take more. The oldest are reduced to their sums, and dropped only as a last
+    /// resort.
     fn make_room(&mut self) {
         const TARGET: usize = SOURCES_MAX / 10 * 9;
         let verified: usize = self.reports.values().filter(|it| it.is_verified).map(weight).sum();

@@ -83,7 +83,7 @@ fn golden_cases_hold_over_real_sockets() {
 }
 
 /// The server's answer to a case.
-struct Heard {
+struct ServerReply {
     /// The reply in the form of the golden file.
     reply: String,
     took: Duration,
@@ -91,7 +91,7 @@ struct Heard {
     grace: Duration,
 }
 
-impl Heard {
+impl ServerReply {
     /// Returns an error if the answer differs from the golden file.
     fn differs(&self, case: &Case) -> Option<String> {
         let wanted = if case.reply.starts_with("250") { "250" } else { &case.reply };
@@ -106,7 +106,7 @@ impl Heard {
 }
 
 /// Runs a session for each case, several in parallel.
-fn hold_all<'a>(cases: &[&'a Case]) -> Vec<(&'a Case, Heard)> {
+fn hold_all<'a>(cases: &[&'a Case]) -> Vec<(&'a Case, ServerReply)> {
     let mut by_client: BTreeMap<IpAddr, VecDeque<&Case>> = BTreeMap::new();
     for case in cases {
         by_client.entry(case.client).or_default().push_back(case);
@@ -133,7 +133,7 @@ fn hold_all<'a>(cases: &[&'a Case]) -> Vec<(&'a Case, Heard)> {
 
 /// Runs a session up to the reply to the last RCPT. Tries again if the node refuses strangers
 /// because it is overloaded, or still counts sessions that the client has just closed.
-fn hold(case: &Case) -> Heard {
+fn hold(case: &Case) -> ServerReply {
     let is_busy = |error: &io::Error| {
         ["too busy", "Too many connections"].iter().any(|text| error.to_string().contains(text))
     };
@@ -143,14 +143,14 @@ fn hold(case: &Case) -> Heard {
         match converse(case) {
             Ok(reply) => {
                 let took = start.elapsed();
-                return Heard { reply: normal(&reply), took, grace: LATE };
+                return ServerReply { reply: normal(&reply), took, grace: LATE };
             }
             Err(error) if is_busy(&error) && Instant::now() < max_wait => {
                 thread::sleep(Duration::from_secs(1));
             }
             Err(error) => {
                 let took = start.elapsed();
-                return Heard { reply: error.to_string(), took, grace: LATE };
+                return ServerReply { reply: error.to_string(), took, grace: LATE };
             }
         }
     }
@@ -282,7 +282,7 @@ fn explain(campus: &Campus, case: &Case) -> Value {
 }
 
 /// The answer that a client would have got, according to a dry run.
-fn explained(steps: &Value) -> Heard {
+fn explained(steps: &Value) -> ServerReply {
     let steps = steps.as_array().unwrap();
     let lines = steps.last().unwrap()["reply"].as_array().unwrap();
     let lines: Vec<&str> = lines.iter().map(|line| line.as_str().unwrap()).collect();
@@ -290,7 +290,7 @@ fn explained(steps: &Value) -> Heard {
     let text: Vec<&str> = lines.iter().map(|line| &line[4..]).collect();
     let stages = steps.iter().flat_map(|step| step["stages"].as_array().unwrap());
     let delay = stages.map(|stage| stage["delay_ms"].as_u64().unwrap()).sum();
-    Heard {
+    ServerReply {
         reply: normal(&Reply { code, text: text.join("\n") }),
         took: Duration::from_millis(delay),
         grace: Duration::ZERO,

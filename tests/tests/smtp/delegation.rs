@@ -43,9 +43,9 @@ const ACTIONS: [&str; 16] = [
     "no_such_restriction",
 ];
 
-type Heard = Arc<Mutex<Vec<String>>>;
+type Requests = Arc<Mutex<Vec<String>>>;
 
-fn serve(stream: &TcpStream, heard: &Heard) -> std::io::Result<()> {
+fn serve(stream: &TcpStream, heard: &Requests) -> std::io::Result<()> {
     let (mut request, mut writer) = (Vec::new(), stream);
     for line in BufReader::new(stream).lines() {
         let line = line?;
@@ -98,7 +98,7 @@ fn session(server: SocketAddr, number: usize) -> Vec<String> {
 #[ignore = "needs root and Postfix"]
 fn policy_services_work_as_with_postfix() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (service, heard) = (listener.local_addr().unwrap(), Heard::default());
+    let (service, heard) = (listener.local_addr().unwrap(), Requests::default());
     let shared = Arc::clone(&heard);
     thread::spawn(move || {
         for stream in listener.incoming() {

@@ -3,7 +3,8 @@
 use ppsw_base::Glob;
 use ppsw_mail::{AddrSpec, canonical};
 
-/// A pattern with `*` for any characters. Upper and lower case, and both forms of an international domain, are equal.
+/// A pattern with `*` for any characters. Upper and lower case, and both forms of an international
+/// domain, are equal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pattern {
     text: String,
@@ -14,8 +15,8 @@ pub struct Pattern {
 }
 
 impl Pattern {
-    /// Takes a pattern literally, except that `<>` is the empty address. To parse the input of operators, use
-    /// [`Pattern::sender`] and the others.
+    /// Takes a pattern literally, except that `<>` is the empty address. To parse the input of
+    /// operators, use [`Pattern::sender`] and the others.
     #[must_use]
     pub fn new(text: &str) -> Self {
         // `<>` is the usual notation for the null sender.
@@ -46,7 +47,8 @@ pub(crate) fn comparable(text: &str) -> String {
     }
 }
 
-/// Returns the same text for all spellings of a domain or pattern. All comparisons in filters and rules use this.
+/// Returns the same text for all spellings of a domain or pattern. All comparisons in filters and
+/// rules use this.
 fn same_domain(domain: &str) -> String {
     canonical(domain).into_owned()
 }

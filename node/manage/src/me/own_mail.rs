@@ -1,6 +1,7 @@
 //! Reduces the events of a message to what one user may know. Pure.
 //!
-//! A recipient learns nothing about the other recipients, and a sender nothing about where an address leads.
+//! A recipient learns nothing about the other recipients, and a sender nothing about where an
+//! address leads.
 
 use ppsw_mail::AddrSpec;
 use ppsw_search::{End, Event, Kind, MessageHistory, Party, Recipient, State};
@@ -68,7 +69,8 @@ fn received(mut events: Vec<Event>, party: &Party, forwarding: Option<&str>) -> 
         |event: &Event| matches!(event.kind, Kind::Delivery | Kind::Deferral | Kind::Failure);
     events.retain(|event| !is_attempt(event) || party.receives(event));
     let history = MessageHistory::new(events)?;
-    // Only the user's own attempts are left, so any other recipient that has led somewhere has led to them.
+    // Only the user's own attempts are left, so any other recipient that has led somewhere has led
+    // to them.
     let is_mine =
         |recipient: &&Recipient| party.owns(&recipient.address) || !recipient.led_to.is_empty();
     let is_known = |address: &str| {

@@ -37,8 +37,8 @@ impl SendForm for HttpsFetcher {
 }
 
 impl HttpsFetcher {
-    /// Sends a document, and returns the answer. Trusts the CAs in `ca_pem`, or the public ones if it is
-    /// empty.
+    /// Sends a document, and returns the answer. Trusts the CAs in `ca_pem`, or the public ones if
+    /// it is empty.
     pub(crate) async fn post(
         &self,
         url: &str,

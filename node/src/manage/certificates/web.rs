@@ -1,4 +1,5 @@
-//! The files that strangers fetch from any node: answers to the challenges of CAs, and MTA-STS policies.
+//! The files that strangers fetch from any node: answers to the challenges of CAs, and MTA-STS
+//! policies.
 
 use std::sync::Arc;
 
@@ -35,7 +36,8 @@ fn host(headers: &HeaderMap) -> Option<String> {
     Some(authority.host().trim_end_matches('.').to_ascii_lowercase())
 }
 
-/// The answer names our account and is of no use to any other. So a node need not know the tokens of the leader's order.
+/// The answer names our account and is of no use to any other. So a node need not know the tokens
+/// of the leader's order.
 async fn challenge(
     State(store): State<CertificateStore>,
     Path(token): Path<String>,

@@ -220,7 +220,9 @@ impl Exchange {
 /// for another user.
 fn plain(response: &[u8]) -> Option<(&[u8], &[u8])> {
     let mut parts = response.split(|b| *b == 0);
-    let (authorise, user, password) = (parts.next()?, parts.next()?, parts.next()?);
+    let authorise = parts.next()?;
+    let user = parts.next()?;
+    let password = parts.next()?;
     let good = parts.next().is_none() && (authorise.is_empty() || authorise == user);
     good.then_some((user, password))
 }
@@ -295,8 +297,8 @@ impl Credentials {
         }
     }
 
-    /// Whether the password fits the user's hash. Hashing takes a while, so it runs outside the event
-    /// loop, a few at a time.
+    /// Whether the password fits the user's hash. Hashing takes a while, so it runs outside the
+    /// event loop, a few at a time.
     async fn fits_hash(self, front: &FrontEnd, policy: Arc<Configuration>) -> bool {
         let Ok(_permit) = front.activity.hashing.acquire().await else { return false };
         let check = move || {

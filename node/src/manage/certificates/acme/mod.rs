@@ -245,7 +245,8 @@ impl Attempt<'_> {
         Ok(order.poll_ready(&POLLING).await?)
     }
 
-    /// Returns the error of the first failed challenge, because the order does not say which it was.
+    /// Returns the error of the first failed challenge, because the order does not say which it
+    /// was.
     async fn check_challenges(&self, order: &mut Order) -> Result<(), AcmeError> {
         let needed = if self.settings.dns_challenge {
             "whose TXT record must be on all name servers when acme_dns_command ends"

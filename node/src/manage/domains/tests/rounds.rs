@@ -56,7 +56,7 @@ struct Web {
     gate: Mutex<Option<Arc<Semaphore>>>,
 }
 
-struct Book {
+struct FakeRegistry {
     state: Mutex<State>,
     leads: AtomicBool,
 }
@@ -76,7 +76,7 @@ struct HandClock(AtomicU64);
 
 struct World {
     web: Arc<Web>,
-    book: Arc<Book>,
+    registry: Arc<FakeRegistry>,
     copies: Arc<Copies>,
     notifications: Arc<Notifications>,
     clock: Arc<HandClock>,
@@ -111,7 +111,7 @@ impl Fetch for Web {
 }
 
 #[async_trait]
-impl Registry for Book {
+impl Registry for FakeRegistry {
     fn leads(&self) -> bool {
         self.leads.load(Ordering::SeqCst)
     }
@@ -134,7 +134,7 @@ impl Registry for Book {
     }
 }
 
-impl Book {
+impl FakeRegistry {
     fn apply(&self, change: Change) -> Result<(), String> {
         match self.state.lock().unwrap().apply(&state::encode_command(change)) {
             Reply::Refused(why) => Err(why),
@@ -204,13 +204,15 @@ impl World {
             asked: Mutex::default(),
             gate: Mutex::default(),
         });
-        let book =
-            Arc::new(Book { state: Mutex::new(State::default()), leads: AtomicBool::new(true) });
+        let registry = Arc::new(FakeRegistry {
+            state: Mutex::new(State::default()),
+            leads: AtomicBool::new(true),
+        });
         let copies = Arc::new(Copies { files: Mutex::default(), failing: AtomicBool::default() });
         let notifications = Arc::new(Notifications::default());
         let clock = Arc::new(HandClock(AtomicU64::new(START)));
         let domains = Domains {
-            registry: book.clone(),
+            registry: registry.clone(),
             live: copies.clone(),
             fetcher: web.clone(),
             post: notifications.clone(),
@@ -218,7 +220,7 @@ impl World {
             clock: clock.clone(),
             periods: Periods { fetch: HOUR, report: limits::REPORT_PERIOD },
         };
-        Self { web, book, copies, notifications, clock, domains }
+        Self { web, registry, copies, notifications, clock, domains }
     }
 
     fn set(&self, domain: &str) {
@@ -231,7 +233,7 @@ impl World {
             at_ms: self.clock.now().0,
             ..pb::SetHttpsDomain::default()
         };
-        self.book.apply(Change::SetHttpsDomain(set)).unwrap();
+        self.registry.apply(Change::SetHttpsDomain(set)).unwrap();
     }
 
     fn answer(&self, answer: Result<Fetched, FetchError>) {
@@ -274,7 +276,7 @@ impl World {
     }
 
     fn domain(&self, name: &str) -> pb::HttpsDomain {
-        pb::HttpsDomain::clone(&self.book.state.lock().unwrap().https_domains[name])
+        pb::HttpsDomain::clone(&self.registry.state.lock().unwrap().https_domains[name])
     }
 
     fn live(&self) -> Option<String> {
@@ -418,7 +420,7 @@ async fn next_leader_continues_where_the_last_one_stopped() {
 
     // A new leader begins with a checkpoint of the state.
     {
-        let mut state = world.book.state.lock().unwrap();
+        let mut state = world.registry.state.lock().unwrap();
         *state = State::from_proto(state.to_proto()).unwrap();
     }
     let mut rounds = Rounds::default();
@@ -430,7 +432,7 @@ async fn next_leader_continues_where_the_last_one_stopped() {
     assert_eq!((world.fetches(), world.subjects().len()), (1, 0));
 
     // A node that does not lead does nothing.
-    world.book.leads.store(false, Ordering::SeqCst);
+    world.registry.leads.store(false, Ordering::SeqCst);
     world.live_through(&mut rounds, 2 * DAY).await;
     assert_eq!((world.fetches(), world.subjects().len()), (0, 0));
 }
