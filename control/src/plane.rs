@@ -448,13 +448,14 @@ impl Plane {
         Arc::clone(&self.context.state().versions)
     }
 
-    /// Changes the state of the control group, and returns the result from the state machine.
+    /// Changes the state of the control group, and returns the result from the state machine. Waits
+    /// until this node has the new state, so that the next question to it shows the change.
     ///
     /// # Errors
     /// `Refused` with the reason of the state machine. `Peer` if there was no leader or no majority in time: the
     /// change may still be applied later.
     pub async fn command(&self, change: Change) -> Result<Bytes, PlaneError> {
-        Ok(self.context.command(change).await?)
+        Ok(self.context.command_and_wait(change).await?)
     }
 
     /// Checks the DNS of a domain, or of all domains if `domain` is empty.
