@@ -28,6 +28,9 @@ const RESPONDER_PREFIXES: [&str; 18] = [
     "risposta automatica",
 ];
 
+/// Domino's replies have this after the name in their subject, and do not quote the original one.
+const DOMINO_PHRASE: &str = " is out of the office";
+
 /// The degree to which a message is automatic, in ascending order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Automatic {
@@ -68,7 +71,8 @@ impl Automatic {
         // A person can write such a subject, too, so it is not enough to discard a message.
         let looks_like_reply = has_responder_prefix(subject);
         // Some servers mark replies and bounces as generated, and vacation(1) only as junk.
-        let answers = has("X-MS-Exchange-Inbox-Rules-Loop", &is_set)
+        let answers = subject.contains(DOMINO_PHRASE)
+            || has("X-MS-Exchange-Inbox-Rules-Loop", &is_set)
             || has("In-Reply-To", &is_set)
             || has("X-Failed-Recipients", &is_set)
             || (precedence(&["junk"]) && !has("Auto-Submitted", &is_set));
@@ -117,6 +121,8 @@ mod tests {
             ("Auto-Submitted: auto-generated\r\nIn-Reply-To: <1@x>", "Anna is away", PossibleReply),
             ("Auto-Submitted: auto-generated\r\nX-Failed-Recipients: a@x", "", PossibleReply),
             ("In-Reply-To: <1@x>", "Re: tea", No),
+            ("Auto-Submitted: auto-generated", "Anna Lee is out of the office.", PossibleReply),
+            ("To: a@x", "Anna is out of the office", No),
             (
                 "Auto-Submitted: auto-generated\r\nX-MS-Exchange-Inbox-Rules-Loop: a@x",
                 "Poissa: tee",
