@@ -3,7 +3,10 @@
 use std::{fmt::Debug, sync::Arc};
 
 use async_trait::async_trait;
-use ppsw_mail::{message::Parts, smtp::codes::Codes};
+use ppsw_mail::{
+    message::{Authors, FromForm, Parts},
+    smtp::codes::Codes,
+};
 
 use super::decision::{Edit, Verdict};
 use crate::language::filter::Filter;
@@ -26,6 +29,40 @@ pub struct Finding {
     pub words: &'static [&'static str],
     /// The facts behind them, for replies and explanations.
     pub why: String,
+}
+
+impl Finding {
+    /// Returns the result of DMARC if `From` itself is at fault, which takes no DNS to find out.
+    ///
+    /// `claimed` returns the words of the strictest result of the domains in the field. They apply
+    /// too, so that rules which know only `reject` still refuse a forgery.
+    #[must_use]
+    pub fn of_faulty_authors(
+        authors: &Authors,
+        is_bounce: bool,
+        claimed: impl FnOnce() -> &'static [&'static str],
+    ) -> Option<Self> {
+        let (why, claimed) = match authors.form() {
+            FromForm::Missing | FromForm::Valid | FromForm::Repeated => return None,
+            // Old servers write `From: MAILER-DAEMON` or `<>` in their bounces.
+            FromForm::Unreadable if is_bounce && authors.first_domain().is_none() => return None,
+            FromForm::Unreadable => (
+                "The From field does not contain a valid address (RFC 5322 3.6.2)",
+                claimed().last(),
+            ),
+            // One of the authors that were not checked may ask for rejection.
+            FromForm::Excessive => {
+                ("The From field is too long, or names too many authors", Some(&"reject"))
+            }
+        };
+        let words: &[&str] = match claimed {
+            Some(&"reject") => &["permerror", "fail", "reject"],
+            Some(&"quarantine") => &["permerror", "fail", "quarantine"],
+            Some(&"temperror") => &["permerror", "temperror"],
+            _ => &["permerror"],
+        };
+        Some(Self { words, why: why.to_owned() })
+    }
 }
 
 /// The opinion of a filter about a message.

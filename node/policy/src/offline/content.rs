@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use ppsw_mail::message::{HeaderScan, MimeScan, Parts, field_texts, header_and_body};
+use ppsw_mail::message::{Authors, HeaderScan, MimeScan, Parts, field_texts, header_and_body};
 
 use crate::{Check, Checks, ContentNeeds, Edit, Filter, FilterResult, Finding};
 
@@ -24,6 +24,9 @@ pub(super) struct OfflineChecks {
     /// The fields after rewriting and fix-ups.
     header: Vec<u8>,
     is_header_broken: bool,
+    /// The authors before rewriting.
+    authors: Authors,
+    is_bounce: bool,
     parts: Parts,
     results: Vec<(Check, &'static str)>,
 }
@@ -31,6 +34,7 @@ pub(super) struct OfflineChecks {
 impl OfflineChecks {
     pub(super) fn new(
         content: &Content,
+        is_bounce: bool,
         trace: String,
         header: Vec<u8>,
         needs: &ContentNeeds,
@@ -44,6 +48,8 @@ impl OfflineChecks {
             trace,
             header,
             is_header_broken: end.is_some_and(|end| end.separator_missing),
+            authors: Authors::of(original),
+            is_bounce,
             parts: scan.finish(),
             results: content.results.clone(),
         }
@@ -62,6 +68,11 @@ impl Checks for OfflineChecks {
                 check.words().iter().find(|known| **known == word).map_or(&[], std::slice::from_ref)
             }
         };
+        if check == Check::Dmarc
+            && let Some(fault) = Finding::of_faulty_authors(&self.authors, self.is_bounce, || words)
+        {
+            return fault;
+        }
         Finding { words, why: "assumed, because nothing is verified offline".to_owned() }
     }
 
@@ -113,6 +124,7 @@ mod tests {
             let header = header_and_body(&content.bytes).0.to_vec();
             let checks: Arc<dyn Checks> = Arc::new(OfflineChecks::new(
                 &content,
+                false,
                 String::new(),
                 header,
                 &ContentNeeds::default(),

@@ -238,7 +238,9 @@ impl<'a> Session<'a> {
             let origin = mail.origin(&self.dialogue);
             let trace =
                 mail.trace(&self.dialogue, self.configuration, &origin, &host_name, ID, now);
-            Arc::new(OfflineChecks::new(content, trace, header.take_fields(), &needs)) as _
+            let is_bounce = mail.facts.sender.is_empty();
+            Arc::new(OfflineChecks::new(content, is_bounce, trace, header.take_fields(), &needs))
+                as _
         });
         Ok(mail.decide(self, &mut header, size, checks, None).await)
     }

@@ -87,26 +87,6 @@ pub(super) fn dmarc(strictest: Option<&Dmarc>) -> Outcome {
     outcome
 }
 
-/// Describes a message whose `From` cannot be read. `claimed` is the strictest result of the domains
-/// in it. That applies too, so that rules which know only `reject` still refuse a forgery.
-pub(super) fn unreadable(claimed: Option<DmarcResult>) -> Outcome {
-    let why = "The From field does not contain a valid address (RFC 5322 3.6.2)".to_owned();
-    let words: &[&str] = match claimed {
-        Some(DmarcResult::Fail(Policy::Reject)) => &["permerror", "fail", "reject"],
-        Some(DmarcResult::Fail(Policy::Quarantine)) => &["permerror", "fail", "quarantine"],
-        Some(DmarcResult::TempError) => &["permerror", "temperror"],
-        _ => &["permerror"],
-    };
-    Outcome { result: AuthResult::PermError, finding: Finding { words, why } }
-}
-
-/// Describes a message with more authors than can be checked. One of them may ask for rejection.
-pub(super) fn excessive() -> Outcome {
-    let mut outcome = unreadable(Some(DmarcResult::Fail(Policy::Reject)));
-    outcome.finding.why = "The From field is too long, or names too many authors".to_owned();
-    outcome
-}
-
 pub(super) const fn arc(chain: ChainResult) -> AuthResult {
     match chain {
         ChainResult::None => AuthResult::None,

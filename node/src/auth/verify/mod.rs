@@ -19,10 +19,7 @@ use ppsw_auth::{
     dmarc::{self, Dmarc, DmarcResult, Policy},
 };
 use ppsw_base::{AuthResult, Authentication, UnixMs};
-use ppsw_mail::{
-    canonical,
-    message::{Authors, FromForm},
-};
+use ppsw_mail::{canonical, message::Authors};
 use ppsw_policy::{Check, Finding, dns::Dns};
 use tokio::sync::OnceCell;
 
@@ -147,14 +144,11 @@ impl SenderCheck {
         .await;
         let spf = self.spf.result().await;
         let mut found = dmarc::check(&dns, &domains, &spf, &signatures).await;
-        let dmarc = match self.authors.form() {
-            FromForm::Missing | FromForm::Valid | FromForm::Repeated => self.judge(&found, &chain),
-            // Old servers write `From: MAILER-DAEMON` or `<>` in their bounces.
-            FromForm::Unreadable if domains.is_empty() && spf.is_helo => self.judge(&found, &chain),
-            FromForm::Unreadable => {
-                finding::unreadable(dmarc::strictest(&found).map(|claimed| claimed.result))
-            }
-            FromForm::Excessive => finding::excessive(),
+        let claimed = || finding::dmarc(dmarc::strictest(&found)).finding.words;
+        let fault = Finding::of_faulty_authors(&self.authors, spf.is_helo, claimed);
+        let dmarc = match fault {
+            Some(finding) => Outcome { result: AuthResult::PermError, finding },
+            None => self.judge(&found, &chain),
         };
         if dmarc.result == AuthResult::PermError {
             let (result, domain, why) = (DmarcResult::PermError, String::new(), String::new());

@@ -75,6 +75,7 @@ const CAMBRIDGE: Site = Site {
 };
 
 const ODD_ADDRESSES: &str = "|anna|postmaster|zoë@example.net|a%example.net@example.edu|a b";
+const ODD_AUTHORS: &str = "root|Cron Daemon|<>|Carol <carol@example.net|Undisclosed:;";
 const PARAMETERS: &str = " PRDR| PRDR| SIZE=100| SIZE=999999999999| SMTPUTF8| \
     BODY=8BITMIME| RET=HDRS| REQUIRETLS| AUTH=<>";
 const STRAY_COMMANDS: &str = "RSET|NOOP|HELP|VRFY anna|DATA|STARTTLS|STARTTLS|EXPN all|NONSENSE|\
@@ -166,7 +167,8 @@ impl Generator<'_> {
     }
 
     fn message(&mut self) -> String {
-        let mut text = format!("From: {}\r\n", self.author());
+        let author = self.sometimes(0.2, ODD_AUTHORS).unwrap_or_else(|| self.author());
+        let mut text = format!("From: {author}\r\n");
         for field in FIELDS.split('|').filter(|_| self.random.random_bool(0.5)) {
             text.push_str(&format!("{field}\r\n"));
         }
@@ -256,7 +258,8 @@ fn deployed(name: &str) -> Arc<Configuration> {
 
 #[tokio::test(start_paused = true)]
 async fn starter_agrees() {
-    agree(&deployed("starter"), &EXAMPLE_EDU, 100, "OK id=|Relaying is not|Log in first").await;
+    let wanted = "OK id=|Relaying is not|Log in first|not contain a valid address";
+    agree(&deployed("starter"), &EXAMPLE_EDU, 100, wanted).await;
 }
 
 #[tokio::test(start_paused = true)]
