@@ -97,6 +97,9 @@ impl Mailman {
         let mut text = debian.lines().map(line).collect::<Vec<_>>().join("\n");
         // Otherwise it looks for bounces only every two minutes.
         text += "\n[runner.bounces]\nsleep_time: 1s\n";
+        // A starting node passes on the mail of others before its own listeners are open. If
+        // Mailman answers at once, it has to try again, which would take 15 minutes.
+        text += "[runner.retry]\nsleep_time: 1s\n";
         fs::write(dir.path().join("mailman.cfg"), text).unwrap();
         let mut mailman = Self { dir, master: None };
         mailman.run(&["create", LIST], "");
