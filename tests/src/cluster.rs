@@ -393,13 +393,9 @@ impl Cluster {
         Some(lines.filter_map(|line| line.rsplit_once(' ')?.1.parse::<f64>().ok()).sum())
     }
 
-    /// Waits until each of these nodes has moved a message to the head of its log.
-    pub fn wait_for_rewrites(&self, ids: &[u64]) {
-        for &id in ids {
-            wait_for("a rewritten message", PATIENCE, || {
-                (self.figure(id, "ppsw_messages_carried_total", "")? >= 1.0).then_some(())
-            });
-        }
+    /// Whether this node has moved a message to the head of the log, which only a leader does.
+    pub fn has_rewritten(&self, id: u64) -> bool {
+        self.figure(id, "ppsw_messages_carried_total", "").is_some_and(|count| count >= 1.0)
     }
 
     /// Kills the sink with SIGKILL, which frees its two addresses.

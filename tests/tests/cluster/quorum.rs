@@ -76,7 +76,10 @@ fn absent_voter_does_not_pin_the_log_and_gets_a_fresh_copy() {
         let to = ["spqr1@hermes.cam.ac.uk"];
         send_message(cluster.node(1).smart, "a@example.org", &to, &large).unwrap();
     }
-    cluster.wait_for_rewrites(&[1, 2]);
+    // After an election, one node may lead all partitions, and then the other rewrites nothing.
+    wait_for("a rewritten message", PATIENCE, || {
+        [1, 2].iter().any(|node| cluster.has_rewritten(*node)).then_some(())
+    });
     // A node notes the age of its entries only every 10 to 15 seconds.
     std::thread::sleep(Duration::from_secs(16));
     leap.happen();

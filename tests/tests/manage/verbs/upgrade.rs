@@ -6,7 +6,7 @@ use ppsw_tests::{
     client::{Client, send_message},
     cluster::{Cluster, PATIENCE},
     leap::Leap,
-    wait_for,
+    poll, wait_for,
 };
 use serde_json::Value;
 
@@ -69,17 +69,25 @@ fn released_version_shares_rare_entries() {
         send_message(cluster.node(id).smart, "a@example.org", &[to], content).unwrap();
     };
     cluster.ctl_json(&["suspend", "lists.cam.ac.uk", "--reason", "keep messages in the log"]);
-    for id in [old, new] {
-        send(id, "punting@lists.cam.ac.uk", b"Subject: waits\r\n\r\nx\r\n");
-    }
 
     // The idle partitions pin the log, first with their message and then with their recent entries.
     let line = [&[b'x'; 998][..], b"\r\n"].concat();
     let large = [&b"Subject: large\r\n\r\n"[..], &line.repeat(4_400)].concat();
-    for _ in 0..2 * LOG_FLOOR / large.len() {
-        send(third, "large@example.org", &large);
-    }
-    cluster.wait_for_rewrites(&[old, new]);
+    let both_have_rewritten = || [old, new].iter().all(|id| cluster.has_rewritten(*id));
+    // This is repeated if an election has let another node rewrite one of the messages.
+    let has_succeeded = (0..3).any(|_| {
+        for id in [old, new] {
+            wait_for("a node to lead its partition", PATIENCE, || {
+                cluster.leaders().contains(&(id, id)).then_some(())
+            });
+            send(id, "punting@lists.cam.ac.uk", b"Subject: waits\r\n\r\nx\r\n");
+        }
+        for _ in 0..2 * LOG_FLOOR / large.len() {
+            send(third, "large@example.org", &large);
+        }
+        poll(Duration::from_secs(20), || both_have_rewritten().then_some(())).is_some()
+    });
+    assert!(has_succeeded, "one of the versions rewrites no messages");
     // A node notes the age of its entries only every 10 to 15 seconds.
     std::thread::sleep(Duration::from_secs(16));
     leap.happen();
