@@ -27,6 +27,7 @@ fn sendmail(config: &Path, user: u32, arguments: &[&str], input: &str) -> Output
 }
 
 #[test]
+#[ignore = "needs root, to send as several users"]
 fn mail_of_programs_survives_a_cluster_that_is_down() {
     const NOBODY: u32 = 65_534;
     let mut cluster = Cluster::start_with(&["--nodes", "1"]);
