@@ -15,7 +15,7 @@ use crate::{
     files,
     identity::{self, Address, AddressBook, Identity},
     limits,
-    pki::{self, Authority, PinnedCa, Role},
+    pki::{self, AnyNode, Authority, Role},
     token::Token,
 };
 
@@ -154,7 +154,7 @@ async fn enrol(
         .domain_name("any-node.ppswitch.internal")
         .timeout(limits::CONNECT_TIMEOUT);
     let channel = dial::endpoint(peer)
-        .and_then(|e| e.tls_config_with_verifier(tls, Arc::new(PinnedCa::new(fingerprint))))
+        .and_then(|e| e.tls_config_with_verifier(tls, Arc::new(AnyNode::pinned(fingerprint))))
         .map_err(|error| {
             tonic::Status::invalid_argument(format!(
                 "expected the peer as HOST:PORT, not `{peer}`: {}",

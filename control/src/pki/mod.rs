@@ -31,8 +31,8 @@ use x509_parser::{
 };
 
 pub(crate) use own::check as check_own;
+pub use verify::AnyNode;
 pub(crate) use verify::roots;
-pub use verify::{AnyNode, PinnedCa};
 
 use crate::limits;
 

@@ -1,4 +1,5 @@
-//! Certificate verifiers for clients that do not know which node they will reach: operators and joining machines.
+//! The certificate verifier for clients that do not know which node they will reach: operators and
+//! joining machines.
 
 use std::sync::Arc;
 
@@ -18,19 +19,18 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 use super::{PkiError, Role, fingerprint_der, peer, server_name};
 
-/// Accepts any node of the cluster with these CAs.
+/// Accepts any node of one cluster.
 #[derive(Debug)]
 pub struct AnyNode {
-    roots: Arc<RootCertStore>,
+    trust: Trust,
     provider: Arc<CryptoProvider>,
 }
 
-/// Accepts any node of the cluster whose CA has this fingerprint. The server sends the certificate of the CA.
 #[derive(Debug)]
-pub struct PinnedCa {
-    /// SHA-256 of the CA's certificate, in hexadecimal.
-    fingerprint: String,
-    provider: Arc<CryptoProvider>,
+enum Trust {
+    Roots(Arc<RootCertStore>),
+    /// SHA-256 of the CA's certificate, in hexadecimal. The server sends that certificate.
+    Fingerprint(String),
 }
 
 impl AnyNode {
@@ -39,15 +39,17 @@ impl AnyNode {
     /// # Errors
     /// If they are not valid certificates.
     pub fn new(cas: &str) -> Result<Self, PkiError> {
-        Ok(Self { roots: roots(cas)?, provider: Arc::new(ring::default_provider()) })
+        Ok(Self::with(Trust::Roots(roots(cas)?)))
     }
-}
 
-impl PinnedCa {
     /// Creates a verifier from the fingerprint in a join token.
     #[must_use]
-    pub fn new(fingerprint: &str) -> Self {
-        Self { fingerprint: fingerprint.to_owned(), provider: Arc::new(ring::default_provider()) }
+    pub fn pinned(fingerprint: &str) -> Self {
+        Self::with(Trust::Fingerprint(fingerprint.to_owned()))
+    }
+
+    fn with(trust: Trust) -> Self {
+        Self { trust, provider: Arc::new(ring::default_provider()) }
     }
 }
 
@@ -60,47 +62,14 @@ impl ServerCertVerifier for AnyNode {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        verify_node(&self.roots, &self.provider, end_entity, intermediates, ocsp_response, now)
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, cert, dss, algorithms(&self.provider))
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, cert, dss, algorithms(&self.provider))
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        algorithms(&self.provider).supported_schemes()
-    }
-}
-
-impl ServerCertVerifier for PinnedCa {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        _server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        let ca = intermediates
-            .iter()
-            .find(|der| fingerprint_der(der) == self.fingerprint)
-            .ok_or(Error::InvalidCertificate(CertificateError::UnknownIssuer))?;
-        let roots = root_store([ca.clone().into_owned()])
-            .map_err(|_| Error::InvalidCertificate(CertificateError::BadEncoding))?;
+        let roots = match &self.trust {
+            Trust::Roots(roots) => Arc::clone(roots),
+            Trust::Fingerprint(fingerprint) => {
+                let ca = intermediates.iter().find(|der| fingerprint_der(der) == *fingerprint);
+                let ca = ca.ok_or(CertificateError::UnknownIssuer)?;
+                root_store([ca.clone().into_owned()]).map_err(|_| CertificateError::BadEncoding)?
+            }
+        };
         verify_node(&roots, &self.provider, end_entity, intermediates, ocsp_response, now)
     }
 
@@ -223,7 +192,7 @@ mod tests {
         let csr = request(&new_key().unwrap()).unwrap();
         let node = ours.sign_node(&csr, 2, NOW).unwrap();
         let stranger = other.sign_node(&csr, 2, NOW).unwrap();
-        let pinned = PinnedCa::new(&fingerprint(ours.certificate()).unwrap());
+        let pinned = AnyNode::pinned(&fingerprint(ours.certificate()).unwrap());
         assert!(check(&pinned, &node, ours.certificate()).is_ok());
         assert!(check(&pinned, &stranger, other.certificate()).is_err(), "wrong CA");
         assert!(check(&pinned, &stranger, ours.certificate()).is_err(), "borrowed CA");
@@ -243,7 +212,7 @@ mod tests {
         let sent = [&new.certificate, old.certificate(), &new.link].map(der);
         let now = UnixTime::since_unix_epoch(std::time::Duration::from_millis(NOW.0));
         let name = ServerName::try_from("anything.invalid").unwrap();
-        let pinned = |ca: &str| PinnedCa::new(&fingerprint(ca).unwrap());
+        let pinned = |ca: &str| AnyNode::pinned(&fingerprint(ca).unwrap());
         let verifiers: [Box<dyn ServerCertVerifier>; 4] = [
             Box::new(AnyNode::new(old.certificate()).unwrap()),
             Box::new(AnyNode::new(&new.certificate).unwrap()),
