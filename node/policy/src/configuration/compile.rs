@@ -40,6 +40,7 @@ pub(super) struct Compiled {
     /// Warnings, which do not prevent the policy from being used.
     pub(super) doubts: Vec<PolicyError>,
     pub(super) table_uses: Uses,
+    pub(super) uses_dns_text: bool,
 }
 
 /// The ACL of addresses without a personality, if the policy does not define it. It relays only for
@@ -170,7 +171,6 @@ fn statements(document: &KdlDocument, compiler: &mut Compiler<'_>) -> Compiled {
         acls.extend(local.nodes().iter().map(|node| rule::compile_acl(node, compiler)));
     }
     cycles::refuse_cycles(&acls, &mut compiler.errors);
-    let (doubts, table_uses) = (Vec::new(), std::mem::take(&mut compiler.table_uses));
     Compiled {
         options,
         option_lists,
@@ -181,8 +181,9 @@ fn statements(document: &KdlDocument, compiler: &mut Compiler<'_>) -> Compiled {
         routing,
         rewrites,
         retry,
-        doubts,
-        table_uses,
+        doubts: Vec::new(),
+        table_uses: std::mem::take(&mut compiler.table_uses),
+        uses_dns_text: compiler.uses_dns_text,
     }
 }
 

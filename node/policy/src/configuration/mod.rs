@@ -180,6 +180,7 @@ impl Configuration {
             retry,
             doubts,
             table_uses,
+            uses_dns_text,
         } = compiled;
         let mut personalities =
             Personalities::compile(&tables, options.message_size_limit).map_err(table_errors)?;
@@ -198,6 +199,7 @@ impl Configuration {
             has_records: OnceLock::new(),
             takes_scram: OnceLock::new(),
             local_is_private,
+            uses_dns_text,
             scram_models: Arc::default(),
         }
         .with_conventions();

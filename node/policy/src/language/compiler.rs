@@ -15,7 +15,7 @@ use super::{
     filter::Filter,
     list::{Item, Kind, List, Matcher, NamePattern},
     source::{Setting, flag, text},
-    template::{Key, Scope, Template},
+    template::{Key, Placeholder, Scope, Template},
 };
 use crate::tables::{Expression, Order, Search, Tables, line::net};
 
@@ -28,6 +28,8 @@ pub(crate) struct Compiler<'t> {
     pub(crate) rewrite_names: Vec<String>,
     pub(crate) filters: Vec<Arc<Filter>>,
     pub(crate) table_uses: Uses,
+    /// Some template contains `{text}`.
+    pub(crate) uses_dns_text: bool,
     list_names: HashMap<(Kind, String), usize>,
 }
 
@@ -48,6 +50,7 @@ impl<'t> Compiler<'t> {
             rewrite_names: Vec::new(),
             filters: Vec::new(),
             table_uses: Uses::default(),
+            uses_dns_text: false,
             list_names: HashMap::new(),
         }
     }
@@ -330,6 +333,7 @@ impl<'t> Compiler<'t> {
                     };
                     self.table_uses.add(name, usage);
                 }
+                self.uses_dns_text |= template.uses(Placeholder::DnsText);
                 Some(template)
             }
             Err(bad) => {

@@ -35,6 +35,8 @@ pub(crate) struct Definitions {
     pub(crate) has_records: OnceLock<bool>,
     /// The ACL `local` admits no other client than the node's own machine.
     pub(crate) local_is_private: bool,
+    /// Some rule uses the TXT record of a DNS list.
+    pub(crate) uses_dns_text: bool,
     /// See [`crate::Configuration::scram_decoy`].
     pub(crate) scram_models: Arc<OnceLock<Models>>,
 }
@@ -53,6 +55,7 @@ impl Definitions {
             takes_scram: self.takes_scram.clone(),
             has_records: OnceLock::new(),
             local_is_private: self.local_is_private,
+            uses_dns_text: self.uses_dns_text,
             scram_models: Arc::clone(&self.scram_models),
         }
     }

@@ -230,6 +230,16 @@ impl Template {
         each.max()
     }
 
+    /// Whether the template contains this placeholder.
+    pub(crate) fn uses(&self, wanted: Placeholder) -> bool {
+        self.pieces.iter().any(|piece| match piece {
+            Piece::Placeholder(placeholder) => *placeholder == wanted,
+            Piece::Table { table, key } => table.uses(wanted) || key.uses(wanted),
+            Piece::Search { key, .. } => key.uses(wanted),
+            _ => false,
+        })
+    }
+
     /// The tables that the template uses, except those whose names contain placeholders.
     pub(crate) fn table_names(&self) -> Vec<&str> {
         self.table_uses().into_iter().map(|(name, _)| name).collect()

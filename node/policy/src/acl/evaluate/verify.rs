@@ -167,7 +167,11 @@ impl Evaluation<'_> {
         let Some((list, name)) = heaviest.filter(|_| score >= threshold) else {
             return Truth::No;
         };
-        let texts = dns.texts(&name).await.unwrap_or_default();
+        // The text costs a query for each listed client, and lists limit or charge for queries.
+        let texts = match self.acls.definitions.uses_dns_text || self.notes.is_some() {
+            true => dns.texts(&name).await.unwrap_or_default(),
+            false => Vec::new(),
+        };
         let zone = list.zone.to_string();
         self.reason = Some(format!("listed at {zone}"));
         self.listed = Some((zone, texts.join(" ")));
@@ -192,7 +196,10 @@ fn reversed(address: IpAddr) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
+    use std::sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    };
 
     use super::*;
     use crate::{
@@ -201,7 +208,7 @@ mod tests {
             decision::{Stage, Verdict},
         },
         configuration::{Configuration, EvaluationContext},
-        dns::FixedDns,
+        dns::{Dns, FixedDns, Mx},
         example,
         files::POLICY,
     };
@@ -217,13 +224,17 @@ mod tests {
 
     /// Whether these lists refuse a client for which `bl.example` returns these answers.
     async fn is_listed(lists: &str, answers: &[&str]) -> bool {
-        let rules = format!("acl \"local\" {{ rcpt {{ deny dnslists=\"{lists}\"; accept }} }}");
-        let files = [(POLICY.to_owned(), rules.into_bytes())].into();
-        let configuration = Configuration::from_files(&files).unwrap();
         let dns = answers.iter().fold(FixedDns::default(), |dns, answer| {
             dns.with_address("9.2.0.192.bl.example", answer.parse().unwrap())
         });
-        let eval_context = EvaluationContext { dns: Arc::new(dns), ..example::eval_context(0) };
+        is_refused(lists, Arc::new(dns)).await
+    }
+
+    async fn is_refused(lists: &str, dns: Arc<dyn Dns>) -> bool {
+        let rules = format!("acl \"local\" {{ rcpt {{ deny dnslists=\"{lists}\"; accept }} }}");
+        let files = [(POLICY.to_owned(), rules.into_bytes())].into();
+        let configuration = Configuration::from_files(&files).unwrap();
+        let eval_context = EvaluationContext { dns, ..example::eval_context(0) };
         let (client, server) = ("192.0.2.9:4000".parse(), "127.0.0.1:25".parse());
         let mut connection = Connection::new(client.unwrap(), server.unwrap(), Service::Smtp);
         let transaction =
@@ -231,6 +242,37 @@ mod tests {
         let decision =
             configuration.check(Stage::Rcpt, &mut connection, &transaction, &eval_context).await;
         matches!(decision.verdict, Verdict::Deny(_))
+    }
+
+    /// Lists every client, and counts the queries for the reason.
+    #[derive(Default)]
+    struct ListsAll(AtomicUsize);
+
+    #[async_trait::async_trait]
+    impl Dns for ListsAll {
+        async fn mx(&self, _: &str) -> Result<Vec<Mx>, DnsError> {
+            Err(DnsError::NoRecord)
+        }
+        async fn addresses(&self, _: &str) -> Result<Vec<IpAddr>, DnsError> {
+            Ok(vec![[127, 0, 0, 2].into()])
+        }
+        async fn names(&self, _: IpAddr) -> Result<Vec<String>, DnsError> {
+            Err(DnsError::NoName)
+        }
+        async fn texts(&self, _: &str) -> Result<Vec<String>, DnsError> {
+            self.0.fetch_add(1, Ordering::Relaxed);
+            Ok(vec!["spam".to_owned()])
+        }
+    }
+
+    #[tokio::test]
+    async fn text_of_a_listing_is_fetched_only_if_the_policy_uses_it() {
+        for (message, queries) in [("{dnslist}", 0), ("{text}", 1)] {
+            let dns = Arc::new(ListsAll::default());
+            let lists = format!("bl.example\" message=\"{message}");
+            assert!(is_refused(&lists, Arc::clone(&dns) as _).await);
+            assert_eq!(dns.0.load(Ordering::Relaxed), queries, "{message}");
+        }
     }
 
     #[tokio::test]
