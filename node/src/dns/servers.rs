@@ -63,7 +63,8 @@ impl Servers {
         let mut options = ResolverOpts::default();
         // The next way is tried after one DNS_ATTEMPT_TIMEOUT, while this one may still answer.
         options.timeout = DNS_ATTEMPT_TIMEOUT * DNS_ATTEMPTS as u32;
-        options.max_active_requests = limits::DNS_QUESTIONS_MAX;
+        // Sessions, deliveries and other nodes each have their own limit.
+        options.max_active_requests = 3 * limits::DNS_QUESTIONS_MAX;
         let context = Arc::new(PoolContext::new(options, TlsConfig::new()?));
         let way = |server: &SocketAddr, protocol, connections: Vec<ConnectionConfig>| {
             let with_port = |mut connection: ConnectionConfig| {

@@ -18,7 +18,7 @@ const CLIENT_NAMES_MAX: usize = 5;
 pub(super) async fn verified_name(dns: &dyn Dns, client: IpAddr) -> Option<String> {
     let client = client.to_canonical();
     let search = async {
-        for name in dns.names(client).await.ok()?.into_iter().take(CLIENT_NAMES_MAX) {
+        for name in dns.client_names(client).await.ok()?.into_iter().take(CLIENT_NAMES_MAX) {
             let back = dns.addresses(&name).await.unwrap_or_default();
             if back.iter().any(|a| a.to_canonical() == client) {
                 return Some(name.trim_end_matches('.').to_ascii_lowercase());

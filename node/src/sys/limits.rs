@@ -59,7 +59,7 @@ pub const RECORD_DEADLINE: Duration = Duration::from_secs(10);
 
 // DNS
 
-/// DNS queries in progress at once in one process.
+/// DNS queries in progress at once: for sessions, for other nodes, and for everything else.
 pub const DNS_QUESTIONS_MAX: usize = 512;
 
 /// Longest time that an answer is cached, whatever its TTL: operators expect changes within the

@@ -113,6 +113,12 @@ pub trait Dns: Send + Sync + 'static {
 
     /// PTR names.
     async fn names(&self, address: IpAddr) -> Result<Vec<String>, DnsError>;
+    /// The PTR names of a client that has just connected. During a flood of clients, no other node
+    /// is asked to confirm that there are none.
+    async fn client_names(&self, address: IpAddr) -> Result<Vec<String>, DnsError> {
+        self.names(address).await
+    }
+
     /// TXT records. The strings of each record are joined.
     async fn texts(&self, name: &str) -> Result<Vec<String>, DnsError>;
 

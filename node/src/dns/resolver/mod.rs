@@ -35,7 +35,10 @@ use super::{
     name,
     servers::Servers,
 };
-use crate::sys::limits;
+use crate::sys::{
+    contain::{Scope, Task},
+    limits,
+};
 
 /// Timeout for a question with all its attempts. The answer is a temporary error then.
 pub(crate) const DNS_QUESTION_TIMEOUT: Duration = Duration::from_secs(15);
@@ -49,6 +52,9 @@ pub struct Resolver {
     /// Limits the number of questions at the same time, so that a storm of mail cannot exhaust
     /// ports and memory.
     questions: Semaphore,
+    /// The same for SMTP sessions. Strangers choose these names and can make their servers slow,
+    /// which must not delay deliveries.
+    questions_of_sessions: Semaphore,
     hosts: Hosts,
     hosts_file: HostsFile,
     addresses: Addresses,
@@ -107,6 +113,7 @@ impl Resolver {
         Ok(Self {
             servers: Servers::new(servers).map_err(|e| unusable(&e))?,
             questions: Semaphore::new(limits::DNS_QUESTIONS_MAX),
+            questions_of_sessions: Semaphore::new(limits::DNS_QUESTIONS_MAX),
             hosts: Answers::new("MX", |mx| mx.host.len()),
             hosts_file: HostsFile::new("/etc/hosts".as_ref()),
             addresses: Answers::new("addresses", |_| 0),
@@ -152,6 +159,26 @@ impl Resolver {
         answer
     }
 
+    async fn names_of(
+        &self,
+        address: IpAddr,
+        care: impl FnOnce() -> Care,
+    ) -> Result<Vec<String>, DnsError> {
+        let key = address.to_string();
+        if let Some(known) = self.names.get(&key, SystemClock.instant()) {
+            return known;
+        }
+        let care = care();
+        let (answer, time) = match self.question(Name::from(address), RecordType::PTR, care).await {
+            Ok(Found { records, time, .. }) => (Ok(pointers(&records)), time),
+            // A rule that refuses clients without a name asks again, and must not get this answer.
+            Err(Missing { error, .. }) if care == Care::Alone => return Err(error),
+            Err(Missing { error, time }) => (Err(error), time),
+        };
+        self.names.put(&key, &answer, SystemClock.instant(), time);
+        answer
+    }
+
     /// Returns the records of one type, in the order of the answer.
     async fn records(&self, name: Name, kind: RecordType) -> Result<Found, Missing> {
         self.question(name, kind, Care::Confirmed).await
@@ -163,8 +190,12 @@ impl Resolver {
             return Err(Missing { error: DnsError::NoName, time: limits::DNS_TTL_MAX });
         }
         let start = SystemClock.instant();
+        let places = match Scope::current_task() {
+            Some(Task::Session) => &self.questions_of_sessions,
+            _ => &self.questions,
+        };
         let question = async {
-            let _place = self.questions.acquire().await;
+            let _place = places.acquire().await;
             self.follow(&name, kind, care).await
         };
         let answer = timeout(DNS_QUESTION_TIMEOUT, question).await;
@@ -370,16 +401,11 @@ impl Dns for Resolver {
     }
 
     async fn names(&self, address: IpAddr) -> Result<Vec<String>, DnsError> {
-        let key = address.to_string();
-        if let Some(known) = self.names.get(&key, SystemClock.instant()) {
-            return known;
-        }
-        let (answer, time) = match self.records(Name::from(address), RecordType::PTR).await {
-            Ok(Found { records, time, .. }) => (Ok(pointers(&records)), time),
-            Err(Missing { error, time }) => (Err(error), time),
-        };
-        self.names.put(&key, &answer, SystemClock.instant(), time);
-        answer
+        self.names_of(address, || Care::Confirmed).await
+    }
+
+    async fn client_names(&self, address: IpAddr) -> Result<Vec<String>, DnsError> {
+        self.names_of(address, || self.care_for_client()).await
     }
 
     async fn texts(&self, of: &str) -> Result<Vec<String>, DnsError> {
@@ -467,9 +493,30 @@ fn both(
 
 #[cfg(test)]
 mod tests {
-    use hickory_resolver::system_conf::parse_resolv_conf;
+    use hickory_resolver::{proto::op::Message, system_conf::parse_resolv_conf};
+    use tokio::net::UdpSocket;
 
     use super::*;
+
+    #[tokio::test]
+    #[allow(clippy::disallowed_methods, reason = "a name server for this test")]
+    async fn questions_of_sessions_do_not_delay_those_of_deliveries() {
+        let server = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let dns = Resolver::new(&[server.local_addr().unwrap()]).unwrap();
+        let all = u32::try_from(limits::DNS_QUESTIONS_MAX).unwrap();
+        let _taken = dns.questions_of_sessions.acquire_many(all).await.unwrap();
+        let mut session = dns.mx("session.example");
+        let mut delivery = dns.mx("delivery.example");
+        let mut datagram = [0; 512];
+        let length = tokio::select! {
+            biased;
+            answer = Scope::of(Task::Session).catch(session.as_mut()) => panic!("{answer:?}"),
+            answer = Scope::of(Task::Delivery).catch(delivery.as_mut()) => panic!("{answer:?}"),
+            length = server.recv(&mut datagram) => length.unwrap(),
+        };
+        let first = Message::from_vec(&datagram[..length]).unwrap();
+        assert_eq!(first.queries[0].name().to_ascii(), "delivery.example.");
+    }
 
     #[test]
     fn servers_of_resolv_conf_are_asked_in_its_order() {

@@ -34,6 +34,10 @@ const DOUBT_POLL: Duration = Duration::from_secs(1);
 const AGREED_FOR: Duration = Duration::from_secs(30);
 const AGREED_MAX: u64 = 10_000;
 
+/// The number of new clients in a second whose lack of a name is confirmed. Most junk comes from
+/// such clients, and each would otherwise keep two nodes and their resolvers busy.
+pub(crate) const CLIENTS_CONFIRMED_MAX: u32 = 30;
+
 /// How long a name that was wrongly denied is reported.
 const REPORTED_FOR: Duration = Duration::from_secs(120);
 
@@ -73,6 +77,8 @@ pub(super) struct Comparisons {
     agreed: Cache<(Query, Care, Knowledge), ()>,
     /// The last name that our servers have denied, and the node that has found it.
     denied: Mutex<Option<(Instant, String, NodeId)>>,
+    /// The start of the current second, and the number of new clients since then.
+    clients: Mutex<(Instant, u32)>,
     /// Questions of other nodes have their own limit, so that two busy nodes do not wait for each other.
     serving: Semaphore,
 }
@@ -83,6 +89,7 @@ impl Default for Comparisons {
             peers: OnceLock::new(),
             agreed: Cache::builder().time_to_live(AGREED_FOR).max_capacity(AGREED_MAX).build(),
             denied: Mutex::default(),
+            clients: Mutex::new((SystemClock.instant(), 0)),
             serving: Semaphore::new(DNS_QUESTIONS_MAX),
         }
     }
@@ -118,6 +125,20 @@ impl Resolver {
     /// Compares answers with these nodes from now on.
     pub(crate) fn compare_with(&self, peers: Arc<dyn Peers>) {
         self.comparisons.peers.get_or_init(|| peers);
+    }
+
+    /// Counts a new client, and returns the care with which its name is looked up. During a flood,
+    /// only a sample is confirmed, unless our servers have wrongly denied a name of late.
+    pub(super) fn care_for_client(&self) -> Care {
+        let now = SystemClock.instant();
+        let (since, count) = &mut *self.comparisons.clients.locked();
+        if now >= *since + Duration::from_secs(1) {
+            *since = now;
+            *count = 0;
+        }
+        *count += 1;
+        let is_flood = *count > CLIENTS_CONFIRMED_MAX;
+        if is_flood && self.fault().is_none() { Care::Alone } else { Care::Confirmed }
     }
 
     /// Asks our servers, and another node if they have no records.

@@ -78,6 +78,10 @@ impl Scope {
         CURRENT.with_borrow(Clone::clone)
     }
 
+    pub(crate) fn current_task() -> Option<Task> {
+        CURRENT.with_borrow(|scope| scope.as_ref().map(|scope| scope.task))
+    }
+
     /// Runs `work` in this scope, and catches its panic. The caller pins it, so that a large future
     /// is not stored twice.
     pub(crate) fn catch<F: Future + ?Sized>(
