@@ -1,6 +1,6 @@
 //! `ppswd run`: sets up the process, in which `serve` runs the node. Also the commands that repair a stopped node.
 
-use std::future::Future;
+use std::{future::Future, time::Duration};
 
 use ppsw_base::NodeId;
 use ppsw_control::Recovered;
@@ -30,6 +30,11 @@ pub use stop::Stop;
 
 /// With fewer file descriptors, the node cannot reach its connection limits.
 const FEW_DESCRIPTORS: u64 = 4_096;
+
+/// How long an idle blocking thread stays. tokio gives work to these threads in turn, so with its
+/// default of 10 s a trickle of mail keeps all threads of a burst alive, and the allocator keeps
+/// megabytes for each.
+const BLOCKING_THREAD_IDLE_MAX: Duration = Duration::from_millis(200);
 
 /// Reason why a program failed. Most are only texts for people; a [`Stop`] also sets the exit code.
 pub type Failure = Box<dyn std::error::Error + Send + Sync>;
@@ -68,6 +73,7 @@ pub fn node(config: NodeConfig) -> Result<(), Failure> {
     reserve_descriptors();
     contain::start_watchdog()?;
     let mut runtime = Builder::new_multi_thread();
+    runtime.thread_keep_alive(BLOCKING_THREAD_IDLE_MAX);
     if let Some(threads) = config.threads {
         runtime.worker_threads(threads);
     }

@@ -84,7 +84,7 @@ pub(crate) async fn sign(
     let hashes = shared.0[form.index()].get_or_try_init(|| wire.hash(rest, body)).await?.clone();
     let (ring, domain, sealed) = (Arc::clone(ring), domain.to_owned(), sealed.cloned());
     // An RSA signature takes a millisecond or more.
-    let made = blocking::run_at_once(move || {
+    let made = blocking::run_brief(move || {
         let message = Message { header, hashes, seconds: now.0 / 1000 };
         match sealed {
             Some(found) => message.seal(ring.of(&domain), &found),

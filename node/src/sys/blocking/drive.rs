@@ -7,7 +7,7 @@ use std::{
 
 use tokio::sync::{Notify, Semaphore};
 
-use super::run_at_once;
+use super::run_in_turn;
 
 /// Steps that run at once.
 const STEPS_MAX: usize = 8;
@@ -30,15 +30,11 @@ pub(crate) async fn drive<T: Send + 'static>(work: impl Future<Output = T> + Sen
     let woken = Arc::new(Woken(Notify::new()));
     loop {
         let waker = Waker::from(Arc::clone(&woken));
-        let turn = STEPS.acquire().await;
-        let step = move || {
-            let _turn = turn;
-            match work.as_mut().poll(&mut Context::from_waker(&waker)) {
-                Poll::Ready(result) => Ok(result),
-                Poll::Pending => Err(work),
-            }
+        let step = move || match work.as_mut().poll(&mut Context::from_waker(&waker)) {
+            Poll::Ready(result) => Ok(result),
+            Poll::Pending => Err(work),
         };
-        match run_at_once(step).await {
+        match run_in_turn(&STEPS, step).await {
             Ok(result) => return result,
             Err(unfinished) => work = unfinished,
         }

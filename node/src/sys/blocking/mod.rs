@@ -12,17 +12,34 @@ use crate::sys::contain::Scope;
 /// Even on a small machine, a few slow computations must not make all others wait.
 const AT_ONCE_MIN: usize = 8;
 
-/// Limits the computations that run at once. More would only need more memory, and take the CPU from the async threads.
-static TURNS: LazyLock<Semaphore> = LazyLock::new(|| {
-    let cores = thread::available_parallelism().map_or(1, NonZero::get);
-    Semaphore::new(cores.max(AT_ONCE_MIN))
-});
+/// Limits the computations that run at once. More would only need more memory, and take the CPU
+/// from the async threads.
+static TURNS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(cores().max(AT_ONCE_MIN)));
 
-/// Runs `work` on a blocking thread, as a part of the calling task: if it panics, that task panics, and
-/// a crash or an endless loop is attributed to the task's message.
+/// The same for brief computations. None of them is slow, so one for each core is enough.
+static BRIEF_TURNS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(cores()));
+
+fn cores() -> usize {
+    thread::available_parallelism().map_or(1, NonZero::get)
+}
+
+/// Runs `work` on a blocking thread, as a part of the calling task: if it panics, that task panics,
+/// and a crash or an endless loop is attributed to the task's message.
 pub(crate) async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    run_in_turn(&TURNS, work).await
+}
+
+/// Like [`run`], for work of a few milliseconds that must not wait behind long computations.
+pub(crate) async fn run_brief<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    run_in_turn(&BRIEF_TURNS, work).await
+}
+
+async fn run_in_turn<T: Send + 'static>(
+    turns: &'static Semaphore,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> T {
     // The work keeps its turn, because it goes on if the caller is cancelled.
-    let turn = TURNS.acquire().await;
+    let turn = turns.acquire().await;
     run_at_once(move || {
         let _turn = turn;
         work()
