@@ -224,21 +224,21 @@ impl Connected {
         };
         count(&personality, "accepted");
         let _ = self.stream.set_nodelay(true);
-        let task = session::serve(
-            Arc::clone(front),
-            Box::new(self.stream),
-            session::Ends {
-                client: self.client,
-                server: self.server,
-                service: self.service,
-                is_at_local_smtp: self.is_at_local_smtp,
-                is_check: self.is_check,
-            },
-        );
-        front.activity.tasks.spawn(async move {
-            task.await;
+        let ends = session::Ends {
+            client: self.client,
+            server: self.server,
+            service: self.service,
+            is_at_local_smtp: self.is_at_local_smtp,
+            is_check: self.is_check,
+        };
+        let stream = Box::new(self.stream);
+        let shared = Arc::clone(front);
+        // The future of a session has several KiB. A block that captured it would hold it twice,
+        // and spawning it without a box would copy it many times.
+        front.activity.tasks.spawn(Box::pin(async move {
+            session::serve(shared, stream, ends).await;
             drop(ticket);
-        });
+        }));
     }
 
     fn turn_away(self, front: &FrontEnd, result: &'static str, text: &str) {
