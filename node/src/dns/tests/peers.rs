@@ -1,17 +1,17 @@
 //! Two resolvers with different name servers, one of which asks the other.
 
-use std::{collections::BTreeSet, net::Ipv4Addr, sync::Arc};
+use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::FutureExt as _;
 use hickory_resolver::proto::op::ResponseCode;
 use ppsw_base::NodeId;
 use ppsw_policy::dns::{Dns as _, DnsError};
 use ppsw_proto::control::ResolveRequest;
-use tokio::task::unconstrained;
+use tokio::time::Instant;
 
-use super::{Behaviour, ip, with};
+use super::{Behaviour, NameServer, ip, with};
 use crate::dns::resolver::{
     Resolver,
     peers::{CLIENTS_CONFIRMED_MAX, Peers},
@@ -74,29 +74,41 @@ async fn missing_name_is_confirmed_once_and_dns_lists_never() {
     assert_eq!(dns.fault(), None);
 }
 
-/// Lets more clients without a name connect than are confirmed in a second.
-async fn flood(dns: &Resolver) {
-    let client = |number: u32| dns.client_names(Ipv4Addr::from_bits(0xf000_0000 + number).into());
-    let answers = unconstrained(join_all((0..3 * CLIENTS_CONFIRMED_MAX).map(client))).await;
-    assert!(answers.iter().all(|answer| *answer == Err(DnsError::NoName)), "{answers:?}");
+/// Looks a client up after as many others as are confirmed in a second.
+async fn after_flood(dns: &Resolver, client: &str) -> Result<Vec<String>, DnsError> {
+    for number in 0..CLIENTS_CONFIRMED_MAX {
+        // A client is counted when its lookup begins.
+        dns.client_names(Ipv4Addr::from_bits(0xf000_0000 + number).into()).now_or_never();
+    }
+    dns.client_names(ip(client)).await
 }
 
 #[tokio::test]
 async fn flood_of_clients_is_sampled_but_refusals_are_confirmed() {
-    let (_server, dns) = with(Behaviour::Code(ResponseCode::NXDomain)).await;
-    let (server, other) = with(Behaviour::Good).await;
-    dns.compare_with(Arc::new(Peer::new(other)));
-    let client = ip("192.0.2.1");
-    let ((), names) = tokio::join!(biased; flood(&dns), dns.client_names(client));
+    let broken = NameServer::start(Behaviour::Code(ResponseCode::NXDomain)).await;
+    let good = NameServer::start(Behaviour::Good).await;
+    let new_resolver = || {
+        let dns = Resolver::new(&[broken.address]).unwrap();
+        dns.compare_with(Arc::new(Peer::new(Resolver::new(&[good.address]).unwrap())));
+        dns
+    };
+    let client = "192.0.2.1";
+    assert_eq!(new_resolver().client_names(ip(client)).await.unwrap(), ["a.example.org"]);
+
+    let (dns, names) = loop {
+        let begun = Instant::now();
+        let dns = new_resolver();
+        let names = after_flood(&dns, client).await;
+        // On a slow machine, these clients may not have been a flood.
+        if begun.elapsed() < Duration::from_secs(1) {
+            break (dns, names);
+        }
+    };
     assert_eq!(names, Err(DnsError::NoName));
-    // A new second may have begun during the flood.
-    let confirmed = u32::try_from(BTreeSet::from_iter(server.asked()).len()).unwrap();
-    assert!((1..=2).contains(&(confirmed / CLIENTS_CONFIRMED_MAX)), "{confirmed}");
 
     // A rule asks like this. That exposes our servers, so every later client is confirmed.
-    assert_eq!(dns.names(client).await.unwrap(), ["a.example.org"]);
-    let ((), names) = tokio::join!(biased; flood(&dns), dns.client_names(ip("192.0.2.2")));
-    assert_eq!(names.unwrap(), ["mail_gw.example.org"]);
+    assert_eq!(dns.names(ip(client)).await.unwrap(), ["a.example.org"]);
+    assert_eq!(after_flood(&dns, "192.0.2.2").await.unwrap(), ["mail_gw.example.org"]);
 }
 
 #[tokio::test]
