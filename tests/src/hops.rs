@@ -156,8 +156,13 @@ pub fn wait_for_queue(cluster: &Cluster, expected: &[String]) -> Vec<Waiting> {
 
 /// Retries all messages. The nodes also try hosts again that they could not reach.
 pub fn retry(cluster: &Cluster) {
-    let retried = cluster.ctl_json(&["queue", "retry", "--all"]);
-    assert_eq!(retried["silent"].as_array().map(Vec::len), Some(0), "{retried}");
+    let output = cluster.run_ctl(&["--json", "queue", "retry", "--all"]);
+    let retried: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+    assert_eq!(retried["silent"].as_array().map(Vec::len), Some(0), "{output:?}");
+    // The command fails if a message is delivered between its search and the retry.
+    let messages = retried["messages"].as_array().unwrap();
+    let mut refusals = messages.iter().filter_map(|message| message["refused"].as_str());
+    assert!(refusals.all(|why| why.ends_with("is not in the queue")), "{retried}");
 }
 
 /// Returns the mainlogs of all nodes.
