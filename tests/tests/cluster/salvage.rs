@@ -124,7 +124,7 @@ fn last_node_goes_on_alone() {
     }
 
     cluster.restart_sink();
-    cluster.ctl(&["queue", "retry", "--all"]);
+    ppsw_tests::hops::retry(&cluster);
     all_arrive_once(&cluster);
     // What the last node had is not lost, so it is not added again from another disk.
     let (address, admin) = (cluster.node(1).control.to_string(), cluster.dir().join("admin"));

@@ -155,7 +155,7 @@ fn soft_bounce_keeps_mail(cluster: &Cluster) {
     wait_until(false);
     assert_eq!(cluster.ctl_json(&["status"])["soft_bounce"], Value::Null);
     assert_eq!(client.send("a@example.org", &["b@example.com"], CONTENT).unwrap().code, 550);
-    cluster.ctl(&["queue", "retry", "--all"]);
+    ppsw_tests::hops::retry(cluster);
     wait_for("the bounce", PATIENCE, || (bounces() == 1).then_some(()));
 }
 

@@ -82,7 +82,7 @@ fn filtered_mail_keeps_its_provenance() {
     send(site.connect(STRANGER), anna, ben, "stranger", "Ppswitch-Ticket: 1 forged\r\n");
     wait_for_deferral(&site, "personality with reinjection");
     push(true);
-    site.cluster.ctl(&["queue", "retry", "--all"]);
+    ppsw_tests::hops::retry(&site.cluster);
 
     // The outage of one socket must not affect another.
     send(site.connect(INSIDE), anna, "gone@example.edu", "gone", "");
