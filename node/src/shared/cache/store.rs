@@ -157,20 +157,27 @@ fn read(tree: &sled::Tree) -> sled::Result<Vec<Record>> {
 fn update(tree: &sled::Tree, mut records: Vec<Record>) -> sled::Result<()> {
     records.sort_unstable();
     debug_assert!(records.is_sorted_by(|a, b| a.0 < b.0), "the keys of a part must be unique");
-    let mut is_stored = vec![false; records.len()];
-    for entry in tree {
-        let (key, old) = entry?;
-        match records.binary_search_by(|(other, _)| other.as_slice().cmp(&key)) {
-            Ok(index) => is_stored[index] = old == records[index].1,
-            Err(_) => drop(tree.remove(key)?),
+    // Each value is looked up, although the scan passes it. sled evicts pages only after many
+    // accesses, and a scan makes just one per page, so most of the tree would stay in memory.
+    let store = |(key, value): Record| -> sled::Result<()> {
+        if tree.get(&key)?.is_none_or(|old| old != value) {
+            tree.insert(key, value)?;
+        }
+        Ok(())
+    };
+    let mut records = records.into_iter().peekable();
+    for key in tree.iter().keys() {
+        let key = key?;
+        let mut is_kept = false;
+        while let Some(record) = records.next_if(|(other, _)| **other <= *key) {
+            is_kept = *record.0 == *key;
+            store(record)?;
+        }
+        if !is_kept {
+            tree.remove(key)?;
         }
     }
-    for ((key, value), is_stored) in records.iter().zip(is_stored) {
-        if !is_stored {
-            tree.insert(key, value.as_slice())?;
-        }
-    }
-    Ok(())
+    records.try_for_each(store)
 }
 
 #[cfg(test)]
@@ -236,6 +243,18 @@ mod tests {
         changed[0].1 = b"new".to_vec();
         save(&mut store, changed.clone());
         assert_eq!(after_crash(dir.path()).unwrap(), changed);
+    }
+
+    #[test]
+    fn records_are_added_and_removed_between_others() {
+        let dir = tempdir().unwrap();
+        let mut store = store(dir.path());
+        for step in [30, 7, 1, 50] {
+            let some: Vec<Record> =
+                records(step..1_000).into_iter().step_by(step as usize).collect();
+            save(&mut store, some.clone());
+            assert_eq!(after_crash(dir.path()).unwrap(), some);
+        }
     }
 
     #[test]
