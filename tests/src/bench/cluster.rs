@@ -106,11 +106,6 @@ impl Nodes {
         used().saturating_sub(before)
     }
 
-    /// Removes the messages of `fill` from the queue.
-    pub fn clear(&self) {
-        self.drop_all(FULL);
-    }
-
     fn drop_all(&self, domain: &str) {
         wait_for("an empty queue", PATIENCE, || {
             let all = ["--domain", domain];

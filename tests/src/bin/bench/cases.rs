@@ -87,6 +87,8 @@ pub(crate) const CASES: &[Case] = &[
     },
     // The load grows with the number of nodes.
     Case { delivers: true, client: Client::OpenEach(60), ..accept("scale-4k", 5, true, 4 * KIB) },
+    // The same, but light enough for nine nodes on two cores.
+    Case { delivers: true, client: Client::OpenEach(20), ..accept("light-4k", 5, true, 4 * KIB) },
     Case { delivers: true, protects: true, ..accept("protected-4k-50-many", 50, true, 4 * KIB) },
     Case { nodes: 1, ..accept("alone-4k-50-many", 50, true, 4 * KIB) },
     Case { slower_us: 2_000, ..accept("slow-4k-100-many", 100, true, 4 * KIB) },

@@ -29,7 +29,7 @@ use ppsw_tests::{
         Bare, Command, Content, DOMAIN, Day, Exim, Load, Nodes, OpenSmtpd, Options, Postfix, Run,
         SCENARIOS, STEP_MAX, Scenario, Sender, Server, Syncs, run, smtp_sink, time_for, within,
     },
-    process::Guard,
+    process::{Guard, program},
 };
 
 use crate::{
@@ -179,32 +179,24 @@ fn main() {
     scenarios.iter().for_each(|scenario| trouble(scenario, &arguments));
 }
 
-/// Runs cases with an empty queue, with a full one, and with an empty one again, because the speed
-/// of the machine may have changed.
+/// Runs cases on a cluster with a full queue and on one with an empty queue. They take turns,
+/// because the speed of the machine changes during the minutes that filling takes.
 fn full(cases: &[Case], messages: usize, arguments: &Arguments) {
     let dir = tempfile::Builder::new().prefix("ppswitch-bench-").tempdir().unwrap();
     let syncs = Syncs::new(dir.path(), cases[0].slower_us);
-    let mut nodes = Nodes::start(cases[0].nodes, &syncs);
-    let sinks = [smtp_sink(nodes.sink(), dir.path())];
-    let measured = |nodes: &mut Nodes| -> Vec<Vec<Run>> {
-        let runs = |case| alternate(&mut [&mut *nodes], case, arguments, &syncs, &sinks).remove(0);
-        cases.iter().map(runs).collect()
-    };
-    let empty = measured(&mut nodes);
+    let mut filled = Nodes::start(cases[0].nodes, &syncs);
+    let mut empty = filled.start_beside(&program("ppswd"), &syncs);
+    let sinks = [&filled, &empty].map(|nodes| smtp_sink(nodes.sink(), dir.path()));
     let begun = std::time::Instant::now();
-    nodes.fill(messages, KIB);
+    filled.fill(messages, KIB);
     println!("{messages} messages in {:.0} s", begun.elapsed().as_secs_f64());
-    let filled = measured(&mut nodes);
-    nodes.clear();
-    let again = measured(&mut nodes);
-    for (number, case) in cases.iter().enumerate() {
-        let (empty, filled, again) = (&empty[number], &filled[number], &again[number]);
-        let full = format!("{messages} messages in it");
-        let names = ["an empty queue".to_owned(), full, "empty again".to_owned()];
-        report(case, &names, &[empty.clone(), filled.clone(), again.clone()]);
-        let rate = |runs: &[Run]| middle(runs.iter().map(|run| run.relayed).collect());
-        let without = rate(&[&empty[..], &again[..]].concat());
-        println!("with {messages} messages: {:.2} of the rate without", rate(filled) / without);
+    let names = [format!("{messages} messages in the queue"), "an empty queue".to_owned()];
+    for case in cases {
+        let runs = alternate(&mut [&mut filled, &mut empty], case, arguments, &syncs, &sinks);
+        report(case, &names, &runs);
+        let ratios =
+            runs[0].iter().zip(&runs[1]).map(|(with, without)| with.relayed / without.relayed);
+        println!("with {messages} messages: {:.2} of the rate without", middle(ratios.collect()));
     }
 }
 
