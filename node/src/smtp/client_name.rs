@@ -3,28 +3,45 @@
 
 use std::{net::IpAddr, time::Duration};
 
-use ppsw_policy::dns::Dns;
+use ppsw_policy::dns::{Dns, DnsError};
 use tokio::time::timeout;
 
-/// Time to find and verify the name of a client. After it, the client has none.
+/// Time to find and verify the name of a client. After it, the name is unavailable.
 const CLIENT_NAME_DEADLINE: Duration = Duration::from_secs(10);
 
 /// PTR names of a client that are verified. More are a misconfiguration, or an attack on our
 /// resolver.
 const CLIENT_NAMES_MAX: usize = 5;
 
-/// Returns the name in lower case; `None` if there is none, if none resolves to the client, or if
-/// the DNS is too slow.
-pub(super) async fn verified_name(dns: &dyn Dns, client: IpAddr) -> Option<String> {
+/// The DNS has failed or is too slow, so it is not known whether the client has a name.
+pub(super) struct Unavailable;
+
+/// Returns the name in lower case; `None` if there is none, or if none resolves to the client.
+pub(super) async fn verified_name(
+    dns: &dyn Dns,
+    client: IpAddr,
+) -> Result<Option<String>, Unavailable> {
     let client = client.to_canonical();
     let search = async {
-        for name in dns.client_names(client).await.ok()?.into_iter().take(CLIENT_NAMES_MAX) {
-            let back = dns.addresses(&name).await.unwrap_or_default();
-            if back.iter().any(|a| a.to_canonical() == client) {
-                return Some(name.trim_end_matches('.').to_ascii_lowercase());
+        let mut result = Ok(None);
+        for name in records(dns.client_names(client).await)?.into_iter().take(CLIENT_NAMES_MAX) {
+            match records(dns.addresses(&name).await) {
+                Ok(back) if back.iter().any(|a| a.to_canonical() == client) => {
+                    return Ok(Some(name.trim_end_matches('.').to_ascii_lowercase()));
+                }
+                Ok(_) => {}
+                Err(failure) => result = Err(failure),
             }
         }
-        None
+        result
     };
-    timeout(CLIENT_NAME_DEADLINE, search).await.ok().flatten()
+    timeout(CLIENT_NAME_DEADLINE, search).await.unwrap_or(Err(Unavailable))
+}
+
+fn records<T>(answer: Result<Vec<T>, DnsError>) -> Result<Vec<T>, Unavailable> {
+    match answer {
+        Ok(records) => Ok(records),
+        Err(DnsError::NoName | DnsError::NoRecord) => Ok(Vec::new()),
+        Err(DnsError::Temporary(_)) => Err(Unavailable),
+    }
 }

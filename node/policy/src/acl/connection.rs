@@ -54,6 +54,8 @@ pub struct Connection {
     pub is_at_local_smtp: bool,
     /// Verified reverse name of the client.
     pub client_name: Option<String>,
+    /// The DNS has failed, so the client may have a name although none is known.
+    pub is_name_unavailable: bool,
     pub helo: Option<String>,
     /// The client has greeted with `EHLO`.
     pub is_esmtp: bool,
@@ -110,6 +112,7 @@ impl Connection {
             service,
             is_at_local_smtp: false,
             client_name: None,
+            is_name_unavailable: false,
             helo: None,
             is_esmtp: false,
             authenticated: None,

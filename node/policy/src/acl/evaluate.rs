@@ -5,6 +5,7 @@ mod accounts;
 mod actions;
 mod authors;
 mod calls;
+mod client_name;
 mod clients;
 mod delegation;
 mod expect;
@@ -67,6 +68,8 @@ enum Truth {
     No,
     /// Temporary failure: the command is deferred, except in `warn` rules.
     Later,
+    /// It depends on the client's name, which is not available. Other conditions may still decide.
+    NeedsName,
 }
 
 impl Truth {
@@ -78,7 +81,7 @@ impl Truth {
         match self {
             Self::Yes => Self::No,
             Self::No => Self::Yes,
-            Self::Later => Self::Later,
+            Self::Later | Self::NeedsName => self,
         }
     }
 }
@@ -119,6 +122,8 @@ struct Evaluation<'a> {
     suspects_virus: bool,
     /// The recipient always accepts this sender, so spam scores do not count.
     is_accepted_sender: bool,
+    /// The client may have a name that is not available, and the current rule has to allow for it.
+    awaits_name: bool,
     depth: usize,
     checking: calls::Checking,
     /// Notes for an explanation, if one was requested.
@@ -214,6 +219,7 @@ impl<'a> Evaluation<'a> {
         context: Context<'a>,
     ) -> Self {
         Self {
+            awaits_name: connection.is_name_unavailable,
             acls,
             personality,
             stage,
@@ -241,7 +247,11 @@ impl Evaluation<'_> {
         async move {
             for rule in rules {
                 let noted = self.begin_note();
+                let awaits_name = self.awaits_name;
+                // A client controls its reverse DNS, and must not escape these rules by breaking it.
+                self.awaits_name &= rule.verb != Verb::Warn;
                 let verdict = self.rule(rule).await;
+                self.awaits_name = awaits_name;
                 self.note_rule(noted, rule, verdict.as_ref());
                 self.record_rule(rule, verdict.as_ref());
                 if verdict.is_some() {
@@ -257,6 +267,7 @@ impl Evaluation<'_> {
     async fn rule(&mut self, rule: &Rule) -> Option<Verdict> {
         (self.reason, self.codes, self.checking.hangs_up) = (None, Codes::default(), false);
         let mut endpass = false;
+        let mut needs_name = false;
         let mut truth = Truth::Yes;
         for step in &rule.steps {
             match step {
@@ -264,24 +275,31 @@ impl Evaluation<'_> {
                 // notes.
                 Step::Test(test)
                     if self.notes.is_none()
+                        && !self.awaits_name
                         && test.condition.is_plain()
                         && self.guessed_fact(test).is_none() =>
                 {
                     truth = Truth::of(self.plain(&test.condition) != test.negated);
                 }
                 Step::Test(test) => truth = self.test(test).await,
+                _ if needs_name => break,
                 Step::Endpass => endpass = true,
                 step => self.modify(rule, step),
             }
-            if truth != Truth::Yes {
+            needs_name |= truth == Truth::NeedsName;
+            if matches!(truth, Truth::No | Truth::Later) {
                 break;
             }
+        }
+        if needs_name && truth == Truth::Yes {
+            truth = Truth::NeedsName;
         }
         match (rule.verb, truth) {
             _ if self.checking.discards => Some(Verdict::Discard),
             // Boxed, so that other rules do not pay for the size of this future.
             (Verb::Check, Truth::Yes) => Box::pin(self.check(rule)).await,
             (Verb::Warn, _) | (Verb::Require, Truth::Yes) => None,
+            (_, Truth::NeedsName) => self.undecided(rule),
             (_, Truth::Later) => Some(Verdict::Defer(self.refuse(None, Class::Later))),
             (Verb::Accept, Truth::Yes) => {
                 if self.stage == Stage::Connect && self.depth == 0 {
@@ -396,6 +414,9 @@ impl Evaluation<'_> {
                 Truth::Yes
             }
             Condition::QueueOver(_) if self.context.is_simulation => Truth::No,
+            Condition::Hosts(list) if self.awaits_name && self.connection.client_name.is_none() => {
+                self.hosts_without_name(list)
+            }
             // Boxed, so that this rare case does not enlarge the future of every condition.
             Condition::AuthorIsUser => Box::pin(self.author_is_user()).await,
             Condition::SenderIsUser => Box::pin(self.sender_is_user()).await,
@@ -484,13 +505,17 @@ impl Evaluation<'_> {
 
     /// Evaluates conditions until one has the result `decisive`.
     async fn group(&mut self, tests: &[Test], decisive: Truth) -> Truth {
+        let mut result = decisive.opposite();
         for test in tests {
             let truth = self.test(test).await;
             if truth == decisive || truth == Truth::Later {
                 return truth;
             }
+            if truth == Truth::NeedsName {
+                result = truth;
+            }
         }
-        decisive.opposite()
+        result
     }
 
     /// Evaluates a condition that asks nobody and counts nothing.

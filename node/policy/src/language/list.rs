@@ -104,6 +104,23 @@ impl List {
         self.items.last().is_some_and(|item| item.negated)
     }
 
+    /// Whether the list contains a host whose name is not known. `None`: that depends on the name.
+    pub(crate) fn holds_for_any_name(&self, host: Subject<'_>, world: &World<'_>) -> Option<bool> {
+        let mut result = self.items.last().is_some_and(|item| item.negated);
+        let mut possible = Vec::new();
+        for item in &self.items {
+            match item.matcher.matches_for_any_name(host, world) {
+                Some(true) => {
+                    result = !item.negated;
+                    break;
+                }
+                Some(false) => {}
+                None => possible.push(!item.negated),
+            }
+        }
+        (!possible.contains(&!result)).then_some(result)
+    }
+
     /// Returns the item that decides. If it refers to another list, also returns the deciding item
     /// of that one.
     pub(crate) fn decider(&self, subject: Subject<'_>, world: &World<'_>) -> Option<String> {
@@ -145,6 +162,16 @@ impl Matcher {
             // A search reports its entry itself.
             Self::Search(_) | Self::Expression(_) | Self::Created(_) => false,
             Self::Net(_) | Self::Named(_) | Self::Own | Self::Placeholder(_) => false,
+        }
+    }
+
+    fn matches_for_any_name(&self, host: Subject<'_>, world: &World<'_>) -> Option<bool> {
+        match self {
+            Self::Named(index) => world.lists.get(*index)?.holds_for_any_name(host, world),
+            Self::Glob(_) | Self::Search(_) | Self::Expression(_) => {
+                self.matches(host, world).then_some(true)
+            }
+            _ => Some(self.matches(host, world)),
         }
     }
 

@@ -40,8 +40,9 @@ impl Session {
         let front = self.front.clone();
         let client = self.dialogue.connection.client.ip();
         self.expect_rates(&Transaction::default());
-        self.dialogue.connection.client_name =
-            verified_name(&*front.eval_context.dns, client).await;
+        let name = verified_name(&*front.eval_context.dns, client).await;
+        self.dialogue.connection.is_name_unavailable = name.is_err();
+        self.dialogue.connection.client_name = name.unwrap_or(None);
         if self.tap.is_on() {
             let text = format!("connected to {}", self.dialogue.connection.server);
             self.tap.note(names(&self.dialogue.connection), &text);

@@ -27,6 +27,8 @@ pub(super) struct Checking {
     pub(super) deferring: Option<Box<Place>>,
     /// Replaces a permanent refusal by the current ACL (`DEFER_IF_REJECT`).
     pub(super) if_reject: Option<Box<Refusal>>,
+    /// A rule of the current ACL depends on the client's name, which is not available.
+    pub(super) needs_name: bool,
     /// The message is discarded, so no further rule runs.
     pub(super) discards: bool,
     /// A refusal closes the connection.
@@ -98,6 +100,11 @@ impl Evaluation<'_> {
             Verdict::Deny(self.refuse(None, Class::Never))
         });
         match (verdict, self.checking.if_reject.take()) {
+            (Verdict::Deny(_) | Verdict::Drop(_) | Verdict::Discard, _)
+                if self.checking.needs_name =>
+            {
+                self.defer_for_name()
+            }
             (Verdict::Deny(_) | Verdict::Drop(_), Some(deferral)) => self.verdict_of(*deferral),
             (verdict, _) => verdict,
         }
@@ -123,12 +130,18 @@ impl Evaluation<'_> {
             return Truth::Later;
         }
         let outer = self.checking.if_reject.take();
+        let outer_needs_name = std::mem::take(&mut self.checking.needs_name);
         self.depth += 1;
         let verdict = self.rules(rules).await;
         self.depth -= 1;
         let verdict = self.end_rules(verdict);
         self.checking.if_reject = outer;
+        let needs_name = std::mem::replace(&mut self.checking.needs_name, outer_needs_name);
         match verdict {
+            Verdict::Defer(_) if needs_name => {
+                (self.reason, self.codes) = (None, Codes::default());
+                Truth::NeedsName
+            }
             Verdict::Accept | Verdict::Discard => {
                 (self.reason, self.codes) = (None, Codes::default());
                 Truth::Yes

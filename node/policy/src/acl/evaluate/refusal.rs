@@ -16,7 +16,7 @@ const TRY_LATER: &str = "Temporary local problem, please try later";
 const SYSTEM: Enhanced = Enhanced::new("4.3.0");
 /// Another host did not answer (X.4.0), or the DNS did not (X.4.3).
 const NETWORK: Enhanced = Enhanced::new("4.4.0");
-const DIRECTORY: Enhanced = Enhanced::new("4.4.3");
+pub(super) const DIRECTORY: Enhanced = Enhanced::new("4.4.3");
 /// The client's address has no valid name (X.7.25, RFC 7372 §3.3).
 const NO_NAME: Enhanced = Enhanced::new("5.7.25");
 
@@ -103,7 +103,7 @@ impl Evaluation<'_> {
         let faults = match (truth, verify) {
             (Truth::Yes, _) | (_, Verify::Helo | Verify::Certificate) => return Codes::default(),
             (Truth::No, Verify::ReverseHost) => return Codes::of(NO_NAME),
-            (Truth::Later, Verify::ReverseHost) => return Codes::of(DIRECTORY),
+            (_, Verify::ReverseHost) => return Codes::of(DIRECTORY),
             (_, Verify::Sender) => SENDER,
             (_, Verify::Recipient) => RECIPIENT,
         };

@@ -146,7 +146,7 @@ impl Evaluation<'_> {
         match truth {
             Truth::Yes => None,
             Truth::No => self.reject(rule, refusal.with(rule.codes)),
-            Truth::Later => self.reject(rule, refusal),
+            Truth::Later | Truth::NeedsName => self.reject(rule, refusal),
         }
     }
 

@@ -55,7 +55,7 @@ impl Evaluation<'_> {
         let answer = match truth {
             Truth::Yes => "yes",
             Truth::No => "no",
-            Truth::Later => "later",
+            Truth::Later | Truth::NeedsName => "later",
         };
         eval_context.conditions.push(AskedCondition {
             text: test.text.clone(),
@@ -112,7 +112,9 @@ impl Evaluation<'_> {
             Condition::Hosts(list) => {
                 let name = connection.client_name.as_deref();
                 let server = Some(connection.server.ip());
-                let shown = format!("{client} ({})", name.unwrap_or("no name"));
+                let missing =
+                    if connection.is_name_unavailable { "DNS failure" } else { "no name" };
+                let shown = format!("{client} ({})", name.unwrap_or(missing));
                 self.place_in(list, Subject::Host(connection.client.ip(), name, server), &shown)
             }
             Condition::Senders(list) => {

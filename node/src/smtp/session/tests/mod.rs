@@ -4,6 +4,7 @@ mod actions;
 mod auth;
 mod certificate;
 mod choices;
+mod client_name;
 mod commands;
 mod content;
 mod dmarc_counts;
