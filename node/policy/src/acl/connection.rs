@@ -56,6 +56,8 @@ pub struct Connection {
     pub client_name: Option<String>,
     /// The DNS has failed, so the client may have a name although none is known.
     pub is_name_unavailable: bool,
+    /// Variables or settings come from rules that might not have run if the name were known.
+    pub has_speculative_state: bool,
     pub helo: Option<String>,
     /// The client has greeted with `EHLO`.
     pub is_esmtp: bool,
@@ -113,6 +115,7 @@ impl Connection {
             is_at_local_smtp: false,
             client_name: None,
             is_name_unavailable: false,
+            has_speculative_state: false,
             helo: None,
             is_esmtp: false,
             authenticated: None,

@@ -329,6 +329,7 @@ impl Evaluation<'_> {
             Step::Set(name, value) => {
                 let value = value.fill_reply(self);
                 self.connection.variables.insert(name.to_string(), value);
+                self.note_stored();
             }
             Step::Log(text) => {
                 let text = text.fill_reply(self);
@@ -367,6 +368,7 @@ impl Evaluation<'_> {
             }
             Step::Settings(text) => {
                 self.decision.settings = Settings::parse(&text.fill_reply(self));
+                self.note_stored();
             }
             Step::Control(Control::AuthenticationResults) => {
                 self.edit(Edit::AuthenticationResults);

@@ -83,6 +83,9 @@ impl Evaluation<'_> {
             "" => cause.to_owned(),
             text => format!("{cause}: {text}"),
         };
+        if matches!(effect, Effect::Discard(_) | Effect::Redirect(_)) && self.withholds() {
+            return Some(self.defer_for_name());
+        }
         match effect {
             Effect::Log(text) => self.log(&with(text)),
             Effect::Hold(text) => {

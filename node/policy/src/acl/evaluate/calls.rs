@@ -29,6 +29,10 @@ pub(super) struct Checking {
     pub(super) if_reject: Option<Box<Refusal>>,
     /// A rule of the current ACL depends on the client's name, which is not available.
     pub(super) needs_name: bool,
+    /// The current rule might not have run, or not in this way, if that name were known.
+    pub(super) is_speculative: bool,
+    /// Such a rule wanted to discard or redirect the message, so the command is deferred.
+    pub(super) is_withheld: bool,
     /// The message is discarded, so no further rule runs.
     pub(super) discards: bool,
     /// A refusal closes the connection.
@@ -65,6 +69,9 @@ pub(super) fn without_rules(
 impl Evaluation<'_> {
     /// Takes over the actions that earlier stages have left for this one.
     pub(super) fn resume(&mut self) {
+        if self.connection.has_speculative_state {
+            self.speculate();
+        }
         let Some(actions) = self.connection.pending.current() else { return };
         match self.stage {
             Stage::Rcpt => self.checking.if_permit = actions.deferral.clone().map(Box::new),
@@ -76,6 +83,7 @@ impl Evaluation<'_> {
     /// Returns the verdict of the stage, given that of its rules.
     pub(super) fn conclude(&mut self, verdict: Option<Verdict>) -> Verdict {
         match self.end_rules(verdict) {
+            _ if self.checking.is_withheld => self.defer_for_name(),
             Verdict::Deny(text) if self.checking.hangs_up => Verdict::Drop(text),
             verdict @ (Verdict::Accept | Verdict::Discard) => {
                 let Some(deferral) = self.checking.if_permit.take() else { return verdict };
@@ -131,11 +139,13 @@ impl Evaluation<'_> {
         }
         let outer = self.checking.if_reject.take();
         let outer_needs_name = std::mem::take(&mut self.checking.needs_name);
+        let was_speculative = self.checking.is_speculative;
         self.depth += 1;
         let verdict = self.rules(rules).await;
         self.depth -= 1;
         let verdict = self.end_rules(verdict);
         self.checking.if_reject = outer;
+        self.checking.is_speculative = was_speculative;
         let needs_name = std::mem::replace(&mut self.checking.needs_name, outer_needs_name);
         match verdict {
             Verdict::Defer(_) if needs_name => {

@@ -142,7 +142,8 @@ impl Evaluation<'_> {
     }
 
     pub(super) fn edit(&mut self, edit: Edit) {
-        if self.stage == Stage::Data {
+        let diverts = matches!(edit, Edit::Discard | Edit::Redirect(_));
+        if self.stage == Stage::Data && !(diverts && self.withholds()) {
             self.decision.edits.push(edit);
         }
     }

@@ -2,7 +2,7 @@
 
 use ppsw_policy::dns::FixedDns;
 
-use super::super::testing::Bench;
+use super::super::testing::{Bench, Client};
 
 const NAME: &str = "mx.partner.example";
 const DEFERRED: &str = "451 4.4.3 Your host name cannot be looked up";
@@ -11,18 +11,33 @@ const LISTS: &str = r#"
     hosts "partners" "*.partner.example"
     hosts "others" "!+partners"
     acl "is_partner" { accept hosts="+partners" }
+    acl "discards_old" { check local-parts="old" action="DISCARD"; accept }
 "#;
 
-/// Returns the reply to a recipient at `here.example`, for a client that these records describe.
-async fn reply(rules: &str, records: fn(FixedDns) -> FixedDns) -> String {
-    let policy = format!("{LISTS} acl \"local\" {{ rcpt {{ {rules} }} }}");
+/// Begins a transaction under the rules of some stages, for a client that these records describe.
+async fn begin(stages: &str, records: fn(FixedDns) -> FixedDns) -> (Bench, Client) {
+    let policy = format!("{LISTS} acl \"local\" {{ {stages} }}");
     let address = "192.0.2.9".parse().unwrap();
     let dns = records(FixedDns::default().with_pointer(address, NAME));
     let mut bench = Bench::configured_in(&policy, dns);
     bench.client = address;
     let mut client = bench.hello().await;
     client.ask("MAIL FROM:<>", "250").await;
+    (bench, client)
+}
+
+/// Returns the reply to a recipient at `here.example`.
+async fn reply(rules: &str, records: fn(FixedDns) -> FixedDns) -> String {
+    let (_bench, mut client) = begin(&format!("rcpt {{ {rules} }}"), records).await;
     client.raw("RCPT TO:<anna@here.example>\r\n").await;
+    client.reply().await
+}
+
+/// Offers a message for Anna, and returns the reply to its content.
+async fn finish(client: &mut Client) -> String {
+    client.ask("RCPT TO:<anna@here.example>", "250").await;
+    client.ask("DATA", "354").await;
+    client.raw("Subject: Hello\r\n\r\nText\r\n.\r\n").await;
     client.reply().await
 }
 
@@ -59,4 +74,47 @@ async fn mail_is_deferred_only_if_the_name_could_change_the_verdict() {
 async fn name_that_does_not_exist_is_no_reason_to_wait() {
     let said = reply(r#"accept hosts="+partners""#, |dns| dns).await;
     assert!(said.starts_with("550"), "{said}");
+}
+
+#[tokio::test]
+async fn deferred_recipient_does_not_divert_the_message_of_the_others() {
+    for rule in [
+        r#"check local-parts="old" action="DISCARD""#,
+        r#"check local-parts="old" action="REDIRECT junk@here.example""#,
+        r#"warn acl="discards_old""#,
+    ] {
+        let stages = format!(r#"rcpt {{ accept hosts="+partners"; {rule}; accept }}"#);
+        let (bench, mut client) = begin(&stages, |dns| dns.broken(NAME)).await;
+        client.ask("RCPT TO:<old@here.example>", DEFERRED).await;
+        assert!(finish(&mut client).await.starts_with("250"), "{rule}");
+        let accepted = bench.accepted();
+        let recipients = accepted.iter().flat_map(|(envelope, _)| &envelope.recipients);
+        let addresses: Vec<_> = recipients.map(|recipient| recipient.address.as_str()).collect();
+        assert_eq!(addresses, ["anna@here.example"], "{rule}");
+    }
+}
+
+#[tokio::test]
+async fn rules_after_a_skipped_one_do_nothing_that_cannot_be_undone() {
+    let skipped = r#"accept hosts="+partners""#;
+    let marks = format!(r#"{skipped}; warn {{ set "acl_m_stranger" "1" }}; accept"#);
+    let plain = format!("{skipped}; accept");
+    let redirects = r#"accept redirect="junk@here.example""#;
+    for (rcpt, data, expected) in [
+        (&*marks, r#"discard var="acl_m_stranger"; accept"#, DEFERRED),
+        (&marks, r#"deny var="acl_m_stranger"; accept"#, DEFERRED),
+        (&marks, r#"warn var="acl_m_stranger" redirect="junk@here.example"; accept"#, DEFERRED),
+        (&marks, "accept", "250"),
+        ("accept", &format!("{skipped}; {redirects}"), DEFERRED),
+        ("accept", &format!(r#"{skipped}; accept hold="stranger""#), "250"),
+        // The name makes no difference to these.
+        (&plain, "deny", "550"),
+        (&plain, redirects, "250"),
+        ("accept", &format!(r#"deny acl="is_partner" senders="a@b.example"; {redirects}"#), "250"),
+    ] {
+        let stages = format!("rcpt {{ {rcpt} }}; data {{ {data} }}");
+        let (_bench, mut client) = begin(&stages, |dns| dns.broken(NAME)).await;
+        let said = finish(&mut client).await;
+        assert!(said.starts_with(expected), "{stages}: {said}");
+    }
 }
