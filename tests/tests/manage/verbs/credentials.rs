@@ -156,6 +156,11 @@ pub(crate) fn rotate(stage: &mut Stage) {
     }
     stage.human(0, &["ca", "rotate"], &["new CA: ppswitch cluster", "ppswctl ca retire"]);
     stage.failure(1, &["ca", "rotate"], "the CA is already being replaced");
+    if stage.predates_0_4() {
+        // An older node signs with the old CA until it has stored the new one.
+        let (code, text) = retire_once_nodes_have_new_ca(stage);
+        assert!(code == 1 && text.contains("with the old CA: admin, viewer."), "{text}");
+    }
     // Replaces the credentials that the other cases use.
     for role in ["admin", "viewer"] {
         let (new, old) = (stage.path(&format!("new-{role}")), stage.cluster.dir().join(role));
@@ -171,13 +176,18 @@ pub(crate) fn retire(stage: &mut Stage) {
     if stage.lacks_features() {
         return;
     }
-    wait_for("all nodes to use the new CA", PATIENCE, || {
-        let (code, text) = stage.cluster.ctl(&["ca", "retire"]);
-        assert!(code == 0 || text.contains("has no certificate of the new CA yet"), "{text}");
-        (code == 0).then_some(())
-    });
+    let (code, text) = retire_once_nodes_have_new_ca(stage);
+    assert_eq!(code, 0, "{text}");
     stage.human(1, &["ca", "retire"], &["there is only one CA"]);
     stage.failure(1, &["ca", "retire"], "there is only one CA");
+}
+
+/// Repeats `ca retire` while it waits for a node, and returns its last exit code and output.
+fn retire_once_nodes_have_new_ca(stage: &Stage) -> (i32, String) {
+    wait_for("all nodes to use the new CA", PATIENCE, || {
+        let (code, text) = stage.cluster.ctl(&["ca", "retire"]);
+        (!text.contains("has no certificate of the new CA yet")).then_some((code, text))
+    })
 }
 
 pub(crate) fn bad_ones_are_told(stage: &Stage) {
