@@ -72,6 +72,9 @@ const OPERATORS: [&str; 9] = [
 /// from using them on other nodes.
 const OWN_DRAIN: [&str; 3] = ["Status", "Drain", "Undrain"];
 
+/// Methods that can end the caller's own credential, who must still learn that they have succeeded.
+const SELF_ENDING: [&str; 2] = ["RevokeCredential", "RetireCa"];
+
 /// The facts about the cluster that the check needs.
 pub(crate) struct Guard {
     pub(crate) cluster: String,
@@ -99,10 +102,11 @@ pub(crate) async fn check(
     });
     match admitted {
         Ok(Some(caller)) => {
+            // Nodes have no long requests that would matter.
+            let is_exempt = caller.role == Role::Node || SELF_ENDING.contains(&method);
             request.extensions_mut().insert(caller.clone());
             let response = next.run(request).await;
-            // Nodes have no long requests that would matter.
-            if caller.role == Role::Node { response } else { while_valid(guard, caller, response) }
+            if is_exempt { response } else { while_valid(guard, caller, response) }
         }
         Ok(None) => next.run(request).await,
         Err(status) => {

@@ -145,6 +145,9 @@ fn credentials_are_created_used_and_revoked() {
     assert_eq!(code, Some(0), "{text}");
     let (code, text) = run(&cluster, &admin, &["status"]);
     assert!(code == Some(1) && text.contains("was revoked"), "{text}");
+    let own = ["credentials", "revoke", "rescue", "--force"];
+    let (code, text) = run(&cluster, &path("rescue"), &own);
+    assert_eq!(code, Some(0), "{text}");
 }
 
 #[test]
@@ -215,7 +218,8 @@ fn certificates_and_the_ca_are_replaced_while_mail_flows() {
             assert_eq!(code, Some(1), "{text}");
             text.contains("would stop working with the old CA: viewer.").then_some(())
         });
-        let (code, text) = run(&cluster, &new, &["ca", "retire", "--force"]);
+        // This ends the credential with which it is run.
+        let (code, text) = run(&cluster, &admin, &["ca", "retire", "--force"]);
         assert!(code == Some(0) && text.contains("no longer trusted"), "{text}");
         for id in 1..=3 {
             wait_for("the end of the old CA", PATIENCE, || (cas(&cluster, id) == 1).then_some(()));
