@@ -190,6 +190,13 @@ pub enum Edit {
     Discard,
 }
 
+impl Edit {
+    /// Whether none of the recipients gets the message.
+    pub(crate) const fn diverts(&self) -> bool {
+        matches!(self, Self::Discard | Self::Redirect(_))
+    }
+}
+
 impl Decision {
     /// Returns the reply, if the decision refuses. `code` is for permanent refusals and `later` for
     /// temporary ones, unless the decision has its own code.

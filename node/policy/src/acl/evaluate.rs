@@ -247,11 +247,9 @@ impl Evaluation<'_> {
         async move {
             for rule in rules {
                 let noted = self.begin_note();
-                let awaits_name = self.awaits_name;
-                // A client controls its reverse DNS, and must not escape these rules by breaking it.
-                self.awaits_name &= rule.verb != Verb::Warn;
+                let awaited_name = self.begin_rule(rule);
                 let verdict = self.rule(rule).await;
-                self.awaits_name = awaits_name;
+                self.end_rule(rule, awaited_name);
                 self.note_rule(noted, rule, verdict.as_ref());
                 self.record_rule(rule, verdict.as_ref());
                 if verdict.is_some() {
@@ -275,7 +273,7 @@ impl Evaluation<'_> {
                 // notes.
                 Step::Test(test)
                     if self.notes.is_none()
-                        && !self.awaits_name
+                        && !self.lacks_name()
                         && test.condition.is_plain()
                         && self.guessed_fact(test).is_none() =>
                 {
@@ -416,9 +414,7 @@ impl Evaluation<'_> {
                 Truth::Yes
             }
             Condition::QueueOver(_) if self.context.is_simulation => Truth::No,
-            Condition::Hosts(list) if self.awaits_name && self.connection.client_name.is_none() => {
-                self.hosts_without_name(list)
-            }
+            Condition::Hosts(list) if self.lacks_name() => self.hosts_without_name(list),
             // Boxed, so that this rare case does not enlarge the future of every condition.
             Condition::AuthorIsUser => Box::pin(self.author_is_user()).await,
             Condition::SenderIsUser => Box::pin(self.sender_is_user()).await,
@@ -525,11 +521,7 @@ impl Evaluation<'_> {
         let connection = &*self.connection;
         let helo = connection.helo.as_deref().unwrap_or("");
         match condition {
-            Condition::Hosts(list) => {
-                let name = connection.client_name.as_deref();
-                let server = Some(connection.server.ip());
-                self.holds(list, Subject::Host(connection.client.ip(), name, server))
-            }
+            Condition::Hosts(list) => self.holds(list, self.host()),
             Condition::Senders(list) => {
                 self.holds(list, Subject::Address(&self.transaction.sender))
             }
@@ -602,6 +594,12 @@ impl Evaluation<'_> {
             | Condition::Malware(_)
             | Condition::ScoreOver(..) => false,
         }
+    }
+
+    fn host(&self) -> Subject<'_> {
+        let connection = &*self.connection;
+        let name = connection.client_name.as_deref();
+        Subject::Host(connection.client.ip(), name, Some(connection.server.ip()))
     }
 
     fn holds(&self, list: &List, subject: Subject<'_>) -> bool {

@@ -156,6 +156,10 @@ impl Checks for Message {
                 if self.has_virus { Verdict::Deny("virus".into()) } else { Verdict::Accept };
             return FilterResult { verdict, malware: self.has_virus, ..FilterResult::default() };
         }
+        if filter.name == "trap" {
+            let edits = vec![Edit::RemoveRecipient("anna@a.example".to_owned())];
+            return FilterResult { edits, ..FilterResult::default() };
+        }
         let mark = Edit::AddField { name: "X-Spam".into(), value: "Yes".into() };
         FilterResult {
             score: Some(self.points * 100),
@@ -190,6 +194,24 @@ async fn fate(site: &Configuration, mut connection: Connection, message: Message
         Some(Edit::Hold { is_spam: true, .. }) => "held as spam",
         Some(_) => "held",
         None => ["delivered", "marked"][edits.len()],
+    }
+}
+
+#[tokio::test]
+async fn filter_removes_no_recipient_if_the_client_might_be_exempt() {
+    let policy = r#"
+        personality "mx" name="mx.a.example"
+        filters { milter "trap" server="127.0.0.1:8891" }
+        acl "mx" {
+            rcpt { accept domains="a.example" }
+            data { accept hosts="*.partner.example"; require passes="trap"; accept }
+        }
+    "#;
+    let site = site(&[], &[(POLICY, policy)]);
+    for (is_name_unavailable, expected) in [(false, "marked"), (true, "refused")] {
+        let mut connection = connection(Service::Smtp);
+        connection.is_name_unavailable = is_name_unavailable;
+        assert_eq!(fate(&site, connection, PLAIN).await, expected);
     }
 }
 

@@ -486,7 +486,8 @@ fn milters_join_the_session_unless_rules_make_exceptions() {
         let configuration = Configuration::from_files(&BTreeMap::from(files)).unwrap();
         let (client, server) =
             ("198.51.100.7:4000".parse().unwrap(), "192.0.2.1:25".parse().unwrap());
-        let connection = Connection::new(client, server, Service::Smtp);
+        let mut connection = Connection::new(client, server, Service::Smtp);
+        connection.is_name_unavailable = true;
         let milters = configuration.session_milters(stage, &connection, &example::eval_context(0));
         milters.iter().map(|milter| milter.name.as_str()).collect::<String>()
     };
@@ -496,6 +497,7 @@ fn milters_join_the_session_unless_rules_make_exceptions() {
         (r#"require passes="a"; accept header="X"; require passes="b"; accept"#, "a", "a"),
         (r#"accept hosts="198.51.100.0/24"; require passes="a"; accept"#, "", ""),
         (r#"accept hosts="10.0.0.0/8"; require passes="a"; accept"#, "a", "a"),
+        (r#"accept hosts="*.partner.example"; require passes="a"; accept"#, "", ""),
         (r#"accept authenticated="*"; require passes="a"; accept"#, "", "a"),
         (r#"warn passes="!a" hold="refused"; warn passes="b"; accept"#, "", ""),
         (r#"deny header="X" passes="!a"; accept"#, "", ""),

@@ -152,14 +152,13 @@ impl MailTransaction {
     /// So the held copy gets the changes and holds of a group for which they have run.
     fn quarantined(&self, unwanted: &Unwanted, parts: &[Part]) -> Option<Accepted> {
         let refusal = parts[unwanted.group].fate.as_ref().err()?;
-        let diverts = |edit: &Edit| matches!(edit, Edit::Discard | Edit::Redirect(_));
-        let is_diverted = |it: &Accepted| it.discard || it.edits.iter().any(diverts);
+        let is_diverted = |it: &Accepted| it.discard || it.edits.iter().any(Edit::diverts);
         let model = (0..parts.len())
             .filter(|other| self.groups.differ_only_by_choices(unwanted.group, *other))
             .filter_map(|other| parts[other].fate.as_ref().ok())
             .min_by_key(|accepted| (is_diverted(accepted), accepted.edits.len()))?;
         let mut edits = model.edits.clone();
-        edits.retain(|edit| !diverts(edit) && !matches!(edit, Edit::AddRecipient(_)));
+        edits.retain(|edit| !edit.diverts() && !matches!(edit, Edit::AddRecipient(_)));
         edits.push(Edit::Hold {
             reason: format!("{}{}", Quarantine::UNWANTED, refusal.text()),
             score: unwanted.score,

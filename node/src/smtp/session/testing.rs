@@ -1,7 +1,6 @@
 //! Fakes for policy, spool, DNS and log, and a client that speaks line by line.
 
 use std::{
-    collections::BTreeMap,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::{Arc, Mutex},
     time::Duration,
@@ -298,19 +297,19 @@ impl Bench {
 
     /// The same with this DNS. Hosts answer callouts as in `node/policy/src/example/answers.txt`.
     pub(in crate::smtp) fn configured_in(policy: &str, dns: impl Dns) -> Self {
-        let files = BTreeMap::from([(POLICY.to_owned(), policy.as_bytes().to_vec())]);
-        let eval_context = EvaluationContext { dns: Arc::new(dns), ..example::eval_context(0) };
-        Self::by(Configuration::from_files(&files).unwrap(), None, eval_context)
+        Self::with_files_in(&[(POLICY, policy)], Arc::new(dns))
     }
 
     /// Uses a policy with tables, which are given by path.
     pub(in crate::smtp) fn with_files(files: &[(&str, &str)]) -> Self {
+        Self::with_files_in(files, example::eval_context(0).dns)
+    }
+
+    /// The same with this DNS.
+    pub(in crate::smtp) fn with_files_in(files: &[(&str, &str)], dns: Arc<dyn Dns>) -> Self {
         let files = files.iter().map(|(path, text)| ((*path).to_owned(), text.as_bytes().to_vec()));
-        Self::by(
-            Configuration::from_files(&files.collect()).unwrap(),
-            None,
-            example::eval_context(0),
-        )
+        let eval_context = EvaluationContext { dns, ..example::eval_context(0) };
+        Self::by(Configuration::from_files(&files.collect()).unwrap(), None, eval_context)
     }
 
     fn of(policy: Arc<Configuration>, rule: Box<Rule>) -> Self {

@@ -18,7 +18,7 @@ use crate::{
         filter::check_server,
         source::{Setting, duration, flag, text},
     },
-    tables::{Order, Parents, Search},
+    tables::{Order, Parents, Search, line::looks_like_net},
 };
 
 /// The defaults of Postfix's `smtpd_policy_service_timeout` and `smtpd_policy_service_default_action`.
@@ -36,6 +36,8 @@ pub(crate) struct Check {
     pub(crate) warns_only: bool,
     /// The indexes of the ACLs that its actions name, as far as they are known beforehand.
     pub(crate) classes: Vec<usize>,
+    /// Its tables accept some clients by their names.
+    pub(crate) accepts_names: bool,
 }
 
 impl Check {
@@ -161,7 +163,19 @@ pub(crate) fn compile(
         compiler.errors.at(setting.span, what);
     }
     let classes = classes(&source, compiler);
-    Some(Box::new(Check { source, warns_only, classes }))
+    let accepts_names = accepts_names(&source, compiler);
+    Some(Box::new(Check { source, warns_only, classes, accepts_names }))
+}
+
+fn accepts_names(source: &Source, compiler: &Compiler<'_>) -> bool {
+    let Source::Table(Key::Client, search) = source else { return false };
+    // IPv6 networks have letters too. In a pattern table, they may be negated or in brackets.
+    let is_name = |key: &str| {
+        key.contains(char::is_alphabetic) && !looks_like_net(&key.replace(['!', '[', ']'], ""))
+    };
+    let mut entries = search.tables.iter().flat_map(|table| compiler.tables.values(table));
+    entries
+        .any(|(key, action, _)| Action::parse(action).is_ok_and(Action::may_accept) && is_name(key))
 }
 
 fn source(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Source> {

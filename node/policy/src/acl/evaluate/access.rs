@@ -28,6 +28,9 @@ impl Evaluation<'_> {
     /// Returns the verdict of a `check` rule whose conditions hold.
     pub(super) async fn check(&mut self, rule: &Rule) -> Option<Verdict> {
         let check = rule.check.as_deref()?;
+        if check.accepts_names && self.lacks_name() {
+            self.assume_no_name();
+        }
         let warned = self.checking.warns_only;
         self.checking.warns_only |= check.warns_only;
         let verdict = match &check.source {

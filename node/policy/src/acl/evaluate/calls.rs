@@ -31,7 +31,9 @@ pub(super) struct Checking {
     pub(super) needs_name: bool,
     /// The current rule might not have run, or not in this way, if that name were known.
     pub(super) is_speculative: bool,
-    /// Such a rule wanted to discard or redirect the message, so the command is deferred.
+    /// The current `warn` rule has assumed that the client has no name.
+    pub(super) warns_without_name: bool,
+    /// A speculative rule wanted to take the message from a recipient, so the command is deferred.
     pub(super) is_withheld: bool,
     /// The message is discarded, so no further rule runs.
     pub(super) discards: bool,

@@ -6,6 +6,9 @@
 //!
 //! The rules after a skipped `accept` are speculative. They may accept or hold the message, but they
 //! must not do what cannot be undone: refuse it for good, discard it or redirect it.
+//!
+//! A client controls its reverse DNS, and must not escape `warn` rules by breaking it. They therefore
+//! run as if it had no name, and what they do on that assumption is speculative as well.
 
 use ppsw_mail::smtp::codes::{Class, Codes};
 
@@ -15,17 +18,70 @@ use crate::{
         decision::Verdict,
         rule::{Rule, Step, Verb},
     },
-    language::list::{List, Subject},
+    language::list::List,
 };
 
 const NAME_UNAVAILABLE: &str = "Your host name cannot be looked up now, please try later";
 
 impl Evaluation<'_> {
+    /// Whether the client may have a name that is not known.
+    pub(super) const fn lacks_name(&self) -> bool {
+        self.connection.is_name_unavailable && self.connection.client_name.is_none()
+    }
+
+    /// Whether a list contains the client. `None`: that depends on a name that is not known.
+    pub(super) fn has_client(&self, list: &List) -> Option<bool> {
+        if self.lacks_name() {
+            list.holds_for_any_name(self.host(), &self.world())
+        } else {
+            Some(self.holds(list, self.host()))
+        }
+    }
+
     /// Evaluates the condition `hosts` without the name.
-    pub(super) fn hosts_without_name(&self, list: &List) -> Truth {
-        let client = self.connection.client.ip();
-        let host = Subject::Host(client, None, Some(self.connection.server.ip()));
-        list.holds_for_any_name(host, &self.world()).map_or(Truth::NeedsName, Truth::of)
+    pub(super) fn hosts_without_name(&mut self, list: &List) -> Truth {
+        match self.has_client(list) {
+            Some(truth) => Truth::of(truth),
+            None if self.awaits_name => Truth::NeedsName,
+            None => {
+                self.assume_no_name();
+                Truth::of(self.holds(list, self.host()))
+            }
+        }
+    }
+
+    /// Notes that the current rule goes on as if the client had no name.
+    pub(super) const fn assume_no_name(&mut self) {
+        if self.awaits_name {
+            self.speculate();
+        } else {
+            self.checking.warns_without_name = true;
+        }
+    }
+
+    /// Prepares for a rule, and returns what [`Self::end_rule`] needs.
+    pub(super) fn begin_rule(&mut self, rule: &Rule) -> bool {
+        let awaited_name = self.awaits_name;
+        self.awaits_name &= rule.verb != Verb::Warn;
+        awaited_name
+    }
+
+    pub(super) fn end_rule(&mut self, rule: &Rule, awaited_name: bool) {
+        self.awaits_name = awaited_name;
+        if !self.checking.warns_without_name {
+            return;
+        }
+        // A variable that stays unset for lack of the name misleads later rules too.
+        if rule.steps.iter().any(|step| matches!(step, Step::Set(..) | Step::Settings(_))) {
+            self.note_stored();
+        }
+        // Only the outermost `warn` rule ends the assumption.
+        if awaited_name {
+            self.checking.warns_without_name = false;
+            if self.connection.has_speculative_state {
+                self.speculate();
+            }
+        }
     }
 
     /// Returns the verdict of a rule that depends on the name.
@@ -45,16 +101,20 @@ impl Evaluation<'_> {
 
     /// Notes that a rule has stored something for later ones, which are then as speculative as it is.
     pub(super) const fn note_stored(&mut self) {
-        if self.checking.is_speculative {
-            self.connection.has_speculative_state = true;
-        }
+        self.connection.has_speculative_state = self.is_speculative();
     }
 
     /// Call this before the message is discarded or redirected. If it returns true, the command is
     /// deferred instead.
     pub(super) const fn withholds(&mut self) -> bool {
-        self.checking.is_withheld |= self.checking.is_speculative;
+        self.checking.is_withheld |= self.is_speculative();
         self.checking.is_withheld
+    }
+
+    const fn is_speculative(&self) -> bool {
+        self.checking.is_speculative
+            || self.checking.warns_without_name
+            || self.connection.has_speculative_state
     }
 
     pub(super) fn defer_for_name(&mut self) -> Verdict {

@@ -142,8 +142,8 @@ impl Evaluation<'_> {
     }
 
     pub(super) fn edit(&mut self, edit: Edit) {
-        let diverts = matches!(edit, Edit::Discard | Edit::Redirect(_));
-        if self.stage == Stage::Data && !(diverts && self.withholds()) {
+        let loses_recipient = edit.diverts() || matches!(edit, Edit::RemoveRecipient(_));
+        if self.stage == Stage::Data && !(loses_recipient && self.withholds()) {
             self.decision.edits.push(edit);
         }
     }

@@ -75,8 +75,8 @@ impl Evaluation<'_> {
     /// Returns the result of a test if it cannot change before the end of the next message.
     fn known(&self, test: &Test) -> Option<bool> {
         let is_known = match test.condition {
-            Condition::Hosts(_)
-            | Condition::Service(_)
+            Condition::Hosts(ref list) => self.has_client(list).is_some(),
+            Condition::Service(_)
             | Condition::ClientParameter(_)
             | Condition::ServerParameter(_) => true,
             Condition::Authenticated(_) | Condition::Encrypted | Condition::Certificate(_) => {

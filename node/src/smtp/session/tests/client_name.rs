@@ -1,5 +1,7 @@
 //! Rules about the name of a client, while the DNS cannot give it.
 
+use std::sync::Arc;
+
 use ppsw_policy::dns::FixedDns;
 
 use super::super::testing::{Bench, Client};
@@ -12,14 +14,21 @@ const LISTS: &str = r#"
     hosts "others" "!+partners"
     acl "is_partner" { accept hosts="+partners" }
     acl "discards_old" { check local-parts="old" action="DISCARD"; accept }
+    acl "discards_others" { accept hosts="+partners"; check action="DISCARD" }
 "#;
+
+const TABLES: [(&str, &str); 2] = [
+    ("tables/by_name", "partner.example OK\n"),
+    ("tables/by_address", "198.51.100 OK\n2001:db8::/32 OK\nspam.example REJECT\n"),
+];
 
 /// Begins a transaction under the rules of some stages, for a client that these records describe.
 async fn begin(stages: &str, records: fn(FixedDns) -> FixedDns) -> (Bench, Client) {
     let policy = format!("{LISTS} acl \"local\" {{ {stages} }}");
     let address = "192.0.2.9".parse().unwrap();
     let dns = records(FixedDns::default().with_pointer(address, NAME));
-    let mut bench = Bench::configured_in(&policy, dns);
+    let files = [&[("policy.kdl", &*policy)], &TABLES[..]].concat();
+    let mut bench = Bench::with_files_in(&files, Arc::new(dns));
     bench.client = address;
     let mut client = bench.hello().await;
     client.ask("MAIL FROM:<>", "250").await;
@@ -62,8 +71,14 @@ async fn mail_is_deferred_only_if_the_name_could_change_the_verdict() {
         (r#"deny hosts="198.51.100.0/24"; accept"#, "250"),
         (r#"accept hosts="+partners" domains="there.example""#, "550"),
         (r#"deny hosts="*""#, "550"),
+        (r#"check client-access="by_name"; deny"#, DEFERRED),
+        (r#"check client-access="by_name"; check action="DISCARD""#, DEFERRED),
+        (r#"check client-access="by_name"; accept"#, "250"),
+        (r#"check client-access="by_address"; deny"#, "550"),
+        (r#"warn hosts="+others" log="stranger"; deny"#, "550"),
+        (r#"warn hosts="+partners" { set "acl_c_x" "1" }; accept var="acl_c_x""#, DEFERRED),
         // A client controls its own reverse DNS, so a failure must not spare it a `warn` rule.
-        (r#"warn hosts="+others" { set "acl_c_x" "1" }; deny var="acl_c_x"; accept"#, "550"),
+        (r#"warn hosts="+others" { set "acl_c_x" "1" }; deny var="acl_c_x"; accept"#, DEFERRED),
     ] {
         let said = reply(rules, |dns| dns.broken(NAME)).await;
         assert!(said.starts_with(expected), "{rules}: {said}");
@@ -98,6 +113,7 @@ async fn deferred_recipient_does_not_divert_the_message_of_the_others() {
 async fn rules_after_a_skipped_one_do_nothing_that_cannot_be_undone() {
     let skipped = r#"accept hosts="+partners""#;
     let marks = format!(r#"{skipped}; warn {{ set "acl_m_stranger" "1" }}; accept"#);
+    let marks_partners = r#"warn hosts="+partners" { set "acl_m_partner" "1" }; accept"#;
     let plain = format!("{skipped}; accept");
     let redirects = r#"accept redirect="junk@here.example""#;
     for (rcpt, data, expected) in [
@@ -107,7 +123,12 @@ async fn rules_after_a_skipped_one_do_nothing_that_cannot_be_undone() {
         (&marks, "accept", "250"),
         ("accept", &format!("{skipped}; {redirects}"), DEFERRED),
         ("accept", &format!(r#"{skipped}; accept hold="stranger""#), "250"),
+        ("accept", r#"warn hosts="+others" redirect="junk@here.example"; accept"#, DEFERRED),
+        ("accept", r#"warn acl="!is_partner" redirect="junk@here.example"; accept"#, DEFERRED),
+        ("accept", r#"warn acl="discards_others"; accept"#, DEFERRED),
+        (marks_partners, r#"accept var="acl_m_partner"; discard"#, DEFERRED),
         // The name makes no difference to these.
+        ("accept", &format!(r#"warn hosts="+others" log="stranger"; {redirects}"#), "250"),
         (&plain, "deny", "550"),
         (&plain, redirects, "250"),
         ("accept", &format!(r#"deny acl="is_partner" senders="a@b.example"; {redirects}"#), "250"),
