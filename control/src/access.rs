@@ -72,7 +72,7 @@ const OPERATORS: [&str; 9] = [
 /// from using them on other nodes.
 const OWN_DRAIN: [&str; 3] = ["Status", "Drain", "Undrain"];
 
-/// Methods that can end the caller's own credential, who must still learn that they have succeeded.
+/// Methods that can invalidate the caller's own credential. Their replies must still arrive.
 const SELF_ENDING: [&str; 2] = ["RevokeCredential", "RetireCa"];
 
 /// The facts about the cluster that the check needs.
