@@ -62,7 +62,7 @@ pub(crate) async fn restore(args: &Args, restore: &Restore) -> Result<(), Failur
         return Ok(());
     }
     let mut admin = address::connect(&address::find(args)?).await?;
-    let mut result = "The backup was restored. Credentials cannot be: create them again with `ppswctl credentials create`."
+    let mut result = "The backup was restored. It contains no credentials, so create any that are missing with `ppswctl credentials create`."
         .to_owned();
     match client::restore(&mut admin, content.clone(), restore.replace).await? {
         Done::Refused(refusal) => return Err(Failure::Refused(refusal.lines.join("\n"))),
