@@ -50,6 +50,9 @@ pub const STATE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for a node to report its status. With a longer one, `ppswctl status` would seem to hang when a node is down.
 pub const REPORT_TIMEOUT: Duration = Duration::from_millis(1500);
 
+/// Time for a node to lend shares of rate limits. Sessions do not wait this long, but whatever a node lends after it is lost.
+pub const BORROW_TIMEOUT: Duration = Duration::from_secs(15);
+
 /// Time for a voter to show that it stores entries and reaches the others. One that needs longer would make clients wait.
 pub const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
 

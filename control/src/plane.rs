@@ -332,7 +332,7 @@ impl Plane {
     ) -> Option<Vec<u32>> {
         let mut client = self.context.dialer.node(node)?;
         let answer = client.borrow(pb::BorrowRequest { shares });
-        Some(timeout(limits::REPORT_TIMEOUT, answer).await.ok()?.ok()?.into_inner().lent)
+        Some(timeout(limits::BORROW_TIMEOUT, answer).await.ok()?.ok()?.into_inner().lent)
     }
 
     /// Records an outcome with the leader of its partition, after `Replica::record` returned `NotLeader`.

@@ -1,15 +1,15 @@
 //! Counts events for `rate-over` in rules.
 //!
-//! All nodes together let through what the rate says, bursts included, and messages do not wait for
-//! other nodes. So each node has a share of every limit, which it may use without asking. Only if
-//! the limit is smaller than the number of nodes, some of them have to ask first. When a key (a
-//! client, sender or user) needs more, the node borrows from the others in advance:
-//! [`table`] has the counters, [`counter`] the arithmetic. The node that uses this crate carries
-//! the requests.
+//! All nodes together let through what the rate says, bursts included. Each node has a share of every
+//! limit, which it may use without asking. When a key (a client, sender or user) needs more, the node
+//! borrows from the others in advance. An event waits for other nodes only if it would otherwise be
+//! refused. [`table`] has the counters, [`counter`] the arithmetic, and [`search`] the waiting. The
+//! node that uses this crate carries the requests.
 //!
 //! Counters are in memory, so a restart resets the share of a node.
 
 mod counter;
+mod search;
 mod table;
 
 use std::{
@@ -23,7 +23,7 @@ use sha2::{Digest, Sha256};
 use tokio::sync::Notify;
 
 use table::Table;
-pub use table::{Requests, Share};
+pub use table::{Request, Requests, Share};
 
 /// At most `times` events in `time`. A burst of `times` is allowed, and then one event in each
 /// `time / times`.
@@ -37,12 +37,24 @@ pub struct Rate {
 /// Identifies a rate and a key on all nodes.
 pub type CounterId = [u8; 16];
 
-/// An event that has been counted.
+/// An event of one key, as a rate counts it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Charge {
     rate: Rate,
     id: CounterId,
 }
+
+/// Whether an event keeps to its rate. Only an event within the rate is counted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    Within,
+    Over,
+    /// The rest of the limit may be on a node that does not answer.
+    Unknown,
+}
+
+/// How long an event waits at most, even if other sessions keep taking the tokens that arrive.
+const WAIT_MAX: Duration = search::ANSWER_TIME_MAX.saturating_mul(2);
 
 /// Pause before a node looks again whether others have answered.
 const ANSWER_PAUSE: Duration = Duration::from_millis(2);
@@ -84,11 +96,17 @@ impl Rate {
     }
 }
 
+impl Charge {
+    pub(crate) fn new(rate: Rate, key: &str) -> Self {
+        Self { rate, id: rate.id(key) }
+    }
+}
+
 impl Rates {
-    /// Counts one event of `key` and returns true if it exceeds the rate. Events beyond the rate do
-    /// not count.
+    /// Counts one event of `key` and returns true if it exceeds the rate, or may do so. Events
+    /// beyond the rate do not count.
     pub async fn is_over(&self, rate: Rate, key: &str) -> bool {
-        self.charge(rate, key).await.is_none()
+        self.charge(Charge::new(rate, key)).await != Outcome::Within
     }
 
     /// Takes back an event, because its mail was not accepted.
@@ -96,15 +114,25 @@ impl Rates {
         self.with(|table, now| table.refund(rate, id, now));
     }
 
-    /// Like [`Self::is_over`], but returns the event if it is within the rate.
-    pub(crate) async fn charge(&self, rate: Rate, key: &str) -> Option<Charge> {
-        let id = rate.id(key);
+    /// Counts an event if it is within the rate.
+    pub(crate) async fn charge(&self, Charge { rate, id }: Charge) -> Outcome {
+        let mut deadline = None;
         loop {
-            if let Some(over) = self.with(|table, now| table.is_over(rate, id, now)) {
-                return (!over).then_some(Charge { rate, id });
+            let outcome = self.with(|table, now| {
+                let is_late = *deadline.get_or_insert(now + WAIT_MAX) <= now;
+                table.charge(rate, id, now).or(is_late.then_some(Outcome::Unknown))
+            });
+            if let Some(outcome) = outcome {
+                return outcome;
             }
             tokio::time::sleep(ANSWER_PAUSE).await;
         }
+    }
+
+    /// Counts an event that happens although its outcome is [`Outcome::Unknown`], so that this node
+    /// at least keeps to the rate by itself.
+    pub(crate) fn overdraw(&self, Charge { id, .. }: Charge) {
+        self.with(|table, _| table.overdraw(id));
     }
 
     /// Prepares for events of `key`, so that other nodes lend their shares before a burst begins.
@@ -133,19 +161,16 @@ impl Rates {
         self.with(|table, now| shares.iter().map(|share| table.lend(share, now)).collect())
     }
 
-    /// Takes the answer of another node to these requests.
-    pub fn borrow(&self, from: NodeId, shares: &[Share], lent: &[u32]) {
-        self.with(|table, now| {
-            for (share, lent) in shares.iter().zip(lent) {
-                table.borrow(from, share, *lent, now);
-            }
-        });
+    /// Takes the answer of another node to a request.
+    pub fn borrow(&self, from: NodeId, request: &Request, lent: &[u32]) {
+        self.with(|table, now| table.borrow(from, request, lent, now));
     }
 
     fn with<T>(&self, act: impl FnOnce(&mut Table, Instant) -> T) -> T {
         let mut table = self.table.locked();
-        let result = act(&mut table, SystemClock.instant());
-        if table.asks() {
+        let now = SystemClock.instant();
+        let result = act(&mut table, now);
+        if table.has_requests(now) {
             self.wanted.notify_one();
         }
         result

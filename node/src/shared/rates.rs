@@ -1,5 +1,4 @@
-//! Carries the requests by which nodes share rate limits ([`ppsw_policy::rate`]). Sessions never wait
-//! for them.
+//! Carries the requests by which nodes share rate limits ([`ppsw_policy::rate`]).
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -20,7 +19,7 @@ const GATHER: Duration = Duration::from_millis(5);
 const GIVE_BACK: Duration = Duration::from_millis(500);
 
 /// Requests that wait for an answer of one node. Beyond this it hangs, and gets no more.
-const PENDING_MAX: usize = 16;
+const PENDING_MAX: usize = 64;
 
 /// Asks other nodes for what the sessions of this one need. Never returns.
 pub(crate) async fn share(rates: Arc<Rates>, plane: Plane) {
@@ -30,15 +29,15 @@ pub(crate) async fn share(rates: Arc<Rates>, plane: Plane) {
         // A witness has no sessions that could use a share.
         nodes.retain(|node| !state.is_witness(*node));
         rates.share_among(&nodes, plane.node());
-        for (node, shares) in rates.requests() {
+        for (node, request) in rates.requests() {
             let permits =
                 pending.entry(node).or_insert_with(|| Arc::new(Semaphore::new(PENDING_MAX)));
             let Ok(permit) = Arc::clone(permits).try_acquire_owned() else { continue };
             let (rates, plane) = (Arc::clone(&rates), plane.clone());
             tokio::spawn(async move {
-                let request = shares.iter().map(to_proto).collect();
-                if let Some(lent) = plane.borrow_shares(node, request).await {
-                    rates.borrow(node, &shares, &lent);
+                let shares = request.shares.iter().map(to_proto).collect();
+                if let Some(lent) = plane.borrow_shares(node, shares).await {
+                    rates.borrow(node, &request, &lent);
                 }
                 drop(permit);
             });

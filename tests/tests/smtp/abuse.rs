@@ -1,12 +1,12 @@
 //! Stolen accounts on a real cluster: limits that hold for all nodes together, locked users, and
 //! changed passwords.
 
-use std::{sync::Barrier, thread, time::Duration};
+use std::{ops::RangeInclusive, sync::Barrier, thread, time::Duration};
 
 use ppsw_tests::{
     client::Client,
     cluster::{Cluster, PATIENCE},
-    patient, wait_for,
+    patient, poll, wait_for,
 };
 
 /// Recipients per hour and user.
@@ -30,24 +30,40 @@ fn send(client: &mut Client, user: &str, to: &str) {
     assert_eq!(reply.code, 250, "{reply:?}");
 }
 
-/// Tries all recipients of the limit at each of these nodes at the same time. Returns how many were
-/// accepted.
-fn burst(cluster: &Cluster, user: &str, nodes: &[u64]) -> usize {
+const RCPT: &str = "RCPT TO:<b@example.org>";
+
+/// Sends all recipients of the limit in one write to each of these nodes, at the same time. Checks
+/// that the number of accepted ones ends up in `expected`, and that none within the limit is refused.
+#[track_caller]
+fn burst(cluster: &Cluster, user: &str, nodes: &[u64], expected: RangeInclusive<usize>) {
     let barrier = Barrier::new(nodes.len());
     let one = |node: u64| {
         let mut client = log_in(cluster, node, user);
         barrier.wait();
         client.command(&format!("MAIL FROM:<{user}@hermes.cam.ac.uk>")).unwrap();
-        let rcpt = |_: &usize| client.command("RCPT TO:<b@example.org>").unwrap().code == 250;
-        let accepted = (0..LIMIT).filter(rcpt).count();
-        // A client that leaves gets its quota back.
-        barrier.wait();
-        accepted
+        client.send_raw(format!("{RCPT}\r\n").repeat(LIMIT).as_bytes()).unwrap();
+        let codes: Vec<_> = (0..LIMIT).map(|_| client.reply().unwrap().code).collect();
+        (client, codes)
     };
-    thread::scope(|scope| {
+    // The clients stay connected, because one that leaves gets its quota back.
+    let (mut clients, codes): (Vec<_>, Vec<_>) = thread::scope(|scope| {
         let running: Vec<_> = nodes.iter().map(|node| scope.spawn(|| one(*node))).collect();
-        running.into_iter().map(|one| one.join().unwrap()).sum()
-    })
+        running.into_iter().map(|one| one.join().unwrap()).unzip()
+    });
+    let count = |wanted| codes.iter().flatten().filter(|code| **code == wanted).count();
+    let (mut accepted, deferred, refused) = (count(250), count(451), count(550));
+    println!("nodes {nodes:?} accepted {accepted}, deferred {deferred} and refused {refused}");
+    assert!(refused == 0 || accepted >= LIMIT, "{refused} were refused within the limit");
+    // A busy node may answer too late, and then the others defer.
+    poll(PATIENCE, || {
+        for client in &mut clients {
+            while accepted < *expected.start() && client.command(RCPT).unwrap().code == 250 {
+                accepted += 1;
+            }
+        }
+        (accepted >= *expected.start()).then_some(())
+    });
+    assert!(expected.contains(&accepted), "expected {expected:?} recipients, found {accepted}");
 }
 
 /// Changes a file of the configuration, and pushes it.
@@ -63,7 +79,7 @@ fn stolen_accounts_are_stopped() {
     let mut cluster = Cluster::start();
     change(&cluster, "policy.kdl", |policy| {
         let (before, acl) = policy.split_once("acl \"submit\"").unwrap();
-        let limit = format!("rcpt {{\n defer rate-over=\"{LIMIT}/1h\" per=\"{{user}}\"\n");
+        let limit = format!("rcpt {{\n deny rate-over=\"{LIMIT}/1h\" per=\"{{user}}\"\n");
         format!("{before}acl \"submit\"{}", acl.replacen("rcpt {", &limit, 1))
     });
     wait_for("all nodes to know the newest conditions", PATIENCE, || {
@@ -158,14 +174,9 @@ fn new_passwords_end_sessions(cluster: &Cluster) {
 
 fn limits_hold_for_all_nodes(cluster: &mut Cluster) {
     let most = LIMIT * 13 / 10;
-    let everywhere = burst(cluster, "spqr6", &[1, 2, 3]);
-    let here = burst(cluster, "spqr7", &[2]);
+    burst(cluster, "spqr6", &[1, 2, 3], LIMIT..=most);
+    burst(cluster, "spqr7", &[2], LIMIT..=LIMIT);
     cluster.kill(3);
-    let rest = burst(cluster, "spqr8", &[1, 2]);
-    let alone = burst(cluster, "spqr9", &[1]);
-    println!("{everywhere} at all nodes, {here} at one; {rest} and {alone} while a node is down");
-    assert!((LIMIT..=most).contains(&everywhere), "{everywhere}");
-    assert!((LIMIT * 9 / 10..=LIMIT).contains(&here), "{here}");
-    assert!((LIMIT * 3 / 4..=most).contains(&rest), "{rest}");
-    assert!((LIMIT * 3 / 4..=LIMIT).contains(&alone), "{alone}");
+    burst(cluster, "spqr8", &[1, 2], LIMIT * 3 / 4..=most);
+    burst(cluster, "spqr9", &[1], LIMIT * 3 / 4..=LIMIT);
 }

@@ -13,6 +13,7 @@ mod header_checks;
 mod inspect;
 mod milters;
 mod offline;
+mod rates;
 mod refusal;
 mod restrictions;
 mod verify;
@@ -50,7 +51,6 @@ use crate::{
         personality::Personality,
         template::{Facts, Placeholder, found},
     },
-    rate::Rate,
     tables::Tables,
 };
 
@@ -122,8 +122,8 @@ struct Evaluation<'a> {
     suspects_virus: bool,
     /// The recipient always accepts this sender, so spam scores do not count.
     is_accepted_sender: bool,
-    /// The client may have a name that is not available, and the current rule has to allow for it.
-    awaits_name: bool,
+    /// The current rule is a `warn` rule, or is called by one, so it cannot defer.
+    is_in_warn_rule: bool,
     depth: usize,
     checking: calls::Checking,
     /// Notes for an explanation, if one was requested.
@@ -219,7 +219,6 @@ impl<'a> Evaluation<'a> {
         context: Context<'a>,
     ) -> Self {
         Self {
-            awaits_name: connection.is_name_unavailable,
             acls,
             personality,
             stage,
@@ -234,6 +233,7 @@ impl<'a> Evaluation<'a> {
             score: None,
             suspects_virus: false,
             is_accepted_sender: false,
+            is_in_warn_rule: false,
             depth: 0,
             checking: calls::Checking::default(),
             notes: None,
@@ -247,9 +247,11 @@ impl Evaluation<'_> {
         async move {
             for rule in rules {
                 let noted = self.begin_note();
-                let awaited_name = self.begin_rule(rule);
+                let was_in_warn_rule = self.is_in_warn_rule;
+                self.is_in_warn_rule |= rule.verb == Verb::Warn;
                 let verdict = self.rule(rule).await;
-                self.end_rule(rule, awaited_name);
+                self.is_in_warn_rule = was_in_warn_rule;
+                self.end_rule(rule);
                 self.note_rule(noted, rule, verdict.as_ref());
                 self.record_rule(rule, verdict.as_ref());
                 if verdict.is_some() {
@@ -439,19 +441,7 @@ impl Evaluation<'_> {
                     self.connection.queue_length.get_or_insert_with(|| facts.queue_length());
                 Truth::of(*waiting > *n)
             }
-            Condition::RateOver(rate, key) => {
-                // If a part of the key is unknown, nothing is counted.
-                let over = match key.fill(self).map(|key| self.connection.rate_key(key)) {
-                    Some(key) => self.is_over_once(*rate, key).await,
-                    None => false,
-                };
-                if over {
-                    let seconds = rate.time.as_secs();
-                    self.codes = Codes::default();
-                    self.reason = Some(format!("More than {} in {seconds} s", rate.times));
-                }
-                Truth::of(over)
-            }
+            Condition::RateOver(rate, key) => self.rate_over(*rate, key).await,
             Condition::Reputation(words) => {
                 let (reputation, why) = self.reputation();
                 self.reason = Some(why);
@@ -475,30 +465,6 @@ impl Evaluation<'_> {
             }
             plain => Truth::of(self.plain(plain)),
         }
-    }
-
-    /// Counts an event, unless it exceeds the rate.
-    async fn is_over(&mut self, rate: Rate, key: &str) -> bool {
-        let Some(charge) = self.context.rates.charge(rate, key).await else { return true };
-        // A rate that follows a failed check is meant to count the failures.
-        let is_quota = self.reason.is_none() && self.decision.bad_mail.is_none();
-        if is_quota && (Stage::Mail..=Stage::Data).contains(&self.stage) {
-            self.decision.charges.push(charge);
-        }
-        false
-    }
-
-    /// Counts an event, unless an earlier run for the same message has done so.
-    async fn is_over_once(&mut self, rate: Rate, key: String) -> bool {
-        let earlier = self.transaction.earlier.as_deref();
-        if let Some(was_over) = earlier.and_then(|it| it.was_over(rate, &key)) {
-            return was_over;
-        }
-        let is_over = self.is_over(rate, &key).await;
-        if let Some(earlier) = earlier {
-            earlier.note_rate(rate, key, is_over);
-        }
-        is_over
     }
 
     /// Evaluates conditions until one has the result `decisive`.

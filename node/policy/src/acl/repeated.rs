@@ -5,23 +5,23 @@ use std::{collections::HashMap, sync::Mutex, time::Duration};
 
 use ppsw_base::MutexExt as _;
 
-use crate::rate::Rate;
+use crate::rate::{Outcome, Rate};
 
 /// The effects of the earlier runs for the same message.
 #[derive(Debug, Default)]
 pub struct EarlierRuns {
-    is_over: Mutex<HashMap<(Rate, String), bool>>,
+    outcomes: Mutex<HashMap<(Rate, String), Outcome>>,
     delay: Mutex<Duration>,
 }
 
 impl EarlierRuns {
     /// Returns whether a rate was exceeded, if the message has been counted for it.
-    pub(crate) fn was_over(&self, rate: Rate, key: &str) -> Option<bool> {
-        self.is_over.locked().get(&(rate, key.to_owned())).copied()
+    pub(crate) fn outcome(&self, rate: Rate, key: &str) -> Option<Outcome> {
+        self.outcomes.locked().get(&(rate, key.to_owned())).copied()
     }
 
-    pub(crate) fn note_rate(&self, rate: Rate, key: String, is_over: bool) {
-        self.is_over.locked().insert((rate, key), is_over);
+    pub(crate) fn note_rate(&self, rate: Rate, key: String, outcome: Outcome) {
+        self.outcomes.locked().insert((rate, key), outcome);
     }
 
     /// Returns the part of a delay that the client has not had yet.

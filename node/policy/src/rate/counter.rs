@@ -9,7 +9,10 @@ use std::time::{Duration, Instant};
 
 use ppsw_base::NodeId;
 
-use super::Rate;
+use super::{
+    Outcome, Rate,
+    search::{Peers, Progress, Search},
+};
 
 /// A quarter more tokens than events in a burst, so that clients of one node get nearly the whole
 /// rate while another node, with its tokens, is down.
@@ -27,9 +30,6 @@ const LOAN_TIME_PART: u32 = 20;
 
 /// Pause after a request that brought nothing.
 const ASK_PAUSE: Duration = Duration::from_secs(1);
-
-/// How long an event of a node without tokens waits for those of other nodes.
-const ANSWER_TIME_MAX: Duration = Duration::from_millis(100);
 
 /// Rounding errors must not cost an event.
 const EPSILON: f64 = 1e-6;
@@ -73,15 +73,17 @@ pub(super) struct Counter {
     tokens: f64,
     /// Refunded tokens that had been borrowed. They dwindle as fast as their owners refill them.
     refunded: f64,
+    /// Refunded tokens that have been lent. They go on dwindling, and may come back.
+    refunded_lent: f64,
     loans: Vec<Loan>,
     /// Last event here, or preparation for one.
     active: Option<Instant>,
     /// When other nodes may be asked again.
     ask_at: Instant,
-    /// Nodes with tokens that have not answered the last request.
-    unheard: f64,
-    /// When the last request was made.
-    asked: Option<Instant>,
+    /// Boxed, because few counters have one.
+    search: Option<Box<Search>>,
+    /// An event waits for the next token.
+    is_awaited: bool,
     /// Other nodes have said how much is left, or have asked themselves.
     known: bool,
 }
@@ -102,23 +104,36 @@ impl Counter {
             used: 0.0,
             tokens: part.tokens,
             refunded: 0.0,
+            refunded_lent: 0.0,
             loans: Vec::new(),
             active: None,
             ask_at: now,
-            unheard: 0.0,
-            asked: None,
+            search: None,
+            is_awaited: false,
             known: false,
         }
     }
 
-    /// Counts an event, unless it exceeds the rate.
-    pub(super) fn is_over(&mut self, part: Part, now: Instant) -> bool {
+    /// Counts an event if it is within the rate. Unless that is decided, try again a little later.
+    pub(super) fn charge(&mut self, part: Part, peers: &Peers, now: Instant) -> Progress {
         self.advance(part, now);
-        let over = self.used + 1.0 > self.times() + EPSILON || !self.take(part, now);
-        if !over {
+        let progress = if self.used + 1.0 > self.times() + EPSILON {
+            Progress::Ended(Outcome::Over)
+        } else if self.take(now) {
+            Progress::Ended(Outcome::Within)
+        } else {
+            self.search(part, peers, now)
+        };
+        if progress == Progress::Ended(Outcome::Within) {
             self.used += 1.0;
         }
-        over
+        self.is_awaited = !matches!(progress, Progress::Ended(_));
+        progress
+    }
+
+    /// Counts an event that has no token.
+    pub(super) fn overdraw(&mut self) {
+        self.used += 1.0;
     }
 
     /// Takes back an event, as far as it still counts.
@@ -130,7 +145,7 @@ impl Counter {
         self.top_up(part);
     }
 
-    /// Replaces own tokens by refunded ones, so that those can be lent too.
+    /// Replaces own tokens by refunded ones, which then no longer dwindle.
     fn top_up(&mut self, part: Part) {
         let moved = self.refunded.min(part.tokens - self.tokens);
         self.tokens += moved;
@@ -138,7 +153,7 @@ impl Counter {
     }
 
     /// Takes one token, if there is any.
-    fn take(&mut self, part: Part, now: Instant) -> bool {
+    fn take(&mut self, now: Instant) -> bool {
         if self.tokens >= 1.0 - EPSILON {
             self.tokens -= 1.0;
             return true;
@@ -152,14 +167,26 @@ impl Counter {
             loan.left -= 1;
             return true;
         }
+        false
+    }
+
+    /// Looks for a token on the other nodes.
+    fn search(&mut self, part: Part, peers: &Peers, now: Instant) -> Progress {
+        if peers.is_empty() {
+            return Progress::Ended(Outcome::Over);
+        }
+        let lifetime = self.loan_time().min(ASK_PAUSE);
+        self.search.take_if(|search| search.has_expired(now));
+        let search = self.search.get_or_insert_with(|| Box::new(Search::new(lifetime, now)));
+        let progress = search.step(peers, now);
         // The nodes with tokens do not answer. The first event of a key must not be refused for that,
         // so it is let through on credit, unless another node has had one.
-        let on_credit = part.is_empty() && !self.known;
-        if on_credit {
+        if progress == Progress::Ended(Outcome::Unknown) && part.is_empty() && !self.known {
             self.known = true;
             self.tokens -= 1.0;
+            return Progress::Ended(Outcome::Within);
         }
-        on_credit
+        progress
     }
 
     /// Whether other nodes should be asked for tokens now, because events happen or are about to.
@@ -176,25 +203,34 @@ impl Counter {
         let asks = (part.scarce || useful >= 1.0 && here < useful) && self.ask_at <= now;
         if asks {
             self.ask_at = now + ASK_PAUSE;
-            self.asked = Some(now);
-            // Each of them has one token.
-            self.unheard = if part.scarce { part.all } else { 0.0 };
         }
         asks
     }
 
-    /// Whether an event should wait, because this node has no token and may get one soon.
-    pub(super) fn awaits_answer(&self, now: Instant) -> bool {
-        let lent = self.loans.iter().any(|loan| loan.left > 0 && now < loan.until);
-        let asked = self.asked.is_some_and(|asked| now < asked + ANSWER_TIME_MAX);
-        !lent && self.unheard > 0.0 && asked
+    /// Ends the loans that this node holds, because another one needs tokens. Returns whether there
+    /// are any to give back.
+    pub(super) fn recall(&mut self, now: Instant) -> bool {
+        // Otherwise two nodes could take the last token from each other again and again.
+        if self.is_awaited {
+            return false;
+        }
+        let running = self.loans.iter_mut().filter(|loan| loan.left > 0 && now < loan.until);
+        let mut were_any = false;
+        for loan in running {
+            loan.until = now;
+            were_any = true;
+        }
+        were_any
     }
 
     /// Lends tokens to another node, if it `wants` some. `back` were lent to it before.
     pub(super) fn lend(&mut self, part: Part, back: u32, wants: bool, now: Instant) -> u32 {
         self.advance(part, now);
         self.known = true;
-        self.tokens = (self.tokens + f64::from(back)).min(part.tokens);
+        let refunded_back = self.refunded_lent.min(f64::from(back));
+        self.refunded_lent -= refunded_back;
+        self.refunded += refunded_back;
+        self.tokens = (self.tokens + f64::from(back) - refunded_back).min(part.tokens);
         if part.is_empty() {
             // Remember this for the time of the rate.
             self.active = Some(now);
@@ -203,24 +239,31 @@ impl Counter {
             return 0;
         }
         // Only half of them, because the next client may come here. The cast truncates.
-        let spare = (self.tokens + EPSILON).max(0.0) as u32;
-        let busy = self.was_active(self.loan_time(), now);
-        let lent = if busy { spare / 2 } else { spare.div_ceil(2) };
-        self.tokens -= f64::from(lent);
+        let spare = (self.tokens + self.refunded.round() + EPSILON).max(0.0) as u32;
+        let lent = if self.is_awaited { spare / 2 } else { spare.div_ceil(2) };
+        let refunded = self.refunded.round().min(f64::from(lent));
+        self.refunded = (self.refunded - refunded).max(0.0);
+        self.refunded_lent += refunded;
+        self.tokens -= f64::from(lent) - refunded;
         lent
     }
 
-    /// Takes tokens from another node, which owns `part`. Returns when they have to go back.
+    /// Takes tokens from another node, which owns `part`, as its answer to a request from the time
+    /// `asked`. Returns when they have to go back.
     pub(super) fn borrow(
         &mut self,
         from: NodeId,
         part: Part,
         lent: u32,
+        asked: Instant,
         now: Instant,
     ) -> Option<Instant> {
-        if !part.is_empty() {
-            self.known = true;
-            self.unheard -= 1.0;
+        self.known |= !part.is_empty();
+        // At a high rate, even a node that has run out can lend what has been refilled just now.
+        if f64::from(lent) > self.events_in(now.saturating_duration_since(asked)) {
+            self.search = None;
+        } else if let Some(search) = &mut self.search {
+            search.found_nothing(from, asked, now);
         }
         if lent == 0 {
             return None;
@@ -258,10 +301,12 @@ impl Counter {
     fn advance(&mut self, part: Part, now: Instant) {
         let passed = now.saturating_duration_since(self.at);
         self.at = self.at.max(now);
-        let events = passed.as_secs_f64() / self.rate.time.as_secs_f64() * self.times();
+        let events = self.events_in(passed);
         self.used = (self.used - events).max(0.0);
         self.tokens = (self.tokens + events * part.tokens / part.all).min(part.tokens);
-        self.refunded = (self.refunded - events * (1.0 - part.tokens / part.all)).max(0.0);
+        let refilled_elsewhere = events * (1.0 - part.tokens / part.all);
+        self.refunded = (self.refunded - refilled_elsewhere).max(0.0);
+        self.refunded_lent = (self.refunded_lent - refilled_elsewhere).max(0.0);
         self.top_up(part);
         // Events on credit are forgotten like all others.
         self.tokens = self.tokens.max(-self.used);
@@ -274,6 +319,11 @@ impl Counter {
 
     fn was_active(&self, within: Duration, now: Instant) -> bool {
         self.active.is_some_and(|active| now.saturating_duration_since(active) < within)
+    }
+
+    /// Returns how many events the rate allows in this time.
+    fn events_in(&self, time: Duration) -> f64 {
+        time.as_secs_f64() / self.rate.time.as_secs_f64() * self.times()
     }
 
     fn loan_time(&self) -> Duration {

@@ -8,8 +8,9 @@ use std::{
 use ppsw_base::NodeId;
 
 use super::{
-    CounterId, Rate,
+    CounterId, Outcome, Rate,
     counter::{Counter, Part},
+    search::{Peers, Progress},
 };
 use crate::sweep::sweep_before_growth;
 
@@ -33,8 +34,15 @@ pub struct Share {
     pub wants: bool,
 }
 
+/// What a node asks another one.
+#[derive(Debug)]
+pub struct Request {
+    pub shares: Vec<Share>,
+    made: Instant,
+}
+
 /// Requests by node.
-pub type Requests = BTreeMap<NodeId, Vec<Share>>;
+pub type Requests = BTreeMap<NodeId, Request>;
 
 #[derive(Debug, Default)]
 pub(super) struct Table {
@@ -43,6 +51,7 @@ pub(super) struct Table {
     nodes: Vec<NodeId>,
     /// Index of this node.
     place: usize,
+    peers: Peers,
     /// Counters that need tokens of others.
     asking: VecDeque<CounterId>,
     /// When borrowed tokens go back.
@@ -57,28 +66,31 @@ impl Table {
         let nodes = if place.is_some() { nodes } else { &[] };
         if self.nodes != nodes {
             nodes.clone_into(&mut self.nodes);
+            self.peers = Peers::new(nodes.iter().copied().filter(|node| *node != own));
         }
         self.place = place.unwrap_or(0);
     }
 
     /// Returns `None` if other nodes must answer first: then ask again a little later.
-    pub(super) fn is_over(&mut self, rate: Rate, id: CounterId, now: Instant) -> Option<bool> {
-        let (part, shared) = (self.part(rate, id, self.place), self.nodes.len() > 1);
-        if part.is_empty() {
-            self.expect(rate, id, now);
-        }
-        let Some(counter) = self.counter(rate, id, now) else {
+    pub(super) fn charge(&mut self, rate: Rate, id: CounterId, now: Instant) -> Option<Outcome> {
+        let part = self.part(rate, id, self.place);
+        let Some((counter, peers)) = self.counter(rate, id, now) else {
             metrics::counter!("ppsw_rates_not_counted_total").increment(1);
-            return Some(false);
+            return Some(Outcome::Within);
         };
-        if part.is_empty() && counter.awaits_answer(now) {
-            return None;
-        }
-        let over = counter.is_over(part, now);
-        if shared && counter.asks(part, now) {
+        let progress = counter.charge(part, peers, now);
+        let runs_low = !peers.is_empty() && counter.asks(part, now);
+        if runs_low || progress == Progress::Ask {
             self.asking.push_back(id);
         }
-        Some(over)
+        match progress {
+            Progress::Ended(outcome) => Some(outcome),
+            Progress::Ask | Progress::Wait => None,
+        }
+    }
+
+    pub(super) fn overdraw(&mut self, id: CounterId) {
+        self.counters.entry(id).and_modify(Counter::overdraw);
     }
 
     pub(super) fn refund(&mut self, rate: Rate, id: CounterId, now: Instant) {
@@ -90,51 +102,64 @@ impl Table {
 
     pub(super) fn expect(&mut self, rate: Rate, id: CounterId, now: Instant) {
         let part = self.part(rate, id, self.place);
-        if self.nodes.len() > 1
-            && self.counter(rate, id, now).is_some_and(|counter| counter.asks(part, now))
+        if !self.peers.is_empty()
+            && self.counter(rate, id, now).is_some_and(|(counter, _)| counter.asks(part, now))
         {
             self.asking.push_back(id);
         }
     }
 
-    /// Whether [`Self::requests`] would ask for something.
-    pub(super) fn asks(&self) -> bool {
-        !self.asking.is_empty()
+    /// Whether [`Self::requests`] would ask for something, or give something back.
+    pub(super) fn has_requests(&self, now: Instant) -> bool {
+        !self.asking.is_empty() || self.loans.front().is_some_and(|(until, _)| *until <= now)
     }
 
     pub(super) fn requests(&mut self, now: Instant) -> Requests {
         let mut requests = Requests::new();
-        let place = self.place;
+        let mut add = |node, share| {
+            let empty = || Request { shares: Vec::new(), made: now };
+            requests.entry(node).or_insert_with(empty).shares.push(share);
+        };
         let asking = self.asking.len().min(REQUEST_MAX);
         for id in self.asking.drain(..asking) {
             let Some(counter) = self.counters.get(&id) else { continue };
-            let share = Share { rate: counter.rate(), id, back: 0, wants: true };
-            let others = self.nodes.iter().enumerate().filter(|(at, _)| *at != place);
-            others.for_each(|(_, node)| requests.entry(*node).or_default().push(share));
+            for node in self.peers.nodes() {
+                // A node that hangs could lend tokens long after the request has been given up, and
+                // they would be lost. It is only asked whether it is back.
+                let wants = self.peers.is_responsive(node, now);
+                add(node, Share { rate: counter.rate(), id, back: 0, wants });
+            }
         }
         for _ in 0..REQUEST_MAX {
             let Some((_, id)) = self.loans.pop_front_if(|(until, _)| *until <= now) else { break };
             let Some(counter) = self.counters.get_mut(&id) else { continue };
             for (node, back) in counter.give_back(now) {
-                let share = Share { rate: counter.rate(), id, back, wants: false };
-                requests.entry(node).or_default().push(share);
+                add(node, Share { rate: counter.rate(), id, back, wants: false });
             }
         }
+        requests.keys().for_each(|node| self.peers.asked(*node, now));
         requests
     }
 
     pub(super) fn lend(&mut self, share: &Share, now: Instant) -> u32 {
         let part = self.part(share.rate, share.id, self.place);
-        let counter = self.counter(share.rate, share.id, now);
-        counter.map_or(0, |counter| counter.lend(part, share.back, share.wants, now))
+        let Some((counter, _)) = self.counter(share.rate, share.id, now) else { return 0 };
+        let lent = counter.lend(part, share.back, share.wants, now);
+        if share.wants && counter.recall(now) {
+            self.loans.push_front((now, share.id));
+        }
+        lent
     }
 
-    pub(super) fn borrow(&mut self, from: NodeId, share: &Share, lent: u32, now: Instant) {
+    pub(super) fn borrow(&mut self, from: NodeId, request: &Request, lent: &[u32], now: Instant) {
         let Some(place) = self.nodes.iter().position(|node| *node == from) else { return };
-        let part = self.part(share.rate, share.id, place);
-        let counter = self.counters.get_mut(&share.id).filter(|_| share.wants);
-        if let Some(until) = counter.and_then(|counter| counter.borrow(from, part, lent, now)) {
-            self.loans.push_back((until, share.id));
+        self.peers.answered(from);
+        for (share, lent) in request.shares.iter().zip(lent).filter(|(share, _)| share.wants) {
+            let part = self.part(share.rate, share.id, place);
+            let Some(counter) = self.counters.get_mut(&share.id) else { continue };
+            if let Some(until) = counter.borrow(from, part, *lent, request.made, now) {
+                self.loans.push_back((until, share.id));
+            }
         }
     }
 
@@ -143,8 +168,14 @@ impl Table {
         part_of(rate, id, &self.nodes, place)
     }
 
-    /// Returns a counter, which is created if there is none. `None`: there are too many.
-    fn counter(&mut self, rate: Rate, id: CounterId, now: Instant) -> Option<&mut Counter> {
+    /// Returns a counter, which is created if there is none, and the nodes that it can ask. `None`:
+    /// there are too many counters.
+    fn counter(
+        &mut self,
+        rate: Rate,
+        id: CounterId,
+        now: Instant,
+    ) -> Option<(&mut Counter, &Peers)> {
         if self.counters.len() >= COUNTERS_MAX && !self.counters.contains_key(&id) {
             self.sweep(now);
             if self.counters.len() >= COUNTERS_MAX {
@@ -155,7 +186,8 @@ impl Table {
             !counter.is_obsolete(part_of(counter.rate(), *id, &self.nodes, self.place), now)
         });
         let part = self.part(rate, id, self.place);
-        Some(self.counters.entry(id).or_insert_with(|| Counter::new(rate, part, now)))
+        let counter = self.counters.entry(id).or_insert_with(|| Counter::new(rate, part, now));
+        Some((counter, &self.peers))
     }
 
     /// Removes the counters that nobody would miss.
@@ -188,12 +220,12 @@ mod tests {
         let long = Rate::new(1, Duration::from_secs(86_400)).unwrap();
         let mut table = Table::default();
         let mut now = SystemClock.instant();
-        assert_eq!(table.is_over(long, long.id("a"), now), Some(false));
+        assert_eq!(table.charge(long, long.id("a"), now), Some(Outcome::Within));
         for key in 0..5_000 {
             now += Duration::from_secs(1);
-            assert_eq!(table.is_over(short, short.id(&key.to_string()), now), Some(false));
+            assert_eq!(table.charge(short, short.id(&key.to_string()), now), Some(Outcome::Within));
         }
         assert!(table.counters.len() < 500, "{}", table.counters.len());
-        assert_eq!(table.is_over(long, long.id("a"), now), Some(true));
+        assert_eq!(table.charge(long, long.id("a"), now), Some(Outcome::Over));
     }
 }

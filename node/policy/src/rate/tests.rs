@@ -22,8 +22,8 @@ struct Cluster {
 }
 
 enum Packet {
-    Request { from: usize, shares: Vec<Share> },
-    Answer { from: usize, shares: Vec<Share>, lent: Vec<u32> },
+    Request { from: usize, request: Request },
+    Answer { from: usize, request: Request, lent: Vec<u32> },
 }
 
 impl Cluster {
@@ -41,13 +41,34 @@ impl Cluster {
 
     /// Returns whether an event is let through.
     fn event(&mut self, node: usize, rate: Rate, key: &str) -> bool {
+        self.outcome(node, rate, key) == Outcome::Within
+    }
+
+    fn outcome(&mut self, node: usize, rate: Rate, key: &str) -> Outcome {
+        self.bursts(rate, key, &[(node, 1)])[0]
+    }
+
+    /// Runs sessions at the same time, each with its node and its number of events. A session pauses
+    /// only when it has to wait. Returns the outcomes in the order in which they were decided.
+    fn bursts(&mut self, rate: Rate, key: &str, sessions: &[(usize, u32)]) -> Vec<Outcome> {
+        let (mut sessions, mut outcomes) = (sessions.to_vec(), Vec::new());
+        let mut last_outcome = self.now;
         loop {
-            let over = self.nodes[node].is_over(rate, rate.id(key), self.now);
-            self.send();
-            if let Some(over) = over {
-                return !over;
+            for (node, left) in &mut sessions {
+                while *left > 0
+                    && let Some(outcome) = self.nodes[*node].charge(rate, rate.id(key), self.now)
+                {
+                    outcomes.push(outcome);
+                    *left -= 1;
+                    last_outcome = self.now;
+                }
             }
-            self.pass(MS);
+            self.send();
+            if sessions.iter().all(|(_, left)| *left == 0) {
+                return outcomes;
+            }
+            assert!(self.now < last_outcome + WAIT_MAX, "{sessions:?} wait too long");
+            self.pass(ANSWER_PAUSE);
         }
     }
 
@@ -59,8 +80,8 @@ impl Cluster {
     fn send(&mut self) {
         let arrival = self.now + self.latency;
         for from in 0..self.nodes.len() {
-            for (to, shares) in self.nodes[from].requests(self.now) {
-                self.wire.push((arrival, to as usize, Packet::Request { from, shares }));
+            for (to, request) in self.nodes[from].requests(self.now) {
+                self.wire.push((arrival, to as usize, Packet::Request { from, request }));
             }
         }
     }
@@ -80,15 +101,14 @@ impl Cluster {
                 continue;
             }
             match packet {
-                Packet::Request { from, shares } => {
-                    let lent = shares.iter().map(|s| self.nodes[to].lend(s, self.now)).collect();
-                    let answer = Packet::Answer { from: to, shares, lent };
+                Packet::Request { from, request } => {
+                    let lend = |share| self.nodes[to].lend(share, self.now);
+                    let lent = request.shares.iter().map(lend).collect();
+                    let answer = Packet::Answer { from: to, request, lent };
                     self.wire.push((self.now + self.latency, from, answer));
                 }
-                Packet::Answer { from, shares, lent } => {
-                    for (share, lent) in shares.iter().zip(lent) {
-                        self.nodes[to].borrow(from as NodeId, share, lent, self.now);
-                    }
+                Packet::Answer { from, request, lent } => {
+                    self.nodes[to].borrow(from as NodeId, &request, &lent, self.now);
                 }
             }
         }
@@ -175,13 +195,104 @@ fn recipients_of_one_message_pass_without_a_pause() {
         cluster.expect(0, rate, "a");
         cluster.pass(5 * MS);
     }
+    let since = cluster.now;
     assert_eq!((0..100).filter(|_| cluster.event(0, rate, "a")).count(), 60);
+    assert_eq!(cluster.now, since);
     // What was borrowed and not used goes back.
     cluster.expect(1, rate, "b");
     cluster.pass(Duration::from_secs(3));
     cluster.pass(10 * MS);
-    for node in 0..3 {
-        assert_eq!((0..100).filter(|_| cluster.event(node, rate, "b")).count(), 25);
+    let since = cluster.now;
+    assert_eq!(cluster.bursts(rate, "b", &[(0, 25), (1, 25), (2, 25)]), [Outcome::Within; 75]);
+    assert_eq!(cluster.now, since);
+}
+
+fn count(outcomes: &[Outcome], wanted: Outcome) -> u32 {
+    outcomes.iter().map(|outcome| u32::from(*outcome == wanted)).sum()
+}
+
+#[test]
+fn pipelined_recipients_get_the_whole_rate() {
+    for times in [1, 3, 100, 1000] {
+        let (mut cluster, rate) = (Cluster::new(3, 2 * MS), rate(&format!("{times}/1h")));
+        let outcomes = cluster.bursts(rate, "a", &[(0, times + 5)]);
+        assert_eq!(count(&outcomes, Outcome::Within), times);
+        assert_eq!(count(&outcomes, Outcome::Over), 5);
+    }
+}
+
+#[test]
+fn client_that_is_over_the_rate_waits_only_once() {
+    let (mut cluster, rate) = (Cluster::new(3, 2 * MS), rate("60/1h"));
+    cluster.bursts(rate, "a", &[(0, 60), (1, 60)]);
+    let since = cluster.now;
+    assert_eq!(cluster.bursts(rate, "a", &[(2, 200)]), [Outcome::Over; 200]);
+    assert!(cluster.now - since < 50 * MS, "{:?}", cluster.now - since);
+}
+
+#[test]
+fn high_rate_is_exceeded_although_tokens_keep_coming() {
+    for times in [10, 100, 1000, 10_000] {
+        let (mut cluster, rate) = (Cluster::new(3, 2 * MS), rate(&format!("{times}/1s")));
+        // No node exceeds the rate by itself.
+        let outcomes = cluster.bursts(rate, "a", &[(0, times), (1, times), (2, times)]);
+        assert!(count(&outcomes, Outcome::Over) > times, "{times}");
+    }
+}
+
+#[test]
+fn rate_is_unknown_while_its_rest_is_on_a_silent_node() {
+    let (mut cluster, rate) = (Cluster::new(3, 2 * MS), rate("60/1h"));
+    cluster.down.insert(2);
+    let outcomes = cluster.bursts(rate, "a", &[(0, 60)]);
+    assert_eq!((count(&outcomes, Outcome::Within), count(&outcomes, Outcome::Unknown)), (50, 10));
+    // Nobody waits for that node again.
+    let since = cluster.now;
+    assert_eq!(count(&cluster.bursts(rate, "b", &[(0, 60)]), Outcome::Unknown), 10);
+    assert!(cluster.now - since < 100 * MS, "{:?}", cluster.now - since);
+
+    cluster.down.clear();
+    cluster.pass(Duration::from_secs(2));
+    let outcomes = cluster.bursts(rate, "a", &[(0, 11)]);
+    assert_eq!((count(&outcomes, Outcome::Within), count(&outcomes, Outcome::Over)), (10, 1));
+}
+
+#[test]
+fn silent_node_is_not_asked_for_tokens() {
+    let (mut cluster, rate) = (Cluster::new(3, 2 * MS), rate("60/1h"));
+    cluster.down.insert(2);
+    cluster.expect(0, rate, "a");
+    cluster.pass(search::ANSWER_TIME_MAX);
+    cluster.nodes[0].expect(rate, rate.id("b"), cluster.now);
+    let requests = cluster.nodes[0].requests(cluster.now);
+    assert!(requests[&1].shares[0].wants && !requests[&2].shares[0].wants, "{requests:?}");
+}
+
+proptest! {
+    /// While all nodes answer, no event within the rate is refused, wherever the tokens are.
+    #[test]
+    fn events_within_the_rate_pass_at_any_node(
+        nodes in 2..6_usize,
+        latency in prop_oneof![0..5_u32, 5..60_u32],
+        // Each step has sessions that run at the same time, and a pause after them.
+        steps in proptest::collection::vec(
+            (proptest::collection::vec((0..30_usize, prop_oneof![0..3_u32, 0..80_u32]), 1..4), 0..300_u32),
+            1..5,
+        ),
+    ) {
+        let times = steps.iter().flat_map(|(sessions, _)| sessions).map(|(_, events)| events).sum();
+        let Some(rate) = Rate::new(times, Duration::from_secs(86_400)) else { return Ok(()) };
+        let mut cluster = Cluster::new(nodes, latency * MS);
+        for (mut sessions, pause) in steps {
+            for (node, _) in &mut sessions {
+                *node %= nodes;
+                cluster.expect(*node, rate, "a");
+                cluster.pass(5 * MS);
+            }
+            let outcomes = cluster.bursts(rate, "a", &sessions);
+            prop_assert!(outcomes.iter().all(|it| *it == Outcome::Within), "{outcomes:?}");
+            cluster.pass(pause * MS);
+        }
     }
 }
 
@@ -213,7 +324,7 @@ fn small_rate_lets_an_event_through_although_a_node_is_down() {
             assert!(!others.iter().any(|node| cluster.event(*node, rate, "a")), "{down} is down");
             cluster.pass(Duration::from_secs(3600));
         }
-        assert!(cluster.now - since < Duration::from_secs(3 * 3600 + 2), "events wait too long");
+        assert!(cluster.now - since < Duration::from_secs(3 * 3600 + 3), "events wait too long");
     }
 }
 
@@ -221,7 +332,7 @@ fn small_rate_lets_an_event_through_although_a_node_is_down() {
 fn known_keys_are_limited_although_the_table_is_full() {
     let (mut table, rate, now) = (Table::default(), rate("1/1h"), SystemClock.instant());
     let mut over =
-        |key: usize, now| table.is_over(rate, rate.id(&key.to_string()), now) == Some(true);
+        |key: usize, now| table.charge(rate, rate.id(&key.to_string()), now) == Some(Outcome::Over);
     for key in 0..table::COUNTERS_MAX {
         assert!(!over(key, now));
     }
@@ -308,6 +419,27 @@ fn refunds_restore_borrowed_tokens_but_never_raise_the_limit() {
                     cluster.nodes[node].refund(rate, rate.id("a"), cluster.now);
                 }
             }
+        }
+    }
+}
+
+#[test]
+fn refunded_tokens_are_available_at_every_node() {
+    for times in [1, 2, 3, 100] {
+        let rate = rate(&format!("{times}/1d"));
+        for first in 0..3 {
+            let mut cluster = Cluster::new(3, MS);
+            cluster.bursts(rate, "a", &[(first, times)]);
+            (0..times).for_each(|_| cluster.nodes[first].refund(rate, rate.id("a"), cluster.now));
+            // These connections borrow, and use nothing.
+            for node in [0, 1, 2, 0, 1, 2] {
+                cluster.expect(node, rate, "a");
+                cluster.pass(Duration::from_secs(3));
+            }
+            let outcomes = cluster.bursts(rate, "a", &[((first + 1) % 3, times)]);
+            assert_eq!(count(&outcomes, Outcome::Within), times, "{times} at node {first}");
+            let more = cluster.bursts(rate, "a", &[(first, times), ((first + 2) % 3, times)]);
+            assert!(count(&more, Outcome::Within) <= times / 4, "{times} at node {first}");
         }
     }
 }

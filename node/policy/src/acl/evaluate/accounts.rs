@@ -27,6 +27,7 @@ use crate::{
         diagnostic::Place,
         personality::{Personality, Role},
     },
+    rate::Outcome,
     tables::local_part::split_suffix,
 };
 
@@ -110,7 +111,10 @@ impl Evaluation<'_> {
             return refusal(sender);
         }
         let is_over = match password.rate() {
-            Some(rate) => self.is_over(rate, &format!("\0password {}", password.id())).await,
+            Some(rate) => {
+                let key = format!("\0password {}", password.id());
+                self.charge(rate, &key).await != Outcome::Within
+            }
             None => true,
         };
         is_over.then(|| {

@@ -42,7 +42,7 @@ impl Evaluation<'_> {
     pub(super) fn hosts_without_name(&mut self, list: &List) -> Truth {
         match self.has_client(list) {
             Some(truth) => Truth::of(truth),
-            None if self.awaits_name => Truth::NeedsName,
+            None if self.awaits_name() => Truth::NeedsName,
             None => {
                 self.assume_no_name();
                 Truth::of(self.holds(list, self.host()))
@@ -52,22 +52,21 @@ impl Evaluation<'_> {
 
     /// Notes that the current rule goes on as if the client had no name.
     pub(super) const fn assume_no_name(&mut self) {
-        if self.awaits_name {
+        if self.awaits_name() {
             self.speculate();
         } else {
             self.checking.warns_without_name = true;
         }
     }
 
-    /// Prepares for a rule, and returns what [`Self::end_rule`] needs.
-    pub(super) fn begin_rule(&mut self, rule: &Rule) -> bool {
-        let awaited_name = self.awaits_name;
-        self.awaits_name &= rule.verb != Verb::Warn;
-        awaited_name
+    /// Whether the client may have a name that is not available, and the current rule has to allow
+    /// for it.
+    const fn awaits_name(&self) -> bool {
+        self.connection.is_name_unavailable && !self.is_in_warn_rule
     }
 
-    pub(super) fn end_rule(&mut self, rule: &Rule, awaited_name: bool) {
-        self.awaits_name = awaited_name;
+    /// Notes what a rule has done on the assumption that the client has no name.
+    pub(super) fn end_rule(&mut self, rule: &Rule) {
         if !self.checking.warns_without_name {
             return;
         }
@@ -76,7 +75,7 @@ impl Evaluation<'_> {
             self.note_stored();
         }
         // Only the outermost `warn` rule ends the assumption.
-        if awaited_name {
+        if self.awaits_name() {
             self.checking.warns_without_name = false;
             if self.connection.has_speculative_state {
                 self.speculate();

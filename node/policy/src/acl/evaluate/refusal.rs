@@ -13,7 +13,7 @@ pub(super) const PROHIBITED: &str = "Administrative prohibition";
 const TRY_LATER: &str = "Temporary local problem, please try later";
 
 /// A failure of this system (X.3.0).
-const SYSTEM: Enhanced = Enhanced::new("4.3.0");
+pub(super) const SYSTEM: Enhanced = Enhanced::new("4.3.0");
 /// Another host did not answer (X.4.0), or the DNS did not (X.4.3).
 const NETWORK: Enhanced = Enhanced::new("4.4.0");
 pub(super) const DIRECTORY: Enhanced = Enhanced::new("4.4.3");

@@ -13,6 +13,7 @@ mod limits;
 mod loose;
 mod offline;
 mod own_clients;
+mod rates;
 mod settings;
 mod statuses;
 mod synchronisation;

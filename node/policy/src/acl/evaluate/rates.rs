@@ -1,0 +1,66 @@
+//! Counts the events of a session for `rate-over`.
+
+use ppsw_mail::smtp::codes::Codes;
+
+use super::{Evaluation, Truth, refusal::SYSTEM};
+use crate::{
+    acl::decision::Stage,
+    language::template::Template,
+    rate::{Charge, Outcome, Rate},
+};
+
+const UNKNOWN: &str = "A rate limit cannot be checked now, please try later";
+
+impl Evaluation<'_> {
+    /// Evaluates the condition `rate-over`.
+    pub(super) async fn rate_over(&mut self, rate: Rate, key: &Template) -> Truth {
+        // If a part of the key is unknown, nothing is counted.
+        let Some(key) = key.fill(self) else { return Truth::No };
+        let key = self.connection.rate_key(key);
+        match self.charge_once(rate, key).await {
+            Outcome::Within => Truth::No,
+            Outcome::Over => {
+                let seconds = rate.time.as_secs();
+                self.codes = Codes::default();
+                self.reason = Some(format!("More than {} in {seconds} s", rate.times));
+                Truth::Yes
+            }
+            Outcome::Unknown => {
+                self.codes = Codes::of(SYSTEM);
+                self.reason = Some(UNKNOWN.to_owned());
+                Truth::Later
+            }
+        }
+    }
+
+    /// Counts an event if it is within the rate.
+    pub(super) async fn charge(&mut self, rate: Rate, key: &str) -> Outcome {
+        let charge = Charge::new(rate, key);
+        let outcome = self.context.rates.charge(charge).await;
+        // A `warn` rule cannot defer. If the event were not counted, the rule would never match.
+        if outcome == Outcome::Unknown && self.is_in_warn_rule {
+            self.context.rates.overdraw(charge);
+            return Outcome::Within;
+        }
+        // A rate that follows a failed check is meant to count the failures.
+        let is_quota = self.reason.is_none() && self.decision.bad_mail.is_none();
+        let is_refundable = is_quota && (Stage::Mail..=Stage::Data).contains(&self.stage);
+        if outcome == Outcome::Within && is_refundable {
+            self.decision.charges.push(charge);
+        }
+        outcome
+    }
+
+    /// Counts an event, unless an earlier run for the same message has done so.
+    async fn charge_once(&mut self, rate: Rate, key: String) -> Outcome {
+        let earlier = self.transaction.earlier.as_deref();
+        if let Some(outcome) = earlier.and_then(|it| it.outcome(rate, &key)) {
+            return outcome;
+        }
+        let outcome = self.charge(rate, &key).await;
+        if let Some(earlier) = earlier {
+            earlier.note_rate(rate, key, outcome);
+        }
+        outcome
+    }
+}

@@ -1,0 +1,126 @@
+//! Finds out whether a key has exceeded its rate when this node has no token left. Pure: the caller
+//! says what time it is.
+//!
+//! The tokens may be on other nodes, on loan, or on their way between two nodes. So the search asks
+//! all other nodes in rounds, and the rate is exceeded only if they all keep answering with nothing.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use ppsw_base::NodeId;
+
+use super::Outcome;
+
+/// The first round makes the other nodes return their loans, and the second or third finds these
+/// tokens with their owners. The rest allow for a busy node.
+const ROUNDS: u8 = 5;
+
+/// A node that leaves a request unanswered for this long is silent, and nobody waits for it.
+pub(super) const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// The other nodes, each with the time since which it has owed an answer.
+#[derive(Debug, Default)]
+pub(super) struct Peers(BTreeMap<NodeId, Option<Instant>>);
+
+impl Peers {
+    pub(super) fn new(nodes: impl Iterator<Item = NodeId>) -> Self {
+        Self(nodes.map(|node| (node, None)).collect())
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.0.keys().copied()
+    }
+
+    pub(super) fn asked(&mut self, node: NodeId, now: Instant) {
+        self.0.entry(node).and_modify(|since| *since = since.or(Some(now)));
+    }
+
+    pub(super) fn answered(&mut self, node: NodeId) {
+        self.0.entry(node).and_modify(|since| *since = None);
+    }
+
+    /// Whether an answer of this node can be expected.
+    pub(super) fn is_responsive(&self, node: NodeId, now: Instant) -> bool {
+        let is_recent = |since: Instant| now < since + ANSWER_TIME_MAX;
+        self.0.get(&node).is_some_and(|since| since.is_none_or(is_recent))
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Search {
+    rounds: u8,
+    /// When the current round began.
+    asked: Instant,
+    /// Nodes that have not answered in the current round.
+    pending: Vec<NodeId>,
+    /// A node has missed a round, and may have tokens.
+    is_incomplete: bool,
+    /// How long the answers of a round remain valid.
+    lifetime: Duration,
+    /// When a new search has to begin.
+    expires: Instant,
+}
+
+/// The next step of a search.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Progress {
+    /// The other nodes must be asked, and the event waits for them.
+    Ask,
+    Wait,
+    Ended(Outcome),
+}
+
+impl Search {
+    pub(super) fn new(lifetime: Duration, now: Instant) -> Self {
+        let pending = Vec::new();
+        Self { rounds: 0, asked: now, pending, is_incomplete: false, lifetime, expires: now }
+    }
+
+    pub(super) fn has_expired(&self, now: Instant) -> bool {
+        self.expires < now
+    }
+
+    pub(super) fn step(&mut self, peers: &Peers, now: Instant) -> Progress {
+        self.skip_silent(peers, now);
+        if !self.pending.is_empty() {
+            return Progress::Wait;
+        }
+        if self.rounds == ROUNDS {
+            let outcome = if self.is_incomplete { Outcome::Unknown } else { Outcome::Over };
+            return Progress::Ended(outcome);
+        }
+        self.rounds += 1;
+        self.asked = now;
+        self.pending = peers.nodes().collect();
+        // A request can get lost although its node answers later ones.
+        self.expires = now + 2 * ANSWER_TIME_MAX;
+        self.skip_silent(peers, now);
+        Progress::Ask
+    }
+
+    /// Notes that a node had nothing to lend when it answered a request from the time `asked`.
+    pub(super) fn found_nothing(&mut self, node: NodeId, asked: Instant, now: Instant) {
+        if asked >= self.asked {
+            self.strike_off(|pending| pending == node, now);
+        }
+    }
+
+    fn skip_silent(&mut self, peers: &Peers, now: Instant) {
+        self.is_incomplete |= self.strike_off(|node| !peers.is_responsive(node, now), now);
+    }
+
+    /// Stops waiting for some nodes. Returns whether there were any.
+    fn strike_off(&mut self, is_meant: impl Fn(NodeId) -> bool, now: Instant) -> bool {
+        let were_any = self.pending.extract_if(.., |node| is_meant(*node)).count() > 0;
+        if were_any && self.pending.is_empty() {
+            self.expires = now + self.lifetime;
+        }
+        were_any
+    }
+}
