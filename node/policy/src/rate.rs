@@ -116,14 +116,13 @@ impl Rates {
 
     /// Counts an event if it is within the rate.
     pub(crate) async fn charge(&self, Charge { rate, id }: Charge) -> Outcome {
-        let mut deadline = None;
+        let deadline = SystemClock.instant() + WAIT_MAX;
         loop {
-            let outcome = self.with(|table, now| {
-                let is_late = *deadline.get_or_insert(now + WAIT_MAX) <= now;
-                table.charge(rate, id, now).or(is_late.then_some(Outcome::Unknown))
-            });
-            if let Some(outcome) = outcome {
+            if let Some(outcome) = self.with(|table, now| table.charge(rate, id, now)) {
                 return outcome;
+            }
+            if SystemClock.instant() >= deadline {
+                return Outcome::Unknown;
             }
             tokio::time::sleep(ANSWER_PAUSE).await;
         }
