@@ -111,9 +111,9 @@ pub trait StatusHooks: Send + Sync + 'static {
 /// The soft state that nodes share outside the replicated logs.
 #[async_trait]
 pub trait SharedStateHooks: Send + Sync + 'static {
-    /// Lends events of shared rate limits to another node. Returns how many, for each share.
-    fn lend(&self, shares: &[pb::RateShare]) -> Vec<u32> {
-        vec![0; shares.len()]
+    /// Lends events of shared rate limits to another node.
+    fn lend(&self, shares: &[pb::RateShare]) -> pb::BorrowReply {
+        pb::BorrowReply { lent: vec![0; shares.len()], recent: Vec::new() }
     }
     /// Takes what clients have done at another node.
     fn apply_update(&self, update: pb::ClientNews) {

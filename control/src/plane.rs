@@ -323,16 +323,16 @@ impl Plane {
         Ok(pages.map_err(failed)?.into_inner().map_err(failed))
     }
 
-    /// Borrows events of shared rate limits from another node, and gives others back. Returns how many it lends, for
-    /// each share; `None` if it does not answer in time.
+    /// Borrows events of shared rate limits from another node, and gives others back. Returns `None` if it does not
+    /// answer in time.
     pub async fn borrow_shares(
         &self,
         node: NodeId,
         shares: Vec<pb::RateShare>,
-    ) -> Option<Vec<u32>> {
+    ) -> Option<pb::BorrowReply> {
         let mut client = self.context.dialer.node(node)?;
         let answer = client.borrow(pb::BorrowRequest { shares });
-        Some(timeout(limits::BORROW_TIMEOUT, answer).await.ok()?.ok()?.into_inner().lent)
+        Some(timeout(limits::BORROW_TIMEOUT, answer).await.ok()?.ok()?.into_inner())
     }
 
     /// Records an outcome with the leader of its partition, after `Replica::record` returned `NotLeader`.

@@ -302,8 +302,7 @@ impl Node for Service {
         &self,
         request: Request<pb::BorrowRequest>,
     ) -> Result<Response<pb::BorrowReply>, Status> {
-        let lent = self.0.hooks.lend(&request.into_inner().shares);
-        Ok(Response::new(pb::BorrowReply { lent }))
+        Ok(Response::new(self.0.hooks.lend(&request.into_inner().shares)))
     }
 
     async fn learn_clients(

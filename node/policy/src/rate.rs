@@ -44,12 +44,20 @@ pub struct Charge {
     id: CounterId,
 }
 
+/// What a node says about a counter when another one asks.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Answer {
+    pub lent: u32,
+    /// The events at that node, which fade exponentially with the time of the rate.
+    pub recent: f64,
+}
+
 /// Whether an event keeps to its rate. Only an event within the rate is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Within,
     Over,
-    /// The rest of the limit may be on a node that does not answer.
+    /// The rest of the limit may be on a node that does not answer, or was lost in a restart.
     Unknown,
 }
 
@@ -155,14 +163,14 @@ impl Rates {
         self.with(Table::requests)
     }
 
-    /// Answers the request of another node: how many events are lent, for each share.
-    pub fn lend(&self, shares: &[Share]) -> Vec<u32> {
+    /// Answers the request of another node, for each share.
+    pub fn lend(&self, shares: &[Share]) -> Vec<Answer> {
         self.with(|table, now| shares.iter().map(|share| table.lend(share, now)).collect())
     }
 
     /// Takes the answer of another node to a request.
-    pub fn borrow(&self, from: NodeId, request: &Request, lent: &[u32]) {
-        self.with(|table, now| table.borrow(from, request, lent, now));
+    pub fn borrow(&self, from: NodeId, request: &Request, answers: &[Answer]) {
+        self.with(|table, now| table.borrow(from, request, answers, now));
     }
 
     fn with<T>(&self, act: impl FnOnce(&mut Table, Instant) -> T) -> T {

@@ -162,10 +162,10 @@ impl StatusHooks for Hooks {
 
 #[async_trait]
 impl SharedStateHooks for Hooks {
-    fn lend(&self, shares: &[pb::RateShare]) -> Vec<u32> {
-        self.parts
-            .get()
-            .map_or_else(Vec::new, |(front, _)| rates::lend(&front.eval_context.rates, shares))
+    fn lend(&self, shares: &[pb::RateShare]) -> pb::BorrowReply {
+        let reply =
+            self.parts.get().map(|(front, _)| rates::lend(&front.eval_context.rates, shares));
+        reply.unwrap_or_default()
     }
 
     fn apply_update(&self, mut update: pb::ClientNews) {

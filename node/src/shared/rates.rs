@@ -1,10 +1,10 @@
 //! Carries the requests by which nodes share rate limits ([`ppsw_policy::rate`]).
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, iter, sync::Arc, time::Duration};
 
 use ppsw_base::NodeId;
 use ppsw_control::Plane;
-use ppsw_policy::rate::{CounterId, Rate, Rates, Share};
+use ppsw_policy::rate::{Answer, CounterId, Rate, Rates, Share};
 use ppsw_proto::control as pb;
 use tokio::{
     sync::Semaphore,
@@ -36,8 +36,8 @@ pub(crate) async fn share(rates: Arc<Rates>, plane: Plane) {
             let (rates, plane) = (Arc::clone(&rates), plane.clone());
             tokio::spawn(async move {
                 let shares = request.shares.iter().map(to_proto).collect();
-                if let Some(lent) = plane.borrow_shares(node, shares).await {
-                    rates.borrow(node, &request, &lent);
+                if let Some(reply) = plane.borrow_shares(node, shares).await {
+                    rates.borrow(node, &request, &answers(&reply));
                 }
                 drop(permit);
             });
@@ -48,10 +48,18 @@ pub(crate) async fn share(rates: Arc<Rates>, plane: Plane) {
 }
 
 /// Answers the request of another node.
-pub(crate) fn lend(rates: &Rates, shares: &[pb::RateShare]) -> Vec<u32> {
+pub(crate) fn lend(rates: &Rates, shares: &[pb::RateShare]) -> pb::BorrowReply {
     let known: Option<Vec<Share>> = shares.iter().map(from_proto).collect();
     // Only a newer version can send something else.
-    known.map(|known| rates.lend(&known)).unwrap_or_default()
+    let answers = known.map(|known| rates.lend(&known)).unwrap_or_default();
+    let (lent, recent) = answers.iter().map(|answer| (answer.lent, answer.recent)).unzip();
+    pb::BorrowReply { lent, recent }
+}
+
+fn answers(reply: &pb::BorrowReply) -> Vec<Answer> {
+    // An older node does not report its events, so it is assumed to have used its tokens.
+    let recent = reply.recent.iter().copied().chain(iter::repeat(f64::INFINITY));
+    reply.lent.iter().zip(recent).map(|(lent, recent)| Answer { lent: *lent, recent }).collect()
 }
 
 fn to_proto(share: &Share) -> pb::RateShare {
@@ -84,7 +92,10 @@ mod tests {
         assert_eq!(from_proto(&to_proto(&share)), Some(share));
         assert_eq!(from_proto(&pb::RateShare::default()), None);
         let rates = Rates::default();
-        assert_eq!(lend(&rates, &[to_proto(&share)]), [30], "half of what a lone node has");
-        assert!(lend(&rates, &[pb::RateShare::default()]).is_empty());
+        let half = Answer { lent: 30, recent: 0.0 };
+        assert_eq!(answers(&lend(&rates, &[to_proto(&share)])), [half]);
+        assert!(answers(&lend(&rates, &[pb::RateShare::default()])).is_empty());
+        let old = pb::BorrowReply { lent: vec![2], recent: Vec::new() };
+        assert_eq!(answers(&old), [Answer { lent: 2, recent: f64::INFINITY }]);
     }
 }

@@ -2424,11 +2424,15 @@ pub struct RateShare {
     #[prost(bool, tag = "5")]
     pub wants: bool,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BorrowReply {
     /// Events that are lent, in the order of the request.
     #[prost(uint32, repeated, tag = "1")]
     pub lent: ::prost::alloc::vec::Vec<u32>,
+    /// The events that this node has let through, in the same order. Each is weighted with exp(-age / seconds).
+    /// Older nodes leave this empty.
+    #[prost(double, repeated, tag = "2")]
+    pub recent: ::prost::alloc::vec::Vec<f64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RejoinRequest {

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use ppsw_base::NodeId;
 
 use super::{
-    Outcome, Rate,
+    Answer, Outcome, Rate,
     search::{Peers, Progress, Search},
 };
 
@@ -69,6 +69,9 @@ pub(super) struct Counter {
     at: Instant,
     /// Events of this node that still count.
     used: f64,
+    /// The same events, fading exponentially. Unlike `used`, this can be summed over the nodes: both
+    /// a full burst and a steady stream at the rate add up to the rate's count.
+    recent: f64,
     /// Own tokens that are neither used nor lent.
     tokens: f64,
     /// Refunded tokens that had been borrowed. They dwindle as fast as their owners refill them.
@@ -102,6 +105,7 @@ impl Counter {
             rate,
             at: now,
             used: 0.0,
+            recent: 0.0,
             tokens: part.tokens,
             refunded: 0.0,
             refunded_lent: 0.0,
@@ -125,15 +129,16 @@ impl Counter {
             self.search(part, peers, now)
         };
         if progress == Progress::Ended(Outcome::Within) {
-            self.used += 1.0;
+            self.count();
         }
         self.is_awaited = !matches!(progress, Progress::Ended(_));
         progress
     }
 
-    /// Counts an event that has no token.
-    pub(super) fn overdraw(&mut self) {
+    /// Counts an event, without taking a token.
+    pub(super) fn count(&mut self) {
         self.used += 1.0;
+        self.recent += 1.0;
     }
 
     /// Takes back an event, as far as it still counts.
@@ -141,6 +146,7 @@ impl Counter {
         self.advance(part, now);
         let event = self.used.min(1.0);
         self.used -= event;
+        self.recent = (self.recent - event).max(0.0);
         self.refunded += event;
         self.top_up(part);
     }
@@ -176,9 +182,11 @@ impl Counter {
             return Progress::Ended(Outcome::Over);
         }
         let lifetime = self.loan_time().min(ASK_PAUSE);
+        // This much is left of a full burst when the rate allows the next event.
+        let threshold = self.times() * (-1.0 / self.times()).exp();
         self.search.take_if(|search| search.has_expired(now));
         let search = self.search.get_or_insert_with(|| Box::new(Search::new(lifetime, now)));
-        let progress = search.step(peers, now);
+        let progress = search.step(peers, threshold - self.recent, now);
         // The nodes with tokens do not answer. The first event of a key must not be refused for that,
         // so it is let through on credit, unless another node has had one.
         if progress == Progress::Ended(Outcome::Unknown) && part.is_empty() && !self.known {
@@ -224,7 +232,7 @@ impl Counter {
     }
 
     /// Lends tokens to another node, if it `wants` some. `back` were lent to it before.
-    pub(super) fn lend(&mut self, part: Part, back: u32, wants: bool, now: Instant) -> u32 {
+    pub(super) fn lend(&mut self, part: Part, back: u32, wants: bool, now: Instant) -> Answer {
         self.advance(part, now);
         self.known = true;
         let refunded_back = self.refunded_lent.min(f64::from(back));
@@ -236,7 +244,7 @@ impl Counter {
             self.active = Some(now);
         }
         if !wants {
-            return 0;
+            return Answer { lent: 0, recent: self.recent };
         }
         // Only half of them, because the next client may come here. The cast truncates.
         let spare = (self.tokens + self.refunded.round() + EPSILON).max(0.0) as u32;
@@ -245,7 +253,7 @@ impl Counter {
         self.refunded = (self.refunded - refunded).max(0.0);
         self.refunded_lent += refunded;
         self.tokens -= f64::from(lent) - refunded;
-        lent
+        Answer { lent, recent: self.recent }
     }
 
     /// Takes tokens from another node, which owns `part`, as its answer to a request from the time
@@ -254,7 +262,7 @@ impl Counter {
         &mut self,
         from: NodeId,
         part: Part,
-        lent: u32,
+        Answer { lent, recent }: Answer,
         asked: Instant,
         now: Instant,
     ) -> Option<Instant> {
@@ -263,7 +271,7 @@ impl Counter {
         if f64::from(lent) > self.events_in(now.saturating_duration_since(asked)) {
             self.search = None;
         } else if let Some(search) = &mut self.search {
-            search.found_nothing(from, asked, now);
+            search.found_nothing(from, recent, asked, now);
         }
         if lent == 0 {
             return None;
@@ -303,6 +311,7 @@ impl Counter {
         self.at = self.at.max(now);
         let events = self.events_in(passed);
         self.used = (self.used - events).max(0.0);
+        self.recent *= (-events / self.times()).exp();
         self.tokens = (self.tokens + events * part.tokens / part.all).min(part.tokens);
         let refilled_elsewhere = events * (1.0 - part.tokens / part.all);
         self.refunded = (self.refunded - refilled_elsewhere).max(0.0);

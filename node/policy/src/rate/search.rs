@@ -2,7 +2,8 @@
 //! says what time it is.
 //!
 //! The tokens may be on other nodes, on loan, or on their way between two nodes. So the search asks
-//! all other nodes in rounds, and the rate is exceeded only if they all keep answering with nothing.
+//! all other nodes in rounds, until they all keep answering with nothing. Even then, the tokens may
+//! have been lost in a restart, so the rate is exceeded only if the nodes' events add up to it.
 
 use std::{
     collections::BTreeMap,
@@ -59,6 +60,8 @@ pub(super) struct Search {
     asked: Instant,
     /// Nodes that have not answered in the current round.
     pending: Vec<NodeId>,
+    /// The recent events that the other nodes have reported in the current round.
+    recent: f64,
     /// A node has missed a round, and may have tokens.
     is_incomplete: bool,
     /// How long the answers of a round remain valid.
@@ -79,24 +82,34 @@ pub(super) enum Progress {
 impl Search {
     pub(super) fn new(lifetime: Duration, now: Instant) -> Self {
         let pending = Vec::new();
-        Self { rounds: 0, asked: now, pending, is_incomplete: false, lifetime, expires: now }
+        Self {
+            rounds: 0,
+            asked: now,
+            pending,
+            recent: 0.0,
+            is_incomplete: false,
+            lifetime,
+            expires: now,
+        }
     }
 
     pub(super) fn has_expired(&self, now: Instant) -> bool {
         self.expires < now
     }
 
-    pub(super) fn step(&mut self, peers: &Peers, now: Instant) -> Progress {
+    /// The rate is exceeded if the other nodes have had more than `room` recent events.
+    pub(super) fn step(&mut self, peers: &Peers, room: f64, now: Instant) -> Progress {
         self.skip_silent(peers, now);
         if !self.pending.is_empty() {
             return Progress::Wait;
         }
         if self.rounds == ROUNDS {
-            let outcome = if self.is_incomplete { Outcome::Unknown } else { Outcome::Over };
-            return Progress::Ended(outcome);
+            let is_over = !self.is_incomplete && self.recent > room;
+            return Progress::Ended(if is_over { Outcome::Over } else { Outcome::Unknown });
         }
         self.rounds += 1;
         self.asked = now;
+        self.recent = 0.0;
         self.pending = peers.nodes().collect();
         // A request can get lost although its node answers later ones.
         self.expires = now + 2 * ANSWER_TIME_MAX;
@@ -105,9 +118,15 @@ impl Search {
     }
 
     /// Notes that a node had nothing to lend when it answered a request from the time `asked`.
-    pub(super) fn found_nothing(&mut self, node: NodeId, asked: Instant, now: Instant) {
-        if asked >= self.asked {
-            self.strike_off(|pending| pending == node, now);
+    pub(super) fn found_nothing(
+        &mut self,
+        node: NodeId,
+        recent: f64,
+        asked: Instant,
+        now: Instant,
+    ) {
+        if asked >= self.asked && self.strike_off(|pending| pending == node, now) {
+            self.recent += recent;
         }
     }
 

@@ -8,7 +8,7 @@ use std::{
 use ppsw_base::NodeId;
 
 use super::{
-    CounterId, Outcome, Rate,
+    Answer, CounterId, Outcome, Rate,
     counter::{Counter, Part},
     search::{Peers, Progress},
 };
@@ -90,7 +90,7 @@ impl Table {
     }
 
     pub(super) fn overdraw(&mut self, id: CounterId) {
-        self.counters.entry(id).and_modify(Counter::overdraw);
+        self.counters.entry(id).and_modify(Counter::count);
     }
 
     pub(super) fn refund(&mut self, rate: Rate, id: CounterId, now: Instant) {
@@ -141,23 +141,35 @@ impl Table {
         requests
     }
 
-    pub(super) fn lend(&mut self, share: &Share, now: Instant) -> u32 {
+    pub(super) fn lend(&mut self, share: &Share, now: Instant) -> Answer {
         let part = self.part(share.rate, share.id, self.place);
-        let Some((counter, _)) = self.counter(share.rate, share.id, now) else { return 0 };
-        let lent = counter.lend(part, share.back, share.wants, now);
+        let Some((counter, _)) = self.counter(share.rate, share.id, now) else {
+            return Answer::default();
+        };
+        let answer = counter.lend(part, share.back, share.wants, now);
         if share.wants && counter.recall(now) {
             self.loans.push_front((now, share.id));
         }
-        lent
+        answer
     }
 
-    pub(super) fn borrow(&mut self, from: NodeId, request: &Request, lent: &[u32], now: Instant) {
+    pub(super) fn borrow(
+        &mut self,
+        from: NodeId,
+        request: &Request,
+        answers: &[Answer],
+        now: Instant,
+    ) {
         let Some(place) = self.nodes.iter().position(|node| *node == from) else { return };
+        // A node that is still starting has no answers.
+        if answers.len() != request.shares.len() {
+            return;
+        }
         self.peers.answered(from);
-        for (share, lent) in request.shares.iter().zip(lent).filter(|(share, _)| share.wants) {
+        for (share, answer) in request.shares.iter().zip(answers).filter(|(share, _)| share.wants) {
             let part = self.part(share.rate, share.id, place);
             let Some(counter) = self.counters.get_mut(&share.id) else { continue };
-            if let Some(until) = counter.borrow(from, part, *lent, request.made, now) {
+            if let Some(until) = counter.borrow(from, part, *answer, request.made, now) {
                 self.loans.push_back((until, share.id));
             }
         }

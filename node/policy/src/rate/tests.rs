@@ -23,7 +23,7 @@ struct Cluster {
 
 enum Packet {
     Request { from: usize, request: Request },
-    Answer { from: usize, request: Request, lent: Vec<u32> },
+    Answer { from: usize, request: Request, lent: Vec<Answer> },
 }
 
 impl Cluster {
@@ -75,6 +75,11 @@ impl Cluster {
     fn expect(&mut self, node: usize, rate: Rate, key: &str) {
         self.nodes[node].expect(rate, rate.id(key), self.now);
         self.send();
+    }
+
+    fn restart(&mut self, node: usize) {
+        self.nodes[node] = Self::new(self.nodes.len(), self.latency).nodes.remove(node);
+        self.wire.retain(|(_, to, _)| *to != node);
     }
 
     fn send(&mut self) {
@@ -255,6 +260,40 @@ fn rate_is_unknown_while_its_rest_is_on_a_silent_node() {
     cluster.pass(Duration::from_secs(2));
     let outcomes = cluster.bursts(rate, "a", &[(0, 11)]);
     assert_eq!((count(&outcomes, Outcome::Within), count(&outcomes, Outcome::Over)), (10, 1));
+}
+
+#[test]
+fn tokens_that_are_lost_in_a_restart_are_not_taken_for_events() {
+    for times in [1, 3, 100] {
+        let rate = rate(&format!("{times}/1h"));
+        let mut unknown = 0;
+        for node in 0..3 {
+            let mut cluster = Cluster::new(3, MS);
+            cluster.bursts(rate, "a", &[(node, times)]);
+            (0..times).for_each(|_| cluster.nodes[node].refund(rate, rate.id("a"), cluster.now));
+            cluster.restart(node);
+            let outcomes = cluster.bursts(rate, "a", &[((node + 1) % 3, times)]);
+            assert_eq!(count(&outcomes, Outcome::Over), 0, "{times} at node {node}");
+            unknown += count(&outcomes, Outcome::Unknown);
+        }
+        assert!(unknown > 0, "no token of {times} was lost");
+    }
+}
+
+#[test]
+fn steady_stream_on_all_nodes_exceeds_the_rate() {
+    for (times, percent) in [(3, 200), (60, 120), (60, 200), (1000, 120)] {
+        let (mut cluster, rate) = (Cluster::new(3, MS), rate(&format!("{times}/1h")));
+        let per_hour = times * percent / 100;
+        let outcomes: Vec<_> = (0..10 * per_hour as usize)
+            .map(|event| {
+                cluster.pass(rate.time / per_hour);
+                cluster.outcome(event % 3, rate, "a")
+            })
+            .collect();
+        let (over, unknown) = (count(&outcomes, Outcome::Over), count(&outcomes, Outcome::Unknown));
+        assert!(over > unknown, "{over} over and {unknown} unknown at {percent} % of {times}");
+    }
 }
 
 #[test]
