@@ -57,8 +57,9 @@ pub(crate) fn lend(rates: &Rates, shares: &[pb::RateShare]) -> pb::BorrowReply {
 }
 
 fn answers(reply: &pb::BorrowReply) -> Vec<Answer> {
-    // An older node does not report its events, so it is assumed to have used its tokens.
-    let recent = reply.recent.iter().copied().chain(iter::repeat(f64::INFINITY));
+    // An older node does not report its events, and may keep loans unused. So only the events of
+    // newer nodes can show that a rate is exceeded.
+    let recent = reply.recent.iter().copied().chain(iter::repeat(0.0));
     reply.lent.iter().zip(recent).map(|(lent, recent)| Answer { lent: *lent, recent }).collect()
 }
 
@@ -96,6 +97,6 @@ mod tests {
         assert_eq!(answers(&lend(&rates, &[to_proto(&share)])), [half]);
         assert!(answers(&lend(&rates, &[pb::RateShare::default()])).is_empty());
         let old = pb::BorrowReply { lent: vec![2], recent: Vec::new() };
-        assert_eq!(answers(&old), [Answer { lent: 2, recent: f64::INFINITY }]);
+        assert_eq!(answers(&old), [Answer { lent: 2, recent: 0.0 }]);
     }
 }
