@@ -44,7 +44,7 @@ pub struct Charge {
     id: CounterId,
 }
 
-/// What a node says about a counter when another one asks.
+/// A node's reply to a request about one counter.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Answer {
     pub lent: u32,

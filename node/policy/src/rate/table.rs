@@ -34,7 +34,7 @@ pub struct Share {
     pub wants: bool,
 }
 
-/// What a node asks another one.
+/// A request to another node, which borrows tokens or gives them back.
 #[derive(Debug)]
 pub struct Request {
     pub shares: Vec<Share>,
