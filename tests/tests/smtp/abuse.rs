@@ -51,7 +51,9 @@ fn burst(cluster: &Cluster, user: &str, nodes: &[u64], expected: RangeInclusive<
         running.into_iter().map(|one| one.join().unwrap()).unzip()
     });
     let count = |wanted| codes.iter().flatten().filter(|code| **code == wanted).count();
-    let (mut accepted, deferred, refused) = (count(250), count(451), count(550));
+    let mut accepted = count(250);
+    let deferred = count(451);
+    let refused = count(550);
     println!("nodes {nodes:?} accepted {accepted}, deferred {deferred} and refused {refused}");
     assert!(refused == 0 || accepted >= LIMIT, "{refused} were refused within the limit");
     // A busy node may answer too late, and then the others defer.

@@ -51,7 +51,8 @@ impl Cluster {
     /// Runs sessions at the same time, each with its node and its number of events. A session pauses
     /// only when it has to wait. Returns the outcomes in the order in which they were decided.
     fn bursts(&mut self, rate: Rate, key: &str, sessions: &[(usize, u32)]) -> Vec<Outcome> {
-        let (mut sessions, mut outcomes) = (sessions.to_vec(), Vec::new());
+        let mut sessions = sessions.to_vec();
+        let mut outcomes = Vec::new();
         let mut last_outcome = self.now;
         loop {
             for (node, left) in &mut sessions {
@@ -194,7 +195,8 @@ fn client_of_one_node_gets_the_whole_rate() {
 
 #[test]
 fn recipients_of_one_message_pass_without_a_pause() {
-    let (mut cluster, rate) = (Cluster::new(3, 2 * MS), rate("60/1h"));
+    let mut cluster = Cluster::new(3, 2 * MS);
+    let rate = rate("60/1h");
     // After the connection, HELO and MAIL.
     for _ in 0..3 {
         cluster.expect(0, rate, "a");
@@ -219,7 +221,8 @@ fn count(outcomes: &[Outcome], wanted: Outcome) -> u32 {
 #[test]
 fn pipelined_recipients_get_the_whole_rate() {
     for times in [1, 3, 100, 1000] {
-        let (mut cluster, rate) = (Cluster::new(3, 2 * MS), rate(&format!("{times}/1h")));
+        let mut cluster = Cluster::new(3, 2 * MS);
+        let rate = rate(&format!("{times}/1h"));
         let outcomes = cluster.bursts(rate, "a", &[(0, times + 5)]);
         assert_eq!(count(&outcomes, Outcome::Within), times);
         assert_eq!(count(&outcomes, Outcome::Over), 5);
@@ -228,7 +231,8 @@ fn pipelined_recipients_get_the_whole_rate() {
 
 #[test]
 fn client_that_is_over_the_rate_waits_only_once() {
-    let (mut cluster, rate) = (Cluster::new(3, 2 * MS), rate("60/1h"));
+    let mut cluster = Cluster::new(3, 2 * MS);
+    let rate = rate("60/1h");
     cluster.bursts(rate, "a", &[(0, 60), (1, 60)]);
     let since = cluster.now;
     assert_eq!(cluster.bursts(rate, "a", &[(2, 200)]), [Outcome::Over; 200]);
@@ -238,7 +242,8 @@ fn client_that_is_over_the_rate_waits_only_once() {
 #[test]
 fn high_rate_is_exceeded_although_tokens_keep_coming() {
     for times in [10, 100, 1000, 10_000] {
-        let (mut cluster, rate) = (Cluster::new(3, 2 * MS), rate(&format!("{times}/1s")));
+        let mut cluster = Cluster::new(3, 2 * MS);
+        let rate = rate(&format!("{times}/1s"));
         // No node exceeds the rate by itself.
         let outcomes = cluster.bursts(rate, "a", &[(0, times), (1, times), (2, times)]);
         assert!(count(&outcomes, Outcome::Over) > times, "{times}");
@@ -247,7 +252,8 @@ fn high_rate_is_exceeded_although_tokens_keep_coming() {
 
 #[test]
 fn rate_is_unknown_while_its_rest_is_on_a_silent_node() {
-    let (mut cluster, rate) = (Cluster::new(3, 2 * MS), rate("60/1h"));
+    let mut cluster = Cluster::new(3, 2 * MS);
+    let rate = rate("60/1h");
     cluster.down.insert(2);
     let outcomes = cluster.bursts(rate, "a", &[(0, 60)]);
     assert_eq!((count(&outcomes, Outcome::Within), count(&outcomes, Outcome::Unknown)), (50, 10));
@@ -283,7 +289,8 @@ fn tokens_that_are_lost_in_a_restart_are_not_taken_for_events() {
 #[test]
 fn steady_stream_on_all_nodes_exceeds_the_rate() {
     for (times, percent) in [(3, 200), (60, 120), (60, 200), (1000, 120)] {
-        let (mut cluster, rate) = (Cluster::new(3, MS), rate(&format!("{times}/1h")));
+        let mut cluster = Cluster::new(3, MS);
+        let rate = rate(&format!("{times}/1h"));
         let per_hour = times * percent / 100;
         let outcomes: Vec<_> = (0..10 * per_hour as usize)
             .map(|event| {
@@ -291,14 +298,16 @@ fn steady_stream_on_all_nodes_exceeds_the_rate() {
                 cluster.outcome(event % 3, rate, "a")
             })
             .collect();
-        let (over, unknown) = (count(&outcomes, Outcome::Over), count(&outcomes, Outcome::Unknown));
+        let over = count(&outcomes, Outcome::Over);
+        let unknown = count(&outcomes, Outcome::Unknown);
         assert!(over > unknown, "{over} over and {unknown} unknown at {percent} % of {times}");
     }
 }
 
 #[test]
 fn silent_node_is_not_asked_for_tokens() {
-    let (mut cluster, rate) = (Cluster::new(3, 2 * MS), rate("60/1h"));
+    let mut cluster = Cluster::new(3, 2 * MS);
+    let rate = rate("60/1h");
     cluster.down.insert(2);
     cluster.expect(0, rate, "a");
     cluster.pass(search::ANSWER_TIME_MAX);
@@ -357,13 +366,18 @@ fn small_rate_lets_an_event_through_although_a_node_is_down() {
         let mut cluster = Cluster::new(3, 2 * MS);
         cluster.down.insert(down);
         let others = [(down + 1) % 3, (down + 2) % 3];
-        let since = cluster.now;
         for hour in 0..3 {
+            let since = cluster.now;
             assert!(cluster.event(others[hour % 2], rate, "a"), "{down} is down, hour {hour}");
             assert!(!others.iter().any(|node| cluster.event(*node, rate, "a")), "{down} is down");
+            // Each of the two nodes waits once before it regards the third as silent.
+            let detection = if hour == 0 { 2 * search::ANSWER_TIME_MAX } else { Duration::ZERO };
+            assert!(
+                cluster.now - since < detection + 100 * MS,
+                "events wait too long in hour {hour}"
+            );
             cluster.pass(Duration::from_secs(3600));
         }
-        assert!(cluster.now - since < Duration::from_secs(3 * 3600 + 3), "events wait too long");
     }
 }
 
